@@ -34,7 +34,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     run_each(all.iter().filter(is_wanted), |name| {
         let arguments = command(root, name, u64::from(options.minutes) * 60)?;
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        shell::step_in(root, &ENVIRONMENT, "cargo", &arguments)
+        shell::step_with_env(root, &ENVIRONMENT, "cargo", &arguments)
     })
 }
 

@@ -37,7 +37,7 @@ pub(crate) fn find(root: &Path) -> Result<Tools, Failure> {
 fn in_folder(root: &Path, folder: &Path, major: u32) -> Option<Tools> {
     let tool = |name: &str| {
         let command = folder.join(name).to_string_lossy().into_owned();
-        let version = shell::plain(root, &command, &["--version"]).output().ok()?.stdout;
+        let version = shell::clean_command(root, &command, &["--version"]).output().ok()?.stdout;
         (llvm_major(&String::from_utf8_lossy(&version))? == major).then_some(command)
     };
     Some(Tools { profdata: tool("llvm-profdata")?, cov: tool("llvm-cov")? })

@@ -7,11 +7,11 @@ use std::time::Instant;
 
 /// Runs `program` in `dir` and shows its output. Fails if it exits unsuccessfully.
 pub(crate) fn step(dir: &Path, program: &str, arguments: &[&str]) -> Result<(), Failure> {
-    step_in(dir, &[], program, arguments)
+    step_with_env(dir, &[], program, arguments)
 }
 
 /// Like `step`, with additional environment variables.
-pub(crate) fn step_in(
+pub(crate) fn step_with_env(
     dir: &Path,
     environment: &[(&str, &str)],
     program: &str,
@@ -20,7 +20,7 @@ pub(crate) fn step_in(
     let command = line(program, arguments);
     println!("--- {command}");
     let started = Instant::now();
-    let status = plain(dir, program, arguments)
+    let status = clean_command(dir, program, arguments)
         .envs(environment.iter().copied())
         .status()
         .map_err(|source| Failure::Start { command: command.clone(), source })?;
@@ -44,7 +44,7 @@ pub(crate) fn logged(
     let started = Instant::now();
     let file = std::fs::File::create(log).map_err(Failure::file(log))?;
     let errors = file.try_clone().map_err(Failure::file(log))?;
-    let status = plain(dir, program, arguments)
+    let status = clean_command(dir, program, arguments)
         .envs(environment.iter().copied())
         .stdout(file)
         .stderr(errors)
@@ -56,18 +56,18 @@ pub(crate) fn logged(
 
 /// Runs `program` in `dir` quietly and returns what it printed on stdout.
 pub(crate) fn output(dir: &Path, program: &str, arguments: &[&str]) -> Result<String, Failure> {
-    output_in(dir, &[], program, arguments)
+    output_with_env(dir, &[], program, arguments)
 }
 
 /// Like `output`, with additional environment variables.
-pub(crate) fn output_in(
+pub(crate) fn output_with_env(
     dir: &Path,
     environment: &[(&str, &str)],
     program: &str,
     arguments: &[&str],
 ) -> Result<String, Failure> {
     let command = line(program, arguments);
-    let output = plain(dir, program, arguments)
+    let output = clean_command(dir, program, arguments)
         .envs(environment.iter().copied())
         .stderr(Stdio::inherit())
         .output()
@@ -97,7 +97,7 @@ fn line(program: &str, arguments: &[&str]) -> String {
 /// Builds a command without `RUSTFLAGS` and the variables that `cargo run` set for us. A variable such as
 /// `CARGO_PKG_NAME` would make cargo rebuild crates that depend on it, and `RUSTFLAGS` would silently replace the flags
 /// of `.cargo/config.toml`.
-pub(crate) fn plain(dir: &Path, program: &str, arguments: &[&str]) -> Command {
+pub(crate) fn clean_command(dir: &Path, program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.current_dir(dir).args(arguments);
     for (name, _) in std::env::vars_os() {

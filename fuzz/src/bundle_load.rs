@@ -2,16 +2,16 @@
 
 use sierradb::DatabaseOptions;
 use sim::bundle::load::Bundle;
-use sim::bundle::record::Record;
+use sim::bundle::record::Recording;
 use sim::bundle::variations;
-use sim::reader::{Image, LogReader};
+use sim::reader::{BucketFiles, LogReader};
 
 use crate::repro_load::run_small;
 
 /// A disk image that contains a single segment file.
 struct OneFile<'a>(&'a [u8]);
 
-impl Image for OneFile<'_> {
+impl BucketFiles for OneFile<'_> {
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let there = self.0.get(start..).unwrap_or_default();
@@ -26,15 +26,15 @@ impl Image for OneFile<'_> {
 /// server events, separated by an empty line.
 pub fn bundle_load(bytes: &[u8]) {
     let record = match Bundle::read_tar(bytes) {
-        Ok(bundle) => Record::of(&bundle),
+        Ok(bundle) => Recording::from_bundle(&bundle),
         Err(_) => {
             read_log(bytes);
             let text = String::from_utf8_lossy(bytes);
             let (ops, notes) = text.split_once("\n\n").unwrap_or((&text, ""));
-            Record::read(ops, notes)
+            Recording::parse(ops, notes)
         }
     };
-    if let Some(run) = variations::spec(&record, &DatabaseOptions::default())
+    if let Some(run) = variations::build_spec(&record, &DatabaseOptions::default())
         && run.check().is_ok()
     {
         run_small(&run);

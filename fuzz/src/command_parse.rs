@@ -45,7 +45,7 @@ fn check_limits(command: &AnyCommand) -> Result<(), FilterError> {
     }
 }
 
-#[expect(clippy::panic, reason = "a broken promise ends a fuzz target")]
+#[expect(clippy::panic, reason = "a fuzz target fails by panicking")]
 fn panic_not_an_error() -> ! {
     panic!("a refusal is written as an error")
 }

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use sierradb_server::config::{Config, ConfigError, ConfigFile, Machine, Sources, check, load};
+use sierradb_server::config::{Config, ConfigError, ConfigFile, MachineInfo, Sources, check, load};
 use sierradb_server::flags::Flags;
 
 /// Loads a server configuration from the input.
@@ -21,8 +21,8 @@ pub fn config_load(bytes: &[u8]) {
     let valid = config.database.validate().map_err(|error| error.to_string());
     assert_eq!(valid, Ok(()), "{config:?}");
     let again = Sources { environment: environment(&config), ..Sources::default() };
-    let again = configure(&again).map(|config| in_force(&config));
-    assert_eq!(again, Ok(in_force(&config)), "as shown, the values mean the same");
+    let again = configure(&again).map(|config| effective_settings(&config));
+    assert_eq!(again, Ok(effective_settings(&config)), "as shown, the values mean the same");
 }
 
 /// Splits the input into configuration sources. Returns `None` if the command line is invalid or has a subcommand.
@@ -45,7 +45,7 @@ fn sources(text: &str) -> Option<Sources> {
 }
 
 fn configure(sources: &Sources) -> Result<Config, ConfigError> {
-    let machine = Machine {
+    let machine = MachineInfo {
         home: None,
         default_dir: Some(PathBuf::from("/home/db")),
         process_id: 1,
@@ -64,7 +64,7 @@ fn environment(config: &Config) -> Vec<(String, String)> {
 }
 
 /// Formats the effective settings without their sources, for comparison.
-fn in_force(config: &Config) -> String {
+fn effective_settings(config: &Config) -> String {
     let Config {
         dir,
         log,

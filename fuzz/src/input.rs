@@ -59,12 +59,12 @@ impl Mutator {
             bytes.extend_from_slice(other.get(from..).unwrap_or_default());
         }
         for _ in 0..self.below(6) {
-            self.change(&mut bytes);
+            self.mutate(&mut bytes);
         }
         bytes
     }
 
-    fn change(&mut self, bytes: &mut Vec<u8>) {
+    fn mutate(&mut self, bytes: &mut Vec<u8>) {
         let at = self.below(bytes.len() + 1);
         let [byte, ..] = self.next().to_le_bytes();
         match self.below(6) {

@@ -10,7 +10,7 @@
 //! - An input that found a bug is added to `corpus/<name>/` with the fix, and stays there.
 #![expect(
     clippy::disallowed_macros,
-    reason = "what `Arbitrary` derives counts its own recursion in a thread-local, for one call"
+    reason = "the `Arbitrary` derive tracks its recursion depth in a thread-local"
 )]
 
 mod acl_rules;

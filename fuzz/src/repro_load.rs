@@ -5,14 +5,14 @@ use sim::repro::Repro;
 use sim::spec::RunSpec;
 
 /// Simulations that inject faults for longer than this are skipped, because they would slow fuzzing down.
-const MOST_FAULTS_MS: u64 = 1_000;
-/// Simulations with more than `MOST_REQUESTS` requests or `MOST_CLIENTS` clients are skipped.
-const MOST_REQUESTS: usize = 20;
-const MOST_CLIENTS: usize = 4;
+const MAX_FAULTS_MS: u64 = 1_000;
+/// Simulations with more than `MAX_REQUESTS` requests or `MAX_CLIENTS` clients are skipped.
+const MAX_REQUESTS: usize = 20;
+const MAX_CLIENTS: usize = 4;
 
 /// Parses the input as a repro file, and runs it if it is valid and small. Violations that the run finds are ignored.
 pub fn repro_load(bytes: &[u8]) {
-    if let Ok(repro) = Repro::read(bytes) {
+    if let Ok(repro) = Repro::parse(bytes) {
         run_small(&repro.run);
     }
 }
@@ -20,9 +20,9 @@ pub fn repro_load(bytes: &[u8]) {
 /// Runs a simulation twice and checks that the traces match. Skips simulations that exceed the `MOST_*` limits.
 pub(crate) fn run_small(run: &RunSpec) {
     let (_, requests) = run.size();
-    let is_small = run.settings.faults_ms <= MOST_FAULTS_MS
-        && requests <= MOST_REQUESTS
-        && run.clients.len() + run.roles.len() <= MOST_CLIENTS;
+    let is_small = run.settings.faults_ms <= MAX_FAULTS_MS
+        && requests <= MAX_REQUESTS
+        && run.clients.len() + run.roles.len() <= MAX_CLIENTS;
     if is_small {
         let trace = || everything::run(run, &Options::default()).trace_hash;
         assert_eq!(trace(), trace(), "a run is a function of what is asked for");

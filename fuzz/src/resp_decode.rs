@@ -1,7 +1,7 @@
 //! Fuzzes the decoding of RESP requests.
 
 use bytes::Bytes;
-use sierradb_net::{Access, Decoder, ProtocolError};
+use sierradb_net::{AuthState, Decoder, ProtocolError};
 use sierradb_protocol::Word;
 
 /// A small request size limit, so that the fuzzer reaches it.
@@ -15,7 +15,7 @@ const MAX_REQUEST_BYTES: usize = 4096;
 /// error.
 pub fn resp_decode(bytes: &[u8]) {
     let Some((first, sent)) = bytes.split_first() else { return };
-    let access = if first & 0x80 == 0 { Access::Granted } else { Access::BeforeAuth };
+    let access = if first & 0x80 == 0 { AuthState::Granted } else { AuthState::BeforeAuth };
     let piece = usize::from(first & 0x7f) + 1;
     let whole = decode(&[sent], access);
     let pieces: Vec<_> = sent.chunks(piece).collect();
@@ -26,9 +26,9 @@ pub fn resp_decode(bytes: &[u8]) {
     assert!(requests.iter().all(|request| !request.is_empty()), "empty requests are skipped");
 }
 
-fn decode(pieces: &[&[u8]], access: Access) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
+fn decode(pieces: &[&[u8]], access: AuthState) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
     let mut decoder = Decoder::new(MAX_REQUEST_BYTES);
-    decoder.set_access(access);
+    decoder.set_auth_state(access);
     let mut requests = Vec::new();
     for piece in pieces {
         decoder.input().extend_from_slice(piece);

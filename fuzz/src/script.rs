@@ -12,7 +12,7 @@ const MAX_STEPS: usize = 100;
 pub(crate) struct Script {
     /// The machine's seed, which determines its latency, its scheduling and which writes survive a crash.
     pub(crate) seed: u16,
-    pub(crate) shape: Shape,
+    pub(crate) shape: StoreOptions,
     pub(crate) steps: Vec<Step>,
 }
 
@@ -30,7 +30,7 @@ impl<'a> Arbitrary<'a> for Script {
 
 /// The database options that a script varies.
 #[derive(Debug, Clone, Copy, Arbitrary)]
-pub(crate) struct Shape {
+pub(crate) struct StoreOptions {
     /// Whether there are two buckets instead of one.
     pub(crate) has_two_buckets: bool,
     /// Whether log space is preallocated by writing zeros instead of reserving it.
@@ -139,14 +139,14 @@ pub(crate) struct Scan {
 /// A scheduled crash.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct Crash {
-    pub(crate) point: Point,
+    pub(crate) point: CrashTrigger,
     /// Whether the machine loses power. Otherwise only the process is killed.
     pub(crate) is_power_loss: bool,
 }
 
 /// The trigger of a crash.
 #[derive(Debug, Clone, Copy, Arbitrary)]
-pub(crate) enum Point {
+pub(crate) enum CrashTrigger {
     /// After this many disk operations.
     Operation(u8),
     /// After this many syncs.
@@ -164,16 +164,16 @@ pub(crate) enum Point {
 /// A restart of the store, with the faults that accompany it.
 #[derive(Debug, Clone, Arbitrary)]
 pub(crate) struct Reopen {
-    pub(crate) end: End,
+    pub(crate) end: StopKind,
     /// The corruption applied to index and checkpoint files while the store is down.
-    pub(crate) losses: Vec<Loss>,
+    pub(crate) losses: Vec<FileCorruption>,
     /// A crash armed for the next boot, which may trigger during recovery.
     pub(crate) crash: Option<Crash>,
 }
 
 /// The way in which the store stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Arbitrary)]
-pub(crate) enum End {
+pub(crate) enum StopKind {
     /// The store is closed cleanly.
     Close,
     /// The process is killed.
@@ -184,15 +184,15 @@ pub(crate) enum End {
 
 /// Corruption of a file that can be rebuilt from the log.
 #[derive(Debug, Clone, Copy, Arbitrary)]
-pub(crate) struct Loss {
+pub(crate) struct FileCorruption {
     /// Selects one of the index and checkpoint files.
     pub(crate) file: u8,
-    pub(crate) kind: LossKind,
+    pub(crate) kind: CorruptionKind,
 }
 
 /// The way in which a file is corrupted.
 #[derive(Debug, Clone, Copy, Arbitrary)]
-pub(crate) enum LossKind {
+pub(crate) enum CorruptionKind {
     /// The file is deleted.
     Removed,
     /// The file is truncated.

@@ -6,7 +6,7 @@ use std::path::Path;
 use sierradb::fuzzing::{
     IndexAnswers, IndexQuestions, ask_index, ask_run, ask_secondary, seal_index,
 };
-use sierradb_io::sim::{SimConfig, Yields, run_with};
+use sierradb_io::sim::{SimConfig, YieldRate, run_with};
 use uuid::Uuid;
 
 /// The size of an index page in bytes.
@@ -36,19 +36,19 @@ const STREAMS: [(u16, &str); 6] = [(0, "a"), (1, "a"), (0, "b"), (1, "b"), (0, "
 pub fn sealed_index_decode(bytes: &[u8]) {
     match bytes.split_first() {
         None => {}
-        Some((0, damage)) => {
+        Some((0, corruption)) => {
             let real = unpack(REAL.split_first().map_or(&[], |(_, pages)| pages));
-            let mut damaged = real.clone();
-            do_damage(&mut damaged, damage);
-            let [right, found] = ask([real, damaged]);
+            let mut corrupt = real.clone();
+            corrupt_pages(&mut corrupt, corruption);
+            let [right, found] = run_lookups([real, corrupt]);
             assert!(right.is_sound && right.answers.iter().all(Option::is_some), "{right:?}");
             for (found, right) in found.answers.iter().zip(&right.answers) {
                 assert!(found.is_none() || found == right, "{found:?} instead of {right:?}");
             }
         }
-        Some((2, pages)) => drop(ask_as_run(pages)),
-        Some((3, pages)) => drop(ask_as_secondary(pages)),
-        Some((_, pages)) => drop(ask([unpack(pages)])),
+        Some((2, pages)) => drop(query_as_run(pages)),
+        Some((3, pages)) => drop(query_as_secondary(pages)),
+        Some((_, pages)) => drop(run_lookups([unpack(pages)])),
     }
 }
 
@@ -81,14 +81,14 @@ fn unpack(mut packed: &[u8]) -> Vec<u8> {
     file
 }
 
-/// Corrupts pages of `file`. Each eight bytes of `damage` select a page, a kind of corruption, an offset and up to 32
+/// Corrupts pages of `file`. Each eight bytes of `corruption` select a page, a kind of corruption, an offset and up to 32
 /// adjacent bits to flip. A page is corrupted at most once, because its checksum always detects one 32-bit burst error
 /// but might miss several.
-fn do_damage(file: &mut Vec<u8>, damage: &[u8]) {
+fn corrupt_pages(file: &mut Vec<u8>, corruption: &[u8]) {
     let original = file.clone();
     let pages = file.len() / PAGE_LEN;
     let mut damages = BTreeMap::new();
-    for [page, how, low, high, flips @ ..] in damage.as_chunks::<8>().0 {
+    for [page, how, low, high, flips @ ..] in corruption.as_chunks::<8>().0 {
         let page = usize::from(*page) % pages.max(1);
         damages.entry(page).or_insert((how % 8, u16::from_le_bytes([*low, *high]), flips));
     }
@@ -115,8 +115,8 @@ fn do_damage(file: &mut Vec<u8>, damage: &[u8]) {
 }
 
 /// Looks up `EVENTS` and `STREAMS` in each index file, and returns the results per file.
-fn ask<const N: usize>(files: [Vec<u8>; N]) -> [IndexAnswers; N] {
-    let config = SimConfig { yields: Yields::Never, ..SimConfig::default() };
+fn run_lookups<const N: usize>(files: [Vec<u8>; N]) -> [IndexAnswers; N] {
+    let config = SimConfig { yields: YieldRate::Never, ..SimConfig::default() };
     run_with(1, config, |host| async move {
         let io = host.boot();
         let event_ids = EVENTS.map(Uuid::from_u128);
@@ -130,8 +130,8 @@ fn ask<const N: usize>(files: [Vec<u8>; N]) -> [IndexAnswers; N] {
     })
 }
 
-fn ask_as_run(pages: &[u8]) -> Option<usize> {
-    let config = SimConfig { yields: Yields::Never, ..SimConfig::default() };
+fn query_as_run(pages: &[u8]) -> Option<usize> {
+    let config = SimConfig { yields: YieldRate::Never, ..SimConfig::default() };
     run_with(
         1,
         config,
@@ -139,8 +139,8 @@ fn ask_as_run(pages: &[u8]) -> Option<usize> {
     )
 }
 
-fn ask_as_secondary(pages: &[u8]) -> Option<usize> {
-    let config = SimConfig { yields: Yields::Never, ..SimConfig::default() };
+fn query_as_secondary(pages: &[u8]) -> Option<usize> {
+    let config = SimConfig { yields: YieldRate::Never, ..SimConfig::default() };
     run_with(1, config, |host| async move {
         ask_secondary(&host.boot(), Path::new("/"), unpack(pages)).await
     })
@@ -151,12 +151,12 @@ mod tests {
     #[test]
     fn secondary_index_in_the_corpus_passes_validation() {
         let file = include_bytes!("../corpus/sealed_index_decode/secondary");
-        assert!(super::ask_as_secondary(&file[1..]).unwrap() >= 4);
+        assert!(super::query_as_secondary(&file[1..]).unwrap() >= 4);
     }
 
     #[test]
     fn merged_index_in_the_corpus_passes_validation() {
         let run = include_bytes!("../corpus/sealed_index_decode/run");
-        assert!(super::ask_as_run(&run[1..]).unwrap() > 30);
+        assert!(super::query_as_run(&run[1..]).unwrap() > 30);
     }
 }

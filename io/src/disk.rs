@@ -114,10 +114,7 @@ pub trait Disk: Send + Sync {
 /// An open file. A handle refers to the file rather than its name, so it stays valid after a rename or removal.
 ///
 /// The contract of `Disk` defines visibility, durability, poisoning and cancellation for these methods.
-#[expect(
-    clippy::len_without_is_empty,
-    reason = "an answer that waits for the disk; nobody asks whether a file is empty"
-)]
+#[expect(clippy::len_without_is_empty, reason = "`len` is async, and no caller needs `is_empty`")]
 pub trait File: Send + Sync {
     /// Reads `buf.len()` bytes at `offset`. Returns the buffer, truncated to the bytes read, and their count. A read is
     /// short only at the end of the file.

@@ -30,11 +30,11 @@ pub(crate) struct FileCache {
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     capacity: usize,
-    files: Arc<Mutex<Files>>,
+    files: Arc<Mutex<FileTable>>,
 }
 
 /// The handles of a cache. This is locked before any slot.
-struct Files {
+struct FileTable {
     next_id: u64,
     /// The handles whose files still have their names, by path and id.
     named: BTreeMap<(PathBuf, u64), Arc<Slot>>,
@@ -47,8 +47,8 @@ struct Files {
     changing: Vec<PathBuf>,
 }
 
-impl Files {
-    fn at(&self, path: &Path) -> Vec<Arc<Slot>> {
+impl FileTable {
+    fn slots_at(&self, path: &Path) -> Vec<Arc<Slot>> {
         let all = (path.to_owned(), 0)..=(path.to_owned(), u64::MAX);
         self.named.range(all).map(|(_, slot)| Arc::clone(slot)).collect()
     }
@@ -87,10 +87,10 @@ impl Files {
     }
 }
 
-/// Lists a path in [`Files::changing`] until it is dropped.
-struct Changing<'a>(&'a FileCache, &'a Path);
+/// Lists a path in [`FileTable::changing`] until it is dropped.
+struct PathChangeGuard<'a>(&'a FileCache, &'a Path);
 
-impl Drop for Changing<'_> {
+impl Drop for PathChangeGuard<'_> {
     fn drop(&mut self) {
         let changing = &mut self.0.files().changing;
         if let Some(at) = changing.iter().position(|it| it == self.1) {
@@ -103,12 +103,12 @@ impl FileCache {
     /// Creates a cache that keeps up to `capacity` closable files of `disk` open.
     pub(crate) fn new(disk: Arc<dyn Disk>, clock: Arc<dyn Clock>, capacity: u64) -> Self {
         let (named, changing) = Default::default();
-        let files = Files { next_id: 0, named, open: map(0), hand: 0, unnamed: 0, changing };
+        let files = FileTable { next_id: 0, named, open: map(0), hand: 0, unnamed: 0, changing };
         let capacity = usize::try_from(capacity.max(MIN_CLOSABLE_FILES)).unwrap_or(usize::MAX);
         Self { disk, clock, capacity, files: Arc::new(Mutex::new(files)) }
     }
 
-    fn files(&self) -> MutexGuard<'_, Files> {
+    fn files(&self) -> MutexGuard<'_, FileTable> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -136,12 +136,12 @@ impl FileCache {
         change: DiskFut<'_, ()>,
     ) -> Result<(), DiskError> {
         self.files().changing.push(path.to_owned());
-        let (_changing, slots) = (Changing(self, path), self.files().at(path));
+        let (_changing, slots) = (PathChangeGuard(self, path), self.files().slots_at(path));
         let mut opened = Vec::new();
         let is_wanted = !is_removal || self.files().unnamed < PINNED_FILES.max(self.capacity / 2);
         for slot in slots.iter().filter(|_| is_wanted) {
             // The handle stays in use if a replacement fails, so it keeps its write access.
-            match self.file_of(slot, slot.options.write && !is_removal).await {
+            match self.get_or_open(slot, slot.options.write && !is_removal).await {
                 Ok(file) => opened.push(file),
                 Err(error) if is_removal || error.kind == DiskErrorKind::NotFound => {}
                 Err(error) => return Err(error),
@@ -150,7 +150,7 @@ impl FileCache {
         for slot in &slots {
             self.files().set_path(slot, None);
             if is_wanted {
-                self.revive(slot); // the cache may have let go of the file, but `opened` still holds it
+                self.reinsert_file(slot); // the cache may have let go of the file, but `opened` still holds it
             } else {
                 self.files().open.swap_remove(&slot.id);
                 opened.extend(slot.state().release());
@@ -176,14 +176,14 @@ impl Disk for FileCache {
                 return self.open(path, options).await;
             };
             let file = self.open(path, options).await?;
-            self.admit(&handle.slot, &file, options.write);
+            self.insert_file(&handle.slot, &file, options.write);
             Ok(if handle.slot.state().has_name { Arc::new(handle) } else { file })
         })
     }
 
     fn closable(&self, file: Arc<dyn File>, path: &Path) -> Arc<dyn File> {
         let Some(handle) = self.register(path, OpenOptions::WRITE) else { return file };
-        self.admit(&handle.slot, &file, true);
+        self.insert_file(&handle.slot, &file, true);
         Arc::new(handle)
     }
 
@@ -191,7 +191,7 @@ impl Disk for FileCache {
         Box::pin(async move {
             self.unlink(to, false, self.disk.rename(from, to)).await?;
             let mut files = self.files();
-            files.at(from).iter().for_each(|slot| files.set_path(slot, Some(to)));
+            files.slots_at(from).iter().for_each(|slot| files.set_path(slot, Some(to)));
             Ok(())
         })
     }

@@ -30,7 +30,7 @@ impl<T: Copy + Ord + TryFrom<u64>> Knob<T> {
     #[inline]
     pub fn get(self) -> T {
         #[cfg(feature = "sim")]
-        if let Some(value) = crate::sim::Knobs::current().lower(self.name, self.least) {
+        if let Some(value) = crate::sim::Knobs::current().lowered_value(self.name, self.least) {
             return T::try_from(value).map_or(self.usual, |it| it.min(self.usual));
         }
         self.usual

@@ -10,7 +10,7 @@
 //! - `probe` provides the hooks through which the simulator observes the code and enables deliberate bugs.
 //! - `file_cache` bounds the number of open files, in both implementations.
 //! - `knob` declares limits that the simulator may lower.
-//! - `replace` replaces a small file atomically, `fill` completes short reads, and `map` is a hash map with a deterministic
+//! - `replace` replaces a small file atomically, `read_fully` completes short reads, and `map` is a hash map with a deterministic
 //!   iteration order. `limits` names the bounds of this crate.
 //!
 //! # Invariants
@@ -23,14 +23,13 @@
 
 #![expect(
     clippy::disallowed_macros,
-    reason = "os/task marks threads that may block; this lint is only heard for a whole crate"
+    reason = "os/task marks threads that may block; clippy accepts this exception only per crate"
 )]
 
 mod clock;
 mod connect;
 mod disk;
 mod file_cache;
-mod fill;
 mod handle;
 mod knob;
 pub mod limits;
@@ -41,6 +40,7 @@ mod objects;
 pub mod os;
 mod prng;
 mod probe;
+mod read_fully;
 mod replace;
 #[cfg(feature = "sim")]
 pub mod sim;

@@ -1,14 +1,14 @@
-//! One client connection: moves bytes between the socket, the [`Decoder`] and the [`Outgoing`] buffer.
+//! One client connection: moves bytes between the socket, the [`Decoder`] and the [`OutputBuffer`] buffer.
 //!
-//! Each call of [`Connection::turn`] writes pending output in as few system calls as the socket allows, and then reads.
+//! Each call of [`Connection::drive_io`] writes pending output in as few system calls as the socket allows, and then reads.
 //! The size of a read adapts to the traffic. This module does not interpret requests.
 //!
 //! # Invariants
 //!
-//! - `turn` is cancel-safe, so the connection's task can wait for the socket and for finished requests at the same
+//! - `drive_io` is cancel-safe, so the connection's task can wait for the socket and for finished requests at the same
 //!   time.
 //! - Backpressure: nothing is read while unsent replies exceed their budget.
-//! - A connection yields to other tasks after it has written [`WRITE_TURN_BYTES`](limits::WRITE_TURN_BYTES).
+//! - A connection yields to other tasks after it has written [`WRITE_YIELD_BYTES`](limits::WRITE_YIELD_BYTES).
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -22,21 +22,21 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use crate::budget::OutputBudget;
 use crate::limits;
-use crate::outgoing::Outgoing;
+use crate::outgoing::OutputBuffer;
 use crate::resp::Decoder;
 
-/// Whether `Connection::turn` may read from the socket.
+/// Whether `Connection::drive_io` may read from the socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reading {
+pub enum ReadMode {
     /// Read, unless too many replies are unsent.
     On,
     /// Only write, because the connection has reached its limit of in-flight requests or accepts no more requests.
     Off,
 }
 
-/// The reason why `Connection::turn` returned.
+/// The reason why `Connection::drive_io` returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Turn {
+pub enum IoEvent {
     /// Bytes arrived, so the decoder may have new requests.
     Received,
     /// The client has closed its sending side. It may still read.
@@ -49,7 +49,7 @@ pub enum Turn {
 pub struct Connection {
     stream: Box<dyn Stream>,
     decoder: Decoder,
-    outgoing: Outgoing,
+    outgoing: OutputBuffer,
     /// The size of the next read, in bytes.
     chunk: usize,
     received_bytes: u64,
@@ -66,7 +66,7 @@ impl Connection {
         Self {
             stream,
             decoder: Decoder::new(max_request_bytes),
-            outgoing: Outgoing::new(),
+            outgoing: OutputBuffer::new(),
             chunk: limits::READ_CHUNK_MIN_BYTES,
             received_bytes: 0,
             sent_bytes: 0,
@@ -77,8 +77,8 @@ impl Connection {
 
     /// Charges the connection's output to the shared `budget`. Call this before writing anything.
     #[must_use]
-    pub fn within(mut self, budget: OutputBudget) -> Self {
-        self.outgoing = Outgoing::within(budget);
+    pub fn with_budget(mut self, budget: OutputBudget) -> Self {
+        self.outgoing = OutputBuffer::with_budget(budget);
         self
     }
 
@@ -104,7 +104,7 @@ impl Connection {
     }
 
     /// Returns the buffer of outgoing replies and pushes.
-    pub fn outgoing(&mut self) -> &mut Outgoing {
+    pub fn outgoing(&mut self) -> &mut OutputBuffer {
         &mut self.outgoing
     }
 
@@ -123,15 +123,15 @@ impl Connection {
         !self.is_unflushed
     }
 
-    /// Writes pending replies and push messages and reads input, until one of the outcomes in [`Turn`] occurs. With
-    /// [`Reading::Off`] and no pending replies it never returns, so the caller must also wait for another future.
+    /// Writes pending replies and push messages and reads input, until one of the outcomes in [`IoEvent`] occurs. With
+    /// [`ReadMode::Off`] and no pending replies it never returns, so the caller must also wait for another future.
     ///
     /// Cancel-safe: dropping the future loses no data.
     ///
     /// # Errors
     /// Fails on a socket error. The connection is then unusable.
-    pub async fn turn(&mut self, reading: Reading) -> io::Result<Turn> {
-        poll_fn(|context| self.poll_turn(context, reading)).await
+    pub async fn drive_io(&mut self, reading: ReadMode) -> io::Result<IoEvent> {
+        poll_fn(|context| self.poll_io(context, reading)).await
     }
 
     /// Writes all replies and the pushes queued so far. Use a timeout: this waits for as long as the client does not
@@ -158,10 +158,14 @@ impl Connection {
         poll_fn(|context| Pin::new(&mut self.stream).poll_shutdown(context)).await
     }
 
-    fn poll_turn(&mut self, context: &mut Context<'_>, reading: Reading) -> Poll<io::Result<Turn>> {
+    fn poll_io(
+        &mut self,
+        context: &mut Context<'_>,
+        reading: ReadMode,
+    ) -> Poll<io::Result<IoEvent>> {
         let had_replies = self.outgoing.unsent_reply_bytes() > 0;
         self.poll_write(context)?;
-        if reading == Reading::On {
+        if reading == ReadMode::On {
             // Do not read while unsent replies exceed their budget. Returning `Pending` is safe, because the write
             // above has registered the waker.
             return if self.outgoing.is_over_budget() {
@@ -171,17 +175,17 @@ impl Connection {
             };
         }
         if had_replies && self.outgoing.unsent_reply_bytes() == 0 {
-            return Poll::Ready(Ok(Turn::Drained));
+            return Poll::Ready(Ok(IoEvent::Drained));
         }
         Poll::Pending
     }
 
-    /// Writes until the socket is full, no output is left, or `WRITE_TURN_BYTES` have been written. In each case, the
+    /// Writes until the socket is full, no output is left, or `WRITE_YIELD_BYTES` have been written. In each case, the
     /// task is woken when it can continue.
     fn poll_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let mut written_bytes = 0;
-        while written_bytes < limits::WRITE_TURN_BYTES {
-            self.outgoing.collect(context);
+        while written_bytes < limits::WRITE_YIELD_BYTES {
+            self.outgoing.collect_pushes(context);
             if self.outgoing.is_empty() {
                 if self.is_unflushed {
                     self.is_unflushed =
@@ -191,21 +195,21 @@ impl Connection {
             }
             let written = match self.outgoing.only_replies() {
                 Some(replies) => {
-                    let some = replies.get(..limits::WRITE_TURN_BYTES).unwrap_or(replies);
+                    let some = replies.get(..limits::WRITE_YIELD_BYTES).unwrap_or(replies);
                     Pin::new(&mut self.stream).poll_write(context, some)?
                 }
                 None => {
                     if let Some(bytes) = self.max_unsent_bytes.take() {
                         self.stream.set_max_unsent_bytes(bytes);
                     }
-                    self.poll_write_pieces(context)?
+                    self.poll_write_slices(context)?
                 }
             };
             match written {
                 Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(count) => {
                     self.sent_bytes += u64::try_from(count).unwrap_or(0);
-                    self.outgoing.written(count);
+                    self.outgoing.advance(count);
                     self.is_unflushed = true;
                     written_bytes += count;
                 }
@@ -216,25 +220,25 @@ impl Connection {
         Ok(())
     }
 
-    fn poll_write_pieces(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn poll_write_slices(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut slices = [IoSlice::new(&[]); limits::WRITE_SLICES];
-        let used = self.outgoing.slices(&mut slices);
+        let used = self.outgoing.fill_slices(&mut slices);
         let pieces = slices.get(..used).unwrap_or_default();
         Pin::new(&mut self.stream).poll_write_vectored(context, pieces)
     }
 
-    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Turn>> {
-        let room = self.decoder.missing().clamp(self.chunk, limits::READ_CHUNK_MAX_BYTES);
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<IoEvent>> {
+        let room = self.decoder.missing_bytes().clamp(self.chunk, limits::READ_CHUNK_MAX_BYTES);
         let count = if room <= limits::SMALL_READ_BYTES {
-            self.decoder.give_back_above(room);
-            ready!(self.poll_read_little(context))?
+            self.decoder.release_excess(room);
+            ready!(self.poll_read_small(context))?
         } else {
-            let buffer = self.decoder.input_with_room(room);
+            let buffer = self.decoder.reserve_input(room);
             let read = pin!(self.stream.read_buf(buffer));
             ready!(read.poll(context))?
         };
         if count == 0 {
-            return Poll::Ready(Ok(Turn::Ended));
+            return Poll::Ready(Ok(IoEvent::Ended));
         }
         self.received_bytes += u64::try_from(count).unwrap_or(0);
         if count >= self.chunk {
@@ -242,10 +246,10 @@ impl Connection {
         } else if count < self.chunk / 4 {
             self.chunk = (self.chunk / 2).max(limits::READ_CHUNK_MIN_BYTES);
         }
-        Poll::Ready(Ok(Turn::Received))
+        Poll::Ready(Ok(IoEvent::Received))
     }
 
-    fn poll_read_little(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn poll_read_small(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut space = [const { MaybeUninit::uninit() }; limits::SMALL_READ_BYTES];
         let mut read = ReadBuf::uninit(&mut space);
         ready!(Pin::new(&mut self.stream).poll_read(context, &mut read))?;

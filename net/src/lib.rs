@@ -1,7 +1,7 @@
 //! Networking for SierraDB: RESP connections from clients, and links between nodes.
 //!
 //! [`Acceptor`] accepts clients up to a limit, and [`TlsAcceptor`] adds TLS. A [`Connection`] moves bytes between a socket
-//! and two buffers: the [`Decoder`], which parses requests, and [`Outgoing`], which holds replies and pushes that an
+//! and two buffers: the [`Decoder`], which parses requests, and [`OutputBuffer`], which holds replies and pushes that an
 //! [`Encoder`] has written as RESP2 or RESP3. An [`OutputBudget`] limits the output memory of all connections together.
 //!
 //! [`Links`] keeps one connection to each other node of a cluster.
@@ -23,17 +23,17 @@ mod resp;
 mod tls;
 
 pub use budget::{OutputBudget, OutputLease};
-pub use connection::{Connection, Reading, Turn};
+pub use connection::{Connection, IoEvent, ReadMode};
 pub use link::{
-    Call, ForeignNode, LinkOptions, LinkPort, Links, ProbeError, host_and_port, multiaddr,
+    ForeignDial, ForeignNode, LinkOptions, LinkPort, Links, ProbeError, host_and_port, multiaddr,
     socket_addr,
 };
 #[cfg(feature = "libp2p")]
-pub use link::{Finding, P2pOptions};
-pub use listener::{Acceptor, Client, ClientCounts, ClientPlace};
-pub use outgoing::{Outgoing, PushClosed, PushSender, Replies};
+pub use link::{MdnsMode, P2pOptions};
+pub use listener::{Acceptor, Client, ClientCounts, ClientSlot};
+pub use outgoing::{OutputBuffer, PushClosed, PushSender, ReplyWriter};
 pub use peeked::peek;
-pub use resp::{Access, Decoder, Dialect, Encoder, ProtocolError};
+pub use resp::{AuthState, Decoder, Dialect, Encoder, ProtocolError};
 #[cfg(feature = "fuzzing")]
 pub use tls::parse_certificates;
-pub use tls::{Pems, TlsAcceptor, TlsConnector, TlsError, TlsFiles, Validity};
+pub use tls::{PemFiles, TlsAcceptor, TlsConnector, TlsError, TlsFiles, Validity};

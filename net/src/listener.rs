@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::limits;
 
 /// The error that a client over the limit receives before it is disconnected.
-const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
+const MAX_CLIENTS_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// A listening socket with a limit of clients.
 pub struct Acceptor {
@@ -20,15 +20,15 @@ pub struct Acceptor {
     listener: Box<dyn Listener>,
     counts: Arc<ClientCounts>,
     /// Whether the warning about exhausted file descriptors has been logged.
-    is_told: AtomicBool,
+    has_warned: AtomicBool,
 }
 
 /// Counters of current and past clients, shared with the code that reports them.
 #[derive(Debug)]
 pub struct ClientCounts {
     max_clients: u32,
-    places: Arc<Semaphore>,
-    /// The number of open connections. It cannot be derived from the semaphore, because [`ClientCounts::drained`] also
+    slots: Arc<Semaphore>,
+    /// The number of open connections. It cannot be derived from the semaphore, because [`ClientCounts::wait_drained`] also
     /// acquires permits.
     open: AtomicUsize,
     accepted: AtomicU64,
@@ -42,17 +42,17 @@ pub struct Client {
     /// The client's address.
     pub peer: SocketAddr,
     /// The client's connection slot. Keep it for as long as the client is served.
-    pub place: ClientPlace,
+    pub slot: ClientSlot,
 }
 
 /// A slot within the client limit, released when dropped.
 #[derive(Debug)]
-pub struct ClientPlace {
+pub struct ClientSlot {
     counts: Arc<ClientCounts>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for ClientPlace {
+impl Drop for ClientSlot {
     fn drop(&mut self) {
         self.counts.open.fetch_sub(1, Ordering::Relaxed);
     }
@@ -64,34 +64,34 @@ impl Acceptor {
         let places = usize::try_from(max_clients).unwrap_or(usize::MAX);
         let counts = ClientCounts {
             max_clients,
-            places: Arc::new(Semaphore::new(places.min(Semaphore::MAX_PERMITS))),
+            slots: Arc::new(Semaphore::new(places.min(Semaphore::MAX_PERMITS))),
             open: AtomicUsize::new(0),
             accepted: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
         };
-        Self { io, listener, counts: Arc::new(counts), is_told: AtomicBool::new(false) }
+        Self { io, listener, counts: Arc::new(counts), has_warned: AtomicBool::new(false) }
     }
 
     /// Accepts the next client. A client over the limit receives an error and is disconnected, as is one that arrives
     /// while no file descriptor is free.
     ///
     /// Cancel-safe.
-    pub async fn next(&self) -> Client {
+    pub async fn accept(&self) -> Client {
         let counts = &self.counts;
         loop {
             let (mut stream, peer) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    self.refuse_without_files(&error).await;
+                    self.handle_accept_error(&error).await;
                     continue;
                 }
             };
-            match Arc::clone(&counts.places).try_acquire_owned() {
+            match Arc::clone(&counts.slots).try_acquire_owned() {
                 Ok(permit) => {
                     counts.accepted.fetch_add(1, Ordering::Relaxed);
                     counts.open.fetch_add(1, Ordering::Relaxed);
-                    let place = ClientPlace { counts: Arc::clone(counts), _permit: permit };
-                    return Client { stream, peer, place };
+                    let slot = ClientSlot { counts: Arc::clone(counts), _permit: permit };
+                    return Client { stream, peer, slot };
                 }
                 Err(_full) => {
                     counts.rejected.fetch_add(1, Ordering::Relaxed);
@@ -103,14 +103,15 @@ impl Acceptor {
 
     /// Handles a failed `accept`, which usually means that file descriptors ran out. If possible, sends the "max number
     /// of clients" error to the waiting client.
-    async fn refuse_without_files(&self, error: &NetError) {
-        if !self.is_told.swap(true, Ordering::Relaxed) {
+    async fn handle_accept_error(&self, error: &NetError) {
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 target: "sierradb",
                 "failed to accept a client connection ({error}); raise the open file limit (ulimit -n) or lower network.max_clients. This warning is logged only once"
             );
         }
-        if error.kind == NetErrorKind::Exhausted && self.listener.turn_away(REFUSAL).await {
+        if error.kind == NetErrorKind::Exhausted && self.listener.turn_away(MAX_CLIENTS_REPLY).await
+        {
             self.counts.rejected.fetch_add(1, Ordering::Relaxed);
         } else {
             self.io.sleep(limits::ACCEPT_PAUSE).await;
@@ -122,7 +123,7 @@ impl Acceptor {
         self.listener.local_addr()
     }
 
-    /// Returns the client counters, which outlive the acceptor. To shut down, drop the acceptor and await `drained`.
+    /// Returns the client counters, which outlive the acceptor. To shut down, drop the acceptor and await `wait_drained`.
     pub fn counts(&self) -> Arc<ClientCounts> {
         Arc::clone(&self.counts)
     }
@@ -145,9 +146,9 @@ impl ClientCounts {
     }
 
     /// Waits until all clients have disconnected.
-    pub async fn drained(&self) {
+    pub async fn wait_drained(&self) {
         // The semaphore is never closed, so this cannot fail.
-        drop(self.places.acquire_many(self.max_clients).await);
+        drop(self.slots.acquire_many(self.max_clients).await);
     }
 }
 
@@ -156,7 +157,7 @@ impl ClientCounts {
 fn refuse(stream: &mut dyn Stream) {
     let mut context = Context::from_waker(Waker::noop());
     let mut stream = Pin::new(stream);
-    if let Poll::Ready(Ok(_)) = stream.as_mut().poll_write(&mut context, REFUSAL) {
+    if let Poll::Ready(Ok(_)) = stream.as_mut().poll_write(&mut context, MAX_CLIENTS_REPLY) {
         drop(stream.as_mut().poll_shutdown(&mut context));
     }
 }

@@ -6,7 +6,7 @@
 //! not buffer its backlog. Except for a small allowance, the memory is leased from the [budget of all
 //! connections](OutputBudget).
 //!
-//! [`Outgoing`] belongs to the connection's task. Each subscription holds a [`PushSender`].
+//! [`OutputBuffer`] belongs to the connection's task. Each subscription holds a [`PushSender`].
 //!
 //! Invariants: `front_written` is below the length of the first frame, and every frame counts against the push budget
 //! until its last byte is written or it is discarded.
@@ -21,47 +21,47 @@ use bytes::{Buf, Bytes, BytesMut};
 use sierradb_io::MutantFlag;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::budget::{Allowance, OutputBudget, OutputLease};
+use crate::budget::{OutputBudget, OutputLease, ReplyQuota};
 use crate::limits;
 use crate::resp::{Dialect, Encoder};
 
 /// The unsent replies and pushes of a connection, owned by its task.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct OutputBuffer {
     replies: BytesMut,
     /// Limits the length of `replies`.
-    allowance: Allowance,
+    quota: ReplyQuota,
     /// Reply bytes written since `replies` was last empty.
     burst: usize,
     /// The size of the previous burst of replies, used to size the next buffer.
     last_burst: usize,
-    /// The push frames that `collect` has taken from the senders' queue and that are not yet fully written.
+    /// The push frames that `collect_pushes` has taken from the senders' queue and that are not yet fully written.
     frames: VecDeque<Frame>,
     /// Bytes of the first frame already written.
     front_written: usize,
-    /// The waker that is registered for the next push. Set only if the last `collect` found no frames.
+    /// The waker that is registered for the next push. Set only if the last `collect_pushes` found no frames.
     registered: Option<Waker>,
-    shared: Arc<Shared>,
+    shared: Arc<PushChannel>,
 }
 
 /// State shared between a connection and its push senders.
 #[derive(Debug)]
-struct Shared {
+struct PushChannel {
     /// The remaining capacity of the push queue, with one permit per byte.
     budget: Semaphore,
     /// The total size of the queued, unwritten push messages, including their per-message overhead.
     queued: AtomicUsize,
     /// Notified when `queued` reaches zero, and when a sender or the connection closes.
     drained: Notify,
-    /// Whether a subscription has queued a frame since the last `collect`. Set while the `waiting` mutex is locked.
-    has_news: AtomicBool,
+    /// Whether a subscription has queued a frame since the last `collect_pushes`. Set while the `waiting` mutex is locked.
+    has_new_frames: AtomicBool,
     /// Whether a subscription was closed, so that its frames must be discarded.
     has_closed: AtomicBool,
-    waiting: Mutex<Waiting>,
+    queue: Mutex<PushQueue>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct PushQueue {
     frames: VecDeque<Frame>,
     /// The waker of the connection's task, set while the task waits for a push frame.
     waker: Option<Waker>,
@@ -73,37 +73,37 @@ struct Frame {
     charge: u32,
     /// The reservation of output memory that this frame shares with the other frames in its batch.
     _lease: Option<Arc<OutputLease>>,
-    origin: Arc<Origin>,
+    origin: Arc<SenderState>,
 }
 
 /// State shared between a subscription and its frames.
 #[derive(Debug, Default)]
-struct Origin {
+struct SenderState {
     /// Set when the subscription closes.
-    is_void: AtomicBool,
+    is_closed: AtomicBool,
     /// The number of this subscription's frames that are queued but not fully written. Used only for metrics.
     unwritten: AtomicUsize,
 }
 
-impl Outgoing {
+impl OutputBuffer {
     /// Creates an empty buffer with its own budget.
     pub fn new() -> Self {
-        Self::within(OutputBudget::default())
+        Self::with_budget(OutputBudget::default())
     }
 
     /// Creates an empty buffer that leases its memory from `budget`.
-    pub fn within(budget: OutputBudget) -> Self {
-        let shared = Shared {
+    pub fn with_budget(budget: OutputBudget) -> Self {
+        let shared = PushChannel {
             budget: Semaphore::new(limits::PUSH_BUDGET_BYTES),
             queued: AtomicUsize::new(0),
             drained: Notify::new(),
-            has_news: AtomicBool::new(false),
+            has_new_frames: AtomicBool::new(false),
             has_closed: AtomicBool::new(false),
-            waiting: Mutex::default(),
+            queue: Mutex::default(),
         };
         Self {
             replies: BytesMut::new(),
-            allowance: Allowance::new(budget),
+            quota: ReplyQuota::new(budget),
             burst: 0,
             last_burst: 0,
             frames: VecDeque::new(),
@@ -120,13 +120,13 @@ impl Outgoing {
 
     /// Returns a writer for a batch of replies. Each reply must be exactly one RESP value.
     #[inline]
-    pub fn replies(&mut self) -> Replies<'_> {
+    pub fn replies(&mut self) -> ReplyWriter<'_> {
         // Preallocate slightly more than the last batch of replies used, because versions and sequences gain digits
         // over time.
-        let room = (self.last_burst + self.last_burst / 8).min(limits::REPLY_ROOM_MAX_BYTES);
-        // The dialect is a placeholder: `Replies::to` sets it for each reply.
-        let encoder = Encoder::with_room(&mut self.replies, Dialect::Resp2, room);
-        Replies { encoder, allowance: &mut self.allowance }
+        let room = (self.last_burst + self.last_burst / 8).min(limits::REPLY_PREALLOC_BYTES);
+        // The dialect is a placeholder: `ReplyWriter::encoder` sets it for each reply.
+        let encoder = Encoder::with_capacity(&mut self.replies, Dialect::Resp2, room);
+        ReplyWriter { encoder, allowance: &mut self.quota }
     }
 
     /// Bytes of replies not yet written.
@@ -137,7 +137,7 @@ impl Outgoing {
     /// Returns whether the connection should stop reading requests, because its unsent replies have reached the
     /// per-connection limit or exhausted the shared output budget.
     pub fn is_over_budget(&mut self) -> bool {
-        !self.allowance.covers(self.replies.len())
+        !self.quota.has_room(self.replies.len())
     }
 
     /// Creates a sender for the pushes of a new subscription.
@@ -147,27 +147,27 @@ impl Outgoing {
     }
 
     /// Returns the total size of this connection's unwritten push messages, including per-message overhead and messages
-    /// that `collect` has not picked up yet.
+    /// that `collect_pushes` has not picked up yet.
     pub fn waiting_push_bytes(&self) -> usize {
         self.shared.queued.load(Ordering::Acquire)
     }
 
     /// Takes new frames from the shared queue and discards those of closed subscriptions. If there are no frames,
-    /// registers `context` to be woken by the next push. Call this before [`slices`](Self::slices).
-    pub fn collect(&mut self, context: &Context<'_>) {
+    /// registers `context` to be woken by the next push. Call this before [`fill_slices`](Self::fill_slices).
+    pub fn collect_pushes(&mut self, context: &Context<'_>) {
         let current = context.waker();
         let is_known = self.registered.as_ref().is_some_and(|known| known.will_wake(current));
-        if is_known && !self.shared.has_news.load(Ordering::Acquire) {
+        if is_known && !self.shared.has_new_frames.load(Ordering::Acquire) {
             return; // fast path without the lock: there are no frames to take or discard
         }
-        let mut waiting = self.shared.waiting();
-        self.shared.has_news.store(false, Ordering::Release);
+        let mut waiting = self.shared.queue();
+        self.shared.has_new_frames.store(false, Ordering::Release);
         self.frames.append(&mut waiting.frames);
         waiting.waker = self.frames.is_empty().then(|| current.clone());
         self.registered.clone_from(&waiting.waker);
         drop(waiting);
         if self.shared.has_closed.swap(false, Ordering::AcqRel) {
-            self.discard_void();
+            self.discard_closed();
         }
     }
 
@@ -177,7 +177,7 @@ impl Outgoing {
     }
 
     /// Fills `slices` with the next bytes to write, in order, and returns the number of slices used.
-    pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+    pub fn fill_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let begun = self.frames.front().filter(|_| self.front_written > 0);
         let rest = begun.and_then(|frame| frame.bytes.get(self.front_written..));
         let replies = (!self.replies.is_empty()).then_some(self.replies.as_ref());
@@ -191,13 +191,13 @@ impl Outgoing {
         used
     }
 
-    /// Marks the first `count` bytes of [`slices`](Self::slices) as written.
+    /// Marks the first `count` bytes of [`fill_slices`](Self::fill_slices) as written.
     ///
     /// # Panics
     /// Panics if fewer bytes were pending.
-    pub fn written(&mut self, mut count: usize) {
+    pub fn advance(&mut self, mut count: usize) {
         if self.front_written > 0 {
-            count -= self.frame_written(count);
+            count -= self.advance_frame(count);
         }
         let replies = count.min(self.replies.len());
         self.replies.advance(replies);
@@ -208,21 +208,21 @@ impl Outgoing {
             self.replies = BytesMut::new();
             self.last_burst = std::mem::take(&mut self.burst);
         }
-        self.allowance.shrink_to(self.replies.len());
+        self.quota.shrink_to(self.replies.len());
         while count > 0 {
-            let taken = self.frame_written(count);
+            let taken = self.advance_frame(count);
             assert!(taken > 0, "{count} bytes more were written than there were");
             count -= taken;
         }
     }
 
-    /// Whether there is nothing to write. Ignores pushes sent since the last [`collect`](Self::collect).
+    /// Whether there is nothing to write. Ignores pushes sent since the last [`collect_pushes`](Self::collect_pushes).
     pub fn is_empty(&self) -> bool {
         self.replies.is_empty() && self.frames.is_empty()
     }
 
     /// Marks up to `count` bytes of the first push frame as written, and returns the number of bytes marked.
-    fn frame_written(&mut self, count: usize) -> usize {
+    fn advance_frame(&mut self, count: usize) -> usize {
         let Some(front) = self.frames.front() else { return 0 };
         let taken = count.min(front.bytes.len() - self.front_written);
         self.front_written += taken;
@@ -238,12 +238,12 @@ impl Outgoing {
 
     /// Discards the frames of closed subscriptions. A partly written frame is kept, because truncating it would corrupt
     /// the RESP stream.
-    fn discard_void(&mut self) {
+    fn discard_closed(&mut self) {
         let mut is_begun = self.front_written > 0;
         let shared = Arc::clone(&self.shared);
         self.frames.retain(|frame| {
             let keep =
-                std::mem::take(&mut is_begun) || !frame.origin.is_void.load(Ordering::Acquire);
+                std::mem::take(&mut is_begun) || !frame.origin.is_closed.load(Ordering::Acquire);
             if !keep {
                 shared.release(frame.charge);
             }
@@ -254,46 +254,46 @@ impl Outgoing {
 
 /// Writes several replies with one encoder, which is cheaper than one encoder per reply.
 #[derive(Debug)]
-pub struct Replies<'a> {
+pub struct ReplyWriter<'a> {
     encoder: Encoder<'a>,
-    allowance: &'a mut Allowance,
+    allowance: &'a mut ReplyQuota,
 }
 
-impl<'a> Replies<'a> {
+impl<'a> ReplyWriter<'a> {
     /// Returns the encoder for the next reply, set to `dialect`.
-    pub fn to(&mut self, dialect: Dialect) -> &mut Encoder<'a> {
+    pub fn encoder(&mut self, dialect: Dialect) -> &mut Encoder<'a> {
         self.encoder.set_dialect(dialect);
         &mut self.encoder
     }
 
     /// Keeps `lease`, the memory reservation for the reply that was just encoded, until that reply has been sent.
-    pub fn hold(&mut self, lease: OutputLease) {
+    pub fn hold_lease(&mut self, lease: OutputLease) {
         self.allowance.add(lease);
     }
 
-    /// Returns whether the unsent replies exceed their memory limit; see [`Outgoing::is_over_budget`].
+    /// Returns whether the unsent replies exceed their memory limit; see [`OutputBuffer::is_over_budget`].
     pub fn is_over_budget(&mut self) -> bool {
-        !self.allowance.covers(self.encoder.total_len())
+        !self.allowance.has_room(self.encoder.total_len())
     }
 }
 
-impl Default for Outgoing {
+impl Default for OutputBuffer {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Drop for Outgoing {
+impl Drop for OutputBuffer {
     fn drop(&mut self) {
         self.shared.budget.close();
-        self.shared.waiting().frames.clear();
+        self.shared.queue().frames.clear();
         self.shared.drained.notify_waiters();
     }
 }
 
-impl Shared {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+impl PushChannel {
+    fn queue(&self) -> MutexGuard<'_, PushQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn release(&self, charge: u32) {
@@ -313,8 +313,8 @@ pub struct PushClosed;
 /// Sends the push frames of one subscription to its connection.
 #[derive(Debug, Clone)]
 pub struct PushSender {
-    shared: Arc<Shared>,
-    origin: Arc<Origin>,
+    shared: Arc<PushChannel>,
+    origin: Arc<SenderState>,
     /// Deliberate bug: after this sender closes, pushes from other senders no longer wake the connection.
     pub leaves_no_waker: MutantFlag,
 }
@@ -334,20 +334,20 @@ impl PushSender {
     ///
     /// # Errors
     /// Fails with [`PushClosed`] if the subscription or connection is closed.
-    pub async fn room(&self) -> Result<(), PushClosed> {
+    pub async fn wait_for_room(&self) -> Result<(), PushClosed> {
         let place = self.shared.budget.acquire().await.map_err(|_closed| PushClosed)?;
         drop(place);
-        self.refuse_closed()
+        self.check_open()
     }
 
     /// Waits until the connection has written all pushes.
     ///
     /// # Errors
     /// Fails with [`PushClosed`] if the subscription or connection is closed.
-    pub async fn drained(&self) -> Result<(), PushClosed> {
+    pub async fn wait_drained(&self) -> Result<(), PushClosed> {
         loop {
             let drained = self.shared.drained.notified(); // register first, so no wake-up is missed
-            self.refuse_closed()?;
+            self.check_open()?;
             if self.shared.queued.load(Ordering::Acquire) == 0 {
                 return Ok(());
             }
@@ -378,13 +378,13 @@ impl PushSender {
         let places = self.shared.budget.acquire_many(charge).await;
         let places = places.map_err(|_closed| PushClosed)?;
         let origin = Arc::clone(&self.origin);
-        let mut waiting = self.shared.waiting();
-        self.refuse_closed()?; // under the lock: from `close` on, nothing enters the queue
+        let mut waiting = self.shared.queue();
+        self.check_open()?; // under the lock: from `close` on, nothing enters the queue
         let bytes = usize::try_from(charge).unwrap_or(usize::MAX);
         self.shared.queued.fetch_add(bytes, Ordering::AcqRel);
         origin.unwritten.fetch_add(1, Ordering::Relaxed);
         waiting.frames.push_back(Frame { bytes: frame, charge, _lease: lease, origin });
-        self.shared.has_news.store(true, Ordering::Release);
+        self.shared.has_new_frames.store(true, Ordering::Release);
         let waker = waiting.waker.take();
         drop(waiting);
         places.forget(); // given back when the frame is written or discarded
@@ -397,12 +397,12 @@ impl PushSender {
     /// Closes the sender. Its queued frames are discarded, except for a partly written frame, and later sends fail. If
     /// a reply is encoded after this call, no frame from this sender follows that reply.
     pub fn close(&self) {
-        let mut waiting = self.shared.waiting();
-        self.origin.is_void.store(true, Ordering::Release);
+        let mut waiting = self.shared.queue();
+        self.origin.is_closed.store(true, Ordering::Release);
         self.shared.has_closed.store(true, Ordering::Release);
-        // Make the next `collect` register a new waker, because the current waker is consumed below. Otherwise the
+        // Make the next `collect_pushes` register a new waker, because the current waker is consumed below. Otherwise the
         // connection would miss pushes from other senders.
-        self.shared.has_news.store(!self.leaves_no_waker.is_on(), Ordering::Release);
+        self.shared.has_new_frames.store(!self.leaves_no_waker.is_on(), Ordering::Release);
         let waker = waiting.waker.take();
         drop(waiting);
         self.shared.drained.notify_waiters();
@@ -415,15 +415,15 @@ impl PushSender {
     pub async fn closed(&self) {
         loop {
             let told = self.shared.drained.notified(); // register first, so no wake-up is missed
-            if self.refuse_closed().is_err() {
+            if self.check_open().is_err() {
                 return;
             }
             told.await;
         }
     }
 
-    fn refuse_closed(&self) -> Result<(), PushClosed> {
-        if self.origin.is_void.load(Ordering::Acquire) || self.shared.budget.is_closed() {
+    fn check_open(&self) -> Result<(), PushClosed> {
+        if self.origin.is_closed.load(Ordering::Acquire) || self.shared.budget.is_closed() {
             return Err(PushClosed);
         }
         Ok(())

@@ -14,15 +14,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 /// Fails if the read fails, or with `UnexpectedEof` if the stream is empty.
 pub async fn peek(mut stream: Box<dyn Stream>) -> io::Result<(u8, Box<dyn Stream>)> {
     let first = stream.read_u8().await?;
-    Ok((first, Box::new(Peeked { first: Some(first), stream })))
+    Ok((first, Box::new(PeekedStream { first: Some(first), stream })))
 }
 
-struct Peeked {
+struct PeekedStream {
     first: Option<u8>,
     stream: Box<dyn Stream>,
 }
 
-impl Stream for Peeked {
+impl Stream for PeekedStream {
     fn peer_addr(&self) -> SocketAddr {
         self.stream.peer_addr()
     }
@@ -44,7 +44,7 @@ impl Stream for Peeked {
     }
 }
 
-impl AsyncRead for Peeked {
+impl AsyncRead for PeekedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -58,7 +58,7 @@ impl AsyncRead for Peeked {
     }
 }
 
-impl AsyncWrite for Peeked {
+impl AsyncWrite for PeekedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

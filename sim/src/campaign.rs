@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 use sierradb_io::{Site, sim};
 
-use crate::config::{DiskSpec, Limits};
-use crate::lane::{disk, everything, group};
-use crate::modes::Modes;
+use crate::config::{DiskSpec, LimitMode};
+use crate::lane::{disk, everything, raft};
+use crate::modes::ModeCoverage;
 use crate::roles::RoleKind;
-use crate::roles::table::Form;
+use crate::roles::command_table::CommandForm;
 use crate::spec::RunSpec;
-use crate::swarm::Choices;
-use crate::violation::{Checked, Violation};
+use crate::swarm::Overrides;
+use crate::violation::{CheckResult, Violation};
 
 /// A kind of simulated system.
 #[derive(
@@ -57,9 +57,9 @@ pub struct Campaign {
     /// Number of threads.
     pub jobs: usize,
     /// How often each seed runs.
-    pub repeats: Repeats,
+    pub repeats: RepeatMode,
     /// Whether to stop at the first failure.
-    pub until: Until,
+    pub until: StopCondition,
     /// Names of the enabled deliberate bugs.
     pub mutants: BTreeSet<String>,
     /// Number of trace lines, including disk operations, to keep for a failing seed.
@@ -75,7 +75,7 @@ pub struct Campaign {
 
 /// How often each seed runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Repeats {
+pub enum RepeatMode {
     /// Each seed runs once.
     Once,
     /// Each seed runs twice, and both traces must be equal.
@@ -84,7 +84,7 @@ pub enum Repeats {
 
 /// The condition on which the simulator stops running a range of seeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Until {
+pub enum StopCondition {
     /// After the last seed.
     LastSeed,
     /// At the first failure.
@@ -104,15 +104,15 @@ pub struct Failure {
 
 /// Statistics of one or more runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct RunStats {
     /// Counters by name, such as `acks`.
     pub counts: BTreeMap<&'static str, u64>,
     /// How often each coverage mark (instrumented code location) was reached.
     pub marks: BTreeMap<Site, u64>,
     /// The commands, subcommands and options that were sent.
-    pub sent: BTreeSet<Form>,
+    pub sent: BTreeSet<CommandForm>,
     /// The promises that were tested in each mode.
-    pub modes: Modes,
+    pub modes: ModeCoverage,
 }
 
 /// The combined results of running a range of seeds.
@@ -125,9 +125,9 @@ pub struct Summary {
     /// Hit statistics for each coverage mark (instrumented code location).
     pub marks: BTreeMap<Site, MarkHits>,
     /// The commands, subcommands and options that were sent.
-    pub sent: BTreeSet<Form>,
+    pub sent: BTreeSet<CommandForm>,
     /// The promises that were tested in each mode.
-    pub modes: Modes,
+    pub modes: ModeCoverage,
     /// The failures, sorted by seed.
     pub failures: Vec<Failure>,
 }
@@ -145,7 +145,7 @@ pub struct MarkHits {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// The simulation's statistics, or the guarantee that it violated.
-    pub result: Checked<Tally>,
+    pub result: CheckResult<RunStats>,
     /// xxh3-128 hash of the trace; 0 after a panic.
     pub trace_hash: u128,
     /// The last lines of the trace, if requested.
@@ -154,14 +154,14 @@ pub struct Outcome {
 
 impl Campaign {
     /// Creates a campaign that runs each seed in the range twice, on two threads.
-    pub fn of(lane: Lane, first_seed: u64, next_seed: u64) -> Self {
+    pub fn new(lane: Lane, first_seed: u64, next_seed: u64) -> Self {
         Self {
             lane,
             first_seed,
             next_seed,
             jobs: 2,
-            repeats: Repeats::Twice,
-            until: Until::LastSeed,
+            repeats: RepeatMode::Twice,
+            until: StopCondition::LastSeed,
             mutants: BTreeSet::new(),
             trace_lines: 0,
             tick_ms: None,
@@ -172,22 +172,24 @@ impl Campaign {
 
     /// Generates the parameters of the whole-system simulation (`Lane::Everything`) for `seed`.
     pub fn spec(&self, seed: u64) -> RunSpec {
-        let mut spec =
-            RunSpec::draw_with(seed, &Choices { nodes: self.nodes, roles: self.roles.clone() });
+        let mut spec = RunSpec::generate_with(
+            seed,
+            &Overrides { nodes: self.nodes, roles: self.roles.clone() },
+        );
         spec.settings.tick_ms = self.tick_ms.unwrap_or(spec.settings.tick_ms);
         spec
     }
 
     /// Describes the settings generated from a seed: sizes, limits and the fault class.
-    pub fn settings(&self, seed: u64) -> String {
+    pub fn describe_settings(&self, seed: u64) -> String {
         let limits = match self.lane {
             Lane::Everything => self.spec(seed).machine.limits,
-            Lane::Disk | Lane::Replica | Lane::Members => Limits::of_small_lane(seed),
+            Lane::Disk | Lane::Replica | Lane::Members => LimitMode::for_small_lane(seed),
         };
         let settings = match self.lane {
             Lane::Disk => format!("{:?}", DiskSpec::new(seed, &self.mutants)),
-            Lane::Replica => format!("{:?}", group::spec(seed)),
-            Lane::Members => group::changes::settings(seed),
+            Lane::Replica => format!("{:?}", raft::generate_spec(seed)),
+            Lane::Members => raft::membership::describe_settings(seed),
             Lane::Everything => format!("{:?}", self.spec(seed).settings),
         };
         format!("{limits:?} limits, {settings}")
@@ -195,11 +197,11 @@ impl Campaign {
 
     /// Runs one seed once.
     pub fn run_seed(&self, seed: u64) -> Outcome {
-        let limits = Limits::of_small_lane(seed);
+        let limits = LimitMode::for_small_lane(seed);
         match self.lane {
-            Lane::Disk => limits.during(seed, || run_disk(seed, &self.mutants, self.trace_lines)),
-            Lane::Replica => limits.during(seed, || group::run(seed, &self.mutants)),
-            Lane::Members => limits.during(seed, || group::changes::run(seed, &self.mutants)),
+            Lane::Disk => limits.run_with(seed, || run_disk(seed, &self.mutants, self.trace_lines)),
+            Lane::Replica => limits.run_with(seed, || raft::run(seed, &self.mutants)),
+            Lane::Members => limits.run_with(seed, || raft::membership::run(seed, &self.mutants)),
             Lane::Everything => run_everything(&self.spec(seed), &self.mutants, self.trace_lines),
         }
     }
@@ -213,7 +215,7 @@ fn run_disk(seed: u64, mutants: &BTreeSet<String>, trace_lines: usize) -> Outcom
     }
     let spec = &spec;
     let body = move |host: sim::SimHost| async move {
-        let result = disk::run(host.clone(), spec).await.map(disk::Report::tally);
+        let result = disk::run(host.clone(), spec).await.map(disk::Report::into_stats);
         let trace = host.trace_lines().iter().map(trace_text).collect();
         Outcome { result, trace_hash: host.trace_hash(), trace }
     };
@@ -234,8 +236,8 @@ fn run_everything(spec: &RunSpec, mutants: &BTreeSet<String>, trace_lines: usize
     let result = match outcome.violation {
         Some((violation, _)) => Err(violation),
         None => {
-            let tally = outcome.report.tally();
-            Ok(Tally { modes: Modes::of(spec, &tally.counts), ..tally })
+            let tally = outcome.report.into_stats();
+            Ok(RunStats { modes: ModeCoverage::from_run(spec, &tally.counts), ..tally })
         }
     };
     Outcome { result, trace_hash: outcome.trace_hash, trace }
@@ -245,7 +247,7 @@ fn run_everything(spec: &RunSpec, mutants: &BTreeSet<String>, trace_lines: usize
 pub fn run_checked(seed: u64, campaign: &Campaign) -> Outcome {
     let run = || campaign.run_seed(seed);
     let first = run();
-    if campaign.repeats == Repeats::Twice {
+    if campaign.repeats == RepeatMode::Twice {
         let second = run();
         if first != second {
             let detail = format!("first {first:x?}, then {second:x?}");
@@ -270,7 +272,7 @@ pub fn run(campaign: &Campaign, done: &(dyn Fn() -> bool + Sync)) -> Summary {
             let outcome = run_checked(seed, campaign);
             let mut summary = summary.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
             summary.record(seed, outcome);
-            if campaign.until == Until::FirstFailure && !summary.failures.is_empty() {
+            if campaign.until == StopCondition::FirstFailure && !summary.failures.is_empty() {
                 is_over.store(true, Ordering::Relaxed);
             }
             if !done() {
@@ -278,7 +280,7 @@ pub fn run(campaign: &Campaign, done: &(dyn Fn() -> bool + Sync)) -> Summary {
             }
         }
     };
-    on_threads(campaign.jobs, &worker);
+    run_on_threads(campaign.jobs, &worker);
     let mut summary = summary.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
     summary.failures.sort_by_key(|failure| failure.seed);
     summary
@@ -294,7 +296,7 @@ impl Summary {
         }
     }
 
-    fn add(&mut self, tally: &Tally) {
+    fn add(&mut self, tally: &RunStats) {
         for (name, count) in &tally.counts {
             *self.counts.entry(name).or_default() += count;
         }
@@ -315,7 +317,7 @@ impl Summary {
 
 /// Returns the command that starts the simulator. Builds with deliberate bugs use a separate target directory, as in
 /// `cargo ci mutants`.
-pub fn command(mutants: &BTreeSet<String>) -> &'static str {
+pub fn sim_command(mutants: &BTreeSet<String>) -> &'static str {
     if mutants.is_empty() {
         "cargo run --release --package sim --"
     } else {
@@ -332,7 +334,7 @@ pub fn repro_line(campaign: &Campaign, failure: &Failure) -> String {
     let more: String = nodes.into_iter().chain(tick).chain(roles).chain(mutants).collect();
     format!(
         "REPRO: {command} run --lane {lane} --seeds {seed:#x}..{end:#x}{more}   # {signature}",
-        command = command(&campaign.mutants),
+        command = sim_command(&campaign.mutants),
         lane = campaign.lane,
         seed = failure.seed,
         end = failure.seed + 1,
@@ -340,8 +342,8 @@ pub fn repro_line(campaign: &Campaign, failure: &Failure) -> String {
     )
 }
 
-#[expect(clippy::disallowed_methods, reason = "runs share nothing; each is single-threaded inside")]
-fn on_threads(jobs: usize, worker: &(dyn Fn() + Sync)) {
+#[expect(clippy::disallowed_methods, reason = "runs are independent and single-threaded")]
+fn run_on_threads(jobs: usize, worker: &(dyn Fn() + Sync)) {
     std::thread::scope(|scope| {
         for _ in 1..jobs {
             scope.spawn(worker);

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
-use sierradb_io::sim::{Knobs, SectorWrites, Seeded, SimConfig, Survival};
+use sierradb_io::sim::{Knobs, Perturbation, SectorWrites, SimConfig, SurvivalRate};
 
 use crate::roles::pick;
-use crate::workload::generate::PlacesSize;
+use crate::workload::keyspace::KeyspaceSize;
 
 /// The class of disk faults that a run injects in addition to crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Trouble {
+pub enum FaultClass {
     /// No extra disk faults: only power losses, process kills, slow disks and unusual task schedules.
     Crashes,
     /// Index and checkpoint files are corrupted, truncated or removed while the host is down.
@@ -32,7 +32,7 @@ pub enum Trouble {
     Lying,
 }
 
-impl Trouble {
+impl FaultClass {
     /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
@@ -53,7 +53,7 @@ pub struct DiskSpec {
     /// The seed that generated these parameters.
     pub seed: u64,
     /// The class of faults injected in addition to crashes.
-    pub trouble: Trouble,
+    pub trouble: FaultClass,
     /// Number of boots. Each ends in a crash or a clean close.
     pub cycles: u32,
     /// Number of partitions.
@@ -101,7 +101,7 @@ pub const EARLY_MERGES: &[&str] = &["index.run_inputs", "secondary.fan_in"];
 
 /// Returns the tuning knobs to set to their minimum in simulations other than `Lane::Everything`. Three seeds out of
 /// four get [`EARLY_MERGES`]. Odd seeds get `replica.whole_piece`, which adds a step to replica repair.
-pub fn least_knobs(seed: u64) -> &'static [&'static str] {
+pub fn minimised_knobs(seed: u64) -> &'static [&'static str] {
     match (Prng::new(seed ^ 0x6d65_7267_6573).chance(3, 4), seed % 2 == 1) {
         (true, true) => &["index.run_inputs", "secondary.fan_in", "replica.whole_piece"],
         (true, false) => EARLY_MERGES,
@@ -113,7 +113,7 @@ pub fn least_knobs(seed: u64) -> &'static [&'static str] {
 /// Which of the product's constant limits (`knobs.rs` in each crate) a run lowers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Limits {
+pub enum LimitMode {
     /// All limits have their production values.
     #[default]
     Usual,
@@ -123,85 +123,89 @@ pub enum Limits {
     Least,
 }
 
-impl Limits {
+impl LimitMode {
     /// Chooses `Mixed` or `Least`, for the half of the runs whose machines vary `Io::knob`.
-    pub fn lowered(seed: u64) -> Self {
+    pub fn random_lowered(seed: u64) -> Self {
         if Prng::new(seed ^ 0x6c69_6d69_7473).chance(1, 2) { Self::Least } else { Self::Mixed }
     }
 
     /// Chooses the limits for a seed of a lane other than `everything`.
-    pub fn of_small_lane(seed: u64) -> Self {
-        if SimConfig::swarm(seed).knobs == Seeded::On { Self::lowered(seed) } else { Self::Usual }
+    pub fn for_small_lane(seed: u64) -> Self {
+        if SimConfig::swarm(seed).knobs == Perturbation::On {
+            Self::random_lowered(seed)
+        } else {
+            Self::Usual
+        }
     }
 
     /// Runs the simulation of `seed` with these limits.
-    pub fn during<T>(self, seed: u64, simulation: impl FnOnce() -> T) -> T {
+    pub fn run_with<T>(self, seed: u64, simulation: impl FnOnce() -> T) -> T {
         let knobs = match self {
             Self::Usual => Knobs::Usual,
             Self::Mixed => Knobs::Mixed(seed),
             Self::Least => Knobs::Least,
         };
-        knobs.during(simulation)
+        knobs.apply_during(simulation)
     }
 }
 
 impl DiskSpec {
     /// Generates the simulation parameters for `seed`, with the deliberate bugs named in `mutants` enabled.
     pub fn new(seed: u64, mutants: &BTreeSet<String>) -> Self {
-        let mut draw = Prng::new(seed ^ 0x6c61_6e65_0000_0001);
-        let trouble = match draw.below(100) {
-            0..37 => Trouble::Crashes,
-            37..40 | 93.. => Trouble::Lying,
-            40..53 => Trouble::Derived,
-            53..71 => Trouble::Errors,
-            71..79 => Trouble::Full,
-            79..91 => Trouble::Rot,
-            91..93 => Trouble::Garbage,
+        let mut rng = Prng::new(seed ^ 0x6c61_6e65_0000_0001);
+        let trouble = match rng.below(100) {
+            0..37 => FaultClass::Crashes,
+            37..40 | 93.. => FaultClass::Lying,
+            40..53 => FaultClass::Derived,
+            53..71 => FaultClass::Errors,
+            71..79 => FaultClass::Full,
+            79..91 => FaultClass::Rot,
+            91..93 => FaultClass::Garbage,
         };
-        let buckets = pick(&mut draw, &[1, 1, 2, 4]);
-        let partitions = buckets * pick(&mut draw, &[1, 2, 3]);
+        let buckets = pick(&mut rng, &[1, 1, 2, 4]);
+        let partitions = buckets * pick(&mut rng, &[1, 2, 3]);
         let mut machine = SimConfig::swarm(seed);
         machine.mutants = mutants.clone();
-        machine.least_knobs = least_knobs(seed);
+        machine.least_knobs = minimised_knobs(seed);
         machine.capacity_bytes = 1 << 30;
         // The checks add a sixth to a run of this lane, so only half of the runs have them.
         if !seed.is_multiple_of(2) {
             crate::reader::recompute::enable(&mut machine);
         }
         machine.survival = pick(
-            &mut draw,
+            &mut rng,
             &[
-                Survival::Drawn,
-                Survival::Permille(300),
-                Survival::Permille(600),
-                Survival::Permille(900),
+                SurvivalRate::Drawn,
+                SurvivalRate::Permille(300),
+                SurvivalRate::Permille(600),
+                SurvivalRate::Permille(900),
             ],
         );
-        if trouble == Trouble::Lying && draw.chance(7, 8) {
-            machine.survival = Survival::Permille(0);
+        if trouble == FaultClass::Lying && rng.chance(7, 8) {
+            machine.survival = SurvivalRate::Permille(0);
         }
         machine.sectors = match trouble {
-            Trouble::Garbage => SectorWrites::Torn,
+            FaultClass::Garbage => SectorWrites::Torn,
             _ => SectorWrites::Atomic,
         };
-        let (payload_bytes, events) = pick(&mut draw, &LOADS);
+        let (payload_bytes, events) = pick(&mut rng, &LOADS);
         let is_crowded = Prng::new(seed ^ 0x0063_726f_7764_6564).chance(1, 25);
         let mut spec = Self {
             seed,
             trouble,
-            cycles: pick(&mut draw, &[8, 16, 32]),
+            cycles: pick(&mut rng, &[8, 16, 32]),
             partitions,
             buckets,
-            segment_size_bytes: pick(&mut draw, segment_sizes(trouble)),
-            append_buffer_count: pick(&mut draw, &[2, 16, 1_000]),
-            is_zeroed: draw.chance(1, 2),
-            cache_capacity_bytes: pick(&mut draw, &[1 << 16, 1 << 20, 256 << 20]),
-            cache_block_bytes: pick(&mut draw, &[4 << 10, 4 << 10, 16 << 10, 64 << 10]),
-            write_threads: pick(&mut draw, &[1, 2]),
-            clients: pick(&mut draw, &[1, 3, 5, 10]),
-            operations: pick(&mut draw, &[2, 4, 9]),
-            keys: pick(&mut draw, &[1, 3, 8]),
-            streams: pick(&mut draw, &[1, 3]),
+            segment_size_bytes: pick(&mut rng, segment_sizes(trouble)),
+            append_buffer_count: pick(&mut rng, &[2, 16, 1_000]),
+            is_zeroed: rng.chance(1, 2),
+            cache_capacity_bytes: pick(&mut rng, &[1 << 16, 1 << 20, 256 << 20]),
+            cache_block_bytes: pick(&mut rng, &[4 << 10, 4 << 10, 16 << 10, 64 << 10]),
+            write_threads: pick(&mut rng, &[1, 2]),
+            clients: pick(&mut rng, &[1, 3, 5, 10]),
+            operations: pick(&mut rng, &[2, 4, 9]),
+            keys: pick(&mut rng, &[1, 3, 8]),
+            streams: pick(&mut rng, &[1, 3]),
             payload_bytes,
             events,
             is_crowded,
@@ -221,8 +225,8 @@ impl DiskSpec {
 
 impl DiskSpec {
     /// Returns the parameters for generating the run's keys, streams and events.
-    pub fn places(&self) -> PlacesSize {
-        PlacesSize {
+    pub fn keyspace_size(&self) -> KeyspaceSize {
+        KeyspaceSize {
             has_single_key: false,
             seed: self.seed,
             partitions: self.partitions,
@@ -237,25 +241,27 @@ impl DiskSpec {
 }
 
 /// Returns whether the simulation should write so many segments to one bucket that merged index files are merged again.
-fn has_many_segments(seed: u64, trouble: Trouble) -> bool {
-    let mut draw = Prng::new(seed ^ 0x0067_726f_776e);
+fn has_many_segments(seed: u64, trouble: FaultClass) -> bool {
+    let mut rng = Prng::new(seed ^ 0x0067_726f_776e);
     match trouble {
-        Trouble::Derived => draw.chance(1, 2),
-        Trouble::Crashes | Trouble::Errors | Trouble::Full | Trouble::Rot => draw.chance(1, 12),
-        Trouble::Garbage | Trouble::Lying => false,
+        FaultClass::Derived => rng.chance(1, 2),
+        FaultClass::Crashes | FaultClass::Errors | FaultClass::Full | FaultClass::Rot => {
+            rng.chance(1, 12)
+        }
+        FaultClass::Garbage | FaultClass::Lying => false,
     }
 }
 
-/// Returns the segment sizes to choose from. `Trouble::Lying` mostly gets large segments, because its check that
+/// Returns the segment sizes to choose from. `FaultClass::Lying` mostly gets large segments, because its check that
 /// recovery reports no events beyond the end of the log works only while no segment is sealed.
-fn segment_sizes(trouble: Trouble) -> &'static [u64] {
+fn segment_sizes(trouble: FaultClass) -> &'static [u64] {
     match trouble {
-        Trouble::Lying => &[64 << 10, 256 << 10, 256 << 10, 256 << 10],
-        Trouble::Crashes
-        | Trouble::Derived
-        | Trouble::Errors
-        | Trouble::Full
-        | Trouble::Rot
-        | Trouble::Garbage => &[64 << 10, 64 << 10, 64 << 10, 128 << 10, 256 << 10],
+        FaultClass::Lying => &[64 << 10, 256 << 10, 256 << 10, 256 << 10],
+        FaultClass::Crashes
+        | FaultClass::Derived
+        | FaultClass::Errors
+        | FaultClass::Full
+        | FaultClass::Rot
+        | FaultClass::Garbage => &[64 << 10, 64 << 10, 64 << 10, 128 << 10, 256 << 10],
     }
 }

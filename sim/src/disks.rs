@@ -1,7 +1,7 @@
 //! Combines the simulated disks of all servers into the one log that the checkers treat as durable.
 //!
 //! While a cluster has its initial members, that log consists of the bytes on which a majority of the replicas agree.
-//! Once members may change, it is the most up-to-date log of each bucket, and [`Members`] checks that each acknowledged
+//! Once members may change, it is the most up-to-date log of each bucket, and [`MemberHistory`] checks that each acknowledged
 //! event is on a quorum of the nodes that were voters at the time.
 
 use std::cell::{Cell, RefCell};
@@ -10,23 +10,23 @@ use std::path::Path;
 
 use sierradb_io::sim::{SimConfig, SimHost};
 
-use crate::oracle::members::{Members, machine_of};
-use crate::oracle::quorum::Durable;
-use crate::reader::{compacted, noted};
-use crate::violation::Checked;
+use crate::oracle::members::{MemberHistory, machine_of};
+use crate::oracle::quorum::DurableFiles;
+use crate::reader::{compacted, read_bucket_state};
+use crate::violation::CheckResult;
 
 /// The data directory of every server.
 pub const DIR: &str = "/data";
 
 /// A disk, or a combined view of several disks, from which checkers read the durable contents of files.
-pub trait Device {
+pub trait DurableView {
     /// Copies a file's durable bytes at `offset` into `buf`, padding with zeros past the end. Returns the file's
     /// length, or `None` if it does not exist.
     fn read_durable(&self, path: &Path, offset: u64, buf: &mut [u8]) -> Option<u64>;
 
     /// Returns whether durable frames may later be rolled back. A leader may replicate an entry to a majority and fail
     /// before committing it, and the next leader may then replace the entry.
-    fn may_take_back(&self) -> bool {
+    fn may_roll_back(&self) -> bool {
         false
     }
 
@@ -39,12 +39,12 @@ pub trait Device {
     ///
     /// # Errors
     /// Fails if the disks violate an invariant of membership changes.
-    fn refresh(&self) -> Checked<bool> {
+    fn refresh(&self) -> CheckResult<bool> {
         Ok(true)
     }
 }
 
-impl Device for SimHost {
+impl DurableView for SimHost {
     fn read_durable(&self, path: &Path, offset: u64, buf: &mut [u8]) -> Option<u64> {
         SimHost::read_durable(self, path, offset, buf)
     }
@@ -57,14 +57,14 @@ pub struct Disks {
     founders: RefCell<Vec<usize>>,
     /// The number of replicas of each bucket among the initial nodes.
     copies: Cell<usize>,
-    changes: RefCell<Option<Changes>>,
+    changes: RefCell<Option<MembershipTracker>>,
     /// Whether the checkers' log reads are suspended, because all servers are stopped for a restore or a recovery.
     is_frozen: Cell<bool>,
 }
 
 /// The model of a cluster whose members may change.
-struct Changes {
-    members: Members,
+struct MembershipTracker {
+    members: MemberHistory,
     buckets: u16,
     /// Maps each zero-based node number to the index of the machine that runs the node.
     nodes: BTreeMap<usize, usize>,
@@ -99,21 +99,21 @@ impl Disks {
     }
 
     /// Returns whether the database started with a single replica per bucket.
-    pub fn is_one(&self) -> bool {
+    pub fn is_unreplicated(&self) -> bool {
         self.copies.get() == 1
     }
 
     /// Returns the boot count if there is only one machine. Returns 0 for a cluster, because there an append in flight
     /// can still commit after any one machine restarts.
-    pub fn boots(&self) -> u64 {
+    pub fn boot_count(&self) -> u64 {
         match self.machines.as_slice() {
-            [only] => only.boots(),
+            [only] => only.boot_count(),
             _ => 0,
         }
     }
 
     /// Suspends or resumes the checkers' reads of the logs, around a restore or a recovery.
-    pub fn freeze(&self, is_frozen: bool) {
+    pub fn set_frozen(&self, is_frozen: bool) {
         self.is_frozen.set(is_frozen);
     }
 
@@ -122,21 +122,23 @@ impl Disks {
         *self.founders.borrow_mut() = vec![machine];
         *self.changes.borrow_mut() = None;
         self.copies.set(1);
-        self.freeze(false);
+        self.set_frozen(false);
     }
 
     /// Starts tracking membership changes. `first` holds the initial replica ids of each bucket.
-    pub fn expect_changes(&self, first: Vec<Vec<u64>>) {
+    pub fn track_membership(&self, first: Vec<Vec<u64>>) {
         let buckets = u16::try_from(first.len()).unwrap_or(u16::MAX);
-        let mut members = Members::new(DIR, first);
+        let mut members = MemberHistory::new(DIR, first);
         if let [only] = self.founders.borrow().as_slice()
             && let Some(host) = self.machines.get(*only)
         {
-            let inherited =
-                |bucket| noted(&Durable::new(host, DIR, bucket)).map_or(0, |it| it.members_index);
+            let inherited = |bucket| {
+                read_bucket_state(&DurableFiles::new(host, DIR, bucket))
+                    .map_or(0, |it| it.members_index)
+            };
             members.inherited = (0..buckets).map(inherited).collect();
         }
-        self.changes.borrow_mut().get_or_insert_with(|| Changes {
+        self.changes.borrow_mut().get_or_insert_with(|| MembershipTracker {
             buckets,
             members,
             nodes: self.founders.borrow().iter().copied().enumerate().collect(),
@@ -155,7 +157,7 @@ impl Disks {
     }
 
     /// Records that the disk of `machine` no longer belongs to a node.
-    pub fn forget(&self, machine: usize) {
+    pub fn forget_machine(&self, machine: usize) {
         if let Some(changes) = self.changes.borrow_mut().as_mut() {
             changes.nodes.retain(|_, it| *it != machine);
             changes.joining.remove(&machine);
@@ -172,7 +174,7 @@ impl Disks {
     }
 
     /// Calls `with` on the membership history. Returns `None` if membership changes are not being tracked.
-    pub fn members<T>(&self, with: impl FnOnce(&mut Members) -> T) -> Option<T> {
+    pub fn with_members<T>(&self, with: impl FnOnce(&mut MemberHistory) -> T) -> Option<T> {
         self.changes.borrow_mut().as_mut().map(|changes| with(&mut changes.members))
     }
 
@@ -180,12 +182,12 @@ impl Disks {
     ///
     /// # Errors
     /// Fails if too few voters have the event.
-    pub fn require_quorum(&self, place: (u16, u64), id: u128) -> Checked {
+    pub fn require_quorum(&self, place: (u16, u64), id: u128) -> CheckResult {
         if !self.refresh()? {
             return Ok(());
         }
         match self.changes.borrow_mut().as_mut() {
-            Some(Changes { members, hosts, .. }) => {
+            Some(MembershipTracker { members, hosts, .. }) => {
                 members.require_quorum(hosts, place, id, members.unsound)
             }
             None => Ok(()),
@@ -211,11 +213,11 @@ impl Disks {
     }
 }
 
-impl Changes {
-    fn refresh(&mut self, machines: &[SimHost]) -> Checked {
+impl MembershipTracker {
+    fn refresh(&mut self, machines: &[SimHost]) -> CheckResult {
         let mut changed = BTreeSet::new();
         for (number, host) in machines.iter().enumerate() {
-            let state = (host.completions(), host.boots(), host.is_up());
+            let state = (host.disk_op_count(), host.boot_count(), host.is_up());
             if self.seen.insert(number, state) == Some(state) {
                 continue;
             }
@@ -237,27 +239,28 @@ impl Changes {
                 (0..self.node_count).map(|node| host_of(node).unwrap_or_else(empty)).collect();
         }
         let has_changed = |node| self.nodes.get(&node).is_some_and(|it| changed.contains(it));
-        self.members.look_at(&self.hosts, |node| is_remapped || has_changed(node))
+        self.members.check_changed_disks(&self.hosts, |node| is_remapped || has_changed(node))
     }
 
     fn node_of(&self, host: &SimHost) -> Option<usize> {
-        let states = (0..self.buckets).filter_map(|bucket| noted(&Durable::new(host, DIR, bucket)));
+        let states = (0..self.buckets)
+            .filter_map(|bucket| read_bucket_state(&DurableFiles::new(host, DIR, bucket)));
         states.map(|state| state.replica).find(|replica| *replica != 0).map(machine_of)
     }
 }
 
-impl Device for Disks {
-    fn may_take_back(&self) -> bool {
+impl DurableView for Disks {
+    fn may_roll_back(&self) -> bool {
         self.machines.len() > 1
     }
 
     fn expanded_copy(&self, path: &Path) -> Option<Vec<u8>> {
         let expanded =
-            |it: &usize| compacted::expand(&self.machines.get(*it)?.durable_image(path)?);
+            |it: &usize| compacted::decompress(&self.machines.get(*it)?.durable_image(path)?);
         self.changes.borrow().is_none().then(|| self.founders.borrow().iter().find_map(expanded))?
     }
 
-    fn refresh(&self) -> Checked<bool> {
+    fn refresh(&self) -> CheckResult<bool> {
         if self.is_frozen.get() {
             return Ok(false);
         }

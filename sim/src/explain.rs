@@ -10,26 +10,26 @@ use crate::timeline::field;
 use crate::trace::Event;
 
 /// An explanation shows at most this many faults and restarts, plus at most this many other trace events.
-const MOST_EVENTS: usize = 20;
+const MAX_EVENTS: usize = 20;
 
 /// Selects the trace events that are relevant to a violation, in addition to faults and restarts.
 #[derive(Debug)]
-enum Topic {
+enum EventFilter {
     /// All trace events of the named simulated clients, such as `c2`.
     Actors(Vec<String>),
     /// The events whose kind starts with one of these prefixes.
     Kinds(&'static [&'static str]),
 }
 
-impl Topic {
-    fn of(checker: &str, run: &RunSpec) -> Self {
+impl EventFilter {
+    fn for_checker(checker: &str, run: &RunSpec) -> Self {
         // Each role runs as a client, whose number follows those of the ordinary clients.
         let roles = run.roles.iter().zip(run.clients.len() + 1..);
         let names: Vec<String> = roles
-            .filter(|(role, _)| checkers(role).contains(&checker))
+            .filter(|(role, _)| role_checkers(role).contains(&checker))
             .map(|(_, number)| format!("c{number}"))
             .collect();
-        if names.is_empty() { Self::Kinds(kinds(checker)) } else { Self::Actors(names) }
+        if names.is_empty() { Self::Kinds(relevant_kinds(checker)) } else { Self::Actors(names) }
     }
 
     fn includes(&self, event: &Event) -> bool {
@@ -41,7 +41,7 @@ impl Topic {
 }
 
 /// Returns the names of the checkers whose violations concern `role`.
-fn checkers(role: &Role) -> &'static [&'static str] {
+fn role_checkers(role: &Role) -> &'static [&'static str] {
     match role {
         Role::Commands(_) => &["commands"],
         Role::Users(_) => &["users", "rights", "sharing"],
@@ -59,7 +59,7 @@ fn checkers(role: &Role) -> &'static [&'static str] {
 
 /// Returns the prefixes of the trace event kinds that are relevant to `checker`. Used for checkers that are not tied to
 /// a `Role`.
-fn kinds(checker: &str) -> &'static [&'static str] {
+fn relevant_kinds(checker: &str) -> &'static [&'static str] {
     match checker {
         // These checkers compare a read's result with the stored data. The violation already describes the read, so no
         // trace events are needed.
@@ -82,35 +82,37 @@ fn is_fault(event: &Event) -> bool {
 
 /// Returns the most recent faults and `topic` events up to time `t_us`, oldest first, and the number of earlier events
 /// omitted.
-fn select<'a>(events: &'a [Event], topic: &Topic, t_us: u64) -> (Vec<&'a Event>, usize) {
+fn select_events<'a>(
+    events: &'a [Event],
+    topic: &EventFilter,
+    t_us: u64,
+) -> (Vec<&'a Event>, usize) {
     let (faults, others): (Vec<&Event>, Vec<&Event>) = events
         .iter()
         .filter(|event| event.t_us <= t_us && (is_fault(event) || topic.includes(event)))
         .partition(|event| is_fault(event));
     let count = faults.len() + others.len();
-    let mut shown: Vec<&Event> = [faults, others]
-        .into_iter()
-        .flat_map(|it| it.into_iter().rev().take(MOST_EVENTS))
-        .collect();
+    let mut shown: Vec<&Event> =
+        [faults, others].into_iter().flat_map(|it| it.into_iter().rev().take(MAX_EVENTS)).collect();
     shown.sort_by_key(|event| event.id);
     let omitted = count - shown.len();
     (shown, omitted)
 }
 
 /// Returns the lines that explain a failure, oldest event first.
-pub fn lines(repro: &Repro, outcome: &Outcome) -> Vec<String> {
+pub fn explain_failure(repro: &Repro, outcome: &Outcome) -> Vec<String> {
     let Some((violation, t_us)) = &outcome.violation else {
         return vec!["this run violates no promise".to_owned()];
     };
-    let topic = Topic::of(violation.checker(), &repro.run);
-    let (events, omitted) = select(&outcome.events, &topic, *t_us);
+    let topic = EventFilter::for_checker(violation.checker(), &repro.run);
+    let (events, omitted) = select_events(&outcome.events, &topic, *t_us);
     let mut lines = Vec::new();
     if omitted > 0 {
         lines.push(format!("({omitted} earlier events omitted; try `sim shrink` first)"));
     }
     lines.extend(events.into_iter().map(|event| {
         let Event { who, kind, fields, .. } = event;
-        let text = sentence(event).unwrap_or_else(|| format!("{who} {kind} {fields}"));
+        let text = describe_event(event).unwrap_or_else(|| format!("{who} {kind} {fields}"));
         format!("{:>9.3}s  {}", crate::cli::seconds(event.t_us), text.trim_end())
     }));
     lines.push(format!("{:>9.3}s  BROKEN {violation}", crate::cli::seconds(*t_us)));
@@ -121,7 +123,7 @@ pub fn lines(repro: &Repro, outcome: &Outcome) -> Vec<String> {
 }
 
 /// Describes an event in one sentence. Returns `None` for low-level trace events.
-pub fn sentence(event: &Event) -> Option<String> {
+pub fn describe_event(event: &Event) -> Option<String> {
     let who = &event.who;
     let get = |name| field(event, name).unwrap_or("?");
     Some(match event.kind.as_str() {
@@ -186,12 +188,12 @@ mod tests {
                 fields: String::new(),
             })
             .collect();
-        let ids = |topic: Topic| -> Vec<u64> {
-            select(&events, &topic, 100).0.iter().map(|event| event.id).collect()
+        let ids = |topic: EventFilter| -> Vec<u64> {
+            select_events(&events, &topic, 100).0.iter().map(|event| event.id).collect()
         };
-        assert_eq!(ids(Topic::Kinds(kinds("index-scan"))), [1]);
-        assert_eq!(ids(Topic::Actors(vec!["c2".to_owned()])), [1, 2]);
+        assert_eq!(ids(EventFilter::Kinds(relevant_kinds("index-scan"))), [1]);
+        assert_eq!(ids(EventFilter::Actors(vec!["c2".to_owned()])), [1, 2]);
         let expected: Vec<u64> = std::iter::once(1).chain(81..=100).collect();
-        assert_eq!(ids(Topic::Kinds(kinds("acked"))), expected);
+        assert_eq!(ids(EventFilter::Kinds(relevant_kinds("acked"))), expected);
     }
 }

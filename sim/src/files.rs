@@ -1,5 +1,5 @@
 //! Reads and writes the simulator's repros, traces and timelines on the real file system.
-#![expect(clippy::disallowed_methods, reason = "a tool for engineers reads and writes real files")]
+#![expect(clippy::disallowed_methods, reason = "repros and traces are real files")]
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails on any other I/O error.
-pub fn repros(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn list_repros(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -11,7 +11,7 @@ pub type StreamKey = (u16, String);
 
 /// The stream version that an append expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expected {
+pub enum VersionCheck {
     /// Any version.
     Any,
     /// The stream has at least one event.
@@ -22,7 +22,7 @@ pub enum Expected {
     Exact(u64),
 }
 
-impl Expected {
+impl VersionCheck {
     /// Returns whether a stream whose next version is `next` meets the expectation.
     pub fn is_met_by(self, next: u64) -> bool {
         match self {
@@ -36,13 +36,13 @@ impl Expected {
 
 /// One event of a submitted transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Draft {
+pub struct SubmittedEvent {
     /// Event id.
     pub id: u128,
     /// Stream id.
     pub stream: String,
     /// Expected stream version.
-    pub expected: Expected,
+    pub expected: VersionCheck,
     /// Event name.
     pub name: String,
     /// Nanoseconds since 1970; the server's choice if `None`.
@@ -63,12 +63,12 @@ pub struct Submission {
     /// Partition key.
     pub partition_key: u128,
     /// The transaction's events, in order.
-    pub events: Vec<Draft>,
+    pub events: Vec<SubmittedEvent>,
 }
 
 /// An event as observed by a client or read from a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct SeenEvent {
     /// Event id.
     pub id: u128,
     /// Partition.
@@ -97,7 +97,7 @@ pub struct Seen {
     pub is_erased: bool,
 }
 
-impl Seen {
+impl SeenEvent {
     /// Returns the event's partition and sequence.
     #[must_use]
     pub fn position(&self) -> (u16, u64) {
@@ -112,7 +112,7 @@ impl Seen {
 
     /// Returns the event without its payload, metadata and tags.
     #[must_use]
-    pub fn erased(self) -> Self {
+    pub fn into_erased(self) -> Self {
         Self {
             metadata: Bytes::new(),
             payload: Bytes::new(),
@@ -128,7 +128,7 @@ impl Seen {
         self == other
             || (self.is_removable()
                 && self.is_erased != other.is_erased
-                && self.clone().erased() == other.clone().erased())
+                && self.clone().into_erased() == other.clone().into_erased())
     }
 
     /// Returns whether this is a valid later copy of `earlier`: content may be erased, but may not reappear.
@@ -139,7 +139,7 @@ impl Seen {
 
 /// The reply to a successful append.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Acked {
+pub struct AppendAck {
     /// Sequences of the appended events.
     pub sequences: Range<u64>,
     /// Per event, in order: id, version, timestamp.
@@ -150,7 +150,7 @@ pub struct Acked {
 
 /// The reason why an append failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
+pub enum AppendFailure {
     /// A stream was not at the expected version.
     WrongVersion {
         /// The conflicting stream.

@@ -11,11 +11,11 @@ use crate::spec::RunSpec;
 
 /// The ids of the tested promises, for each mode that has occurred.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Modes(BTreeMap<String, BTreeSet<&'static str>>);
+pub struct ModeCoverage(BTreeMap<String, BTreeSet<&'static str>>);
 
-impl Modes {
+impl ModeCoverage {
     /// Returns the modes of one run, which ended with the counters `counts`.
-    pub fn of(spec: &RunSpec, counts: &BTreeMap<&'static str, u64>) -> Self {
+    pub fn from_run(spec: &RunSpec, counts: &BTreeMap<&'static str, u64>) -> Self {
         // A run that may lose events has no roles, so it would only add a gap to most promises.
         if !spec.is_lossless() {
             return Self::default();
@@ -52,7 +52,7 @@ impl Modes {
     }
 
     /// Returns the id of each promise that was not tested in some modes, with those modes.
-    pub fn untested(&self) -> impl Iterator<Item = (&'static str, Vec<&str>)> {
+    pub fn untested_promises(&self) -> impl Iterator<Item = (&'static str, Vec<&str>)> {
         PROMISES.iter().filter(|it| it.lanes.contains(&Lane::Everything)).filter_map(|promise| {
             let gaps = self.0.iter().filter(|(_, tested)| !tested.contains(promise.id));
             let gaps: Vec<_> = gaps.map(|(mode, _)| mode.as_str()).collect();
@@ -64,17 +64,17 @@ impl Modes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Trouble;
+    use crate::config::FaultClass;
 
     #[test]
     fn a_promise_is_reported_with_the_modes_that_never_tested_it() {
-        let mut spec = RunSpec::draw(0);
-        (spec.settings.trouble, spec.settings.is_new_database) = (Trouble::Crashes, false);
+        let mut spec = RunSpec::generate(0);
+        (spec.settings.trouble, spec.settings.is_new_database) = (FaultClass::Crashes, false);
         let mut counts = PROMISES.iter().map(|it| (it.counter, 1)).collect();
-        let mut modes = Modes::of(&spec, &counts);
+        let mut modes = ModeCoverage::from_run(&spec, &counts);
         spec.settings.is_new_database = true;
         counts.insert("users: denied", 0);
-        modes.add(&Modes::of(&spec, &counts));
-        assert_eq!(Vec::from_iter(modes.untested()), [("P24", vec!["a new database"])]);
+        modes.add(&ModeCoverage::from_run(&spec, &counts));
+        assert_eq!(Vec::from_iter(modes.untested_promises()), [("P24", vec!["a new database"])]);
     }
 }

@@ -9,28 +9,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use sierradb_io::sim::Pieces;
+use sierradb_io::sim::ChunkedStream;
 use sierradb_io::{ClusterLink, Listener, Net, NetError, NetErrorKind, NetFut, Prng, Stream};
 use turmoil::net::{TcpListener, TcpStream};
 
-use crate::link::filter::{Filtered, Losses};
+use crate::link::filter::{FilteredLink, MessageDrops};
 use crate::workload::session::PORT;
 
 /// A connection between two hosts.
-pub type WorldStream = Pieces<TcpStream>;
+pub type TurmoilStream = ChunkedStream<TcpStream>;
 
 /// Creates sockets on the turmoil host that runs the calling task.
 #[derive(Debug, Default)]
-pub struct WorldNet {
+pub struct TurmoilNet {
     seed: u64,
     chunk_bytes: u32,
     streams: AtomicU64,
     /// Set once the client port accepts connections.
     is_serving: Arc<AtomicBool>,
-    losses: Arc<Losses>,
+    losses: Arc<MessageDrops>,
 }
 
-impl WorldNet {
+impl TurmoilNet {
     /// Creates a network whose sockets read at most `chunk_bytes` at once. Zero means no limit.
     pub fn new(seed: u64, chunk_bytes: u32) -> Self {
         Self { seed, chunk_bytes, ..Self::default() }
@@ -38,29 +38,29 @@ impl WorldNet {
 
     /// Makes the network set `is_serving` once the client port accepts connections.
     #[must_use]
-    pub fn reporting_to(self, is_serving: Arc<AtomicBool>) -> Self {
+    pub fn with_serving_flag(self, is_serving: Arc<AtomicBool>) -> Self {
         Self { is_serving, ..self }
     }
 
     /// Makes the cluster link on this network lose the messages that `losses` selects.
     #[must_use]
-    pub fn losing(self, losses: Arc<Losses>) -> Self {
+    pub fn with_drops(self, losses: Arc<MessageDrops>) -> Self {
         Self { losses, ..self }
     }
 
-    fn wrap(&self, stream: TcpStream) -> io::Result<WorldStream> {
+    fn wrap(&self, stream: TcpStream) -> io::Result<TurmoilStream> {
         let (local, peer) = (stream.local_addr()?, stream.peer_addr()?);
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
-        let draw = Prng::new(self.seed ^ (number << 20) ^ 0x736f_636b);
+        let rng = Prng::new(self.seed ^ (number << 20) ^ 0x736f_636b);
         // Do not split writes: each becomes a message, and turmoil scans all queued messages on every send.
-        Ok(Pieces::new(stream, self.chunk_bytes, draw, local, peer).writing_whole())
+        Ok(ChunkedStream::new(stream, self.chunk_bytes, rng, local, peer).without_write_splits())
     }
 
     /// Connects to `host` and `port`. Simulated clients use this too.
     ///
     /// # Errors
     /// Fails if the connection cannot be established.
-    pub async fn dial(&self, host: &str, port: u16) -> Result<WorldStream, NetError> {
+    pub async fn dial(&self, host: &str, port: u16) -> Result<TurmoilStream, NetError> {
         let stream = TcpStream::connect((host, port)).await;
         let error = |error| net_error("connect", &format!("{host}:{port}"), &error);
         stream.and_then(|stream| self.wrap(stream)).map_err(error)
@@ -83,11 +83,12 @@ fn net_error(op: &'static str, addr: &str, error: &io::Error) -> NetError {
     NetError { op, addr: addr.to_owned(), kind, errno: None }
 }
 
-impl Net for WorldNet {
+impl Net for TurmoilNet {
     fn wrap_link(&self, link: Arc<dyn ClusterLink>) -> Arc<dyn ClusterLink> {
         let losses = Arc::clone(&self.losses);
-        let filter = move |_, class, body: Bytes| (!losses.takes(class, &body)).then_some(body);
-        Arc::new(Filtered { link, filter })
+        let filter =
+            move |_, class, body: Bytes| (!losses.should_drop(class, &body)).then_some(body);
+        Arc::new(FilteredLink { link, filter })
     }
 
     fn bind(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>> {
@@ -97,9 +98,9 @@ impl Net for WorldNet {
             let listener =
                 listener.map_err(|error| net_error("bind", &addr.to_string(), &error))?;
             let local = SocketAddr::new(addr.ip(), listener.local_addr().unwrap_or(addr).port());
-            let net =
-                Self::new(self.seed, self.chunk_bytes).reporting_to(Arc::clone(&self.is_serving));
-            Ok(Box::new(WorldListener { listener, local, net }) as Box<dyn Listener>)
+            let net = Self::new(self.seed, self.chunk_bytes)
+                .with_serving_flag(Arc::clone(&self.is_serving));
+            Ok(Box::new(TurmoilListener { listener, local, net }) as Box<dyn Listener>)
         })
     }
 
@@ -122,13 +123,13 @@ impl Net for WorldNet {
     }
 }
 
-struct WorldListener {
+struct TurmoilListener {
     listener: TcpListener,
     local: SocketAddr,
-    net: WorldNet,
+    net: TurmoilNet,
 }
 
-impl Listener for WorldListener {
+impl Listener for TurmoilListener {
     fn accept(&self) -> NetFut<'_, (Box<dyn Stream>, SocketAddr)> {
         Box::pin(async move {
             if self.local.port() == PORT {

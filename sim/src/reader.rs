@@ -16,10 +16,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::history::Seen;
+use crate::history::SeenEvent;
 
 /// A view of one bucket's files, such as their durable or cached contents.
-pub trait Image {
+pub trait BucketFiles {
     /// Copies a file's bytes at `offset` into `buf`, padding with zeros past the end. Returns the file's length, or
     /// `None` if it does not exist.
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64>;
@@ -41,7 +41,7 @@ pub struct StoredFrame {
     /// Length in bytes, including header and padding.
     pub len: u64,
     /// The events of a transaction frame; empty for other frames.
-    pub events: Vec<Seen>,
+    pub events: Vec<SeenEvent>,
     /// Whether the events are notes: internal records that servers write to a hidden partition.
     pub is_note: bool,
     /// The Raft term of the entry.
@@ -49,12 +49,12 @@ pub struct StoredFrame {
     /// The append time of a transaction, in nanoseconds since 1970; otherwise 0.
     pub append_time_ns: u64,
     /// The new membership, if the frame is a membership change.
-    pub change: Option<Arc<Change>>,
+    pub change: Option<Arc<Membership>>,
 }
 
 /// A bucket's membership, as set by a log entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Change {
+pub struct Membership {
     /// The entry's log index.
     pub index: u64,
     /// The entry's Raft term.
@@ -71,7 +71,7 @@ pub struct Change {
 
 /// Selected fields of a bucket's state file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Noted {
+pub struct BucketState {
     /// Id of the replica.
     pub replica: u64,
     /// Log index of the latest membership change.
@@ -80,7 +80,7 @@ pub struct Noted {
 
 /// The reason why no further frame can be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum StopReason {
     /// The next bytes are not a valid frame, and no later segment continues the log.
     Nothing,
     /// A frame or segment header with a valid checksum that is invalid at this position.
@@ -101,7 +101,7 @@ pub struct LogReader {
     /// The number of visible partitions, from the segment header.
     partitions: u64,
     /// The last membership change that was read.
-    change: Option<Arc<Change>>,
+    change: Option<Arc<Membership>>,
     /// The decompressed bytes of `segment`, if it is compacted.
     expanded: Option<Bytes>,
 }
@@ -123,51 +123,51 @@ const SALT: u16 = 0x13;
 /// Number of correction bytes that redaction writes into a frame so that its original checksum stays valid.
 const FIX_LEN: usize = 4;
 
-fn size(number: u64) -> usize {
+fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
 /// Consumes an unsigned LEB128 number from the front of `rest`.
-pub fn varint(rest: &mut &[u8]) -> Option<u64> {
+pub fn read_varint(rest: &mut &[u8]) -> Option<u64> {
     let bytes = rest.split_off(..=rest.iter().position(|byte| *byte < 0x80)?)?;
     Some(bytes.iter().rev().fold(0, |value, byte| (value << 7) | u64::from(byte & 0x7f)))
 }
 
-fn whole_file(image: &impl Image, name: &str) -> Option<Vec<u8>> {
-    let mut bytes = vec![0; size(image.read(name, 0, &mut [])?)];
+fn read_file(image: &impl BucketFiles, name: &str) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; to_usize(image.read(name, 0, &mut [])?)];
     image.read(name, 0, &mut bytes).map(|_| bytes)
 }
 
 /// Returns the content of `file` between `magic` and the trailing checksum, or `None` if either is wrong.
-fn unwrap_file<'a>(magic: &[u8], file: &'a [u8]) -> Option<&'a [u8]> {
+fn verified_content<'a>(magic: &[u8], file: &'a [u8]) -> Option<&'a [u8]> {
     let (covered, checksum) = file.split_last_chunk()?;
     covered.strip_prefix(magic).filter(|_| crc32c::crc32c(covered) == u32::from_le_bytes(*checksum))
 }
 
 /// Reads from a segment file, or from its `expanded` bytes.
-fn read(
-    image: &impl Image,
+fn read_segment(
+    image: &impl BucketFiles,
     file: &str,
     expanded: Option<&Bytes>,
     offset: u64,
     buf: &mut [u8],
 ) -> Option<u64> {
     let Some(bytes) = expanded else { return image.read(file, offset, buf) };
-    buf.copy_from_slice(bytes.get(size(offset)..size(offset) + buf.len())?);
+    buf.copy_from_slice(bytes.get(to_usize(offset)..to_usize(offset) + buf.len())?);
     Some(bytes.len() as u64)
 }
 
-fn le<const N: usize>(bytes: &[u8], at: usize) -> u64 {
+fn read_le<const N: usize>(bytes: &[u8], at: usize) -> u64 {
     let field = bytes.get(at..at + N).unwrap_or_default();
     field.iter().rev().fold(0, |value, byte| (value << 8) | u64::from(*byte))
 }
 
 fn le32(bytes: &[u8], at: usize) -> u32 {
-    u32::try_from(le::<4>(bytes, at)).unwrap_or_default()
+    u32::try_from(read_le::<4>(bytes, at)).unwrap_or_default()
 }
 
 fn le16(bytes: &[u8], at: usize) -> u16 {
-    u16::try_from(le::<2>(bytes, at)).unwrap_or_default()
+    u16::try_from(read_le::<2>(bytes, at)).unwrap_or_default()
 }
 
 fn crc(bytes: &[u8], from: usize, to: usize) -> u32 {
@@ -192,12 +192,12 @@ impl LogReader {
 
     /// Creates a reader at the start of segment `number`, without checking earlier segments. Returns `None` if the
     /// segment's header is unreadable.
-    pub fn at_segment(bucket: u16, image: &impl Image, number: u64) -> Option<Self> {
+    pub fn at_segment(bucket: u16, image: &impl BucketFiles, number: u64) -> Option<Self> {
         let mut header = [0; 64];
         image.read(&segment_name(number), 0, &mut header)?;
-        let (next_index, chain) = (le::<8>(&header, 24), le32(&header, 40));
+        let (next_index, chain) = (read_le::<8>(&header, 24), le32(&header, 40));
         let mut reader = Self { segment: number, next_index, term: 0, chain, ..Self::new(bucket) };
-        reader.enter(image, number).ok()?;
+        reader.enter_segment(image, number).ok()?;
         Some(reader)
     }
 
@@ -212,12 +212,12 @@ impl LogReader {
     }
 
     /// Returns the checksum of the last frame's header, which the next frame links to.
-    pub fn chain(&self) -> u32 {
+    pub fn chain_checksum(&self) -> u32 {
         self.chain
     }
 
     /// Returns the last membership change that was read.
-    pub fn change(&self) -> Option<&Arc<Change>> {
+    pub fn membership(&self) -> Option<&Arc<Membership>> {
         self.change.as_ref()
     }
 
@@ -230,28 +230,28 @@ impl LogReader {
     ///
     /// # Errors
     /// Fails if there is no valid next frame. The reader's position is then unchanged.
-    pub fn next_frame(&mut self, image: &impl Image) -> Result<StoredFrame, End> {
+    pub fn next_frame(&mut self, image: &impl BucketFiles) -> Result<StoredFrame, StopReason> {
         if self.offset == 0 {
-            self.enter(image, self.segment)?;
+            self.enter_segment(image, self.segment)?;
         }
-        match self.frame(image) {
-            Err(End::Nothing) if self.offset > HEADER_LEN || self.segment > 1 => {
+        match self.read_frame(image) {
+            Err(StopReason::Nothing) if self.offset > HEADER_LEN || self.segment > 1 => {
                 let before = self.clone();
                 let next = self.segment + 1;
-                let entered = self.enter(image, next).and_then(|()| self.frame(image));
+                let entered = self.enter_segment(image, next).and_then(|()| self.read_frame(image));
                 if entered.is_err() {
                     *self = before;
                 }
                 // If the next segment does not continue the log, the current segment may have been compacted while it
                 // was being read. Retry on its decompressed bytes.
-                if matches!(entered, Err(End::Wrong(_)))
+                if matches!(entered, Err(StopReason::Wrong(_)))
                     && self.expanded.is_none()
                     && let Some(expanded) = compacted::read(image, self.segment).or_else(|| {
                         image.expanded_copy(&segment_name(self.segment)).map(Bytes::from)
                     })
                 {
                     self.expanded = Some(expanded);
-                    return self.frame(image);
+                    return self.read_frame(image);
                 }
                 entered
             }
@@ -260,56 +260,58 @@ impl LogReader {
     }
 
     /// Checks the header of segment `number` and moves to its first frame.
-    fn enter(&mut self, image: &impl Image, number: u64) -> Result<(), End> {
+    fn enter_segment(&mut self, image: &impl BucketFiles, number: u64) -> Result<(), StopReason> {
         let mut header = [0; 64];
-        let len = image.read(&segment_name(number), 0, &mut header).ok_or(End::Nothing)?;
+        let len = image.read(&segment_name(number), 0, &mut header).ok_or(StopReason::Nothing)?;
         let expanded =
             header.starts_with(compacted::MAGIC).then(|| compacted::read(image, number)).flatten();
         header = expanded.as_ref().and_then(|it| it.first_chunk().copied()).unwrap_or(header);
         if len < HEADER_LEN || le32(&header, 60) != crc(&header, 0, 60) {
-            return Err(End::Nothing);
+            return Err(StopReason::Nothing);
         }
-        let wrong = |what: &str| Err(End::Wrong(format!("segment {number}: {what}")));
+        let wrong = |what: &str| Err(StopReason::Wrong(format!("segment {number}: {what}")));
         if header.get(..8) != Some(b"SIERRSEG") || le16(&header, 8) != 1 {
             return wrong("wrong magic or version");
         }
-        if le16(&header, 12) != self.group || le::<8>(&header, 16) != number {
+        if le16(&header, 12) != self.group || read_le::<8>(&header, 16) != number {
             return wrong("wrong group or segment number");
         }
-        if le::<8>(&header, 24) != self.next_index || le32(&header, 40) != self.chain {
+        if read_le::<8>(&header, 24) != self.next_index || le32(&header, 40) != self.chain {
             return wrong("it does not continue the previous segment");
         }
-        (self.segment, self.offset, self.partitions) = (number, HEADER_LEN, le::<4>(&header, 56));
+        (self.segment, self.offset, self.partitions) =
+            (number, HEADER_LEN, read_le::<4>(&header, 56));
         self.expanded = expanded;
         Ok(())
     }
 
-    fn frame(&mut self, image: &impl Image) -> Result<StoredFrame, End> {
+    fn read_frame(&mut self, image: &impl BucketFiles) -> Result<StoredFrame, StopReason> {
         let mut header = [0; FRAME_HEADER_LEN];
         let name = segment_name(self.segment);
-        let file_len = read(image, name.as_str(), self.expanded.as_ref(), self.offset, &mut header)
-            .ok_or(End::Nothing)?;
+        let file_len =
+            read_segment(image, name.as_str(), self.expanded.as_ref(), self.offset, &mut header)
+                .ok_or(StopReason::Nothing)?;
         if header.get(..4) != Some(b"SFR1") || le32(&header, 4) != crc(&header, 8, 64) {
-            return Err(End::Nothing);
+            return Err(StopReason::Nothing);
         }
-        let body_len = le::<4>(&header, 12);
+        let body_len = read_le::<4>(&header, 12);
         let padded = (body_len + 1).next_multiple_of(8);
         let len = 64 + padded;
         if self.offset + len > file_len {
-            return Err(End::Nothing);
+            return Err(StopReason::Nothing);
         }
         let mut body = vec![0; usize::try_from(padded).unwrap_or_default()];
-        read(image, name.as_str(), self.expanded.as_ref(), self.offset + 64, &mut body);
-        let body =
-            verified_body(image, (self.segment, self.offset), &header, body).ok_or(End::Nothing)?;
-        let (index, term) = (le::<8>(&header, 40), le::<8>(&header, 48));
+        read_segment(image, name.as_str(), self.expanded.as_ref(), self.offset + 64, &mut body);
+        let body = verified_body(image, (self.segment, self.offset), &header, body)
+            .ok_or(StopReason::Nothing)?;
+        let (index, term) = (read_le::<8>(&header, 40), read_le::<8>(&header, 48));
         if le32(&header, 16) != self.chain || index != self.next_index || term < self.term {
             let detail =
                 format!("frame {index} of term {term} cannot follow {}", self.next_index - 1);
-            return Err(End::Wrong(detail));
+            return Err(StopReason::Wrong(detail));
         }
-        let events = if header[62] == 2 { events(&header, &body)? } else { Vec::new() };
-        let change = (header[62] == 3).then(|| Arc::new(change(index, term, &body)));
+        let events = if header[62] == 2 { decode_events(&header, &body)? } else { Vec::new() };
+        let change = (header[62] == 3).then(|| Arc::new(decode_membership(index, term, &body)));
         self.change = change.clone().or(self.change.take());
         let frame = StoredFrame {
             segment: self.segment,
@@ -317,7 +319,7 @@ impl LogReader {
             len,
             is_note: events.first().is_some_and(|it| u64::from(it.partition) >= self.partitions),
             term,
-            append_time_ns: if events.is_empty() { 0 } else { le::<8>(&body, 16) },
+            append_time_ns: if events.is_empty() { 0 } else { read_le::<8>(&body, 16) },
             events,
             change,
         };
@@ -330,18 +332,18 @@ impl LogReader {
 /// Returns the unmasked body of the frame at `place` (segment and offset), or `None` if its padding or checksum is
 /// invalid.
 fn verified_body(
-    image: &impl Image,
+    image: &impl BucketFiles,
     place: (u64, u64),
     header: &[u8; FRAME_HEADER_LEN],
     mut body: Vec<u8>,
 ) -> Option<Bytes> {
-    let len = size(le::<4>(header, 12));
-    body.get(len..).filter(|pad| is_pad(pad))?;
+    let len = to_usize(read_le::<4>(header, 12));
+    body.get(len..).filter(|pad| is_valid_padding(pad))?;
     body.truncate(len);
     unmask(&mut body, header[61]);
     if crc(&body, 0, len) != le32(header, 8) {
         unmask(&mut body, header[61]);
-        journal::complete(image, place, &mut body)?;
+        journal::apply_patches(image, place, &mut body)?;
         unmask(&mut body, header[61]);
         (crc(&body, 0, len) == le32(header, 8)).then_some(())?;
     }
@@ -350,13 +352,17 @@ fn verified_body(
 
 /// Decodes the events of the frame `stored`, found at `place` (segment and offset). Returns `None` if the body is
 /// invalid. Does not verify the frame header.
-pub fn events_at(image: &impl Image, place: (u64, u64), stored: &[u8]) -> Option<Vec<Seen>> {
+pub fn events_at(
+    image: &impl BucketFiles,
+    place: (u64, u64),
+    stored: &[u8],
+) -> Option<Vec<SeenEvent>> {
     let (header, body) = stored.split_first_chunk()?;
-    events(header, &verified_body(image, place, header, body.to_vec())?).ok()
+    decode_events(header, &verified_body(image, place, header, body.to_vec())?).ok()
 }
 
 /// Returns the header checksum of the frame at `offset`, or `None` if no valid frame header starts there.
-pub fn frame_at(image: &impl Image, segment: u64, offset: u64) -> Option<u32> {
+pub fn checksum_at(image: &impl BucketFiles, segment: u64, offset: u64) -> Option<u32> {
     let mut header = [0; FRAME_HEADER_LEN];
     image.read(&segment_name(segment), offset, &mut header)?;
     let header_crc = le32(&header, 4);
@@ -365,33 +371,37 @@ pub fn frame_at(image: &impl Image, segment: u64, offset: u64) -> Option<u32> {
 }
 
 /// Reads the newest intact slot of the state file. Returns `None` if neither slot is intact.
-pub fn noted(image: &impl Image) -> Option<Noted> {
+pub fn read_bucket_state(image: &impl BucketFiles) -> Option<BucketState> {
     let slot = state_slot(image)?;
-    Some(Noted { replica: le::<8>(&slot, 48), members_index: le::<8>(&slot, 72) })
+    Some(BucketState { replica: read_le::<8>(&slot, 48), members_index: read_le::<8>(&slot, 72) })
 }
 
 /// Returns a bucket's initial voters from its state file, or `None` if the membership has changed since or the file
 /// lists no voters.
-pub fn first_voters(image: &impl Image) -> Option<Vec<u64>> {
-    let slot = state_slot(image).filter(|slot| le::<8>(slot, 72) <= 1)?;
-    let ids = (0..usize::from(*slot.get(104)?)).map(|nth| le::<8>(&slot, 112 + 8 * nth));
+pub fn first_voters(image: &impl BucketFiles) -> Option<Vec<u64>> {
+    let slot = state_slot(image).filter(|slot| read_le::<8>(slot, 72) <= 1)?;
+    let ids = (0..usize::from(*slot.get(104)?)).map(|nth| read_le::<8>(&slot, 112 + 8 * nth));
     Some(ids.collect()).filter(|ids: &Vec<u64>| !ids.is_empty())
 }
 
 /// Returns the newest intact copy of a bucket's state. The state file has two slots, each with one copy.
-fn state_slot(image: &impl Image) -> Option<Vec<u8>> {
+fn state_slot(image: &impl BucketFiles) -> Option<Vec<u8>> {
     let mut slots = vec![0; 2 * SLOT_LEN];
     image.read("state", 0, &mut slots)?;
     let holds =
         |slot: &&[u8]| slot.starts_with(b"SIERSTAT") && le32(slot, 4_092) == crc(slot, 0, 4_092);
-    slots.chunks(SLOT_LEN).filter(holds).max_by_key(|slot| le::<8>(slot, 16)).map(<[u8]>::to_vec)
+    slots
+        .chunks(SLOT_LEN)
+        .filter(holds)
+        .max_by_key(|slot| read_le::<8>(slot, 16))
+        .map(<[u8]>::to_vec)
 }
 
-fn change(index: u64, term: u64, body: &[u8]) -> Change {
+fn decode_membership(index: u64, term: u64, body: &[u8]) -> Membership {
     let [voters, learners] = [28, 30].map(|at| usize::from(le16(body, at)));
-    let ids = |range: Range<usize>| range.map(|nth| le::<8>(body, 32 + 8 * nth)).collect();
-    let (number, changed_voter) = (le::<4>(body, 24), le::<8>(body, 16));
-    Change {
+    let ids = |range: Range<usize>| range.map(|nth| read_le::<8>(body, 32 + 8 * nth)).collect();
+    let (number, changed_voter) = (read_le::<4>(body, 24), read_le::<8>(body, 16));
+    Membership {
         index,
         term,
         number,
@@ -407,7 +417,7 @@ pub fn segment_name(number: u64) -> String {
 }
 
 /// Returns whether the padding is valid: every byte must equal the padding's length.
-fn is_pad(pad: &[u8]) -> bool {
+fn is_valid_padding(pad: &[u8]) -> bool {
     pad.iter().all(|byte| usize::from(*byte) == pad.len())
 }
 
@@ -427,21 +437,21 @@ pub fn unmask(body: &mut [u8], mask: u8) {
 }
 
 /// Returns the bytes in `range`, or `None` if it is out of bounds.
-fn part(bytes: &Bytes, range: Range<usize>) -> Option<Bytes> {
+fn try_slice(bytes: &Bytes, range: Range<usize>) -> Option<Bytes> {
     (range.start <= range.end && range.end <= bytes.len()).then(|| bytes.slice(range))
 }
 
 /// Splits off the first `len` bytes.
-fn take(left: &mut Bytes, len: usize) -> Option<Bytes> {
+fn split_front(left: &mut Bytes, len: usize) -> Option<Bytes> {
     (len <= left.len()).then(|| left.split_to(len))
 }
 
 /// Parses an event's extensions into pairs of type code and value.
-fn entries(mut extensions: Bytes) -> Option<Vec<(u16, Bytes)>> {
+fn parse_extensions(mut extensions: Bytes) -> Option<Vec<(u16, Bytes)>> {
     let mut entries = Vec::new();
     while !extensions.is_empty() {
-        let head = take(&mut extensions, 4)?;
-        entries.push((le16(&head, 0), take(&mut extensions, le16(&head, 2).into())?));
+        let head = split_front(&mut extensions, 4)?;
+        entries.push((le16(&head, 0), split_front(&mut extensions, le16(&head, 2).into())?));
     }
     Some(entries)
 }
@@ -450,11 +460,11 @@ fn entries(mut extensions: Bytes) -> Option<Vec<(u16, Bytes)>> {
 /// checksum correction bytes were already located. These bytes are stored in the salt or, in an unsalted frame, at the
 /// end of the first redacted event.
 fn without_filler(
-    event: Seen,
+    event: SeenEvent,
     flags: u16,
     extensions: &[(u16, Bytes)],
     has_fix: &mut bool,
-) -> Result<Seen, End> {
+) -> Result<SeenEvent, StopReason> {
     let mut is_valid = flags & (REDACTED | COMPACTED) != COMPACTED;
     if flags & SALTED != 0 {
         is_valid &= !std::mem::replace(has_fix, true)
@@ -467,44 +477,44 @@ fn without_filler(
             && event.payload.starts_with(&vec![b'X'; event.payload.len().saturating_sub(fix_len)]);
     }
     if !is_valid {
-        return Err(End::Redaction(format!(
+        return Err(StopReason::Redaction(format!(
             "flags {flags} and {extensions:?} in {:.600}",
             format!("{event:?}")
         )));
     }
-    Ok(if event.is_erased { event.erased() } else { event })
+    Ok(if event.is_erased { event.into_erased() } else { event })
 }
 
-fn events(header: &[u8], body: &Bytes) -> Result<Vec<Seen>, End> {
-    let broken = || End::Wrong("a transaction whose events do not fill its body".to_owned());
-    let mut left = part(body, 24..body.len()).ok_or_else(broken)?;
+fn decode_events(header: &[u8], body: &Bytes) -> Result<Vec<SeenEvent>, StopReason> {
+    let broken = || StopReason::Wrong("a transaction whose events do not fill its body".to_owned());
+    let mut left = try_slice(body, 24..body.len()).ok_or_else(broken)?;
     let key =
         u128::from_be_bytes(body.get(..16).and_then(|k| k.try_into().ok()).ok_or_else(broken)?);
     let (mut events, mut has_fix) = (Vec::new(), false);
-    for nth in 0..le::<2>(header, 22) {
-        let fixed = take(&mut left, 46).ok_or_else(broken)?;
+    for nth in 0..read_le::<2>(header, 22) {
+        let fixed = split_front(&mut left, 46).ok_or_else(broken)?;
         let lens = [
-            le::<1>(&fixed, 42),
-            le::<1>(&fixed, 43),
-            le::<2>(&fixed, 40),
-            le::<4>(&fixed, 36),
-            le::<4>(&fixed, 32),
+            read_le::<1>(&fixed, 42),
+            read_le::<1>(&fixed, 43),
+            read_le::<2>(&fixed, 40),
+            read_le::<4>(&fixed, 36),
+            read_le::<4>(&fixed, 32),
         ];
         let [stream, name, extensions, metadata, payload] =
-            lens.map(|len| take(&mut left, usize::try_from(len).unwrap_or(usize::MAX)));
+            lens.map(|len| split_front(&mut left, usize::try_from(len).unwrap_or(usize::MAX)));
 
         let (flags, extensions) =
-            (le16(&fixed, 44), extensions.and_then(entries).ok_or_else(broken)?);
-        let event = Seen {
+            (le16(&fixed, 44), extensions.and_then(parse_extensions).ok_or_else(broken)?);
+        let event = SeenEvent {
             id: u128::from_be_bytes(
                 fixed.get(..16).and_then(|id| id.try_into().ok()).ok_or_else(broken)?,
             ),
             partition: le16(header, 20),
-            sequence: le::<8>(header, 24) + nth,
-            version: le::<8>(&fixed, 16),
+            sequence: read_le::<8>(header, 24) + nth,
+            version: read_le::<8>(&fixed, 16),
             partition_key: key,
             transaction_id: None,
-            timestamp_ns: le::<8>(&fixed, 24),
+            timestamp_ns: read_le::<8>(&fixed, 24),
             stream: stream.ok_or_else(broken)?,
             name: name.ok_or_else(broken)?,
             metadata: metadata.ok_or_else(broken)?,

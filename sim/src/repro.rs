@@ -25,12 +25,12 @@ pub struct Repro {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub note: String,
     /// The expected result of a replay.
-    pub expect: Expect,
+    pub expect: ExpectedResult,
     /// Names of the deliberate bugs to enable.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mutants: Vec<String>,
     /// The recorded violation.
-    pub violation: Broken,
+    pub violation: SavedViolation,
     /// Shrinking statistics, if the run was shrunk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shrunk: Option<ShrinkReport>,
@@ -43,7 +43,7 @@ pub struct Repro {
 /// The expected result of a replay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Expect {
+pub enum ExpectedResult {
     /// The replay must reproduce the violation.
     Violation,
     /// The replay must pass, because the bug has been fixed.
@@ -53,7 +53,7 @@ pub enum Expect {
 /// A violation in its serialised form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Broken {
+pub struct SavedViolation {
     /// The failed checker and its error code, such as `acked/lost`. A replay reproduces the failure if it fails with
     /// the same signature.
     pub signature: String,
@@ -107,9 +107,9 @@ impl Repro {
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             note: String::new(),
-            expect: Expect::Violation,
+            expect: ExpectedResult::Violation,
             mutants,
-            violation: Broken { signature, detail, t_us },
+            violation: SavedViolation { signature, detail, t_us },
             shrunk: None,
             trace_hash: format!("{:032x}", outcome.trace_hash),
             run,
@@ -120,7 +120,7 @@ impl Repro {
     ///
     /// # Errors
     /// Fails with a [`ReproError`] if the file is too long, malformed or invalid.
-    pub fn read(text: &[u8]) -> Result<Self, ReproError> {
+    pub fn parse(text: &[u8]) -> Result<Self, ReproError> {
         if text.len() > MAX_BYTES {
             return Err(ReproError::TooLong { len: text.len() });
         }
@@ -133,13 +133,13 @@ impl Repro {
     }
 
     /// Serialises the repro as JSON.
-    pub fn text(&self) -> String {
+    pub fn to_json(&self) -> String {
         // Serialisation can only fail on non-string map keys, and a repro has none.
         serde_json::to_string_pretty(self).unwrap_or_default() + "\n"
     }
 
     /// Returns a file name of eight hex digits, derived from the failure's signature.
-    pub fn name(&self) -> String {
+    pub fn file_name(&self) -> String {
         format!("{:08x}", xxh3_64(self.violation.signature.as_bytes()) >> 32)
     }
 
@@ -155,14 +155,14 @@ impl Repro {
 
     /// Replays this repro as a regression test, and describes any unexpected result. The simulation must pass with its
     /// deliberate bugs disabled, and reproduce the recorded violation with them enabled.
-    pub fn wrong(&self) -> Option<String> {
-        if self.expect == Expect::Clean || !self.mutants.is_empty() {
+    pub fn check_regression(&self) -> Option<String> {
+        if self.expect == ExpectedResult::Clean || !self.mutants.is_empty() {
             let outcome = everything::run(&self.run, &Options::default());
             if let Some((violation, _)) = outcome.violation {
                 return Some(format!("expected the run to pass, but found {violation}"));
             }
         }
-        if self.expect == Expect::Violation
+        if self.expect == ExpectedResult::Violation
             && (self.mutants.is_empty() || cfg!(feature = "mutants"))
         {
             let outcome = self.replay(false);
@@ -179,8 +179,8 @@ impl Repro {
         let signature =
             outcome.violation.as_ref().map(|(violation, _)| violation.signature.as_str());
         match self.expect {
-            Expect::Violation => signature == Some(self.violation.signature.as_str()),
-            Expect::Clean => signature.is_none(),
+            ExpectedResult::Violation => signature == Some(self.violation.signature.as_str()),
+            ExpectedResult::Clean => signature.is_none(),
         }
     }
 }

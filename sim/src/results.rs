@@ -83,7 +83,7 @@ impl Results {
 
     /// Records a range of seeds that ran without failures. If it continues the range already recorded for the same
     /// `Lane` and version, the two results are merged, so that a long range can run in parts.
-    pub fn ran(&mut self, campaign: &Campaign, summary: &Summary) {
+    pub fn record_campaign(&mut self, campaign: &Campaign, summary: &Summary) {
         let lane = campaign.lane;
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let ended_here = |it: &&CampaignResult| {
@@ -102,7 +102,7 @@ impl Results {
     }
 
     /// Records new verdicts for deliberate bugs, and drops the results of bugs that no longer exist.
-    pub fn judged(&mut self, verdicts: &[Verdict]) {
+    pub fn record_verdicts(&mut self, verdicts: &[Verdict]) {
         self.mutants.retain(|known| mutants::all().any(|listed| listed.name == known.name));
         for verdict in verdicts {
             let (seeds, signature) = verdict.killed.clone().unzip();
@@ -123,7 +123,7 @@ impl Results {
     }
 
     /// Returns the number of deliberate bugs that `checker` caught.
-    pub fn noticed_by(&self, checker: &str) -> usize {
+    pub fn count_caught_by(&self, checker: &str) -> usize {
         let is_by = |it: &&MutantResult| it.signature.split('/').next() == Some(checker);
         self.mutants.iter().filter(is_by).count()
     }
@@ -137,11 +137,11 @@ mod tests {
     fn campaigns_are_merged_only_if_their_seed_ranges_are_consecutive() {
         let mut results = Results::default();
         let mut run = |seeds: std::ops::Range<u64>| {
-            let campaign = Campaign::of(Lane::Disk, seeds.start, seeds.end);
+            let campaign = Campaign::new(Lane::Disk, seeds.start, seeds.end);
             let seeds = seeds.end - seeds.start;
             let summary =
                 Summary { seeds, counts: BTreeMap::from([("acks", 10)]), ..Summary::default() };
-            results.ran(&campaign, &summary);
+            results.record_campaign(&campaign, &summary);
             let [result] = results.campaigns.as_slice() else { panic!("one lane, one result") };
             (result.seeds, result.counts["acks"])
         };

@@ -4,12 +4,14 @@
 //! Each role is enabled in nearly half of the simulations (swarm testing). Its module has:
 //!
 //! - `Step`, which is plain data. The shrinker may remove any step, so a step does nothing if it does not apply.
-//! - `draw`, which generates one random [`Script`] for each actor of the role, and may add settings, machines and
+//! - `generate`, which creates one random [`Script`] for each actor of the role, and may add settings, machines and
 //!   faults to the simulation.
-//! - `play`, which executes a script in the actor's environment ([`Seat`]) and checks every result against the model.
+//! - `run`, which executes a script in the actor's environment ([`ActorEnv`]) and checks every result against the model.
 //! - `BUGS`, the deliberate bugs that its checks must catch.
 
+mod actor_env;
 mod backup;
+pub mod command_table;
 mod commands;
 mod console;
 mod files;
@@ -23,26 +25,24 @@ mod offline;
 mod order;
 pub(crate) mod reply;
 mod scratch;
-mod seat;
 mod service;
-pub mod table;
 mod users;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-pub use self::link::{Link, words};
+pub use self::actor_env::{ActorEnv, HaltGuard};
+pub use self::link::{Link, split_args};
 pub use self::monitor::run_script;
-pub use self::seat::{Halted, Seat};
 use crate::mutants::Mutant;
 use crate::spec::RunSpec;
-use crate::violation::{Checked, Violation};
+use crate::violation::{CheckResult, Violation};
 
 /// A script step and its earliest start time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Timed<T> {
+pub struct TimedStep<T> {
     /// Milliseconds since the run began.
     pub at_ms: u64,
     /// The step.
@@ -50,45 +50,46 @@ pub struct Timed<T> {
 }
 
 /// The steps that one simulated application or operator performs, in order.
-pub type Script<T> = Vec<Timed<T>>;
+pub type Script<T> = Vec<TimedStep<T>>;
 
 /// A script step that consists of an action and the seed for the action's random choices.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Seeded<A> {
+pub struct SeededAction<A> {
     action: A,
     seed: u64,
 }
 
 /// Builds a script from actions and their start times, giving each action a random seed.
-fn seeded<A>(draw: &mut Prng, timed: Vec<(u64, A)>) -> Script<Seeded<A>> {
-    let step = |(at_ms, action)| Timed { at_ms, step: Seeded { action, seed: draw.next_u64() } };
+fn seeded_script<A>(rng: &mut Prng, timed: Vec<(u64, A)>) -> Script<SeededAction<A>> {
+    let step =
+        |(at_ms, action)| TimedStep { at_ms, step: SeededAction { action, seed: rng.next_u64() } };
     timed.into_iter().map(step).collect()
 }
 
 /// Converts a number to an index or a length.
-fn narrow(number: u64) -> usize {
+fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
 /// Returns a random element of `items`, which must not be empty.
-pub(crate) fn pick<T: Clone>(draw: &mut Prng, items: &[T]) -> T {
-    draw.pick(items).cloned().expect("a choice has items")
+pub(crate) fn pick<T: Clone>(rng: &mut Prng, items: &[T]) -> T {
+    rng.pick(items).cloned().expect("the list is not empty")
 }
 
 /// Returns `choices`, or in a quarter of the runs only one to three of them. A role that mixes all its steps seldom
 /// builds up an extreme state, because they undo each other. `name` separates this draw from those for other lists.
-fn focus<T: Clone>(spec: &RunSpec, name: &str, choices: &[T]) -> Vec<T> {
-    let mut draw = Prng::new(xxh3_64_with_seed(name.as_bytes(), spec.seed));
-    if draw.chance(3, 4) {
+fn random_subset<T: Clone>(spec: &RunSpec, name: &str, choices: &[T]) -> Vec<T> {
+    let mut rng = Prng::new(xxh3_64_with_seed(name.as_bytes(), spec.seed));
+    if rng.chance(3, 4) {
         return choices.to_vec();
     }
-    (0..draw.between(1, 3)).filter_map(|_| draw.pick(choices).cloned()).collect()
+    (0..rng.between(1, 3)).filter_map(|_| rng.pick(choices).cloned()).collect()
 }
 
 impl Violation {
     /// Adds the request or step that caused the violation to its detail.
-    pub(crate) fn during(self, context: impl std::fmt::Display) -> Self {
+    pub(crate) fn with_context(self, context: impl std::fmt::Display) -> Self {
         Self { detail: format!("{context}: {}", self.detail), ..self }
     }
 }
@@ -118,9 +119,9 @@ macro_rules! roles {
         impl RoleKind {
             const ALL: &[Self] = &[$(Self::$name),*];
 
-            fn draw(self, draw: &mut Prng, spec: &mut RunSpec) -> Vec<Role> {
+            fn generate(self, draw: &mut Prng, spec: &mut RunSpec) -> Vec<Role> {
                 match self {
-                    $(Self::$name => $module::draw(draw, spec).into_iter().map(Role::$name).collect(),)*
+                    $(Self::$name => $module::generate(draw, spec).into_iter().map(Role::$name).collect(),)*
                 }
             }
         }
@@ -150,8 +151,8 @@ macro_rules! roles {
             ///
             /// # Errors
             /// Fails with the first violation that the actor finds.
-            pub async fn play(&self, seat: &Seat) -> Checked {
-                match self { $(Self::$name(script) => Box::pin($module::play(seat, script)).await,)* }
+            pub async fn run(&self, env: &ActorEnv) -> CheckResult {
+                match self { $(Self::$name(script) => Box::pin($module::run(env, script)).await,)* }
             }
         }
 
@@ -194,19 +195,19 @@ roles! {
 ///
 /// Adds none if the simulation's faults can destroy the only copy of an event, because the roles could then not predict
 /// their results exactly.
-pub fn draw(spec: &mut RunSpec, only: Option<&[RoleKind]>) {
+pub fn add_roles(spec: &mut RunSpec, only: Option<&[RoleKind]>) {
     if !spec.is_lossless() {
         return;
     }
-    let mut draw = Prng::new(spec.seed ^ 0x0066_6577);
-    let few: Vec<_> = (0..draw.between(1, 2)).map(|_| pick(&mut draw, RoleKind::ALL)).collect();
-    let single = find::draw_single_key(spec, only);
-    let only = single.as_deref().or(only).or(draw.chance(1, 5).then_some(&few));
+    let mut rng = Prng::new(spec.seed ^ 0x0066_6577);
+    let few: Vec<_> = (0..rng.between(1, 2)).map(|_| pick(&mut rng, RoleKind::ALL)).collect();
+    let single = find::choose_single_key(spec, only);
+    let only = single.as_deref().or(only).or(rng.chance(1, 5).then_some(&few));
     for kind in RoleKind::ALL {
-        let mut draw = Prng::new(spec.seed ^ xxh3_64(kind.to_string().as_bytes()));
-        let is_drawn = draw.chance(1, 2);
+        let mut rng = Prng::new(spec.seed ^ xxh3_64(kind.to_string().as_bytes()));
+        let is_drawn = rng.chance(1, 2);
         if only.map_or(is_drawn, |only| only.contains(kind)) {
-            let actors = kind.draw(&mut draw, spec);
+            let actors = kind.generate(&mut rng, spec);
             spec.roles.extend(actors);
         }
     }

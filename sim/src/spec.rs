@@ -5,20 +5,21 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::sim::{
-    ClockConfig, DeadTasks, Latency, Metadata, SectorWrites, Seeded, SimConfig, Survival, Yields,
+    ClockConfig, Latency, MetadataOrder, Perturbation, SectorWrites, SimConfig, SurvivalRate,
+    TaskCleanup, YieldRate,
 };
 
-use crate::config::{Limits, Trouble};
-use crate::nemesis::act::Scheduled;
+use crate::config::{FaultClass, LimitMode};
+use crate::nemesis::act::ScheduledAct;
 use crate::roles::Role;
-use crate::workload::generate::PlacesSize;
+use crate::workload::keyspace::KeyspaceSize;
 use crate::workload::plan::{ClientPlan, Request};
 
 /// The setting that selects the part of a stream id from which the default partition key is derived.
 pub const KEY_RULE: &str = "partition.key_rule";
 
 /// The setting that decides how long a trim can be undone.
-pub const GRACE: &str = "trim.grace_ms";
+pub const TRIM_GRACE: &str = "trim.grace_ms";
 
 /// The setting that turns compression on.
 pub const COMPRESS_AFTER: &str = "segment.compress_after_ms";
@@ -40,7 +41,7 @@ pub struct RunSpec {
     /// The plan of each client.
     pub clients: Vec<ClientPlan>,
     /// The fault schedule.
-    pub nemesis: Vec<Scheduled>,
+    pub nemesis: Vec<ScheduledAct>,
     /// The plans of the operators and other roles.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<Role>,
@@ -51,7 +52,7 @@ pub struct RunSpec {
 #[serde(deny_unknown_fields)]
 pub struct Settings {
     /// The class of disk faults, which also determines the errors that checkers accept.
-    pub trouble: Trouble,
+    pub trouble: FaultClass,
     /// Duration of the fault phase.
     pub faults_ms: u64,
     /// Duration of one simulation step.
@@ -81,10 +82,10 @@ pub struct Settings {
     /// Maximum number of streams per key.
     pub streams: u32,
     /// Initial number of servers. More than one form a cluster.
-    #[serde(default = "one")]
+    #[serde(default = "default_nodes")]
     pub nodes: u8,
     /// The replication factor, capped at the number of servers.
-    #[serde(default = "three")]
+    #[serde(default = "default_factor")]
     pub factor: u8,
     /// Number of spare machines. They run no server until a role starts one.
     #[serde(default)]
@@ -112,11 +113,11 @@ pub struct Settings {
     pub login: Option<(String, String)>,
 }
 
-fn one() -> u8 {
+fn default_nodes() -> u8 {
     1
 }
 
-fn three() -> u8 {
+fn default_factor() -> u8 {
     3
 }
 
@@ -145,7 +146,7 @@ pub struct Machine {
     /// Whether internal tunables get unusual values.
     pub has_knobs: bool,
     /// Which constant limits are lowered.
-    pub limits: Limits,
+    pub limits: LimitMode,
     /// Whether tasks that call fsync run on the same thread as all other tasks.
     pub shares_thread: bool,
     /// Clock drift in parts per million.
@@ -169,7 +170,7 @@ impl Default for Machine {
             yield_one_in: 0,
             has_chaos: false,
             has_knobs: false,
-            limits: Limits::Usual,
+            limits: LimitMode::Usual,
             shares_thread: true,
             drift_ppm: 0,
             offset_ms: 0,
@@ -187,22 +188,22 @@ const DISK_BYTES: u64 = 1 << 30;
 impl Machine {
     /// Returns the `SimConfig` for simulated host `number`.
     pub fn config(&self, number: u64) -> SimConfig {
-        let seeded = |is_on: bool| if is_on { Seeded::On } else { Seeded::Off };
+        let seeded = |is_on: bool| if is_on { Perturbation::On } else { Perturbation::Off };
         let [base_us, per_mib_us, tail_us] = self.latency_us.unwrap_or_default();
         SimConfig {
             host: number,
             sector_bytes: if self.has_large_sectors { 4096 } else { 512 },
             sectors: if self.tears_sectors { SectorWrites::Torn } else { SectorWrites::Atomic },
-            metadata: if self.is_loose { Metadata::Loose } else { Metadata::Journal },
-            survival: self.survival_permille.map_or(Survival::Drawn, Survival::Permille),
+            metadata: if self.is_loose { MetadataOrder::Loose } else { MetadataOrder::Journal },
+            survival: self.survival_permille.map_or(SurvivalRate::Drawn, SurvivalRate::Permille),
             capacity_bytes: DISK_BYTES,
             latency: self.latency_us.map(|_| Latency { base_us, per_mib_us, tail_us }),
             yields: match self.yield_one_in {
-                0 => Yields::Never,
-                count => Yields::OneIn(count),
+                0 => YieldRate::Never,
+                count => YieldRate::OneIn(count),
             },
             cache_miss_permille: self.cache_miss_permille,
-            dead_tasks: DeadTasks::Hold,
+            dead_tasks: TaskCleanup::Hold,
             dedicated_stall_one_in: self.stall_one_in,
             syncs_share_thread: self.shares_thread,
             chaos: seeded(self.has_chaos),
@@ -245,7 +246,7 @@ impl RunSpec {
         let mut longest_act_ms = 0;
         let mut latest_act_ms = 0;
         for it in &self.nemesis {
-            longest_act_ms = longest_act_ms.max(it.act.lasts_ms());
+            longest_act_ms = longest_act_ms.max(it.act.duration_ms());
             latest_act_ms = latest_act_ms.max(it.at_ms);
         }
         let bytes: u64 = steps()
@@ -315,9 +316,11 @@ impl RunSpec {
     /// Whether no fault of this run can destroy acknowledged events.
     pub fn is_lossless(&self) -> bool {
         match self.settings.trouble {
-            Trouble::Rot => self.settings.factor.min(self.settings.nodes) > 1,
-            Trouble::Garbage | Trouble::Lying => false,
-            Trouble::Crashes | Trouble::Derived | Trouble::Errors | Trouble::Full => true,
+            FaultClass::Rot => self.settings.factor.min(self.settings.nodes) > 1,
+            FaultClass::Garbage | FaultClass::Lying => false,
+            FaultClass::Crashes | FaultClass::Derived | FaultClass::Errors | FaultClass::Full => {
+                true
+            }
         }
     }
 
@@ -351,7 +354,7 @@ impl RunSpec {
     /// How long a trim can be undone.
     #[must_use]
     pub fn grace_ms(&self) -> u64 {
-        self.settings.extra.get(GRACE).and_then(|it| it.parse().ok()).unwrap_or(86_400_000)
+        self.settings.extra.get(TRIM_GRACE).and_then(|it| it.parse().ok()).unwrap_or(86_400_000)
     }
 
     /// Returns whether the run has the role `users`, and the database is new or gets `ACL SHARE` from that role.
@@ -384,8 +387,8 @@ impl RunSpec {
     }
 
     /// Returns the parameters for generating the run's keys and streams.
-    pub fn places(&self) -> PlacesSize {
-        PlacesSize {
+    pub fn keyspace_size(&self) -> KeyspaceSize {
+        KeyspaceSize {
             seed: self.seed,
             partitions: self.settings.partitions,
             keys: self.settings.keys,

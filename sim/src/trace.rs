@@ -55,7 +55,7 @@ impl std::fmt::Display for Event {
 
 /// Whether a trace stores its events in addition to their hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Keep {
+pub enum TraceMode {
     /// Only the hash.
     Hash,
     /// Every event.
@@ -66,7 +66,7 @@ pub enum Keep {
 pub struct Trace {
     hash: Xxh3,
     count: u64,
-    keep: Keep,
+    keep: TraceMode,
     events: Vec<Event>,
 }
 
@@ -78,7 +78,7 @@ impl std::fmt::Debug for Trace {
 
 impl Trace {
     /// Creates an empty trace.
-    pub fn new(keep: Keep) -> Self {
+    pub fn new(keep: TraceMode) -> Self {
         Self { hash: Xxh3::new(), count: 0, keep, events: Vec::new() }
     }
 
@@ -92,7 +92,7 @@ impl Trace {
             self.hash.update(name.as_bytes());
             self.hash.update(&value.to_le_bytes());
         }
-        if self.keep == Keep::Events {
+        if self.keep == TraceMode::Events {
             let fields: Vec<String> =
                 fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
             let (who, kind, fields) = (who.name(), kind.to_owned(), fields.join(" "));
@@ -102,7 +102,7 @@ impl Trace {
 
     /// Records a network message that was in flight from `sent_us` to `t_us`. Messages are recorded only on request,
     /// and are not hashed.
-    pub fn message(&mut self, sent_us: u64, t_us: u64, from: Actor, to: Actor, bytes: u64) {
+    pub fn record_message(&mut self, sent_us: u64, t_us: u64, from: Actor, to: Actor, bytes: u64) {
         let fields = format!("to={} sent_us={sent_us} bytes={bytes}", to.name());
         let (who, kind) = (from.name(), "net.message".to_owned());
         self.events.push(Event { id: 0, t_us, who, kind, fields });
@@ -119,7 +119,7 @@ impl Trace {
     }
 
     /// Returns the stored events merged with the hosts' traces, sorted by time and renumbered.
-    pub fn with_hosts(&self, hosts: &[Vec<TraceLine>]) -> Vec<Event> {
+    pub fn merge_host_traces(&self, hosts: &[Vec<TraceLine>]) -> Vec<Event> {
         let mut events = self.events.clone();
         for (lines, number) in hosts.iter().zip(0..) {
             let who = Actor::Node(number).name();

@@ -13,7 +13,7 @@ pub struct Violation {
 }
 
 /// The result of a check, or of a step that makes checks and returns a `T`.
-pub type Checked<T = ()> = Result<T, Violation>;
+pub type CheckResult<T = ()> = Result<T, Violation>;
 
 impl Violation {
     /// Creates a violation with the signature `checker/code`.
@@ -37,6 +37,11 @@ impl fmt::Display for Violation {
 ///
 /// # Errors
 /// Fails if `holds` is false.
-pub fn require(holds: bool, checker: &str, code: &str, detail: impl FnOnce() -> String) -> Checked {
+pub fn require(
+    holds: bool,
+    checker: &str,
+    code: &str,
+    detail: impl FnOnce() -> String,
+) -> CheckResult {
     if holds { Ok(()) } else { Err(Violation::new(checker, code, detail())) }
 }

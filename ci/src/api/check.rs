@@ -13,10 +13,10 @@ const RELEASED: &str = "ci/released-api.txt";
 const HEADER: &str = "# The public API of the last release. `cargo ci api --release` writes this file; do not edit it.";
 
 /// The crates that applications depend on. Their whole public API is stable.
-const PROMISED: [&str; 2] = ["sierradb", "sierradb-client"];
+const STABLE_CRATES: [&str; 2] = ["sierradb", "sierradb-client"];
 
-/// The crates whose items are stable only if they are reachable from a crate in `PROMISED`.
-const SUPPORTING: [&str; 2] = ["sierradb-protocol", "sierradb-io"];
+/// The crates whose items are stable only if they are reachable from a crate in `STABLE_CRATES`.
+const SUPPORTING_CRATES: [&str; 2] = ["sierradb-protocol", "sierradb-io"];
 
 /// Options of `cargo ci api`.
 #[derive(Default, clap::Args)]
@@ -29,8 +29,8 @@ pub(crate) struct Options {
 /// Fails if the current public API would break a program that compiles against the last release.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     println!("--- checking the public API against {RELEASED}");
-    let crates = rustdoc::describe_packages(root, &[PROMISED, SUPPORTING].concat())?;
-    let today = listing::list(&crates, PROMISED.len());
+    let crates = rustdoc::describe_packages(root, &[STABLE_CRATES, SUPPORTING_CRATES].concat())?;
+    let today = listing::list(&crates, STABLE_CRATES.len());
     let path = root.join(RELEASED);
     let text = std::fs::read_to_string(&path).map_err(Failure::file(&path))?;
     let released: BTreeSet<String> =

@@ -4,7 +4,9 @@
 //! That is why an exhaustive enum has one line with all its variants, and a struct whose fields are all public has one
 //! with all its fields: a further variant or field changes that line.
 
-use super::signature::{Printer, definition, each, get, is, short_name, tagged, text};
+use super::signature::{
+    Printer, array_field, bool_field, definition, enum_variant, get, short_name, text,
+};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +57,7 @@ pub(super) fn list(crates: &[Value], promised: usize) -> BTreeSet<String> {
 }
 
 fn is_exhaustive(item: &Value) -> bool {
-    !each(item, "attrs").iter().any(|it| it.to_string().contains("non_exhaustive"))
+    !array_field(item, "attrs").iter().any(|it| it.to_string().contains("non_exhaustive"))
 }
 
 impl<'a> Lister<'a> {
@@ -85,16 +87,17 @@ impl<'a> Lister<'a> {
         exporter: usize,
         is_promised: bool,
     ) {
-        for id in each(tagged(get(module, "inner")).1, "items") {
+        for id in array_field(enum_variant(get(module, "inner")).1, "items") {
             let item = self.item(home, id);
-            let (id, path) = match tagged(get(item, "inner")) {
-                ("use", it) if is(it, "is_glob") => (get(it, "id"), path.to_owned()),
+            let (id, path) = match enum_variant(get(item, "inner")) {
+                ("use", it) if bool_field(it, "is_glob") => (get(it, "id"), path.to_owned()),
                 ("use", it) => (get(it, "id"), format!("{path}::{}", text(it, "name"))),
                 _ => (id, format!("{path}::{}", text(item, "name"))),
             };
             let key = self.resolve(home, id);
             let target = key.map(|(home, id)| (home, self.item(home, &id.into())));
-            if let Some(module) = target.filter(|it| tagged(get(it.1, "inner")).0 == "module") {
+            if let Some(module) = target.filter(|it| enum_variant(get(it.1, "inner")).0 == "module")
+            {
                 self.walk(module, &path, exporter, is_promised);
                 continue;
             }
@@ -121,7 +124,7 @@ impl<'a> Lister<'a> {
 
     fn list_item(&mut self, (home, id): Key) {
         let item = self.item(home, &id.into());
-        let (kind, inner) = tagged(get(item, "inner"));
+        let (kind, inner) = enum_variant(get(item, "inner"));
         // A signature can mention a type that has no public path.
         let unnamed = || vec![short_name(&definition(self.description(home), &id.into()))];
         for path in self.paths.get(&(home, id)).cloned().unwrap_or_else(unnamed) {
@@ -132,8 +135,10 @@ impl<'a> Lister<'a> {
                 "trait" => self.list_trait(home, &path, inner),
                 _ => {}
             }
-            for id in each(inner, "impls").iter().chain(each(inner, "implementations")) {
-                let block = tagged(get(self.item(home, id), "inner")).1;
+            for id in
+                array_field(inner, "impls").iter().chain(array_field(inner, "implementations"))
+            {
+                let block = enum_variant(get(self.item(home, id), "inner")).1;
                 let implementor = block.pointer("/for/resolved_path/id");
                 // Implementations for our own types are listed under the type, if it is reachable.
                 if kind != "trait" || implementor.and_then(|id| self.resolve(home, id)).is_none() {
@@ -145,7 +150,7 @@ impl<'a> Lister<'a> {
 
     /// Adds the declaration of an item. `block` is the enclosing `impl` block, if any.
     fn declare(&mut self, home: usize, path: &str, item: &'a Value, block: Option<&'a Value>) {
-        let (kind, inner) = tagged(get(item, "inner"));
+        let (kind, inner) = enum_variant(get(item, "inner"));
         self.add(home, path, |printer| {
             printer.own_type = block.map(|block| get(block, "for"));
             let outer = block.map(|block| printer.generics(block)).unwrap_or_default();
@@ -154,25 +159,25 @@ impl<'a> Lister<'a> {
                 "struct_field" => format!("field: {}", printer.ty(inner)),
                 _ => {
                     let generics = printer.generics(inner);
-                    let bounds = printer.bounded(each(inner, "bounds"));
+                    let bounds = printer.bounds_suffix(array_field(inner, "bounds"));
                     format!("{kind}{generics}{bounds}{}", printer.suffix(" ", get(inner, "type")))
                 }
             };
             if outer.is_empty() { declaration } else { format!("{declaration}, in impl{outer}") }
         });
-        if is(get(inner, "header"), "is_const") {
+        if bool_field(get(inner, "header"), "is_const") {
             self.lines.insert(format!("{path} is const"));
         }
     }
 
     /// Lists the fields of a struct or of a variant.
     fn list_fields(&mut self, home: usize, path: &str, item: &'a Value) {
-        let kind = get(tagged(get(item, "inner")).1, "kind");
-        let (shape, content) = tagged(kind);
+        let kind = get(enum_variant(get(item, "inner")).1, "kind");
+        let (shape, content) = enum_variant(kind);
         let (ids, brackets) = match shape {
-            "tuple" => (each(kind, shape), ["(", ")"]),
-            _ if content.is_null() => (each(kind, shape), ["no fields", ""]),
-            _ => (each(content, "fields"), ["{ ", " }"]),
+            "tuple" => (array_field(kind, shape), ["(", ")"]),
+            _ if content.is_null() => (array_field(kind, shape), ["no fields", ""]),
+            _ => (array_field(content, "fields"), ["{ ", " }"]),
         };
         let mut names = Vec::new();
         // In rustdoc's JSON, a private tuple field has a null id.
@@ -181,7 +186,10 @@ impl<'a> Lister<'a> {
             names.push(text(field, "name"));
             self.declare(home, &format!("{path}::{}", text(field, "name")), field, None);
         }
-        if is_exhaustive(item) && names.len() == ids.len() && !is(content, "has_stripped_fields") {
+        if is_exhaustive(item)
+            && names.len() == ids.len()
+            && !bool_field(content, "has_stripped_fields")
+        {
             names.sort_unstable();
             let [open, close] = brackets;
             self.lines.insert(format!("{path} has exactly {open}{}{close}", names.join(", ")));
@@ -190,7 +198,7 @@ impl<'a> Lister<'a> {
 
     fn list_variants(&mut self, home: usize, path: &str, item: &'a Value) {
         let mut names = Vec::new();
-        for id in each(tagged(get(item, "inner")).1, "variants") {
+        for id in array_field(enum_variant(get(item, "inner")).1, "variants") {
             let variant = self.item(home, id);
             let path = format!("{path}::{}", text(variant, "name"));
             let number = variant.pointer("/inner/variant/discriminant/value");
@@ -205,15 +213,15 @@ impl<'a> Lister<'a> {
     }
 
     fn list_trait(&mut self, home: usize, path: &str, inner: &'a Value) {
-        if is(inner, "is_dyn_compatible") {
+        if bool_field(inner, "is_dyn_compatible") {
             self.lines.insert(format!("{path} is dyn compatible"));
         }
-        for id in each(inner, "items") {
+        for id in array_field(inner, "items") {
             let member = self.item(home, id);
             let path = format!("{path}::{}", text(member, "name"));
             self.declare(home, &path, member, None);
-            let has_default = match tagged(get(member, "inner")) {
-                ("function", it) => is(it, "has_body"),
+            let has_default = match enum_variant(get(member, "inner")) {
+                ("function", it) => bool_field(it, "has_body"),
                 ("assoc_const", it) => !get(it, "value").is_null(),
                 (_, it) => !get(it, "type").is_null(),
             };
@@ -224,7 +232,8 @@ impl<'a> Lister<'a> {
     }
 
     fn list_impl(&mut self, home: usize, path: &str, block: &'a Value) {
-        let members: Vec<_> = each(block, "items").iter().map(|id| self.item(home, id)).collect();
+        let members: Vec<_> =
+            array_field(block, "items").iter().map(|id| self.item(home, id)).collect();
         let implemented = get(block, "trait");
         if implemented.is_null() {
             for member in members {
@@ -236,7 +245,10 @@ impl<'a> Lister<'a> {
         let name = short_name(&definition(self.description(home), get(implemented, "id")));
         // Skip blanket implementations, because the impls that are listed imply them.
         let is_implied = !get(block, "blanket_impl").is_null();
-        if is_implied || is(block, "is_negative") || UNSTABLE_TRAITS.contains(&name.as_str()) {
+        if is_implied
+            || bool_field(block, "is_negative")
+            || UNSTABLE_TRAITS.contains(&name.as_str())
+        {
             return;
         }
         self.add(home, path, |printer| {
@@ -244,7 +256,7 @@ impl<'a> Lister<'a> {
             let (generics, name) = (printer.generics(block), printer.path(implemented));
             let mut line = format!("impl{generics} {name} for {}", printer.ty(get(block, "for")));
             for member in members {
-                if let ("assoc_type", it) = tagged(get(member, "inner")) {
+                if let ("assoc_type", it) = enum_variant(get(member, "inner")) {
                     let ty = printer.ty(get(it, "type"));
                     line += &format!(", {} = {ty}", text(member, "name"));
                 }

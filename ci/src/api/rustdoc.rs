@@ -49,7 +49,7 @@ impl Library {
     }
 
     /// Returns whether this library is the package that `cargo tree` prints as `line` (`name v1.2.3`).
-    fn is(&self, line: &str) -> bool {
+    fn matches_package(&self, line: &str) -> bool {
         let mut words = line.split(' ');
         let (name, version) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
         self.package_id.ends_with(&format!("#{name}@{}", version.trim_start_matches('v')))
@@ -63,7 +63,7 @@ fn describe_package(root: &Path, package: &str, libraries: &[Library]) -> Result
     tree.extend(features.clone().flat_map(|feature| ["--features", feature]));
     let unexpected = |what| Failure::Output { command: format!("cargo {}", tree.join(" ")), what };
     let find = |line: &str| {
-        let found = libraries.iter().find(|library| library.is(line));
+        let found = libraries.iter().find(|library| library.matches_package(line));
         found.ok_or_else(|| unexpected(format!("clippy has not checked {line}")))
     };
     let found: Vec<&Library> =
@@ -90,7 +90,7 @@ pub(super) fn describe(
     // The crates read the two `CARGO_PKG_*` variables with `env!`. The values do not affect the API listing.
     let environment =
         [("RUSTC_BOOTSTRAP", "1"), ("CARGO_PKG_NAME", name), ("CARGO_PKG_VERSION", "0")];
-    let json = shell::output_in(dir, &environment, "rustdoc", &words)?;
+    let json = shell::output_with_env(dir, &environment, "rustdoc", &words)?;
     serde_json::from_str(&json).map_err(|error| Failure::Output {
         command: format!("rustdoc {source}"),
         what: error.to_string(),

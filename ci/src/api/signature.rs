@@ -23,7 +23,7 @@ pub(super) fn get<'a>(value: &'a Value, name: &str) -> &'a Value {
 }
 
 /// Returns the elements of an array field.
-pub(super) fn each<'a>(value: &'a Value, name: &str) -> &'a [Value] {
+pub(super) fn array_field<'a>(value: &'a Value, name: &str) -> &'a [Value] {
     get(value, name).as_array().map_or(&[], Vec::as_slice)
 }
 
@@ -33,12 +33,12 @@ pub(super) fn text<'a>(value: &'a Value, name: &str) -> &'a str {
 }
 
 /// Returns the value of a boolean field.
-pub(super) fn is(value: &Value, name: &str) -> bool {
+pub(super) fn bool_field(value: &Value, name: &str) -> bool {
     get(value, name).as_bool().unwrap_or_default()
 }
 
 /// Returns the variant name and the content of a serialized enum.
-pub(super) fn tagged(value: &Value) -> (&str, &Value) {
+pub(super) fn enum_variant(value: &Value) -> (&str, &Value) {
     let entry = value.as_object().and_then(|object| object.iter().next());
     entry.map_or((value.as_str().unwrap_or_default(), &Value::Null), |(tag, it)| (tag, it))
 }
@@ -46,7 +46,7 @@ pub(super) fn tagged(value: &Value) -> (&str, &Value) {
 /// Returns the path at which the item `id` is defined: crate, modules and item name.
 pub(super) fn definition<'a>(description: &'a Value, id: &Value) -> Vec<&'a str> {
     let summary = get(get(description, "paths"), &id.to_string());
-    each(summary, "path").iter().filter_map(Value::as_str).collect()
+    array_field(summary, "path").iter().filter_map(Value::as_str).collect()
 }
 
 /// Shortens an item path to `crate::Name`, or to `Name` for an item of the standard library.
@@ -84,18 +84,18 @@ impl<'a> Printer<'a> {
     }
 
     pub(super) fn ty(&mut self, ty: &'a Value) -> String {
-        let (tag, it) = tagged(ty);
+        let (tag, it) = enum_variant(ty);
         let name = it.as_str().unwrap_or_default();
-        let mutable = if is(it, "is_mutable") { "mut " } else { "" };
+        let mutable = if bool_field(it, "is_mutable") { "mut " } else { "" };
         match (tag, self.own_type) {
             ("generic", Some(own)) if name == "Self" => self.ty(own),
             ("generic", _) => self.parameter(name),
             ("primitive", _) => name.to_owned(),
             ("resolved_path", _) => self.path(it),
-            ("tuple", _) => format!("({})", self.types(each(ty, tag))),
+            ("tuple", _) => format!("({})", self.types(array_field(ty, tag))),
             ("slice", _) => format!("[{}]", self.ty(it)),
             ("array", _) => format!("[{}; {}]", self.ty(get(it, "type")), text(it, "len")),
-            ("impl_trait", _) => format!("impl {}", self.bounds(each(ty, tag))),
+            ("impl_trait", _) => format!("impl {}", self.bounds(array_field(ty, tag))),
             ("raw_pointer", _) => format!("*{mutable}{}", self.ty(get(it, "type"))),
             ("function_pointer", _) => format!("fn{}", self.inputs_and_output(get(it, "sig"))),
             ("borrowed_ref", _) => {
@@ -104,7 +104,7 @@ impl<'a> Printer<'a> {
                 format!("&{lifetime}{mutable}{}", self.ty(get(it, "type")))
             }
             ("dyn_trait", _) => {
-                let traits = each(it, "traits").iter();
+                let traits = array_field(it, "traits").iter();
                 let mut parts: Vec<_> = traits.map(|it| self.path(get(it, "trait"))).collect();
                 parts.extend(get(it, "lifetime").as_str().map(|it| self.parameter(it)));
                 parts.sort();
@@ -122,21 +122,21 @@ impl<'a> Printer<'a> {
         let id = get(path, "id");
         self.mentioned.push(id);
         let name = short_name(&definition(self.description, id));
-        let (tag, arguments) = tagged(get(path, "args"));
+        let (tag, arguments) = enum_variant(get(path, "args"));
         if tag == "parenthesized" {
-            let inputs = self.types(each(arguments, "inputs"));
+            let inputs = self.types(array_field(arguments, "inputs"));
             return format!("{name}({inputs}){}", self.suffix(" -> ", get(arguments, "output")));
         }
-        let argument = |argument: &'a Value| match tagged(argument) {
+        let argument = |argument: &'a Value| match enum_variant(argument) {
             ("type", ty) => self.ty(ty),
             ("lifetime", name) => self.parameter(name.as_str().unwrap_or_default()),
             (_, constant) => text(constant, "expr").to_owned(),
         };
-        let mut parts: Vec<_> = each(arguments, "args").iter().map(argument).collect();
-        for constraint in each(arguments, "constraints") {
+        let mut parts: Vec<_> = array_field(arguments, "args").iter().map(argument).collect();
+        for constraint in array_field(arguments, "constraints") {
             let binding = get(constraint, "binding");
             let equal = self.suffix(" = ", get(get(binding, "equality"), "type"));
-            let bounds = self.bounded(each(binding, "constraint"));
+            let bounds = self.bounds_suffix(array_field(binding, "constraint"));
             parts.push(format!("{}{equal}{bounds}", text(constraint, "name")));
         }
         name + &enclosed("<", &parts, ">")
@@ -148,14 +148,15 @@ impl<'a> Printer<'a> {
     }
 
     fn bounds(&mut self, bounds: &'a [Value]) -> String {
-        let bound = |bound: &'a Value| match tagged(bound) {
+        let bound = |bound: &'a Value| match enum_variant(bound) {
             ("trait_bound", it) => {
                 let maybe = if text(it, "modifier") == "maybe" { "?" } else { "" };
                 format!("{maybe}{}", self.path(get(it, "trait")))
             }
             ("outlives", name) => self.parameter(name.as_str().unwrap_or_default()),
             (tag, _) => {
-                let captured = each(bound, tag).iter().filter_map(|it| tagged(it).1.as_str());
+                let captured =
+                    array_field(bound, tag).iter().filter_map(|it| enum_variant(it).1.as_str());
                 let captured: Vec<_> = captured.map(|name| self.parameter(name)).collect();
                 format!("{tag}<{}>", captured.join(", "))
             }
@@ -166,26 +167,27 @@ impl<'a> Printer<'a> {
     }
 
     /// Prints a colon and the bounds, or nothing if there are none.
-    pub(super) fn bounded(&mut self, bounds: &'a [Value]) -> String {
+    pub(super) fn bounds_suffix(&mut self, bounds: &'a [Value]) -> String {
         if bounds.is_empty() { String::new() } else { format!(": {}", self.bounds(bounds)) }
     }
 
     /// Prints the generic parameters of an item, followed by its `where` predicates inside the same angle brackets.
     pub(super) fn generics(&mut self, item: &'a Value) -> String {
         let (generics, mut parts) = (get(item, "generics"), Vec::new());
-        for parameter in each(generics, "params") {
-            let (_, kind) = tagged(get(parameter, "kind"));
+        for parameter in array_field(generics, "params") {
+            let (_, kind) = enum_variant(get(parameter, "kind"));
             // An `impl Trait` argument is printed in the argument list instead.
-            if !is(kind, "is_synthetic") {
+            if !bool_field(kind, "is_synthetic") {
                 let name = self.parameter(text(parameter, "name"));
-                let bounds = self.bounded(each(kind, "bounds"));
+                let bounds = self.bounds_suffix(array_field(kind, "bounds"));
                 parts.push(name + &bounds + &self.suffix(" = ", get(kind, "default")));
             }
         }
-        for predicate in each(generics, "where_predicates") {
-            parts.push(match tagged(predicate) {
+        for predicate in array_field(generics, "where_predicates") {
+            parts.push(match enum_variant(predicate) {
                 ("bound_predicate", it) => {
-                    let (ty, bounds) = (self.ty(get(it, "type")), self.bounded(each(it, "bounds")));
+                    let (ty, bounds) =
+                        (self.ty(get(it, "type")), self.bounds_suffix(array_field(it, "bounds")));
                     format!("where {ty}{bounds}")
                 }
                 _ => predicate.to_string(),
@@ -195,7 +197,7 @@ impl<'a> Printer<'a> {
     }
 
     fn inputs_and_output(&mut self, signature: &'a Value) -> String {
-        let inputs = each(signature, "inputs").iter().filter_map(|input| input.get(1));
+        let inputs = array_field(signature, "inputs").iter().filter_map(|input| input.get(1));
         let inputs = self.types(inputs);
         format!("({inputs}){}", self.suffix(" -> ", get(signature, "output")))
     }
@@ -207,8 +209,8 @@ impl<'a> Printer<'a> {
         let header = get(function, "header");
         let marks = [
             (first == Some("self"), ", method"),
-            (is(header, "is_async"), ", async"),
-            (is(header, "is_unsafe"), ", unsafe"),
+            (bool_field(header, "is_async"), ", async"),
+            (bool_field(header, "is_unsafe"), ", unsafe"),
         ];
         line.extend(marks.into_iter().filter_map(|(applies, mark)| applies.then_some(mark)));
         line

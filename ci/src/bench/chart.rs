@@ -1,6 +1,6 @@
 //! Draws the SVG charts: SierraDB relative to its peers, and the cost of requests by the number of nodes.
 
-use super::rounds::Compared;
+use super::rounds::Comparison;
 use std::collections::BTreeSet;
 
 const WIDTH: f64 = 860.0;
@@ -20,13 +20,13 @@ const PANELS: [Panel; 2] = [
     Panel {
         left: 460.0,
         title: "Throughput (higher is better)",
-        ratio: Compared::rate_ratio,
+        ratio: Comparison::rate_ratio,
         is_better: |ratio| ratio >= 1.0,
     },
     Panel {
         left: 660.0,
         title: "Server CPU (lower is better)",
-        ratio: Compared::cpu_ratio,
+        ratio: Comparison::cpu_ratio,
         is_better: |ratio| ratio <= 1.0,
     },
 ];
@@ -35,7 +35,7 @@ const PANELS: [Panel; 2] = [
 struct Panel {
     left: f64,
     title: &'static str,
-    ratio: fn(&Compared) -> f64,
+    ratio: fn(&Comparison) -> f64,
     is_better: fn(f64) -> bool,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Point {
 }
 
 /// Draws the throughput and the CPU time of each benchmark as bars.
-pub(super) fn svg(rows: &[Compared]) -> String {
+pub(super) fn svg(rows: &[Comparison]) -> String {
     let bottom = TOP + rows.len() as f64 * STEP;
     let mut svg = begin("SierraDB divided by its peer (the line marks 1)", bottom + 8.0);
     let tops = || (0..).map(|nth| TOP + f64::from(nth) * STEP).zip(rows);

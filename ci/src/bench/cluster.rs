@@ -3,8 +3,8 @@
 //! `cluster_peers` has the comparisons with other clusters.
 
 use super::cluster_peers;
-use super::load::{self, Load, Measured, Until};
-use super::process::{Process, rest};
+use super::load::{self, Load, LoadResult, StopCondition};
+use super::process::{Process, wait_after_appends};
 use super::report::{self, machine, micros};
 use super::request::{APPEND, Kind, PAYLOAD_BYTES};
 use super::rounds::median;
@@ -29,17 +29,17 @@ const RATE_FLOOR: f64 = 0.35;
 /// a third, so their median could still be off by 10 %.
 const RATE_ROUNDS: usize = 9;
 /// With one client, the cluster's append latency may be twice that of a single node, plus this margin.
-const LATENCY_MORE: Duration = Duration::from_millis(1);
+const LATENCY_MARGIN: Duration = Duration::from_millis(1);
 /// The maximum CPU usage of an idle node, in percent of one core.
 const IDLE_MAX: f64 = 2.0;
 
 /// The results of one workload, run alternately on the single node and on the cluster.
-struct Compared {
-    alone: Vec<Measured>,
-    cluster: Vec<Measured>,
+struct Comparison {
+    alone: Vec<LoadResult>,
+    cluster: Vec<LoadResult>,
 }
 
-impl Compared {
+impl Comparison {
     /// Returns the minimum, median and maximum ratio of cluster to single-node throughput. Each ratio compares two
     /// back-to-back measurements, because they ran under about the same background load.
     fn ratios(&self) -> [f64; 3] {
@@ -79,13 +79,13 @@ fn against_single_node(bench: &Bench<'_>) -> Result<(String, usize), Failure> {
     let alone = bench.ours()?.start(&dir.join("alone"), &bench.options.set)?;
     let many = compare(&alone, &nodes, 64, 16, rate_rounds, measured)?;
     let one = compare(&alone, &nodes, 1, 1, rounds, measured)?;
-    let idle = idle(&nodes)?;
+    let idle = idle_cpu_percent(&nodes)?;
     let ratio = median_rate(&many.cluster) / median_rate(&many.alone).max(1e-9);
     let [lowest, middle, highest] = many.ratios();
     let latency = [&one.alone, &one.cluster]
         .map(|rounds| median(rounds, |it| it.latency.p50(), Duration::cmp));
     let [alone_p50, cluster_p50] = latency;
-    let allowed = alone_p50 * 2 + LATENCY_MORE;
+    let allowed = alone_p50 * 2 + LATENCY_MARGIN;
     let results = [ratio >= RATE_FLOOR, cluster_p50 <= allowed, idle <= IDLE_MAX];
     let [rate_word, latency_word, idle_word] =
         results.map(|holds| if holds { "" } else { " (missed)" });
@@ -114,9 +114,9 @@ fn compare(
     pipeline: usize,
     rounds: usize,
     measured: Duration,
-) -> Result<Compared, Failure> {
-    let load = Load { clients, pipeline, until: Until::after(measured) };
-    let mut compared = Compared { alone: Vec::new(), cluster: Vec::new() };
+) -> Result<Comparison, Failure> {
+    let load = Load { clients, pipeline, until: StopCondition::after(measured) };
+    let mut compared = Comparison { alone: Vec::new(), cluster: Vec::new() };
     let mut cluster: Vec<SocketAddr> = nodes.iter().map(|node| node.address).collect();
     let all: Vec<&Process> = nodes.iter().chain([alone]).map(|node| &node.process).collect();
     for seed in 0..rounds as u64 {
@@ -126,7 +126,7 @@ fn compare(
         ] {
             let mut requests =
                 Requests::new(Kind::SierraDb, APPEND, FEW_STREAMS, Order::Random { seed });
-            rest(&all)?;
+            wait_after_appends(&all)?;
             let result = load::run(addresses, load, &mut requests)?;
             println!("{clients} clients x {pipeline}, {name}: {:.0}/s", result.rate());
             results.push(result);
@@ -136,15 +136,15 @@ fn compare(
     Ok(compared)
 }
 
-fn median_rate(rounds: &[Measured]) -> f64 {
-    median(rounds, Measured::rate, f64::total_cmp)
+fn median_rate(rounds: &[LoadResult]) -> f64 {
+    median(rounds, LoadResult::rate, f64::total_cmp)
 }
 
 /// Returns the average CPU usage of an idle node, in percent of one core.
-fn idle(nodes: &[Server]) -> Result<f64, Failure> {
+fn idle_cpu_percent(nodes: &[Server]) -> Result<f64, Failure> {
     let used =
         || nodes.iter().map(|node| node.process.cpu_time()).sum::<Result<Duration, Failure>>();
-    rest(&Vec::from_iter(nodes.iter().map(|node| &node.process)))?;
+    wait_after_appends(&Vec::from_iter(nodes.iter().map(|node| &node.process)))?;
     let before = used()?;
     std::thread::sleep(IDLE);
     let grown = used()?.saturating_sub(before);

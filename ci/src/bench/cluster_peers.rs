@@ -5,13 +5,13 @@
 
 use super::cluster::{NODES, ROUND_TIME};
 use super::etcd;
-use super::load::{self, Load, Until};
+use super::load::{self, Load, StopCondition};
 use super::node::Node;
 use super::options::{Options, Setting};
-use super::process::rest;
+use super::process::wait_after_appends;
 use super::programs::{self, ETCD};
 use super::request::{APPEND, Kind};
-use super::rounds::{Compared, Results, Round, Sample};
+use super::rounds::{Comparison, Results, Round, Sample};
 use super::rows::{FEW_STREAMS, MANY_APPENDS, Row};
 use super::server::start_cluster;
 use super::sides::Bench;
@@ -40,18 +40,25 @@ pub(super) fn rows(options: &Options) -> Vec<&'static Row> {
 
 pub(super) fn measure(bench: &Bench<'_>) -> Result<Results, Failure> {
     let (options, clusters) = (bench.options, start(bench)?);
-    rest(&Vec::from_iter(clusters.iter().flat_map(|it| &it.nodes).map(|node| &node.process)))?;
+    wait_after_appends(&Vec::from_iter(
+        clusters.iter().flat_map(|it| &it.nodes).map(|node| &node.process),
+    ))?;
     let (rounds, time) = (options.round_count(ROUNDS), options.round_time(ROUND_TIME));
     let mut results = Results::default();
     for row in rows(options) {
         let sides = clusters.iter().map(|cluster| (cluster.name.clone(), cluster));
-        results.compared.push(Compared::in_turns(row, rounds, sides, |cluster, seed| {
-            let processes = Vec::from_iter(cluster.nodes.iter().map(|node| &node.process));
-            Round::measure_all(&processes, || {
-                let sample = cluster.append(row, time, seed)?;
-                rest(&processes).map(|()| sample)
-            })
-        })?);
+        results.compared.push(Comparison::measure_alternately(
+            row,
+            rounds,
+            sides,
+            |cluster, seed| {
+                let processes = Vec::from_iter(cluster.nodes.iter().map(|node| &node.process));
+                Round::measure_all(&processes, || {
+                    let sample = cluster.append(row, time, seed)?;
+                    wait_after_appends(&processes).map(|()| sample)
+                })
+            },
+        )?);
     }
     let setup = format!("{NODES} nodes on this machine{}", Setting::list(&options.set));
     results.facts.push(("SierraDB".to_owned(), setup));
@@ -81,7 +88,7 @@ impl Cluster {
         let mut requests = (self.requests)(Order::Random { seed });
         // A single client spends the same time on each node, so the result does not depend on which node leads.
         let parts = if row.clients == 1 { NODES.into() } else { 1 };
-        let until = Until::after(time / parts);
+        let until = StopCondition::after(time / parts);
         let load = Load { clients: row.clients, pipeline: row.pipeline, until };
         let mut measured = load::run(&addresses, load, &mut requests)?;
         for _ in 1..parts {

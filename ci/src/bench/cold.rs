@@ -7,14 +7,14 @@
 //! Data that a server reads into its own memory at startup is not evicted, and the host of a virtual machine may still
 //! cache the disk for both servers.
 
-use super::load::{self, Load, Until};
+use super::load::{self, Load, StopCondition};
 use super::options::Setting;
 use super::postgres::{self, Postgres};
-use super::process::{End, Process, rest, settle};
+use super::process::{Process, StopKind, wait_after_appends, wait_until_idle};
 use super::request::APPEND;
-use super::rounds::{Compared, IDLE_TIME, Results, Round, Sample};
+use super::rounds::{Comparison, IDLE_TIME, Results, Round, Sample};
 use super::rows::{Group, LOAD_EVENTS, Row};
-use super::sides::{Bench, Side, again};
+use super::sides::{Bench, Side, second_instance_name};
 use super::streams::{Order, Requests};
 use crate::error::Failure;
 use rustix::fs::{Advice, fadvise};
@@ -59,7 +59,9 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
             sides.push((name.clone(), database));
         }
         let rounds = bench.options.round_count(Group::Cold.default_rounds());
-        results.compared.push(Compared::in_turns(row, rounds, sides, |side, _| side.turn())?);
+        results.compared.push(Comparison::measure_alternately(row, rounds, sides, |side, _| {
+            side.measure_round()
+        })?);
     }
     let settings = format!("defaults{}", Setting::list(settings));
     results.facts.push(("settings of SierraDB in the group cold".to_owned(), settings));
@@ -73,7 +75,7 @@ fn engines(bench: &Bench<'_>) -> Result<[(String, Engine); 2], Failure> {
     }
     let (name, binary) = postgres::find(bench.root)?;
     let measured = if bench.options.noise {
-        (again(&name), Engine::Postgres(binary.clone()))
+        (second_instance_name(&name), Engine::Postgres(binary.clone()))
     } else {
         sierradb(bench.ours()?)
     };
@@ -87,8 +89,8 @@ impl Database<'_> {
                 let server = side.start(&self.dir, self.settings)?;
                 let appends = Requests::new(side.kind, APPEND, self.streams, Order::InTurn);
                 appends.send(&server, self.streams * self.row.events)?;
-                rest(&[&server.process])?;
-                server.stop(End::Polite)
+                wait_after_appends(&[&server.process])?;
+                server.stop(StopKind::Polite)
             }
             Engine::Postgres(binary) => {
                 Postgres::create(binary, &self.dir)?.fill(self.streams, self.row.events)
@@ -96,10 +98,10 @@ impl Database<'_> {
         }
     }
 
-    fn turn(&self) -> Result<Round, Failure> {
+    fn measure_round(&self) -> Result<Round, Failure> {
         let loads = self.streams.div_ceil(SAMPLE_STEP) + 1;
         match self.engine {
-            Engine::SierraDb(side) => self.sierradb_turn(side, loads),
+            Engine::SierraDb(side) => self.measure_sierradb(side, loads),
             Engine::Postgres(binary) => {
                 let server = Postgres::start(binary, &self.dir)?;
                 self.make_cold(&server.process)?;
@@ -110,13 +112,14 @@ impl Database<'_> {
         }
     }
 
-    fn sierradb_turn(&self, side: &Side, loads: u64) -> Result<Round, Failure> {
+    fn measure_sierradb(&self, side: &Side, loads: u64) -> Result<Round, Failure> {
         let server = side.start(&self.dir, self.settings)?;
         self.make_cold(&server.process)?;
         let requests = Requests::new(side.kind, self.row.question, self.streams, Order::Spread);
-        let mut requests = requests.expecting(self.row.events);
-        let load = Load { clients: 1, pipeline: 1, until: Until::RequestsAfterFirst(loads) };
-        let read_bytes = || server.process.figure("io", "read_bytes");
+        let mut requests = requests.expect_events(self.row.events);
+        let load =
+            Load { clients: 1, pipeline: 1, until: StopCondition::RequestsAfterFirst(loads) };
+        let read_bytes = || server.process.proc_field("io", "read_bytes");
         let before = read_bytes()?;
         let round = Round::measure(&server.process, || {
             load::run(&[server.address], load, &mut requests).map(Sample::from)
@@ -124,13 +127,13 @@ impl Database<'_> {
         if read_bytes()? == before {
             return Err(Failure::NotCold { path: self.dir.clone() });
         }
-        server.stop(End::Polite)?;
+        server.stop(StopKind::Polite)?;
         Ok(round)
     }
 
     /// Evicts the database from the page cache once the server is idle, because startup reads files too.
     fn make_cold(&self, server: &Process) -> Result<(), Failure> {
-        settle(&[server], IDLE_TIME)?;
+        wait_until_idle(&[server], IDLE_TIME)?;
         evict(&self.dir).map_err(Failure::file(&self.dir))
     }
 }

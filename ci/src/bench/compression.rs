@@ -3,14 +3,14 @@
 //!
 //! The stream cache is off, because a load from it never reads a segment. Segments are small, so that most are sealed.
 
-use super::load::{self, Load, Source, Until};
+use super::load::{self, Load, Source, StopCondition};
 use super::options::Setting;
-use super::page::Mark;
-use super::process::{End, rest};
-use super::request::{APPEND, Kind, Question, encode};
-use super::rounds::{Compared, Limited, Results, Round};
-use super::rows::{FEW_STREAMS, Group, LOAD, LOAD_EVENTS, MANY_APPENDS, Row, TURN_TIME};
-use super::server::{START_MAX, STREAM_CACHE_KEY, Server};
+use super::page::Threshold;
+use super::process::{StopKind, wait_after_appends};
+use super::request::{APPEND, Kind, Operation, encode};
+use super::rounds::{Comparison, Results, Round, TargetMetric};
+use super::rows::{DEFAULT_ROUND_TIME, FEW_STREAMS, Group, LOAD, LOAD_EVENTS, MANY_APPENDS, Row};
+use super::server::{START_TIMEOUT, STREAM_CACHE_KEY, Server};
 use super::sides::Bench;
 use super::streams::{Order, Requests, mix};
 use crate::error::Failure;
@@ -54,7 +54,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
     results.limited.push(compress(bench)?);
     let rounds = bench.options.round_count(Group::Compression.default_rounds());
     let load_of = |row: &Row, until| Load { clients: row.clients, pipeline: row.pipeline, until };
-    let until = Until::after(bench.options.round_time(TURN_TIME));
+    let until = StopCondition::after(bench.options.round_time(DEFAULT_ROUND_TIME));
     for (row, cache_bytes) in LOADS.iter().filter(|it| bench.options.selects(&it.0)) {
         let mut sides = Vec::new();
         for name in SIDES {
@@ -63,7 +63,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
                 start(bench, name, Some(Setting::new("cache.capacity_bytes", cache_bytes)))?;
             load::run(
                 &[server.address],
-                load_of(row, Until::Requests(EVENTS / LOAD_EVENTS)),
+                load_of(row, StopCondition::Requests(EVENTS / LOAD_EVENTS)),
                 &mut loads,
             )?;
             if loads.received_bytes < EVENTS * EVENT_BYTES_MIN {
@@ -72,7 +72,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
             }
             sides.push((name.to_owned(), server));
         }
-        results.compared.push(Compared::in_turns(row, rounds, sides, |server, _| {
+        results.compared.push(Comparison::measure_alternately(row, rounds, sides, |server, _| {
             Round::measure(&server.process, || {
                 Ok(load::run(&[server.address], load_of(row, until), &mut loads)?.into())
             })
@@ -80,9 +80,12 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
     }
     if bench.options.selects(&APPENDS) {
         let sides = SIDES.map(str::to_owned).into_iter().zip([Some(compression()), None]);
-        results.compared.push(Compared::in_turns(&APPENDS, rounds, sides, |setting, seed| {
-            append_round(bench, setting.clone(), load_of(&APPENDS, until), seed)
-        })?);
+        results.compared.push(Comparison::measure_alternately(
+            &APPENDS,
+            rounds,
+            sides,
+            |setting, seed| append_round(bench, setting.clone(), load_of(&APPENDS, until), seed),
+        )?);
     }
     Ok(())
 }
@@ -115,8 +118,8 @@ fn import(bench: &Bench<'_>) -> Result<Loads, Failure> {
     std::fs::write(&file, &lines).map_err(Failure::file(&file))?;
     let arguments = ["import", &file.to_string_lossy(), "--server", &server.address.to_string()];
     shell::output(bench.root, &bench.ours()?.binary.to_string_lossy(), &arguments)?;
-    rest(&[&server.process])?;
-    server.stop(End::Polite)?;
+    wait_after_appends(&[&server.process])?;
+    server.stop(StopKind::Polite)?;
     let mut lengths = BTreeMap::<&str, u64>::new();
     // The stream id is the first value of each line.
     lines
@@ -124,33 +127,33 @@ fn import(bench: &Bench<'_>) -> Result<Loads, Failure> {
         .filter_map(|line| line.split('"').nth(3))
         .for_each(|id| *lengths.entry(id).or_default() += 1);
     lengths.retain(|_, len| *len == LOAD_EVENTS);
-    let requests = lengths.keys().map(|id| encode(Kind::SierraDb, Question::Load, id)).collect();
+    let requests = lengths.keys().map(|id| encode(Kind::SierraDb, Operation::Load, id)).collect();
     Ok(Loads { requests, received_bytes: 0 })
 }
 
 /// Creates the database `compressed`, and returns the size of its sealed segments and their indexes per event.
-fn compress(bench: &Bench<'_>) -> Result<Limited, Failure> {
+fn compress(bench: &Bench<'_>) -> Result<TargetMetric, Failure> {
     copy_plain(bench, "compressed")?;
     let (server, began) = (start(bench, "compressed", Some(compression()))?, Instant::now());
-    while uncompressed_segments(&server)? > 0 && began.elapsed() < START_MAX {
+    while uncompressed_segments(&server)? > 0 && began.elapsed() < START_TIMEOUT {
         std::thread::sleep(Duration::from_millis(100));
     }
     let (seconds, events) =
-        (began.elapsed().as_secs(), EVENTS - server.info_figure("all", "live_events")?);
-    server.stop(End::Polite)?;
+        (began.elapsed().as_secs(), EVENTS - server.info_number("all", "live_events")?);
+    server.stop(StopKind::Polite)?;
     let [compressed, plain] = SIDES.map(|name| {
         let dir = bench.dir.join(name).join("buckets");
         sealed_bytes(&dir).map(|bytes| bytes as f64 / events as f64).map_err(Failure::file(&dir))
     });
     let (value, name) = (compressed?, "bytes per compressed order event, with indexes".to_owned());
     let text = format!("{value:.0} (plain: {:.0}; compressed in {seconds} s)", plain?);
-    Ok(Limited { name, text, value, mark: Mark::AtMost(BYTES_PER_EVENT_MAX) })
+    Ok(TargetMetric { name, text, value, mark: Threshold::AtMost(BYTES_PER_EVENT_MAX) })
 }
 
 fn uncompressed_segments(server: &Server) -> Result<u64, Failure> {
     Ok(server
-        .info_figure("all", "sealed")?
-        .saturating_sub(server.info_figure("all", "compacted_segments")?))
+        .info_number("all", "sealed")?
+        .saturating_sub(server.info_number("all", "compacted_segments")?))
 }
 
 /// Adds up the files of all buckets whose names begin with the number of a sealed segment.
@@ -188,12 +191,12 @@ fn append_round(
     let used = server.process.cpu_time()?.saturating_sub(before);
     if compresses
         && (uncompressed_segments(&server)? == 0
-            || !server.ask(&["INFO", "server"])?.contains(" compression"))
+            || !server.send_command(&["INFO", "server"])?.contains(" compression"))
     {
         let what = "compression did not run during the whole round; lower --seconds".to_owned();
         return Err(Failure::Output { command: "INFO".to_owned(), what });
     }
-    server.stop(End::Kill)?;
+    server.stop(StopKind::Kill)?;
     let dir = bench.dir.join("round");
     std::fs::remove_dir_all(&dir).map_err(Failure::file(&dir))?;
     let cpu_micros = used.as_secs_f64() * 1e6 / measured.all_replies.max(1) as f64;
@@ -206,7 +209,7 @@ impl Source for Loads {
         self.requests.get(nth).map_or(&[], Vec::as_slice)
     }
 
-    fn hear(&mut self, bytes: &[u8]) {
+    fn observe_bytes(&mut self, bytes: &[u8]) {
         self.received_bytes += bytes.len() as u64;
     }
 }

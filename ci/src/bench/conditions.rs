@@ -6,19 +6,19 @@
 //! The writes therefore use one partition, while `EAPPEND` uses all. PostgreSQL keeps no global position, and its CPU
 //! time includes starting the connections.
 
-use super::load::{self, Load, Source, Until};
+use super::load::{self, Load, Source, StopCondition};
 use super::postgres::{self, Postgres};
-use super::process::{Process, rest};
+use super::process::{Process, wait_after_appends};
 use super::request::{EVENT_NAME, PAYLOAD_BYTES, command};
-use super::rounds::{Compared, Results, Round, Sample};
-use super::rows::{Group, MANY_APPENDS, Pair, Row, TURN_TIME};
+use super::rounds::{Comparison, Results, Round, Sample};
+use super::rows::{DEFAULT_ROUND_TIME, Group, MANY_APPENDS, Pair, Row};
 use super::server::Server;
 use super::sides::Bench;
 use super::streams::mix;
 use crate::error::Failure;
 
 /// The placeholder for a user id in an encoded request. It has the length of an id.
-const GAP: &str = "????????????????";
+const ID_PLACEHOLDER: &str = "????????????????";
 const USUAL: Writer = Writer::Write { tags: 1 };
 
 pub(super) const PAIRS: [Pair<Writer>; 4] = [
@@ -62,7 +62,7 @@ pub(super) enum Writer {
 }
 
 /// One of the two running servers in a comparison. Each has its own database.
-enum Running {
+enum RunningServer {
     SierraDb(Server, Registrations),
     Postgres(Postgres),
 }
@@ -77,7 +77,7 @@ struct Registrations {
 
 /// Runs each selected conditional-write benchmark on newly started servers.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
-    let time = bench.options.round_time(TURN_TIME);
+    let time = bench.options.round_time(DEFAULT_ROUND_TIME);
     let rounds = bench.options.round_count(Group::Conditions.default_rounds());
     for Pair { row, sides } in PAIRS.iter().filter(|pair| bench.options.selects(&pair.row)) {
         bench.clear()?;
@@ -85,18 +85,24 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
         for (nth, (name, writer)) in sides.iter().enumerate() {
             running.push(start(bench, nth, name, *writer)?);
         }
-        rest(&Vec::from_iter(running.iter().map(|(_, side)| side.process())))?;
-        let load = Load { clients: row.clients, pipeline: row.pipeline, until: Until::after(time) };
-        results.compared.push(Compared::in_turns(
+        wait_after_appends(&Vec::from_iter(running.iter().map(|(_, side)| side.process())))?;
+        let load = Load {
+            clients: row.clients,
+            pipeline: row.pipeline,
+            until: StopCondition::after(time),
+        };
+        results.compared.push(Comparison::measure_alternately(
             row,
             rounds,
             running,
             |side, round| match side {
-                Running::SierraDb(server, requests) => Round::measure(&server.process, || {
-                    let measured = load::run(&[server.address], load, requests)?;
-                    rest(&[&server.process]).map(|()| Sample::from(measured))
-                }),
-                Running::Postgres(server) => {
+                RunningServer::SierraDb(server, requests) => {
+                    Round::measure(&server.process, || {
+                        let measured = load::run(&[server.address], load, requests)?;
+                        wait_after_appends(&[&server.process]).map(|()| Sample::from(measured))
+                    })
+                }
+                RunningServer::Postgres(server) => {
                     Round::measure(&server.process, || server.register(row.clients, time, round))
                 }
             },
@@ -111,22 +117,22 @@ fn start(
     nth: usize,
     name: &str,
     writer: Writer,
-) -> Result<(String, Running), Failure> {
+) -> Result<(String, RunningServer), Failure> {
     let dir = bench.dir.join(nth.to_string());
     let line = match writer {
-        Writer::Append => format!("EAPPEND user-{GAP} {EVENT_NAME}"),
-        Writer::Write { tags } => write_line(GAP, GAP, tags),
+        Writer::Append => format!("EAPPEND user-{ID_PLACEHOLDER} {EVENT_NAME}"),
+        Writer::Write { tags } => write_line(ID_PLACEHOLDER, ID_PLACEHOLDER, tags),
         Writer::Postgres => {
             let (name, binary) = postgres::find(bench.root)?;
             let server = Postgres::create(&binary, &dir)?;
-            return server.create_registrations().map(|()| (name, Running::Postgres(server)));
+            return server.create_registrations().map(|()| (name, RunningServer::Postgres(server)));
         }
     };
     let server = bench.ours()?.start(&dir, &bench.options.set)?;
     if let Writer::Write { tags } = writer {
         require_refusal(&server, tags)?;
     }
-    Ok((name.to_owned(), Running::SierraDb(server, Registrations::new(&line))))
+    Ok((name.to_owned(), RunningServer::SierraDb(server, Registrations::new(&line))))
 }
 
 /// Returns an `EWRITE` command, without its payload, that registers `user` with `tags` unique tags.
@@ -143,7 +149,7 @@ fn write_line(user: &str, address: &str, tags: usize) -> String {
 fn require_refusal(server: &Server, tags: usize) -> Result<(), Failure> {
     let register = |user| {
         let mut requests = Registrations::new(&write_line(user, "taken", tags));
-        let once = Load { clients: 1, pipeline: 1, until: Until::Requests(1) };
+        let once = Load { clients: 1, pipeline: 1, until: StopCondition::Requests(1) };
         load::run(&[server.address], once, &mut requests)
     };
     register("first")?;
@@ -157,7 +163,7 @@ fn require_refusal(server: &Server, tags: usize) -> Result<(), Failure> {
     }
 }
 
-impl Running {
+impl RunningServer {
     fn process(&self) -> &Process {
         match self {
             Self::SierraDb(server, _) => &server.process,
@@ -171,7 +177,7 @@ impl Registrations {
         let payload = "x".repeat(PAYLOAD_BYTES);
         let bytes = command(&Vec::from_iter(line.split(' ').chain(["PAYLOAD", &payload])));
         let text = String::from_utf8_lossy(&bytes);
-        let gap_offsets = text.match_indices(GAP).map(|(offset, _)| offset).collect();
+        let gap_offsets = text.match_indices(ID_PLACEHOLDER).map(|(offset, _)| offset).collect();
         Self { bytes, gap_offsets, count: 0 }
     }
 }
@@ -182,8 +188,8 @@ impl Source for Registrations {
         // `mix` is a bijection, so the ids are in random order and never repeat.
         let id = format!("{:016x}", mix(self.count));
         for &offset in &self.gap_offsets {
-            let gap = self.bytes.get_mut(offset..offset + GAP.len());
-            gap.expect("`new` found a gap there").copy_from_slice(id.as_bytes());
+            let gap = self.bytes.get_mut(offset..offset + ID_PLACEHOLDER.len());
+            gap.expect("`new` found the placeholder").copy_from_slice(id.as_bytes());
         }
         &self.bytes
     }
@@ -195,7 +201,7 @@ mod tests {
 
     #[test]
     fn each_generated_ewrite_has_a_new_tag_and_a_check_for_that_tag() {
-        let mut requests = Registrations::new(&write_line(GAP, GAP, 1));
+        let mut requests = Registrations::new(&write_line(ID_PLACEHOLDER, ID_PLACEHOLDER, 1));
         for count in [1, 2] {
             let (id, payload) = (format!("{:016x}", mix(count)), "x".repeat(PAYLOAD_BYTES));
             let line = format!(

@@ -1,6 +1,6 @@
 //! A blocking connection that streams the values of a reply to a callback, without assembling the reply in memory.
 
-use crate::bench::server::ANSWER_MAX;
+use crate::bench::server::REQUEST_TIMEOUT;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 
@@ -15,7 +15,7 @@ impl Connection {
     pub(super) fn open(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_MAX))?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
         Ok(Self { stream: BufReader::with_capacity(READ_BYTES, stream) })
     }
 

@@ -7,7 +7,7 @@
 //! streams a smaller share than the distribution would.
 
 use super::load::Source;
-use super::request::{Kind, Question, Template, encode};
+use super::request::{Kind, Operation, Template, encode};
 use super::rows::Row;
 use super::streams::{NAME_LEN, mix, name, template};
 
@@ -47,7 +47,7 @@ impl Cycles {
         }
     }
 
-    fn draw(&mut self) -> usize {
+    fn random_stream(&mut self) -> usize {
         self.draws += 1;
         let fraction = (mix(self.draws) >> 11) as f64 / (1_u64 << 53) as f64;
         let point = fraction * self.weights.last().copied().unwrap_or_default();
@@ -64,9 +64,9 @@ impl Cycles {
 impl Source for Cycles {
     fn request(&mut self, _: u64, client: usize) -> &[u8] {
         self.hold(client, None);
-        let mut stream = self.draw();
+        let mut stream = self.random_stream();
         while self.held.contains(&Some(stream)) {
-            stream = self.draw();
+            stream = self.random_stream();
         }
         self.hold(client, Some(stream));
         self.load.with(&name(stream as u64))
@@ -75,7 +75,7 @@ impl Source for Cycles {
     fn follow_up(&mut self, client: usize) -> Option<&[u8]> {
         let stream = (*self.held.get(client)?)?;
         let version = self.versions.get_mut(stream)?;
-        let (question, name) = (Question::AppendAfter { version: *version }, name(stream as u64));
+        let (question, name) = (Operation::AppendAfter { version: *version }, name(stream as u64));
         *version += 1;
         self.append = encode(self.kind, question, &String::from_utf8_lossy(&name));
         Some(&self.append)
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn zipf_sampling_picks_the_first_stream_about_ten_times_as_often_as_the_tenth() {
         let mut cycles = cycles();
-        let draws = Vec::from_iter((0..20_000).map(|_| cycles.draw()));
+        let draws = Vec::from_iter((0..20_000).map(|_| cycles.random_stream()));
         let [first, tenth] = [0, 9].map(|rank| draws.iter().filter(|it| **it == rank).count());
         assert!((8..12).contains(&(first / tenth)), "{first} {tenth}");
     }
@@ -116,7 +116,7 @@ mod tests {
         let mut cycles = cycles();
         cycles.hold(3, Some(42));
         for version in [9, 10] {
-            let wanted = encode(Kind::SierraDb, Question::AppendAfter { version }, "000000000042");
+            let wanted = encode(Kind::SierraDb, Operation::AppendAfter { version }, "000000000042");
             assert_eq!(cycles.follow_up(3), Some(&*wanted));
         }
     }

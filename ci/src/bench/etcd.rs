@@ -46,5 +46,5 @@ pub(super) fn start(binary: &Path, dir: &Path, count: u16) -> Result<Vec<Node>, 
 /// Generates puts with a stream's name as the key. Like an append, a put keeps the earlier values.
 pub(super) fn puts(order: Order) -> Requests {
     let put = Template::new(|key| [field(1, key), field(2, [b'x'; PAYLOAD_BYTES])].concat());
-    Requests::from_template(put, FEW_STREAMS, order).calling(PUT)
+    Requests::from_template(put, FEW_STREAMS, order).with_grpc_method(PUT)
 }

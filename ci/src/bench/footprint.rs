@@ -1,8 +1,8 @@
 //! Measures memory per event and startup time.
 
-use super::process::End;
+use super::process::StopKind;
 use super::report::{mib, micros};
-use super::request::{PAYLOAD_BYTES, Question};
+use super::request::{Operation, PAYLOAD_BYTES};
 use super::rounds::Results;
 use super::rows::FEW_STREAMS;
 use super::server::Server;
@@ -33,7 +33,7 @@ fn memory(bench: &Bench<'_>) -> Result<(String, String), Failure> {
         let idle = server.process.resident_bytes()?;
         fill(&server, PAYLOAD_BYTES, events)?;
         let each = server.process.resident_bytes()?.saturating_sub(idle) / events;
-        server.stop(End::Kill)?;
+        server.stop(StopKind::Kill)?;
         figures.push(format!("{} {each} B ({} when empty)", side.name, mib(idle)));
     }
     Ok((format!("memory per event at {events} events"), figures.join(", ")))
@@ -46,18 +46,18 @@ fn startup(bench: &Bench<'_>) -> Result<(String, String), Failure> {
     let start = || ours.start(&bench.dir.join("startup"), &bench.options.set);
     let server = start()?;
     fill(&server, STARTUP_PAYLOAD_BYTES, bytes / STARTUP_PAYLOAD_BYTES as u64)?;
-    server.stop(End::Polite)?;
+    server.stop(StopKind::Polite)?;
     let server = start()?;
     let after_stop = micros(server.started_in);
     // These appends give the killed server something to recover.
     fill(&server, STARTUP_PAYLOAD_BYTES, FEW_STREAMS)?;
-    server.stop(End::Kill)?;
+    server.stop(StopKind::Kill)?;
     let after_kill = micros(start()?.started_in);
     let times = format!("{after_stop} after a clean shutdown, {after_kill} after kill -9");
     Ok((format!("startup of SierraDB with {}", mib(bytes)), times))
 }
 
 fn fill(server: &Server, payload_bytes: usize, events: u64) -> Result<(), Failure> {
-    let append = Question::Append { payload_bytes };
+    let append = Operation::Append { payload_bytes };
     Requests::new(server.kind, append, FEW_STREAMS, Order::InTurn).send(server, events)
 }

@@ -15,7 +15,7 @@ const READ_BYTES: usize = 256 * 1024;
 /// The maximum number of readiness events per poll.
 const EVENTS_MAX: usize = 1_024;
 /// The load generator fails if the server sends nothing for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The concurrency and duration of a load generator run.
 #[derive(Debug, Clone, Copy)]
@@ -23,12 +23,12 @@ pub(crate) struct Load {
     pub(crate) clients: usize,
     /// Requests that a client sends before it waits for their replies.
     pub(crate) pipeline: usize,
-    pub(crate) until: Until,
+    pub(crate) until: StopCondition,
 }
 
 /// The condition that stops the load generator.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Until {
+pub(crate) enum StopCondition {
     /// Measures for `measured`, after an unmeasured warm-up.
     Time { warm_up: Duration, measured: Duration },
     /// Sends this many requests.
@@ -37,7 +37,7 @@ pub(crate) enum Until {
     RequestsAfterFirst(u64),
 }
 
-impl Until {
+impl StopCondition {
     /// Measures for `measured`, after a short warm-up.
     pub(crate) fn after(measured: Duration) -> Self {
         Self::Time { warm_up: measured / 6, measured }
@@ -67,11 +67,11 @@ pub(crate) trait Source {
     }
 
     /// Observes the bytes of each socket read. They need not end at a reply boundary.
-    fn hear(&mut self, _bytes: &[u8]) {}
+    fn observe_bytes(&mut self, _bytes: &[u8]) {}
 }
 
 /// The reply counts and latencies that the load generator measured.
-pub(crate) struct Measured {
+pub(crate) struct LoadResult {
     pub(crate) replies: u64,
     /// The total number of replies, including replies received before or after the measured period.
     pub(crate) all_replies: u64,
@@ -79,7 +79,7 @@ pub(crate) struct Measured {
     pub(crate) latency: Histogram,
 }
 
-impl Measured {
+impl LoadResult {
     /// Adds the results of a later run.
     pub(super) fn add(&mut self, later: &Self) {
         self.replies += later.replies;
@@ -101,12 +101,16 @@ pub(crate) fn run(
     addresses: &[SocketAddr],
     load: Load,
     requests: &mut impl Source,
-) -> Result<Measured, Failure> {
+) -> Result<LoadResult, Failure> {
     drive(addresses, load, requests)
         .map_err(|source| Failure::Load { addresses: addresses.to_vec(), source })
 }
 
-fn drive(addresses: &[SocketAddr], load: Load, requests: &mut impl Source) -> io::Result<Measured> {
+fn drive(
+    addresses: &[SocketAddr],
+    load: Load,
+    requests: &mut impl Source,
+) -> io::Result<LoadResult> {
     let mut poll = Poll::new()?;
     let mut events = Events::with_capacity(EVENTS_MAX);
     let mut clients = Vec::with_capacity(load.clients);
@@ -122,7 +126,7 @@ fn drive(addresses: &[SocketAddr], load: Load, requests: &mut impl Source) -> io
     }
     let mut buffer = vec![0; READ_BYTES];
     while progress.under_way > 0 {
-        poll.poll(&mut events, Some(SILENCE_MAX))?;
+        poll.poll(&mut events, Some(REPLY_TIMEOUT))?;
         if events.is_empty() {
             return Err(io::Error::new(ErrorKind::TimedOut, "the server stopped replying"));
         }
@@ -144,7 +148,7 @@ fn drive(addresses: &[SocketAddr], load: Load, requests: &mut impl Source) -> io
             }
         }
     }
-    Ok(progress.measured())
+    Ok(progress.into_result())
 }
 
 /// The timing and request counters of one load generator run.
@@ -156,17 +160,19 @@ struct Progress {
     /// The number of requests in flight.
     under_way: usize,
     last_reply: Instant,
-    measured: Measured,
+    measured: LoadResult,
 }
 
 impl Progress {
     fn new(load: Load) -> Self {
         let now = Instant::now();
         let (counting_from, ends) = match load.until {
-            Until::Time { warm_up, measured } => (now + warm_up, Some(now + warm_up + measured)),
-            Until::Requests(_) | Until::RequestsAfterFirst(_) => (now, None),
+            StopCondition::Time { warm_up, measured } => {
+                (now + warm_up, Some(now + warm_up + measured))
+            }
+            StopCondition::Requests(_) | StopCondition::RequestsAfterFirst(_) => (now, None),
         };
-        let measured = Measured {
+        let measured = LoadResult {
             replies: 0,
             all_replies: 0,
             elapsed: Duration::ZERO,
@@ -178,9 +184,9 @@ impl Progress {
     fn next_batch(&mut self, client: &mut Client, requests: &mut impl Source) -> io::Result<()> {
         let now = Instant::now();
         let size = match self.load.until {
-            Until::Time { .. } if self.ends.is_some_and(|ends| now >= ends) => 0,
-            Until::Time { .. } => self.load.pipeline,
-            Until::Requests(total) | Until::RequestsAfterFirst(total) => {
+            StopCondition::Time { .. } if self.ends.is_some_and(|ends| now >= ends) => 0,
+            StopCondition::Time { .. } => self.load.pipeline,
+            StopCondition::Requests(total) | StopCondition::RequestsAfterFirst(total) => {
                 let left = usize::try_from(total.saturating_sub(self.sent)).unwrap_or(usize::MAX);
                 left.min(self.load.pipeline)
             }
@@ -209,7 +215,7 @@ impl Progress {
         let is_first = self.measured.all_replies == 0;
         self.measured.all_replies += u64::try_from(complete).unwrap_or(0);
         self.last_reply = now;
-        if is_first && matches!(self.load.until, Until::RequestsAfterFirst(_)) {
+        if is_first && matches!(self.load.until, StopCondition::RequestsAfterFirst(_)) {
             self.counting_from = now;
             return;
         }
@@ -220,7 +226,7 @@ impl Progress {
         }
     }
 
-    fn measured(mut self) -> Measured {
+    fn into_result(mut self) -> LoadResult {
         let end = self.ends.unwrap_or(self.last_reply);
         self.measured.elapsed = end.saturating_duration_since(self.counting_from);
         self.measured
@@ -326,7 +332,7 @@ impl Client {
                 Err(error) => return Err(error),
             };
             let bytes = buffer.get(..read).unwrap_or_default();
-            requests.hear(bytes);
+            requests.observe_bytes(bytes);
             complete += self.protocol.feed(bytes, &mut self.out)?;
             self.flush()?;
             if read < buffer.len() {

@@ -4,10 +4,10 @@
 //! latency are those of the loads, and the CPU time is divided by all requests.
 
 use super::load::{self, Load};
-use super::page::Mark;
+use super::page::Threshold;
 use super::report::micros;
 use super::request::{APPEND, Template, encode};
-use super::rounds::{Compared, Limited, Sample};
+use super::rounds::{Comparison, Sample, TargetMetric};
 use super::rows::{FEW_STREAMS, MANY_APPENDS};
 use super::server::Server;
 use super::streams::{Order, Requests};
@@ -36,10 +36,15 @@ pub(super) fn run(
 }
 
 /// Divides the median p99 by that of the baseline.
-pub(super) fn p99_ratio(compared: &Compared) -> Limited {
+pub(super) fn p99_ratio(compared: &Comparison) -> TargetMetric {
     let [ours, baseline] =
         [&compared.ours, &compared.best].map(|it| it.latency(|sample| sample.p99));
     let value = ours.div_duration_f64(baseline);
     let name = format!("{}: ratio of p99", compared.row.name);
-    Limited { name, text: format!("{value:.2}"), value, mark: Mark::AtMost(BESIDE_P99_MAX) }
+    TargetMetric {
+        name,
+        text: format!("{value:.2}"),
+        value,
+        mark: Threshold::AtMost(BESIDE_P99_MAX),
+    }
 }

@@ -49,7 +49,7 @@ mod umadb;
 mod warm;
 
 pub(crate) use options::Options;
-pub(crate) use process::{End, Process};
+pub(crate) use process::{Process, StopKind};
 pub(crate) use run::run;
 pub(crate) use streams::mix;
 pub(crate) use training::train;

@@ -1,8 +1,8 @@
 //! A server process of any product with a memory cap, for the comparisons with etcd and UmaDB.
 
-use super::load::{self, Load, Source, Until};
+use super::load::{self, Load, Source, StopCondition};
 use super::process::Process;
-use super::server::{ANSWER_MAX, Server};
+use super::server::{REQUEST_TIMEOUT, Server};
 use crate::error::Failure;
 use std::fs::File;
 use std::net::SocketAddr;
@@ -47,10 +47,10 @@ impl Node {
         mut probe: impl Source,
         log: &Path,
     ) -> Result<(), Failure> {
-        let once = Load { clients: 1, pipeline: 1, until: Until::Requests(1) };
+        let once = Load { clients: 1, pipeline: 1, until: StopCondition::Requests(1) };
         let since = Instant::now();
         while let Err(failure) = load::run(&[self.address], once, &mut probe) {
-            if self.process.has_ended()? || since.elapsed() > ANSWER_MAX {
+            if self.process.has_ended()? || since.elapsed() > REQUEST_TIMEOUT {
                 let what = format!("{}{failure}", std::fs::read_to_string(log).unwrap_or_default());
                 return Err(Failure::Output { command: name.to_owned(), what });
             }

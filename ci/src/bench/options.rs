@@ -1,6 +1,6 @@
 //! The flags of `cargo ci bench`.
 
-use super::grown::Growth;
+use super::grown::GrownOptions;
 use super::rows::{Group, Row};
 use clap::ValueEnum;
 use std::path::PathBuf;
@@ -67,7 +67,7 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with_all = ["cluster", "noise", "beside", "memory_events", "startup_gb", "streams"])]
     pub(super) grown: bool,
     #[command(flatten)]
-    pub(super) growth: Growth,
+    pub(super) growth: GrownOptions,
 }
 
 impl Options {

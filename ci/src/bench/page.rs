@@ -2,7 +2,7 @@
 
 /// A performance target: a lower or upper bound for a measured value.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Mark {
+pub(super) enum Threshold {
     AtLeast(f64),
     AtMost(f64),
 }
@@ -18,11 +18,11 @@ pub(super) struct Page {
 
 impl Page {
     /// Checks `value` against the target `mark`, counts a miss, and returns a suffix such as ` (≥ 1.5, missed)`.
-    pub(super) fn judge(&mut self, value: f64, mark: Option<Mark>) -> String {
+    pub(super) fn check_target(&mut self, value: f64, mark: Option<Threshold>) -> String {
         let (sign, limit, holds) = match mark {
             None => return String::new(),
-            Some(Mark::AtLeast(limit)) => ('≥', limit, value >= limit),
-            Some(Mark::AtMost(limit)) => ('≤', limit, value <= limit),
+            Some(Threshold::AtLeast(limit)) => ('≥', limit, value >= limit),
+            Some(Threshold::AtMost(limit)) => ('≤', limit, value <= limit),
         };
         self.missed += usize::from(!holds);
         format!(" ({sign} {limit}{})", if holds { "" } else { ", missed" })

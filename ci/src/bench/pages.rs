@@ -3,7 +3,7 @@
 use super::histogram::Histogram;
 use super::replies::Replies;
 use super::request::command;
-use super::server::ANSWER_MAX;
+use super::server::REQUEST_TIMEOUT;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
@@ -22,7 +22,7 @@ impl Pages {
     pub(super) fn connect(address: SocketAddr, options: String) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_MAX))?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
         let stream = BufReader::with_capacity(READ_BYTES, stream);
         Ok(Self { stream, options, replies: Replies::default() })
     }

@@ -3,11 +3,11 @@
 //! When the benchmark runs as root, the user `nobody` must be able to reach PostgreSQL's programs and `target/bench`.
 
 use super::histogram::Histogram;
-use super::process::{End, Process};
+use super::process::{Process, StopKind};
 use super::programs::{self, POSTGRES};
 use super::request::{EVENT_NAME, PAYLOAD_BYTES};
 use super::rounds::Sample;
-use super::server::{START_MAX, free_address};
+use super::server::{START_TIMEOUT, free_address};
 use super::streams::{NAME_LEN, STRIDE};
 use crate::error::Failure;
 use std::fs::File;
@@ -75,7 +75,7 @@ impl Postgres {
         let mut server = Self { process, address, binary: binary.to_owned(), dir: dir.to_owned() };
         let since = Instant::now();
         while run(&mut server.client("pg_isready")).is_err() {
-            if server.process.has_ended()? || since.elapsed() > START_MAX {
+            if server.process.has_ended()? || since.elapsed() > START_TIMEOUT {
                 let what = std::fs::read_to_string(&log).unwrap_or_default();
                 return Err(Failure::Output { command: binary.display().to_string(), what });
             }
@@ -193,7 +193,7 @@ impl Postgres {
 impl Drop for Postgres {
     fn drop(&mut self) {
         // Shut down cleanly: a killed server would leak its shared memory and run crash recovery at its next startup.
-        if let Err(failure) = self.process.stop(End::Polite) {
+        if let Err(failure) = self.process.stop(StopKind::Polite) {
             println!("{failure}");
         }
     }

@@ -28,7 +28,7 @@ pub(crate) struct Process {
 
 /// The way in which a server is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum StopKind {
     /// SIGTERM, for a clean shutdown.
     Polite,
     /// SIGKILL, as in a crash.
@@ -57,17 +57,17 @@ impl Process {
 
     /// Returns the current resident set size.
     pub(super) fn resident_bytes(&self) -> Result<u64, Failure> {
-        Ok(self.figure("status", "VmRSS")? * 1024)
+        Ok(self.proc_field("status", "VmRSS")? * 1024)
     }
 
     /// Returns the peak resident set size.
     pub(super) fn peak_resident_bytes(&self) -> Result<u64, Failure> {
-        Ok(self.figure("status", "VmHWM")? * 1024)
+        Ok(self.proc_field("status", "VmHWM")? * 1024)
     }
 
     /// Returns the numeric field `name` of `/proc/<pid>/<file>`.
-    pub(super) fn figure(&self, file: &str, name: &str) -> Result<u64, Failure> {
-        system_figure(&format!("/proc/{}/{file}", self.child.id()), name)
+    pub(super) fn proc_field(&self, file: &str, name: &str) -> Result<u64, Failure> {
+        read_proc_field(&format!("/proc/{}/{file}", self.child.id()), name)
     }
 
     /// Returns the user and system CPU time of the process. Running and exited child processes are included, because
@@ -85,31 +85,31 @@ impl Process {
     }
 
     pub(super) fn has_ended(&mut self) -> Result<bool, Failure> {
-        Ok(self.child.try_wait().map_err(not_signalled)?.is_some())
+        Ok(self.child.try_wait().map_err(signal_error)?.is_some())
     }
 
     /// Ends the process and waits until it is gone. A clean shutdown must end with exit code 0.
-    pub(super) fn stop(&mut self, end: End) -> Result<(), Failure> {
+    pub(super) fn stop(&mut self, end: StopKind) -> Result<(), Failure> {
         if !self.has_ended()? {
-            self.signal(if end == End::Polite { Signal::TERM } else { Signal::KILL })?;
+            self.signal(if end == StopKind::Polite { Signal::TERM } else { Signal::KILL })?;
         }
         let asked = Instant::now();
         while asked.elapsed() < STOP_MAX {
-            match self.child.try_wait().map_err(not_signalled)? {
-                Some(status) if end == End::Polite && !status.success() => {
+            match self.child.try_wait().map_err(signal_error)? {
+                Some(status) if end == StopKind::Polite && !status.success() => {
                     return Err(Failure::Shutdown { status });
                 }
                 Some(_) => return Ok(()),
                 None => thread::sleep(Duration::from_millis(2)),
             }
         }
-        Err(not_signalled(std::io::ErrorKind::TimedOut.into()))
+        Err(signal_error(std::io::ErrorKind::TimedOut.into()))
     }
 
     pub(super) fn signal(&self, signal: Signal) -> Result<(), Failure> {
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
         pid.map_or(Ok(()), |pid| kill_process(pid, signal))
-            .map_err(|errno| not_signalled(errno.into()))
+            .map_err(|errno| signal_error(errno.into()))
     }
 }
 
@@ -122,13 +122,13 @@ impl Drop for Process {
 }
 
 /// Waits until the servers have finished the background work that appends cause.
-pub(super) fn rest(processes: &[&Process]) -> Result<(), Failure> {
+pub(super) fn wait_after_appends(processes: &[&Process]) -> Result<(), Failure> {
     thread::sleep(REST);
-    settle(processes, Duration::from_secs(1))
+    wait_until_idle(processes, Duration::from_secs(1))
 }
 
 /// Waits until all processes have been idle for the duration `watched`.
-pub(super) fn settle(processes: &[&Process], watched: Duration) -> Result<(), Failure> {
+pub(super) fn wait_until_idle(processes: &[&Process], watched: Duration) -> Result<(), Failure> {
     let (begun, idle) = (Instant::now(), watched / IDLE_PARTS);
     while begun.elapsed() < SETTLE_MAX {
         let used = || processes.iter().map(|it| it.cpu_time()).collect::<Result<Vec<_>, _>>();
@@ -145,12 +145,12 @@ pub(super) fn settle(processes: &[&Process], watched: Duration) -> Result<(), Fa
 }
 
 /// Returns the number on the line that starts with `<name>:` in the `/proc` file at `path`.
-pub(super) fn system_figure(path: &str, name: &str) -> Result<u64, Failure> {
-    figure(path, &std::fs::read_to_string(path).map_err(Failure::file(path))?, name)
+pub(super) fn read_proc_field(path: &str, name: &str) -> Result<u64, Failure> {
+    parse_field(path, &std::fs::read_to_string(path).map_err(Failure::file(path))?, name)
 }
 
 /// Returns the number on the line of `text` that starts with `<name>:`.
-pub(super) fn figure(origin: &str, text: &str, name: &str) -> Result<u64, Failure> {
+pub(super) fn parse_field(origin: &str, text: &str, name: &str) -> Result<u64, Failure> {
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let number = value.and_then(|value| value.split_whitespace().next()?.parse().ok());
     number.ok_or_else(|| Failure::Output {
@@ -165,7 +165,7 @@ fn cpu_ticks(stat: &str) -> u64 {
     times.filter_map(|word| word.parse::<u64>().ok()).sum()
 }
 
-fn not_signalled(source: std::io::Error) -> Failure {
+fn signal_error(source: std::io::Error) -> Failure {
     Failure::Start { command: "kill".to_owned(), source }
 }
 
@@ -177,8 +177,8 @@ mod tests {
     fn graceful_stop_fails_unless_the_process_exits_with_code_0() {
         // `sleep` does not handle SIGTERM, so the signal ends it.
         let stop = |end| Process::spawn(Command::new("sleep").arg("60")).unwrap().stop(end);
-        assert!(matches!(stop(End::Polite), Err(Failure::Shutdown { .. })));
-        stop(End::Kill).unwrap();
+        assert!(matches!(stop(StopKind::Polite), Err(Failure::Shutdown { .. })));
+        stop(StopKind::Kill).unwrap();
     }
 
     #[test]

@@ -134,7 +134,8 @@ pub(super) fn title(binary: &Path) -> String {
 
 /// Returns the output of `--version`, or an empty string if the program cannot be run.
 fn version_text(binary: &Path) -> String {
-    let output = shell::plain(Path::new("."), &binary.to_string_lossy(), &["--version"]).output();
+    let output =
+        shell::clean_command(Path::new("."), &binary.to_string_lossy(), &["--version"]).output();
     output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 

@@ -4,12 +4,12 @@
 //! than `COUNT`, so the request rate is computed as events per second divided by `COUNT`.
 
 use super::histogram::Histogram;
-use super::load::{self, Load, Source, Until};
+use super::load::{self, Load, Source, StopCondition};
 use super::pages::Pages;
-use super::process::{End, rest};
+use super::process::{StopKind, wait_after_appends};
 use super::request::{PAYLOAD_BYTES, command};
-use super::rounds::{Compared, Results, Round, Sample};
-use super::rows::{Group, LOAD, LOAD_EVENTS, Pair, Row, TURN_TIME};
+use super::rounds::{Comparison, Results, Round, Sample};
+use super::rows::{DEFAULT_ROUND_TIME, Group, LOAD, LOAD_EVENTS, Pair, Row};
 use super::sides::Bench;
 use super::streams::mix;
 use crate::error::Failure;
@@ -58,7 +58,7 @@ pub(super) enum Reader {
 }
 
 /// Generates the write requests that fill the database.
-struct Fill {
+struct FillRequests {
     streams: u64,
     bytes: Vec<u8>,
 }
@@ -70,9 +70,9 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
     let (streams, address) = (bench.options.streams, server.address);
     let events = streams * LOAD_EVENTS;
     println!("filling SierraDB with {events} events");
-    let fill = Load { clients: 16, pipeline: 64, until: Until::Requests(events) };
-    load::run(&[address], fill, &mut Fill { streams, bytes: Vec::new() })?;
-    rest(&[&server.process])?;
+    let fill = Load { clients: 16, pipeline: 64, until: StopCondition::Requests(events) };
+    load::run(&[address], fill, &mut FillRequests { streams, bytes: Vec::new() })?;
+    wait_after_appends(&[&server.process])?;
     let rounds = bench.options.round_count(Group::Replays.default_rounds());
     for Pair { row, sides } in PAIRS.iter().filter(|pair| bench.options.selects(&pair.row)) {
         let turn = |reader: Reader, time| {
@@ -82,11 +82,13 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
         // Warm the caches with both readers, so that the reader measured first is not at a disadvantage.
         sides.iter().try_for_each(|(_, reader)| turn(*reader, Duration::ZERO).map(drop))?;
         let sides = sides.map(|(name, reader)| (name.to_owned(), reader));
-        results.compared.push(Compared::in_turns(row, rounds, sides, |reader, _| {
-            Round::measure(&server.process, || turn(*reader, bench.options.round_time(TURN_TIME)))
+        results.compared.push(Comparison::measure_alternately(row, rounds, sides, |reader, _| {
+            Round::measure(&server.process, || {
+                turn(*reader, bench.options.round_time(DEFAULT_ROUND_TIME))
+            })
         })?);
     }
-    server.stop(End::Kill)
+    server.stop(StopKind::Kill)
 }
 
 /// Reads a database of `stored` events from start to end, and repeats that until `time` has passed.
@@ -116,7 +118,7 @@ pub(super) fn replay(
     Ok(Sample { rate, p50: latency.p50(), p99: latency.p99(), requests })
 }
 
-impl Source for Fill {
+impl Source for FillRequests {
     fn request(&mut self, sent: u64, _: usize) -> &[u8] {
         let (stream, name) = (mix(sent) % self.streams, mix(mix(sent)) % NAMES);
         let event = format!("order-{stream} Step{name} PAYLOAD {}", "x".repeat(PAYLOAD_BYTES));

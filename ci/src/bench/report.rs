@@ -2,10 +2,10 @@
 
 use super::cluster::ROUND_TIME;
 use super::options::Options;
-use super::page::{Mark, Page};
+use super::page::{Page, Threshold};
 use super::request::{APPEND, PAYLOAD_BYTES};
-use super::rounds::{Compared, Limited, Results};
-use super::rows::TURN_TIME;
+use super::rounds::{Comparison, Results, TargetMetric};
+use super::rows::DEFAULT_ROUND_TIME;
 use std::time::Duration;
 
 /// The minimum throughput relative to the baseline build given with `--beside`.
@@ -20,7 +20,7 @@ pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) 
          {PAYLOAD_BYTES} B, and loads choose from {} streams. All servers acknowledge an append after its fsync. The client \
          runs on the same cores as the server.\n",
         machine(),
-        options.round_time(if options.cluster { ROUND_TIME } else { TURN_TIME }),
+        options.round_time(if options.cluster { ROUND_TIME } else { DEFAULT_ROUND_TIME }),
         options.streams,
     );
     let mut page = Page { text, ..Page::default() };
@@ -43,8 +43,8 @@ pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) 
         }
     }
     page.head("Memory, settings and other figures", [String::new()]);
-    for Limited { name, text, value, mark } in &results.limited {
-        let cell = format!("**{text}**{}", page.judge(*value, Some(*mark)));
+    for TargetMetric { name, text, value, mark } in &results.limited {
+        let cell = format!("**{text}**{}", page.check_target(*value, Some(*mark)));
         page.line(name, [cell]);
     }
     for (name, value) in &results.facts {
@@ -53,7 +53,7 @@ pub(super) fn markdown(results: &Results, options: &Options) -> (String, usize) 
     (page.text, page.missed)
 }
 
-fn ratios(page: &mut Page, compared: &Compared, options: &Options) {
+fn ratios(page: &mut Page, compared: &Comparison, options: &Options) {
     let is_append = compared.row.question == APPEND;
     let (rate_min, cpu_max) = match options.beside {
         Some(_) => (Some(BESIDE_RATE_MIN), is_append.then_some(BESIDE_APPEND_CPU_MAX)),
@@ -66,15 +66,15 @@ fn ratios(page: &mut Page, compared: &Compared, options: &Options) {
     let (cpu_lowest, cpu_highest) = compared.cpu_ratio_range();
     let cells = [
         compared.best.name.clone(),
-        format!("**{rate:.2}**{}", page.judge(rate, rate_min.map(Mark::AtLeast))),
+        format!("**{rate:.2}**{}", page.check_target(rate, rate_min.map(Threshold::AtLeast))),
         Vec::from_iter(rounds).join(" "),
-        format!("**{cpu:.2}**{}", page.judge(cpu, cpu_max.map(Mark::AtMost))),
+        format!("**{cpu:.2}**{}", page.check_target(cpu, cpu_max.map(Threshold::AtMost))),
         format!("{cpu_lowest:.2} to {cpu_highest:.2}"),
     ];
     page.line(compared.row.name, cells);
 }
 
-fn medians(page: &mut Page, compared: &Compared) {
+fn medians(page: &mut Page, compared: &Comparison) {
     let mut name = compared.row.name;
     for series in [&compared.ours, &compared.best].into_iter().chain(&compared.others) {
         let cells = [

@@ -3,7 +3,7 @@
 /// Bytes of an event's payload.
 pub(crate) const PAYLOAD_BYTES: usize = 256;
 /// An append of one event with a payload of `PAYLOAD_BYTES`.
-pub(crate) const APPEND: Question = Question::Append { payload_bytes: PAYLOAD_BYTES };
+pub(crate) const APPEND: Operation = Operation::Append { payload_bytes: PAYLOAD_BYTES };
 pub(crate) const EVENT_NAME: &str = "Happened";
 /// The timestamp part of the Redis entry ids that encode a stream version. It is later than the timestamp of any id
 /// that Redis generates.
@@ -18,7 +18,7 @@ pub(crate) enum Kind {
 
 /// A benchmark operation, independent of the command set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Question {
+pub(crate) enum Operation {
     /// Appends one event with a payload of `payload_bytes` bytes.
     Append { payload_bytes: usize },
     /// Appends one event with `version` as the expected version. For Redis, the new version is encoded in the entry id,
@@ -37,41 +37,41 @@ pub(crate) enum Question {
 }
 
 /// Returns the command name and arguments that perform the operation `question` on `stream`.
-pub(crate) fn arguments(kind: Kind, question: Question, stream: &str) -> Vec<String> {
+pub(crate) fn arguments(kind: Kind, question: Operation, stream: &str) -> Vec<String> {
     use Kind::{Redis, SierraDb};
     let payload = |bytes| "x".repeat(bytes);
     let line = match (kind, question) {
-        (SierraDb, Question::Append { payload_bytes }) => {
+        (SierraDb, Operation::Append { payload_bytes }) => {
             format!("EAPPEND {stream} {EVENT_NAME} PAYLOAD {}", payload(payload_bytes))
         }
-        (Redis, Question::Append { payload_bytes }) => {
+        (Redis, Operation::Append { payload_bytes }) => {
             format!("XADD {stream} * {EVENT_NAME} {}", payload(payload_bytes))
         }
-        (SierraDb, Question::AppendAfter { version }) => {
+        (SierraDb, Operation::AppendAfter { version }) => {
             let payload = payload(PAYLOAD_BYTES);
             format!("EAPPEND {stream} {EVENT_NAME} EXPECTED_VERSION {version} PAYLOAD {payload}")
         }
-        (Redis, Question::AppendAfter { version }) => {
+        (Redis, Operation::AppendAfter { version }) => {
             let (next, payload) = (version + 1, payload(PAYLOAD_BYTES));
             format!("XADD {stream} {VERSIONED_ID_MILLIS}-{next} {EVENT_NAME} {payload}")
         }
-        (SierraDb, Question::Scan { count }) => format!("ESCAN {stream} - + COUNT {count}"),
-        (Redis, Question::Scan { count }) => format!("XRANGE {stream} - + COUNT {count}"),
-        (SierraDb, Question::Latest { count }) => format!("ESCAN {stream} + - COUNT {count}"),
-        (Redis, Question::Latest { count }) => format!("XREVRANGE {stream} + - COUNT {count}"),
-        (SierraDb, Question::Load) => format!("ESCAN {stream} - +"),
-        (SierraDb, Question::LoadFields) => {
+        (SierraDb, Operation::Scan { count }) => format!("ESCAN {stream} - + COUNT {count}"),
+        (Redis, Operation::Scan { count }) => format!("XRANGE {stream} - + COUNT {count}"),
+        (SierraDb, Operation::Latest { count }) => format!("ESCAN {stream} + - COUNT {count}"),
+        (Redis, Operation::Latest { count }) => format!("XREVRANGE {stream} + - COUNT {count}"),
+        (SierraDb, Operation::Load) => format!("ESCAN {stream} - +"),
+        (SierraDb, Operation::LoadFields) => {
             format!("ESCAN {stream} - + FIELDS 3 stream_version event_name payload")
         }
-        (Redis, Question::Load | Question::LoadFields) => format!("XRANGE {stream} - +"),
-        (SierraDb, Question::Head) => format!("ESVER {stream}"),
-        (Redis, Question::Head) => format!("XLEN {stream}"),
+        (Redis, Operation::Load | Operation::LoadFields) => format!("XRANGE {stream} - +"),
+        (SierraDb, Operation::Head) => format!("ESVER {stream}"),
+        (Redis, Operation::Head) => format!("XLEN {stream}"),
     };
     line.split(' ').map(str::to_owned).collect()
 }
 
 /// Returns the RESP request that performs the operation `question` on `stream`.
-pub(crate) fn encode(kind: Kind, question: Question, stream: &str) -> Vec<u8> {
+pub(crate) fn encode(kind: Kind, question: Operation, stream: &str) -> Vec<u8> {
     command(&arguments(kind, question, stream))
 }
 
@@ -98,7 +98,7 @@ impl<const LEN: usize> Template<LEN> {
 
     pub(crate) fn with(&mut self, word: &[u8; LEN]) -> &[u8] {
         let gap = self.bytes.get_mut(self.gap_offset..self.gap_offset + LEN);
-        gap.expect("`new` has put it there").copy_from_slice(word);
+        gap.expect("`new` found the placeholder").copy_from_slice(word);
         &self.bytes
     }
 }
@@ -111,6 +111,6 @@ mod tests {
     fn a_request_is_an_array_of_bulk_strings() {
         let wanted =
             b"*5\r\n$7\r\nEAPPEND\r\n$2\r\ns7\r\n$8\r\nHappened\r\n$7\r\nPAYLOAD\r\n$3\r\nxxx\r\n";
-        assert_eq!(encode(Kind::SierraDb, Question::Append { payload_bytes: 3 }, "s7"), wanted);
+        assert_eq!(encode(Kind::SierraDb, Operation::Append { payload_bytes: 3 }, "s7"), wanted);
     }
 }

@@ -1,8 +1,8 @@
 //! Measures a workload repeatedly, alternating between the compared servers, and computes the medians.
 
-use super::load::Measured;
-use super::page::Mark;
-use super::process::{Process, settle};
+use super::load::LoadResult;
+use super::page::Threshold;
+use super::process::{Process, wait_until_idle};
 use super::rows::Row;
 use crate::error::Failure;
 use std::cmp::Ordering;
@@ -38,7 +38,7 @@ pub(super) struct Series {
 }
 
 /// The results of one workload on SierraDB and on the servers that it is compared with.
-pub(super) struct Compared {
+pub(super) struct Comparison {
     pub(super) row: &'static Row,
     pub(super) ours: Series,
     /// The compared server with the highest median throughput. Reported ratios are relative to this server.
@@ -47,25 +47,25 @@ pub(super) struct Compared {
 }
 
 /// A standalone measurement with its own performance target, such as the bytes written while idle.
-pub(super) struct Limited {
+pub(super) struct TargetMetric {
     pub(super) name: String,
     /// The value as the report shows it.
     pub(super) text: String,
     pub(super) value: f64,
-    pub(super) mark: Mark,
+    pub(super) mark: Threshold,
 }
 
 /// The results of a benchmark run.
 #[derive(Default)]
 pub(super) struct Results {
-    pub(super) compared: Vec<Compared>,
-    pub(super) limited: Vec<Limited>,
+    pub(super) compared: Vec<Comparison>,
+    pub(super) limited: Vec<TargetMetric>,
     /// Name-value pairs for the report: settings, and measurements that have no target.
     pub(super) facts: Vec<(String, String)>,
 }
 
-impl From<Measured> for Sample {
-    fn from(measured: Measured) -> Self {
+impl From<LoadResult> for Sample {
+    fn from(measured: LoadResult) -> Self {
         let (p50, p99) = (measured.latency.p50(), measured.latency.p99());
         Self { rate: measured.rate(), p50, p99, requests: measured.all_replies }
     }
@@ -88,7 +88,7 @@ impl Round {
         let cpu_time = || servers.iter().map(|it| it.cpu_time()).sum::<Result<Duration, _>>();
         let before = cpu_time()?;
         let sample = client()?;
-        settle(servers, IDLE_TIME)?;
+        wait_until_idle(servers, IDLE_TIME)?;
         let used = cpu_time()?.saturating_sub(before);
         Ok(Self { sample, cpu_micros: used.as_secs_f64() * 1e6 / sample.requests.max(1) as f64 })
     }
@@ -108,10 +108,10 @@ impl Series {
     }
 }
 
-impl Compared {
+impl Comparison {
     /// Calls `turn` to measure each server in `sides`, and repeats this `rounds` times, rotating which server goes
     /// first. The first entry of `sides` is the server under test.
-    pub(super) fn in_turns<S>(
+    pub(super) fn measure_alternately<S>(
         row: &'static Row,
         rounds: usize,
         sides: impl IntoIterator<Item = (String, S)>,
@@ -175,7 +175,8 @@ mod tests {
     fn benchmark_fails_if_a_server_sends_no_replies_during_a_measurement() {
         let silent = Round { sample: Sample::default(), cpu_micros: 0.0 };
         let sides = [("peer".to_owned(), ())];
-        let compared = Compared::in_turns(Group::Appends.rows()[0], 1, sides, |(), _| Ok(silent));
+        let compared =
+            Comparison::measure_alternately(Group::Appends.rows()[0], 1, sides, |(), _| Ok(silent));
         assert!(matches!(compared, Err(Failure::NoReplies { .. })));
     }
 
@@ -184,14 +185,15 @@ mod tests {
         let sides = [("ours", 60.0), ("fast", 40.0), ("slow", 20.0)];
         let sides = sides.map(|(name, rate)| (name.to_owned(), rate));
         let mut order = Vec::new();
-        let compared = Compared::in_turns(Group::Appends.rows()[0], 2, sides, |rate, _| {
-            order.push(*rate);
-            Ok(Round {
-                sample: Sample { rate: *rate, ..Sample::default() },
-                cpu_micros: *rate + 40.0,
+        let compared =
+            Comparison::measure_alternately(Group::Appends.rows()[0], 2, sides, |rate, _| {
+                order.push(*rate);
+                Ok(Round {
+                    sample: Sample { rate: *rate, ..Sample::default() },
+                    cpu_micros: *rate + 40.0,
+                })
             })
-        })
-        .unwrap();
+            .unwrap();
         assert_eq!(order, [60.0, 40.0, 20.0, 40.0, 20.0, 60.0]);
         assert_eq!((compared.rate_ratio(), compared.cpu_ratio()), (1.5, 1.25));
         assert_eq!(compared.cpu_ratio_range(), (1.25, 1.25));

@@ -1,11 +1,11 @@
 //! The benchmark workloads, and SierraDB's performance targets relative to the servers that it is compared with.
 
-use super::request::{APPEND, Question};
+use super::request::{APPEND, Operation};
 use super::{compression, conditions, groups, replays, umadb};
 use std::time::Duration;
 
 /// The default duration of one measurement on one server. `--seconds` overrides it.
-pub(super) const TURN_TIME: Duration = Duration::from_millis(1_500);
+pub(super) const DEFAULT_ROUND_TIME: Duration = Duration::from_millis(1_500);
 /// Number of streams in the groups `appends`, `reads` and `footprint`.
 pub(super) const FEW_STREAMS: u64 = 1_000;
 /// The number of events per stream in the `reads` benchmarks. Each request reads only part of a stream.
@@ -50,7 +50,7 @@ pub(super) struct Row {
     pub(super) client: Client,
     pub(super) clients: usize,
     pub(super) pipeline: usize,
-    pub(super) question: Question,
+    pub(super) question: Operation,
     /// The number of events that each reply must hold.
     pub(super) events: u64,
     /// The minimum throughput, relative to the compared server.
@@ -110,7 +110,7 @@ impl Group {
 impl Row {
     pub(super) fn has_appends(&self) -> bool {
         matches!(self.client, Client::Cycle | Client::Mixed)
-            || matches!(self.question, Question::Append { .. })
+            || matches!(self.question, Operation::Append { .. })
     }
 }
 
@@ -119,12 +119,12 @@ pub(super) const LOAD: Row = Row {
     client: Client::Light,
     clients: 16,
     pipeline: 1,
-    question: Question::Load,
+    question: Operation::Load,
     events: LOAD_EVENTS,
     rate_min: Some(1.0),
     cpu_max: None,
 };
-const LOAD_FIELDS: Row = Row { question: Question::LoadFields, ..LOAD };
+const LOAD_FIELDS: Row = Row { question: Operation::LoadFields, ..LOAD };
 pub(super) const MANY_APPENDS: Row = Row { clients: 64, question: APPEND, events: 0, ..LOAD };
 
 const APPENDS: [Row; 3] = [
@@ -142,7 +142,7 @@ const READS: [Row; 2] = [
     Row {
         name: "read 100 events, 64 clients",
         clients: 64,
-        question: Question::Scan { count: 100 },
+        question: Operation::Scan { count: 100 },
         events: 100,
         rate_min: Some(0.6),
         ..LOAD
@@ -150,7 +150,7 @@ const READS: [Row; 2] = [
     Row {
         name: "stream version, 64 clients",
         clients: 64,
-        question: Question::Head,
+        question: Operation::Head,
         events: 0,
         rate_min: Some(0.7),
         ..LOAD
@@ -214,7 +214,7 @@ const CYCLE: [Row; 1] = [Row {
     name: "load, then append, Zipf, 64 clients",
     client: Client::Cycle,
     clients: 64,
-    question: Question::Latest { count: LOAD_EVENTS },
+    question: Operation::Latest { count: LOAD_EVENTS },
     rate_min: Some(0.95),
     cpu_max: Some(1.1),
     ..LOAD

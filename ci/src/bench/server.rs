@@ -1,7 +1,7 @@
 //! Starts SierraDB and Redis servers, and sends individual requests to them.
 
 use super::options::Setting;
-use super::process::{End, Process, figure};
+use super::process::{Process, StopKind, parse_field};
 use super::request::{Kind, command};
 use crate::error::Failure;
 use rustix::process::Signal;
@@ -13,9 +13,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// The startup timeout, which allows for recovering existing data.
-pub(super) const START_MAX: Duration = Duration::from_secs(300);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The timeout for a single request.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The setting for the size of the stream cache.
 pub(super) const STREAM_CACHE_KEY: &str = "cache.stream_bytes";
 /// Lets the operating system choose a free port.
@@ -36,7 +36,7 @@ impl Server {
     pub(crate) fn start(kind: Kind, binary: &Path, dir: &Path) -> Result<Self, Failure> {
         std::fs::create_dir_all(dir).map_err(Failure::file(dir))?;
         match kind {
-            Kind::SierraDb => Starting::new(binary, dir, &[])?.ready(),
+            Kind::SierraDb => StartingServer::new(binary, dir, &[])?.wait_ready(),
             Kind::Redis => start_redis(binary, dir),
         }
     }
@@ -47,27 +47,27 @@ impl Server {
         dir: &Path,
         variables: &[(&str, &str)],
     ) -> Result<Self, Failure> {
-        Starting::with(binary, dir, ANY_PORT, &[], variables)?.ready()
+        StartingServer::spawn(binary, dir, ANY_PORT, &[], variables)?.wait_ready()
     }
 
     /// Returns a numeric field from a section of `INFO`.
-    pub(crate) fn info_figure(&self, section: &str, name: &str) -> Result<u64, Failure> {
-        figure("INFO", &self.ask(&["INFO", section])?, name)
+    pub(crate) fn info_number(&self, section: &str, name: &str) -> Result<u64, Failure> {
+        parse_field("INFO", &self.send_command(&["INFO", section])?, name)
     }
 
     /// Returns the value of a numeric setting, or `None` if the server has no such setting.
     pub(crate) fn setting(&self, key: &str) -> Result<Option<u64>, Failure> {
-        match self.ask(&["CONFIG", "GET", key])?.as_str() {
+        match self.send_command(&["CONFIG", "GET", key])?.as_str() {
             "" => Ok(None),
-            value => figure("CONFIG GET", &format!("{key}:{value}"), key).map(Some),
+            value => parse_field("CONFIG GET", &format!("{key}:{value}"), key).map(Some),
         }
     }
 
     /// Sends one request and returns the last value in its reply as text.
-    pub(crate) fn ask(&self, words: &[&str]) -> Result<String, Failure> {
+    pub(crate) fn send_command(&self, words: &[&str]) -> Result<String, Failure> {
         let talk = || {
             let mut stream = TcpStream::connect(self.address)?;
-            stream.set_read_timeout(Some(ANSWER_MAX))?;
+            stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
             stream.write_all(&command(words))?;
             last_value(&mut BufReader::new(stream))
         };
@@ -76,7 +76,7 @@ impl Server {
     }
 
     /// Stops the server and waits for it to exit.
-    pub(crate) fn stop(mut self, end: End) -> Result<(), Failure> {
+    pub(crate) fn stop(mut self, end: StopKind) -> Result<(), Failure> {
         self.process.stop(end)
     }
 
@@ -118,7 +118,7 @@ pub(super) fn start_cluster(
     for index in 0..ports.len() {
         let dir = dir.join(index.to_string());
         // Spawn all nodes before waiting, because the nodes of a new cluster wait for each other.
-        starting.push(Starting::with(
+        starting.push(StartingServer::spawn(
             binary,
             &dir,
             ANY_PORT,
@@ -126,7 +126,7 @@ pub(super) fn start_cluster(
             &variables,
         )?);
     }
-    starting.into_iter().map(Starting::ready).collect()
+    starting.into_iter().map(StartingServer::wait_ready).collect()
 }
 
 /// Returns the flags for one node of a local cluster whose nodes have these cluster ports.
@@ -142,18 +142,18 @@ pub(crate) fn node_flags(index: usize, ports: &[u16]) -> Vec<String> {
 }
 
 /// A server that does not take requests yet; killed when dropped.
-pub(crate) struct Starting {
+pub(crate) struct StartingServer {
     server: Server,
     since: Instant,
     line: String,
 }
 
-impl Starting {
+impl StartingServer {
     fn new(binary: &Path, dir: &Path, more: &[String]) -> Result<Self, Failure> {
-        Self::with(binary, dir, ANY_PORT, more, &[])
+        Self::spawn(binary, dir, ANY_PORT, more, &[])
     }
 
-    pub(crate) fn with(
+    pub(crate) fn spawn(
         binary: &Path,
         dir: &Path,
         port: u16,
@@ -175,13 +175,13 @@ impl Starting {
         let line = format!("{} --dir {}", binary.display(), dir.display());
         let since = Instant::now();
         let process = Process::spawn(&mut command)?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)); // replaced in `ready`
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)); // replaced in `wait_ready`
         let server = Server { kind: Kind::SierraDb, address, started_in: Duration::ZERO, process };
         Ok(Self { server, since, line })
     }
 
     /// Waits until the server logs that it is ready, and takes its address from that line.
-    pub(crate) fn ready(self) -> Result<Server, Failure> {
+    pub(crate) fn wait_ready(self) -> Result<Server, Failure> {
         let Self { mut server, since, line } = self;
         let Some(stdout) = server.process.child.stdout.take() else { return Err(no_output(&line)) };
         let mut lines = BufReader::new(stdout);
@@ -189,7 +189,7 @@ impl Starting {
         server.address = loop {
             text.clear();
             let read = lines.read_line(&mut text).unwrap_or(0);
-            if read == 0 || since.elapsed() > START_MAX {
+            if read == 0 || since.elapsed() > START_TIMEOUT {
                 return Err(Failure::Output { command: line, what: seen });
             }
             if let Some((_, address)) = text.split_once(READY) {
@@ -224,8 +224,8 @@ fn start_redis(binary: &Path, dir: &Path) -> Result<Server, Failure> {
     let started = Instant::now();
     let process = Process::spawn(&mut command)?;
     let mut server = Server { kind: Kind::Redis, address, started_in: Duration::ZERO, process };
-    while started.elapsed() < START_MAX && !server.process.has_ended()? {
-        if answers(address) {
+    while started.elapsed() < START_TIMEOUT && !server.process.has_ended()? {
+        if replies_to_ping(address) {
             server.started_in = started.elapsed();
             return Ok(server);
         }
@@ -235,7 +235,7 @@ fn start_redis(binary: &Path, dir: &Path) -> Result<Server, Failure> {
 }
 
 /// Returns whether `PING` gets `PONG`, which it does not while Redis is loading its data.
-fn answers(address: SocketAddr) -> bool {
+fn replies_to_ping(address: SocketAddr) -> bool {
     let Ok(mut stream) = TcpStream::connect(address) else { return false };
     let mut reply = [0; 5];
     stream.write_all(b"PING\r\n").is_ok()

@@ -51,7 +51,9 @@ impl Bench<'_> {
         let mut sides = self.peers()?;
         sides.truncate(1);
         let measured = match sides.first() {
-            Some(peer) if self.options.noise => Side { name: again(&peer.name), ..peer.clone() },
+            Some(peer) if self.options.noise => {
+                Side { name: second_instance_name(&peer.name), ..peer.clone() }
+            }
             _ => self.ours()?,
         };
         sides.insert(0, measured);
@@ -108,6 +110,6 @@ impl Side {
 }
 
 /// Returns the display name of a server's second instance, for when `--noise` compares a server with itself.
-pub(super) fn again(name: &str) -> String {
+pub(super) fn second_instance_name(name: &str) -> String {
     format!("{name} (again)")
 }

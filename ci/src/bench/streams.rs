@@ -1,8 +1,8 @@
 //! Generates requests to numbered streams, in the same order for every benchmarked server.
 
 use super::grpc::Method;
-use super::load::{self, Load, Source, Until};
-use super::request::{Kind, Question, Template, encode};
+use super::load::{self, Load, Source, StopCondition};
+use super::request::{Kind, Operation, Template, encode};
 use super::server::Server;
 use crate::error::Failure;
 
@@ -35,7 +35,7 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn new(kind: Kind, question: Question, count: u64, order: Order) -> Self {
+    pub(super) fn new(kind: Kind, question: Operation, count: u64, order: Order) -> Self {
         Self::from_template(template(kind, question), count, order)
     }
 
@@ -44,18 +44,18 @@ impl Requests {
     }
 
     /// Sends the requests as gRPC calls of `method`.
-    pub(super) fn calling(self, method: Method) -> Self {
+    pub(super) fn with_grpc_method(self, method: Method) -> Self {
         Self { method: Some(method), ..self }
     }
 
     /// Requires each reply to hold this many events.
-    pub(super) fn expecting(self, events: u64) -> Self {
+    pub(super) fn expect_events(self, events: u64) -> Self {
         Self { events: usize::try_from(events).ok(), ..self }
     }
 
     /// Sends `total` requests as fast as possible, to prepare a measurement.
     pub(super) fn send(mut self, server: &Server, total: u64) -> Result<(), Failure> {
-        let load = Load { clients: 16, pipeline: 64, until: Until::Requests(total) };
+        let load = Load { clients: 16, pipeline: 64, until: StopCondition::Requests(total) };
         load::run(&[server.address], load, &mut self).map(drop)
     }
 }
@@ -79,7 +79,7 @@ impl Source for Requests {
     }
 }
 
-pub(super) fn template(kind: Kind, question: Question) -> Template<NAME_LEN> {
+pub(super) fn template(kind: Kind, question: Operation) -> Template<NAME_LEN> {
     Template::new(|name| encode(kind, question, name))
 }
 
@@ -106,8 +106,8 @@ mod tests {
 
     #[test]
     fn stream_names_are_numbers_padded_to_twelve_digits() {
-        let mut requests = Requests::new(Kind::Redis, Question::Head, 100, Order::InTurn);
-        assert_eq!(requests.request(142, 0), encode(Kind::Redis, Question::Head, "000000000042"));
+        let mut requests = Requests::new(Kind::Redis, Operation::Head, 100, Order::InTurn);
+        assert_eq!(requests.request(142, 0), encode(Kind::Redis, Operation::Head, "000000000042"));
     }
 
     #[test]

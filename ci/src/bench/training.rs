@@ -4,8 +4,8 @@
 //! path that is hot in production, even if no benchmark measures it: subscriptions, clusters, recovery and the
 //! command-line tools.
 
-use super::load::{self, Load, Source, Until};
-use super::process::End;
+use super::load::{self, Load, Source, StopCondition};
+use super::process::StopKind;
 use super::request::{PAYLOAD_BYTES, command};
 use super::server::{Server, start_cluster};
 use super::streams::mix;
@@ -89,20 +89,20 @@ pub(crate) fn train(binary: &Path, dir: &Path) -> Result<(), Failure> {
     let mut sent = 0;
     let server = start()?;
     send(&[server.address], &APPENDS, 1, &mut sent)?;
-    server.stop(End::Polite)?;
+    server.stop(StopKind::Polite)?;
     // After the restart, the first read of each stream misses the caches.
     let server = start()?;
     send(&[server.address], &READS, 1, &mut sent)?;
     subscribe(server.address)?;
     send(&[server.address], &APPENDS, 2, &mut sent)?;
     run_tools(binary, dir, server.address)?;
-    server.stop(End::Polite)?;
+    server.stop(StopKind::Polite)?;
 
     let nodes = start_cluster(binary, &dir.join("cluster"), 3, &[])?;
     let addresses = Vec::from_iter(nodes.iter().map(|node| node.address));
     send(&addresses, &APPENDS, CLUSTER_DIVISOR, &mut sent)?;
     send(&addresses, &READS, CLUSTER_DIVISOR, &mut sent)?;
-    nodes.into_iter().try_for_each(|node| node.stop(End::Polite))
+    nodes.into_iter().try_for_each(|node| node.stop(StopKind::Polite))
 }
 
 fn send(
@@ -114,7 +114,7 @@ fn send(
     for &(pattern, count) in requests {
         println!("training with {pattern}");
         for (clients, pipeline, share) in SHAPES {
-            let until = Until::Requests(count * share / 32 / divisor);
+            let until = StopCondition::Requests(count * share / 32 / divisor);
             let mut lines = Lines { pattern, sent, bytes: Vec::new() };
             load::run(addresses, Load { clients, pipeline, until }, &mut lines)?;
         }
@@ -150,5 +150,5 @@ fn run_tools(binary: &Path, dir: &Path, address: SocketAddr) -> Result<(), Failu
     std::fs::write(&dump, events).map_err(Failure::file(&dump))?;
     let empty = Server::start_with(binary, &dir.join("imported"), &SETTINGS)?;
     tool(&["import", "--server", &empty.address.to_string(), "dump.jsonl"])?;
-    empty.stop(End::Polite)
+    empty.stop(StopKind::Polite)
 }

@@ -9,17 +9,17 @@
 //! UmaDB inherits the caller's `UMADB_*` variables, which the report lists.
 
 use super::grpc::Method;
-use super::load::{self, Load, Source, Until};
+use super::load::{self, Load, Source, StopCondition};
 use super::node::Node;
 use super::options::Setting;
-use super::process::rest;
+use super::process::wait_after_appends;
 use super::programs::{self, UMADB};
 use super::protobuf::field;
 use super::replays::{self, Reader};
 use super::report::mib;
 use super::request::{APPEND, EVENT_NAME, Kind, PAYLOAD_BYTES, Template, command};
-use super::rounds::{Compared, Results, Round, Sample};
-use super::rows::{FEW_STREAMS, Group, LOAD, LOAD_EVENTS, MANY_APPENDS, Row, TURN_TIME};
+use super::rounds::{Comparison, Results, Round, Sample};
+use super::rows::{DEFAULT_ROUND_TIME, FEW_STREAMS, Group, LOAD, LOAD_EVENTS, MANY_APPENDS, Row};
 use super::server::free_address;
 use super::sides::Bench;
 use super::streams::{NAME_LEN, Order, Requests, mix};
@@ -35,27 +35,27 @@ const FILL_BATCH: u64 = 50;
 const BY_TAG: Row = Row { clients: 1, rate_min: Some(1.5), ..LOAD };
 const REPLAY: Row = Row { events: 1_000, ..BY_TAG };
 
-const APPENDS: [(Row, Work); 2] = [
-    (Row { name: "write an event, 1 client", clients: 1, ..MANY_APPENDS }, Work::Append),
-    (Row { name: "write an event, 64 clients", ..MANY_APPENDS }, Work::Append),
+const APPENDS: [(Row, Workload); 2] = [
+    (Row { name: "write an event, 1 client", clients: 1, ..MANY_APPENDS }, Workload::Append),
+    (Row { name: "write an event, 64 clients", ..MANY_APPENDS }, Workload::Append),
 ];
-const READS: [(Row, Work); 6] = [
-    (Row { name: "read 10 events of one key by tag, 1 client", ..BY_TAG }, Work::TagOfKey),
+const READS: [(Row, Workload); 6] = [
+    (Row { name: "read 10 events of one key by tag, 1 client", ..BY_TAG }, Workload::TagOfKey),
     (
         Row { name: "read 10 events of one key by tag, 16 clients", clients: 16, ..BY_TAG },
-        Work::TagOfKey,
+        Workload::TagOfKey,
     ),
-    (Row { name: "read 10 events by tag, 1 client", ..BY_TAG }, Work::Tag),
-    (Row { name: "read 10 events by tag, 16 clients", rate_min: None, ..LOAD }, Work::Tag),
-    (Row { name: "read the log, per 1000 events", ..REPLAY }, Work::Replay(Reader::Plain)),
+    (Row { name: "read 10 events by tag, 1 client", ..BY_TAG }, Workload::Tag),
+    (Row { name: "read 10 events by tag, 16 clients", rate_min: None, ..LOAD }, Workload::Tag),
+    (Row { name: "read the log, per 1000 events", ..REPLAY }, Workload::Replay(Reader::Plain)),
     (
         Row { name: "read the log in order, per 1000 events", rate_min: None, ..REPLAY },
-        Work::Replay(Reader::Ordered),
+        Workload::Replay(Reader::Ordered),
     ),
 ];
 
 #[derive(Clone, Copy)]
-enum Work {
+enum Workload {
     Append,
     Tag,
     TagOfKey,
@@ -69,9 +69,9 @@ enum Product {
 }
 
 impl Product {
-    fn takes_part(self, work: Work) -> bool {
+    fn takes_part(self, work: Workload) -> bool {
         match self {
-            Self::SierraDb { has_one_key } => has_one_key == matches!(work, Work::TagOfKey),
+            Self::SierraDb { has_one_key } => has_one_key == matches!(work, Workload::TagOfKey),
             Self::UmaDb => true,
         }
     }
@@ -85,7 +85,7 @@ struct Store {
 }
 
 /// Generates the requests that fill a store with tagged events.
-struct Fill {
+struct FillRequests {
     product: Product,
     tags: u64,
     bytes: Vec<u8>,
@@ -109,7 +109,7 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
 
 fn compare(
     bench: &Bench<'_>,
-    rows: &'static [(Row, Work)],
+    rows: &'static [(Row, Workload)],
     tags: u64,
     results: &mut Results,
 ) -> Result<(), Failure> {
@@ -120,26 +120,34 @@ fn compare(
         stores.iter().try_for_each(|store| store.fill(tags))?;
     }
     let rounds = bench.options.round_count(Group::Umadb.default_rounds());
-    let time = bench.options.round_time(TURN_TIME);
+    let time = bench.options.round_time(DEFAULT_ROUND_TIME);
     for (row, work) in rows {
         let sides = stores
             .iter()
             .filter(|it| it.product.takes_part(*work))
             .map(|store| (store.name.clone(), store));
-        results.compared.push(Compared::in_turns(row, rounds, sides, |store, seed| {
-            let order = Order::Random { seed };
-            Round::measure(&store.node.process, || match work {
-                Work::Append => {
-                    let sample =
-                        store.run(row.clients, Until::after(time), store.appends(order))?;
-                    rest(&[&store.node.process]).map(|()| sample)
-                }
-                Work::Tag | Work::TagOfKey => {
-                    store.run(row.clients, Until::after(time), store.reads(tags, order))
-                }
-                Work::Replay(reader) => store.replay(*reader, tags * LOAD_EVENTS, time),
-            })
-        })?);
+        results.compared.push(Comparison::measure_alternately(
+            row,
+            rounds,
+            sides,
+            |store, seed| {
+                let order = Order::Random { seed };
+                Round::measure(&store.node.process, || match work {
+                    Workload::Append => {
+                        let sample = store.run(
+                            row.clients,
+                            StopCondition::after(time),
+                            store.appends(order),
+                        )?;
+                        wait_after_appends(&[&store.node.process]).map(|()| sample)
+                    }
+                    Workload::Tag | Workload::TagOfKey => {
+                        store.run(row.clients, StopCondition::after(time), store.reads(tags, order))
+                    }
+                    Workload::Replay(reader) => store.replay(*reader, tags * LOAD_EVENTS, time),
+                })
+            },
+        )?);
     }
     for Store { name, node, settings, .. } in stores {
         let value = mib(node.process.resident_bytes()?) + &Setting::list(&settings);
@@ -190,17 +198,18 @@ impl Store {
             Product::SierraDb { .. } => (16, events),
             Product::UmaDb => (1, events.div_ceil(FILL_BATCH)),
         };
-        let load = Load { clients: 64, pipeline, until: Until::Requests(requests) };
-        let mut fill = Fill { product: self.product, tags, bytes: Vec::new() };
+        let load = Load { clients: 64, pipeline, until: StopCondition::Requests(requests) };
+        let mut fill = FillRequests { product: self.product, tags, bytes: Vec::new() };
         load::run(&[self.node.address], load, &mut fill)?;
-        rest(&[&self.node.process])?;
-        self.run(LOAD.clients, Until::Requests(tags), self.reads(tags, Order::InTurn)).map(drop)
+        wait_after_appends(&[&self.node.process])?;
+        self.run(LOAD.clients, StopCondition::Requests(tags), self.reads(tags, Order::InTurn))
+            .map(drop)
     }
 
     fn run(
         &self,
         clients: usize,
-        until: Until,
+        until: StopCondition,
         mut requests: impl Source,
     ) -> Result<Sample, Failure> {
         let load = Load { clients, pipeline: 1, until };
@@ -210,14 +219,14 @@ impl Store {
     fn appends(&self, order: Order) -> Requests {
         match self.product {
             Product::SierraDb { .. } => Requests::new(Kind::SierraDb, APPEND, FEW_STREAMS, order),
-            Product::UmaDb => {
-                Requests::from_template(Template::new(event), FEW_STREAMS, order).calling(WRITE)
-            }
+            Product::UmaDb => Requests::from_template(Template::new(event), FEW_STREAMS, order)
+                .with_grpc_method(WRITE),
         }
     }
 
     fn reads(&self, tags: u64, order: Order) -> Requests {
-        let from = |template| Requests::from_template(template, tags, order).expecting(LOAD_EVENTS);
+        let from =
+            |template| Requests::from_template(template, tags, order).expect_events(LOAD_EVENTS);
         match self.product {
             Product::SierraDb { has_one_key: true } => from(Template::new(|tag| {
                 command(&["EREAD", "KEY", "all", "FROM", "0", "TAG", tag])
@@ -227,7 +236,7 @@ impl Store {
             }
             // The request has a query, which has one item, which has one tag.
             Product::UmaDb => {
-                from(Template::new(|tag| field(1, field(1, field(2, tag))))).calling(READ)
+                from(Template::new(|tag| field(1, field(1, field(2, tag))))).with_grpc_method(READ)
             }
         }
     }
@@ -239,7 +248,7 @@ impl Store {
             return replays::replay(address, reader, REPLAY.events, events, time)
                 .map_err(|source| Failure::Load { addresses: vec![address], source });
         }
-        let once = Load { clients: 1, pipeline: 1, until: Until::Requests(1) };
+        let once = Load { clients: 1, pipeline: 1, until: StopCondition::Requests(1) };
         let read_all = || load::run(&[address], once, &mut EmptyCall { method: READ, events });
         let mut measured = read_all()?;
         while measured.elapsed < time {
@@ -256,7 +265,7 @@ fn event(tag: &str) -> Vec<u8> {
     field(1, [field(1, EVENT_NAME), field(2, tag), field(3, [b'x'; PAYLOAD_BYTES])].concat())
 }
 
-impl Source for Fill {
+impl Source for FillRequests {
     fn request(&mut self, sent: u64, _: usize) -> &[u8] {
         let name = |number: u64| format!("{:0NAME_LEN$}", number % self.tags);
         self.bytes = match self.product {

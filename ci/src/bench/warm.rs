@@ -4,16 +4,18 @@
 //! streams. Clients then read random streams, each with ten events scattered over the log.
 
 use super::cycle::Cycles;
-use super::load::{self, Load, Until};
+use super::load::{self, Load, StopCondition};
 use super::mixed;
 use super::options::Setting;
-use super::process::{End, rest};
+use super::process::{StopKind, wait_after_appends};
 use super::programs::REDIS_BENCHMARK;
 use super::redis_benchmark;
 use super::report::mib;
 use super::request::{APPEND, Kind};
-use super::rounds::{Compared, Results, Round, Sample};
-use super::rows::{Client, FEW_STREAMS, Group, LOAD_EVENTS, READ_STREAM_EVENTS, Row, TURN_TIME};
+use super::rounds::{Comparison, Results, Round, Sample};
+use super::rows::{
+    Client, DEFAULT_ROUND_TIME, FEW_STREAMS, Group, LOAD_EVENTS, READ_STREAM_EVENTS, Row,
+};
 use super::server::{STREAM_CACHE_KEY, Server};
 use super::sides::{Bench, Side};
 use super::streams::{Order, Requests};
@@ -24,10 +26,10 @@ use std::path::Path;
 const STREAM_CACHE_BYTES: u64 = 512 * 1024 * 1024;
 
 /// A closure that measures one server once. Its argument is the index of the repetition.
-type Turn<'a> = Box<dyn FnMut(u64) -> Result<Sample, Failure> + 'a>;
+type MeasureRound<'a> = Box<dyn FnMut(u64) -> Result<Sample, Failure> + 'a>;
 
 /// A running server that has been filled with events.
-struct Filled {
+struct FilledServer {
     name: String,
     server: Server,
     settings: Vec<Setting>,
@@ -48,11 +50,11 @@ pub(super) fn measure(
     for (nth, side) in sides.iter().enumerate() {
         servers.push(fill(bench, group, side, &bench.dir.join(nth.to_string()))?);
     }
-    rest(&Vec::from_iter(servers.iter().map(|filled| &filled.server.process)))?;
+    wait_after_appends(&Vec::from_iter(servers.iter().map(|filled| &filled.server.process)))?;
     if group != Group::Appends {
-        for Filled { server, streams, .. } in &servers {
+        for FilledServer { server, streams, .. } in &servers {
             let loads = Requests::new(server.kind, first_row.question, *streams, Order::InTurn);
-            loads.expecting(first_row.events).send(server, *streams)?;
+            loads.expect_events(first_row.events).send(server, *streams)?;
         }
     }
     for row in rows {
@@ -62,16 +64,16 @@ pub(super) fn measure(
         }
         results.compared.push(compared);
     }
-    for Filled { name, server, settings, .. } in servers {
+    for FilledServer { name, server, settings, .. } in servers {
         let group = format!("{group:?}").to_lowercase();
         let (memory, settings) = (mib(server.process.resident_bytes()?), Setting::list(&settings));
         results.facts.push((format!("{name} after the group {group}"), memory + &settings));
-        server.stop(End::Kill)?;
+        server.stop(StopKind::Kill)?;
     }
     Ok(())
 }
 
-fn fill(bench: &Bench<'_>, group: Group, side: &Side, dir: &Path) -> Result<Filled, Failure> {
+fn fill(bench: &Bench<'_>, group: Group, side: &Side, dir: &Path) -> Result<FilledServer, Failure> {
     let (streams, events) = match group {
         Group::Appends => (FEW_STREAMS, 0),
         Group::Reads => (FEW_STREAMS, READ_STREAM_EVENTS),
@@ -82,7 +84,7 @@ fn fill(bench: &Bench<'_>, group: Group, side: &Side, dir: &Path) -> Result<Fill
     let mut server = side.start(dir, &settings)?;
     // Set the stream cache size only if the server knows the setting. Older builds would refuse to start with it.
     if is_sierradb && events == LOAD_EVENTS && server.setting(STREAM_CACHE_KEY)?.is_some() {
-        server.stop(End::Polite)?;
+        server.stop(StopKind::Polite)?;
         settings = bench.settings([Setting::new(STREAM_CACHE_KEY, STREAM_CACHE_BYTES)]);
         server = side.start(dir, &settings)?;
     }
@@ -90,28 +92,29 @@ fn fill(bench: &Bench<'_>, group: Group, side: &Side, dir: &Path) -> Result<Fill
         println!("filling {} with {} events", side.name, streams * events);
         Requests::new(side.kind, APPEND, streams, Order::InTurn).send(&server, streams * events)?;
     }
-    Ok(Filled { name: side.name.clone(), server, settings, streams })
+    Ok(FilledServer { name: side.name.clone(), server, settings, streams })
 }
 
 fn compare(
     bench: &Bench<'_>,
     group: Group,
     row: &'static Row,
-    servers: &[Filled],
-) -> Result<Compared, Failure> {
-    let time = bench.options.round_time(TURN_TIME);
-    let load = Load { clients: row.clients, pipeline: row.pipeline, until: Until::after(time) };
-    let mut sides: Vec<(String, (&Server, Turn<'_>))> = Vec::new();
-    for Filled { name, server, streams, .. } in servers {
+    servers: &[FilledServer],
+) -> Result<Comparison, Failure> {
+    let time = bench.options.round_time(DEFAULT_ROUND_TIME);
+    let load =
+        Load { clients: row.clients, pipeline: row.pipeline, until: StopCondition::after(time) };
+    let mut sides: Vec<(String, (&Server, MeasureRound<'_>))> = Vec::new();
+    for FilledServer { name, server, streams, .. } in servers {
         let (kind, address, streams) = (server.kind, [server.address], *streams);
-        let turn: Turn<'_> = match row.client {
+        let turn: MeasureRound<'_> = match row.client {
             Client::Light => Box::new(move |seed| {
                 let requests = Requests::new(kind, row.question, streams, Order::Random { seed });
-                load::run(&address, load, &mut requests.expecting(row.events)).map(Sample::from)
+                load::run(&address, load, &mut requests.expect_events(row.events)).map(Sample::from)
             }),
             Client::Mixed => Box::new(move |seed| {
                 let requests = Requests::new(kind, row.question, streams, Order::Random { seed });
-                mixed::run(server, load, requests.expecting(row.events), seed)
+                mixed::run(server, load, requests.expect_events(row.events), seed)
             }),
             Client::Cycle => {
                 let mut cycles = Cycles::new(kind, row, streams);
@@ -125,11 +128,11 @@ fn compare(
         sides.push((name.clone(), (server, turn)));
     }
     let rounds = bench.options.round_count(group.default_rounds());
-    Compared::in_turns(row, rounds, sides, |(server, turn), round| {
+    Comparison::measure_alternately(row, rounds, sides, |(server, turn), round| {
         Round::measure(&server.process, || {
             let sample = turn(round)?;
             if row.has_appends() && server.kind == Kind::SierraDb {
-                rest(&[&server.process])?;
+                wait_after_appends(&[&server.process])?;
             }
             Ok(sample)
         })

@@ -1,7 +1,7 @@
 //! A test server that can be stopped, killed and restarted on the same port.
 
-use crate::bench::End;
-use crate::bench::server::{Server, Starting, node_flags};
+use crate::bench::StopKind;
+use crate::bench::server::{Server, StartingServer, node_flags};
 use crate::error::Failure;
 use crate::shell;
 use std::net::{Ipv4Addr, TcpListener};
@@ -45,7 +45,7 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn start(binary: &Path, dir: &Path) -> Result<Self, Failure> {
         let mut host = Self::new(binary, dir.to_owned(), Vec::new(), Vec::new())?;
-        host.revive()?;
+        host.ensure_running()?;
         Ok(host)
     }
 
@@ -65,7 +65,7 @@ impl Host {
         }
         starting
             .into_iter()
-            .map(|(it, host)| Ok(Self { server: Some(it.ready()?), ..host }))
+            .map(|(it, host)| Ok(Self { server: Some(it.wait_ready()?), ..host }))
             .collect()
     }
 
@@ -85,8 +85,8 @@ impl Host {
         })
     }
 
-    fn spawn(&self) -> Result<Starting, Failure> {
-        Starting::with(&self.binary, &self.dir, self.port, &self.flags, &self.settings)
+    fn spawn(&self) -> Result<StartingServer, Failure> {
+        StartingServer::spawn(&self.binary, &self.dir, self.port, &self.flags, &self.settings)
     }
 
     pub(super) fn server(&self) -> Option<&Server> {
@@ -94,31 +94,31 @@ impl Host {
     }
 
     /// Injects `fault`, and returns once the server is serving again.
-    pub(super) fn strike(&mut self, fault: Fault) -> Result<(), Failure> {
+    pub(super) fn inject_fault(&mut self, fault: Fault) -> Result<(), Failure> {
         match (fault, &self.server) {
             (Fault::Cut, _) => {
-                self.ask(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"])?;
-                self.ask(&["CLIENT", "KILL", "TYPE", "pubsub", "SKIPME", "yes"]).map(drop)
+                self.send_command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"])?;
+                self.send_command(&["CLIENT", "KILL", "TYPE", "pubsub", "SKIPME", "yes"]).map(drop)
             }
             (Fault::Pause, Some(server)) => server.pause(PAUSE),
-            (Fault::Stop, _) => self.restart(End::Polite),
-            (Fault::Kill | Fault::Pause, _) => self.restart(End::Kill),
+            (Fault::Stop, _) => self.restart(StopKind::Polite),
+            (Fault::Kill | Fault::Pause, _) => self.restart(StopKind::Kill),
         }
     }
 
-    fn restart(&mut self, end: End) -> Result<(), Failure> {
+    fn restart(&mut self, end: StopKind) -> Result<(), Failure> {
         self.stop(end)?;
-        self.revive()
+        self.ensure_running()
     }
 
-    pub(super) fn stop(&mut self, end: End) -> Result<(), Failure> {
+    pub(super) fn stop(&mut self, end: StopKind) -> Result<(), Failure> {
         self.server.take().map_or(Ok(()), |server| server.stop(end))
     }
 
     /// Starts the server if it is down.
-    pub(super) fn revive(&mut self) -> Result<(), Failure> {
+    pub(super) fn ensure_running(&mut self) -> Result<(), Failure> {
         if self.server.is_none() {
-            self.server = Some(self.spawn()?.ready()?);
+            self.server = Some(self.spawn()?.wait_ready()?);
         }
         Ok(())
     }
@@ -136,17 +136,21 @@ impl Host {
         shell::output(&self.dir, &binary, &["restore", &backup, &restored])?;
         self.dir = restored.into();
         self.flags.clear();
-        self.restart(End::Kill)
+        self.restart(StopKind::Kill)
     }
 
     /// Sends a command to the server and returns the reply as JSON.
-    pub(super) fn ask(&self, words: &[&str]) -> Result<serde_json::Value, Failure> {
-        ask(&self.dir, self.port, words)
+    pub(super) fn send_command(&self, words: &[&str]) -> Result<serde_json::Value, Failure> {
+        send_command(&self.dir, self.port, words)
     }
 }
 
 /// Sends a command to a local port with `redis-cli` and returns the reply as JSON.
-pub(super) fn ask(dir: &Path, port: u16, words: &[&str]) -> Result<serde_json::Value, Failure> {
+pub(super) fn send_command(
+    dir: &Path,
+    port: u16,
+    words: &[&str],
+) -> Result<serde_json::Value, Failure> {
     let port = port.to_string();
     let words = [&["-3", "--json", "-p", &port], words].concat();
     let said = shell::output(dir, "redis-cli", &words)?;

@@ -1,13 +1,13 @@
 //! Installs the clients' dependencies into `target/clients/`.
 
-use super::list::Kit;
+use super::list::DependencySet;
 use super::run::target;
 use crate::shell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Installs the dependencies in `kit`. Returns their folder, or the reason why they are unavailable.
-pub(super) fn install(root: &Path, work: &Path, kit: Kit) -> Result<PathBuf, String> {
+pub(super) fn install(root: &Path, work: &Path, kit: DependencySet) -> Result<PathBuf, String> {
     let scripts = root.join("ci/clients");
     let folder = |name: &str| -> Result<PathBuf, String> {
         let folder = work.join(name);
@@ -16,15 +16,15 @@ pub(super) fn install(root: &Path, work: &Path, kit: Kit) -> Result<PathBuf, Str
     };
     let text = |path: &Path| path.display().to_string();
     match kit {
-        Kit::System(program) => {
+        DependencySet::System(program) => {
             let found = Command::new("sh").args(["-c", &format!("command -v {program}")]).output();
             match found {
                 Ok(found) if found.status.success() => Ok(work.to_path_buf()),
                 _ => Err(format!("{program} is not installed")),
             }
         }
-        Kit::Python => install_python(work, folder),
-        Kit::Node => {
+        DependencySet::Python => install_python(work, folder),
+        DependencySet::Node => {
             let kit = folder("node")?;
             run(
                 &kit,
@@ -35,19 +35,19 @@ pub(super) fn install(root: &Path, work: &Path, kit: Kit) -> Result<PathBuf, Str
             Ok(kit)
         }
         // Build the whole workspace, as the tests do. A different feature set would recompile everything.
-        Kit::Examples => {
+        DependencySet::Examples => {
             run(root, "cargo", &["build", "--quiet", "--workspace", "--example=accounts"])?;
             Ok(target(root).join("debug/examples"))
         }
-        Kit::Rust => install_rust(root, &folder("rust")?, "rust"),
-        Kit::Former => install_rust(root, &folder("rust-0.3.1")?, "rust-0.3.1"),
-        Kit::C => {
+        DependencySet::Rust => install_rust(root, &folder("rust")?, "rust"),
+        DependencySet::Former => install_rust(root, &folder("rust-0.3.1")?, "rust-0.3.1"),
+        DependencySet::C => {
             let kit = folder("c")?;
             let source = text(&scripts.join("hiredis.c"));
             run(&kit, "cc", &["-o", "hiredis", &source, "-lhiredis"])?;
             Ok(kit)
         }
-        Kit::Go => {
+        DependencySet::Go => {
             let kit = folder("go")?;
             let source = text(&scripts.join("go/main.go"));
             // Use the system's Go packages instead of the module proxy.

@@ -5,7 +5,7 @@ pub(super) struct Client {
     /// The name in the results table.
     pub(super) name: &'static str,
     /// The dependencies to install.
-    pub(super) kit: Kit,
+    pub(super) kit: DependencySet,
     /// The test command. `{kit}` expands to the directory of the client's dependencies, and `{scripts}` to
     /// `ci/clients`.
     pub(super) command: &'static [&'static str],
@@ -18,7 +18,7 @@ pub(super) struct Client {
 
 /// A set of client dependencies, which is installed once per run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kit {
+pub(super) enum DependencySet {
     /// A program that must already be on `PATH`.
     System(&'static str),
     /// redis-py.
@@ -63,7 +63,7 @@ pub(super) const NOT_TRIED: [(&str, &str); 2] = [
 
 const fn client(
     name: &'static str,
-    kit: Kit,
+    kit: DependencySet,
     command: &'static [&'static str],
     version: &'static [&'static str],
 ) -> Client {
@@ -74,7 +74,7 @@ const fn quick(client: Client) -> Client {
     Client { is_quick: true, ..client }
 }
 
-const CLI: Kit = Kit::System("redis-cli");
+const CLI: DependencySet = DependencySet::System("redis-cli");
 pub(super) const PY: &str = "{kit}/bin/python";
 pub(super) const PY_VERSION: &[&str] = &[PY, "-c", "import redis; print(redis.__version__)"];
 
@@ -94,60 +94,80 @@ pub(super) const CLIENTS: &[Client] = &[
     )),
     quick(client(
         "redis-benchmark",
-        Kit::System("redis-benchmark"),
+        DependencySet::System("redis-benchmark"),
         &["python3", "{scripts}/redis_benchmark.py"],
         &["redis-benchmark", "--version"],
     )),
-    client("redis-py, RESP3", Kit::Python, &[PY, "{scripts}/redis_py.py", "3"], PY_VERSION),
-    client("redis-py, RESP2", Kit::Python, &[PY, "{scripts}/redis_py.py", "2"], PY_VERSION),
-    client("redis-py, asyncio", Kit::Python, &[PY, "{scripts}/redis_py_asyncio.py"], PY_VERSION),
-    client("node-redis", Kit::Node, &["node", "{kit}/node_redis.mjs"], &["{node}", "redis"]),
-    client("ioredis", Kit::Node, &["node", "{kit}/ioredis.mjs"], &["{node}", "ioredis"]),
+    client(
+        "redis-py, RESP3",
+        DependencySet::Python,
+        &[PY, "{scripts}/redis_py.py", "3"],
+        PY_VERSION,
+    ),
+    client(
+        "redis-py, RESP2",
+        DependencySet::Python,
+        &[PY, "{scripts}/redis_py.py", "2"],
+        PY_VERSION,
+    ),
+    client(
+        "redis-py, asyncio",
+        DependencySet::Python,
+        &[PY, "{scripts}/redis_py_asyncio.py"],
+        PY_VERSION,
+    ),
+    client(
+        "node-redis",
+        DependencySet::Node,
+        &["node", "{kit}/node_redis.mjs"],
+        &["{node}", "redis"],
+    ),
+    client("ioredis", DependencySet::Node, &["node", "{kit}/ioredis.mjs"], &["{node}", "ioredis"]),
     client(
         "inspector of 0.3.1 (node-redis)",
-        Kit::Node,
+        DependencySet::Node,
         &["node", "{kit}/inspector.mjs"],
         &["{node}", "redis"],
     ),
     client(
         "redis-rs",
-        Kit::Rust,
+        DependencySet::Rust,
         &["{kit}/target/debug/rust-clients", "sync"],
         &["{lock}", "redis"],
     ),
     client(
         "redis-rs, async, RESP3",
-        Kit::Rust,
+        DependencySet::Rust,
         &["{kit}/target/debug/rust-clients", "async"],
         &["{lock}", "redis"],
     ),
     client(
         "sierradb-client",
-        Kit::Rust,
+        DependencySet::Rust,
         &["{kit}/target/debug/rust-clients", "ours"],
         &["{lock}", "sierradb-client"],
     ),
     client(
         "sierradb-client 0.3.1",
-        Kit::Former,
+        DependencySet::Former,
         &["{kit}/target/debug/former-client"],
         &["{lock}", "sierradb-client"],
     ),
     client(
         "hiredis",
-        Kit::C,
+        DependencySet::C,
         &["{kit}/hiredis"],
         &["dpkg-query", "-f", "${Version}", "-W", "libhiredis-dev"],
     ),
     client(
         "Redigo (Go)",
-        Kit::Go,
+        DependencySet::Go,
         &["{kit}/redigo"],
         &["dpkg-query", "-f", "${Version}", "-W", "golang-github-gomodule-redigo-dev"],
     ),
     client(
         "redis_exporter",
-        Kit::System("prometheus-redis-exporter"),
+        DependencySet::System("prometheus-redis-exporter"),
         &["python3", "{scripts}/redis_exporter.py"],
         &["dpkg-query", "-f", "${Version}", "-W", "prometheus-redis-exporter"],
     ),

@@ -8,18 +8,18 @@
 //!
 //! `scenarios` tests our own client packages.
 
-mod books;
-mod damage;
-mod guarded;
+mod corrupt_server;
+mod fault_rounds;
 mod host;
 mod install;
 mod list;
+mod payments;
+mod process;
 mod programs;
 mod report;
 mod run;
-mod running;
 mod scenarios;
-mod trial;
+mod tls_server;
 mod version;
 
 pub(crate) use run::{Options, try_all};

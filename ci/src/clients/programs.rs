@@ -2,18 +2,18 @@
 
 use super::host::Host;
 use super::install::install;
-use super::list::{Kit, PY_VERSION};
+use super::list::{DependencySet, PY_VERSION};
+use super::process::RunningProgram;
 use super::report::Row;
-use super::run::Kits;
-use super::running::Running;
-use super::{trial, version};
+use super::run::InstallDirs;
+use super::{fault_rounds, version};
 use crate::error::Failure;
 use std::path::Path;
 
 /// A program that appends the payments from its stdin, and prints each new balance of any account.
 pub(super) struct Program {
     pub(super) file: &'static str,
-    kit: Kit,
+    kit: DependencySet,
     /// The command that starts it, without the server's URL.
     command: &'static [&'static str],
     /// The command that prints the version of its client library.
@@ -23,13 +23,13 @@ pub(super) struct Program {
 pub(super) const PROGRAMS: &[Program] = &[
     Program {
         file: "accounts.py",
-        kit: Kit::Python,
+        kit: DependencySet::Python,
         command: &["{kit}/bin/python", "{root}/sierradb/examples/python/accounts.py"],
         version: PY_VERSION,
     },
     Program {
         file: "accounts.rs",
-        kit: Kit::Examples,
+        kit: DependencySet::Examples,
         command: &["{kit}/accounts"],
         version: &["{lock}", "sierradb-client"],
     },
@@ -39,7 +39,7 @@ pub(super) const PROGRAMS: &[Program] = &[
 pub(super) fn try_programs(
     root: &Path,
     work: &Path,
-    kits: &mut Kits,
+    kits: &mut InstallDirs,
     binary: &Path,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Vec<Row>, Failure> {
@@ -57,11 +57,11 @@ pub(super) fn try_programs(
         let command = program.command.iter().map(fill).chain([url]).collect();
         let dir = work.join("data").join(name);
         std::fs::create_dir_all(&dir).map_err(Failure::file(&dir))?;
-        running.push(Running::start(program, command, dir)?);
+        running.push(RunningProgram::start(program, command, dir)?);
         let version = version::version(program.version, root, &fill);
         rows.push(Row { name, version, steps: [].into(), missing: None });
     }
-    let mut outcome = trial::run(&mut host, running)?;
+    let mut outcome = fault_rounds::run(&mut host, running)?;
     for row in &mut rows {
         row.steps = outcome.remove(row.name).expect("every program takes part in the first round");
         println!("{}", row.line());

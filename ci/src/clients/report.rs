@@ -1,7 +1,7 @@
 //! Formats the results as a table.
 
+use super::fault_rounds::ROUNDS;
 use super::list::{NOT_TRIED, STEPS};
-use super::trial::ROUNDS;
 use crate::error::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -2,10 +2,10 @@
 
 use super::host::{Fault, Host};
 use super::install::install;
-use super::list::{CLIENTS, Client, FIRST, Kit};
+use super::list::{CLIENTS, Client, DependencySet, FIRST};
 use super::programs::PROGRAMS;
 use super::report::{self, Row};
-use super::{damage, guarded, programs, scenarios, version};
+use super::{corrupt_server, programs, scenarios, tls_server, version};
 use crate::bench::server::Server;
 use crate::error::Failure;
 use crate::shell;
@@ -50,15 +50,15 @@ impl Options {
 }
 
 /// Maps each set of client dependencies to its install directory, or to the reason why the installation failed.
-pub(super) type Kits = BTreeMap<Kit, Result<PathBuf, String>>;
+pub(super) type InstallDirs = BTreeMap<DependencySet, Result<PathBuf, String>>;
 
 /// The servers that the client scripts connect to.
 struct Servers {
     open: Host,
     /// A server that requires a password.
     locked: Server,
-    /// A server in which the first event of the stream `damaged` is corrupt.
-    damaged: Server,
+    /// A server in which the first event of the stream `corrupt` is corrupt.
+    corrupt: Server,
     /// A server that requires TLS, and the path of its CA certificate.
     guarded: (Server, PathBuf),
 }
@@ -96,13 +96,13 @@ fn try_others(root: &Path, work: &Path, binary: &Path, options: &Options) -> Res
     let mut servers = Servers {
         open: Host::start(binary, &data.join("open"))?,
         locked: Server::start_with(binary, &data.join("locked"), &login)?,
-        damaged: damage::start(binary, &data.join("damaged"))?,
-        guarded: guarded::start(binary, &data.join("guarded"), BOARD_PASSWORD)?,
+        corrupt: corrupt_server::start(binary, &data.join("damaged"))?,
+        guarded: tls_server::start(binary, &data.join("guarded"), BOARD_PASSWORD)?,
     };
-    let mut kits = Kits::new();
+    let mut kits = InstallDirs::new();
     let examples = binary.with_file_name("examples");
     if options.binary.is_some() && examples.join("accounts").exists() {
-        kits.insert(Kit::Examples, Ok(examples));
+        kits.insert(DependencySet::Examples, Ok(examples));
     }
     let mut rows = Vec::new();
     let is_wanted = |name: &str| options.selects(name);
@@ -112,7 +112,7 @@ fn try_others(root: &Path, work: &Path, binary: &Path, options: &Options) -> Res
     for (number, client) in wanted.enumerate() {
         let kit = kits.entry(client.kit).or_insert_with(|| install(root, work, client.kit));
         let row = match kit {
-            Ok(kit) => attempt(root, client, kit, &mut servers, number),
+            Ok(kit) => run_script(root, client, kit, &mut servers, number),
             Err(missing) => Row::missing(client.name, missing),
         };
         println!("{}", row.line());
@@ -137,7 +137,13 @@ pub(super) fn target(root: &Path) -> PathBuf {
 }
 
 /// Runs a client's test script. The script may request a restart of the main test server, `servers.open`.
-fn attempt(root: &Path, client: &Client, kit: &Path, servers: &mut Servers, number: usize) -> Row {
+fn run_script(
+    root: &Path,
+    client: &Client,
+    kit: &Path,
+    servers: &mut Servers,
+    number: usize,
+) -> Row {
     let scripts = root.join("ci/clients");
     let fill = |word: &&str| {
         word.replace("{kit}", &kit.display().to_string())
@@ -149,7 +155,7 @@ fn attempt(root: &Path, client: &Client, kit: &Path, servers: &mut Servers, numb
         .args(arguments)
         .env("SIERRADB_PORT", servers.open.port.to_string())
         .env("SIERRADB_LOCKED_PORT", servers.locked.address.port().to_string())
-        .env("SIERRADB_DAMAGED_PORT", servers.damaged.address.port().to_string())
+        .env("SIERRADB_DAMAGED_PORT", servers.corrupt.address.port().to_string())
         .env(
             "SIERRADB_BOARD_URL",
             format!("rediss://board:{BOARD_PASSWORD}@{}", servers.guarded.0.address),
@@ -161,7 +167,7 @@ fn attempt(root: &Path, client: &Client, kit: &Path, servers: &mut Servers, numb
         .stdout(Stdio::piped())
         .spawn();
     let mut steps = match child {
-        Ok(child) => converse(child, &mut servers.open),
+        Ok(child) => collect_results(child, &mut servers.open),
         Err(error) => BTreeMap::from([(FIRST.to_owned(), Some(error.to_string()))]),
     };
     if steps.is_empty() {
@@ -173,7 +179,7 @@ fn attempt(root: &Path, client: &Client, kit: &Path, servers: &mut Servers, numb
 
 /// Collects the results of a script's steps. On a line `please <fault>`, injects the fault and replies on the script's
 /// stdin.
-fn converse(mut child: Child, open: &mut Host) -> BTreeMap<String, Option<String>> {
+fn collect_results(mut child: Child, open: &mut Host) -> BTreeMap<String, Option<String>> {
     let mut steps = BTreeMap::new();
     let (input, output) = (child.stdin.take(), child.stdout.take());
     let (Some(mut input), Some(output)) = (input, output) else { return steps };
@@ -186,7 +192,7 @@ fn converse(mut child: Child, open: &mut Host) -> BTreeMap<String, Option<String
             "please" => {
                 let fault = if step == "stop" { Fault::Stop } else { Fault::Kill };
                 let outcome =
-                    open.strike(fault).map_or_else(|it| it.to_string(), |()| "done".into());
+                    open.inject_fault(fault).map_or_else(|it| it.to_string(), |()| "done".into());
                 // The write fails only if the script has exited, in which case its remaining steps have no result.
                 writeln!(input, "{outcome}").ok();
             }

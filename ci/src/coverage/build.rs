@@ -23,7 +23,7 @@ pub(super) fn simulator(root: &Path) -> Result<PathBuf, Failure> {
     let own = own.to_string_lossy();
     let environment = [("RUSTC_WORKSPACE_WRAPPER", &*own), (WRAPPER, "1")];
     let arguments = ["build", "--release", "--package", "sim", "--target-dir", TARGET_DIR];
-    shell::step_in(root, &environment, "cargo", &arguments)?;
+    shell::step_with_env(root, &environment, "cargo", &arguments)?;
     Ok(root.join(TARGET_DIR).join("release/sim"))
 }
 

@@ -12,9 +12,9 @@ const EXCLUDED: &[&str] = &[
     "sierradb/server/src/cli",
     "sierradb/server/src/main.rs",
     // Environment variables, logging to stdout and signal handling, which a simulated server does not have.
-    "sierradb/server/src/base/config/ambient.rs",
+    "sierradb/server/src/base/config/environment.rs",
     "sierradb/server/src/base/logging.rs",
-    "sierradb/server/src/base/stop.rs",
+    "sierradb/server/src/base/signals.rs",
     // TLS code, which the simulator does not run.
     "sierradb/server/src/base/config/tls.rs",
     "sierradb/server/src/serve/conn/tls.rs",

@@ -10,13 +10,13 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 /// The mutants of a build, by number.
-pub(super) type Numbered = BTreeMap<usize, Mutant>;
+pub(super) type MutantsByNumber = BTreeMap<usize, Mutant>;
 
 /// Builds the simulator in `folder`, and returns its path. Removes the mutants that the compiler rejects.
 pub(super) fn simulator(
     folder: &Path,
     files: &Files,
-    mutants: &mut Numbered,
+    mutants: &mut MutantsByNumber,
 ) -> Result<PathBuf, Failure> {
     let source = folder.join("source");
     remove_stale(&source, &source, files)?;
@@ -32,7 +32,7 @@ pub(super) fn simulator(
     loop {
         println!("--- building the simulator with {} mutants", mutants.len());
         copy(&source, files, mutants)?;
-        let output = shell::plain(&source, "cargo", &arguments)
+        let output = shell::clean_command(&source, "cargo", &arguments)
             .output()
             .map_err(|source| Failure::Start { command: "cargo build".to_owned(), source })?;
         if output.status.success() {
@@ -58,7 +58,7 @@ pub(super) fn simulator(
 }
 
 /// Returns the mutants on the lines that a compiler error names, or else those in the functions that it names.
-pub(super) fn causes(error: &Value, mutants: &Numbered) -> Vec<usize> {
+pub(super) fn causes(error: &Value, mutants: &MutantsByNumber) -> Vec<usize> {
     let notes = error.get("children").and_then(Value::as_array).into_iter().flatten();
     let spans = notes.chain([error]).filter_map(|it| it.get("spans")?.as_array()).flatten();
     let places: Vec<(&str, usize)> = spans
@@ -77,7 +77,7 @@ pub(super) fn causes(error: &Value, mutants: &Numbered) -> Vec<usize> {
 }
 
 /// Writes only the files that differ, so that cargo does not rebuild the other crates.
-fn copy(source: &Path, files: &Files, mutants: &Numbered) -> Result<(), Failure> {
+fn copy(source: &Path, files: &Files, mutants: &MutantsByNumber) -> Result<(), Failure> {
     // The copy is inside the repository, so cargo already reads the repository's configuration.
     for (path, bytes) in files.iter().filter(|(path, _)| !path.starts_with(".cargo/")) {
         let own: Vec<_> = mutants

@@ -10,13 +10,13 @@ const SELDOM: &str = "seldom differs";
 const UNCHECKED: &str = "differs, but nothing checks it";
 
 /// A mutant and its verdict.
-pub(super) struct Judged<'a> {
+pub(super) struct MutantResult<'a> {
     pub(super) number: usize,
     pub(super) mutant: &'a Mutant,
     pub(super) verdict: Verdict,
 }
 
-impl Judged<'_> {
+impl MutantResult<'_> {
     pub(super) fn class(&self) -> &'static str {
         match self.verdict {
             Verdict::Noticed { .. } => NOTICED,
@@ -27,7 +27,7 @@ impl Judged<'_> {
     }
 }
 
-impl std::fmt::Display for Judged<'_> {
+impl std::fmt::Display for MutantResult<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Mutant { path, line, change, original, .. } = self.mutant;
         write!(f, "{path}:{line} #{} {change}: `{original:.100}`", self.number)?;
@@ -44,7 +44,7 @@ impl std::fmt::Display for Judged<'_> {
 }
 
 /// Returns the report as Markdown. Its last line has the total score.
-pub(super) fn markdown(judged: &[Judged<'_>]) -> String {
+pub(super) fn markdown(judged: &[MutantResult<'_>]) -> String {
     let mut judged: Vec<_> = judged.iter().collect();
     judged.sort_by_key(|it| (&it.mutant.path, it.mutant.line, it.number));
     let mut text = String::new();
@@ -71,11 +71,11 @@ pub(super) fn markdown(judged: &[Judged<'_>]) -> String {
     text + &format!("\nGenerated mutants noticed: {}.\n", score(&judged))
 }
 
-fn count(judged: &[&Judged<'_>], class: &str) -> usize {
+fn count(judged: &[&MutantResult<'_>], class: &str) -> usize {
     judged.iter().filter(|it| it.class() == class).count()
 }
 
-fn score(judged: &[&Judged<'_>]) -> String {
+fn score(judged: &[&MutantResult<'_>]) -> String {
     let (noticed, all) = (count(judged, NOTICED), judged.len());
     format!("{noticed} of {all} ({} %)", noticed * 100 / all.max(1))
 }

@@ -1,7 +1,7 @@
 //! The options and the steps of `cargo ci mutate`.
 
-use super::build::{self, Numbered};
-use super::report::{self, Judged};
+use super::build::{self, MutantsByNumber};
+use super::report::{self, MutantResult};
 use super::{rare, sample, search, trial};
 use crate::error::Failure;
 use std::path::Path;
@@ -49,7 +49,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let origin = format!("The sample is drawn from {} mutants with `--seed {seed}`.", all.len());
     println!("{origin}");
     // The spare mutants replace those that do not compile.
-    let mut mutants: Numbered =
+    let mut mutants: MutantsByNumber =
         sample::shuffle(all, seed).into_iter().take(size + size / 10 + 5).enumerate().collect();
     let simulator = build::simulator(&folder, &files, &mut mutants)?;
 
@@ -68,10 +68,10 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
 
     step("running the mutants");
     let judged = on_all_cores(&Vec::from_iter(mutants.iter().take(size)), |&(&number, mutant)| {
-        let verdict = search::judge(number, &shadow, |seed, limit| {
+        let verdict = search::test_mutant(number, &shadow, |seed, limit| {
             trial::run(&simulator, seed, Some(number), limit)
         })?;
-        let judged = Judged { number, mutant, verdict };
+        let judged = MutantResult { number, mutant, verdict };
         println!("{}: {judged}", judged.class());
         Ok(judged)
     })?;

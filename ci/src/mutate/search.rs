@@ -47,7 +47,7 @@ pub(super) fn shadow_seeds(kept: &[Seed], sample_seed: u64) -> Vec<Seed> {
 }
 
 /// Tests a mutant on the clean runs of `shadow` in which it differs. `run` runs a seed with it, within a time limit.
-pub(super) fn judge(
+pub(super) fn test_mutant(
     mutant: usize,
     shadow: &[(Seed, Trial)],
     mut run: impl FnMut(Seed, Duration) -> Result<Trial, Failure>,

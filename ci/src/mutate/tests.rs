@@ -1,7 +1,7 @@
 use super::build::causes;
 use super::mutant::{Mutant, rewrite};
-use super::report::{Judged, markdown};
-use super::search::{MUTANT_SEEDS, Verdict, judge, shadow_seeds};
+use super::report::{MutantResult, markdown};
+use super::search::{MUTANT_SEEDS, Verdict, shadow_seeds, test_mutant};
 use super::trial::{self, Seed, Trial};
 use super::{find, rare, sample};
 use crate::shell;
@@ -132,7 +132,7 @@ fn mutant_runs_only_on_clean_seeds_in_which_it_differs_until_one_fails() {
     ];
     shadow[4].1.failure = Some("unrelated".to_owned());
     let mut tried = Vec::new();
-    let verdict = judge(0, &shadow, |seed, _| {
+    let verdict = test_mutant(0, &shadow, |seed, _| {
         tried.push(seed.number);
         Ok(Trial { failure: (seed.number == 2).then(|| "lost".to_owned()), ..Trial::default() })
     });
@@ -148,10 +148,10 @@ fn survivors_are_sorted_by_the_number_of_seeds_in_which_they_differ() {
     let mutant = &mutants("fn f() { a(); }")[0];
     let judged = [(50, None), (50, Some(0)), (19, Some(1)), (50, Some(1))].map(|(seeds, count)| {
         let shadow = Vec::from_iter((0..seeds).map(|number| clean(number, count)));
-        Judged {
+        MutantResult {
             number: 0,
             mutant,
-            verdict: judge(0, &shadow, |_, _| Ok(Trial::default())).unwrap(),
+            verdict: test_mutant(0, &shadow, |_, _| Ok(Trial::default())).unwrap(),
         }
     });
     assert_eq!(

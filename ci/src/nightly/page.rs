@@ -2,7 +2,7 @@
 
 use super::plot::{self, escape};
 use super::report;
-use super::results::Night;
+use super::results::NightlyResults;
 
 const STYLE: &str = "body { font: 15px/1.5 system-ui, sans-serif; margin: 24px auto; max-width: 1180px; padding: 0 16px; color: #1c2733; background: #fff }
 h2 { font-size: 17px; margin: 28px 0 6px } pre { background: #f5f7f9; padding: 12px; border-radius: 6px; overflow: auto; font-size: 13px }
@@ -12,7 +12,7 @@ polyline { fill: none; stroke: #3b82b5; stroke-width: 2 } .tile { background: #f
 @media (prefers-color-scheme: dark) { body { color: #e4eaf0; background: #151b21 } pre, .tile { background: #1e262e } svg text { fill: #e4eaf0 } }";
 
 /// Renders the report as HTML.
-pub(crate) fn html(night: &Night) -> String {
+pub(crate) fn html(night: &NightlyResults) -> String {
     let mut text = format!(
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>SierraDB nightly search</title>\n<style>{STYLE}</style>\n\
          <h1>Nightly search</h1>\n<p class=\"soft\">Commit {}, {} minutes</p>\n{}",
@@ -48,7 +48,7 @@ pub(crate) fn html(night: &Night) -> String {
     text
 }
 
-fn tiles(night: &Night) -> String {
+fn tiles(night: &NightlyResults) -> String {
     let failing: usize = night.lanes.iter().map(|lane| lane.failing.len()).sum();
     let still = night.earlier.iter().filter(|(_, still_fails)| *still_fails).count();
     let findings = night.targets.iter().filter(|target| target.finding.is_some()).count();

@@ -1,9 +1,9 @@
 //! The report as Markdown.
 
-use super::results::{Failing, Night};
+use super::results::{FailingSeed, NightlyResults};
 
 /// Renders the report as Markdown.
-pub(crate) fn markdown(night: &Night) -> String {
+pub(crate) fn markdown(night: &NightlyResults) -> String {
     let verdict =
         if night.is_clean() { "nothing needs attention" } else { "**something needs attention**" };
     let mut text = format!(
@@ -40,9 +40,9 @@ pub(crate) fn markdown(night: &Night) -> String {
     text
 }
 
-fn failures(night: &Night) -> String {
+fn failures(night: &NightlyResults) -> String {
     let mut text = String::new();
-    let mut tell = |title: &str, failing: &Failing| {
+    let mut tell = |title: &str, failing: &FailingSeed| {
         text.push_str(&format!(
             "- {title}, lane {} seed {}: {}\n  `{}`\n",
             failing.lane, failing.seed, failing.what, failing.command

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// The results of one nightly search.
 #[derive(Debug, Default)]
-pub(crate) struct Night {
+pub(crate) struct NightlyResults {
     pub(crate) commit: String,
     /// The total duration of the search.
     pub(crate) minutes: u64,
@@ -16,7 +16,7 @@ pub(crate) struct Night {
     pub(crate) score: Option<String>,
     pub(crate) targets: Vec<Target>,
     /// The failures from earlier nights, each with whether it still fails.
-    pub(crate) earlier: Vec<(Failing, bool)>,
+    pub(crate) earlier: Vec<(FailingSeed, bool)>,
 }
 
 /// The results of running many seeds in one simulator lane (kind of simulation).
@@ -29,12 +29,12 @@ pub(crate) struct Lane {
     pub(crate) marks: BTreeMap<String, u64>,
     /// The coverage marks (named points in the code) that the simulation was required to reach but did not.
     pub(crate) missed: Vec<String>,
-    pub(crate) failing: Vec<Failing>,
+    pub(crate) failing: Vec<FailingSeed>,
 }
 
 /// A seed whose simulation failed a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failing {
+pub(crate) struct FailingSeed {
     pub(crate) commit: String,
     pub(crate) lane: String,
     pub(crate) seed: String,
@@ -62,7 +62,7 @@ pub(crate) struct Target {
     pub(crate) finding: Option<String>,
 }
 
-impl Night {
+impl NightlyResults {
     /// Returns whether the search found no problems.
     pub(crate) fn is_clean(&self) -> bool {
         self.lanes.iter().all(|lane| lane.failing.is_empty() && lane.missed.is_empty())
@@ -96,7 +96,13 @@ impl Lane {
             );
             let command = commands.iter().find(is_its).map_or(again, |line| (*line).to_owned());
             let what = format!("{signature}: {}", text("detail").unwrap_or_default());
-            Some(Failing { commit: commit.to_owned(), lane: lane.to_owned(), seed, what, command })
+            Some(FailingSeed {
+                commit: commit.to_owned(),
+                lane: lane.to_owned(),
+                seed,
+                what,
+                command,
+            })
         });
         let missed = output.lines().filter_map(|line| line.strip_prefix("MISSED "));
         Some(Self {
@@ -173,7 +179,13 @@ mod tests {
     fn night_is_not_clean_if_the_deliberate_bugs_or_a_fuzzer_did_not_run() {
         let is_clean = |bugs, fuzzer| {
             let (bugs, targets) = (Bug::read_all(bugs), vec![Target::read("t", fuzzer)]);
-            Night { bugs, targets, score: Some(String::new()), ..Night::default() }.is_clean()
+            NightlyResults {
+                bugs,
+                targets,
+                score: Some(String::new()),
+                ..NightlyResults::default()
+            }
+            .is_clean()
         };
         let (killed, fuzzed) = ("killed x after 3 seeds", "stat::number_of_executed_units: 9");
         assert!(is_clean(killed, fuzzed));
@@ -185,7 +197,8 @@ mod tests {
     fn night_is_not_clean_if_the_measurement_of_generated_mutants_failed() {
         let is_clean = |output| {
             let bugs = Bug::read_all("killed x after 3 seeds");
-            Night { bugs, score: read_score(output), ..Night::default() }.is_clean()
+            NightlyResults { bugs, score: read_score(output), ..NightlyResults::default() }
+                .is_clean()
         };
         assert!(is_clean("\n## Score\n3 of 5"));
         assert!(!is_clean("\n## Score\n3 of 5\nFAILED: 1 seeds fail without a mutant"));

@@ -1,6 +1,6 @@
 //! Runs the steps of the nightly search, each within its time budget.
 
-use super::results::{Bug, Failing, Lane, Night, Target, read_score};
+use super::results::{Bug, FailingSeed, Lane, NightlyResults, Target, read_score};
 use super::{page, report};
 use crate::error::Failure;
 use crate::{fuzz, shell, sim};
@@ -14,7 +14,7 @@ const LANES: [(&str, u32); 4] =
     [("everything", 40), ("disk", 16), ("replica", 12), ("members", 12)];
 /// The minimum time budget of a nightly step. It applies when builds, or minimizing failing seeds, have used up the
 /// total time.
-const LEAST: Duration = Duration::from_secs(5);
+const MIN_STEP_TIME: Duration = Duration::from_secs(5);
 /// The number of generated mutants for each hour of the search, and its limit.
 const MUTANTS_PER_HOUR: u64 = 125;
 const MAX_MUTANTS: u64 = 500;
@@ -51,8 +51,8 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let (out, place) = (root.join(&options.out), options.out.join(&commit));
     let search = Search { root, out: out.join(&commit), place, commit };
     std::fs::create_dir_all(&search.out).map_err(Failure::file(&search.out))?;
-    let mut night = Night { commit: search.commit.clone(), ..Night::default() };
-    night.earlier = earlier(&search, &out.join(FAILING))?;
+    let mut night = NightlyResults { commit: search.commit.clone(), ..NightlyResults::default() };
+    night.earlier = rerun_failures(&search, &out.join(FAILING))?;
     let long = [("SIERRADB_TEST_SEARCH", "long"), ("CARGO_PROFILE_DEV_OPT_LEVEL", "1")];
     let tests = ["test", "--workspace", "--no-fail-fast"];
     let status = shell::logged(root, &long, "cargo", &tests, &search.out.join("tests.log"))?;
@@ -63,7 +63,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     night.score = read_score(&search.step("mutate", &[], &mutate)?);
     let mut left = options.hours.saturating_sub(start.elapsed());
     for (name, percent) in LANES {
-        let budget = (left * percent / 100).max(LEAST);
+        let budget = (left * percent / 100).max(MIN_STEP_TIME);
         let output = search.step(&format!("lane-{name}"), &[], &search.lane(name, budget))?;
         let lane = Lane::read(&output, &search.commit);
         let what = || format!("see {}", search.out.display());
@@ -71,12 +71,12 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
             lane.ok_or_else(|| Failure::Output { command: "sim run".to_owned(), what: what() })?,
         );
         // Save the failing seeds now, so that they are not lost if a later step fails or times out.
-        write(&out.join(FAILING), &remember(&night))?;
+        write(&out.join(FAILING), &serialize_failures(&night))?;
     }
     left = options.hours.saturating_sub(start.elapsed());
     for (name, rest) in targets.iter().zip((1..=targets.len()).rev()) {
         let end = options.hours.saturating_sub(start.elapsed()).min(left);
-        let budget = (end / u32::try_from(rest).unwrap_or(1)).max(LEAST);
+        let budget = (end / u32::try_from(rest).unwrap_or(1)).max(MIN_STEP_TIME);
         let command = fuzz::command(root, name, budget.as_secs())?;
         let log = search.step(&format!("fuzz-{name}"), &fuzz::ENVIRONMENT, &command)?;
         night.targets.push(Target::read(name, &log));
@@ -129,7 +129,7 @@ impl Search<'_> {
 }
 
 /// Reruns the failures of earlier nights, and returns each with whether it still fails.
-fn earlier(search: &Search<'_>, path: &Path) -> Result<Vec<(Failing, bool)>, Failure> {
+fn rerun_failures(search: &Search<'_>, path: &Path) -> Result<Vec<(FailingSeed, bool)>, Failure> {
     let Ok(text) = std::fs::read_to_string(path) else { return Ok(Vec::new()) };
     let known: Vec<Value> = serde_json::from_str(&text).unwrap_or_default();
     let mut tried = Vec::new();
@@ -149,9 +149,9 @@ fn earlier(search: &Search<'_>, path: &Path) -> Result<Vec<(Failing, bool)>, Fai
     Ok(tried)
 }
 
-fn from_json(value: &Value) -> Option<Failing> {
+fn from_json(value: &Value) -> Option<FailingSeed> {
     let text = |name| value.get(name).and_then(Value::as_str).map(ToOwned::to_owned);
-    Some(Failing {
+    Some(FailingSeed {
         commit: text("commit")?,
         lane: text("lane")?,
         seed: text("seed")?,
@@ -161,7 +161,7 @@ fn from_json(value: &Value) -> Option<Failing> {
 }
 
 /// Serializes the current failures, for the next night to rerun.
-fn remember(night: &Night) -> String {
+fn serialize_failures(night: &NightlyResults) -> String {
     let old =
         night.earlier.iter().filter(|(_, still_fails)| *still_fails).map(|(failing, _)| failing);
     let new = night.lanes.iter().flat_map(|lane| &lane.failing);

@@ -26,6 +26,9 @@ const HOMES: [(&str, &str); 3] =
     [("raft", "sierradb-cluster"), ("libp2p", "sierradb-net"), ("turmoil", "sim")];
 /// The only package of a plain `cargo build`. With others, feature unification would add test code to the server.
 const DEFAULT_MEMBER: &str = "sierradb-server";
+/// Crates that bypass `Io` for time or randomness. The packages in `DETERMINISTIC` must not pull them in.
+pub(crate) const HIDDEN_AMBIENT: [&str; 3] = ["futures-timer", "web-time", "fastrand"];
+const DETERMINISTIC: [&str; 3] = ["sierradb", "sierradb-cluster", "sierradb-server"];
 
 /// The workspace's dependency information, as reported by cargo.
 #[derive(Default)]

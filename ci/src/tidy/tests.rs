@@ -17,9 +17,6 @@ fn workspace(arrows: &[(&str, &str, &str)]) -> Workspace {
     let mut workspace = Workspace::default();
     for name in ["sierradb-io", "sierradb-protocol", "sierradb", "sim"] {
         workspace.packages.insert(name.to_owned(), Vec::new());
-        if name == "sierradb-server" {
-            workspace.default_members.insert(name.to_owned());
-        }
     }
     for (from, to, kind) in arrows {
         let list = workspace.packages.entry((*from).to_owned()).or_default();

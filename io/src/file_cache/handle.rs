@@ -71,7 +71,7 @@ impl Slot {
 
 impl FileCache {
     /// Returns the file of a handle, which is opened if necessary.
-    pub(super) async fn file_of(
+    pub(super) async fn get_or_open(
         &self,
         slot: &Arc<Slot>,
         write: bool,
@@ -84,7 +84,7 @@ impl FileCache {
         let path = slot.state().path.clone();
         let opened = self.reopen(&path, options).await;
         // Hold the admitted file, because another thread may evict it at once.
-        let _admitted = opened.as_ref().ok().and_then(|file| self.admit(slot, file, write));
+        let _admitted = opened.as_ref().ok().and_then(|file| self.insert_file(slot, file, write));
         // The name may have been replaced meanwhile, so only the file in the slot is certainly the right one.
         slot.open_file(write).ok_or_else(|| {
             let (op, kind) = (DiskOp::Open, DiskErrorKind::NotFound);
@@ -106,7 +106,7 @@ impl FileCache {
 
     /// Stores a file that was just opened in `slot`, unless the slot has lost its name or has a suitable file.
     /// Returns the file that the slot then has.
-    pub(super) fn admit(
+    pub(super) fn insert_file(
         &self,
         slot: &Arc<Slot>,
         file: &Arc<dyn File>,
@@ -129,10 +129,10 @@ impl FileCache {
     }
 
     /// Takes the file of `slot` back into the cache, if it is still open.
-    pub(super) fn revive(&self, slot: &Arc<Slot>) {
+    pub(super) fn reinsert_file(&self, slot: &Arc<Slot>) {
         let is_cached = slot.state().file.is_some();
         if !is_cached && let Some(file) = slot.open_file(false) {
-            self.admit(slot, &file, false);
+            self.insert_file(slot, &file, false);
         }
     }
 }
@@ -145,19 +145,19 @@ pub(super) struct Handle {
 
 impl Handle {
     /// Returns the file for a read. A failure to open it counts as a failure of that read.
-    async fn readable(&self) -> Result<Arc<dyn File>, DiskError> {
-        let file = self.cache.file_of(&self.slot, false).await;
+    async fn file_for_read(&self) -> Result<Arc<dyn File>, DiskError> {
+        let file = self.cache.get_or_open(&self.slot, false).await;
         file.map_err(|error| DiskError { op: DiskOp::Read, ..error })
     }
 
-    fn change(
+    fn modify(
         &self,
         change: impl for<'f> FnOnce(&'f dyn File) -> DiskFut<'f, ()> + Send + 'static,
     ) -> DiskFut<'_, ()> {
         Box::pin(async move {
-            let file = self.cache.file_of(&self.slot, self.slot.options.write).await?;
+            let file = self.cache.get_or_open(&self.slot, self.slot.options.write).await?;
             self.slot.state().begun += 1;
-            self.cache.revive(&self.slot);
+            self.cache.reinsert_file(&self.slot);
             let outcome = change(file.as_ref()).await;
             self.slot.state().ended += 1;
             outcome
@@ -172,7 +172,7 @@ impl File for Handle {
         offset: u64,
     ) -> Fut<'_, (BytesMut, Result<usize, DiskError>)> {
         Box::pin(async move {
-            match self.readable().await {
+            match self.file_for_read().await {
                 Ok(file) => file.read_at(buf, offset).await,
                 Err(error) => {
                     buf.clear();
@@ -187,13 +187,13 @@ impl File for Handle {
     }
 
     fn write_all_at(&self, bufs: Vec<Bytes>, offset: u64) -> DiskFut<'_, ()> {
-        self.change(move |file| file.write_all_at(bufs, offset))
+        self.modify(move |file| file.write_all_at(bufs, offset))
     }
 
     fn sync_data(&self) -> DiskFut<'_, ()> {
         Box::pin(async move {
             let ended = self.slot.state().ended;
-            self.cache.file_of(&self.slot, self.slot.options.write).await?.sync_data().await?;
+            self.cache.get_or_open(&self.slot, self.slot.options.write).await?.sync_data().await?;
             let mut state = self.slot.state();
             state.synced = state.synced.max(ended);
             Ok(())
@@ -201,19 +201,19 @@ impl File for Handle {
     }
 
     fn allocate(&self, len: u64) -> DiskFut<'_, ()> {
-        self.change(move |file| file.allocate(len))
+        self.modify(move |file| file.allocate(len))
     }
 
     fn zero_range(&self, offset: u64, len: u64) -> DiskFut<'_, ()> {
-        self.change(move |file| file.zero_range(offset, len))
+        self.modify(move |file| file.zero_range(offset, len))
     }
 
     fn len(&self) -> DiskFut<'_, u64> {
-        Box::pin(async move { self.readable().await?.len().await })
+        Box::pin(async move { self.file_for_read().await?.len().await })
     }
 
     fn set_len(&self, len: u64) -> DiskFut<'_, ()> {
-        self.change(move |file| file.set_len(len))
+        self.modify(move |file| file.set_len(len))
     }
 }
 

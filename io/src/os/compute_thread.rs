@@ -17,36 +17,36 @@ use tokio::task::{JoinError, JoinHandle};
 use crate::Fut;
 
 /// The number of jobs that the compute thread accepts at once: one running, and one queued to keep the thread busy.
-const WORK_MAX: usize = 2;
+const MAX_JOBS: usize = 2;
 
 /// A lazily started compute thread, which takes CPU-bound jobs off the shared runtime thread.
 #[derive(Debug, Default)]
-pub(super) struct Beside {
+pub(super) struct ComputeThread {
     /// The compute thread's runtime, or `None` if the thread could not be spawned.
     runtime: OnceLock<Option<Runtime>>,
-    under_way: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
 }
 
-impl Beside {
+impl ComputeThread {
     /// Runs `body` on the compute thread if a job slot is free, or else on the thread that polls the returned future.
-    pub(super) fn run(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
-        let Some(place) = JobSlot::take(&self.under_way) else { return body };
-        self.run_there(Box::pin(async move {
+    pub(super) fn offload_or_run(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
+        let Some(place) = JobSlot::try_acquire(&self.in_flight) else { return body };
+        self.offload(Box::pin(async move {
             body.await;
             drop(place);
         }))
     }
 
     /// Runs `body` on the compute thread, even if all job slots are in use.
-    pub(super) fn run_there(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
-        match self.runtime.get_or_init(second_thread) {
-            Some(runtime) => Box::pin(Handed(runtime.spawn(body))),
+    pub(super) fn offload(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
+        match self.runtime.get_or_init(start_runtime) {
+            Some(runtime) => Box::pin(OffloadedJob(runtime.spawn(body))),
             None => body,
         }
     }
 }
 
-impl Drop for Beside {
+impl Drop for ComputeThread {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take().flatten() {
             runtime.shutdown_background(); // an ordinary drop would wait, and panic inside a runtime
@@ -54,7 +54,7 @@ impl Drop for Beside {
     }
 }
 
-fn second_thread() -> Option<Runtime> {
+fn start_runtime() -> Option<Runtime> {
     Builder::new_multi_thread().worker_threads(1).thread_name("scans").enable_time().build().ok()
 }
 
@@ -62,11 +62,11 @@ fn second_thread() -> Option<Runtime> {
 struct JobSlot(Arc<AtomicUsize>);
 
 impl JobSlot {
-    fn take(under_way: &Arc<AtomicUsize>) -> Option<Self> {
+    fn try_acquire(under_way: &Arc<AtomicUsize>) -> Option<Self> {
         // `Relaxed` is enough, because the job counter does not synchronize any other memory.
         let before = under_way.fetch_add(1, Ordering::Relaxed);
         let place = Self(Arc::clone(under_way));
-        (before < WORK_MAX).then_some(place)
+        (before < MAX_JOBS).then_some(place)
     }
 }
 
@@ -77,9 +77,9 @@ impl Drop for JobSlot {
 }
 
 /// A future that waits for a job on the compute thread and propagates its panic. Dropping the future aborts the job.
-struct Handed(JoinHandle<()>);
+struct OffloadedJob(JoinHandle<()>);
 
-impl Future for Handed {
+impl Future for OffloadedJob {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -92,7 +92,7 @@ impl Future for Handed {
     }
 }
 
-impl Drop for Handed {
+impl Drop for OffloadedJob {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -115,25 +115,24 @@ mod tests {
     }
 
     /// Runs one job and returns the name of the thread that ran it.
-    async fn thread_of_work(beside: &Beside) -> Option<String> {
+    async fn thread_of_work(beside: &ComputeThread) -> Option<String> {
         let name = Arc::new(Mutex::new(None));
         let told = Arc::clone(&name);
-        beside.run(Box::pin(async move { *told.lock().unwrap() = thread_name() })).await;
+        beside.offload_or_run(Box::pin(async move { *told.lock().unwrap() = thread_name() })).await;
         name.lock().unwrap().clone()
     }
 
     #[test]
     fn jobs_run_on_the_compute_thread_unless_its_queue_is_full() {
-        let beside = Beside::default();
+        let beside = ComputeThread::default();
         assert_eq!(block_on(thread_of_work(&beside)), Some("scans".to_owned()));
         let (go, wait) = sync_channel::<()>(0);
-        let first = beside.run(Box::pin(async move { wait.recv().unwrap() }));
-        let second = beside.run(Box::pin(async {}));
+        let first = beside.offload_or_run(Box::pin(async move { wait.recv().unwrap() }));
+        let second = beside.offload_or_run(Box::pin(async {}));
         assert_eq!(block_on(thread_of_work(&beside)), thread_name(), "both places are taken");
         let name = Arc::new(Mutex::new(None));
         let told = Arc::clone(&name);
-        let third =
-            beside.run_there(Box::pin(async move { *told.lock().unwrap() = thread_name() }));
+        let third = beside.offload(Box::pin(async move { *told.lock().unwrap() = thread_name() }));
         go.send(()).unwrap();
         block_on(async {
             third.await;
@@ -146,9 +145,9 @@ mod tests {
 
     #[test]
     fn panicking_job_propagates_the_panic_to_the_caller_and_frees_its_queue_slot() {
-        let beside = Beside::default();
-        for _ in 0..=WORK_MAX {
-            let panics = || block_on(beside.run(Box::pin(async { panic!("no event") })));
+        let beside = ComputeThread::default();
+        for _ in 0..=MAX_JOBS {
+            let panics = || block_on(beside.offload_or_run(Box::pin(async { panic!("no event") })));
             let panic = catch_unwind(AssertUnwindSafe(panics)).unwrap_err();
             assert_eq!(panic.downcast_ref(), Some(&"no event"));
         }
@@ -157,12 +156,12 @@ mod tests {
 
     #[test]
     fn dropping_the_future_aborts_the_job() {
-        let beside = Beside::default();
-        for _ in 0..=WORK_MAX {
-            drop(beside.run(Box::pin(std::future::pending())));
+        let beside = ComputeThread::default();
+        for _ in 0..=MAX_JOBS {
+            drop(beside.offload_or_run(Box::pin(std::future::pending())));
         }
         // Aborting is asynchronous, so wait until the compute thread has dropped the jobs.
-        while beside.under_way.load(Ordering::Relaxed) > 0 {
+        while beside.in_flight.load(Ordering::Relaxed) > 0 {
             std::thread::yield_now();
         }
     }

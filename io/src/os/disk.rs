@@ -9,13 +9,13 @@ use std::sync::Arc;
 use rustix::fs::{FlockOperation, flock, statvfs};
 use rustix::io::Errno;
 
-use super::errno::{disk_error, refused};
-use super::file::{Opened, OsFile};
-use super::held_dirs::{DirHold, HeldDirs};
-use super::helpers::{Helpers, WritesUnderWay};
+use super::errno::{disk_error, rejection_error};
+use super::file::{OpenedFile, OsFile};
+use super::locked_dirs::{LockedDirGuard, LockedDirs};
 use super::permissions::copy_permissions;
 use super::poison::{FileId, PoisonSet};
 use super::task;
+use super::thread_pools::{InFlightWrites, ThreadPools};
 use crate::{
     DirLock, Disk, DiskError, DiskErrorKind, DiskFut, DiskOp, Entry, EntryKind, File, OpenMode,
     OpenOptions, Space, limits,
@@ -31,8 +31,8 @@ const DIR_MODE: u32 = 0o700;
 /// Creating an `OsDisk` is cheap, because its reader threads are started on demand.
 pub struct OsDisk {
     poison: Arc<PoisonSet>,
-    helpers: Arc<Helpers>,
-    held_dirs: Arc<HeldDirs>,
+    pools: Arc<ThreadPools>,
+    held_dirs: Arc<LockedDirs>,
 }
 
 impl OsDisk {
@@ -43,8 +43,8 @@ impl OsDisk {
 
     /// Creates a disk that uses up to `threads` threads (at least 1) for blocking reads.
     pub fn with_read_threads(threads: usize) -> Self {
-        let helpers = Arc::new(Helpers::new(threads));
-        Self { poison: Arc::default(), helpers, held_dirs: Arc::default() }
+        let pools = Arc::new(ThreadPools::new(threads));
+        Self { poison: Arc::default(), pools, held_dirs: Arc::default() }
     }
 
     /// Poisons the file, as a failed sync would.
@@ -54,26 +54,26 @@ impl OsDisk {
     }
 
     /// Runs a read-only operation on `path`: inline if this thread may block, or else on a reader thread.
-    async fn look<T: Send + 'static>(
+    async fn run_read_only<T: Send + 'static>(
         &self,
         op: DiskOp,
         path: &Path,
         work: impl FnOnce(&Path) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, DiskError> {
         let (held_dirs, path) = (Arc::clone(&self.held_dirs), path.to_owned());
-        let work = move || held_dirs.check(op, &path).and_then(|()| work(&path));
-        if task::may_block() { work() } else { self.helpers.readers.run(work).await }
+        let work = move || held_dirs.check_in_place(op, &path).and_then(|()| work(&path));
+        if task::may_block() { work() } else { self.pools.readers.run(work).await }
     }
 
     /// Runs an operation that modifies `path`. Panics if this thread must not block.
-    fn change(
+    fn modify(
         &self,
         op: DiskOp,
         path: &Path,
         work: impl FnOnce() -> io::Result<()>,
     ) -> Result<(), DiskError> {
         assert_may_block(op, path);
-        self.held_dirs.check(op, path)?;
+        self.held_dirs.check_in_place(op, path)?;
         work().map_err(|cause| disk_error(op, path, None, &cause))
     }
 }
@@ -88,19 +88,19 @@ impl Disk for OsDisk {
     fn open<'a>(&'a self, path: &'a Path, options: OpenOptions) -> DiskFut<'a, Arc<dyn File>> {
         Box::pin(async move {
             let opened = if options.mode == OpenMode::Existing && !options.write {
-                self.look(DiskOp::Open, path, move |path| open(path, options)).await?
+                self.run_read_only(DiskOp::Open, path, move |path| open(path, options)).await?
             } else {
                 assert_may_block(DiskOp::Open, path);
-                self.held_dirs.check(DiskOp::Open, path)?;
+                self.held_dirs.check_in_place(DiskOp::Open, path)?;
                 open(path, options)?
             };
             if opened.is_new {
-                self.poison.forget(opened.file.id);
+                self.poison.remove(opened.file.id);
             }
             let file: Arc<dyn File> = Arc::new(OsFile::new(
                 opened.file,
                 Arc::clone(&self.poison),
-                Arc::clone(&self.helpers),
+                Arc::clone(&self.pools),
             ));
             Ok(file)
         })
@@ -110,33 +110,33 @@ impl Disk for OsDisk {
         Box::pin(async move {
             let listed =
                 |dir: &Path| list(dir).map_err(|e| disk_error(DiskOp::List, dir, None, &e));
-            self.look(DiskOp::List, dir, listed).await
+            self.run_read_only(DiskOp::List, dir, listed).await
         })
     }
 
     fn create_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
         Box::pin(async move {
-            self.change(DiskOp::CreateDir, dir, || {
+            self.modify(DiskOp::CreateDir, dir, || {
                 fs::DirBuilder::new().mode(DIR_MODE).create(dir)?;
-                hand_over(dir, |owner, group| lchown(dir, owner, group))
+                inherit_dir_owner(dir, |owner, group| lchown(dir, owner, group))
             })
         })
     }
 
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.change(DiskOp::SyncDir, dir, || sync_dir(dir)) })
+        Box::pin(async move { self.modify(DiskOp::SyncDir, dir, || sync_dir(dir)) })
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.change(DiskOp::Rename, from, || fs::rename(from, to)) })
+        Box::pin(async move { self.modify(DiskOp::Rename, from, || fs::rename(from, to)) })
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.change(DiskOp::Remove, path, || remove(path)) })
+        Box::pin(async move { self.modify(DiskOp::Remove, path, || remove(path)) })
     }
 
     fn space<'a>(&'a self, path: &'a Path) -> DiskFut<'a, Space> {
-        Box::pin(async move { self.look(DiskOp::Space, path, space).await })
+        Box::pin(async move { self.run_read_only(DiskOp::Space, path, space).await })
     }
 
     fn read_link<'a>(&'a self, path: &'a Path) -> DiskFut<'a, Option<PathBuf>> {
@@ -144,44 +144,44 @@ impl Disk for OsDisk {
             Ok(target) => Ok(target),
             Err(cause) => Err(disk_error(DiskOp::Open, path, None, &cause)),
         };
-        Box::pin(self.look(DiskOp::Open, path, read))
+        Box::pin(self.run_read_only(DiskOp::Open, path, read))
     }
 
     fn copy_permissions<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.change(DiskOp::Write, to, || copy_permissions(from, to)) })
+        Box::pin(async move { self.modify(DiskOp::Write, to, || copy_permissions(from, to)) })
     }
 
     fn lock<'a>(&'a self, path: &'a Path) -> DiskFut<'a, DirLock> {
         Box::pin(async move {
             assert_may_block(DiskOp::Lock, path);
             let held = lock(path).map_err(|e| disk_error(DiskOp::Lock, path, None, &e))?;
-            let writes = Arc::clone(&self.helpers.writes);
-            Ok(DirLock::new(Box::new(Held { file: Some(held), writes, _hold: None })))
+            let writes = Arc::clone(&self.pools.writes);
+            Ok(DirLock::new(Box::new(LockGuard { file: Some(held), writes, _hold: None })))
         })
     }
 
     fn hold_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, DirLock> {
         Box::pin(async move {
             assert_may_block(DiskOp::Lock, dir);
-            let (held, hold) = self.held_dirs.hold(dir)?;
-            let writes = Arc::clone(&self.helpers.writes);
-            Ok(DirLock::new(Box::new(Held { file: Some(held), writes, _hold: Some(hold) })))
+            let (held, hold) = self.held_dirs.lock_dir(dir)?;
+            let writes = Arc::clone(&self.pools.writes);
+            Ok(DirLock::new(Box::new(LockGuard { file: Some(held), writes, _hold: Some(hold) })))
         })
     }
 }
 
 /// A lock guard. The lock is released only after this disk's in-flight durable writes have finished.
-struct Held {
+struct LockGuard {
     /// The locked file. It is `None` only during `drop`.
     file: Option<fs::File>,
-    writes: Arc<WritesUnderWay>,
-    _hold: Option<DirHold>,
+    writes: Arc<InFlightWrites>,
+    _hold: Option<LockedDirGuard>,
 }
 
-impl Drop for Held {
+impl Drop for LockGuard {
     fn drop(&mut self) {
         if let Some(file) = self.file.take() {
-            self.writes.release_behind(file);
+            self.writes.unlock_when_idle(file);
         }
     }
 }
@@ -196,7 +196,7 @@ fn assert_may_block(op: DiskOp, path: &Path) {
 
 /// An open file, and whether the `open` call created the file.
 struct OpenOutcome {
-    file: Opened,
+    file: OpenedFile,
     is_new: bool,
 }
 
@@ -205,13 +205,13 @@ fn open(path: &Path, options: OpenOptions) -> Result<OpenOutcome, DiskError> {
         open_file(path, options).map_err(|cause| disk_error(DiskOp::Open, path, None, &cause))?;
     let metadata = file.metadata().map_err(|e| disk_error(DiskOp::Open, path, None, &e))?;
     if metadata.is_dir() {
-        return Err(refused(DiskOp::Open, path, DiskErrorKind::Other, Errno::ISDIR));
+        return Err(rejection_error(DiskOp::Open, path, DiskErrorKind::Other, Errno::ISDIR));
     }
     let id: FileId = (metadata.dev(), metadata.ino());
     let can_write = options.write || options.mode != OpenMode::Existing;
     let is_direct = options.direct;
     Ok(OpenOutcome {
-        file: Opened { file, path: path.to_owned(), id, can_write, is_direct },
+        file: OpenedFile { file, path: path.to_owned(), id, can_write, is_direct },
         is_new,
     })
 }
@@ -223,7 +223,7 @@ fn open_file(path: &Path, options: OpenOptions) -> io::Result<(fs::File, bool)> 
     let new = || {
         let mut options = fs::OpenOptions::new();
         let file = options.read(true).write(true).create_new(true).mode(FILE_MODE).open(path)?;
-        hand_over(path, |owner, group| fchown(&file, owner, group))?;
+        inherit_dir_owner(path, |owner, group| fchown(&file, owner, group))?;
         Ok(file)
     };
     match options.mode {
@@ -231,11 +231,11 @@ fn open_file(path: &Path, options: OpenOptions) -> io::Result<(fs::File, bool)> 
         OpenMode::CreateNew => new().map(|file| (file, true)),
         OpenMode::OpenOrCreate => loop {
             let found = fs::OpenOptions::new().read(true).write(true).open(path);
-            if !is_kind(&found, io::ErrorKind::NotFound) {
+            if !has_error_kind(&found, io::ErrorKind::NotFound) {
                 return found.map(|file| (file, false));
             }
             let made = new();
-            if !is_kind(&made, io::ErrorKind::AlreadyExists) {
+            if !has_error_kind(&made, io::ErrorKind::AlreadyExists) {
                 return made.map(|file| (file, true));
             }
             // Another process created the file in the meantime, so retry opening it.
@@ -245,7 +245,7 @@ fn open_file(path: &Path, options: OpenOptions) -> io::Result<(fs::File, bool)> 
 
 /// When running as root, changes the owner of the new `path` to the owner of its directory. Otherwise a tool run by
 /// root would lock the server's user out of its own data.
-fn hand_over(
+fn inherit_dir_owner(
     path: &Path,
     give: impl FnOnce(Option<u32>, Option<u32>) -> io::Result<()>,
 ) -> io::Result<()> {
@@ -264,7 +264,7 @@ fn hand_over(
     }
 }
 
-fn is_kind<T>(outcome: &io::Result<T>, kind: io::ErrorKind) -> bool {
+fn has_error_kind<T>(outcome: &io::Result<T>, kind: io::ErrorKind) -> bool {
     outcome.as_ref().is_err_and(|error| error.kind() == kind)
 }
 

@@ -21,7 +21,12 @@ pub(super) fn disk_error(
 }
 
 /// Builds the error for an operation that this crate rejects itself, with the given kind and errno.
-pub(super) fn refused(op: DiskOp, path: &Path, kind: DiskErrorKind, errno: Errno) -> DiskError {
+pub(super) fn rejection_error(
+    op: DiskOp,
+    path: &Path,
+    kind: DiskErrorKind,
+    errno: Errno,
+) -> DiskError {
     DiskError { op, path: path.to_owned(), offset: None, kind, errno: Some(errno.raw_os_error()) }
 }
 

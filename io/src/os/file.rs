@@ -11,11 +11,11 @@ use bytes::{Bytes, BytesMut};
 use rustix::fs::FallocateFlags;
 use rustix::io::{Errno, retry_on_intr};
 
-use super::errno::{disk_error, refused};
-use super::helpers::Helpers;
+use super::errno::{disk_error, rejection_error};
 use super::poison::{FileId, PoisonSet};
 use super::task;
-use crate::fill::{behind, fill, is_all};
+use super::thread_pools::ThreadPools;
+use crate::read_fully::{end_offset, is_complete_read, read_fully};
 use crate::{DiskError, DiskErrorKind, DiskFut, DiskOp, DurableWrite, File, Fut};
 
 /// The maximum number of slices per `pwritev` call. The array of slices lives on the stack.
@@ -35,18 +35,18 @@ const LARGEST_PAGE_BYTES: u64 = 64 << 10;
 
 /// Ranges longer than this are zeroed with `fallocate`, which transfers no data. Shorter ranges are overwritten with
 /// zeros, which avoids changing the extent tree.
-const ZERO_BY_WRITING: u64 = 1 << 20;
+const ZERO_WRITE_MAX_BYTES: u64 = 1 << 20;
 
 static ZEROS: [u8; BYTES_PER_CALL] = [0; BYTES_PER_CALL];
 
 /// Implements `File` for a real file.
 pub(super) struct OsFile {
-    inner: Arc<Inner>,
-    helpers: Arc<Helpers>,
+    inner: Arc<FileState>,
+    pools: Arc<ThreadPools>,
 }
 
 /// The file's state, shared with the reader and sync threads.
-struct Inner {
+struct FileState {
     file: fs::File,
     path: PathBuf,
     id: FileId,
@@ -61,7 +61,7 @@ struct Inner {
 }
 
 /// An open file with its path, identity and open options.
-pub(super) struct Opened {
+pub(super) struct OpenedFile {
     pub(super) file: fs::File,
     pub(super) path: PathBuf,
     pub(super) id: FileId,
@@ -70,12 +70,12 @@ pub(super) struct Opened {
 }
 
 impl OsFile {
-    pub(super) fn new(opened: Opened, poison: Arc<PoisonSet>, helpers: Arc<Helpers>) -> Self {
-        let Opened { file, path, id, can_write, is_direct } = opened;
+    pub(super) fn new(opened: OpenedFile, poison: Arc<PoisonSet>, pools: Arc<ThreadPools>) -> Self {
+        let OpenedFile { file, path, id, can_write, is_direct } = opened;
         let always_waits = AtomicBool::new(!cfg!(target_os = "linux"));
         let syncs = RwLock::default();
-        let inner = Inner { file, path, id, can_write, is_direct, always_waits, syncs, poison };
-        Self { inner: Arc::new(inner), helpers }
+        let inner = FileState { file, path, id, can_write, is_direct, always_waits, syncs, poison };
+        Self { inner: Arc::new(inner), pools }
     }
 }
 
@@ -91,7 +91,7 @@ impl File for OsFile {
                 return (buf, read);
             }
             let inner = Arc::clone(&self.inner);
-            self.helpers
+            self.pools
                 .readers
                 .run(move || {
                     let read = inner.read_into(&mut buf, offset);
@@ -108,7 +108,7 @@ impl File for OsFile {
     fn write_all_at(&self, bufs: Vec<Bytes>, offset: u64) -> DiskFut<'_, ()> {
         Box::pin(async move {
             self.inner
-                .change(DiskOp::Write, offset, || write_slices(&self.inner.file, &bufs, offset))
+                .modify(DiskOp::Write, offset, || write_slices(&self.inner.file, &bufs, offset))
         })
     }
 
@@ -117,8 +117,8 @@ impl File for OsFile {
     }
 
     fn begin_durable_write(&self, write: Box<dyn DurableWrite>, offset: u64) -> DiskFut<'_, ()> {
-        let under_way = self.helpers.writes.begin();
-        let Some(place) = self.helpers.syncers.try_place() else {
+        let under_way = self.pools.writes.begin();
+        let Some(place) = self.pools.syncers.try_reserve() else {
             return Box::pin(async move {
                 let outcome = self.inner.write_durably(write, offset);
                 drop(under_way);
@@ -126,23 +126,24 @@ impl File for OsFile {
             });
         };
         let inner = Arc::clone(&self.inner);
-        let answer = self.helpers.syncers.begin(place, move || {
+        let answer = self.pools.syncers.submit(place, move || {
             let outcome = inner.write_durably(write, offset);
             drop(under_way);
             outcome
         });
-        Box::pin(async move { answer.await.expect("a helper answers unless its work panics") })
+        Box::pin(async move { answer.await.expect("a job replies unless it panics") })
     }
 
     fn allocate(&self, len: u64) -> DiskFut<'_, ()> {
         Box::pin(async move {
-            self.inner.change(DiskOp::Allocate, 0, || allocate(&self.inner.file, len))
+            self.inner.modify(DiskOp::Allocate, 0, || allocate(&self.inner.file, len))
         })
     }
 
     fn zero_range(&self, offset: u64, len: u64) -> DiskFut<'_, ()> {
         Box::pin(async move {
-            self.inner.change(DiskOp::Zero, offset, || zero(&self.inner.file, offset, len))
+            self.inner
+                .modify(DiskOp::Zero, offset, || zero_file_range(&self.inner.file, offset, len))
         })
     }
 
@@ -156,12 +157,12 @@ impl File for OsFile {
 
     fn set_len(&self, len: u64) -> DiskFut<'_, ()> {
         Box::pin(
-            async move { self.inner.change(DiskOp::SetLen, len, || self.inner.file.set_len(len)) },
+            async move { self.inner.modify(DiskOp::SetLen, len, || self.inner.file.set_len(len)) },
         )
     }
 }
 
-impl Inner {
+impl FileState {
     /// Reads into `buf` and truncates it to the bytes read.
     fn read_into(&self, buf: &mut BytesMut, offset: u64) -> Result<usize, DiskError> {
         let read = self.read(buf, offset);
@@ -172,18 +173,18 @@ impl Inner {
     /// Fills `buf` and returns the byte count, which is short only at the end of the file.
     fn read(&self, buf: &mut [u8], offset: u64) -> Result<usize, DiskError> {
         if self.is_direct {
-            self.forget_cached(offset, wide(buf.len()));
+            self.evict_cached(offset, to_u64(buf.len()));
         }
         let (mut done, mut is_stuck) = (0, false);
         loop {
-            let at = behind(offset, done);
+            let at = end_offset(offset, done);
             let rest = buf.get_mut(done..).unwrap_or_default();
-            let count = fill(rest, at, |rest, at| {
+            let count = read_fully(rest, at, |rest, at| {
                 let count = retry_on_intr(|| rustix::io::pread(&self.file, &mut *rest, at));
                 count.map_err(|errno| self.error(DiskOp::Read, Some(at), &errno.into()))
             })?;
             done += count;
-            if self.has_all(done, buf.len(), offset)? {
+            if self.is_read_complete(done, buf.len(), offset)? {
                 return Ok(done);
             }
             // Retry, because the file may have just grown. Two consecutive empty reads before the end of the file are
@@ -195,18 +196,23 @@ impl Inner {
     }
 
     /// Returns whether a read of `count` bytes at `offset` got all `wanted` bytes or reached the end of the file.
-    fn has_all(&self, count: usize, wanted: usize, offset: u64) -> Result<bool, DiskError> {
+    fn is_read_complete(
+        &self,
+        count: usize,
+        wanted: usize,
+        offset: u64,
+    ) -> Result<bool, DiskError> {
         if count >= wanted {
             return Ok(true);
         }
         let found = self.file.metadata().map_err(|error| self.error(DiskOp::Len, None, &error))?;
-        Ok(is_all(count, wanted, offset, found.len()))
+        Ok(is_complete_read(count, wanted, offset, found.len()))
     }
 
     /// Asks the kernel to drop clean cached pages, so that the next read comes from the device. This matters after a
     /// failed sync, which can leave pages marked clean that were never written. Dirty pages, pages in use and pages
     /// partly outside the range stay cached.
-    fn forget_cached(&self, offset: u64, len: u64) {
+    fn evict_cached(&self, offset: u64, len: u64) {
         let end = offset.saturating_add(len).checked_next_multiple_of(LARGEST_PAGE_BYTES);
         let offset = offset - offset % LARGEST_PAGE_BYTES;
         #[cfg(target_os = "linux")]
@@ -223,19 +229,19 @@ impl Inner {
         if self.is_direct || self.always_waits.load(Ordering::Relaxed) {
             return Ok(None);
         }
-        self.read_cached_by(buf, offset, read_nowait)
+        self.read_cached_with(buf, offset, read_nowait)
     }
 
     /// Implements `read_cached` with the given non-blocking `read`, which tests can replace.
-    fn read_cached_by(
+    fn read_cached_with(
         &self,
         buf: &mut [u8],
         offset: u64,
         read: impl Fn(&fs::File, &mut [u8], u64) -> Result<usize, Errno>,
     ) -> Result<Option<usize>, DiskError> {
         let read = |rest: &mut [u8], at| read(&self.file, rest, at).map_err(|errno| (errno, at));
-        match fill(buf, offset, read) {
-            Ok(count) => Ok(self.has_all(count, buf.len(), offset)?.then_some(count)),
+        match read_fully(buf, offset, read) {
+            Ok(count) => Ok(self.is_read_complete(count, buf.len(), offset)?.then_some(count)),
             Err((Errno::AGAIN, _)) => Ok(None),
             Err((Errno::OPNOTSUPP | Errno::NOSYS, _)) => {
                 self.always_waits.store(true, Ordering::Relaxed);
@@ -246,13 +252,13 @@ impl Inner {
     }
 
     /// Runs an operation that modifies the file. Fails if the file is poisoned, and poisons the file on a device error.
-    fn change(
+    fn modify(
         &self,
         op: DiskOp,
         offset: u64,
         work: impl FnOnce() -> io::Result<()>,
     ) -> Result<(), DiskError> {
-        self.refuse_unless_writable(op)?;
+        self.check_writable(op)?;
         work().map_err(|cause| {
             let error = self.error(op, Some(offset), &cause);
             if error.kind == DiskErrorKind::Io {
@@ -267,9 +273,9 @@ impl Inner {
         mut write: Box<dyn DurableWrite>,
         offset: u64,
     ) -> Result<(), DiskError> {
-        self.refuse_unless_writable(DiskOp::Write)?;
+        self.check_writable(DiskOp::Write)?;
         let bufs = write.make();
-        self.change(DiskOp::Write, offset, || write_slices(&self.file, &bufs, offset))?;
+        self.modify(DiskOp::Write, offset, || write_slices(&self.file, &bufs, offset))?;
         self.sync()?;
         write.stored();
         Ok(())
@@ -277,13 +283,16 @@ impl Inner {
 
     /// Syncs the file without retrying. After any error, even `EINTR`, the contents of the device are unknown.
     fn sync(&self) -> Result<(), DiskError> {
-        self.sync_by(sync_file)
+        self.sync_with(sync_file)
     }
 
     /// Syncs the file with `sync`, and succeeds only if all concurrent syncs succeed too. This is needed because Linux
     /// reports a writeback error to only one of the syncs on a descriptor.
-    fn sync_by(&self, sync: impl FnOnce(&fs::File) -> Result<(), Errno>) -> Result<(), DiskError> {
-        self.refuse_unless_writable(DiskOp::Sync)?;
+    fn sync_with(
+        &self,
+        sync: impl FnOnce(&fs::File) -> Result<(), Errno>,
+    ) -> Result<(), DiskError> {
+        self.check_writable(DiskOp::Sync)?;
         let in_progress = self.syncs.read().unwrap_or_else(PoisonError::into_inner);
         sync(&self.file).map_err(|errno| {
             self.poison.insert(self.id);
@@ -291,20 +300,20 @@ impl Inner {
         })?;
         drop(in_progress);
         drop(self.syncs.write().unwrap_or_else(PoisonError::into_inner));
-        self.refuse_unless_writable(DiskOp::Sync)
+        self.check_writable(DiskOp::Sync)
     }
 
-    fn refuse_unless_writable(&self, op: DiskOp) -> Result<(), DiskError> {
+    fn check_writable(&self, op: DiskOp) -> Result<(), DiskError> {
         assert!(
             task::may_block(),
             "{op} {} would stall a shared runtime thread: run it in a dedicated task or inside os::wait",
             self.path.display()
         );
         if self.poison.contains(self.id) {
-            return Err(refused(op, &self.path, DiskErrorKind::Poisoned, Errno::IO));
+            return Err(rejection_error(op, &self.path, DiskErrorKind::Poisoned, Errno::IO));
         }
         if !self.can_write && op != DiskOp::Sync {
-            return Err(refused(op, &self.path, DiskErrorKind::ReadOnly, Errno::BADF));
+            return Err(rejection_error(op, &self.path, DiskErrorKind::ReadOnly, Errno::BADF));
         }
         Ok(())
     }
@@ -351,7 +360,7 @@ fn write_slices(file: &fs::File, bufs: &[Bytes], mut offset: u64) -> io::Result<
             rest = tail;
         }
         let mut slices = [IoSlice::new(&[]); SLICES_PER_CALL];
-        let (mut used, mut room) = (0, bytes_for_call(offset));
+        let (mut used, mut room) = (0, max_write_len(offset));
         for (slice, buf) in slices.iter_mut().zip(rest) {
             let start = if used == 0 { skip } else { 0 };
             let piece = buf.get(start..).unwrap_or_default();
@@ -366,19 +375,19 @@ fn write_slices(file: &fs::File, bufs: &[Bytes], mut offset: u64) -> io::Result<
         let Some(batch) = slices.get(..used).filter(|batch| !batch.is_empty()) else {
             return Ok(());
         };
-        let count = write_some(file, batch, offset)?;
-        offset = offset.saturating_add(wide(count));
+        let count = write_once(file, batch, offset)?;
+        offset = offset.saturating_add(to_u64(count));
         skip += count;
     }
 }
 
 /// Returns the maximum size of a write call at `offset`, such that it ends on a block boundary.
-fn bytes_for_call(offset: u64) -> usize {
+fn max_write_len(offset: u64) -> usize {
     BYTES_PER_CALL - usize::try_from(offset % BLOCK_BYTES).unwrap_or_default()
 }
 
 /// Makes one write call and returns its byte count. A count of 0 is an error.
-fn write_some(file: &fs::File, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
+fn write_once(file: &fs::File, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
     let count = match slices {
         [only] => retry_on_intr(|| rustix::io::pwrite(file, only, offset))?,
         many => retry_on_intr(|| rustix::io::pwritev(file, many, offset))?,
@@ -394,13 +403,13 @@ fn write_zeros(file: &fs::File, mut offset: u64, len: u64) -> io::Result<()> {
     while offset < end {
         let part = usize::try_from(end - offset).unwrap_or(usize::MAX).min(ZEROS.len());
         let zeros = [IoSlice::new(ZEROS.get(..part).unwrap_or_default())];
-        offset += wide(write_some(file, &zeros, offset)?);
+        offset += to_u64(write_once(file, &zeros, offset)?);
     }
     Ok(())
 }
 
-fn zero(file: &fs::File, offset: u64, len: u64) -> io::Result<()> {
-    if len > ZERO_BY_WRITING {
+fn zero_file_range(file: &fs::File, offset: u64, len: u64) -> io::Result<()> {
+    if len > ZERO_WRITE_MAX_BYTES {
         #[cfg(target_os = "linux")]
         match fallocate(file, FallocateFlags::ZERO_RANGE, offset, len) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
@@ -430,7 +439,7 @@ fn fallocate(file: &fs::File, mode: FallocateFlags, offset: u64, len: u64) -> Re
 }
 
 /// Converts a buffer length to `u64`.
-fn wide(len: usize) -> u64 {
+fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 

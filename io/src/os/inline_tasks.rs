@@ -12,55 +12,55 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use crate::os::task::{Home, spawn_thread, while_dedicated};
+use crate::os::task::{SharedRuntime, allow_blocking, spawn_thread};
 use crate::{Fut, TaskName};
 
 /// A task poll that lasts at least this long is considered slow. Compared with such a poll, switching to another thread
 /// costs almost nothing.
-const SLOW_TURN: Duration = Duration::from_millis(2);
+const SLOW_POLL: Duration = Duration::from_millis(2);
 
 /// The disk is considered slow once the time spent in recent slow polls adds up to this threshold.
-const BORNE: Duration = Duration::from_millis(250);
+const SLOW_DISK_THRESHOLD: Duration = Duration::from_millis(250);
 
 /// The time accumulated in slow polls decays by `1 / FORGIVEN` of the elapsed time. As long as slow polls use less than
 /// this fraction of the time, the disk is considered fast, so occasional preemption is not mistaken for a slow disk.
-const FORGIVEN: u32 = 4;
+const DECAY_DIVISOR: u32 = 4;
 
 /// A slow disk counts as fast again after this many consecutive fast polls, which is a few seconds under load.
-const CALM_TURNS: u32 = 10_000;
+const RECOVERY_POLLS: u32 = 10_000;
 
 /// Tracks whether the disk is slow, based on how long it takes to poll the tasks that call fsync.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct SlowDiskDetector {
     is_slow: AtomicBool,
-    turns: Mutex<Turns>,
+    history: Mutex<PollHistory>,
 }
 
 /// A summary of recent poll durations.
 #[derive(Debug, Default)]
-struct Turns {
-    /// The total duration of recent slow polls. It decreases over time at the rate set by `FORGIVEN`.
-    lost: Duration,
+struct PollHistory {
+    /// The total duration of recent slow polls. It decreases over time at the rate set by `DECAY_DIVISOR`.
+    slow_time: Duration,
     /// The time at which the last poll ended.
     ended: Option<Instant>,
     /// The number of fast polls still needed before a slow disk counts as fast again.
-    to_come: u32,
+    polls_left: u32,
 }
 
-impl Pace {
+impl SlowDiskDetector {
     /// Whether the disk counts as slow.
     pub(super) fn is_slow(&self) -> bool {
         self.is_slow.load(Ordering::Relaxed) // a stale value only delays a move by one poll
     }
 
     /// Records a poll of duration `turn`, and returns whether the disk now counts as slow.
-    fn is_slow_after(&self, begun: Instant, turn: Duration) -> bool {
+    fn record_poll(&self, begun: Instant, turn: Duration) -> bool {
         let was_slow = self.is_slow();
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.history.lock().unwrap_or_else(PoisonError::into_inner);
         let passed =
             turns.ended.map_or(Duration::ZERO, |ended| begun.saturating_duration_since(ended));
         turns.ended = Some(begun + turn);
-        let is_slow = turns.are_slow_with(passed + turn, turn);
+        let is_slow = turns.record_poll(passed + turn, turn);
         drop(turns);
         if is_slow == was_slow {
             return is_slow;
@@ -78,88 +78,89 @@ impl Pace {
     }
 }
 
-impl Turns {
+impl PollHistory {
     /// Records a poll that lasted `turn`, and returns whether the disk is now considered slow. `passed` is the time
     /// between the end of the previous poll and the end of this poll.
-    fn are_slow_with(&mut self, passed: Duration, turn: Duration) -> bool {
-        let is_slow = turn >= SLOW_TURN;
-        if self.to_come > 0 {
-            self.to_come = if is_slow { CALM_TURNS } else { self.to_come - 1 };
-            return self.to_come > 0;
+    fn record_poll(&mut self, passed: Duration, turn: Duration) -> bool {
+        let is_slow = turn >= SLOW_POLL;
+        if self.polls_left > 0 {
+            self.polls_left = if is_slow { RECOVERY_POLLS } else { self.polls_left - 1 };
+            return self.polls_left > 0;
         }
-        self.lost = self.lost.saturating_sub(passed / FORGIVEN);
+        self.slow_time = self.slow_time.saturating_sub(passed / DECAY_DIVISOR);
         if is_slow {
-            self.lost += turn;
+            self.slow_time += turn;
         }
-        if self.lost < BORNE {
+        if self.slow_time < SLOW_DISK_THRESHOLD {
             return false;
         }
-        *self = Self { lost: Duration::ZERO, to_come: CALM_TURNS, ..*self };
+        *self = Self { slow_time: Duration::ZERO, polls_left: RECOVERY_POLLS, ..*self };
         true
     }
 }
 
 /// A task that calls fsync and currently runs on the shared runtime.
-pub(super) struct Nearby {
+pub(super) struct InlineTask {
     pub(super) name: TaskName,
     /// The task's future, or `None` once it has finished or moved to its own thread.
     pub(super) body: Option<Fut<'static, ()>>,
-    pub(super) pace: Arc<Pace>,
+    pub(super) detector: Arc<SlowDiskDetector>,
     /// The shared runtime.
-    pub(super) home: Arc<Home>,
+    pub(super) runtime: Arc<SharedRuntime>,
 }
 
-impl Nearby {
+impl InlineTask {
     /// Starts or resumes the task on the shared runtime.
     pub(super) fn start(self) {
-        let home = Arc::clone(&self.home);
+        let home = Arc::clone(&self.runtime);
         home.handle().spawn(self);
     }
 
     /// Moves the task to its own thread until the disk is fast again.
-    fn move_out(&mut self) {
+    fn move_to_thread(&mut self) {
         let Some(body) = self.body.take() else { return };
-        let (name, pace, home) = (self.name, Arc::clone(&self.pace), Arc::clone(&self.home));
-        let away = Away { body: Some(body), pace: Arc::clone(&pace) };
+        let (name, detector, runtime) =
+            (self.name, Arc::clone(&self.detector), Arc::clone(&self.runtime));
+        let away = DedicatedTask { body: Some(body), detector: Arc::clone(&detector) };
         let stay = async move {
             if let Some(body) = away.await {
-                Self { name, body: Some(body), pace, home }.start();
+                Self { name, body: Some(body), detector, runtime }.start();
             }
         };
         spawn_thread(name, Box::pin(stay));
     }
 }
 
-impl Future for Nearby {
+impl Future for InlineTask {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if !self.pace.is_slow() {
+        if !self.detector.is_slow() {
             let Some(body) = &mut self.body else { return Poll::Ready(()) };
             let begun = Instant::now();
-            if while_dedicated(|| body.as_mut().poll(context)).is_ready() {
+            if allow_blocking(|| body.as_mut().poll(context)).is_ready() {
                 self.body = None;
                 return Poll::Ready(());
             }
-            if !self.pace.is_slow_after(begun, begun.elapsed()) {
+            if !self.detector.record_poll(begun, begun.elapsed()) {
                 return Poll::Pending;
             }
         }
         // Move this task to its own thread even if another task detected the slow disk, because its next poll would be
         // just as slow. The first poll on the new thread registers a new waker, so no wake-up is lost.
-        self.move_out();
+        self.move_to_thread();
         Poll::Ready(())
     }
 }
 
 /// A task that calls fsync and currently runs on its own thread. Resolves to the task's future if the task should move
 /// back to the shared runtime, or to `None` if the task has finished.
-struct Away {
+struct DedicatedTask {
     body: Option<Fut<'static, ()>>,
-    pace: Arc<Pace>,
+    detector: Arc<SlowDiskDetector>,
 }
 
-impl Future for Away {
+impl Future for DedicatedTask {
     type Output = Option<Fut<'static, ()>>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -168,7 +169,7 @@ impl Future for Away {
         if body.as_mut().poll(context).is_ready() {
             return Poll::Ready(None);
         }
-        if self.pace.is_slow_after(begun, begun.elapsed()) {
+        if self.detector.record_poll(begun, begun.elapsed()) {
             return Poll::Pending;
         }
         Poll::Ready(self.body.take()) // the next poll on the shared runtime registers a new waker
@@ -185,11 +186,11 @@ mod tests {
 
     /// Returns whether the disk counts as slow after back-to-back polls of the given durations.
     fn slow_after(turns: &[Duration]) -> bool {
-        let pace = Pace::default();
+        let pace = SlowDiskDetector::default();
         let mut begun = Instant::now();
         let mut is_slow = false;
         for turn in turns {
-            is_slow = pace.is_slow_after(begun, *turn);
+            is_slow = pace.record_poll(begun, *turn);
             assert_eq!(is_slow, pace.is_slow());
             begun += *turn;
         }
@@ -198,7 +199,7 @@ mod tests {
 
     #[test]
     fn occasional_slow_polls_do_not_mark_the_disk_as_slow() {
-        let slow = 2 * SLOW_TURN;
+        let slow = 2 * SLOW_POLL;
         let rest = 3 * slow; // slow polls take a quarter of the time
         let turns = |rest: Duration| [slow, rest / 8].repeat(1_000);
         let seldom = |rest: Duration| {
@@ -209,25 +210,25 @@ mod tests {
         };
         assert!(!slow_after(&seldom(rest)));
         assert!(slow_after(&seldom(rest / 3)));
-        assert!(slow_after(&vec![SLOW_TURN; 200]));
-        assert!(!slow_after(&vec![SLOW_TURN - Duration::from_micros(1); 10_000]));
+        assert!(slow_after(&vec![SLOW_POLL; 200]));
+        assert!(!slow_after(&vec![SLOW_POLL - Duration::from_micros(1); 10_000]));
     }
 
     #[test]
     fn one_long_stall_marks_the_disk_as_slow() {
-        assert!(slow_after(&[2 * BORNE, FAST, FAST]), "not fast again so soon");
-        assert!(!slow_after(&[BORNE / 2, FAST]));
+        assert!(slow_after(&[2 * SLOW_DISK_THRESHOLD, FAST, FAST]), "not fast again so soon");
+        assert!(!slow_after(&[SLOW_DISK_THRESHOLD / 2, FAST]));
     }
 
     #[test]
     fn slow_disk_flag_is_cleared_after_many_consecutive_fast_polls() {
-        let calm = usize::try_from(CALM_TURNS).unwrap();
-        let turns = |fast: usize| [vec![2 * BORNE], vec![FAST; fast]].concat();
+        let calm = usize::try_from(RECOVERY_POLLS).unwrap();
+        let turns = |fast: usize| [vec![2 * SLOW_DISK_THRESHOLD], vec![FAST; fast]].concat();
         assert!(slow_after(&turns(calm - 1)));
         assert!(!slow_after(&turns(calm)));
-        let interrupted = [turns(calm - 1), vec![SLOW_TURN], vec![FAST; calm - 1]].concat();
+        let interrupted = [turns(calm - 1), vec![SLOW_POLL], vec![FAST; calm - 1]].concat();
         assert!(slow_after(&interrupted), "a slow turn begins the count again");
-        let afterwards = [turns(calm), vec![BORNE / 2]].concat();
+        let afterwards = [turns(calm), vec![SLOW_DISK_THRESHOLD / 2]].concat();
         assert!(!slow_after(&afterwards), "what was is forgotten");
     }
 
@@ -237,12 +238,12 @@ mod tests {
         let options = OsOptions { syncs: Syncs::AmongTasks, ..OsOptions::default() };
         let io = Io::os_on(runtime.handle().clone(), options);
         let here = std::thread::current().name().map(str::to_owned);
-        let calm = usize::try_from(CALM_TURNS).unwrap();
+        let calm = usize::try_from(RECOVERY_POLLS).unwrap();
         let (tell, told) = std::sync::mpsc::channel();
         let home = here.clone();
         let clock = io.clone();
         let body = Box::pin(async move {
-            std::thread::sleep(2 * BORNE);
+            std::thread::sleep(2 * SLOW_DISK_THRESHOLD);
             tokio::task::yield_now().await;
             // Allow many extra polls: on a busy machine some polls are slow, which resets the count of consecutive fast
             // polls.
@@ -253,7 +254,7 @@ mod tests {
                     let is_home = thread == home;
                     tell.send(thread).unwrap();
                     if is_home {
-                        std::thread::sleep(BORNE / 5); // let the task's previous thread exit
+                        std::thread::sleep(SLOW_DISK_THRESHOLD / 5); // let the task's previous thread exit
                         return tokio::task::yield_now().await;
                     }
                 }
@@ -300,7 +301,7 @@ mod tests {
     fn tasks_move_to_their_own_threads_only_if_the_disk_is_slow() {
         let here = std::thread::current().name().map(str::to_owned);
         assert_eq!(threads_of_turns(20, Duration::ZERO), vec![here.clone(); 40]);
-        let slow = threads_of_turns(3, BORNE.mul_f32(0.7));
+        let slow = threads_of_turns(3, SLOW_DISK_THRESHOLD.mul_f32(0.7));
         let moved = ["writer-3", "writer-4"].map(|name| Some(name.to_owned()));
         let expected = [vec![here; 2], vec![moved[0].clone(); 1], vec![moved[1].clone(); 3]];
         assert_eq!(slow, expected.concat(), "the second one has no turn on the shared thread");

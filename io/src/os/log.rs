@@ -30,17 +30,17 @@ struct Output {
 impl LogOutput {
     /// Creates a writer to the standard output of this process.
     pub fn stdout() -> Self {
-        Self::to(io::stdout().as_fd().try_clone_to_owned().ok())
+        Self::from_fd(io::stdout().as_fd().try_clone_to_owned().ok())
     }
 
-    fn to(file: Option<OwnedFd>) -> Self {
+    fn from_fd(file: Option<OwnedFd>) -> Self {
         Self(Arc::new(Mutex::new(Output { file, lost: 0, is_torn: false })))
     }
 }
 
 impl Write for LogOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take(line);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).write_line(line);
         Ok(line.len())
     }
 
@@ -56,27 +56,27 @@ impl fmt::Debug for Output {
 }
 
 impl Output {
-    fn take(&mut self, line: &[u8]) {
+    fn write_line(&mut self, line: &[u8]) {
         let news = match self.lost {
             0 => String::new(),
             lost => {
                 let end = if self.is_torn { "\n" } else { "" };
-                let time = time_of(line);
+                let time = timestamp_prefix(line);
                 format!("{end}{time}WARN sierradb: {lost} lines of this log could not be written\n")
             }
         };
-        if !news.is_empty() && self.put(news.as_bytes()).is_ok() {
+        if !news.is_empty() && self.write_bytes(news.as_bytes()).is_ok() {
             (self.lost, self.is_torn) = (0, false);
         }
-        if self.lost > 0 || self.put(line).is_err() {
+        if self.lost > 0 || self.write_bytes(line).is_err() {
             self.lost += 1;
         }
     }
 
-    fn put(&mut self, mut bytes: &[u8]) -> Result<(), Errno> {
+    fn write_bytes(&mut self, mut bytes: &[u8]) -> Result<(), Errno> {
         let file = self.file.as_ref().ok_or(Errno::BADF)?;
         while !bytes.is_empty() {
-            wait_for_room(file, self.lost == 0)?;
+            wait_writable(file, self.lost == 0)?;
             // A pipe that polls as writable accepts `LOG_PIECE_BYTES` without blocking.
             let piece = bytes.get(..LOG_PIECE_BYTES).unwrap_or(bytes);
             let written = match rustix::io::write(file, piece) {
@@ -93,13 +93,13 @@ impl Output {
 }
 
 /// Returns the timestamp at the start of `line` with its trailing space, or an empty string.
-fn time_of(line: &[u8]) -> &str {
+fn timestamp_prefix(line: &[u8]) -> &str {
     let is_time = line.first().is_some_and(u8::is_ascii_digit);
     let end = line.iter().position(|byte| *byte == b' ').filter(|_| is_time);
     end.and_then(|end| str::from_utf8(line.get(..=end)?).ok()).unwrap_or_default()
 }
 
-fn wait_for_room(file: &OwnedFd, is_patient: bool) -> Result<(), Errno> {
+fn wait_writable(file: &OwnedFd, is_patient: bool) -> Result<(), Errno> {
     let patience = if is_patient { LOG_PATIENCE } else { std::time::Duration::ZERO };
     let patience = Timespec::try_from(patience).map_err(|_too_long| Errno::INVAL)?;
     match poll(&mut [PollFd::new(file, PollFlags::OUT)], Some(&patience)) {
@@ -119,7 +119,7 @@ mod tests {
 
     fn piped() -> (PipeReader, LogOutput) {
         let (reader, writer) = pipe().unwrap();
-        (reader, LogOutput::to(Some(writer.into())))
+        (reader, LogOutput::from_fd(Some(writer.into())))
     }
 
     #[test]
@@ -150,8 +150,8 @@ mod tests {
         let (reader, mut gone) = piped();
         drop(reader);
         let full = File::options().write(true).open("/dev/full").unwrap();
-        let mut full = LogOutput::to(Some(full.into()));
-        for log in [&mut gone, &mut full, &mut LogOutput::to(None)] {
+        let mut full = LogOutput::from_fd(Some(full.into()));
+        for log in [&mut gone, &mut full, &mut LogOutput::from_fd(None)] {
             (0..3).for_each(|_| log.write_all(b"line\n").unwrap());
             assert_eq!(log.0.lock().unwrap().lost, 3);
         }

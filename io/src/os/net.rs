@@ -14,48 +14,51 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 
-use super::task::Home;
+use super::task::SharedRuntime;
 use crate::{Fut, Listener, Net, NetError, NetErrorKind, NetFut, Stream, connect_to_any, limits};
 
 /// The machine's sockets. Streams start with `TCP_NODELAY` and keep-alive probes.
 #[derive(Debug)]
 pub struct OsNet {
-    home: Arc<Home>,
+    runtime: Arc<SharedRuntime>,
 }
 
 impl OsNet {
-    pub(super) fn new(home: Arc<Home>) -> Self {
-        Self { home }
+    pub(super) fn new(runtime: Arc<SharedRuntime>) -> Self {
+        Self { runtime }
     }
 
-    fn listener(&self, addr: SocketAddr, is_ipv6_only: bool) -> NetFut<'_, Box<dyn Listener>> {
-        self.at_home(async move {
+    fn bind_listener(&self, addr: SocketAddr, is_ipv6_only: bool) -> NetFut<'_, Box<dyn Listener>> {
+        self.in_shared_runtime(async move {
             let (listener, local) =
                 listen(addr, is_ipv6_only).map_err(|e| net_error("bind", &addr, &e))?;
-            let home = self.home.handle().clone();
+            let runtime = self.runtime.handle().clone();
             let listener: Box<dyn Listener> =
-                Box::new(OsListener { listener, local, home, spare: Mutex::new(spare()) });
+                Box::new(OsListener { listener, local, runtime, spare: Mutex::new(reserve_fd()) });
             Ok(listener)
         })
     }
 
     /// Polls `future` in the context of the shared runtime, so that its sockets register with that reactor.
-    fn at_home<'a, T: 'a>(&self, future: impl Future<Output = T> + Send + 'a) -> Fut<'a, T> {
-        at(self.home.handle(), future)
+    fn in_shared_runtime<'a, T: 'a>(
+        &self,
+        future: impl Future<Output = T> + Send + 'a,
+    ) -> Fut<'a, T> {
+        in_runtime(self.runtime.handle(), future)
     }
 }
 
 impl Net for OsNet {
     fn bind(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>> {
-        self.listener(addr, false)
+        self.bind_listener(addr, false)
     }
 
     fn bind_one_family(&self, addr: SocketAddr) -> NetFut<'_, Box<dyn Listener>> {
-        self.listener(addr, addr.is_ipv6())
+        self.bind_listener(addr, addr.is_ipv6())
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Box<dyn Stream>> {
-        self.at_home(async move {
+        self.in_shared_runtime(async move {
             let connect = |addr| async move { OsStream::new(TcpStream::connect(addr).await?) };
             let stream = connect_to_any(resolve(host, port).await?, connect, tokio::time::sleep)
                 .await
@@ -67,7 +70,7 @@ impl Net for OsNet {
     }
 
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Vec<SocketAddr>> {
-        self.at_home(resolve(host, port))
+        self.in_shared_runtime(resolve(host, port))
     }
 }
 
@@ -99,19 +102,19 @@ fn listen(addr: SocketAddr, is_ipv6_only: bool) -> io::Result<(TcpListener, Sock
 struct OsListener {
     listener: TcpListener,
     local: SocketAddr,
-    home: Handle,
+    runtime: Handle,
     /// A reserved file descriptor, which `turn_away` closes temporarily so that it can accept a connection.
     spare: Mutex<Option<File>>,
 }
 
 /// Reserves a file descriptor by opening `/dev/null`.
-fn spare() -> Option<File> {
+fn reserve_fd() -> Option<File> {
     File::open("/dev/null").ok()
 }
 
 impl Listener for OsListener {
     fn accept(&self) -> NetFut<'_, (Box<dyn Stream>, SocketAddr)> {
-        at(&self.home, async move {
+        in_runtime(&self.runtime, async move {
             loop {
                 let accepted = self.listener.accept().await;
                 match accepted.and_then(|(stream, peer)| Ok((OsStream::new(stream)?, peer))) {
@@ -120,7 +123,7 @@ impl Listener for OsListener {
                         return Ok((stream, peer));
                     }
                     // The client reset the connection before it was accepted.
-                    Err(error) if is_gone(&error) => {}
+                    Err(error) if is_reset(&error) => {}
                     Err(error) => return Err(net_error("accept", &self.local, &error)),
                 }
             }
@@ -128,7 +131,7 @@ impl Listener for OsListener {
     }
 
     fn turn_away(&self, why: &'static [u8]) -> Fut<'_, bool> {
-        at(&self.home, async move {
+        in_runtime(&self.runtime, async move {
             let lock = || self.spare.lock().unwrap_or_else(PoisonError::into_inner);
             let had_spare = lock().take().is_some();
             // Poll only once: if the client has already left, there is no connection to reject.
@@ -138,7 +141,7 @@ impl Listener for OsListener {
                     Poll::Pending => Poll::Ready(None),
                 });
             let is_told = accepted.await.is_some_and(|(stream, _)| stream.try_write(why).is_ok());
-            *lock() = spare();
+            *lock() = reserve_fd();
             had_spare && is_told
         })
     }
@@ -229,35 +232,35 @@ impl AsyncWrite for OsStream {
     }
 }
 
-fn at<'a, T: 'a>(home: &Handle, future: impl Future<Output = T> + Send + 'a) -> Fut<'a, T> {
-    Box::pin(AtHome { home: home.clone(), future: Box::pin(future) })
+fn in_runtime<'a, T: 'a>(home: &Handle, future: impl Future<Output = T> + Send + 'a) -> Fut<'a, T> {
+    Box::pin(RuntimeFuture { runtime: home.clone(), future: Box::pin(future) })
 }
 
 /// A future polled inside the shared runtime's context.
-struct AtHome<'a, T> {
-    home: Handle,
+struct RuntimeFuture<'a, T> {
+    runtime: Handle,
     future: Fut<'a, T>,
 }
 
-impl<T> Future for AtHome<'_, T> {
+impl<T> Future for RuntimeFuture<'_, T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        let home = self.home.clone();
+        let home = self.runtime.clone();
         let _inside = home.enter();
         self.future.as_mut().poll(context)
     }
 }
 
 fn net_error(op: &'static str, addr: &dyn fmt::Display, cause: &io::Error) -> NetError {
-    NetError { op, addr: addr.to_string(), kind: kind_of(cause), errno: cause.raw_os_error() }
+    NetError { op, addr: addr.to_string(), kind: error_kind(cause), errno: cause.raw_os_error() }
 }
 
-fn is_gone(error: &io::Error) -> bool {
-    matches!(kind_of(error), NetErrorKind::Reset)
+fn is_reset(error: &io::Error) -> bool {
+    matches!(error_kind(error), NetErrorKind::Reset)
 }
 
-fn kind_of(error: &io::Error) -> NetErrorKind {
+fn error_kind(error: &io::Error) -> NetErrorKind {
     use rustix::io::Errno;
     if let Some(number) = error.raw_os_error()
         && matches!(
@@ -337,7 +340,7 @@ mod tests {
         super::super::wait(async {
             let listener = net.bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
             let addr = listener.local_addr();
-            let stream = net.at_home(TcpStream::connect(addr)).await.unwrap();
+            let stream = net.in_shared_runtime(TcpStream::connect(addr)).await.unwrap();
             let stream = OsStream::new(stream).unwrap();
             assert!(stream.stream.nodelay().unwrap());
             assert!(sockopt::socket_keepalive(&stream.stream).unwrap());

@@ -24,12 +24,12 @@ pub(super) fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
         || fchown(&file, None, Some(old.gid())).is_ok()
         || file.metadata()?.gid() == old.gid();
     let allowed = match acl::copy(from, &old, &file)? {
-        Copied::Acl => return Ok(()),
-        Copied::Refused => OWNER_BITS,
-        Copied::NoAcl if has_group => 0o777,
+        AclOutcome::Acl => return Ok(()),
+        AclOutcome::Refused => OWNER_BITS,
+        AclOutcome::NoAcl if has_group => 0o777,
         // The group could not be preserved, so clear the group bits. Members of the old group now fall under "other",
         // so limit those bits to the old group's permissions.
-        Copied::NoAcl => OWNER_BITS | ((old.mode() >> 3) & 0o7),
+        AclOutcome::NoAcl => OWNER_BITS | ((old.mode() >> 3) & 0o7),
     };
     let mode = old.mode() & allowed;
     if mode == file.metadata()?.mode() & 0o777 {
@@ -40,7 +40,7 @@ pub(super) fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
 
 /// The outcome of copying an ACL.
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has POSIX ACLs"))]
-enum Copied {
+enum AclOutcome {
     /// The ACL was copied, which also set the file's mode.
     Acl,
     /// The source file has no ACL, and neither does the destination.
@@ -51,10 +51,10 @@ enum Copied {
 
 #[cfg(not(target_os = "linux"))]
 mod acl {
-    use super::{Copied, Path, fs, io};
+    use super::{AclOutcome, Path, fs, io};
 
-    pub(super) fn copy(_: &Path, _: &fs::Metadata, _: &fs::File) -> io::Result<Copied> {
-        Ok(Copied::NoAcl)
+    pub(super) fn copy(_: &Path, _: &fs::Metadata, _: &fs::File) -> io::Result<AclOutcome> {
+        Ok(AclOutcome::NoAcl)
     }
 }
 
@@ -73,7 +73,7 @@ mod acl {
     use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
     use rustix::io::Errno;
 
-    use super::{Copied, MetadataExt, Path, fs, io};
+    use super::{AclOutcome, MetadataExt, Path, fs, io};
 
     const ATTRIBUTE: &str = "system.posix_acl_access";
     const VERSION: [u8; 4] = 2_u32.to_le_bytes();
@@ -90,21 +90,21 @@ mod acl {
     type Key = (u16, u32);
     type Entries = BTreeMap<Key, u16>;
 
-    pub(super) fn copy(from: &Path, old: &fs::Metadata, to: &fs::File) -> io::Result<Copied> {
+    pub(super) fn copy(from: &Path, old: &fs::Metadata, to: &fs::File) -> io::Result<AclOutcome> {
         let mut bytes = vec![0; MAX_BYTES];
         match getxattr(from, ATTRIBUTE, bytes.as_mut_slice()) {
             Ok(len) => bytes.truncate(len),
-            Err(Errno::NOTSUP | Errno::NOSYS) => return Ok(Copied::NoAcl),
+            Err(Errno::NOTSUP | Errno::NOSYS) => return Ok(AclOutcome::NoAcl),
             Err(Errno::NODATA) => return remove_inherited(to),
             Err(errno) => return Err(errno.into()),
         }
-        let Some(mut entries) = decode(&bytes) else { return Ok(Copied::Refused) };
-        name_former_owners(&mut entries, old, &to.metadata()?);
+        let Some(mut entries) = decode(&bytes) else { return Ok(AclOutcome::Refused) };
+        add_former_owners(&mut entries, old, &to.metadata()?);
         match fsetxattr(to, ATTRIBUTE, &encode(&entries), XattrFlags::empty()) {
-            Ok(()) => Ok(Copied::Acl),
+            Ok(()) => Ok(AclOutcome::Acl),
             Err(Errno::INVAL | Errno::NOTSUP) => {
                 tracing::warn!(target: "sierradb", "failed to copy the POSIX ACL of {}, so only the owner has access; set it again with setfacl", from.display());
-                Ok(Copied::Refused)
+                Ok(AclOutcome::Refused)
             }
             Err(errno) => Err(errno.into()),
         }
@@ -112,16 +112,16 @@ mod acl {
 
     /// Removes the ACL that a new file inherits from its directory. Otherwise, setting the mode's group bits would
     /// grant access to the users and groups in that ACL.
-    fn remove_inherited(file: &fs::File) -> io::Result<Copied> {
+    fn remove_inherited(file: &fs::File) -> io::Result<AclOutcome> {
         match fremovexattr(file, ATTRIBUTE) {
-            Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => Ok(Copied::NoAcl),
+            Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => Ok(AclOutcome::NoAcl),
             Err(errno) => Err(errno.into()),
         }
     }
 
     /// If the file's owner or group could not be preserved, adds a named ACL entry so that the former owner or group
     /// keeps its access.
-    fn name_former_owners(entries: &mut Entries, old: &fs::Metadata, new: &fs::Metadata) {
+    fn add_former_owners(entries: &mut Entries, old: &fs::Metadata, new: &fs::Metadata) {
         if old.gid() != new.gid() {
             let had = entries.insert(OWNING_GROUP, 0).unwrap_or(0);
             *entries.entry((NAMED_GROUP, old.gid())).or_default() |= had;

@@ -27,7 +27,7 @@ impl PoisonSet {
     }
 
     /// Removes an inode from the poisoned set. Called when a newly created file reuses the inode.
-    pub(super) fn forget(&self, id: FileId) {
+    pub(super) fn remove(&self, id: FileId) {
         if self.contains(id) {
             let mut files = self.files();
             files.remove(&id);
@@ -51,7 +51,7 @@ mod tests {
         set.insert((1, 2));
         set.insert((1, 3));
         assert!(set.contains((1, 2)) && set.contains((1, 3)) && !set.contains((2, 2)));
-        set.forget((1, 2));
+        set.remove((1, 2));
         assert!(!set.contains((1, 2)) && set.contains((1, 3)));
     }
 }

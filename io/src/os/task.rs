@@ -14,8 +14,8 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::AbortHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::compute_thread::Beside;
-use super::inline_tasks::{Nearby, Pace};
+use super::compute_thread::ComputeThread;
+use super::inline_tasks::{InlineTask, SlowDiskDetector};
 use super::{OsClock, OsNet};
 use crate::{Fut, Io, Spawner, Task, TaskControl, TaskName};
 
@@ -40,15 +40,15 @@ pub(super) fn mark_dedicated() {
 }
 
 /// Lets this thread block while `work` runs.
-pub(super) fn while_dedicated<T>(work: impl FnOnce() -> T) -> T {
+pub(super) fn allow_blocking<T>(work: impl FnOnce() -> T) -> T {
     /// Restores the previous value of `DEDICATED` on drop, even if `work` panics.
-    struct Before(bool);
-    impl Drop for Before {
+    struct RestoreGuard(bool);
+    impl Drop for RestoreGuard {
         fn drop(&mut self) {
             DEDICATED.with(|dedicated| dedicated.set(self.0));
         }
     }
-    let _before = Before(DEDICATED.with(|dedicated| dedicated.replace(true)));
+    let _before = RestoreGuard(DEDICATED.with(|dedicated| dedicated.replace(true)));
     work()
 }
 
@@ -62,56 +62,56 @@ pub(super) fn while_dedicated<T>(work: impl FnOnce() -> T) -> T {
 pub fn wait<T: Send>(future: impl Future<Output = T> + Send) -> T {
     let run = || {
         mark_dedicated();
-        timers_only().block_on(future)
+        timer_runtime().block_on(future)
     };
     thread::scope(|scope| {
         let helper = thread::Builder::new()
             .name("wait".to_owned())
             .spawn_scoped(scope, run)
-            .expect("the machine gives a thread: without any, nothing can run");
+            .expect("the OS can start a thread");
         helper.join().unwrap_or_else(|panic| resume_unwind(panic))
     })
 }
 
 /// Builds the single-threaded runtime of a dedicated thread. It supports timers but not sockets.
-fn timers_only() -> Runtime {
+fn timer_runtime() -> Runtime {
     Builder::new_current_thread()
         .enable_time()
         .build()
-        .expect("a runtime without sockets asks the machine for nothing")
+        .expect("a runtime without sockets needs no OS resources")
 }
 
 /// The runtime for shared tasks: either one that the application provides, or our own single-worker runtime, which is
 /// created on first use.
 #[derive(Debug, Default)]
-pub(super) struct Home {
-    given: Option<Handle>,
+pub(super) struct SharedRuntime {
+    external: Option<Handle>,
     own: OnceLock<Runtime>,
 }
 
-impl Home {
-    pub(super) fn given(handle: Handle) -> Self {
-        Self { given: Some(handle), own: OnceLock::new() }
+impl SharedRuntime {
+    pub(super) fn from_handle(handle: Handle) -> Self {
+        Self { external: Some(handle), own: OnceLock::new() }
     }
 
     pub(super) fn handle(&self) -> &Handle {
-        match &self.given {
+        match &self.external {
             Some(handle) => handle,
-            None => self.own.get_or_init(drivers).handle(),
+            None => self.own.get_or_init(build_shared_runtime).handle(),
         }
     }
 }
 
-fn drivers() -> Runtime {
+fn build_shared_runtime() -> Runtime {
     Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("drivers")
         .enable_all()
         .build()
-        .expect("the machine gives a thread and an event queue: without any, nothing can run")
+        .expect("the OS can create a thread and an event queue")
 }
 
-impl Drop for Home {
+impl Drop for SharedRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.own.take() {
             runtime.shutdown_background(); // an ordinary drop would wait, and panic inside a runtime
@@ -123,12 +123,9 @@ impl Drop for Home {
 pub(super) fn spawn_thread(name: TaskName, body: Fut<'static, ()>) {
     let run = move || {
         mark_dedicated();
-        timers_only().block_on(body);
+        timer_runtime().block_on(body);
     };
-    thread::Builder::new()
-        .name(name.to_string())
-        .spawn(run)
-        .expect("the machine gives a thread: without it this part of the process cannot run");
+    thread::Builder::new().name(name.to_string()).spawn(run).expect("the OS can start a thread");
 }
 
 /// The effect of a panic inside a task.
@@ -154,68 +151,68 @@ pub enum Syncs {
 /// Implements `Spawner` with tokio tasks and operating system threads.
 #[derive(Debug)]
 pub struct OsSpawner {
-    home: Arc<Home>,
+    runtime: Arc<SharedRuntime>,
     on_panic: OnPanic,
     /// The disk speed tracker, which is present only with `Syncs::AmongTasks`.
-    nearby: Option<Arc<Pace>>,
-    beside: Beside,
+    slow_disk: Option<Arc<SlowDiskDetector>>,
+    compute: ComputeThread,
 }
 
 impl OsSpawner {
-    pub(super) fn new(home: Arc<Home>, on_panic: OnPanic, syncs: Syncs) -> Self {
-        let nearby = match syncs {
+    pub(super) fn new(runtime: Arc<SharedRuntime>, on_panic: OnPanic, syncs: Syncs) -> Self {
+        let slow_disk = match syncs {
             Syncs::OnThreads => None,
             Syncs::AmongTasks => Some(Arc::default()),
         };
-        Self { home, on_panic, nearby, beside: Beside::default() }
+        Self { runtime, on_panic, slow_disk, compute: ComputeThread::default() }
     }
 
-    fn guarded(&self, name: TaskName, body: Fut<'static, ()>, done: DropGuard) -> Guarded {
-        Guarded { body, name, on_panic: self.on_panic, _done: done }
+    fn supervise(&self, name: TaskName, body: Fut<'static, ()>, done: DropGuard) -> SupervisedTask {
+        SupervisedTask { body, name, on_panic: self.on_panic, _done: done }
     }
 }
 
 impl Spawner for OsSpawner {
     fn spawn(&self, name: TaskName, body: Fut<'static, ()>) -> Task {
         let done = CancellationToken::new();
-        let guarded = self.guarded(name, body, done.clone().drop_guard());
-        let cancel = Cancel::Abort(self.home.handle().spawn(guarded).abort_handle());
-        Task::new(Arc::new(Control { cancel, done }))
+        let guarded = self.supervise(name, body, done.clone().drop_guard());
+        let cancel = CancelHandle::Abort(self.runtime.handle().spawn(guarded).abort_handle());
+        Task::new(Arc::new(OsTaskControl { cancel, done }))
     }
 
     fn dedicated(&self, name: TaskName, body: Fut<'static, ()>) -> Task {
-        let (body, task) = self.stoppable(name, body);
+        let (body, task) = self.make_cancellable(name, body);
         spawn_thread(name, body);
         task
     }
 
     fn syncing(&self, name: TaskName, body: Fut<'static, ()>) -> Task {
-        let Some(pace) = &self.nearby else { return self.dedicated(name, body) };
-        let (body, task) = self.stoppable(name, body);
-        let (pace, home) = (Arc::clone(pace), Arc::clone(&self.home));
-        Nearby { name, body: Some(body), pace, home }.start();
+        let Some(detector) = &self.slow_disk else { return self.dedicated(name, body) };
+        let (body, task) = self.make_cancellable(name, body);
+        let (detector, runtime) = (Arc::clone(detector), Arc::clone(&self.runtime));
+        InlineTask { name, body: Some(body), detector, runtime }.start();
         task
     }
 
     fn syncs_share_thread(&self) -> bool {
-        self.nearby.as_ref().is_some_and(|pace| !pace.is_slow())
+        self.slow_disk.as_ref().is_some_and(|pace| !pace.is_slow())
     }
 
     fn beside(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         // Offload CPU-bound work only from a single-threaded runtime. A multi-threaded runtime balances the load
         // itself.
-        if self.nearby.is_some() { self.beside.run(body) } else { body }
+        if self.slow_disk.is_some() { self.compute.offload_or_run(body) } else { body }
     }
 
     fn apart(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
-        if self.nearby.is_some() { self.beside.run_there(body) } else { body }
+        if self.slow_disk.is_some() { self.compute.offload(body) } else { body }
     }
 
     fn isolated(&self, io: &Io) -> Io {
-        if self.nearby.is_none() {
+        if self.slow_disk.is_none() {
             return io.clone();
         }
-        let home = Arc::<Home>::default();
+        let home = Arc::<SharedRuntime>::default();
         io.clone()
             .with_net(Arc::new(OsNet::new(Arc::clone(&home))))
             .with_clock(Arc::new(OsClock::new(Arc::clone(&home))))
@@ -225,10 +222,10 @@ impl Spawner for OsSpawner {
 
 impl OsSpawner {
     /// Makes `body` cancellable. Returns the wrapped future and the handle that cancels it.
-    fn stoppable(&self, name: TaskName, body: Fut<'static, ()>) -> (Fut<'static, ()>, Task) {
+    fn make_cancellable(&self, name: TaskName, body: Fut<'static, ()>) -> (Fut<'static, ()>, Task) {
         let done = CancellationToken::new();
         let stop = CancellationToken::new();
-        let guarded = self.guarded(name, body, done.clone().drop_guard());
+        let guarded = self.supervise(name, body, done.clone().drop_guard());
         let stopped = stop.clone();
         let body = Box::pin(async move {
             tokio::select! {
@@ -237,26 +234,26 @@ impl OsSpawner {
                 () = stopped.cancelled() => {}
             }
         });
-        (body, Task::new(Arc::new(Control { cancel: Cancel::Stop(stop), done })))
+        (body, Task::new(Arc::new(OsTaskControl { cancel: CancelHandle::Stop(stop), done })))
     }
 }
 
 /// The mechanism that cancels a task.
-enum Cancel {
+enum CancelHandle {
     Abort(AbortHandle),
     Stop(CancellationToken),
 }
 
-struct Control {
-    cancel: Cancel,
+struct OsTaskControl {
+    cancel: CancelHandle,
     done: CancellationToken,
 }
 
-impl TaskControl for Control {
+impl TaskControl for OsTaskControl {
     fn cancel(&self) {
         match &self.cancel {
-            Cancel::Abort(task) => task.abort(),
-            Cancel::Stop(token) => token.cancel(),
+            CancelHandle::Abort(task) => task.abort(),
+            CancelHandle::Stop(token) => token.cancel(),
         }
     }
 
@@ -270,7 +267,7 @@ impl TaskControl for Control {
 }
 
 /// Wraps a task's future to apply the panic policy, and to signal completion after the future has been dropped.
-struct Guarded {
+struct SupervisedTask {
     body: Fut<'static, ()>,
     name: TaskName,
     on_panic: OnPanic,
@@ -279,14 +276,14 @@ struct Guarded {
     _done: DropGuard,
 }
 
-impl Future for Guarded {
+impl Future for SupervisedTask {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let body = &mut self.body;
         let Ok(polled) = catch_unwind(AssertUnwindSafe(|| body.as_mut().poll(context))) else {
             if self.on_panic == OnPanic::EndProcess {
-                end_process(self.name);
+                abort_process(self.name);
             }
             return Poll::Ready(());
         };
@@ -294,15 +291,15 @@ impl Future for Guarded {
     }
 }
 
-fn end_process(name: TaskName) -> ! {
+fn abort_process(name: TaskName) -> ! {
     // The panic hook has already printed the cause. Abort even if stderr is closed.
     drop(writeln!(std::io::stderr(), "fatal: task {name} panicked (this is a bug); aborting"));
     std::process::abort()
 }
 
-impl fmt::Debug for Guarded {
+impl fmt::Debug for SupervisedTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Guarded").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("SupervisedTask").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

@@ -6,7 +6,7 @@
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    reason = "the simulated clock stands on tokio's paused time; nothing else may look at it"
+    reason = "the simulated clock is the only reader of tokio's paused time"
 )]
 
 use std::sync::{Arc, Mutex};
@@ -16,14 +16,14 @@ use tokio::runtime::{Handle, Id};
 use tokio::time::Instant;
 
 use super::config::ClockConfig;
-use super::host::HostShared;
+use super::host::HostState;
 use crate::{Clock, Fut, Mono, WallMs};
 
 const MILLION: i128 = 1_000_000;
 
 /// The simulated time, together with this host's drift and wall-clock offset.
 #[derive(Debug)]
-pub(crate) struct WorldClock(Mutex<ClockState>);
+pub(crate) struct HostClock(Mutex<ClockState>);
 
 #[derive(Debug, Default)]
 struct ClockState {
@@ -48,7 +48,7 @@ struct ClockState {
     frozen_wall_ns: i128,
 }
 
-impl WorldClock {
+impl HostClock {
     pub(crate) fn new(config: &ClockConfig) -> Self {
         let wall = i128::from(config.epoch_ms) + i128::from(config.offset_ms);
         Self(Mutex::new(ClockState {
@@ -59,12 +59,12 @@ impl WorldClock {
     }
 
     /// Returns the nanoseconds since the start of the simulation.
-    pub(crate) fn world_ns(&self) -> u64 {
-        self.lock().world_ns()
+    pub(crate) fn sim_ns(&self) -> u64 {
+        self.lock().sim_ns()
     }
 
     /// Sets the simulated time, for a boot in a new runtime whose clock has a different origin.
-    pub(crate) fn set_world(&self, time: Duration) {
+    pub(crate) fn set_sim_time(&self, time: Duration) {
         let mut state = self.lock();
         state.anchor_ns = nanos(time).max(state.seen_ns);
         state.seen_ns = state.anchor_ns;
@@ -73,7 +73,7 @@ impl WorldClock {
     }
 
     /// Stops the simulated time until the next boot, if each boot has its own runtime.
-    pub(crate) fn boot_ended(&self) {
+    pub(crate) fn end_boot(&self) {
         let mut state = self.lock();
         state.is_stopped = state.has_runtimes;
     }
@@ -81,13 +81,13 @@ impl WorldClock {
     /// Returns the time since the start of the simulation, as measured by this host's drifting clock.
     fn local_ns(&self) -> u64 {
         let mut state = self.lock();
-        let world = state.world_ns();
+        let world = state.sim_ns();
         clamp(state.local_ns(world))
     }
 
     fn wall_ns(&self) -> u64 {
         let mut state = self.lock();
-        let world = state.world_ns();
+        let world = state.sim_ns();
         if world < state.frozen_until_ns {
             return clamp(state.frozen_wall_ns);
         }
@@ -100,7 +100,7 @@ impl WorldClock {
 
     pub(crate) fn set_drift(&self, ppm: i32) {
         let mut state = self.lock();
-        let world = state.world_ns();
+        let world = state.sim_ns();
         state.local_base_ns = state.local_ns(world);
         state.world_base_ns = i128::from(world);
         state.drift_ppm = i128::from(ppm);
@@ -108,13 +108,13 @@ impl WorldClock {
 
     pub(crate) fn freeze_wall(&self, duration: Duration) {
         let mut state = self.lock();
-        let world = state.world_ns();
+        let world = state.sim_ns();
         state.frozen_wall_ns = state.wall_base_ns + state.local_ns(world);
         state.frozen_until_ns = world.saturating_add(nanos(duration));
     }
 
     /// Converts a duration on this host's drifting clock to simulated time.
-    fn world_for_local(&self, local_ns: u64) -> Duration {
+    fn local_to_sim(&self, local_ns: u64) -> Duration {
         let rate = MILLION + self.lock().drift_ppm;
         Duration::from_nanos(clamp((i128::from(local_ns) * MILLION).div_ceil_positive(rate)))
     }
@@ -125,7 +125,7 @@ impl WorldClock {
 }
 
 impl ClockState {
-    fn world_ns(&mut self) -> u64 {
+    fn sim_ns(&mut self) -> u64 {
         let Some(current) = Handle::try_current().ok().filter(|_| !self.is_stopped) else {
             return self.seen_ns;
         };
@@ -166,13 +166,13 @@ fn clamp(value: i128) -> u64 {
 }
 
 /// Sleeps for `duration` of simulated time, rounded up to a whole millisecond.
-pub(crate) async fn world_sleep(duration: Duration) {
+pub(crate) async fn sim_sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
 /// Clocks of one boot.
 pub(crate) struct SimClock {
-    host: Arc<HostShared>,
+    host: Arc<HostState>,
     /// The value of `now` at the start of this boot.
     base_ns: u64,
     booted_ns: u64,
@@ -180,7 +180,7 @@ pub(crate) struct SimClock {
 
 impl SimClock {
     /// Creates a clock whose monotonic time starts at `base_ns`, an arbitrary value for each boot.
-    pub(crate) fn new(host: Arc<HostShared>, base_ns: u64) -> Self {
+    pub(crate) fn new(host: Arc<HostState>, base_ns: u64) -> Self {
         let booted_ns = host.clock.local_ns();
         Self { host, base_ns, booted_ns }
     }
@@ -207,7 +207,7 @@ impl Clock for SimClock {
                 if now >= deadline {
                     return;
                 }
-                world_sleep(self.host.clock.world_for_local(deadline.0 - now.0)).await;
+                sim_sleep(self.host.clock.local_to_sim(deadline.0 - now.0)).await;
             }
         })
     }
@@ -220,12 +220,12 @@ mod tests {
 
     #[test]
     fn a_read_in_another_runtime_does_not_move_the_clock() {
-        let clock = WorldClock::new(&ClockConfig::default());
+        let clock = HostClock::new(&ClockConfig::default());
         let read_after = |seconds| {
             run(1, async |_| {
-                clock.world_ns();
-                world_sleep(Duration::from_secs(seconds)).await;
-                clock.world_ns()
+                clock.sim_ns();
+                sim_sleep(Duration::from_secs(seconds)).await;
+                clock.sim_ns()
             })
         };
         assert_eq!([read_after(1), read_after(60)], [1_000_000_000; 2]);

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::collections::BTreeSet;
 
 use super::fault::FaultRates;
-use super::num::mix;
+use super::num::mix_seed;
 use crate::Prng;
 
 /// Reads a host's file like [`SimHost::read_current`](super::SimHost::read_current).
@@ -27,9 +27,9 @@ pub struct SimConfig {
     /// The contents of allocated but unwritten space after a power loss.
     pub unwritten: UnwrittenSpace,
     /// Whether changes of file names and lengths reach the disk in order.
-    pub metadata: Metadata,
+    pub metadata: MetadataOrder,
     /// The share of unsynced data that survives a power loss.
-    pub survival: Survival,
+    pub survival: SurvivalRate,
     /// Size of the disk in bytes.
     pub capacity_bytes: u64,
     /// The free bytes that a full disk needs before it accepts writes again (hysteresis).
@@ -37,21 +37,21 @@ pub struct SimConfig {
     /// The latency of disk operations. With `None`, they take no simulated time.
     pub latency: Option<Latency>,
     /// How often disk operations and task polls yield to other tasks.
-    pub yields: Yields,
+    pub yields: YieldRate,
     /// The share of `try_read_at` calls that miss the page cache, in thousandths.
     pub cache_miss_permille: u32,
     /// The probabilities of random disk faults.
     pub rates: FaultRates,
     /// Whether a crash drops the host's tasks immediately.
-    pub dead_tasks: DeadTasks,
+    pub dead_tasks: TaskCleanup,
     /// One in this many polls of a dedicated task stalls for 1 to 50 ms. 0 disables the stalls.
     pub dedicated_stall_one_in: u32,
     /// Whether tasks that sync share a thread, as on a machine with few cores.
     pub syncs_share_thread: bool,
     /// Whether `Io::chaos` injects yields and delays at race-prone points.
-    pub chaos: Seeded,
+    pub chaos: Perturbation,
     /// Whether `Io::knob` returns unusual values for sizes and timeouts.
-    pub knobs: Seeded,
+    pub knobs: Perturbation,
     /// The names of the tunable sizes and timeouts for which `Io::knob` always returns the minimum.
     pub least_knobs: &'static [&'static str],
     /// Deliberate bugs switched on, without their `mutant/` prefix.
@@ -77,19 +77,19 @@ impl Default for SimConfig {
             sector_bytes: 512,
             sectors: SectorWrites::Atomic,
             unwritten: UnwrittenSpace::Zeros,
-            metadata: Metadata::Journal,
-            survival: Survival::Drawn,
+            metadata: MetadataOrder::Journal,
+            survival: SurvivalRate::Drawn,
             capacity_bytes: 1 << 40,
             full_until_free_bytes: 0,
             latency: None,
-            yields: Yields::Drawn,
+            yields: YieldRate::Drawn,
             cache_miss_permille: 100,
             rates: FaultRates::default(),
-            dead_tasks: DeadTasks::Abort,
+            dead_tasks: TaskCleanup::Abort,
             dedicated_stall_one_in: 0,
             syncs_share_thread: true,
-            chaos: Seeded::Off,
-            knobs: Seeded::Off,
+            chaos: Perturbation::Off,
+            knobs: Perturbation::Off,
             least_knobs: &[],
             mutants: BTreeSet::new(),
             trace: TraceLevel::Events,
@@ -103,13 +103,13 @@ impl Default for SimConfig {
 
 impl SimConfig {
     /// Derives a random configuration from `seed`: sector size, metadata mode, latency, yields, injected delays and
-    /// clock. Disk faults stay disabled; use [`FaultRates::drawn`] to add them.
+    /// clock. Disk faults stay disabled; use [`FaultRates::random`] to add them.
     pub fn swarm(seed: u64) -> Self {
-        let mut draw = Prng::new(mix(seed, 0x5157));
+        let mut draw = Prng::new(mix_seed(seed, 0x5157));
         Self {
             sector_bytes: if draw.chance(1, 2) { 512 } else { 4096 },
             sectors: if draw.chance(1, 4) { SectorWrites::Torn } else { SectorWrites::Atomic },
-            metadata: if draw.chance(1, 2) { Metadata::Journal } else { Metadata::Loose },
+            metadata: if draw.chance(1, 2) { MetadataOrder::Journal } else { MetadataOrder::Loose },
             latency: draw.chance(1, 2).then(|| Latency {
                 base_us: draw.between(20, 2_000),
                 per_mib_us: draw.between(200, 10_000),
@@ -118,8 +118,8 @@ impl SimConfig {
             cache_miss_permille: u32::try_from(draw.pick(&[0, 50, 300, 1_000]).map_or(50, |p| *p))
                 .unwrap_or(50),
             dedicated_stall_one_in: if draw.chance(1, 4) { 64 } else { 0 },
-            chaos: if draw.chance(1, 2) { Seeded::On } else { Seeded::Off },
-            knobs: if draw.chance(1, 2) { Seeded::On } else { Seeded::Off },
+            chaos: if draw.chance(1, 2) { Perturbation::On } else { Perturbation::Off },
+            knobs: if draw.chance(1, 2) { Perturbation::On } else { Perturbation::Off },
             clock: ClockConfig {
                 drift_ppm: i32::try_from(draw.below(1_001)).unwrap_or(0) - 500,
                 offset_ms: i64::try_from(draw.below(60_001)).unwrap_or(0) - 30_000,
@@ -152,7 +152,7 @@ pub enum UnwrittenSpace {
 
 /// The order in which changes of file names and lengths reach the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Metadata {
+pub enum MetadataOrder {
     /// A prefix of all pending changes survives a power loss.
     Journal,
     /// Each change survives a power loss independently of the others.
@@ -161,7 +161,7 @@ pub enum Metadata {
 
 /// The share of unsynced data that survives a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Survival {
+pub enum SurvivalRate {
     /// The surviving share of unsynced data is 0, 30, 70, 95 or 100 %, chosen at random for each power loss.
     Drawn,
     /// A fixed share of unsynced data survives, given in thousandths.
@@ -183,7 +183,7 @@ pub struct Latency {
 /// How often disk operations and task polls yield to other tasks. This adds interleavings that the runtime's queue
 /// alone would not produce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Yields {
+pub enum YieldRate {
     /// The yield probability is chosen by the seed: 0, 1/2, 1/4 or 1/16.
     Drawn,
     /// No yields are injected.
@@ -192,14 +192,14 @@ pub enum Yields {
     OneIn(u32),
 }
 
-impl Yields {
+impl YieldRate {
     /// Returns `n` such that one poll in `n` yields, or 0 if none does.
     pub(crate) fn one_in(self, seed: u64) -> u32 {
         match self {
             Self::Never => 0,
             Self::OneIn(count) => count,
             Self::Drawn => {
-                Prng::new(mix(seed, 0x7969)).pick(&[0, 2, 4, 16]).copied().unwrap_or_default()
+                Prng::new(mix_seed(seed, 0x7969)).pick(&[0, 2, 4, 16]).copied().unwrap_or_default()
             }
         }
     }
@@ -207,7 +207,7 @@ impl Yields {
 
 /// When the tasks of a crashed host are dropped. With either option, they are never polled again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DeadTasks {
+pub enum TaskCleanup {
     /// The tasks are dropped at the moment of the crash. The `disk` simulation uses this.
     Abort,
     /// The tasks are kept until their runtime is dropped. Dropping them earlier would close sockets, which a power loss
@@ -217,7 +217,7 @@ pub enum DeadTasks {
 
 /// Whether the simulator perturbs calls of `Io::chaos` (with delays) or `Io::knob` (with unusual values).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seeded {
+pub enum Perturbation {
     /// No call site is perturbed, as in production.
     Off,
     /// A quarter of the call sites, chosen by the seed, are perturbed.

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::config::{Metadata, SectorWrites, SimConfig, Survival, UnwrittenSpace};
-use super::inode::{Inode, SectorFate, Survivors};
-use super::names::Tree;
-use super::num::{below, mix};
+use super::config::{MetadataOrder, SectorWrites, SimConfig, SurvivalRate, UnwrittenSpace};
+use super::directory_tree::Tree;
+use super::inode::{Inode, SectorOutcome, SurvivorPolicy};
+use super::num::{hash_below, mix_seed};
 
 /// The kind of a simulated crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub enum CrashPoint {
     /// least two sectors, on a file whose name has the given suffix, are counted.
     Unsynced(&'static str, u64),
     /// At this simulated time. The crash is triggered by the next disk operation, or by a task that waits in
-    /// [`SimHost::crashed`](super::SimHost::crashed) or [`SimHost::until_crash`](super::SimHost::until_crash).
+    /// [`SimHost::wait_for_crash`](super::SimHost::wait_for_crash) or [`SimHost::until_crash`](super::SimHost::until_crash).
     Time(Duration),
     /// Crashes when the code calls `Io::mark` with this site name for the n-th time from now, counting from 1.
     Mark(&'static str, u64),
@@ -70,49 +70,49 @@ pub(crate) struct ArmedCrash {
 }
 
 /// Chooses at random which sectors survive a power loss. Each choice is seeded by the crash, the file and the sector.
-struct PowerDraws<'a> {
+struct PowerLossSurvivors<'a> {
     key: u64,
     permille: u64,
     torn: SectorWrites,
-    lengths: &'a Lengths,
+    lengths: &'a MetadataSurvivors,
 }
 
 /// Chooses which changes of file names and lengths survive a power loss.
 #[derive(Debug)]
-struct Lengths {
+struct MetadataSurvivors {
     key: u64,
     permille: u64,
-    metadata: Metadata,
-    /// With `Metadata::Journal`, the sequence number of the first metadata change that is lost.
+    metadata: MetadataOrder,
+    /// With `MetadataOrder::Journal`, the sequence number of the first metadata change that is lost.
     cut: u64,
 }
 
-impl Lengths {
+impl MetadataSurvivors {
     fn survives(&self, seq: u64) -> bool {
         match self.metadata {
-            Metadata::Journal => seq < self.cut,
-            Metadata::Loose => below(mix(self.key, seq), 1_000) < self.permille,
+            MetadataOrder::Journal => seq < self.cut,
+            MetadataOrder::Loose => hash_below(mix_seed(self.key, seq), 1_000) < self.permille,
         }
     }
 }
 
-impl Survivors for PowerDraws<'_> {
-    fn sector(&mut self, number: u64, versions: usize) -> SectorFate {
-        let draw = mix(self.key, number);
-        if self.permille < 1_000 && below(draw, 1_000) >= self.permille {
-            return SectorFate::Version(0);
+impl SurvivorPolicy for PowerLossSurvivors<'_> {
+    fn sector_outcome(&mut self, number: u64, versions: usize) -> SectorOutcome {
+        let draw = mix_seed(self.key, number);
+        if self.permille < 1_000 && hash_below(draw, 1_000) >= self.permille {
+            return SectorOutcome::Version(0);
         }
-        let draw = mix(draw, 1);
-        if self.torn == SectorWrites::Torn && self.permille < 1_000 && below(draw, 8) == 0 {
-            return SectorFate::Garbage(draw);
+        let draw = mix_seed(draw, 1);
+        if self.torn == SectorWrites::Torn && self.permille < 1_000 && hash_below(draw, 8) == 0 {
+            return SectorOutcome::Garbage(draw);
         }
         if self.permille == 1_000 {
-            return SectorFate::Version(versions);
+            return SectorOutcome::Version(versions);
         }
-        SectorFate::Version(pick_version(mix(draw, 2), versions))
+        SectorOutcome::Version(pick_version(mix_seed(draw, 2), versions))
     }
 
-    fn length(&mut self, seq: u64) -> bool {
+    fn keeps_length(&mut self, seq: u64) -> bool {
         self.lengths.survives(seq)
     }
 }
@@ -122,22 +122,22 @@ fn pick_version(draw: u64, versions: usize) -> usize {
     if draw & 1 == 0 {
         return versions;
     }
-    let any = below(mix(draw, 3), super::num::to_u64(versions));
+    let any = hash_below(mix_seed(draw, 3), super::num::to_u64(versions));
     super::num::to_usize(any) + 1
 }
 
 /// Chooses the outcome of a failed sync: each sector reaches the device with a probability of one half.
-pub(crate) struct HalfLands {
+pub(crate) struct FailedSyncSurvivors {
     /// The random seed of the sync operation.
     pub(crate) key: u64,
 }
 
-impl Survivors for HalfLands {
-    fn sector(&mut self, number: u64, versions: usize) -> SectorFate {
-        SectorFate::Version(if mix(self.key, number) & 1 == 0 { 0 } else { versions })
+impl SurvivorPolicy for FailedSyncSurvivors {
+    fn sector_outcome(&mut self, number: u64, versions: usize) -> SectorOutcome {
+        SectorOutcome::Version(if mix_seed(self.key, number) & 1 == 0 { 0 } else { versions })
     }
 
-    fn length(&mut self, _seq: u64) -> bool {
+    fn keeps_length(&mut self, _seq: u64) -> bool {
         false
     }
 }
@@ -145,52 +145,53 @@ impl Survivors for HalfLands {
 /// Applies a power loss to all files and directory entries.
 pub(crate) fn lose_power(tree: &mut Tree, config: &SimConfig, key: u64) {
     let permille = match config.survival {
-        Survival::Permille(permille) => u64::from(permille.min(1_000)),
-        Survival::Drawn => *[0, 300, 700, 950, 1_000]
-            .get(super::num::to_usize(below(mix(key, 1), 5)))
+        SurvivalRate::Permille(permille) => u64::from(permille.min(1_000)),
+        SurvivalRate::Drawn => *[0, 300, 700, 950, 1_000]
+            .get(super::num::to_usize(hash_below(mix_seed(key, 1), 5)))
             .unwrap_or(&0),
     };
-    let metadata_key = mix(key, 2);
-    let lengths = Lengths {
+    let metadata_key = mix_seed(key, 2);
+    let lengths = MetadataSurvivors {
         key: metadata_key,
         permille,
         metadata: config.metadata,
-        cut: journal_cut(tree, permille, metadata_key),
+        cut: journal_cutoff(tree, permille, metadata_key),
     };
     for file in tree.files_mut() {
-        let file_key = mix(mix(key, 3), file.key);
+        let file_key = mix_seed(mix_seed(key, 3), file.key);
         let mut draws =
-            PowerDraws { key: file_key, permille, torn: config.sectors, lengths: &lengths };
+            PowerLossSurvivors { key: file_key, permille, torn: config.sectors, lengths: &lengths };
         file.lose_power(config.sector_bytes, &mut draws);
         if config.unwritten == UnwrittenSpace::Garbage {
-            soil_unwritten(file, config.sector_bytes, mix(file_key, 4));
+            corrupt_unwritten(file, config.sector_bytes, mix_seed(file_key, 4));
         }
     }
     tree.lose_power(|seq| lengths.survives(seq));
 }
 
-fn journal_cut(tree: &Tree, permille: u64, key: u64) -> u64 {
-    let mut pending: Vec<u64> = tree.pending().collect();
+fn journal_cutoff(tree: &Tree, permille: u64, key: u64) -> u64 {
+    let mut pending: Vec<u64> = tree.pending_seqs().collect();
     pending.extend(tree.files().flat_map(Inode::pending_lengths));
     pending.sort_unstable();
     let count = super::num::to_u64(pending.len());
     let kept = match permille {
         0 => 0,
         1_000 => count,
-        _ => below(key, count + 1),
+        _ => hash_below(key, count + 1),
     };
     pending.get(super::num::to_usize(kept)).copied().unwrap_or(u64::MAX)
 }
 
 /// Fills up to four sectors of allocated but unwritten space with garbage. It starts with the first such sector, where
 /// a log would continue.
-fn soil_unwritten(file: &mut Inode, sector_bytes: u32, key: u64) {
+fn corrupt_unwritten(file: &mut Inode, sector_bytes: u32, key: u64) {
     let sectors = file.unwritten_sectors(sector_bytes);
-    for number in 0..below(key, 5) {
-        let draw = mix(key, number + 1);
-        let place = if number == 0 { 0 } else { below(draw, super::num::to_u64(sectors.len())) };
+    for number in 0..hash_below(key, 5) {
+        let draw = mix_seed(key, number + 1);
+        let place =
+            if number == 0 { 0 } else { hash_below(draw, super::num::to_u64(sectors.len())) };
         if let Some(sector) = sectors.get(super::num::to_usize(place)) {
-            file.soil(*sector, sector_bytes, draw);
+            file.corrupt_sector(*sector, sector_bytes, draw);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::num::mix;
+use super::num::mix_seed;
 use crate::{Entropy, Prng};
 
 /// The deterministic source of randomness for one boot of a host.
@@ -18,13 +18,13 @@ pub struct SimEntropy {
 impl SimEntropy {
     /// Creates the source for the given simulation seed, host number and boot number.
     pub fn new(seed: u64, host: u64, boot: u64) -> Self {
-        Self { root: mix(mix(seed, host), boot), secrets: AtomicU64::new(0) }
+        Self { root: mix_seed(mix_seed(seed, host), boot), secrets: AtomicU64::new(0) }
     }
 }
 
 /// Derives the seed of the random number generator for `component` and `key` from the seed `root`.
 pub(crate) fn stream_seed(root: u64, component: &str, key: u64) -> u64 {
-    mix(xxh3_64_with_seed(component.as_bytes(), root), key)
+    mix_seed(xxh3_64_with_seed(component.as_bytes(), root), key)
 }
 
 impl Entropy for SimEntropy {

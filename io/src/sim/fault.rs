@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use super::num::mix;
+use super::num::mix_seed;
 use crate::{DiskOp, Prng};
 
 /// A disk fault that a test can inject.
@@ -127,7 +127,7 @@ pub enum OpFault {
 
 impl OpFault {
     /// Returns the name under which this fault is counted.
-    pub(crate) fn class(&self) -> &'static str {
+    pub(crate) fn counter_name(&self) -> &'static str {
         match self {
             Self::Eio => "eio",
             Self::Errno(_) => "errno",
@@ -198,9 +198,9 @@ pub struct FaultRates {
 impl FaultRates {
     /// Returns random fault rates. Each kind of fault has a 50 % chance of being enabled, at a rate of up to 2 %.
     /// `lying_flush` is never enabled.
-    pub fn drawn(seed: u64) -> Self {
+    pub fn random(seed: u64) -> Self {
         let draw = |class: u64| {
-            let mut prng = Prng::new(mix(mix(seed, 0x0066_6c74), class));
+            let mut prng = Prng::new(mix_seed(mix_seed(seed, 0x0066_6c74), class));
             let rate = prng.between(100, 20_000);
             if prng.chance(1, 2) { u32::try_from(rate).unwrap_or(0) } else { 0 }
         };
@@ -221,18 +221,19 @@ impl FaultRates {
     }
 
     /// Whether every rate is zero.
-    pub fn is_quiet(&self) -> bool {
+    pub fn is_zero(&self) -> bool {
         *self == Self::default()
     }
 
     /// Decides at random whether the operation `op` gets a fault, and returns that fault. The chance of each kind of
     /// fault is evaluated independently.
-    pub(crate) fn strike(&self, op: DiskOp, key: u64) -> Option<OpFault> {
+    pub(crate) fn random_fault(&self, op: DiskOp, key: u64) -> Option<OpFault> {
         let hit = |class: u64, rate: u32| {
-            rate > 0 && super::num::below(mix(key, 0x100 + class), 1_000_000) < u64::from(rate)
+            rate > 0
+                && super::num::hash_below(mix_seed(key, 0x100 + class), 1_000_000) < u64::from(rate)
         };
         if hit(11, self.stall) {
-            let ms = 200 + super::num::below(mix(key, 0x200), 4_801);
+            let ms = 200 + super::num::hash_below(mix_seed(key, 0x200), 4_801);
             return Some(OpFault::Stall(Duration::from_millis(ms)));
         }
         match op {
@@ -242,7 +243,7 @@ impl FaultRates {
             DiskOp::Read if hit(4, self.bit_rot) => Some(OpFault::BitRot),
             DiskOp::Write if hit(3, self.write_eio) => Some(OpFault::Eio),
             DiskOp::Write if hit(5, self.misdirected) => {
-                let offset = super::num::below(mix(key, 0x201), 1 << 20) / 512 * 512;
+                let offset = super::num::hash_below(mix_seed(key, 0x201), 1 << 20) / 512 * 512;
                 Some(OpFault::Misdirected { path: None, offset })
             }
             DiskOp::Write if hit(6, self.phantom) => Some(OpFault::Phantom),
@@ -253,7 +254,7 @@ impl FaultRates {
             }
             DiskOp::Open if hit(8, self.open_error) => {
                 let errno = *[5, 24, 13]
-                    .get(super::num::to_usize(super::num::below(mix(key, 0x202), 3)))
+                    .get(super::num::to_usize(super::num::hash_below(mix_seed(key, 0x202), 3)))
                     .unwrap_or(&5);
                 Some(OpFault::Errno(errno))
             }

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::names::NodeId;
-use super::op::Door;
+use super::directory_tree::NodeId;
+use super::op::OpRunner;
 use crate::{DiskError, DiskErrorKind};
 
 /// The most events that a disk keeps. Later ones are not recorded until the history is taken.
@@ -47,7 +47,7 @@ pub struct DiskEvent {
     pub inode: Option<u64>,
 }
 
-impl Door {
+impl OpRunner {
     /// Adds an event to the disk's history, unless the boot has ended.
     pub(super) fn record(&self, action: DiskAction, path: &Path, inode: Option<NodeId>) {
         let (mut state, boot) = (self.host.disk(), self.boot);

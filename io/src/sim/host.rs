@@ -1,6 +1,6 @@
 //! A simulated machine, whose disk persists across boots.
 
-mod told;
+mod inspect;
 
 use std::any::Any;
 use std::future::Future;
@@ -10,42 +10,42 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::clock::{SimClock, WorldClock, world_sleep};
-use super::config::{DeadTasks, SimConfig};
+use super::buggy_disk::BuggyDisk;
+use super::clock::{HostClock, SimClock, sim_sleep};
+use super::config::{SimConfig, TaskCleanup};
 use super::crash::{ArmedCrash, CrashKind, CrashPoint};
 use super::disk::SimDisk;
 use super::entropy::{SimEntropy, stream_seed};
 use super::fault::Fault;
 use super::net::{MemNet, Sockets};
-use super::num::mix;
-use super::op::Door;
+use super::num::mix_seed;
+use super::op::OpRunner;
 use super::probe::{HostProbe, SimProbe};
 use super::state::DiskState;
-use super::task::{Gate, SimSpawner, TaskTable};
-use super::untrue::UntrueDisk;
+use super::task::{PollGate, SimSpawner, TaskTable};
 use crate::file_cache::FileCache;
 use crate::limits::MIN_CLOSABLE_FILES;
 use crate::{Io, Prng, TaskName};
 
 /// The state of a host that persists across boots. At most one of its locks is held at a time.
-pub(crate) struct HostShared {
+pub(crate) struct HostState {
     pub(crate) seed: u64,
     pub(crate) root: u64,
     pub(crate) config: Arc<SimConfig>,
-    pub(crate) clock: WorldClock,
+    pub(crate) clock: HostClock,
     pub(crate) probe: HostProbe,
     disk: Mutex<DiskState>,
     tasks: Mutex<TaskTable>,
-    power: Mutex<Power>,
+    power: Mutex<BootState>,
     sockets: Arc<Sockets>,
     died: Notify,
 }
 
-/// The host's boot count, the `Gate` that can suspend the current boot's tasks, and the messages of task panics.
+/// The host's boot count, the `PollGate` that can suspend the current boot's tasks, and the messages of task panics.
 #[derive(Debug, Default)]
-struct Power {
+struct BootState {
     boots: u64,
-    gate: Option<Arc<Gate>>,
+    gate: Option<Arc<PollGate>>,
     panics: Vec<String>,
 }
 
@@ -53,7 +53,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl HostShared {
+impl HostState {
     pub(crate) fn disk(&self) -> MutexGuard<'_, DiskState> {
         lock(&self.disk)
     }
@@ -67,21 +67,21 @@ impl HostShared {
     }
 
     /// Triggers the earliest `CrashPoint::Time` crash if its time has been reached.
-    pub(crate) fn crash_if_time(&self) {
+    pub(crate) fn crash_if_due(&self) {
         let Some((at, kind)) = self.disk().crash_time() else { return };
-        if Duration::from_nanos(self.clock.world_ns()) >= at {
+        if Duration::from_nanos(self.clock.sim_ns()) >= at {
             self.crash(kind);
         }
     }
 
     /// Records that the code reached the `Io::mark` site `name`, and triggers the faults and the crash that wait for it.
-    pub(crate) fn crash_if_marked(&self, name: &str) {
-        let faults = self.disk().faults_due_at_mark(name);
+    pub(crate) fn trigger_mark(&self, name: &str) {
+        let faults = self.disk().take_mark_faults(name);
         for fault in faults {
-            let now_ns = self.clock.world_ns();
+            let now_ns = self.clock.sim_ns();
             self.disk().inject(fault, now_ns);
         }
-        let due = self.disk().crash_due_at_mark(name);
+        let due = self.disk().crash_at_mark(name);
         if let Some(kind) = due {
             self.crash(kind);
         }
@@ -91,30 +91,30 @@ impl HostShared {
     fn crash(&self, kind: CrashKind) {
         let was_running = {
             let mut disk = self.disk();
-            let was_running = disk.running().is_some();
+            let was_running = disk.running_boot().is_some();
             if was_running || kind == CrashKind::Power {
                 disk.crash(kind);
             }
             was_running
         };
         if was_running {
-            self.boot_ended(kind);
+            self.end_boot(kind);
         }
     }
 
     /// Stops the clock, tasks and listeners of a boot whose disk has already crashed.
-    pub(crate) fn boot_ended(&self, kind: CrashKind) {
+    pub(crate) fn end_boot(&self, kind: CrashKind) {
         let name = match kind {
             CrashKind::Kill => "host.kill",
             CrashKind::Power => "host.power_loss",
         };
-        self.probe.record(self.clock.world_ns() / 1_000, name, &[("host", self.config.host)]);
-        self.clock.boot_ended();
+        self.probe.record(self.clock.sim_ns() / 1_000, name, &[("host", self.config.host)]);
+        self.clock.end_boot();
         let gate = lock(&self.power).gate.take();
         if let Some(gate) = gate {
             gate.close();
         }
-        if self.config.dead_tasks == DeadTasks::Abort {
+        if self.config.dead_tasks == TaskCleanup::Abort {
             let dead = self.tasks().handles();
             for task in dead {
                 task.abort();
@@ -125,7 +125,7 @@ impl HostShared {
     }
 
     /// Records a task's panic message. Any recorded panic fails the simulation.
-    pub(crate) fn note_panic(&self, name: TaskName, payload: &(dyn Any + Send)) {
+    pub(crate) fn record_panic(&self, name: TaskName, payload: &(dyn Any + Send)) {
         let text = payload
             .downcast_ref::<&str>()
             .map(|text| (*text).to_owned())
@@ -139,7 +139,7 @@ impl HostShared {
 /// A simulated machine whose disk persists across reboots. Clones are cheap and refer to the same machine.
 #[derive(Clone)]
 pub struct SimHost {
-    shared: Arc<HostShared>,
+    shared: Arc<HostState>,
 }
 
 impl std::fmt::Debug for SimHost {
@@ -154,15 +154,15 @@ impl SimHost {
     /// [`SimConfig::host`].
     pub fn new(seed: u64, config: SimConfig) -> Self {
         let config = Arc::new(config);
-        let root = mix(seed, config.host);
-        let shared = HostShared {
+        let root = mix_seed(seed, config.host);
+        let shared = HostState {
             seed,
             root,
-            clock: WorldClock::new(&config.clock),
+            clock: HostClock::new(&config.clock),
             probe: HostProbe::new(&config),
             disk: Mutex::new(DiskState::new(Arc::clone(&config), stream_seed(root, "disk", 0))),
             tasks: Mutex::new(TaskTable::default()),
-            power: Mutex::new(Power::default()),
+            power: Mutex::new(BootState::default()),
             sockets: Sockets::new(root, config.net_chunk_bytes),
             died: Notify::new(),
             config,
@@ -174,7 +174,7 @@ impl SimHost {
     /// tasks of earlier boots are invalid, and their operations stay pending forever.
     pub fn boot(&self) -> Io {
         self.kill();
-        let gate = Arc::new(Gate::open());
+        let gate = Arc::new(PollGate::open());
         let boot = {
             let mut power = lock(&self.shared.power);
             power.boots += 1;
@@ -182,13 +182,13 @@ impl SimHost {
             power.boots
         };
         self.shared.disk().start(boot);
-        let time_us = self.shared.clock.world_ns() / 1_000;
+        let time_us = self.shared.clock.sim_ns() / 1_000;
         self.shared.probe.record(time_us, "host.boot", &[("boot", boot)]);
         let mut draw = Prng::new(stream_seed(self.shared.root, "boot", boot));
         let base_ns = draw.between(1, 1 << 50);
         let host = || Arc::clone(&self.shared);
-        let disk = Arc::new(SimDisk::new(Door { host: host(), boot }));
-        let disk = UntrueDisk::wrap(disk, &self.shared.config.mutants);
+        let disk = Arc::new(SimDisk::new(OpRunner { host: host(), boot }));
+        let disk = BuggyDisk::wrap(disk, &self.shared.config.mutants);
         let clock = Arc::new(SimClock::new(host(), base_ns));
         let io = Io::new(
             Arc::clone(&disk),
@@ -205,7 +205,7 @@ impl SimHost {
 
     /// Like `boot`, but first sets the simulated time. Use this if each boot has its own runtime, and so its own clock.
     pub fn boot_at(&self, world: Duration) -> Io {
-        self.shared.clock.set_world(world);
+        self.shared.clock.set_sim_time(world);
         self.boot()
     }
 
@@ -222,7 +222,7 @@ impl SimHost {
     /// Schedules a crash for the current boot, or for the next boot if the machine is down. If several crashes are
     /// scheduled, the first to trigger cancels the rest.
     pub fn crash_at(&self, point: CrashPoint, kind: CrashKind) {
-        self.shared.disk().arm(ArmedCrash { point, kind });
+        self.shared.disk().arm_crash(ArmedCrash { point, kind });
     }
 
     /// Returns the host's configuration.
@@ -232,15 +232,15 @@ impl SimHost {
 
     /// Returns whether the machine is running.
     pub fn is_up(&self) -> bool {
-        self.shared.disk().running().is_some()
+        self.shared.disk().running_boot().is_some()
     }
 
     /// Waits until the current boot ends. Returns immediately if the machine is down.
-    pub async fn crashed(&self) {
-        let boot = self.shared.disk().running();
+    pub async fn wait_for_crash(&self) {
+        let boot = self.shared.disk().running_boot();
         loop {
             let died = self.shared.died.notified();
-            self.shared.crash_if_time();
+            self.shared.crash_if_due();
             if boot.is_none_or(|boot| !self.shared.is_running(boot)) {
                 return;
             }
@@ -248,11 +248,11 @@ impl SimHost {
             match time {
                 None => died.await,
                 Some((at, _)) => {
-                    let now = Duration::from_nanos(self.shared.clock.world_ns());
+                    let now = Duration::from_nanos(self.shared.clock.sim_ns());
                     tokio::select! {
                         biased; // skip the timer if the host has already crashed
                         () = died => {}
-                        () = world_sleep(at.saturating_sub(now)) => {}
+                        () = sim_sleep(at.saturating_sub(now)) => {}
                     }
                 }
             }
@@ -264,16 +264,16 @@ impl SimHost {
     pub async fn until_crash<T>(&self, body: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased; // a crash takes precedence over a result
-            () = self.crashed() => None,
+            () = self.wait_for_crash() => None,
             done = body => self.is_up().then_some(done),
         }
     }
 
     /// Drops the remaining tasks of a crashed boot, in the order in which they started. This is for hosts with one
-    /// runtime per boot ([`DeadTasks::Hold`]). Call it in this host's context, before or right after the boot's runtime
+    /// runtime per boot ([`TaskCleanup::Hold`]). Call it in this host's context, before or right after the boot's runtime
     /// is dropped.
     pub fn drop_tasks(&self) {
-        let bodies = self.shared.tasks().take_bodies();
+        let bodies = self.shared.tasks().take_futures();
         drop(bodies);
     }
 
@@ -296,12 +296,12 @@ impl SimHost {
     /// have ever had a task, modulo their number. After `polls` more polls of that role's tasks, the next one to be polled
     /// is suspended, so it can be a short-lived task, or one in the middle of its work.
     pub fn stall_task(&self, role: usize, polls: u64, duration: Duration) {
-        let until = self.world_time() + duration;
+        let until = self.sim_time() + duration;
         self.shared.tasks().arm_stall(role, polls, until);
     }
 
     /// Returns the number of boots so far.
-    pub fn boots(&self) -> u64 {
+    pub fn boot_count(&self) -> u64 {
         lock(&self.shared.power).boots
     }
 
@@ -311,7 +311,7 @@ impl SimHost {
     }
 
     /// Waits until a task has panicked.
-    pub async fn panicked(&self) {
+    pub async fn wait_for_panic(&self) {
         loop {
             let told = self.shared.died.notified();
             if !lock(&self.shared.power).panics.is_empty() {
@@ -326,13 +326,13 @@ impl SimHost {
 impl SimHost {
     /// Injects a fault. It takes effect immediately, or at the operation that it specifies.
     pub fn inject(&self, fault: Fault) {
-        let now_ns = self.shared.clock.world_ns();
+        let now_ns = self.shared.clock.sim_ns();
         self.shared.disk().inject(fault, now_ns);
     }
 
     /// Cancels all scheduled faults and crashes, and returns a full, slow or stalled disk to normal.
-    pub fn heal(&self) {
-        self.shared.disk().heal();
+    pub fn clear_faults(&self) {
+        self.shared.disk().clear_faults();
     }
 
     /// Shifts the wall clock by `by_ms` milliseconds, which may be negative.
@@ -354,21 +354,22 @@ impl SimHost {
     pub fn wipe(&self) {
         self.kill();
         let mut disk = self.shared.disk();
-        disk.tree = super::names::Tree::new();
+        disk.tree = super::directory_tree::Tree::new();
     }
 
     /// Exchanges the disks of two machines. Running boots are killed.
     pub fn swap_disks(&self, other: &Self) {
         self.kill();
         other.kill();
-        let own = std::mem::replace(&mut self.shared.disk().tree, super::names::Tree::new());
+        let own =
+            std::mem::replace(&mut self.shared.disk().tree, super::directory_tree::Tree::new());
         let theirs = std::mem::replace(&mut other.shared.disk().tree, own);
         self.shared.disk().tree = theirs;
     }
 
     /// Returns the time since the start of the simulation.
-    pub fn world_time(&self) -> Duration {
-        Duration::from_nanos(self.shared.clock.world_ns())
+    pub fn sim_time(&self) -> Duration {
+        Duration::from_nanos(self.shared.clock.sim_ns())
     }
 
     /// Returns this machine's in-memory network, for clients that outlive its boots.
@@ -419,7 +420,7 @@ impl SimHost {
 
     /// Flips one bit on the device and in the cache; false if there is no such byte.
     pub fn flip_bit(&self, path: impl AsRef<Path>, offset: u64, bit: u8) -> bool {
-        self.change(path.as_ref(), |file| {
+        self.modify_file(path.as_ref(), |file| {
             let flipped = file.flip_bit(offset, bit);
             file.evict(offset, 1);
             flipped
@@ -428,8 +429,8 @@ impl SimHost {
 
     /// Durably truncates a file or extends it with zeros. Returns false if it does not exist.
     pub fn truncate_file(&self, path: impl AsRef<Path>, len: u64) -> bool {
-        self.change(path.as_ref(), |file| {
-            file.cut(len);
+        self.modify_file(path.as_ref(), |file| {
+            file.force_len(len);
             true
         })
     }
@@ -437,18 +438,22 @@ impl SimHost {
     /// Overwrites bytes in a file's durable contents. Reads still return any unsynced writes to that range. Returns
     /// false if the file does not exist or the range exceeds its durable length.
     pub fn overwrite(&self, path: impl AsRef<Path>, offset: u64, bytes: &[u8]) -> bool {
-        let len = super::num::bytes_of(bytes);
-        self.change(path.as_ref(), |file| {
+        let len = super::num::len_u64(bytes);
+        self.modify_file(path.as_ref(), |file| {
             if offset.saturating_add(len) > file.durable().len() {
                 return false;
             }
-            file.strike(offset, bytes);
+            file.overwrite_device(offset, bytes);
             file.evict(offset, len);
             true
         })
     }
 
-    fn change(&self, path: &Path, with: impl FnOnce(&mut super::inode::Inode) -> bool) -> bool {
+    fn modify_file(
+        &self,
+        path: &Path,
+        with: impl FnOnce(&mut super::inode::Inode) -> bool,
+    ) -> bool {
         self.shared.disk().durable_file(path).is_some_and(with)
     }
 
@@ -457,8 +462,8 @@ impl SimHost {
         let mut disk = self.shared.disk();
         let seq = disk.next_seq();
         let removed = disk.tree.remove(seq, path.as_ref()).is_ok();
-        disk.tree.settle_above(path.as_ref());
-        disk.tree.collect();
+        disk.tree.sync_ancestors(path.as_ref());
+        disk.tree.collect_garbage();
         removed
     }
 
@@ -471,7 +476,7 @@ impl SimHost {
             // Ignore errors, because most ancestors already exist.
             disk.tree.create_dir(seq, dir).unwrap_or_default();
         }
-        disk.tree.settle_above(path.as_ref());
+        disk.tree.sync_ancestors(path.as_ref());
     }
 
     /// Durably creates or overwrites a file, and creates its missing parent directories.
@@ -484,7 +489,7 @@ impl SimHost {
         if let Some(file) = disk.durable_file(path) {
             file.replace(bytes);
         }
-        disk.tree.settle_above(path);
+        disk.tree.sync_ancestors(path);
     }
 }
 

@@ -4,7 +4,7 @@
 //! Invariant: applying `pending` to `durable` gives `current`, except on the pages in `lost`, where the cache has data
 //! that the device lacks.
 
-mod damage;
+mod corruption;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::image::{Image, PAGE, PAGE_BYTES};
-use super::num::{mix, to_u64, to_usize};
+use super::num::{mix_seed, to_u64, to_usize};
 use crate::limits::SIM_PENDING_CHANGES;
 
 /// The cached and durable state of a simulated file.
@@ -43,14 +43,14 @@ pub(crate) struct Inode {
 #[derive(Debug)]
 struct Change {
     seq: u64,
-    what: What,
+    kind: ChangeKind,
     /// The new file length, if this change alters it.
     len: Option<u64>,
-    reach: Reach,
+    reach: WriteDestination,
 }
 
 #[derive(Debug)]
-enum What {
+enum ChangeKind {
     Write { offset: u64, data: Bytes },
     Zero { offset: u64, len: u64 },
     Length,
@@ -58,7 +58,7 @@ enum What {
 
 /// Whether a write can become durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reach {
+pub(crate) enum WriteDestination {
     /// The write reaches the device with the next sync.
     Device,
     /// The write stays in the page cache, because the device acknowledges it without storing it.
@@ -67,7 +67,7 @@ pub(crate) enum Reach {
 
 /// The contents of a sector with unsynced changes after a power loss or failed sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SectorFate {
+pub(crate) enum SectorOutcome {
     /// Only the sector's first n unsynced changes reached the device. With 0, the sector keeps its old contents.
     Version(usize),
     /// The sector holds random bytes, generated from this seed.
@@ -75,25 +75,25 @@ pub(crate) enum SectorFate {
 }
 
 /// Chooses which unsynced changes reach the device in a power loss or failed sync.
-pub(crate) trait Survivors {
+pub(crate) trait SurvivorPolicy {
     /// Chooses the contents of sector `number`, which has `versions` unsynced versions.
-    fn sector(&mut self, number: u64, versions: usize) -> SectorFate;
+    fn sector_outcome(&mut self, number: u64, versions: usize) -> SectorOutcome;
     /// Returns whether the length change with sequence number `seq` survives.
-    fn length(&mut self, seq: u64) -> bool;
+    fn keeps_length(&mut self, seq: u64) -> bool;
 }
 
 impl Change {
     fn range(&self) -> Range<u64> {
-        match &self.what {
-            What::Write { offset, data } => *offset..*offset + to_u64(data.len()),
-            What::Zero { offset, len } => *offset..offset.saturating_add(*len),
-            What::Length => 0..0,
+        match &self.kind {
+            ChangeKind::Write { offset, data } => *offset..*offset + to_u64(data.len()),
+            ChangeKind::Zero { offset, len } => *offset..offset.saturating_add(*len),
+            ChangeKind::Length => 0..0,
         }
     }
 
-    fn touches(&self, part: &Range<u64>) -> bool {
+    fn overlaps(&self, part: &Range<u64>) -> bool {
         let own = self.range();
-        self.reach == Reach::Device && own.start < part.end && part.start < own.end
+        self.reach == WriteDestination::Device && own.start < part.end && part.start < own.end
     }
 
     /// Applies this change to `out`, which holds the file's bytes from offset `start`.
@@ -105,14 +105,14 @@ impl Change {
             return;
         }
         let Some(out) = out.get_mut(to_usize(from - start)..to_usize(to - start)) else { return };
-        match &self.what {
-            What::Write { offset, data } => {
+        match &self.kind {
+            ChangeKind::Write { offset, data } => {
                 if let Some(data) = data.get(to_usize(from - offset)..to_usize(to - offset)) {
                     out.copy_from_slice(data);
                 }
             }
-            What::Zero { .. } => out.fill(0),
-            What::Length => {}
+            ChangeKind::Zero { .. } => out.fill(0),
+            ChangeKind::Length => {}
         }
     }
 }
@@ -158,15 +158,15 @@ impl Inode {
         there
     }
 
-    pub(crate) fn write(&mut self, seq: u64, offset: u64, data: Bytes, reach: Reach) {
+    pub(crate) fn write(&mut self, seq: u64, offset: u64, data: Bytes, reach: WriteDestination) {
         if data.is_empty() {
             return;
         }
         let end = offset + to_u64(data.len());
         self.current.write(offset, &data);
         let len = self.grow(end);
-        self.heal(offset..end);
-        self.push(Change { seq, what: What::Write { offset, data }, len, reach });
+        self.remap_bad_pages(offset..end);
+        self.push(Change { seq, kind: ChangeKind::Write { offset, data }, len, reach });
     }
 
     pub(crate) fn zero(&mut self, seq: u64, offset: u64, len: u64) {
@@ -176,16 +176,21 @@ impl Inode {
         let end = offset.saturating_add(len);
         self.current.zero(offset, len);
         let grown = self.grow(end);
-        self.heal(offset..end);
-        let what = What::Zero { offset, len };
-        self.push(Change { seq, what, len: grown, reach: Reach::Device });
+        self.remap_bad_pages(offset..end);
+        let kind = ChangeKind::Zero { offset, len };
+        self.push(Change { seq, kind, len: grown, reach: WriteDestination::Device });
     }
 
     pub(crate) fn allocate(&mut self, seq: u64, len: u64) {
         let old = self.current.len();
         if let Some(len) = self.grow(len) {
             self.allocated.push(old..len);
-            self.push(Change { seq, what: What::Length, len: Some(len), reach: Reach::Device });
+            self.push(Change {
+                seq,
+                kind: ChangeKind::Length,
+                len: Some(len),
+                reach: WriteDestination::Device,
+            });
         }
     }
 
@@ -194,15 +199,15 @@ impl Inode {
         if len == old {
             return;
         }
-        let what = match old.checked_sub(len) {
-            Some(cut) if cut > 0 => What::Zero { offset: len, len: cut },
-            _ => What::Length,
+        let kind = match old.checked_sub(len) {
+            Some(cut) if cut > 0 => ChangeKind::Zero { offset: len, len: cut },
+            _ => ChangeKind::Length,
         };
         self.current.set_len(len);
-        self.heal(len..u64::MAX);
+        self.remap_bad_pages(len..u64::MAX);
         self.reserved_bytes = self.reserved_bytes.min(len);
         self.allocated.retain(|range| range.start < len);
-        self.push(Change { seq, what, len: Some(len), reach: Reach::Device });
+        self.push(Change { seq, kind, len: Some(len), reach: WriteDestination::Device });
     }
 
     fn grow(&mut self, end: u64) -> Option<u64> {
@@ -217,7 +222,7 @@ impl Inode {
         if self.pending.len() > SIM_PENDING_CHANGES {
             // Simulate the kernel's background writeback, which bounds our memory use. Callers must not rely on it.
             let middle = self.pending.get(SIM_PENDING_CHANGES / 2).map_or(0, |change| change.seq);
-            self.settle(middle);
+            self.make_durable(middle);
         }
     }
 
@@ -230,8 +235,10 @@ impl Inode {
     /// Like `evict`, but may leave pages cached, because the kernel treats a request to bypass the cache as a hint.
     /// Only pages that a failed sync did not write can remain. Half of the calls keep all such pages, and the other
     /// half keep a random quarter of them.
-    pub(crate) fn advise_against(&mut self, offset: u64, len: u64, draw: u64) {
-        self.evict_unless(offset, len, |page| draw & 1 == 0 || mix(draw, page).is_multiple_of(4));
+    pub(crate) fn evict_best_effort(&mut self, offset: u64, len: u64, draw: u64) {
+        self.evict_unless(offset, len, |page| {
+            draw & 1 == 0 || mix_seed(draw, page).is_multiple_of(4)
+        });
     }
 
     fn evict_unless(&mut self, offset: u64, len: u64, is_kept: impl Fn(u64) -> bool) {
@@ -249,7 +256,7 @@ impl Inode {
             let mut bytes = [0; PAGE];
             self.durable.read(start, &mut bytes);
             for change in &self.pending {
-                if change.touches(&(start..start + PAGE_BYTES)) {
+                if change.overlaps(&(start..start + PAGE_BYTES)) {
                     change.overlay(start, &mut bytes);
                 }
             }
@@ -266,14 +273,18 @@ impl Inode {
 /// Methods that simulate the effect of syncs and crashes on the file.
 impl Inode {
     /// Makes all changes before `seq` durable.
-    pub(crate) fn settle(&mut self, seq: u64) {
+    pub(crate) fn make_durable(&mut self, seq: u64) {
         while self.pending.front().is_some_and(|change| change.seq < seq) {
             let Some(change) = self.pending.pop_front() else { return };
-            match (&change.what, change.reach) {
-                (_, Reach::Cache) => self.lose(change.range()),
-                (What::Write { offset, data }, Reach::Device) => self.durable.write(*offset, data),
-                (What::Zero { offset, len }, Reach::Device) => self.durable.zero(*offset, *len),
-                (What::Length, Reach::Device) => {}
+            match (&change.kind, change.reach) {
+                (_, WriteDestination::Cache) => self.mark_lost(change.range()),
+                (ChangeKind::Write { offset, data }, WriteDestination::Device) => {
+                    self.durable.write(*offset, data)
+                }
+                (ChangeKind::Zero { offset, len }, WriteDestination::Device) => {
+                    self.durable.zero(*offset, *len)
+                }
+                (ChangeKind::Length, WriteDestination::Device) => {}
             }
             if let Some(len) = change.len {
                 self.durable.set_len(len);
@@ -283,9 +294,14 @@ impl Inode {
 
     /// Simulates a failed sync. `survivors` chooses which changes before `seq` become durable. The remaining changes
     /// are marked clean, so they stay visible until eviction but no later sync writes them.
-    pub(crate) fn fail_sync(&mut self, seq: u64, sector_bytes: u32, survivors: &mut dyn Survivors) {
-        let touched = self.touched(seq);
-        self.tear(seq, sector_bytes, survivors);
+    pub(crate) fn fail_sync(
+        &mut self,
+        seq: u64,
+        sector_bytes: u32,
+        survivors: &mut dyn SurvivorPolicy,
+    ) {
+        let touched = self.dirty_pages(seq);
+        self.persist_partly(seq, sector_bytes, survivors);
         self.unsynced.extend(&touched);
         self.lost.extend(touched);
         let mut length = None;
@@ -298,22 +314,27 @@ impl Inode {
         // Keep the length change pending, because a real file system's journal would retry it. A failed sync loses only
         // data pages.
         if let Some((seq, len)) = length.filter(|(_, len)| *len != self.durable.len()) {
-            let what = match self.durable.len().checked_sub(len) {
-                Some(cut) => What::Zero { offset: len, len: cut },
-                None => What::Length,
+            let kind = match self.durable.len().checked_sub(len) {
+                Some(cut) => ChangeKind::Zero { offset: len, len: cut },
+                None => ChangeKind::Length,
             };
-            self.pending.push_front(Change { seq, what, len: Some(len), reach: Reach::Device });
+            self.pending.push_front(Change {
+                seq,
+                kind,
+                len: Some(len),
+                reach: WriteDestination::Device,
+            });
         }
     }
 
     /// Simulates a power loss: `survivors` chooses which pending changes reach the device, and the cache is discarded.
-    pub(crate) fn lose_power(&mut self, sector_bytes: u32, survivors: &mut dyn Survivors) {
+    pub(crate) fn lose_power(&mut self, sector_bytes: u32, survivors: &mut dyn SurvivorPolicy) {
         self.end_process();
         if self.is_clean() && self.current.len() == self.durable.len() {
             return;
         }
-        let mut touched = self.touched(u64::MAX);
-        self.tear(u64::MAX, sector_bytes, survivors);
+        let mut touched = self.dirty_pages(u64::MAX);
+        self.persist_partly(u64::MAX, sector_bytes, survivors);
         self.pending.clear();
         touched.append(&mut self.lost);
         self.unsynced.clear();
@@ -337,29 +358,31 @@ impl Inode {
 
     /// Returns whether pending writes put non-zero bytes into more than one sector, so that a power loss can tear them.
     pub(crate) fn spans_sectors(&self, sector_bytes: u32) -> bool {
-        let mut written = self.pending.iter().filter_map(|change| match &change.what {
-            What::Write { offset, data } => {
+        let mut written = self.pending.iter().filter_map(|change| match &change.kind {
+            ChangeKind::Write { offset, data } => {
                 let ends =
                     [data.iter().position(|b| *b != 0)?, data.iter().rposition(|b| *b != 0)?];
                 Some(ends.map(|at| (offset + to_u64(at)) / u64::from(sector_bytes)))
             }
-            What::Zero { .. } | What::Length => None,
+            ChangeKind::Zero { .. } | ChangeKind::Length => None,
         });
         let Some([first, last]) = written.next() else { return false };
         first != last || written.any(|ends| ends != [first, last])
     }
 
     /// Returns the page numbers affected by the pending changes with a sequence number below `seq`.
-    fn touched(&self, seq: u64) -> BTreeSet<u64> {
+    fn dirty_pages(&self, seq: u64) -> BTreeSet<u64> {
         let mut touched = BTreeSet::new();
         for change in self.pending.iter().take_while(|change| change.seq < seq) {
             let Range { start, end } = change.range();
-            match change.what {
-                What::Write { .. } => {
+            match change.kind {
+                ChangeKind::Write { .. } => {
                     touched.extend(start / PAGE_BYTES..end.div_ceil(PAGE_BYTES));
                 }
-                What::Zero { .. } => touched.extend(self.durable.pages_in(start, end - start)),
-                What::Length => {}
+                ChangeKind::Zero { .. } => {
+                    touched.extend(self.durable.pages_in(start, end - start))
+                }
+                ChangeKind::Length => {}
             }
         }
         touched
@@ -367,23 +390,23 @@ impl Inode {
 
     /// Makes the changes before `seq` partly durable. `survivors` chooses which sectors and length changes reach the
     /// device.
-    fn tear(&mut self, seq: u64, sector_bytes: u32, survivors: &mut dyn Survivors) {
+    fn persist_partly(&mut self, seq: u64, sector_bytes: u32, survivors: &mut dyn SurvivorPolicy) {
         let mut len = self.durable.len();
         for change in self.pending.iter().take_while(|change| change.seq < seq) {
             if let Some(after) = change.len
-                && survivors.length(change.seq)
+                && survivors.keeps_length(change.seq)
             {
                 len = after;
             }
         }
-        for number in self.touched(seq) {
+        for number in self.dirty_pages(seq) {
             let start = number * PAGE_BYTES;
             let part = start..start + PAGE_BYTES;
             let changes: Vec<&Change> = self
                 .pending
                 .iter()
                 .take_while(|change| change.seq < seq)
-                .filter(|change| change.touches(&part))
+                .filter(|change| change.overlaps(&part))
                 .collect();
             let mut page = [0; PAGE];
             self.durable.read(start, &mut page);
@@ -396,7 +419,7 @@ impl Inode {
     }
 
     /// Marks the pages of `range` as differing between the cache and the device.
-    fn lose(&mut self, range: Range<u64>) {
+    fn mark_lost(&mut self, range: Range<u64>) {
         self.lost.extend(range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES));
     }
 }
@@ -406,20 +429,20 @@ fn tear_page(
     start: u64,
     sector_bytes: u32,
     changes: &[&Change],
-    survivors: &mut dyn Survivors,
+    survivors: &mut dyn SurvivorPolicy,
 ) {
     let sector_len = u64::from(sector_bytes);
     for (place, sector) in page.chunks_mut(to_usize(sector_len)).enumerate() {
         let at = start + to_u64(place) * sector_len;
         let part = at..at + sector_len;
-        let versions = changes.iter().filter(|change| change.touches(&part)).count();
+        let versions = changes.iter().filter(|change| change.overlaps(&part)).count();
         if versions == 0 {
             continue;
         }
-        match survivors.sector(at / sector_len, versions) {
-            SectorFate::Garbage(seed) => crate::Prng::new(seed).fill(sector),
-            SectorFate::Version(count) => {
-                let first = changes.iter().filter(|change| change.touches(&part)).take(count);
+        match survivors.sector_outcome(at / sector_len, versions) {
+            SectorOutcome::Garbage(seed) => crate::Prng::new(seed).fill(sector),
+            SectorOutcome::Version(count) => {
+                let first = changes.iter().filter(|change| change.overlaps(&part)).take(count);
                 for change in first {
                     change.overlay(at, sector);
                 }

@@ -22,7 +22,7 @@ pub enum Knobs {
 }
 
 /// Restores the earlier choice, even after a panic.
-struct Restore(Knobs);
+struct RestoreGuard(Knobs);
 
 impl Knobs {
     /// Returns the choice of the simulation on this thread.
@@ -31,13 +31,13 @@ impl Knobs {
     }
 
     /// Runs `simulation` with this choice.
-    pub fn during<T>(self, simulation: impl FnOnce() -> T) -> T {
-        let _restore = Restore(CURRENT.replace(self));
+    pub fn apply_during<T>(self, simulation: impl FnOnce() -> T) -> T {
+        let _restore = RestoreGuard(CURRENT.replace(self));
         simulation()
     }
 
     /// Returns the value of the knob `name`, unless it keeps its usual one.
-    pub(crate) fn lower(self, name: &str, least: u64) -> Option<u64> {
+    pub(crate) fn lowered_value(self, name: &str, least: u64) -> Option<u64> {
         match self {
             Self::Usual => None,
             Self::Mixed(seed) => {
@@ -49,7 +49,7 @@ impl Knobs {
     }
 }
 
-impl Drop for Restore {
+impl Drop for RestoreGuard {
     fn drop(&mut self) {
         CURRENT.set(self.0);
     }
@@ -68,14 +68,16 @@ mod tests {
     #[test]
     fn a_knob_stays_between_its_least_and_its_usual_value() {
         let values: BTreeSet<_> =
-            (0..200).map(|seed| Knobs::Mixed(seed).during(|| BATCH.get())).collect();
+            (0..200).map(|seed| Knobs::Mixed(seed).apply_during(|| BATCH.get())).collect();
         assert_eq!(values, BTreeSet::from([100, 200, 250]));
-        assert_eq!(Knobs::Least.during(|| BATCH.get()), 100);
+        assert_eq!(Knobs::Least.apply_during(|| BATCH.get()), 100);
     }
 
     #[test]
     fn a_simulation_that_panics_does_not_affect_the_next_one() {
-        assert!(std::panic::catch_unwind(|| Knobs::Least.during(|| panic!("a bug"))).is_err());
+        assert!(
+            std::panic::catch_unwind(|| Knobs::Least.apply_during(|| panic!("a bug"))).is_err()
+        );
         assert_eq!(BATCH.get(), 250);
     }
 }

@@ -7,11 +7,11 @@
 //! # Contents
 //! - `host` is the machine, `config` its settings, and `run` the runtime.
 //! - `disk` and `file` implement the traits, and `op` gives each operation its latency and faults. `state` holds the disk:
-//!   `names` models directories, and `inode` the cached and the durable contents (`image`) of a file.
-//! - `crash` decides what survives a crash, `fault` defines the faults that can be injected, and `untrue` has deliberate
+//!   `directory_tree` models directories, and `inode` the cached and the durable contents (`image`) of a file.
+//! - `crash` decides what survives a crash, `fault` defines the faults that can be injected, and `buggy_disk` has deliberate
 //!   durability bugs that the checkers must detect. `history` records the changes and syncs for them.
 //! - `clock`, `entropy`, `task` and `probe` implement the other traits. `generated` switches generated mutants.
-//! - `net` and `pieces` provide in-memory connections, and `converse` tests the contract of a cluster link.
+//! - `net` and `chunked_stream` provide in-memory connections, and `converse` tests the contract of a cluster link.
 //!
 //! # Invariants
 //! - The same seed, configuration and test produce the same trace hash.
@@ -22,10 +22,12 @@
 //!
 //! Multiple hosts, network faults, histories and checkers belong to the `sim` package.
 
+mod buggy_disk;
+mod chunked_stream;
 mod clock;
 mod config;
-mod converse;
 mod crash;
+mod directory_tree;
 mod disk;
 mod entropy;
 mod fault;
@@ -37,33 +39,31 @@ mod host;
 mod image;
 mod inode;
 mod knobs;
-mod names;
+mod link_conformance;
 mod net;
 mod num;
 mod op;
-mod pieces;
 mod probe;
 mod run;
 mod search_size;
 mod state;
 mod task;
-mod untrue;
 
+pub use buggy_disk::disk_bugs;
+pub use chunked_stream::ChunkedStream;
 pub use config::{
-    ClockConfig, DeadTasks, Latency, Metadata, SectorWrites, Seeded, SimConfig, Survival,
-    TraceLevel, UnwrittenSpace, Yields,
+    ClockConfig, Latency, MetadataOrder, Perturbation, SectorWrites, SimConfig, SurvivalRate,
+    TaskCleanup, TraceLevel, UnwrittenSpace, YieldRate,
 };
-pub use converse::converse;
 pub use crash::{CrashKind, CrashPoint};
 pub use entropy::SimEntropy;
 pub use fault::{Fault, FaultRates, OpFault, Target};
 pub use history::{DiskAction, DiskEvent};
 pub use host::SimHost;
 pub use knobs::Knobs;
+pub use link_conformance::check_link_conformance;
 pub use net::MemNet;
-pub use pieces::Pieces;
 pub use probe::TraceLine;
 pub use run::{run, run_with};
 pub use search_size::search_size;
 pub use task::{TaskCount, last_polled};
-pub use untrue::disk_bugs;

@@ -10,15 +10,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::io::DuplexStream;
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
-use super::num::mix;
-use super::pieces::Pieces;
+use super::chunked_stream::ChunkedStream;
+use super::num::mix_seed;
 use crate::limits::{SIM_ACCEPT_QUEUE, SIM_STREAM_BYTES};
 use crate::{Listener, Net, NetError, NetErrorKind, NetFut, Prng, Stream};
 
 /// One end of a connection in memory.
-type MemStream = Pieces<DuplexStream>;
+type MemStream = ChunkedStream<DuplexStream>;
 
-type Arrival = (MemStream, SocketAddr);
+type IncomingConnection = (MemStream, SocketAddr);
 
 /// Listeners of one machine.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct Sockets {
 
 #[derive(Debug)]
 struct NetState {
-    listeners: BTreeMap<u16, mpsc::Sender<Arrival>>,
+    listeners: BTreeMap<u16, mpsc::Sender<IncomingConnection>>,
     next_port: u16,
     streams: u64,
 }
@@ -41,7 +41,7 @@ const FIRST_FREE_PORT: u16 = 49_152;
 impl Sockets {
     pub(crate) fn new(root: u64, chunk_bytes: u32) -> Arc<Self> {
         let state = NetState { listeners: BTreeMap::new(), next_port: FIRST_FREE_PORT, streams: 0 };
-        Arc::new(Self { state: Mutex::new(state), root: mix(root, 0x006e_6574), chunk_bytes })
+        Arc::new(Self { state: Mutex::new(state), root: mix_seed(root, 0x006e_6574), chunk_bytes })
     }
 
     fn state(&self) -> MutexGuard<'_, NetState> {
@@ -55,7 +55,7 @@ impl Sockets {
     }
 
     /// Creates an in-memory connection, and returns its client end and its server end.
-    fn pair(&self, client: SocketAddr, server: SocketAddr) -> (MemStream, MemStream) {
+    fn connected_pair(&self, client: SocketAddr, server: SocketAddr) -> (MemStream, MemStream) {
         let number = {
             let mut state = self.state();
             state.streams += 1;
@@ -63,8 +63,8 @@ impl Sockets {
         };
         let (near, far) = tokio::io::duplex(SIM_STREAM_BYTES);
         let end = |inner, local, peer, side| {
-            let draw = Prng::new(mix(mix(self.root, number), side));
-            Pieces::new(inner, self.chunk_bytes, draw, local, peer)
+            let draw = Prng::new(mix_seed(mix_seed(self.root, number), side));
+            ChunkedStream::new(inner, self.chunk_bytes, draw, local, peer)
         };
         (end(near, client, server, 0), end(far, server, client, 1))
     }
@@ -114,7 +114,7 @@ impl MemNet {
             (listener, state.free_port())
         };
         let (client, server) = (local_addr(client_port), local_addr(port));
-        let (near, far) = self.sockets.pair(client, server);
+        let (near, far) = self.sockets.connected_pair(client, server);
         listener.try_send((far, client)).map_err(|_| refused())?;
         Ok(near)
     }
@@ -146,8 +146,8 @@ impl Net for MemNet {
 struct MemListener {
     sockets: Arc<Sockets>,
     local: SocketAddr,
-    sender: mpsc::Sender<Arrival>,
-    arrivals: AsyncMutex<mpsc::Receiver<Arrival>>,
+    sender: mpsc::Sender<IncomingConnection>,
+    arrivals: AsyncMutex<mpsc::Receiver<IncomingConnection>>,
 }
 
 impl Listener for MemListener {
@@ -169,7 +169,7 @@ impl Listener for MemListener {
 impl Drop for MemListener {
     fn drop(&mut self) {
         let mut state = self.sockets.state();
-        let own = |sender: &mpsc::Sender<Arrival>| sender.same_channel(&self.sender);
+        let own = |sender: &mpsc::Sender<IncomingConnection>| sender.same_channel(&self.sender);
         if state.listeners.get(&self.local.port()).is_some_and(own) {
             state.listeners.remove(&self.local.port());
         }

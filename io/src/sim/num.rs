@@ -11,7 +11,7 @@ pub(crate) fn to_u64(value: usize) -> u64 {
 }
 
 /// Derives a new seed from `seed` and `number`, with SplitMix64's finalizer.
-pub(crate) const fn mix(seed: u64, number: u64) -> u64 {
+pub(crate) const fn mix_seed(seed: u64, number: u64) -> u64 {
     let mut z = seed
         .rotate_left(25)
         .wrapping_mul(0x9E37_79B9_7F4A_7C15)
@@ -23,11 +23,11 @@ pub(crate) const fn mix(seed: u64, number: u64) -> u64 {
 }
 
 /// Maps a hash to a number below `bound`, or to 0 if `bound` is 0.
-pub(crate) fn below(hash: u64, bound: u64) -> u64 {
+pub(crate) fn hash_below(hash: u64, bound: u64) -> u64 {
     u64::try_from((u128::from(hash) * u128::from(bound)) >> 64).unwrap_or(0)
 }
 
 /// Returns the length of a slice as a `u64`.
-pub(crate) fn bytes_of(data: &[u8]) -> u64 {
+pub(crate) fn len_u64(data: &[u8]) -> u64 {
     to_u64(data.len())
 }

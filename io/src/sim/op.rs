@@ -6,28 +6,28 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clock::world_sleep;
+use super::clock::sim_sleep;
 use super::config::SimConfig;
 use super::crash::CrashKind;
+use super::directory_tree::NodeId;
 use super::fault::OpFault;
 use super::history::DiskAction;
-use super::host::HostShared;
-use super::names::NodeId;
-use super::num::{below, mix};
+use super::host::HostState;
+use super::num::{hash_below, mix_seed};
 use super::probe::trace_kind;
 use super::state::DiskState;
 use crate::{DiskError, DiskOp};
 
 /// A handle for running disk operations on a simulated host. It is valid only until the host next crashes or reboots.
 #[derive(Clone)]
-pub(crate) struct Door {
-    pub(crate) host: Arc<HostShared>,
+pub(crate) struct OpRunner {
+    pub(crate) host: Arc<HostState>,
     pub(crate) boot: u64,
 }
 
 /// The kind, target and size of a disk operation.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Subject<'a> {
+pub(crate) struct OpRequest<'a> {
     pub(crate) op: DiskOp,
     /// The open file, or `None` for a path-based operation.
     pub(crate) node: Option<NodeId>,
@@ -38,7 +38,7 @@ pub(crate) struct Subject<'a> {
 
 /// The latency, fault and crash that were chosen for an operation when it started.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct OpPlan {
     pub(crate) op: DiskOp,
     /// The seed for this operation's remaining random choices.
     pub(crate) key: u64,
@@ -55,44 +55,44 @@ pub(crate) struct Plan {
 /// How much of an operation is applied before its latency elapses. This matters only if the operation is cancelled or
 /// the host crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Early {
+pub(crate) enum EarlyEffect {
     Nothing,
     /// A prefix of the data is applied. Its length is given in thousandths of the total.
     Part(u64),
     All,
 }
 
-impl Plan {
+impl OpPlan {
     pub(crate) fn new(op: DiskOp, key: u64, seq: u64, fault: Option<OpFault>) -> Self {
         Self { op, key, seq, fault, wait: Duration::ZERO, yields: 0, crash: None }
     }
 
     #[must_use]
-    pub(crate) fn waiting(mut self, wait: Duration, yields: u32) -> Self {
+    pub(crate) fn with_delay(mut self, wait: Duration, yields: u32) -> Self {
         self.wait = wait;
         self.yields = yields;
         self
     }
 
     #[must_use]
-    pub(crate) fn crashing(mut self, crash: Option<CrashKind>) -> Self {
+    pub(crate) fn with_crash(mut self, crash: Option<CrashKind>) -> Self {
         self.crash = crash;
         self
     }
 
-    pub(crate) fn waits(&self) -> bool {
+    pub(crate) fn has_delay(&self) -> bool {
         self.yields > 0 || self.wait > Duration::ZERO
     }
 
     /// Chooses how much of the operation is applied before its latency elapses.
-    pub(crate) fn early(&self) -> Early {
-        if !self.waits() || self.fault.is_some() {
-            return Early::Nothing;
+    pub(crate) fn early_effect(&self) -> EarlyEffect {
+        if !self.has_delay() || self.fault.is_some() {
+            return EarlyEffect::Nothing;
         }
-        match below(mix(self.key, 0x6561), 4) {
-            0 => Early::All,
-            1 => Early::Part(below(mix(self.key, 0x7072), 1_000)),
-            _ => Early::Nothing,
+        match hash_below(mix_seed(self.key, 0x6561), 4) {
+            0 => EarlyEffect::All,
+            1 => EarlyEffect::Part(hash_below(mix_seed(self.key, 0x7072), 1_000)),
+            _ => EarlyEffect::Nothing,
         }
     }
 
@@ -101,21 +101,21 @@ impl Plan {
             tokio::task::yield_now().await;
         }
         if self.wait > Duration::ZERO {
-            world_sleep(self.wait).await;
+            sim_sleep(self.wait).await;
         }
     }
 }
 
-impl Door {
+impl OpRunner {
     /// Runs one simulated disk operation. `apply` performs its effect, usually after the operation's latency, but
     /// sometimes (chosen at random) before it.
     pub(crate) async fn perform<T>(
         &self,
-        subject: Subject<'_>,
-        apply: impl FnOnce(&mut DiskState, &Plan) -> Result<T, DiskError>,
+        subject: OpRequest<'_>,
+        apply: impl FnOnce(&mut DiskState, &OpPlan) -> Result<T, DiskError>,
     ) -> Result<T, DiskError> {
         let plan = self.begin(subject).await;
-        if plan.early() == Early::All && moves_early(subject.op) {
+        if plan.early_effect() == EarlyEffect::All && can_apply_early(subject.op) {
             let result = self.apply_early(&plan, apply).await;
             plan.wait().await;
             return self.complete(&plan, |_, _| result).await;
@@ -125,7 +125,7 @@ impl Door {
     }
 
     /// Starts a disk operation and chooses its latency, fault and crash. Never returns if the host has crashed.
-    pub(crate) async fn begin(&self, subject: Subject<'_>) -> Plan {
+    pub(crate) async fn begin(&self, subject: OpRequest<'_>) -> OpPlan {
         let record = |action| self.record(action, subject.path, subject.node);
         match subject.op {
             DiskOp::Write => record(DiskAction::Write),
@@ -134,9 +134,8 @@ impl Door {
             DiskOp::SyncDir => record(DiskAction::SyncDir),
             _ => {}
         }
-        let world_ns =
-            if self.host.disk().looks_at_time() { self.host.clock.world_ns() } else { 0 };
-        let plan = self.host.disk().begin(self.boot, subject, world_ns);
+        let world_ns = if self.host.disk().needs_time() { self.host.clock.sim_ns() } else { 0 };
+        let plan = self.host.disk().plan_op(self.boot, subject, world_ns);
         match plan {
             Some(plan) => plan,
             None => pending().await,
@@ -145,8 +144,8 @@ impl Door {
 
     pub(crate) async fn apply_early<T>(
         &self,
-        plan: &Plan,
-        apply: impl FnOnce(&mut DiskState, &Plan) -> T,
+        plan: &OpPlan,
+        apply: impl FnOnce(&mut DiskState, &OpPlan) -> T,
     ) -> T {
         let result = {
             let mut state = self.host.disk();
@@ -161,8 +160,8 @@ impl Door {
     /// Completes an operation. Never returns if this triggers a scheduled crash, or if the boot has already ended.
     pub(crate) async fn complete<T>(
         &self,
-        plan: &Plan,
-        apply: impl FnOnce(&mut DiskState, &Plan) -> Result<T, DiskError>,
+        plan: &OpPlan,
+        apply: impl FnOnce(&mut DiskState, &OpPlan) -> Result<T, DiskError>,
     ) -> Result<T, DiskError> {
         match self.try_complete(plan, apply) {
             Some(result) => result,
@@ -172,16 +171,16 @@ impl Door {
 
     fn try_complete<T>(
         &self,
-        plan: &Plan,
-        apply: impl FnOnce(&mut DiskState, &Plan) -> Result<T, DiskError>,
+        plan: &OpPlan,
+        apply: impl FnOnce(&mut DiskState, &OpPlan) -> Result<T, DiskError>,
     ) -> Option<Result<T, DiskError>> {
-        self.host.crash_if_time();
+        self.host.crash_if_due();
         let mut state = self.host.disk();
         if !state.is_running(self.boot) {
             return None;
         }
-        let due: Option<CrashKind> = plan.crash.or(state.crash_due_at(plan.op));
-        let takes_effect = plan.crash.is_none() && below(mix(plan.key, 0x6372), 2) == 0;
+        let due: Option<CrashKind> = plan.crash.or(state.crash_after_op(plan.op));
+        let takes_effect = plan.crash.is_none() && hash_below(mix_seed(plan.key, 0x6372), 2) == 0;
         if due.is_none() || takes_effect {
             let result = apply(&mut state, plan);
             if due.is_none() {
@@ -193,19 +192,19 @@ impl Door {
         if let Some(kind) = due {
             state.crash(kind);
             drop(state);
-            self.host.boot_ended(kind);
+            self.host.end_boot(kind);
         }
         None
     }
 }
 
-impl Door {
+impl OpRunner {
     /// Adds a completed operation to the trace, if the trace level includes disk operations.
-    fn trace(&self, plan: &Plan, error: Option<&DiskError>) {
-        if self.host.probe.wants_disk_ops() {
+    fn trace(&self, plan: &OpPlan, error: Option<&DiskError>) {
+        if self.host.probe.traces_disk_ops() {
             let errno = error.map_or(0, |error| error.errno.unwrap_or(-1));
             let errno = u64::try_from(errno).unwrap_or(u64::MAX);
-            let time_us = self.host.clock.world_ns() / 1_000;
+            let time_us = self.host.clock.sim_ns() / 1_000;
             let fields = [("key", plan.key), ("errno", errno)];
             self.host.probe.record(time_us, trace_kind(plan.op), &fields);
         }
@@ -214,7 +213,7 @@ impl Door {
 
 /// Returns whether `op` may take effect before it completes. That excludes a sync, which is durable only on completion,
 /// and an open, which creates a handle.
-fn moves_early(op: DiskOp) -> bool {
+fn can_apply_early(op: DiskOp) -> bool {
     match op {
         DiskOp::CreateDir
         | DiskOp::Rename
@@ -235,24 +234,29 @@ fn moves_early(op: DiskOp) -> bool {
 }
 
 /// The disk-wide conditions that affect an operation's latency.
-pub(crate) struct Pace {
+pub(crate) struct DiskConditions {
     pub(crate) yield_one_in: u32,
     pub(crate) slow_factor: u32,
     pub(crate) stalled: Duration,
 }
 
 /// Returns the latency of an operation and the number of times that it yields.
-pub(crate) fn pace(config: &SimConfig, key: u64, bytes: u64, pace: &Pace) -> (Duration, u32) {
+pub(crate) fn choose_latency(
+    config: &SimConfig,
+    key: u64,
+    bytes: u64,
+    pace: &DiskConditions,
+) -> (Duration, u32) {
     let one_in = u64::from(pace.yield_one_in);
-    let mut yields = u32::from(one_in > 1 && below(mix(key, 0x7969), one_in) == 0);
+    let mut yields = u32::from(one_in > 1 && hash_below(mix_seed(key, 0x7969), one_in) == 0);
     let mut wait = Duration::ZERO;
     if let Some(latency) = &config.latency {
-        let tail = below(mix(key, 0x7461), 1_024);
+        let tail = hash_below(mix_seed(key, 0x7461), 1_024);
         let micros = latency.base_us
             + (latency.per_mib_us.saturating_mul(bytes) >> 20)
             + (latency.tail_us.saturating_mul(tail * tail * tail) >> 30);
         // Timers have millisecond resolution, so round the remainder at random, and yield at least once.
-        let rest = u64::from(below(mix(key, 0x6d73), 1_000) < micros % 1_000);
+        let rest = u64::from(hash_below(mix_seed(key, 0x6d73), 1_000) < micros % 1_000);
         wait += Duration::from_millis(micros / 1_000 + rest);
         yields = yields.max(1);
     }

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::clock::world_sleep;
-use super::config::{Seeded, SimConfig, TraceLevel};
-use super::host::HostShared;
+use super::clock::sim_sleep;
+use super::config::{Perturbation, SimConfig, TraceLevel};
+use super::host::HostState;
 use super::knobs::Knobs;
-use super::num::{below, mix};
+use super::num::{hash_below, mix_seed};
 use crate::{DiskOp, Fut, Prng, Probe, Site};
 
 /// One line of a trace.
@@ -111,7 +111,7 @@ impl HostProbe {
     }
 
     /// Returns whether the trace includes disk operations.
-    pub(crate) fn wants_disk_ops(&self) -> bool {
+    pub(crate) fn traces_disk_ops(&self) -> bool {
         self.disk_ops
     }
 
@@ -120,11 +120,11 @@ impl HostProbe {
     }
 
     /// Counts a hit of `site` and returns a random value for that hit.
-    fn draw(&self, root: u64, site: Site) -> u64 {
+    fn next_random(&self, root: u64, site: Site) -> u64 {
         let mut state = self.state();
         let hits = state.hits.entry(site).or_default();
         *hits += 1;
-        mix(mix(root, xxh3_64(site.name().as_bytes())), *hits)
+        mix_seed(mix_seed(root, xxh3_64(site.name().as_bytes())), *hits)
     }
 }
 
@@ -151,18 +151,19 @@ pub(crate) fn trace_kind(op: DiskOp) -> &'static str {
 
 /// The `Probe` for one boot of a host. It ignores `mark` and `event` calls after that boot has ended.
 pub(crate) struct SimProbe {
-    host: Arc<HostShared>,
+    host: Arc<HostState>,
     boot: u64,
 }
 
 impl SimProbe {
-    pub(crate) fn new(host: Arc<HostShared>, boot: u64) -> Self {
+    pub(crate) fn new(host: Arc<HostState>, boot: u64) -> Self {
         Self { host, boot }
     }
 
     /// Returns whether this simulation perturbs the call site `site`. The seed selects a quarter of all sites.
     fn is_active(&self, salt: u64, site: Site) -> bool {
-        below(mix(mix(self.host.root, salt), xxh3_64(site.name().as_bytes())), 4) == 0
+        hash_below(mix_seed(mix_seed(self.host.root, salt), xxh3_64(site.name().as_bytes())), 4)
+            == 0
     }
 }
 
@@ -170,15 +171,15 @@ impl Probe for SimProbe {
     fn mark(&self, site: Site) {
         if self.host.is_running(self.boot) {
             self.host.probe.count_mark(site);
-            self.host.crash_if_marked(site.name());
+            self.host.trigger_mark(site.name());
         }
     }
 
     fn chaos(&self, site: Site) -> Fut<'_, ()> {
-        if self.host.config.chaos == Seeded::Off || !self.is_active(0x63, site) {
+        if self.host.config.chaos == Perturbation::Off || !self.is_active(0x63, site) {
             return Box::pin(std::future::ready(()));
         }
-        let mut draw = Prng::new(self.host.probe.draw(self.host.root, site));
+        let mut draw = Prng::new(self.host.probe.next_random(self.host.root, site));
         let yields = if draw.chance(1, 2) { draw.between(1, 3) } else { 0 };
         let delay_ms = if draw.chance(1, 16) { draw.between(1, 20) } else { 0 };
         Box::pin(async move {
@@ -186,20 +187,21 @@ impl Probe for SimProbe {
                 tokio::task::yield_now().await;
             }
             if delay_ms > 0 {
-                world_sleep(Duration::from_millis(delay_ms)).await;
+                sim_sleep(Duration::from_millis(delay_ms)).await;
             }
         })
     }
 
     fn knob(&self, site: Site, usual: u64, min: u64) -> u64 {
-        let are_least = self.host.config.knobs == Seeded::On && Knobs::current() == Knobs::Least;
+        let are_least =
+            self.host.config.knobs == Perturbation::On && Knobs::current() == Knobs::Least;
         if are_least || self.host.config.least_knobs.contains(&site.name()) {
             return min;
         }
-        if self.host.config.knobs == Seeded::Off || !self.is_active(0x6b, site) {
+        if self.host.config.knobs == Perturbation::Off || !self.is_active(0x6b, site) {
             return usual;
         }
-        let mut draw = Prng::new(self.host.probe.draw(self.host.root, site));
+        let mut draw = Prng::new(self.host.probe.next_random(self.host.root, site));
         let odd = [min, min.saturating_add(1), draw.between(min, usual.max(min)), usual];
         draw.pick(&odd).copied().unwrap_or(usual).max(min)
     }
@@ -214,7 +216,7 @@ impl Probe for SimProbe {
     }
 
     fn log(&self, site: Site, bucket: u16) -> Option<Box<dyn Any>> {
-        let draw = self.host.probe.draw(self.host.root, site);
+        let draw = self.host.probe.next_random(self.host.root, site);
         let calls = *self.host.probe.state().hits.get(&site)?;
         let disk = self.host.disk();
         let read = |path: &str, offset: u64, buf: &mut [u8]| {
@@ -222,12 +224,12 @@ impl Probe for SimProbe {
             image.read(offset, buf);
             Some(image.len())
         };
-        self.host.config.read_log?(&read, bucket, below(draw, calls))
+        self.host.config.read_log?(&read, bucket, hash_below(draw, calls))
     }
 
     fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]) {
         if self.host.is_running(self.boot) {
-            self.host.probe.record(self.host.clock.world_ns() / 1_000, kind, fields);
+            self.host.probe.record(self.host.clock.sim_ns() / 1_000, kind, fields);
         }
     }
 }

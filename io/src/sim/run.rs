@@ -4,7 +4,7 @@ use std::future::Future;
 
 use tokio::runtime::Builder;
 
-use super::clock::world_sleep;
+use super::clock::sim_sleep;
 use super::config::SimConfig;
 use super::host::SimHost;
 use crate::limits::SIM_RUN_LIMIT;
@@ -35,13 +35,13 @@ where
     builder.enable_time().start_paused(true);
     #[cfg(tokio_unstable)]
     builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
-    let runtime = builder.build().expect("a runtime without I/O needs nothing of the system");
+    let runtime = builder.build().expect("a runtime without I/O needs no OS resources");
     let outcome = runtime.block_on(async {
         tokio::select! {
             biased; // report a panic first, because it may be why the body is stuck
-            () = host.panicked() => Err(host.panics().join("; ")),
+            () = host.wait_for_panic() => Err(host.panics().join("; ")),
             done = body(host.clone()) => Ok(done),
-            () = world_sleep(SIM_RUN_LIMIT) => Err("the test body is blocked forever".to_owned()),
+            () = sim_sleep(SIM_RUN_LIMIT) => Err("the test body is blocked forever".to_owned()),
         }
     });
     drop(runtime);

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use super::config::{SimConfig, Yields};
+use super::config::{SimConfig, YieldRate};
 use super::crash::{self, ArmedCrash, CrashKind, CrashPoint};
+use super::directory_tree::{NodeId, Tree};
 use super::fault::{ArmedFault, Fault, OpFault};
 use super::inode::Inode;
-use super::names::{NodeId, Tree};
-use super::num::{below, mix};
-use super::op::{Pace, Plan, Subject, pace};
+use super::num::{hash_below, mix_seed};
+use super::op::{DiskConditions, OpPlan, OpRequest, choose_latency};
 use crate::{DiskError, DiskErrorKind, DiskOp, Entry, EntryKind, OpenMode, OpenOptions};
 
 /// The contents of a simulated disk, with its scheduled faults and crashes.
@@ -33,7 +33,7 @@ pub(crate) struct DiskState {
     faults: Vec<ArmedFault>,
     /// The faults that wait for a mark, each with its group of marks.
     at_marks: Vec<(u8, Fault)>,
-    struck: BTreeMap<&'static str, u64>,
+    fault_counts: BTreeMap<&'static str, u64>,
     yield_one_in: u32,
     filled_bytes: u64,
     full: bool,
@@ -46,7 +46,7 @@ pub(crate) struct DiskState {
 impl DiskState {
     /// Creates an empty disk whose random choices all derive from `key`.
     pub(crate) fn new(config: Arc<SimConfig>, key: u64) -> Self {
-        let yields: Yields = config.yields;
+        let yields: YieldRate = config.yields;
         Self {
             tree: Tree::new(),
             boot: None,
@@ -59,7 +59,7 @@ impl DiskState {
             armed_crashes: Vec::new(),
             faults: Vec::new(),
             at_marks: Vec::new(),
-            struck: BTreeMap::new(),
+            fault_counts: BTreeMap::new(),
             yield_one_in: yields.one_in(key),
             filled_bytes: 0,
             full: false,
@@ -74,7 +74,7 @@ impl DiskState {
         self.boot == Some(boot)
     }
 
-    pub(crate) fn running(&self) -> Option<u64> {
+    pub(crate) fn running_boot(&self) -> Option<u64> {
         self.boot
     }
 
@@ -83,13 +83,13 @@ impl DiskState {
     }
 
     /// Returns the number of completed disk operations, over all boots.
-    pub(crate) fn completions(&self) -> u64 {
+    pub(crate) fn op_count(&self) -> u64 {
         self.completions
     }
 
     /// Returns how often each kind of fault has occurred.
-    pub(crate) fn struck(&self) -> &BTreeMap<&'static str, u64> {
-        &self.struck
+    pub(crate) fn fault_counts(&self) -> &BTreeMap<&'static str, u64> {
+        &self.fault_counts
     }
 
     /// Allocates the sequence number for the next change.
@@ -107,16 +107,21 @@ impl DiskState {
     }
 
     /// Returns whether a stall or slowdown was injected, so that operations need the current time.
-    pub(crate) fn looks_at_time(&self) -> bool {
+    pub(crate) fn needs_time(&self) -> bool {
         !self.stalled_until_ns.is_empty() || self.slow_until_ns > 0
     }
 
     /// Chooses the latency, fault and crash for an operation. Returns `None` if its boot has ended.
-    pub(crate) fn begin(&mut self, boot: u64, subject: Subject<'_>, now_ns: u64) -> Option<Plan> {
+    pub(crate) fn plan_op(
+        &mut self,
+        boot: u64,
+        subject: OpRequest<'_>,
+        now_ns: u64,
+    ) -> Option<OpPlan> {
         if !self.is_running(boot) {
             return None;
         }
-        let key = self.draw_key(subject);
+        let key = self.next_op_seed(subject);
         let fault = self.fault_for(subject, key);
         let stalls = self.stalled_until_ns.iter().filter(|(dir, _)| subject.path.starts_with(dir));
         let until_ns = stalls.map(|(_, until_ns)| *until_ns).max().unwrap_or(0);
@@ -125,13 +130,17 @@ impl DiskState {
             stalled = stalled.max(duration);
         }
         let slow_factor = if now_ns < self.slow_until_ns { self.slow_factor } else { 1 };
-        let conditions = Pace { yield_one_in: self.yield_one_in, slow_factor, stalled };
-        let (wait, yields) = pace(&self.config, key, subject.bytes, &conditions);
-        let crash = self.crash_due_in(subject);
-        Some(Plan::new(subject.op, key, self.seq + 1, fault).waiting(wait, yields).crashing(crash))
+        let conditions = DiskConditions { yield_one_in: self.yield_one_in, slow_factor, stalled };
+        let (wait, yields) = choose_latency(&self.config, key, subject.bytes, &conditions);
+        let crash = self.crash_during_sync(subject);
+        Some(
+            OpPlan::new(subject.op, key, self.seq + 1, fault)
+                .with_delay(wait, yields)
+                .with_crash(crash),
+        )
     }
 
-    fn draw_key(&mut self, subject: Subject<'_>) -> u64 {
+    fn next_op_seed(&mut self, subject: OpRequest<'_>) -> u64 {
         let (key, ordinal) = match subject.node.and_then(|node| self.tree.file_mut(node)) {
             Some(file) => (file.key, &mut file.ordinal),
             None => {
@@ -140,10 +149,10 @@ impl DiskState {
             }
         };
         *ordinal += 1;
-        mix(mix(self.key, key), *ordinal)
+        mix_seed(mix_seed(self.key, key), *ordinal)
     }
 
-    fn fault_for(&mut self, subject: Subject<'_>, key: u64) -> Option<OpFault> {
+    fn fault_for(&mut self, subject: OpRequest<'_>, key: u64) -> Option<OpFault> {
         let mut found = None;
         for (place, armed) in self.faults.iter_mut().enumerate() {
             if armed.op == subject.op && armed.target.matches(subject.path) {
@@ -155,11 +164,11 @@ impl DiskState {
         }
         let fault = match found {
             Some(place) => Some(self.faults.remove(place).fault),
-            None if self.config.rates.is_quiet() => None,
-            None => self.config.rates.strike(subject.op, key),
+            None if self.config.rates.is_zero() => None,
+            None => self.config.rates.random_fault(subject.op, key),
         };
         if let Some(fault) = &fault {
-            *self.struck.entry(fault.class()).or_default() += 1;
+            *self.fault_counts.entry(fault.counter_name()).or_default() += 1;
         }
         fault
     }
@@ -177,12 +186,12 @@ impl DiskState {
             }
             Fault::AtMark { group, fault } => return self.at_marks.push((group, *fault)),
             Fault::BitRot { path, offset, bits } => {
-                self.rot(&path, offset, bits);
+                self.inject_bit_rot(&path, offset, bits);
                 "bit-rot"
             }
             Fault::LatentSector { path, offset } => {
                 if let Some(file) = self.durable_file(&path) {
-                    file.spoil(offset);
+                    file.make_unreadable(offset);
                 }
                 "latent-sector"
             }
@@ -210,7 +219,7 @@ impl DiskState {
                 "slow"
             }
         };
-        *self.struck.entry(class).or_default() += 1;
+        *self.fault_counts.entry(class).or_default() += 1;
     }
 
     /// Looks up the file at `path` in the current directory entries, falling back to the durable directory entries.
@@ -219,16 +228,16 @@ impl DiskState {
         self.tree.file_mut(node)
     }
 
-    fn rot(&mut self, path: &Path, offset: u64, bits: u32) {
-        let key = mix(mix(self.key, 0x726f), offset);
+    fn inject_bit_rot(&mut self, path: &Path, offset: u64, bits: u32) {
+        let key = mix_seed(mix_seed(self.key, 0x726f), offset);
         let sector_len = u64::from(self.config.sector_bytes);
         if let Some(file) = self.durable_file(path) {
-            rot_sector(file, offset / sector_len * sector_len, sector_len, key, bits);
+            flip_sector_bits(file, offset / sector_len * sector_len, sector_len, key, bits);
         }
     }
 
     /// Fails with ENOSPC unless `more` bytes fit. A full disk stays full until `full_until_free_bytes` are free.
-    pub(crate) fn room(&mut self, more: u64) -> Result<(), Errno> {
+    pub(crate) fn check_space(&mut self, more: u64) -> Result<(), Errno> {
         if self.config.capacity_bytes >= UNLIMITED && self.filled_bytes == 0 && !self.full {
             return Ok(());
         }
@@ -249,14 +258,14 @@ impl DiskState {
     }
 
     /// Schedules a crash, which happens when its trigger is reached.
-    pub(crate) fn arm(&mut self, armed: ArmedCrash) {
+    pub(crate) fn arm_crash(&mut self, armed: ArmedCrash) {
         self.armed_crashes.push(armed);
     }
 
     /// Counts a completed operation, and returns the crash that it triggers, if any.
-    pub(crate) fn crash_due_at(&mut self, op: DiskOp) -> Option<CrashKind> {
+    pub(crate) fn crash_after_op(&mut self, op: DiskOp) -> Option<CrashKind> {
         self.completions += 1;
-        self.crash_due(|point| match point {
+        self.count_down_crashes(|point| match point {
             CrashPoint::Completion(left) => Some(left),
             CrashPoint::Sync(left) if op == DiskOp::Sync => Some(left),
             CrashPoint::Sync(_)
@@ -269,7 +278,7 @@ impl DiskState {
 
     /// Advances the `CrashPoint::Unsynced` countdowns if `subject` is a sync of several sectors. Returns the crash that
     /// should interrupt this sync, if any.
-    fn crash_due_in(&mut self, subject: Subject<'_>) -> Option<CrashKind> {
+    fn crash_during_sync(&mut self, subject: OpRequest<'_>) -> Option<CrashKind> {
         let mut points = self.armed_crashes.iter_mut().map(|armed| &mut armed.point);
         if subject.op != DiskOp::Sync || !points.any(|it| it.syncs_left(subject.path).is_some()) {
             return None;
@@ -278,18 +287,18 @@ impl DiskState {
         if !file.spans_sectors(self.config.sector_bytes) {
             return None;
         }
-        self.crash_due(|point| point.syncs_left(subject.path))
+        self.count_down_crashes(|point| point.syncs_left(subject.path))
     }
 
     /// Removes and returns the faults that wait for the `Io::mark` site `name`.
-    pub(crate) fn faults_due_at_mark(&mut self, name: &str) -> Vec<Fault> {
+    pub(crate) fn take_mark_faults(&mut self, name: &str) -> Vec<Fault> {
         let due = self.at_marks.extract_if(.., |(group, _)| is_in_group(name, *group));
         due.map(|(_, fault)| fault).collect()
     }
 
     /// Records that the code reached the `Io::mark` site `name`, and returns the scheduled crash that this triggers, if
     /// any.
-    pub(crate) fn crash_due_at_mark(&mut self, name: &str) -> Option<CrashKind> {
+    pub(crate) fn crash_at_mark(&mut self, name: &str) -> Option<CrashKind> {
         for ArmedCrash { point, .. } in &mut self.armed_crashes {
             if let CrashPoint::AfterMark { group, nth, operation } = point
                 && is_in_group(name, *group)
@@ -300,7 +309,7 @@ impl DiskState {
                 }
             }
         }
-        self.crash_due(|point| match point {
+        self.count_down_crashes(|point| match point {
             CrashPoint::Mark(wanted, left) if *wanted == name => Some(left),
             CrashPoint::Mark(..)
             | CrashPoint::AfterMark { .. }
@@ -311,7 +320,7 @@ impl DiskState {
         })
     }
 
-    fn crash_due(
+    fn count_down_crashes(
         &mut self,
         counter: impl Fn(&mut CrashPoint) -> Option<&mut u64>,
     ) -> Option<CrashKind> {
@@ -328,7 +337,7 @@ impl DiskState {
     }
 
     /// Cancels all scheduled faults and crashes, and returns a full, slow or stalled disk to normal.
-    pub(crate) fn heal(&mut self) {
+    pub(crate) fn clear_faults(&mut self) {
         self.armed_crashes.clear();
         self.faults.clear();
         (self.filled_bytes, self.full) = (0, false);
@@ -365,19 +374,19 @@ impl DiskState {
             }
             CrashKind::Power => {
                 let config = Arc::clone(&self.config);
-                let key = mix(mix(self.key, 0x706f_7765), self.crashes);
+                let key = mix_seed(mix_seed(self.key, 0x706f_7765), self.crashes);
                 crash::lose_power(&mut self.tree, &config, key);
             }
         }
     }
 
     /// Locks a file. Returns false if it is already locked.
-    pub(crate) fn take_lock(&mut self, node: NodeId) -> bool {
+    pub(crate) fn try_lock(&mut self, node: NodeId) -> bool {
         self.locks.insert(node)
     }
 
     /// Unlocks a file.
-    pub(crate) fn give_lock(&mut self, node: NodeId) {
+    pub(crate) fn unlock(&mut self, node: NodeId) {
         self.locks.remove(&node);
     }
 
@@ -387,7 +396,7 @@ impl DiskState {
             (Ok(node), OpenMode::Existing | OpenMode::OpenOrCreate) => node,
             (Err(Errno::NOENT), OpenMode::CreateNew | OpenMode::OpenOrCreate) => {
                 self.tree.parent(path)?;
-                self.room(1)?;
+                self.check_space(1)?;
                 let seq = self.next_seq();
                 self.tree.create_file(seq, path)?
             }
@@ -417,12 +426,12 @@ fn is_in_group(mark: &str, group: u8) -> bool {
 }
 
 /// Flips up to `bits` random bits in the sector at `offset`.
-pub(crate) fn rot_sector(file: &mut Inode, offset: u64, len: u64, key: u64, bits: u32) {
+pub(crate) fn flip_sector_bits(file: &mut Inode, offset: u64, len: u64, key: u64, bits: u32) {
     let len = len.min(file.durable().len().saturating_sub(offset));
     for number in 0..u64::from(bits.clamp(1, 8)) {
-        let draw = mix(key, number);
-        let bit = u8::try_from(below(mix(draw, 1), 8)).unwrap_or(0);
-        file.flip_bit(offset + below(draw, len), bit);
+        let draw = mix_seed(key, number);
+        let bit = u8::try_from(hash_below(mix_seed(draw, 1), 8)).unwrap_or(0);
+        file.flip_bit(offset + hash_below(draw, len), bit);
     }
 }
 
@@ -443,7 +452,7 @@ pub(crate) fn disk_error(op: DiskOp, path: &Path, offset: Option<u64>, errno: Er
 
 impl DiskState {
     /// Closes one handle to a file.
-    pub(crate) fn release(&mut self, node: NodeId) {
+    pub(crate) fn close_handle(&mut self, node: NodeId) {
         if let Some(file) = self.tree.file_mut(node) {
             file.handles = file.handles.saturating_sub(1);
         }
@@ -457,7 +466,7 @@ impl DiskState {
     /// Returns the current path and length of every file, sorted by path.
     pub(crate) fn files(&self) -> Vec<(PathBuf, u64)> {
         let mut found = Vec::new();
-        let mut open = vec![(PathBuf::from("/"), super::names::ROOT)];
+        let mut open = vec![(PathBuf::from("/"), super::directory_tree::ROOT)];
         while let Some((path, node)) = open.pop() {
             for (name, child) in self.tree.dir(node).into_iter().flat_map(|dir| &dir.current) {
                 match self.tree.file(*child) {

@@ -13,20 +13,20 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::clock::world_sleep;
-use super::config::DeadTasks;
+use super::clock::sim_sleep;
+use super::config::TaskCleanup;
 use super::entropy::stream_seed;
-use super::host::HostShared;
-use super::num::mix;
+use super::host::HostState;
+use super::num::mix_seed;
 use crate::{Fut, Prng, Spawner, Task, TaskControl, TaskName};
 
 thread_local! {
-    static POLLED: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
+    static LAST_POLLED: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
 }
 
 /// Returns the host number and the simulated time of this thread's latest task poll, for labelling log lines.
 pub fn last_polled() -> (u64, Duration) {
-    POLLED.get()
+    LAST_POLLED.get()
 }
 
 /// The numbers of running and started tasks for one task role, such as `writer`.
@@ -43,8 +43,8 @@ pub struct TaskCount {
 pub(crate) struct TaskTable {
     counts: BTreeMap<&'static str, TaskCount>,
     live: BTreeMap<u64, AbortHandle>,
-    /// The tasks' futures, if the host has one runtime per boot; see [`TaskTable::take_bodies`].
-    bodies: BTreeMap<u64, Body>,
+    /// The tasks' futures, if the host has one runtime per boot; see [`TaskTable::take_futures`].
+    bodies: BTreeMap<u64, FutureSlot>,
     /// The pending stall of each role: the number of polls before it begins, and the time at which it ends.
     stalls: BTreeMap<&'static str, (u64, Duration)>,
     next: u64,
@@ -52,15 +52,15 @@ pub(crate) struct TaskTable {
 
 /// A shared slot that holds a task's future until it finishes.
 #[derive(Clone)]
-struct Body(Arc<Mutex<Option<Fut<'static, ()>>>>);
+struct FutureSlot(Arc<Mutex<Option<Fut<'static, ()>>>>);
 
-impl std::fmt::Debug for Body {
+impl std::fmt::Debug for FutureSlot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Body")
     }
 }
 
-impl Body {
+impl FutureSlot {
     fn slot(&self) -> MutexGuard<'_, Option<Fut<'static, ()>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -78,7 +78,7 @@ impl TaskTable {
     }
 
     /// Counts a poll of a task of `role`, and returns the end of the stall that it triggers, if any.
-    fn stall_due(&mut self, role: &str) -> Option<Duration> {
+    fn count_down_stall(&mut self, role: &str) -> Option<Duration> {
         let (polls, _) = self.stalls.get_mut(role)?;
         if *polls > 0 {
             *polls -= 1;
@@ -89,7 +89,7 @@ impl TaskTable {
 
     /// Takes the futures of all unfinished tasks, in the order in which they started. The caller drops them, because a
     /// runtime would do so in a nondeterministic order and their destructors may send messages.
-    pub(crate) fn take_bodies(&mut self) -> Vec<Fut<'static, ()>> {
+    pub(crate) fn take_futures(&mut self) -> Vec<Fut<'static, ()>> {
         std::mem::take(&mut self.bodies).values().filter_map(|body| body.slot().take()).collect()
     }
 
@@ -101,7 +101,7 @@ impl TaskTable {
 
 /// Whether tasks of a boot may run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum GateState {
     Open,
     Paused,
     Dead,
@@ -109,29 +109,29 @@ enum Phase {
 
 /// Prevents the tasks of one boot from being polled while the host is paused or down.
 #[derive(Debug)]
-pub(crate) struct Gate(Mutex<(Phase, Vec<Waker>)>);
+pub(crate) struct PollGate(Mutex<(GateState, Vec<Waker>)>);
 
-impl Gate {
+impl PollGate {
     pub(crate) fn open() -> Self {
-        Self(Mutex::new((Phase::Open, Vec::new())))
+        Self(Mutex::new((GateState::Open, Vec::new())))
     }
 
-    fn state(&self) -> MutexGuard<'_, (Phase, Vec<Waker>)> {
+    fn state(&self) -> MutexGuard<'_, (GateState, Vec<Waker>)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn pause(&self) {
         let mut state = self.state();
-        if state.0 == Phase::Open {
-            state.0 = Phase::Paused;
+        if state.0 == GateState::Open {
+            state.0 = GateState::Paused;
         }
     }
 
     pub(crate) fn resume(&self) {
         let held = {
             let mut state = self.state();
-            if state.0 == Phase::Paused {
-                state.0 = Phase::Open;
+            if state.0 == GateState::Paused {
+                state.0 = GateState::Open;
             }
             std::mem::take(&mut state.1)
         };
@@ -143,44 +143,44 @@ impl Gate {
     pub(crate) fn close(&self) {
         let held = {
             let mut state = self.state();
-            state.0 = Phase::Dead;
+            state.0 = GateState::Dead;
             std::mem::take(&mut state.1)
         };
         drop(held);
     }
 
     fn is_dead(&self) -> bool {
-        self.state().0 == Phase::Dead
+        self.state().0 == GateState::Dead
     }
 
     /// Returns whether a task may be polled now. If the host is paused, the task is woken when it resumes.
-    fn admits(&self, cx: &Context<'_>) -> bool {
+    fn can_poll(&self, cx: &Context<'_>) -> bool {
         let mut state = self.state();
         match state.0 {
-            Phase::Open => true,
-            Phase::Paused => {
+            GateState::Open => true,
+            GateState::Paused => {
                 state.1.push(cx.waker().clone());
                 false
             }
-            Phase::Dead => false,
+            GateState::Dead => false,
         }
     }
 }
 
 /// Spawner of one boot. Its tasks run on the runtime that is current where they are spawned.
 pub(crate) struct SimSpawner {
-    host: Arc<HostShared>,
-    gate: Arc<Gate>,
+    host: Arc<HostState>,
+    gate: Arc<PollGate>,
     boot: u64,
 }
 
 impl SimSpawner {
-    pub(crate) fn new(host: Arc<HostShared>, gate: Arc<Gate>, boot: u64) -> Self {
+    pub(crate) fn new(host: Arc<HostState>, gate: Arc<PollGate>, boot: u64) -> Self {
         Self { host, gate, boot }
     }
 
     fn start(&self, name: TaskName, body: Fut<'static, ()>, stall_one_in: u32) -> Task {
-        let body = Body(Arc::new(Mutex::new(Some(body))));
+        let body = FutureSlot(Arc::new(Mutex::new(Some(body))));
         let number = {
             let mut tasks = self.host.tasks();
             let count = tasks.counts.entry(name.role).or_default();
@@ -188,21 +188,21 @@ impl SimSpawner {
             count.live += 1;
             tasks.next += 1;
             let number = tasks.next;
-            if self.host.config.dead_tasks == DeadTasks::Hold {
+            if self.host.config.dead_tasks == TaskCleanup::Hold {
                 tasks.bodies.insert(number, body.clone());
             }
             number
         };
         let ended = CancellationToken::new();
-        let root = mix(self.host.root, self.boot);
-        let gated = Gated {
+        let root = mix_seed(self.host.root, self.boot);
+        let gated = GatedTask {
             gate: Arc::clone(&self.gate),
             body,
-            draw: Prng::new(mix(stream_seed(root, name.role, name.key), number)),
+            draw: Prng::new(mix_seed(stream_seed(root, name.role, name.key), number)),
             yield_one_in: self.host.config.yields.one_in(self.host.root),
             stall_one_in,
             stall: None,
-            end: End {
+            end: FinishGuard {
                 host: Arc::clone(&self.host),
                 gate: Arc::clone(&self.gate),
                 name,
@@ -213,15 +213,15 @@ impl SimSpawner {
         let abort = spawn_on_current(gated);
         if self.host.is_running(self.boot) {
             self.host.tasks().live.insert(number, abort.clone());
-        } else if self.host.config.dead_tasks == DeadTasks::Abort {
+        } else if self.host.config.dead_tasks == TaskCleanup::Abort {
             abort.abort();
         }
-        Task::new(Arc::new(Control { abort, ended }))
+        Task::new(Arc::new(SimTaskControl { abort, ended }))
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the simulated spawner is where tasks come from")]
-fn spawn_on_current(body: Gated) -> AbortHandle {
+#[expect(clippy::disallowed_methods, reason = "this implements the simulated spawner")]
+fn spawn_on_current(body: GatedTask) -> AbortHandle {
     tokio::spawn(body).abort_handle()
 }
 
@@ -239,12 +239,12 @@ impl Spawner for SimSpawner {
     }
 }
 
-struct Control {
+struct SimTaskControl {
     abort: AbortHandle,
     ended: CancellationToken,
 }
 
-impl TaskControl for Control {
+impl TaskControl for SimTaskControl {
     fn cancel(&self) {
         self.abort.abort();
     }
@@ -258,36 +258,36 @@ impl TaskControl for Control {
     }
 }
 
-/// Wraps a task's future to apply the host's `Gate`, and to inject yields and stalls.
-struct Gated {
-    gate: Arc<Gate>,
-    body: Body,
+/// Wraps a task's future to apply the host's `PollGate`, and to inject yields and stalls.
+struct GatedTask {
+    gate: Arc<PollGate>,
+    body: FutureSlot,
     draw: Prng,
     yield_one_in: u32,
     stall_one_in: u32,
     stall: Option<Fut<'static, ()>>,
     /// Marks the task as finished on drop. It is the last field, so that the task's future is dropped first.
-    end: End,
+    end: FinishGuard,
 }
 
-impl Gated {
+impl GatedTask {
     /// Returns whether this poll is skipped because of an injected stall or yield.
-    fn steps_back(&mut self, cx: &mut Context<'_>) -> bool {
-        let End { host, name, .. } = &self.end;
-        let due = host.tasks().stall_due(name.role);
+    fn should_skip_poll(&mut self, cx: &mut Context<'_>) -> bool {
+        let FinishGuard { host, name, .. } = &self.end;
+        let due = host.tasks().count_down_stall(name.role);
         if let Some(until) = due
-            && let now_ns = host.clock.world_ns()
+            && let now_ns = host.clock.sim_ns()
             && let Some(left) = until.checked_sub(Duration::from_nanos(now_ns))
         {
             host.probe.record(now_ns / 1_000, "task.stalled", &[(name.role, name.key)]);
-            self.stall = Some(Box::pin(world_sleep(left)));
+            self.stall = Some(Box::pin(sim_sleep(left)));
         }
         if self.stall.is_none()
             && self.stall_one_in > 1
             && self.draw.chance(1, u64::from(self.stall_one_in))
         {
             let duration = Duration::from_millis(self.draw.between(1, 50));
-            self.stall = Some(Box::pin(world_sleep(duration)));
+            self.stall = Some(Box::pin(sim_sleep(duration)));
         }
         if let Some(stall) = &mut self.stall {
             if stall.as_mut().poll(cx).is_pending() {
@@ -303,18 +303,18 @@ impl Gated {
     }
 }
 
-impl Future for Gated {
+impl Future for GatedTask {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if !self.gate.admits(cx) || self.steps_back(cx) {
+        if !self.gate.can_poll(cx) || self.should_skip_poll(cx) {
             return Poll::Pending;
         }
         let host = &self.end.host;
-        POLLED.set((host.config.host, Duration::from_nanos(host.clock.world_ns())));
+        LAST_POLLED.set((host.config.host, Duration::from_nanos(host.clock.sim_ns())));
         let polled = catch_unwind(AssertUnwindSafe(|| match self.body.slot().as_mut() {
             Some(body) => body.as_mut().poll(cx),
-            None => Poll::Pending, // `take_bodies` has removed the future after a crash
+            None => Poll::Pending, // `take_futures` has removed the future after a crash
         }));
         match polled {
             Ok(Poll::Pending) => Poll::Pending,
@@ -324,10 +324,10 @@ impl Future for Gated {
                 Poll::Ready(())
             }
             Err(payload) => {
-                self.end.host.note_panic(self.end.name, payload.as_ref());
+                self.end.host.record_panic(self.end.name, payload.as_ref());
                 // The panic shuts the boot's runtime down. A destructor that wakes a task during that shutdown panics
-                // too, which can abort the process, so leave the futures for `take_bodies`.
-                if self.end.host.config.dead_tasks == DeadTasks::Hold {
+                // too, which can abort the process, so leave the futures for `take_futures`.
+                if self.end.host.config.dead_tasks == TaskCleanup::Hold {
                     self.gate.close();
                 }
                 resume_unwind(payload)
@@ -337,17 +337,17 @@ impl Future for Gated {
 }
 
 /// A guard that marks a task as finished on drop, whether it completed, panicked or was cancelled.
-struct End {
-    host: Arc<HostShared>,
-    gate: Arc<Gate>,
+struct FinishGuard {
+    host: Arc<HostState>,
+    gate: Arc<PollGate>,
     name: TaskName,
     number: u64,
     ended: CancellationToken,
 }
 
-impl Drop for End {
+impl Drop for FinishGuard {
     fn drop(&mut self) {
-        // After a crash, leave the future for `take_bodies`, so that tasks are dropped in the order in which they
+        // After a crash, leave the future for `take_futures`, so that tasks are dropped in the order in which they
         // started.
         let is_dead = self.gate.is_dead();
         let left = {

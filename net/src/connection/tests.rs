@@ -12,7 +12,7 @@ use crate::{Dialect, PushSender};
 
 /// The state of the scripted socket.
 #[derive(Default)]
-struct Wire {
+struct SocketState {
     /// Chunks that the client has sent; `None` marks the end of the stream.
     incoming: VecDeque<Option<Vec<u8>>>,
     written: Vec<u8>,
@@ -24,9 +24,9 @@ struct Wire {
 }
 
 #[derive(Clone)]
-struct Scripted(Arc<Mutex<Wire>>);
+struct ScriptedSocket(Arc<Mutex<SocketState>>);
 
-impl Stream for Scripted {
+impl Stream for ScriptedSocket {
     fn peer_addr(&self) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, 1], 1))
     }
@@ -37,7 +37,7 @@ impl Stream for Scripted {
     fn set_keepalive_secs(&self, _secs: u32) {}
 }
 
-impl AsyncRead for Scripted {
+impl AsyncRead for ScriptedSocket {
     fn poll_read(
         self: Pin<&mut Self>,
         _context: &mut Context<'_>,
@@ -59,7 +59,7 @@ impl AsyncRead for Scripted {
     }
 }
 
-impl AsyncWrite for Scripted {
+impl AsyncWrite for ScriptedSocket {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -101,23 +101,23 @@ impl AsyncWrite for Scripted {
     }
 }
 
-fn connection() -> (Connection, Scripted) {
-    let stream = Scripted(Arc::default());
+fn connection() -> (Connection, ScriptedSocket) {
+    let stream = ScriptedSocket(Arc::default());
     stream.0.lock().unwrap().window = usize::MAX;
     (Connection::new(Box::new(stream.clone()), 1 << 20), stream)
 }
 
-/// Polls `Connection::turn` once.
-fn turn(connection: &mut Connection, reading: Reading) -> Poll<Turn> {
+/// Polls `Connection::drive_io` once.
+fn poll_once(connection: &mut Connection, reading: ReadMode) -> Poll<IoEvent> {
     let mut context = Context::from_waker(std::task::Waker::noop());
-    connection.poll_turn(&mut context, reading).map(Result::unwrap)
+    connection.poll_io(&mut context, reading).map(Result::unwrap)
 }
 
-fn sent(stream: &Scripted) -> String {
+fn sent(stream: &ScriptedSocket) -> String {
     String::from_utf8(std::mem::take(&mut stream.0.lock().unwrap().written)).unwrap()
 }
 
-fn receive(stream: &Scripted, bytes: &[u8]) {
+fn receive(stream: &ScriptedSocket, bytes: &[u8]) {
     stream.0.lock().unwrap().incoming.push_back(Some(bytes.to_vec()));
 }
 
@@ -128,17 +128,17 @@ fn next_request(connection: &mut Connection) -> Vec<Bytes> {
 #[test]
 fn requests_are_decoded_as_they_arrive() {
     let (mut connection, stream) = connection();
-    assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
+    assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Pending);
     receive(&stream, b"*1\r\n$4\r\nPI");
-    assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Received));
+    assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Ready(IoEvent::Received));
     assert_eq!(connection.decoder().next(), Ok(None));
     receive(&stream, b"NG\r\nPING\r\n");
-    assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Received));
+    assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Ready(IoEvent::Received));
     assert_eq!(next_request(&mut connection), ["PING"]);
     assert_eq!(next_request(&mut connection), ["PING"]);
     assert_eq!(connection.decoder().next(), Ok(None));
     stream.0.lock().unwrap().incoming.push_back(None);
-    assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Ended));
+    assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Ready(IoEvent::Ended));
     assert_eq!(connection.received_bytes(), 20);
 }
 
@@ -150,7 +150,7 @@ fn pending_replies_and_pushes_are_sent_in_one_write() {
     for _ in 0..16 {
         connection.outgoing().reply(Dialect::Resp3).word("OK");
     }
-    assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
+    assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Pending);
     assert_eq!(sent(&stream), format!("{}>push\r\n", "+OK\r\n".repeat(16)));
     assert_eq!(stream.0.lock().unwrap().writes, 1);
     assert_eq!(connection.sent_bytes(), 16 * 5 + 7);
@@ -162,7 +162,7 @@ fn a_buffering_stream_is_flushed_until_it_is_empty() {
     stream.0.lock().unwrap().slow_flushes = 2;
     connection.outgoing().reply(Dialect::Resp3).word("OK");
     for is_flushed in [false, false, true] {
-        assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
+        assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Pending);
         assert_eq!(connection.is_flushed(), is_flushed);
     }
 }
@@ -173,20 +173,20 @@ fn connection_stops_reading_requests_while_unsent_replies_exceed_the_budget() {
     stream.0.lock().unwrap().window = 10;
     receive(&stream, b"PING\r\n");
     let long = BytesMut::from(&vec![b'x'; limits::REPLY_BUDGET_BYTES + 10][..]);
-    connection.outgoing().reply(Dialect::Resp2).encoded(long);
-    assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
+    connection.outgoing().reply(Dialect::Resp2).put_encoded(long);
+    assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Pending);
     assert_eq!(stream.0.lock().unwrap().incoming.len(), 1, "not read");
     stream.0.lock().unwrap().window = 1;
-    assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Received));
+    assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Ready(IoEvent::Received));
 }
 
 #[test]
 fn connection_with_reading_disabled_reports_drained_after_writing_its_last_reply() {
     let (mut connection, stream) = connection();
     receive(&stream, b"PING\r\n");
-    assert_eq!(turn(&mut connection, Reading::Off), Poll::Pending);
+    assert_eq!(poll_once(&mut connection, ReadMode::Off), Poll::Pending);
     connection.outgoing().reply(Dialect::Resp2).word("OK");
-    assert_eq!(turn(&mut connection, Reading::Off), Poll::Ready(Turn::Drained));
+    assert_eq!(poll_once(&mut connection, ReadMode::Off), Poll::Ready(IoEvent::Drained));
     assert_eq!(stream.0.lock().unwrap().incoming.len(), 1, "not read");
 }
 
@@ -196,7 +196,7 @@ fn idle_connection_sends_a_newly_queued_push_message() {
     let sender = connection.outgoing().push_sender();
     let received = wait(async {
         let resting = async {
-            let turn = connection.turn(Reading::On);
+            let turn = connection.drive_io(ReadMode::On);
             tokio::select! {
                 biased; // the turn idles until the push wakes it, then writes without returning
                 turn = turn => Some(turn),
@@ -232,20 +232,20 @@ fn socket_read_size_grows_after_full_reads_and_shrinks_after_small_reads() {
     for _ in 0..10 {
         let len = connection.chunk;
         receive(&stream, &vec![b' '; len]);
-        assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Received));
+        assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Ready(IoEvent::Received));
         drop(connection.decoder().input().split()); // consume the input, as decoding would
-        while turn(&mut connection, Reading::On) == Poll::Ready(Turn::Received) {
+        while poll_once(&mut connection, ReadMode::On) == Poll::Ready(IoEvent::Received) {
             drop(connection.decoder().input().split());
         }
     }
     assert_eq!(connection.chunk, limits::READ_CHUNK_MAX_BYTES);
     for _ in 0..10 {
         receive(&stream, b" ");
-        assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Received));
+        assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Ready(IoEvent::Received));
         drop(connection.decoder().input().split()); // consume the input, as decoding would
     }
     assert_eq!(connection.chunk, limits::READ_CHUNK_MIN_BYTES);
-    assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
+    assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Pending);
     assert!(connection.decoder().input().capacity() <= limits::READ_CHUNK_MIN_BYTES * 4);
 }
 
@@ -257,7 +257,7 @@ fn socket_read_size_stays_at_the_minimum_for_small_packets() {
         receive(&stream, &[b' '; 1_400]);
         let mut received = 0;
         while received < 1_400 {
-            assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Received));
+            assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Ready(IoEvent::Received));
             let request = connection.decoder().input().split();
             received += request.len();
             in_work.push(request);
@@ -269,16 +269,16 @@ fn socket_read_size_stays_at_the_minimum_for_small_packets() {
 #[test]
 fn pipelined_requests_are_received_in_one_read_and_the_buffer_is_then_freed() {
     let (mut connection, stream) = connection();
-    assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
+    assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Pending);
     assert_eq!(connection.decoder().input().capacity(), 0);
     for _ in 0..10 {
         let request = format!("*2\r\n$4\r\nECHO\r\n$400\r\n{}\r\n", "x".repeat(400));
         receive(&stream, request.repeat(16).as_bytes());
-        assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Received));
+        assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Ready(IoEvent::Received));
         let kept: Vec<_> = (0..16).map(|_| next_request(&mut connection)).collect();
         assert!(kept.iter().all(|words| words[1].len() == 400));
         assert_eq!(connection.decoder().next(), Ok(None));
-        assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
+        assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Pending);
         assert_eq!(connection.decoder().input().capacity(), 0);
     }
 }
@@ -290,10 +290,10 @@ fn an_idle_connection_frees_the_buffer_of_a_large_request() {
     let request = format!("*2\r\n$4\r\nECHO\r\n$300000\r\n{payload}\r\n");
     for piece in request.as_bytes().chunks(1_448) {
         receive(&stream, piece);
-        assert_eq!(turn(&mut connection, Reading::On), Poll::Ready(Turn::Received));
+        assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Ready(IoEvent::Received));
     }
     assert_eq!(next_request(&mut connection).len(), 2);
     assert!(connection.decoder().next().unwrap().is_none());
-    assert_eq!(turn(&mut connection, Reading::On), Poll::Pending);
+    assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Pending);
     assert!(connection.decoder().input().capacity() <= limits::READ_CHUNK_MIN_BYTES * 4);
 }

@@ -12,17 +12,17 @@ use sierradb_io::{Io, Mono, NodeId};
 use tokio::sync::watch;
 
 use super::address::multiaddr;
-use super::foreign::{Contact, ForeignNode};
-use super::handshake::{ANY_MEMBER, Hello};
-use super::introduction::address_of;
-use super::links::{Links, Shared};
+use super::foreign::{ContactKind, ForeignNode};
+use super::handshake::{ANY_MEMBER, Greeting};
+use super::introduction::dial_address;
+use super::links::{LinkContext, Links};
 use super::session;
-use super::wires::NoWire;
-use crate::limits::{LINK_DIAL_TIMEOUT, LINK_WARN_AGAIN};
+use super::transport::DialError;
+use crate::limits::{LINK_DIAL_TIMEOUT, LINK_WARN_INTERVAL};
 
 /// An incoming connection from a node of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Call {
+pub enum ForeignDial {
     /// The connecting node expected to reach a member of its own cluster at this node's address.
     ForMember {
         /// The cluster id of the connecting node.
@@ -51,18 +51,18 @@ pub enum ProbeError {
     OtherCluster,
 }
 
-/// A watch channel for the latest incoming connection ([`Call`]) from another cluster.
-pub(super) type Calls = watch::Sender<Option<Call>>;
+/// A watch channel for the latest incoming connection ([`ForeignDial`]) from another cluster.
+pub(super) type ForeignDials = watch::Sender<Option<ForeignDial>>;
 
 /// Keeps a warning from flooding the log.
 #[derive(Default)]
-pub(super) struct Throttle(Mutex<Option<Mono>>);
+pub(super) struct LogThrottle(Mutex<Option<Mono>>);
 
-impl Throttle {
-    pub(super) fn is_due(&self, io: &Io) -> bool {
+impl LogThrottle {
+    pub(super) fn should_log(&self, io: &Io) -> bool {
         let (now, mut last) =
             (io.clock().now(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        let is_due = last.is_none_or(|last| now.since(last) >= LINK_WARN_AGAIN);
+        let is_due = last.is_none_or(|last| now.since(last) >= LINK_WARN_INTERVAL);
         if is_due {
             *last = Some(now);
         }
@@ -72,15 +72,15 @@ impl Throttle {
 
 impl Links {
     /// Whether a node of another cluster has connected.
-    pub fn was_called(&self) -> bool {
-        self.shared.calls.borrow().is_some()
+    pub fn has_foreign_dial(&self) -> bool {
+        self.shared.foreign_dials.borrow().is_some()
     }
 
     /// Waits for an incoming connection from another cluster that satisfies `is_wanted`.
-    pub async fn call(&self, is_wanted: impl Fn(&Call) -> bool) -> Call {
-        let mut calls = self.shared.calls.subscribe();
+    pub async fn wait_foreign_dial(&self, is_wanted: impl Fn(&ForeignDial) -> bool) -> ForeignDial {
+        let mut calls = self.shared.foreign_dials.subscribe();
         let call = calls.wait_for(|call| call.as_ref().is_some_and(&is_wanted)).await;
-        call.ok().and_then(|call| call.clone()).unwrap_or(Call::Unidentified) // the sender lives as long as `self`
+        call.ok().and_then(|call| call.clone()).unwrap_or(ForeignDial::Unidentified) // the sender lives as long as `self`
     }
 
     /// Checks that a node of `cluster` answers at `address` and has the same secret. Returns the multiaddr at which
@@ -89,26 +89,30 @@ impl Links {
     /// # Errors
     /// Fails with a [`ProbeError`] if no such node answers.
     pub async fn probe(&self, address: &str, cluster: u128) -> Result<String, ProbeError> {
-        let (peer, own_ip) = self.shared.look_at(address).await?;
+        let (peer, own_ip) = self.shared.fetch_greeting(address).await?;
         if peer.cluster != cluster {
             return Err(ProbeError::OtherCluster);
         }
-        let listens = self.shared.wires.listens();
+        let listens = self.shared.transport.listen_addr();
         let ip = if listens.ip().is_unspecified() { own_ip } else { listens.ip() };
         Ok(multiaddr(SocketAddr::new(ip, listens.port())))
     }
 }
 
-impl Shared {
+impl LinkContext {
     /// Reads the greeting of the node at `address` and disconnects. Also returns the connection's local IP address.
-    pub(super) async fn look_at(&self, address: &str) -> Result<(Hello, IpAddr), ProbeError> {
+    pub(super) async fn fetch_greeting(
+        &self,
+        address: &str,
+    ) -> Result<(Greeting, IpAddr), ProbeError> {
         let look = async {
-            let mut wire = self.wires.connect(address).await.map_err(|error| match error {
-                NoWire::Own => ProbeError::OtherCluster,
-                NoWire::Handshake(cause) => ProbeError::Handshake(cause),
-                NoWire::Failed(cause) => ProbeError::Unreachable(cause),
+            let mut wire = self.transport.connect(address).await.map_err(|error| match error {
+                DialError::Own => ProbeError::OtherCluster,
+                DialError::Handshake(cause) => ProbeError::Handshake(cause),
+                DialError::Failed(cause) => ProbeError::Unreachable(cause),
             })?;
-            let peer = session::meet(&mut wire.stream).await.map_err(ProbeError::Unreachable)?;
+            let peer =
+                session::read_greeting(&mut wire.stream).await.map_err(ProbeError::Unreachable)?;
             Ok((peer, wire.stream.local_addr().ip()))
         };
         let looked = self.io.timeout(LINK_DIAL_TIMEOUT, look).await;
@@ -116,35 +120,40 @@ impl Shared {
     }
 
     /// Records an incoming connection from `peer`, a node of another cluster at `ip`.
-    pub(super) fn called_by(&self, peer: &Hello, ip: Option<IpAddr>) {
+    pub(super) fn record_foreign_dial(&self, peer: &Greeting, ip: Option<IpAddr>) {
         let Some(node) = peer.expects.filter(|_| !peer.is_waiting) else { return };
         let node = Some(node).filter(|node| *node != ANY_MEMBER);
-        let from = address_of(ip, peer.listen).unwrap_or_default();
-        self.foreign.record(&self.io, &from, Contact::Other, ForeignNode::of(&self.own, peer));
+        let from = dial_address(ip, peer.listen).unwrap_or_default();
+        self.foreign.record(
+            &self.io,
+            &from,
+            ContactKind::Other,
+            ForeignNode::classify(&self.own, peer),
+        );
         if let Some(node) = node
             && self.own.node != Links::UNASSIGNED
-            && self.call_warning.is_due(&self.io)
+            && self.foreign_warning.should_log(&self.io)
         {
             tracing::error!(
                 "WRONG_CLUSTER: the node at {from} belongs to a different cluster and expects its node {} at this address. If this server is meant to be that node, its disk may not be mounted: stop the server, mount the disk (or empty the data directory if the disk is lost), and start it again",
                 node.0 - 1
             );
         }
-        self.calls.send_if_modified(|call| {
-            let is_news =
-                node.is_some() || !matches!(call, Some(Call::ForMember { node: Some(_), .. }));
+        self.foreign_dials.send_if_modified(|call| {
+            let is_news = node.is_some()
+                || !matches!(call, Some(ForeignDial::ForMember { node: Some(_), .. }));
             if is_news {
-                *call = Some(Call::ForMember { cluster: peer.cluster, node, from });
+                *call = Some(ForeignDial::ForMember { cluster: peer.cluster, node, from });
             }
             is_news
         });
     }
 
     /// Records an incoming connection from a node that disconnected without sending its greeting.
-    pub(super) fn called_anonymously(&self) {
-        self.calls.send_if_modified(|call| {
+    pub(super) fn record_anonymous_dial(&self) {
+        self.foreign_dials.send_if_modified(|call| {
             let is_first = call.is_none();
-            call.get_or_insert(Call::Unidentified);
+            call.get_or_insert(ForeignDial::Unidentified);
             is_first
         });
     }

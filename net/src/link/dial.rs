@@ -6,63 +6,63 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sierradb_io::{NodeId, mutant};
 use tokio::sync::Notify;
 
-use super::foreign::{Contact, ForeignNode};
+use super::foreign::{ContactKind, ForeignNode};
 use super::introduction::Introduction;
-use super::links::{Maker, Shared};
-use super::wires::NoWire;
+use super::links::{Initiator, LinkContext};
+use super::transport::DialError;
 use crate::limits::{
-    LINK_DIAL_TIMEOUT, LINK_FOUND, LINK_FOUND_AGAIN, LINK_INTRODUCED, LINK_LOOKUP_INTERVAL,
-    LINK_RETRY_MAX, LINK_RETRY_MIN, LINK_SHORT_PATIENCE, LINK_WATCH_INTERVAL,
+    LINK_DIAL_ATTEMPTS, LINK_DIAL_TIMEOUT, LINK_LOOKUP_INTERVAL, LINK_MAX_INTRODUCED,
+    LINK_RETRY_MAX, LINK_RETRY_MIN, LINK_WATCH_INTERVAL, MDNS_MAX_ADDRESSES, MDNS_REDIAL_INTERVAL,
 };
 
 /// The known addresses of other nodes.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct KnownAddresses {
     /// The addresses that need no new dial task: they already have one, or they belong to this node.
-    kept: Mutex<BTreeSet<String>>,
+    dialed: Mutex<BTreeSet<String>>,
     /// The latest address that was learned for each node.
     introduced: Mutex<BTreeMap<NodeId, String>>,
     /// Notified when an address is stored in `introduced`.
-    met: Notify,
+    address_added: Notify,
 }
 
 /// How long to retry an address that does not answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(super) enum RedialPolicy {
     /// Retry forever, because the address is a configured seed.
-    Endless,
+    Seed,
     /// Retry for as long as the address is the last known address of a cluster member.
     Member,
     /// Retry only a few times, because the address came from mDNS and will be reported again. If a node answers,
     /// a separate task takes over redialing that node.
-    Short,
-    /// Like `Short`, for an address to which the DNS name of a seed has resolved.
+    Discovered,
+    /// Like `Discovered`, for an address to which the DNS name of a seed has resolved.
     Resolved,
-    /// Like `Short`, but failures are not logged, because the address was tried before.
-    Again,
+    /// Like `Discovered`, but failures are not logged, because the address was tried before.
+    Rediscovered,
     /// Retry until a newer address is learned for the node.
     Introduced,
 }
 
-impl Patience {
+impl RedialPolicy {
     /// Returns how a foreign node at such an address is recorded. mDNS is expected to find other clusters, and an
     /// introduced address may be long outdated.
-    pub(super) fn contact(self) -> Option<Contact> {
+    pub(super) fn contact_kind(self) -> Option<ContactKind> {
         match self {
-            Self::Endless | Self::Resolved => Some(Contact::Seed),
-            Self::Member => Some(Contact::Other),
-            Self::Short | Self::Again | Self::Introduced => None,
+            Self::Seed | Self::Resolved => Some(ContactKind::Seed),
+            Self::Member => Some(ContactKind::Other),
+            Self::Discovered | Self::Rediscovered | Self::Introduced => None,
         }
     }
 
-    fn is_short(self) -> bool {
-        matches!(self, Self::Short | Self::Resolved | Self::Again)
+    fn is_limited(self) -> bool {
+        matches!(self, Self::Discovered | Self::Resolved | Self::Rediscovered)
     }
 }
 
 /// Why an address is no longer dialed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum GivenUp {
+enum StopReason {
     /// The address leads to this node.
     Own,
     /// The address is outdated or unreachable, or another task now dials it.
@@ -73,21 +73,21 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Shared {
+impl LinkContext {
     /// Starts a task that maintains a connection to `address`, unless such a task already exists.
-    pub(super) fn keep(
+    pub(super) fn spawn_dialer(
         self: &Arc<Self>,
         address: String,
         peer: Option<NodeId>,
-        patience: Patience,
+        patience: RedialPolicy,
     ) {
-        let mut kept = lock(&self.known.kept);
+        let mut kept = lock(&self.known.dialed);
         if kept.insert(address.clone()) {
             let key = u64::try_from(kept.len()).unwrap_or(u64::MAX);
             let shared = Arc::clone(self);
             let body = async move {
-                if shared.keep_connected(&address, peer, patience).await != GivenUp::Own {
-                    lock(&shared.known.kept).remove(&address);
+                if shared.keep_connected(&address, peer, patience).await != StopReason::Own {
+                    lock(&shared.known.dialed).remove(&address);
                 }
             };
             self.spawn("link-peer", key, Box::pin(body));
@@ -95,14 +95,14 @@ impl Shared {
     }
 
     /// Resolves `name` periodically and connects to all of its addresses.
-    pub(super) async fn follow_name(self: Arc<Self>, name: String) {
+    pub(super) async fn dial_dns_name(self: Arc<Self>, name: String) {
         let mut told = String::new();
         loop {
-            let Some(found) = self.wires.look_up(&name) else { return };
+            let Some(found) = self.transport.resolve(&name) else { return };
             match found.await {
-                Ok(found) => {
-                    found.into_iter().for_each(|it| self.keep(it, None, Patience::Resolved))
-                }
+                Ok(found) => found
+                    .into_iter()
+                    .for_each(|it| self.spawn_dialer(it, None, RedialPolicy::Resolved)),
                 Err(cause) if cause == told => {}
                 Err(cause) => {
                     tracing::info!("failed to resolve seed {name}, retrying: {cause}");
@@ -115,41 +115,43 @@ impl Shared {
 
     /// Connects to nodes that mDNS discovers. mDNS reports each address only once, so addresses are remembered and
     /// retried.
-    pub(super) async fn connect_to_found(self: Arc<Self>) {
+    pub(super) async fn dial_discovered(self: Arc<Self>) {
         let mut found = BTreeSet::new();
         loop {
-            match self.io.timeout(LINK_FOUND_AGAIN, self.wires.found()).await {
+            match self.io.timeout(MDNS_REDIAL_INTERVAL, self.transport.next_discovered()).await {
                 Some(address) => {
-                    if found.len() < LINK_FOUND {
+                    if found.len() < MDNS_MAX_ADDRESSES {
                         found.insert(address.clone());
                     }
-                    self.keep(address, None, Patience::Short);
+                    self.spawn_dialer(address, None, RedialPolicy::Discovered);
                 }
-                None => found.iter().for_each(|it| self.keep(it.clone(), None, Patience::Again)),
+                None => found
+                    .iter()
+                    .for_each(|it| self.spawn_dialer(it.clone(), None, RedialPolicy::Rediscovered)),
             }
         }
     }
 
     /// Handles an introduction frame, which carries the address of another node.
-    pub(super) fn introduced(&self, body: &[u8]) {
+    pub(super) fn handle_introduction(&self, body: &[u8]) {
         if let Some(Introduction { node, address }) = Introduction::decode(body)
             && !mutant!(self.io, introduction_ignored)
         {
-            self.note(node, address);
+            self.record_address(node, address);
         }
     }
 
     /// Records the address at which to dial `node` from now on.
-    fn note(&self, node: NodeId, address: String) {
+    fn record_address(&self, node: NodeId, address: String) {
         let mut introduced = lock(&self.known.introduced);
         let is_known = introduced.contains_key(&node);
-        if node != self.own.node && (is_known || introduced.len() < LINK_INTRODUCED) {
+        if node != self.own.node && (is_known || introduced.len() < LINK_MAX_INTRODUCED) {
             introduced.insert(node, address);
-            self.known.met.notify_one();
+            self.known.address_added.notify_one();
         }
     }
 
-    pub(super) async fn connect_to_introduced(self: Arc<Self>) {
+    pub(super) async fn dial_introduced(self: Arc<Self>) {
         let mut known = BTreeSet::new();
         loop {
             let nodes: Vec<NodeId> = {
@@ -157,18 +159,18 @@ impl Shared {
                 introduced.keys().copied().filter(|node| known.insert(*node)).collect()
             };
             for node in nodes {
-                let body = Arc::clone(&self).look_after(node);
+                let body = Arc::clone(&self).keep_node_connected(node);
                 self.spawn("link-to", node.0.into(), Box::pin(body));
             }
-            self.known.met.notified().await;
+            self.known.address_added.notified().await;
         }
     }
 
     /// Keeps a connection to `node`, by redialing its most recently learned address after each disconnect.
-    async fn look_after(self: Arc<Self>, node: NodeId) {
+    async fn keep_node_connected(self: Arc<Self>, node: NodeId) {
         loop {
             let address = lock(&self.known.introduced).get(&node).cloned().unwrap_or_default();
-            self.keep_connected(&address, Some(node), Patience::Introduced).await;
+            self.keep_connected(&address, Some(node), RedialPolicy::Introduced).await;
             self.io.sleep(LINK_RETRY_MIN).await;
         }
     }
@@ -183,27 +185,29 @@ impl Shared {
         &self,
         address: &str,
         wanted: Option<NodeId>,
-        patience: Patience,
-    ) -> GivenUp {
+        patience: RedialPolicy,
+    ) -> StopReason {
         let (mut pause, mut failures, mut peer) = (LINK_RETRY_MIN, 0, wanted);
         let mut told = String::new();
         loop {
-            if patience == Patience::Introduced && self.is_outdated(wanted, address) {
-                return GivenUp::Other;
+            if patience == RedialPolicy::Introduced && self.is_outdated(wanted, address) {
+                return StopReason::Other;
             }
-            if patience == Patience::Member && self.lock().member_at(address).is_none() {
-                return GivenUp::Other;
+            if patience == RedialPolicy::Member && self.lock().member_at(address).is_none() {
+                return StopReason::Other;
             }
             if peer.is_some_and(|peer| self.lock().is_connected(peer)) {
                 self.io.sleep(LINK_WATCH_INTERVAL).await;
                 continue;
             }
-            let connected = self.io.timeout(LINK_DIAL_TIMEOUT, self.wires.connect(address));
+            let connected = self.io.timeout(LINK_DIAL_TIMEOUT, self.transport.connect(address));
             let ended = match connected.await {
-                Some(Ok(wire)) => self.serve(wire, Maker::Own(address, patience, &mut peer)).await,
-                Some(Err(NoWire::Failed(cause))) => Err(cause),
-                Some(Err(NoWire::Handshake(cause))) => {
-                    if let Some(contact) = patience.contact() {
+                Some(Ok(wire)) => {
+                    self.serve(wire, Initiator::Local(address, patience, &mut peer)).await
+                }
+                Some(Err(DialError::Failed(cause))) => Err(cause),
+                Some(Err(DialError::Handshake(cause))) => {
+                    if let Some(contact) = patience.contact_kind() {
                         self.foreign.record(
                             &self.io,
                             address,
@@ -213,36 +217,40 @@ impl Shared {
                     }
                     Err(cause)
                 }
-                Some(Err(NoWire::Own)) => {
+                Some(Err(DialError::Own)) => {
                     peer = Some(self.own.node);
                     Ok(())
                 }
                 None => Err("timed out".to_owned()),
             };
             let ended = match (patience, peer) {
-                (Patience::Introduced, met) if met != wanted => {
+                (RedialPolicy::Introduced, met) if met != wanted => {
                     peer = wanted;
                     Err("wrong node at this address".to_owned())
                 }
-                (_, Some(met)) if met == self.own.node => return GivenUp::Own,
-                (_, Some(met)) if patience.is_short() && ended.is_ok() => {
-                    self.note(met, address.to_owned());
-                    return GivenUp::Other;
+                (_, Some(met)) if met == self.own.node => return StopReason::Own,
+                (_, Some(met)) if patience.is_limited() && ended.is_ok() => {
+                    self.record_address(met, address.to_owned());
+                    return StopReason::Other;
                 }
                 _ => ended,
             };
             match ended {
                 Ok(()) => (pause, failures) = (LINK_RETRY_MIN, 0),
                 Err(cause) => {
-                    if cause != told && !matches!(patience, Patience::Again | Patience::Introduced)
+                    if cause != told
+                        && !matches!(
+                            patience,
+                            RedialPolicy::Rediscovered | RedialPolicy::Introduced
+                        )
                     {
                         tracing::info!("failed to connect to the node at {address}: {cause}");
                         told = cause;
                     }
                     pause = (pause * 2).min(LINK_RETRY_MAX);
                     failures += 1;
-                    if patience.is_short() && failures >= LINK_SHORT_PATIENCE {
-                        return GivenUp::Other;
+                    if patience.is_limited() && failures >= LINK_DIAL_ATTEMPTS {
+                        return StopReason::Other;
                     }
                 }
             }

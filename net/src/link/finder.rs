@@ -12,11 +12,11 @@ use libp2p::swarm::behaviour::{ExpiredListenAddr, NewListenAddr};
 use libp2p::swarm::{FromSwarm, NetworkBehaviour, ToSwarm};
 use libp2p::{Multiaddr, PeerId, mdns};
 
-use crate::limits::{LINK_FOUND, MDNS_QUERY_INTERVAL};
+use crate::limits::{MDNS_MAX_ADDRESSES, MDNS_QUERY_INTERVAL};
 
 /// The scope of mDNS discovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Finding {
+pub enum MdnsMode {
     /// Neither discover other nodes nor announce this one.
     Off,
     /// Discover only nodes on this machine.
@@ -26,11 +26,11 @@ pub enum Finding {
 }
 
 /// Discovers other nodes by mDNS.
-pub(super) struct Finder {
+pub(super) struct MdnsDiscovery {
     mdns: mdns::tokio::Behaviour,
-    finding: Finding,
+    mode: MdnsMode,
     listener_id: ListenerId,
-    listening: Listening,
+    watcher: AddressWatcher,
     /// Addresses of this machine.
     own: BTreeSet<IpAddr>,
     /// Discovered addresses that `poll` has not returned yet.
@@ -39,7 +39,7 @@ pub(super) struct Finder {
 
 /// Tracks a listener's IP addresses as network interfaces go up and down. mDNS announces each address on its own
 /// interface.
-struct Listening {
+struct AddressWatcher {
     at: SocketAddr,
     /// The listener's IP address, if it is bound to one specific address. `poll` reports the address once and then
     /// clears this field.
@@ -50,25 +50,25 @@ struct Listening {
 
 /// A listener has gained or lost an address.
 #[derive(Debug, PartialEq, Eq)]
-enum Change {
+enum AddressChange {
     Added(IpAddr),
     Removed(IpAddr),
 }
 
-impl Finder {
+impl MdnsDiscovery {
     /// Starts discovery for the node `own`, which listens on `at`. Returns `None` if mDNS is off or fails to start.
-    pub(super) fn start(own: PeerId, at: SocketAddr, finding: Finding) -> Option<Self> {
-        if finding == Finding::Off {
+    pub(super) fn start(own: PeerId, at: SocketAddr, mode: MdnsMode) -> Option<Self> {
+        if mode == MdnsMode::Off {
             return None;
         }
         let config =
             mdns::Config { query_interval: MDNS_QUERY_INTERVAL, ..mdns::Config::default() };
-        let started = Listening::new(at).and_then(|listening| {
+        let started = AddressWatcher::new(at).and_then(|watcher| {
             Ok(Self {
                 mdns: mdns::tokio::Behaviour::new(config, own)?,
-                finding,
+                mode,
                 listener_id: ListenerId::next(),
-                listening,
+                watcher,
                 own: BTreeSet::from([IpAddr::from([127, 0, 0, 1])]),
                 found: Vec::new(),
             })
@@ -81,7 +81,7 @@ impl Finder {
 
     /// Polls for the next discovered address.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<String> {
-        while let Poll::Ready(change) = self.listening.poll(context) {
+        while let Poll::Ready(change) = self.watcher.poll(context) {
             self.announce(&change);
         }
         loop {
@@ -93,48 +93,50 @@ impl Finder {
             {
                 let is_meant = |address: &Multiaddr| {
                     let is_here = ip_of(address).is_some_and(|ip| self.own.contains(&ip));
-                    is_here || self.finding == Finding::Network
+                    is_here || self.mode == MdnsMode::Network
                 };
                 let addresses = nodes.into_iter().map(|(_, address)| address);
-                // Addresses beyond `LINK_FOUND` can be dropped, because their nodes will announce themselves again.
-                let addresses = addresses.filter(is_meant).take(LINK_FOUND);
+                // Addresses beyond `MDNS_MAX_ADDRESSES` can be dropped, because their nodes will announce themselves again.
+                let addresses = addresses.filter(is_meant).take(MDNS_MAX_ADDRESSES);
                 self.found.extend(addresses.map(|it| it.to_string()));
             }
         }
     }
 
-    fn announce(&mut self, change: &Change) {
-        let (Change::Added(ip) | Change::Removed(ip)) = *change;
-        let addr = &Multiaddr::from(ip).with(Protocol::Tcp(self.listening.at.port()));
+    fn announce(&mut self, change: &AddressChange) {
+        let (AddressChange::Added(ip) | AddressChange::Removed(ip)) = *change;
+        let addr = &Multiaddr::from(ip).with(Protocol::Tcp(self.watcher.at.port()));
         let listener_id = self.listener_id;
         self.own.insert(ip);
         self.mdns.on_swarm_event(match change {
-            Change::Added(_) => FromSwarm::NewListenAddr(NewListenAddr { listener_id, addr }),
-            Change::Removed(_) => {
+            AddressChange::Added(_) => {
+                FromSwarm::NewListenAddr(NewListenAddr { listener_id, addr })
+            }
+            AddressChange::Removed(_) => {
                 FromSwarm::ExpiredListenAddr(ExpiredListenAddr { listener_id, addr })
             }
         });
     }
 }
 
-impl Listening {
+impl AddressWatcher {
     fn new(at: SocketAddr) -> std::io::Result<Self> {
         let only = Some(at.ip()).filter(|ip| !ip.is_unspecified());
         Ok(Self { at, only, interfaces: only.is_none().then(IfWatcher::new).transpose()? })
     }
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Change> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<AddressChange> {
         if let Some(ip) = self.only.take() {
-            return Poll::Ready(Change::Added(ip));
+            return Poll::Ready(AddressChange::Added(ip));
         }
         while let Some(interfaces) = &mut self.interfaces {
             let is_served = |ip: IpAddr| ip.is_ipv4() == self.at.is_ipv4();
             match ready!(interfaces.poll_if_event(context)) {
                 Ok(IfEvent::Up(net)) if is_served(net.addr()) => {
-                    return Poll::Ready(Change::Added(net.addr()));
+                    return Poll::Ready(AddressChange::Added(net.addr()));
                 }
                 Ok(IfEvent::Down(net)) if is_served(net.addr()) => {
-                    return Poll::Ready(Change::Removed(net.addr()));
+                    return Poll::Ready(AddressChange::Removed(net.addr()));
                 }
                 Ok(_) => {}
                 Err(error) => {
@@ -170,8 +172,10 @@ mod tests {
         let body = async move {
             let loopback = IpAddr::from([127, 0, 0, 1]);
             for ip in [loopback, IpAddr::from([0; 4])] {
-                let mut listening = Listening::new(SocketAddr::new(ip, 9_191)).unwrap();
-                while poll_fn(|context| listening.poll(context)).await != Change::Added(loopback) {}
+                let mut listening = AddressWatcher::new(SocketAddr::new(ip, 9_191)).unwrap();
+                while poll_fn(|context| listening.poll(context)).await
+                    != AddressChange::Added(loopback)
+                {}
             }
             tell.send(()).unwrap();
         };

@@ -8,11 +8,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use sierradb_io::{Io, Mono};
 
-use super::handshake::Hello;
+use super::handshake::Greeting;
 use super::links::Links;
 use crate::limits::{LINK_FOREIGN_EXPIRY, LINK_FOREIGN_NODES};
 
-/// What is known about a node outside this cluster.
+/// The status of a node outside this cluster, according to its handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ForeignNode {
     /// The node belongs to the cluster with this id.
@@ -29,11 +29,10 @@ impl ForeignNode {
     }
 
     /// Classifies `peer`. Returns `None` for this process, for a node of its cluster, and for a node that wants to join.
-    pub(super) fn of(own: &Hello, peer: &Hello) -> Option<Self> {
+    pub(super) fn classify(own: &Greeting, peer: &Greeting) -> Option<Self> {
         match peer.node {
-            Links::UNASSIGNED => {
-                (peer.cluster == Links::FOUNDING && peer.life != own.life).then_some(Self::Founder)
-            }
+            Links::UNASSIGNED => (peer.cluster == Links::FOUNDING && peer.boot_id != own.boot_id)
+                .then_some(Self::Founder),
             _ => (peer.cluster != own.cluster).then_some(Self::Member(peer.cluster)),
         }
     }
@@ -41,14 +40,14 @@ impl ForeignNode {
 
 /// How this node came into contact with a foreign node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Contact {
+pub(super) enum ContactKind {
     /// This node dialed it as a seed.
     Seed,
     /// It answered at the address of a member, or it dialed this node.
     Other,
 }
 
-type Entries = BTreeMap<(String, Contact), (ForeignNode, Mono)>;
+type Entries = BTreeMap<(String, ContactKind), (ForeignNode, Mono)>;
 
 /// The foreign nodes by address, each with the time of the last contact.
 #[derive(Default)]
@@ -60,10 +59,10 @@ impl ForeignNodes {
         &self,
         io: &Io,
         address: &str,
-        contact: Contact,
+        contact: ContactKind,
         node: Option<ForeignNode>,
     ) {
-        let (mut entries, key) = (self.current(io), (address.to_owned(), contact));
+        let (mut entries, key) = (self.unexpired_entries(io), (address.to_owned(), contact));
         let Some(node) = node else { return entries.retain(|(known, _), _| known != address) };
         let count = entries.keys().filter(|(_, it)| *it == contact).count();
         if count < LINK_FOREIGN_NODES || entries.contains_key(&key) {
@@ -73,14 +72,14 @@ impl ForeignNodes {
 
     /// Returns the seeds at which a foreign node has answered.
     pub(super) fn seeds(&self, io: &Io) -> Vec<(String, ForeignNode)> {
-        let entries = self.current(io);
-        let seeds = entries.iter().filter(|((_, contact), _)| *contact == Contact::Seed);
+        let entries = self.unexpired_entries(io);
+        let seeds = entries.iter().filter(|((_, contact), _)| *contact == ContactKind::Seed);
         seeds.map(|((address, _), (node, _))| (address.clone(), *node)).collect()
     }
 
     /// Returns the addresses of members of other clusters.
     pub(super) fn members(&self, io: &Io) -> Vec<String> {
-        let entries = self.current(io);
+        let entries = self.unexpired_entries(io);
         let members =
             entries.iter().filter(|(_, (node, met))| node.is_member() && is_recent(io, *met));
         let mut addresses: Vec<_> = members.map(|((address, _), _)| address.clone()).collect();
@@ -88,11 +87,11 @@ impl ForeignNodes {
         addresses
     }
 
-    fn current(&self, io: &Io) -> MutexGuard<'_, Entries> {
+    fn unexpired_entries(&self, io: &Io) -> MutexGuard<'_, Entries> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // An outage of a seed's cluster must not let this node create another one.
         entries.retain(|(_, contact), (node, met)| {
-            is_recent(io, *met) || *contact == Contact::Seed && node.is_member()
+            is_recent(io, *met) || *contact == ContactKind::Seed && node.is_member()
         });
         entries
     }
@@ -112,14 +111,14 @@ mod tests {
             let (io, nodes, member) =
                 (host.boot(), ForeignNodes::default(), ForeignNode::Member(7));
             for number in 0..2 * LINK_FOREIGN_NODES {
-                nodes.record(&io, &number.to_string(), Contact::Other, Some(member));
+                nodes.record(&io, &number.to_string(), ContactKind::Other, Some(member));
             }
-            nodes.record(&io, "0", Contact::Seed, Some(member));
+            nodes.record(&io, "0", ContactKind::Seed, Some(member));
             assert_eq!(nodes.members(&io).len(), LINK_FOREIGN_NODES);
             io.sleep(LINK_FOREIGN_EXPIRY).await;
             assert!(nodes.members(&io).is_empty());
             assert_eq!(nodes.seeds(&io), [("0".to_owned(), member)]);
-            nodes.record(&io, "0", Contact::Other, None);
+            nodes.record(&io, "0", ContactKind::Other, None);
             assert_eq!(nodes.seeds(&io), []);
         });
     }

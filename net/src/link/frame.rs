@@ -10,7 +10,7 @@ use sierradb_io::Class;
 use crate::limits::MAX_LINK_FRAME_BYTES;
 
 /// The size of a frame header: length, checksum and kind.
-pub(super) const HEAD_BYTES: usize = 9;
+pub(super) const HEADER_BYTES: usize = 9;
 
 /// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub(super) enum FrameError {
 
 /// A queue of encoded outgoing frames. Large bodies are written without being copied.
 #[derive(Debug)]
-pub(super) struct Frames {
+pub(super) struct FrameQueue {
     copied_below: usize,
     /// The chunks to write, in order. No chunk is empty.
     pieces: VecDeque<Bytes>,
@@ -57,14 +57,14 @@ pub(super) struct Frames {
     end: BytesMut,
 }
 
-impl Frames {
+impl FrameQueue {
     /// Creates an empty queue that copies bodies shorter than `copied_below` bytes.
     pub(super) fn new(copied_below: usize) -> Self {
         Self { copied_below, pieces: VecDeque::new(), pieces_len: 0, end: BytesMut::new() }
     }
 
     /// Appends a frame.
-    pub(super) fn put(&mut self, kind: Kind, body: Bytes) {
+    pub(super) fn push(&mut self, kind: Kind, body: Bytes) {
         let code = KINDS.iter().find(|(_, known)| *known == kind).map_or(1, |(code, _)| *code);
         let len = u32::try_from(body.len()).expect("bodies are checked before they are queued");
         self.end.put_u32_le(len);
@@ -82,7 +82,7 @@ impl Frames {
     }
 }
 
-impl Buf for Frames {
+impl Buf for FrameQueue {
     fn remaining(&self) -> usize {
         self.pieces_len + self.end.len()
     }
@@ -117,17 +117,17 @@ impl Buf for Frames {
 }
 
 /// Removes and decodes the first frame in `bytes`. Returns `None` if the frame is incomplete.
-pub(super) fn take(bytes: &mut BytesMut) -> Result<Option<(Kind, Bytes)>, FrameError> {
-    let Some(mut head) = bytes.get(..HEAD_BYTES) else { return Ok(None) };
+pub(super) fn take_frame(bytes: &mut BytesMut) -> Result<Option<(Kind, Bytes)>, FrameError> {
+    let Some(mut head) = bytes.get(..HEADER_BYTES) else { return Ok(None) };
     let len = usize::try_from(head.get_u32_le()).unwrap_or(usize::MAX);
     if len > MAX_LINK_FRAME_BYTES {
         return Err(FrameError::TooLong { len });
     }
     let (stored, code) = (head.get_u32_le(), head.get_u8());
-    if bytes.len() < HEAD_BYTES + len {
+    if bytes.len() < HEADER_BYTES + len {
         return Ok(None);
     }
-    bytes.advance(HEAD_BYTES);
+    bytes.advance(HEADER_BYTES);
     let body = bytes.split_to(len).freeze();
     let actual = crc32c::crc32c_append(crc32c::crc32c(&[code]), &body);
     if stored != actual {
@@ -147,14 +147,14 @@ mod tests {
     #[test]
     fn frames_round_trip_however_the_bytes_are_split() {
         for (copied_below, written) in [(usize::MAX, 1), (300, 7), (1, 100), (0, 1_000)] {
-            let mut out = Frames::new(copied_below);
+            let mut out = FrameQueue::new(copied_below);
             let sent = [
                 (Kind::Hello, Bytes::from_static(b"who")),
                 (Kind::Of(Class::Bulk), Bytes::from_static(&[7; 300])),
                 (Kind::Ping, Bytes::new()),
                 (Kind::Of(Class::Raft), Bytes::from_static(&[8; 299])),
             ];
-            sent.iter().for_each(|(kind, body)| out.put(*kind, body.clone()));
+            sent.iter().for_each(|(kind, body)| out.push(*kind, body.clone()));
             let (mut arrived, mut found) = (BytesMut::new(), Vec::new());
             while out.has_remaining() {
                 // Imitate a partial vectored write, which ends in the middle of a slice.
@@ -166,7 +166,7 @@ mod tests {
                 out.advance(bytes.len());
                 for byte in bytes {
                     arrived.put_u8(byte);
-                    found.extend(take(&mut arrived).unwrap());
+                    found.extend(take_frame(&mut arrived).unwrap());
                 }
             }
             assert_eq!(found, sent, "copied below {copied_below} bytes");
@@ -176,11 +176,11 @@ mod tests {
     proptest! {
         #[test]
         fn a_frame_with_a_flipped_bit_never_decodes(bit in 0usize..(9 + 5) * 8) {
-            let mut out = Frames::new(usize::MAX);
-            out.put(Kind::Ping, Bytes::from_static(b"hello"));
+            let mut out = FrameQueue::new(usize::MAX);
+            out.push(Kind::Ping, Bytes::from_static(b"hello"));
             let mut out = out.end;
             out[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(!matches!(take(&mut out), Ok(Some(_))));
+            prop_assert!(!matches!(take_frame(&mut out), Ok(Some(_))));
         }
     }
 }

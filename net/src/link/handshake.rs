@@ -14,19 +14,19 @@ const MAGIC: [u8; 4] = *b"SRL1";
 const VERSION: u16 = 4;
 
 /// Minimum length of a greeting. Optional fields may follow, which older versions neither send nor read.
-const LEN: usize = 52;
+const MIN_GREETING_LEN: usize = 52;
 
-/// The value of `Hello::expects` when the sender dialed a seed address and does not know which node id to expect.
+/// The value of `Greeting::expects` when the sender dialed a seed address and does not know which node id to expect.
 pub(super) const ANY_MEMBER: NodeId = NodeId(u32::MAX);
 
 /// The greeting with which a node identifies itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Hello {
+pub(super) struct Greeting {
     /// The cluster id, derived from the cluster's name and its immutable settings, such as the partition count.
     pub(super) cluster: u128,
     pub(super) node: NodeId,
     /// A random id of the process, which changes with each restart.
-    pub(super) life: u64,
+    pub(super) boot_id: u64,
     /// The address on which the sender listens for other nodes; port 0 if it is not known yet.
     pub(super) listen: SocketAddr,
     /// Whether the sender is waiting to take over the node id `node`, which another process may still be using.
@@ -38,7 +38,7 @@ pub(super) struct Hello {
 
 /// Why a peer is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refused {
+pub(super) enum GreetingError {
     #[error("the peer does not speak the SierraDB cluster protocol")]
     Magic,
     #[error("VERSION: the peer uses link protocol {found}, this node uses {VERSION}")]
@@ -53,14 +53,14 @@ pub(super) enum Refused {
     Same { node: NodeId },
 }
 
-impl Hello {
+impl Greeting {
     pub(super) fn encode(self) -> Bytes {
-        let mut out = BytesMut::with_capacity(LEN + 5);
+        let mut out = BytesMut::with_capacity(MIN_GREETING_LEN + 5);
         out.put_slice(&MAGIC);
         out.put_u16_le(VERSION);
         out.put_u128_le(self.cluster);
         out.put_u32_le(self.node.0);
-        out.put_u64_le(self.life);
+        out.put_u64_le(self.boot_id);
         let ip = match self.listen.ip() {
             IpAddr::V4(ip) => ip.to_ipv6_mapped(),
             IpAddr::V6(ip) => ip,
@@ -73,34 +73,34 @@ impl Hello {
     }
 
     /// Decodes a peer's greeting.
-    pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, Refused> {
-        if bytes.len() < LEN || !bytes.starts_with(&MAGIC) {
-            return Err(Refused::Magic);
+    pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, GreetingError> {
+        if bytes.len() < MIN_GREETING_LEN || !bytes.starts_with(&MAGIC) {
+            return Err(GreetingError::Magic);
         }
         bytes.advance(MAGIC.len());
         let found = bytes.get_u16_le();
         if found != VERSION {
-            return Err(Refused::Version { found });
+            return Err(GreetingError::Version { found });
         }
         let cluster = bytes.get_u128_le();
-        let (node, life) = (NodeId(bytes.get_u32_le()), bytes.get_u64_le());
+        let (node, boot_id) = (NodeId(bytes.get_u32_le()), bytes.get_u64_le());
         let ip = Ipv6Addr::from(bytes.get_u128()).to_canonical();
         let listen = SocketAddr::new(ip, bytes.get_u16_le());
         let is_waiting = bytes.try_get_u8().is_ok_and(|byte| byte == 1);
         let expects = bytes.try_get_u32_le().ok().filter(|node| *node != 0).map(NodeId);
-        Ok(Self { cluster, node, life, listen, is_waiting, expects })
+        Ok(Self { cluster, node, boot_id, listen, is_waiting, expects })
     }
 
     /// Checks that `peer` belongs to the same cluster and is not another process with our node id.
-    pub(super) fn check(self, peer: Self) -> Result<Self, Refused> {
+    pub(super) fn check_peer(self, peer: Self) -> Result<Self, GreetingError> {
         if peer.node == Links::UNASSIGNED {
-            return Err(Refused::Unassigned);
+            return Err(GreetingError::Unassigned);
         }
         if peer.cluster != self.cluster {
-            return Err(Refused::Cluster);
+            return Err(GreetingError::Cluster);
         }
-        if peer.node == self.node && peer.life != self.life {
-            return Err(Refused::Same { node: peer.node });
+        if peer.node == self.node && peer.boot_id != self.boot_id {
+            return Err(GreetingError::Same { node: peer.node });
         }
         Ok(peer)
     }
@@ -113,24 +113,24 @@ mod tests {
     #[test]
     fn only_other_nodes_of_the_same_cluster_are_accepted() {
         let listen = SocketAddr::from(([10, 0, 0, 7], 9191));
-        let own = Hello {
+        let own = Greeting {
             cluster: 7,
             node: NodeId(1),
-            life: 5,
+            boot_id: 5,
             listen,
             is_waiting: false,
             expects: None,
         };
-        let check = |bytes: &[u8]| Hello::decode(bytes).and_then(|peer| own.check(peer));
-        let peer = Hello { node: NodeId(2), ..own };
+        let check = |bytes: &[u8]| Greeting::decode(bytes).and_then(|peer| own.check_peer(peer));
+        let peer = Greeting { node: NodeId(2), ..own };
         assert_eq!(check(&peer.encode()), Ok(peer));
-        assert_eq!(check(&peer.encode()[..LEN]), Ok(peer), "as 0.4.0 greets");
-        let waiting = Hello { is_waiting: true, expects: Some(NodeId(1)), ..peer };
+        assert_eq!(check(&peer.encode()[..MIN_GREETING_LEN]), Ok(peer), "as 0.4.0 greets");
+        let waiting = Greeting { is_waiting: true, expects: Some(NodeId(1)), ..peer };
         assert_eq!(check(&waiting.encode()), Ok(waiting));
-        let stranger = Hello { cluster: 8, ..peer };
-        assert_eq!(check(&stranger.encode()), Err(Refused::Cluster));
-        let twin = Hello { life: 6, ..own };
-        assert_eq!(check(&twin.encode()), Err(Refused::Same { node: NodeId(1) }));
-        assert_eq!(check(b"*1\r\n$4\r\nPING\r\n, and something more"), Err(Refused::Magic));
+        let stranger = Greeting { cluster: 8, ..peer };
+        assert_eq!(check(&stranger.encode()), Err(GreetingError::Cluster));
+        let twin = Greeting { boot_id: 6, ..own };
+        assert_eq!(check(&twin.encode()), Err(GreetingError::Same { node: NodeId(1) }));
+        assert_eq!(check(b"*1\r\n$4\r\nPING\r\n, and something more"), Err(GreetingError::Magic));
     }
 }

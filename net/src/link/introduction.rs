@@ -38,14 +38,14 @@ impl Introduction {
 
 /// Returns the multiaddr of a node that connected from `ip` and listens on `listen`. Uses `ip` if `listen` is a
 /// wildcard address. Returns `None` if the address is not known yet.
-pub(super) fn address_of(ip: Option<IpAddr>, listen: SocketAddr) -> Option<String> {
+pub(super) fn dial_address(ip: Option<IpAddr>, listen: SocketAddr) -> Option<String> {
     let ip = if listen.ip().is_unspecified() { ip? } else { listen.ip() };
     (listen.port() != 0).then(|| multiaddr(SocketAddr::new(ip, listen.port())))
 }
 
 /// Returns whether `address` should be shared with the node at address `peer`. A loopback address is shared only with
 /// nodes on the same machine.
-pub(super) fn is_good_for(address: &str, peer: &str) -> bool {
+pub(super) fn can_share_with(address: &str, peer: &str) -> bool {
     let is_loopback = |address: &str| {
         let host = host_and_port(address).map(|(host, _)| host).unwrap_or_default();
         host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
@@ -61,11 +61,11 @@ mod tests {
     fn peer_address_announcement_round_trips_and_malformed_input_is_rejected() {
         let all = |port: u16| SocketAddr::from(([0; 4], port));
         let from = "::ffff:10.0.0.7".parse().ok();
-        let address = address_of(from, all(9191)).unwrap();
+        let address = dial_address(from, all(9191)).unwrap();
         assert_eq!(address, "/ip4/10.0.0.7/tcp/9191");
         let one = SocketAddr::from(([10, 0, 0, 8], 9192));
-        assert_eq!(address_of(from, one).as_deref(), Some("/ip4/10.0.0.8/tcp/9192"));
-        assert_eq!(address_of(from, all(0)), None);
+        assert_eq!(dial_address(from, one).as_deref(), Some("/ip4/10.0.0.8/tcp/9192"));
+        assert_eq!(dial_address(from, all(0)), None);
         let introduction = Introduction { node: NodeId(3), address };
         let bytes = introduction.encode();
         assert_eq!(Introduction::decode(&bytes), Some(introduction));
@@ -78,8 +78,8 @@ mod tests {
     fn loopback_addresses_are_shared_only_with_local_peers() {
         let (here, there) = ("/ip4/127.0.0.1/tcp/1", "/ip4/10.0.0.7/tcp/1");
         let good = [(here, here), (there, here), (there, there)];
-        assert!(good.iter().all(|(address, peer)| is_good_for(address, peer)));
-        assert!(!is_good_for(here, there));
-        assert!(!is_good_for("/dns4/localhost/tcp/1", there));
+        assert!(good.iter().all(|(address, peer)| can_share_with(address, peer)));
+        assert!(!can_share_with(here, there));
+        assert!(!can_share_with("/dns4/localhost/tcp/1", there));
     }
 }

@@ -11,16 +11,18 @@ use sierradb_io::{
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::calls::{Calls, Throttle};
-use super::dial::{Known, Patience};
+use super::calls::{ForeignDials, LogThrottle};
+use super::dial::{KnownAddresses, RedialPolicy};
 use super::foreign::{ForeignNode, ForeignNodes};
 use super::frame::Kind;
-use super::handshake::{ANY_MEMBER, Hello, Refused};
-use super::introduction::address_of;
+use super::handshake::{ANY_MEMBER, Greeting, GreetingError};
+use super::introduction::dial_address;
 use super::session;
-use super::state::{LinkTable, Way};
-use super::wires::{LinkPort, Wire, Wires};
-use crate::limits::{LINK_DIAL_TIMEOUT, LINK_RETRY_MAX, LINK_RIVALS, LINK_STRANGERS};
+use super::state::{ConnectionInfo, LinkTable};
+use super::transport::{LinkPort, PeerStream, Transport};
+use crate::limits::{
+    LINK_DIAL_TIMEOUT, LINK_MAX_HANDSHAKES, LINK_MAX_ID_CONFLICTS, LINK_RETRY_MAX,
+};
 
 /// The configuration of a node's links.
 #[derive(Debug, Clone)]
@@ -35,26 +37,26 @@ pub struct LinkOptions {
 
 /// Links to all other nodes.
 pub struct Links {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<LinkContext>,
 }
 
 /// State shared by the tasks of all links.
-pub(super) struct Shared {
+pub(super) struct LinkContext {
     pub(super) io: Io,
-    pub(super) wires: Arc<dyn Wires>,
-    pub(super) own: Hello,
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) own: Greeting,
     is_waiting: AtomicBool,
     state: Mutex<LinkTable>,
-    pub(super) known: Known,
+    pub(super) known: KnownAddresses,
     /// Limits the number of peer connections that are waiting because another process is connected with the same node
     /// id.
-    pub(super) rivals: Semaphore,
-    pub(super) rival_warning: Throttle,
-    pub(super) calls: Calls,
-    pub(super) call_warning: Throttle,
+    pub(super) id_conflicts: Semaphore,
+    pub(super) conflict_warning: LogThrottle,
+    pub(super) foreign_dials: ForeignDials,
+    pub(super) foreign_warning: LogThrottle,
     pub(super) foreign: ForeignNodes,
     /// Notified when a frame arrives or a link goes up or down.
-    came: Notify,
+    event_ready: Notify,
     /// Notified when a send queue or the receive queue has room again.
     room: Notify,
     stop: Shutdown,
@@ -62,7 +64,7 @@ pub(super) struct Shared {
 
 impl Links {
     /// The node id of a process that has not joined a cluster. Such a process can only [probe](Self::probe) other nodes
-    /// and wait for [incoming connections](Self::call) from a cluster.
+    /// and wait for [incoming connections](Self::wait_foreign_dial) from a cluster.
     pub const UNASSIGNED: NodeId = NodeId(0);
 
     /// The cluster id of an [unassigned](Self::UNASSIGNED) process that creates a database unless it finds a cluster.
@@ -89,45 +91,50 @@ impl Links {
         options: LinkOptions,
         p2p: super::p2p::P2pOptions,
     ) -> Result<Self, String> {
-        let wires = super::p2p::P2p::new(io.clone(), port, p2p)?;
+        let wires = super::p2p::P2pTransport::new(io.clone(), port, p2p)?;
         Ok(Self::start(io, options, Arc::new(wires)))
     }
 
-    pub(super) fn start(io: Io, options: LinkOptions, wires: Arc<dyn Wires>) -> Self {
+    pub(super) fn start(io: Io, options: LinkOptions, wires: Arc<dyn Transport>) -> Self {
         let life = io.entropy().stream("link", 0).next_u64();
-        Self::living(io, options, wires, life)
+        Self::start_with_boot_id(io, options, wires, life)
     }
 
     /// Starts accepting and dialing connections. `life` is a random id that distinguishes this process from restarts
     /// and copies of the same node.
-    pub(super) fn living(io: Io, options: LinkOptions, wires: Arc<dyn Wires>, life: u64) -> Self {
-        let (cluster, node, listen) = (options.cluster, options.node, wires.listens());
-        let own = Hello { cluster, node, life, listen, is_waiting: false, expects: None };
-        let shared = Arc::new(Shared {
+    pub(super) fn start_with_boot_id(
+        io: Io,
+        options: LinkOptions,
+        transport: Arc<dyn Transport>,
+        boot_id: u64,
+    ) -> Self {
+        let (cluster, node, listen) = (options.cluster, options.node, transport.listen_addr());
+        let own = Greeting { cluster, node, boot_id, listen, is_waiting: false, expects: None };
+        let shared = Arc::new(LinkContext {
             io,
-            wires,
+            transport,
             own,
             is_waiting: AtomicBool::new(false),
             state: Mutex::default(),
-            known: Known::default(),
-            rivals: Semaphore::new(LINK_RIVALS),
-            rival_warning: Throttle::default(),
-            calls: Calls::new(None),
-            call_warning: Throttle::default(),
+            known: KnownAddresses::default(),
+            id_conflicts: Semaphore::new(LINK_MAX_ID_CONFLICTS),
+            conflict_warning: LogThrottle::default(),
+            foreign_dials: ForeignDials::new(None),
+            foreign_warning: LogThrottle::default(),
             foreign: ForeignNodes::default(),
-            came: Notify::new(),
+            event_ready: Notify::new(),
             room: Notify::new(),
             stop: Shutdown::new(),
         });
         shared.spawn("link-accept", 0, Box::pin(Arc::clone(&shared).accept()));
-        shared.spawn("link-found", 0, Box::pin(Arc::clone(&shared).connect_to_found()));
-        let body = Arc::clone(&shared).connect_to_introduced();
+        shared.spawn("link-found", 0, Box::pin(Arc::clone(&shared).dial_discovered()));
+        let body = Arc::clone(&shared).dial_introduced();
         shared.spawn("link-introduced", 0, Box::pin(body));
         for (seed, key) in options.seeds.into_iter().zip(0..) {
-            if shared.wires.look_up(&seed).is_some() {
-                shared.spawn("link-name", key, Box::pin(Arc::clone(&shared).follow_name(seed)));
+            if shared.transport.resolve(&seed).is_some() {
+                shared.spawn("link-name", key, Box::pin(Arc::clone(&shared).dial_dns_name(seed)));
             } else {
-                shared.keep(seed, None, Patience::Endless);
+                shared.spawn_dialer(seed, None, RedialPolicy::Seed);
             }
         }
         Self { shared }
@@ -135,11 +142,11 @@ impl Links {
 }
 
 /// The side that opened a connection.
-pub(super) enum Maker<'a> {
+pub(super) enum Initiator<'a> {
     /// This node dialed the address. The `&mut Option<NodeId>` is set to the id of the node that answered.
-    Own(&'a str, Patience, &'a mut Option<NodeId>),
-    /// The peer dialed. The permit counts the connection against `LINK_STRANGERS` until its greeting arrives.
-    Other(Option<IpAddr>, OwnedSemaphorePermit),
+    Local(&'a str, RedialPolicy, &'a mut Option<NodeId>),
+    /// The peer dialed. The permit counts the connection against `LINK_MAX_HANDSHAKES` until its greeting arrives.
+    Remote(Option<IpAddr>, OwnedSemaphorePermit),
 }
 
 impl Drop for Links {
@@ -156,12 +163,12 @@ impl ClusterLink for Links {
     fn set_peers(&self, peers: &[(NodeId, String)]) {
         self.shared.lock().set_members(peers);
         for (peer, address) in peers.iter().filter(|(_, address)| !address.is_empty()) {
-            self.shared.keep(address.clone(), Some(*peer), Patience::Member);
+            self.shared.spawn_dialer(address.clone(), Some(*peer), RedialPolicy::Member);
         }
     }
 
     fn listens(&self) -> Option<SocketAddr> {
-        Some(self.shared.wires.listens())
+        Some(self.shared.transport.listen_addr())
     }
 
     fn address_of(&self, peer: NodeId) -> Option<String> {
@@ -211,7 +218,7 @@ impl ClusterLink for Links {
     fn recv(&self) -> Fut<'_, LinkEvent> {
         Box::pin(async move {
             loop {
-                let came = self.shared.came.notified();
+                let came = self.shared.event_ready.notified();
                 let next = self.shared.lock().next_event();
                 if let Some(event) = next {
                     self.shared.room.notify_waiters();
@@ -223,7 +230,7 @@ impl ClusterLink for Links {
     }
 }
 
-impl Shared {
+impl LinkContext {
     pub(super) fn lock(&self) -> MutexGuard<'_, LinkTable> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -241,11 +248,11 @@ impl Shared {
     }
 
     async fn accept(self: Arc<Self>) {
-        let strangers = Arc::new(Semaphore::new(LINK_STRANGERS));
+        let strangers = Arc::new(Semaphore::new(LINK_MAX_HANDSHAKES));
         let mut number = 0;
         loop {
             let Ok(place) = Arc::clone(&strangers).acquire_owned().await else { return };
-            match self.wires.accept().await {
+            match self.transport.accept().await {
                 Ok((arriving, from)) => {
                     number += 1;
                     let shared = Arc::clone(&self);
@@ -253,7 +260,7 @@ impl Shared {
                         let arrived = shared.io.timeout(LINK_DIAL_TIMEOUT, arriving).await;
                         let ended = match arrived {
                             Some(Ok(wire)) => {
-                                shared.serve(wire, Maker::Other(from, place)).await.err()
+                                shared.serve(wire, Initiator::Remote(from, place)).await.err()
                             }
                             Some(Err(cause)) => Some(cause),
                             None => Some("handshake timed out".to_owned()),
@@ -272,55 +279,60 @@ impl Shared {
 
     /// Exchanges greetings, and returns the peer's greeting and the connection's details. The accepting side greets
     /// first, so a dialer that is already connected to that node can hang up without replacing the existing connection.
-    async fn greet(
+    async fn exchange_greetings(
         &self,
-        Wire { stream, key }: &mut Wire,
-        maker: Maker<'_>,
-    ) -> Result<Option<(Hello, Way)>, session::Ended> {
+        PeerStream { stream, key }: &mut PeerStream,
+        maker: Initiator<'_>,
+    ) -> Result<Option<(Greeting, ConnectionInfo)>, session::CloseReason> {
         let is_waiting = self.is_waiting.load(Ordering::Relaxed);
-        let own = Hello { is_waiting, ..self.own };
+        let own = Greeting { is_waiting, ..self.own };
         match maker {
-            Maker::Own(address, patience, known) => {
-                let peer = session::meet(stream).await?;
-                if let Some(contact) = patience.contact() {
-                    self.foreign.record(&self.io, address, contact, ForeignNode::of(&own, &peer));
+            Initiator::Local(address, patience, known) => {
+                let peer = session::read_greeting(stream).await?;
+                if let Some(contact) = patience.contact_kind() {
+                    self.foreign.record(
+                        &self.io,
+                        address,
+                        contact,
+                        ForeignNode::classify(&own, &peer),
+                    );
                 }
                 if own.node == Links::UNASSIGNED {
                     // Without a greeting, the peer would take this process for a member that runs an older release.
-                    session::greet(stream, own).await?;
+                    session::send_greeting(stream, own).await?;
                     return Err("it has answered, but this server is not a member yet".to_owned());
                 }
-                let checked = own.check(peer);
-                if matches!(checked, Err(Refused::Cluster | Refused::Unassigned)) {
+                let checked = own.check_peer(peer);
+                if matches!(checked, Err(GreetingError::Cluster | GreetingError::Unassigned)) {
                     let is_seed = matches!(
                         patience,
-                        Patience::Endless | Patience::Short | Patience::Resolved
+                        RedialPolicy::Seed | RedialPolicy::Discovered | RedialPolicy::Resolved
                     );
                     let expects = self.lock().member_at(address).or(is_seed.then_some(ANY_MEMBER));
-                    session::greet(stream, Hello { expects, ..own }).await?;
+                    session::send_greeting(stream, Greeting { expects, ..own }).await?;
                 }
                 let peer = checked.map_err(|refused| refused.to_string())?;
                 *known = Some(peer.node);
                 if peer.node == self.own.node || self.lock().is_linked_with(&peer) {
                     return Ok(None);
                 }
-                session::greet(stream, own).await?;
+                session::send_greeting(stream, own).await?;
                 let address = Some(address.to_owned());
-                Ok(Some((peer, Way { dialer: own.node, address, key: key.take() })))
+                Ok(Some((peer, ConnectionInfo { dialer: own.node, address, key: key.take() })))
             }
-            Maker::Other(ip, _place) => {
-                session::greet(stream, own).await?;
-                let peer = session::meet(stream).await.inspect_err(|_| {
+            Initiator::Remote(ip, _place) => {
+                session::send_greeting(stream, own).await?;
+                let peer = session::read_greeting(stream).await.inspect_err(|_| {
                     if key.is_some() {
-                        self.called_anonymously();
+                        self.record_anonymous_dial();
                     }
                 })?;
                 if peer.cluster != own.cluster {
-                    self.called_by(&peer, ip);
+                    self.record_foreign_dial(&peer, ip);
                 }
-                let peer = own.check(peer).map_err(|refused| refused.to_string())?;
-                let address = address_of(ip, peer.listen);
-                let way = Way { dialer: peer.node, address, key: key.take() };
+                let peer = own.check_peer(peer).map_err(|refused| refused.to_string())?;
+                let address = dial_address(ip, peer.listen);
+                let way = ConnectionInfo { dialer: peer.node, address, key: key.take() };
                 Ok((peer.node != own.node).then_some((peer, way)))
             }
         }
@@ -329,25 +341,26 @@ impl Shared {
     /// Runs a connection until it ends. Fails if the greeting fails or the peer is refused.
     pub(super) async fn serve(
         &self,
-        mut wire: Wire,
-        maker: Maker<'_>,
-    ) -> Result<(), session::Ended> {
-        let greeted = self.io.timeout(LINK_DIAL_TIMEOUT, self.greet(&mut wire, maker)).await;
+        mut wire: PeerStream,
+        maker: Initiator<'_>,
+    ) -> Result<(), session::CloseReason> {
+        let greeted =
+            self.io.timeout(LINK_DIAL_TIMEOUT, self.exchange_greetings(&mut wire, maker)).await;
         let greeted = greeted.ok_or_else(|| "the peer sent no greeting in time".to_owned())??;
         let Some((peer, way)) = greeted else { return Ok(()) };
         let Some(ticket) = self.admit(&mut wire.stream, peer, way).await? else {
             self.io.mark(site!("link.second_connection"));
             return Ok(());
         };
-        self.came.notify_waiters();
+        self.event_ready.notify_waiters();
         let ended = tokio::select! {
             biased; // stop at once if this connection was replaced
             () = ticket.end.cancelled() => "replaced by another connection".to_owned(),
             ended = session::run(self, wire.stream, peer.node, &ticket) => ended,
         };
         tracing::debug!(node = peer.node.0.saturating_sub(1), %ended, "link down");
-        self.lock().leave(peer.node, ticket.epoch);
-        self.came.notify_waiters();
+        self.lock().unregister(peer.node, ticket.epoch);
+        self.event_ready.notify_waiters();
         self.room.notify_waiters();
         Ok(())
     }
@@ -366,13 +379,13 @@ impl Shared {
             let room = self.room.notified();
             {
                 let mut state = self.lock();
-                if state.takes_events() {
+                if state.can_receive() {
                     state.receive(peer, epoch, class, body);
                     break;
                 }
             }
             room.await;
         }
-        self.came.notify_waiters();
+        self.event_ready.notify_waiters();
     }
 }

@@ -1,7 +1,7 @@
 //! Links between the nodes of a cluster: the production implementation of `ClusterLink`.
 //!
 //! A node [dials](dial) its seeds, the last known address of each member, and addresses that it learns from mDNS or from
-//! another node's [introduction]. A connection is plain TCP ([`wires`]), or is secured by the Noise handshake of libp2p.
+//! another node's [introduction]. A connection is plain TCP ([`transport`]), or is secured by the Noise handshake of libp2p.
 //! Both sides then send a greeting ([`handshake`]), after which the [`session`] carries checksummed [frames](frame).
 //!
 //! # Invariants
@@ -30,14 +30,14 @@ mod session;
 mod state;
 #[cfg(test)]
 mod tests;
-mod wires;
+mod transport;
 
 pub use address::{host_and_port, multiaddr, socket_addr};
-pub use calls::{Call, ProbeError};
+pub use calls::{ForeignDial, ProbeError};
 #[cfg(feature = "libp2p")]
-pub use finder::Finding;
+pub use finder::MdnsMode;
 pub use foreign::ForeignNode;
 pub use links::{LinkOptions, Links};
 #[cfg(feature = "libp2p")]
 pub use p2p::P2pOptions;
-pub use wires::LinkPort;
+pub use transport::LinkPort;

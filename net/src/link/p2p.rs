@@ -17,10 +17,10 @@ use libp2p::{PeerId, identity, noise};
 use sierradb_io::{Fut, Io, connect_to_any};
 
 use super::address::{host_and_port, multiaddr, socket_addr};
-use super::finder::{Finder, Finding};
-use super::secure::secure;
-use super::wires::{Arriving, LinkPort, NoWire, Wire, Wires};
-use crate::limits::LINK_FOUND;
+use super::finder::{MdnsDiscovery, MdnsMode};
+use super::secure::noise_handshake;
+use super::transport::{DialError, LinkPort, PeerStream, PendingHandshake, Transport};
+use crate::limits::MDNS_MAX_ADDRESSES;
 
 /// The protocol name in the handshake's prologue. It must match on both sides.
 const PROTOCOL: &[u8] = b"/sierradb/link/2";
@@ -36,11 +36,11 @@ pub struct P2pOptions {
     /// A second cluster secret that is also accepted. `Some(None)` also accepts nodes that have no secret.
     pub previous_password: Option<Option<String>>,
     /// The scope of mDNS discovery.
-    pub finding: Finding,
+    pub mdns: MdnsMode,
 }
 
 /// The libp2p transport.
-pub(super) struct P2p {
+pub(super) struct P2pTransport {
     io: Io,
     own: PeerId,
     port: LinkPort,
@@ -48,12 +48,12 @@ pub(super) struct P2p {
     handshakes: Vec<noise::Config>,
     /// The number of accepted connections, which is used to alternate between the entries of `handshakes`.
     accepted: AtomicUsize,
-    finder: Option<Mutex<Finder>>,
+    discovery: Option<Mutex<MdnsDiscovery>>,
 }
 
-impl P2p {
+impl P2pTransport {
     pub(super) fn new(io: Io, port: LinkPort, options: P2pOptions) -> Result<Self, String> {
-        let P2pOptions { mut secret, password, previous_password, finding } = options;
+        let P2pOptions { mut secret, password, previous_password, mdns } = options;
         let key = identity::Keypair::ed25519_from_bytes(&mut secret);
         let key = key.map_err(|error| format!("invalid node key: {error}"))?;
         let own = key.public().to_peer_id();
@@ -66,60 +66,65 @@ impl P2p {
                 .with_prologue([PROTOCOL, password.unwrap_or_default().as_bytes()].concat())
         };
         let handshakes = [password].into_iter().chain(previous_password).map(handshake).collect();
-        let finder = Finder::start(own, port.local_addr(), finding).map(Mutex::new);
-        Ok(Self { io, own, port, handshakes, accepted: AtomicUsize::new(0), finder })
+        let discovery = MdnsDiscovery::start(own, port.local_addr(), mdns).map(Mutex::new);
+        Ok(Self { io, own, port, handshakes, accepted: AtomicUsize::new(0), discovery })
     }
 
-    async fn dial(&self, address: &str) -> Result<Wire, NoWire> {
+    async fn dial(&self, address: &str) -> Result<PeerStream, DialError> {
         let mut cause = String::new();
         for handshake in self.handshakes.iter().flat_map(|it| [it, it]) {
             let socket = self.port.connect(address).await?.stream;
-            match secure(handshake.clone(), socket, true).await {
-                Ok((peer, _)) if peer == self.own => return Err(NoWire::Own),
-                Ok((peer, stream)) => return Ok(Wire { stream, key: Some(peer.to_string()) }),
+            match noise_handshake(handshake.clone(), socket, true).await {
+                Ok((peer, _)) if peer == self.own => return Err(DialError::Own),
+                Ok((peer, stream)) => {
+                    return Ok(PeerStream { stream, key: Some(peer.to_string()) });
+                }
                 Err(error) => cause = error.to_string(),
             }
         }
-        Err(NoWire::Handshake(cause))
+        Err(DialError::Handshake(cause))
     }
 }
 
-impl Wires for P2p {
-    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>> {
+impl Transport for P2pTransport {
+    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<PeerStream, DialError>> {
         Box::pin(async move {
-            let Some(found) = self.look_up(address) else { return self.dial(address).await };
-            let found = found.await.map_err(NoWire::Failed)?;
+            let Some(found) = self.resolve(address) else { return self.dial(address).await };
+            let found = found.await.map_err(DialError::Failed)?;
             let found = found.iter().filter_map(|it| socket_addr(it)).collect();
             let dial = |address| async move { self.dial(&multiaddr(address)).await };
             let wire = connect_to_any(found, dial, |delay| self.io.sleep(delay)).await;
-            wire.unwrap_or_else(|| Err(NoWire::Failed("DNS returned no usable address".to_owned())))
+            wire.unwrap_or_else(|| {
+                Err(DialError::Failed("DNS returned no usable address".to_owned()))
+            })
         })
     }
 
-    fn accept(&self) -> Fut<'_, Result<(Arriving, Option<IpAddr>), String>> {
+    fn accept(&self) -> Fut<'_, Result<(PendingHandshake, Option<IpAddr>), String>> {
         Box::pin(async move {
             let (socket, from) = self.port.accept().await?;
             let turn = self.accepted.fetch_add(1, Ordering::Relaxed) % self.handshakes.len();
-            let handshake = self.handshakes.get(turn).expect("it is below their number").clone();
+            let handshake =
+                self.handshakes.get(turn).expect("the index is below the length").clone();
             let own = self.own;
-            let arriving: Arriving = Box::pin(async move {
-                let secured = secure(handshake, socket.await?.stream, false).await;
+            let arriving: PendingHandshake = Box::pin(async move {
+                let secured = noise_handshake(handshake, socket.await?.stream, false).await;
                 let (peer, stream) = secured.map_err(|error| error.to_string())?;
                 // A node may be among its own seeds, and must not take that connection for another node's.
                 if peer == own {
                     return Err("this node has dialed itself".to_owned());
                 }
-                Ok(Wire { stream, key: Some(peer.to_string()) })
+                Ok(PeerStream { stream, key: Some(peer.to_string()) })
             });
             Ok((arriving, from))
         })
     }
 
-    fn listens(&self) -> SocketAddr {
+    fn listen_addr(&self) -> SocketAddr {
         self.port.local_addr()
     }
 
-    fn look_up<'a>(&'a self, name: &'a str) -> Option<Fut<'a, Result<Vec<String>, String>>> {
+    fn resolve<'a>(&'a self, name: &'a str) -> Option<Fut<'a, Result<Vec<String>, String>>> {
         let (host, port) = host_and_port(name).filter(|_| name.starts_with("/dns"))?;
         let is_meant = |at: &SocketAddr| match name.split('/').nth(1) {
             Some("dns4") => at.is_ipv4(),
@@ -128,12 +133,12 @@ impl Wires for P2p {
         };
         Some(Box::pin(async move {
             let found = self.io.net().resolve(&host, port).await.map_err(|it| it.to_string())?;
-            Ok(found.into_iter().filter(is_meant).take(LINK_FOUND).map(multiaddr).collect())
+            Ok(found.into_iter().filter(is_meant).take(MDNS_MAX_ADDRESSES).map(multiaddr).collect())
         }))
     }
 
-    fn found(&self) -> Fut<'_, String> {
-        let Some(finder) = &self.finder else { return Box::pin(std::future::pending()) };
+    fn next_discovered(&self) -> Fut<'_, String> {
+        let Some(finder) = &self.discovery else { return Box::pin(std::future::pending()) };
         Box::pin(poll_fn(|context| {
             finder.lock().unwrap_or_else(PoisonError::into_inner).poll(context)
         }))

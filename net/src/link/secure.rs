@@ -21,28 +21,28 @@ use libp2p::{PeerId, noise};
 use sierradb_io::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::limits::{LINK_READ_BYTES, WIRE_READ_BYTES};
+use crate::limits::{LINK_READ_BYTES, P2P_READ_BYTES};
 
 /// The libp2p protocol name of Noise. libp2p's upgrade API requires a name, although the nodes do not negotiate
 /// protocols.
-const NAME: &str = "/noise";
+const NOISE_PROTOCOL: &str = "/noise";
 
 /// The byte that a node sends after the handshake if the socket's local and remote IP addresses are equal.
-const SAME: u8 = 1;
+const SAME_HOST: u8 = 1;
 
 /// Runs the Noise handshake, and returns the peer's identity and the stream to use from then on.
-pub(super) async fn secure(
+pub(super) async fn noise_handshake(
     noise: noise::Config,
     socket: Box<dyn Stream>,
     is_dialer: bool,
 ) -> io::Result<(PeerId, Box<dyn Stream>)> {
     let (local, remote) = (socket.local_addr(), socket.peer_addr());
     let is_same = local.ip() == remote.ip();
-    let lent = Lent(Arc::new(Mutex::new(socket)));
+    let lent = SharedSocket(Arc::new(Mutex::new(socket)));
     let reader = BufReader::with_capacity(LINK_READ_BYTES, lent.clone());
     let proven = match is_dialer {
-        true => noise.upgrade_outbound(reader, NAME).await,
-        false => noise.upgrade_inbound(reader, NAME).await,
+        true => noise.upgrade_outbound(reader, NOISE_PROTOCOL).await,
+        false => noise.upgrade_inbound(reader, NOISE_PROTOCOL).await,
     };
     let (peer, mut secured) = proven.map_err(|error| {
         io::Error::other(format!(
@@ -51,48 +51,48 @@ pub(super) async fn secure(
     })?;
     let mut word = [u8::from(is_same)];
     if is_dialer {
-        say(&mut secured, word).await?;
+        send_byte(&mut secured, word).await?;
         secured.read_exact(&mut word).await?;
     } else {
         secured.read_exact(&mut word).await?;
         word = [word[0] & u8::from(is_same)];
-        say(&mut secured, word).await?;
+        send_byte(&mut secured, word).await?;
     }
-    if word != [SAME] {
-        let read = vec![0; WIRE_READ_BYTES].into_boxed_slice();
-        return Ok((peer, Box::new(Encrypted { stream: secured, read, local, remote })));
+    if word != [SAME_HOST] {
+        let read = vec![0; P2P_READ_BYTES].into_boxed_slice();
+        return Ok((peer, Box::new(EncryptedStream { stream: secured, read, local, remote })));
     }
     drop(secured);
     let mut plain = lent;
     if is_dialer {
-        say(&mut plain, word).await?;
+        send_byte(&mut plain, word).await?;
     } else {
         plain.read_exact(&mut word).await?;
     }
-    Ok((peer, plain.take_back()?))
+    Ok((peer, plain.into_inner()?))
 }
 
-async fn say(stream: &mut (impl Write + Unpin), word: [u8; 1]) -> io::Result<()> {
+async fn send_byte(stream: &mut (impl Write + Unpin), word: [u8; 1]) -> io::Result<()> {
     stream.write_all(&word).await?;
     stream.flush().await
 }
 
 /// A shared socket, which can be taken back from Noise after the handshake.
 #[derive(Clone)]
-struct Lent(Arc<Mutex<Box<dyn Stream>>>);
+struct SharedSocket(Arc<Mutex<Box<dyn Stream>>>);
 
-impl Lent {
+impl SharedSocket {
     fn lock(&self) -> MutexGuard<'_, Box<dyn Stream>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take_back(self) -> io::Result<Box<dyn Stream>> {
+    fn into_inner(self) -> io::Result<Box<dyn Stream>> {
         let socket = Arc::into_inner(self.0).ok_or_else(|| io::Error::other("still in use"))?;
         Ok(socket.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl Read for Lent {
+impl Read for SharedSocket {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -104,7 +104,7 @@ impl Read for Lent {
     }
 }
 
-impl Write for Lent {
+impl Write for SharedSocket {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -123,7 +123,7 @@ impl Write for Lent {
 }
 
 /// Adapts an encrypted stream to our `Stream` trait.
-struct Encrypted<S> {
+struct EncryptedStream<S> {
     stream: S,
     /// A read buffer that is zeroed once, because libp2p reads only into initialized memory.
     read: Box<[u8]>,
@@ -131,7 +131,7 @@ struct Encrypted<S> {
     remote: SocketAddr,
 }
 
-impl<S: Read + Unpin> AsyncRead for Encrypted<S> {
+impl<S: Read + Unpin> AsyncRead for EncryptedStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -146,7 +146,7 @@ impl<S: Read + Unpin> AsyncRead for Encrypted<S> {
     }
 }
 
-impl<S: Write + Unpin> AsyncWrite for Encrypted<S> {
+impl<S: Write + Unpin> AsyncWrite for EncryptedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -164,7 +164,7 @@ impl<S: Write + Unpin> AsyncWrite for Encrypted<S> {
     }
 }
 
-impl<S: Read + Write + Send + Unpin> Stream for Encrypted<S> {
+impl<S: Read + Write + Send + Unpin> Stream for EncryptedStream<S> {
     fn peer_addr(&self) -> SocketAddr {
         self.remote
     }

@@ -5,17 +5,17 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use sierradb_io::sim::{SimConfig, converse, run_with};
+use sierradb_io::sim::{SimConfig, check_link_conformance, run_with};
 use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEvent, NodeId, TaskName, os};
 use tokio::sync::oneshot;
 
-use super::wires::{Arriving, NoWire, Wire, Wires};
-use super::{Call, LinkOptions, LinkPort, Links};
+use super::transport::{DialError, PeerStream, PendingHandshake, Transport};
+use super::{ForeignDial, LinkOptions, LinkPort, Links};
 
 const NODES: u32 = 3;
 
 /// A constructor of `Links` for one transport, given the listen address.
-type Begin = fn(Io, SocketAddr, LinkOptions) -> Fut<'static, Links>;
+type StartLinks = fn(Io, SocketAddr, LinkOptions) -> Fut<'static, Links>;
 
 fn by_tcp(io: Io, listen: SocketAddr, options: LinkOptions) -> Fut<'static, Links> {
     Box::pin(async move {
@@ -34,7 +34,7 @@ async fn addresses(io: &Io, last_byte: u8) -> Vec<SocketAddr> {
 }
 
 /// Runs the `ClusterLink` conformance test on three nodes that `begin` creates at `127.0.0.{last_byte}`.
-fn let_talk(last_byte: u8, begin: Begin) {
+fn run_conformance(last_byte: u8, begin: StartLinks) {
     let io = Io::os();
     let results = os::wait(async {
         let addresses = addresses(&io, last_byte).await;
@@ -54,7 +54,7 @@ fn let_talk(last_byte: u8, begin: Begin) {
                         Box::pin(async { Arc::new(links.await) as Arc<dyn ClusterLink> });
                     links
                 };
-                tell.send(converse(&world, NODES, links).await).unwrap();
+                tell.send(check_link_conformance(&world, NODES, links).await).unwrap();
             };
             io.spawner().spawn(TaskName { role: "node", key: node.into() }, Box::pin(body));
             parts.push(told);
@@ -70,7 +70,7 @@ fn let_talk(last_byte: u8, begin: Begin) {
 
 #[test]
 fn tcp_transport_passes_the_cluster_link_conformance_test() {
-    let_talk(1, by_tcp);
+    run_conformance(1, by_tcp);
 }
 
 #[cfg(feature = "libp2p")]
@@ -90,7 +90,7 @@ async fn with_secrets(
         secret: [u8::try_from(options.node.0).unwrap(); 32],
         password: password.map(str::to_owned),
         previous_password: previous.map(|it| it.map(str::to_owned)),
-        finding: super::Finding::Off,
+        mdns: super::MdnsMode::Off,
     };
     let port = LinkPort::bind(io.clone(), listen).await.unwrap();
     Links::over_libp2p(io, port, options, p2p).unwrap()
@@ -99,14 +99,14 @@ async fn with_secrets(
 #[cfg(feature = "libp2p")]
 #[test]
 fn libp2p_transport_passes_the_cluster_link_conformance_test() {
-    let_talk(1, by_libp2p);
+    run_conformance(1, by_libp2p);
 }
 
 /// Uses 127.0.0.2 to force encryption, which is skipped if both ends of a connection have the same IP address.
 #[cfg(feature = "libp2p")]
 #[test]
 fn encrypted_transport_passes_the_cluster_link_conformance_test() {
-    let_talk(2, by_libp2p);
+    run_conformance(2, by_libp2p);
 }
 
 /// Links two nodes. Returns node 1, node 2 (the dialer) and the port of node 1.
@@ -161,7 +161,7 @@ fn a_small_frame_does_not_keep_a_large_read_buffer_alive() {
 }
 
 /// Checks that nodes with one common seed all connect, also after one of them changes its address.
-fn find_each_other(seed: fn(u16) -> String, begin: Begin) {
+fn find_each_other(seed: fn(u16) -> String, begin: StartLinks) {
     let io = Io::os();
     os::wait(async {
         let (tell, told) = oneshot::channel();
@@ -175,13 +175,13 @@ fn find_each_other(seed: fn(u16) -> String, begin: Begin) {
             };
             let (first, second) = (begin(1, addresses[1]).await, begin(2, addresses[2]).await);
             let third = begin(3, addresses[3]).await;
-            meet(&first, [2, 3]).await;
-            meet(&second, [1, 3]).await;
-            meet(&third, [1, 2]).await;
+            wait_for_peers(&first, [2, 3]).await;
+            wait_for_peers(&second, [1, 3]).await;
+            wait_for_peers(&third, [1, 2]).await;
             // Node 3 restarts at another address, which the seed node then announces to node 2.
             drop(third);
             let third = begin(3, addresses[0]).await;
-            meet(&third, [1, 2]).await;
+            wait_for_peers(&third, [1, 2]).await;
             tell.send(()).unwrap();
         };
         io.spawner().spawn(TaskName { role: "test", key: 0 }, Box::pin(body));
@@ -190,7 +190,7 @@ fn find_each_other(seed: fn(u16) -> String, begin: Begin) {
 }
 
 /// Waits for links with two peers.
-async fn meet(links: &Links, peers: [u32; 2]) {
+async fn wait_for_peers(links: &Links, peers: [u32; 2]) {
     let mut up = BTreeSet::new();
     while up.len() < 2 {
         match links.recv().await {
@@ -215,25 +215,25 @@ fn nodes_find_each_other_through_one_dns_name() {
 }
 
 /// A transport that reports one discovered address, once.
-struct SeesOnce {
+struct DiscoverOnce {
     sockets: LinkPort,
     shown: Mutex<Option<String>>,
 }
 
-impl Wires for SeesOnce {
-    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>> {
+impl Transport for DiscoverOnce {
+    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<PeerStream, DialError>> {
         self.sockets.connect(address)
     }
 
-    fn accept(&self) -> Fut<'_, Result<(Arriving, Option<IpAddr>), String>> {
+    fn accept(&self) -> Fut<'_, Result<(PendingHandshake, Option<IpAddr>), String>> {
         self.sockets.accept()
     }
 
-    fn listens(&self) -> SocketAddr {
-        self.sockets.listens()
+    fn listen_addr(&self) -> SocketAddr {
+        self.sockets.listen_addr()
     }
 
-    fn found(&self) -> Fut<'_, String> {
+    fn next_discovered(&self) -> Fut<'_, String> {
         match self.shown.lock().unwrap().take() {
             Some(address) => Box::pin(std::future::ready(address)),
             None => Box::pin(std::future::pending()),
@@ -246,20 +246,21 @@ fn a_discovered_node_is_redialed_after_a_long_outage() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let shown = Mutex::new(Some("/ip4/127.0.0.1/tcp/9191".to_owned()));
-        let sockets = LinkPort::bind(io.clone(), at(2)).await.unwrap();
-        let found = by_tcp(io.clone(), at(1), options(1)).await;
-        let finder = Links::start(io.clone(), options(2), Arc::new(SeesOnce { sockets, shown }));
+        let sockets = LinkPort::bind(io.clone(), test_address(2)).await.unwrap();
+        let found = by_tcp(io.clone(), test_address(1), options(1)).await;
+        let finder =
+            Links::start(io.clone(), options(2), Arc::new(DiscoverOnce { sockets, shown }));
         assert!(matches!(finder.recv().await, LinkEvent::Up { .. }));
         drop(found);
         assert!(matches!(finder.recv().await, LinkEvent::Down { .. }));
         io.sleep(Duration::from_secs(60)).await;
-        let _back = by_tcp(io.clone(), at(1), options(1)).await;
+        let _back = by_tcp(io.clone(), test_address(1), options(1)).await;
         let up = io.timeout(Duration::from_secs(10), finder.recv()).await;
         assert!(matches!(up, Some(LinkEvent::Up { .. })), "{up:?}");
     });
 }
 
-fn at(place: u16) -> SocketAddr {
+fn test_address(place: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 9_190 + place))
 }
 
@@ -269,9 +270,9 @@ fn options(node: u32) -> LinkOptions {
 
 /// Starts a distinct process that claims to be node 2, listens on `at(place)` and dials node 1.
 async fn process_of_node_2(io: &Io, place: u16) -> Links {
-    let port = LinkPort::bind(io.clone(), at(place)).await.unwrap();
-    let links = Links::living(io.clone(), options(2), Arc::new(port), place.into());
-    links.set_peers(&[(NodeId(1), super::multiaddr(at(1)))]);
+    let port = LinkPort::bind(io.clone(), test_address(place)).await.unwrap();
+    let links = Links::start_with_boot_id(io.clone(), options(2), Arc::new(port), place.into());
+    links.set_peers(&[(NodeId(1), super::multiaddr(test_address(1)))]);
     links
 }
 
@@ -291,7 +292,7 @@ async fn frames_until_down(links: &Links) -> Vec<bytes::Bytes> {
 fn a_duplicate_node_id_is_refused_until_the_first_process_exits() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let judge = by_tcp(io.clone(), at(1), options(1)).await;
+        let judge = by_tcp(io.clone(), test_address(1), options(1)).await;
         let original = process_of_node_2(&io, 2).await;
         let LinkEvent::Up { peer, epoch } = judge.recv().await else { panic!() };
         judge.accept_peer(peer, epoch, vec!["taken".into()]);
@@ -301,7 +302,7 @@ fn a_duplicate_node_id_is_refused_until_the_first_process_exits() {
         drop(original);
         assert!(matches!(judge.recv().await, LinkEvent::Down { .. }));
         assert!(matches!(judge.recv().await, LinkEvent::Up { .. }));
-        assert_eq!(judge.address_of(peer), Some(super::multiaddr(at(3))));
+        assert_eq!(judge.address_of(peer), Some(super::multiaddr(test_address(3))));
     });
 }
 
@@ -309,11 +310,12 @@ fn a_duplicate_node_id_is_refused_until_the_first_process_exits() {
 fn restarted_node_is_not_reported_as_a_duplicate_while_its_old_connection_has_data() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let judge = by_tcp(io.clone(), at(1), options(1)).await;
+        let judge = by_tcp(io.clone(), test_address(1), options(1)).await;
         // The dead process's connection still delivers data, but its address no longer answers.
-        let port = LinkPort::bind(io.clone(), at(2)).await.unwrap();
-        let dead = Links::living(io.clone(), options(2), Arc::new(Deaf(port)), 2);
-        dead.set_peers(&[(NodeId(1), super::multiaddr(at(1)))]);
+        let port = LinkPort::bind(io.clone(), test_address(2)).await.unwrap();
+        let dead =
+            Links::start_with_boot_id(io.clone(), options(2), Arc::new(DialOnlyTransport(port)), 2);
+        dead.set_peers(&[(NodeId(1), super::multiaddr(test_address(1)))]);
         let LinkEvent::Up { peer, epoch } = judge.recv().await else { panic!() };
         judge.accept_peer(peer, epoch, vec!["taken".into()]);
         let successor = process_of_node_2(&io, 3).await;
@@ -325,19 +327,19 @@ fn restarted_node_is_not_reported_as_a_duplicate_while_its_old_connection_has_da
 }
 
 /// A transport that dials but never accepts.
-struct Deaf(LinkPort);
+struct DialOnlyTransport(LinkPort);
 
-impl Wires for Deaf {
-    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<Wire, NoWire>> {
+impl Transport for DialOnlyTransport {
+    fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<PeerStream, DialError>> {
         self.0.connect(address)
     }
 
-    fn accept(&self) -> Fut<'_, Result<(Arriving, Option<IpAddr>), String>> {
+    fn accept(&self) -> Fut<'_, Result<(PendingHandshake, Option<IpAddr>), String>> {
         Box::pin(std::future::pending())
     }
 
-    fn listens(&self) -> SocketAddr {
-        at(9)
+    fn listen_addr(&self) -> SocketAddr {
+        test_address(9)
     }
 }
 
@@ -345,15 +347,15 @@ impl Wires for Deaf {
 fn node_at_its_known_address_is_preferred_to_a_duplicate_that_connects_first() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let judge = by_tcp(io.clone(), at(1), options(1)).await;
+        let judge = by_tcp(io.clone(), test_address(1), options(1)).await;
         // Node 1 knows the address of node 2, but has not dialed it yet.
-        judge.shared.lock().set_members(&[(NodeId(2), super::multiaddr(at(2)))]);
-        let original = by_tcp(io.clone(), at(2), options(2)).await;
+        judge.shared.lock().set_members(&[(NodeId(2), super::multiaddr(test_address(2)))]);
+        let original = by_tcp(io.clone(), test_address(2), options(2)).await;
         let _copy = process_of_node_2(&io, 3).await;
         assert_eq!(io.timeout(Duration::from_secs(1), judge.recv()).await, None);
-        original.set_peers(&[(NodeId(1), super::multiaddr(at(1)))]);
+        original.set_peers(&[(NodeId(1), super::multiaddr(test_address(1)))]);
         assert!(matches!(judge.recv().await, LinkEvent::Up { .. }));
-        assert_eq!(judge.address_of(NodeId(2)), Some(super::multiaddr(at(2))));
+        assert_eq!(judge.address_of(NodeId(2)), Some(super::multiaddr(test_address(2))));
     });
 }
 
@@ -361,9 +363,9 @@ fn node_at_its_known_address_is_preferred_to_a_duplicate_that_connects_first() {
 fn unresponsive_old_address_of_a_moved_node_is_probed_only_on_its_first_connection() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let judge = by_tcp(io.clone(), at(1), options(1)).await;
-        judge.shared.lock().set_members(&[(NodeId(2), super::multiaddr(at(2)))]);
-        let _silent = LinkPort::bind(io.clone(), at(2)).await.unwrap();
+        let judge = by_tcp(io.clone(), test_address(1), options(1)).await;
+        judge.shared.lock().set_members(&[(NodeId(2), super::multiaddr(test_address(2)))]);
+        let _silent = LinkPort::bind(io.clone(), test_address(2)).await.unwrap();
         let second = Duration::from_secs(1);
         let moved = process_of_node_2(&io, 3).await;
         assert_eq!(io.timeout(second, judge.recv()).await, None);
@@ -380,11 +382,16 @@ fn unassigned_node_learns_its_expected_node_id_from_a_member_that_dials_it() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
-        let (empty, _member) =
-            (by_tcp(io.clone(), at(1), unassigned).await, process_of_node_2(&io, 2).await);
-        let expected =
-            Call::ForMember { cluster: 7, node: Some(NodeId(1)), from: super::multiaddr(at(2)) };
-        assert_eq!(empty.call(|_| true).await, expected);
+        let (empty, _member) = (
+            by_tcp(io.clone(), test_address(1), unassigned).await,
+            process_of_node_2(&io, 2).await,
+        );
+        let expected = ForeignDial::ForMember {
+            cluster: 7,
+            node: Some(NodeId(1)),
+            from: super::multiaddr(test_address(2)),
+        };
+        assert_eq!(empty.wait_foreign_dial(|_| true).await, expected);
     });
 }
 
@@ -393,11 +400,15 @@ fn unassigned_node_dialed_as_a_seed_learns_the_cluster_id_but_no_node_id() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
-        let empty = by_tcp(io.clone(), at(1), unassigned).await;
-        let seeded = LinkOptions { seeds: vec![super::multiaddr(at(1))], ..options(2) };
-        let _member = by_tcp(io.clone(), at(2), seeded).await;
-        let expected = Call::ForMember { cluster: 7, node: None, from: super::multiaddr(at(2)) };
-        assert_eq!(empty.call(|_| true).await, expected);
+        let empty = by_tcp(io.clone(), test_address(1), unassigned).await;
+        let seeded = LinkOptions { seeds: vec![super::multiaddr(test_address(1))], ..options(2) };
+        let _member = by_tcp(io.clone(), test_address(2), seeded).await;
+        let expected = ForeignDial::ForMember {
+            cluster: 7,
+            node: None,
+            from: super::multiaddr(test_address(2)),
+        };
+        assert_eq!(empty.wait_foreign_dial(|_| true).await, expected);
     });
 }
 

@@ -10,15 +10,15 @@ pub(super) const LINE_BYTES: usize = 18;
 /// one. Divisions by 100 and 10 are multiplications by rounded reciprocals, which are exact in these ranges.
 #[inline]
 pub(super) fn write_line(value: u64, place: &mut [u8; LINE_BYTES]) -> Option<usize> {
-    let (high, low) = (value / EIGHT_DIGITS, value % EIGHT_DIGITS);
+    let (high, low) = (value / EIGHT_DIGIT_LIMIT, value % EIGHT_DIGIT_LIMIT);
     let len = if high == 0 {
-        let (digits, len) = significant(eight_digits(low));
+        let (digits, len) = significant_digits(eight_digits(low));
         *place.first_chunk_mut()? = digits;
         len
-    } else if high < EIGHT_DIGITS {
-        let (digits, len) = significant(eight_digits(high));
+    } else if high < EIGHT_DIGIT_LIMIT {
+        let (digits, len) = significant_digits(eight_digits(high));
         *place.first_chunk_mut()? = digits;
-        *place.get_mut(len..)?.first_chunk_mut()? = text(eight_digits(low)).to_le_bytes();
+        *place.get_mut(len..)?.first_chunk_mut()? = to_ascii(eight_digits(low)).to_le_bytes();
         len + 8
     } else {
         return None;
@@ -28,13 +28,13 @@ pub(super) fn write_line(value: u64, place: &mut [u8; LINE_BYTES]) -> Option<usi
 }
 
 /// The smallest nine-digit number.
-const EIGHT_DIGITS: u64 = 100_000_000;
+const EIGHT_DIGIT_LIMIT: u64 = 100_000_000;
 
 /// Returns the eight digits of `value`, the most significant in the lowest byte. The arithmetic cannot overflow for
 /// `value < 10^8`; wrapping operations only avoid overflow checks, which would cost more than the conversion.
 #[inline]
 fn eight_digits(value: u64) -> u64 {
-    debug_assert!(value < EIGHT_DIGITS, "{value}");
+    debug_assert!(value < EIGHT_DIGIT_LIMIT, "{value}");
     let (high, low) = (value / 10_000, value % 10_000);
     let fours = high | low << 32;
     let hundreds = (fours.wrapping_mul(10_486) >> 20) & 0x0000_007F_0000_007F;
@@ -45,14 +45,14 @@ fn eight_digits(value: u64) -> u64 {
 
 /// Returns the digits as ASCII without leading zeros, and their count, which is at least one.
 #[inline]
-fn significant(eight: u64) -> ([u8; 8], usize) {
+fn significant_digits(eight: u64) -> ([u8; 8], usize) {
     let zero_bits = (eight | 1 << 56).trailing_zeros() & 56;
     let zeros = usize::try_from(zero_bits / 8).unwrap_or(0);
-    ((text(eight) >> zero_bits).to_le_bytes(), 8 - zeros)
+    ((to_ascii(eight) >> zero_bits).to_le_bytes(), 8 - zeros)
 }
 
 #[inline]
-fn text(eight: u64) -> u64 {
+fn to_ascii(eight: u64) -> u64 {
     eight | 0x3030_3030_3030_3030
 }
 

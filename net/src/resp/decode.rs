@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use sierradb_protocol::Request;
 
 use crate::limits;
-use crate::resp::guard::{Bounds, Guard, ScanOutcome};
+use crate::resp::scanner::{RequestLimits, ScanOutcome, Scanner};
 use crate::resp::{ProtocolError, inline};
 
 /// A request above this size gets a buffer of its own, which is freed with it.
@@ -16,7 +16,7 @@ const LARGE_REQUEST_BYTES: usize = 1 << 20;
 
 /// Whether the client may send requests of full size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum AuthState {
     /// The client has authenticated, or no password is set.
     Granted,
     /// The client must authenticate first, and may send only small requests.
@@ -41,13 +41,13 @@ pub struct Decoder {
     taken: usize,
     /// The arguments of the last inline request.
     line: Bytes,
-    guard: Guard,
-    bounds: Bounds,
+    scanner: Scanner,
+    bounds: RequestLimits,
     failed: Option<ProtocolError>,
 }
 
 /// The result of scanning for the next request.
-enum Cut {
+enum ScannedRequest {
     None,
     /// An array request that starts at this offset in `frame`.
     Array(usize),
@@ -63,16 +63,16 @@ impl Decoder {
             frame: Bytes::new(),
             taken: 0,
             line: Bytes::new(),
-            guard: Guard::new(),
-            bounds: Bounds { max_request_bytes, is_before_auth: false },
+            scanner: Scanner::new(),
+            bounds: RequestLimits { max_request_bytes, is_before_auth: false },
             failed: None,
         }
     }
 
     /// Sets the authentication state, which selects the size limits for input that [`next`](Self::next) has not scanned
     /// yet. A request that authenticates must be executed before the following request is decoded.
-    pub fn set_access(&mut self, access: Access) {
-        self.bounds.is_before_auth = access == Access::BeforeAuth;
+    pub fn set_auth_state(&mut self, access: AuthState) {
+        self.bounds.is_before_auth = access == AuthState::BeforeAuth;
     }
 
     /// Appends received bytes to the input.
@@ -95,9 +95,9 @@ impl Decoder {
     ///
     /// Between requests, nothing is allocated if at least `room / 4` bytes are spare, because in-flight requests keep
     /// the current buffer allocated anyway. An empty buffer that is much larger than `room` is freed first.
-    pub fn input_with_room(&mut self, room: usize) -> &mut BytesMut {
-        self.give_back_above(room);
-        let least = if self.missing() > 0 { room } else { room / 4 };
+    pub fn reserve_input(&mut self, room: usize) -> &mut BytesMut {
+        self.release_excess(room);
+        let least = if self.missing_bytes() > 0 { room } else { room / 4 };
         if self.buffer.capacity() - self.buffer.len() < least {
             self.make_room(room);
         }
@@ -106,7 +106,7 @@ impl Decoder {
 
     /// Frees the buffer if it is empty and much larger than `room`. Call this before waiting for input, because the
     /// connection may stay idle for long.
-    pub fn give_back_above(&mut self, room: usize) {
+    pub fn release_excess(&mut self, room: usize) {
         if self.buffer.is_empty() && self.buffer.capacity() / 4 > room {
             self.buffer = BytesMut::new();
         }
@@ -118,7 +118,7 @@ impl Decoder {
             self.buffer = BytesMut::with_capacity(room);
         } else if self.buffer.len() > LARGE_REQUEST_BYTES {
             // Growing by doubling would leave as many bytes behind in freed buffers. Pages cost nothing until they are used.
-            self.buffer.reserve(self.missing() + room);
+            self.buffer.reserve(self.missing_bytes() + room);
         } else {
             self.buffer.reserve(room);
         }
@@ -127,19 +127,19 @@ impl Decoder {
     /// Discards all buffered input.
     pub fn clear(&mut self) {
         self.buffer = BytesMut::new();
-        self.forget_taken();
-        self.guard = Guard::new();
+        self.discard_consumed();
+        self.scanner = Scanner::new();
     }
 
     /// Returns the number of received bytes that have not yet been decoded into a request.
-    pub fn buffered(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.frame.len() - self.taken + self.buffer.len()
     }
 
     /// Returns a lower bound on the bytes still needed to complete the current request, or 0 if unknown. The result
     /// never exceeds the request size limit.
-    pub fn missing(&self) -> usize {
-        self.guard.missing(self.buffered())
+    pub fn missing_bytes(&self) -> usize {
+        self.scanner.missing_bytes(self.buffered_bytes())
     }
 
     /// Returns the next request, which is never empty, or `None` if it has not arrived completely.
@@ -147,15 +147,17 @@ impl Decoder {
     /// # Errors
     /// Fails if the input is not a valid request. The decoder cannot resynchronize, so later calls return the same
     /// error.
-    #[expect(clippy::should_implement_trait, reason = "no iterator: more may come after the end")]
+    #[expect(clippy::should_implement_trait, reason = "more requests can follow a `None`")]
     pub fn next(&mut self) -> Result<Option<Request<'_>>, ProtocolError> {
         if let Some(error) = self.failed {
             return Err(error);
         }
-        match self.cut() {
-            Ok(Cut::None) => Ok(None),
-            Ok(Cut::Array(start)) => Ok(Some(Request::at(&self.frame, start, self.guard.spans()))),
-            Ok(Cut::Inline) => Ok(Some(Request::new(&self.line, self.guard.spans()))),
+        match self.scan_request() {
+            Ok(ScannedRequest::None) => Ok(None),
+            Ok(ScannedRequest::Array(start)) => {
+                Ok(Some(Request::at(&self.frame, start, self.scanner.spans())))
+            }
+            Ok(ScannedRequest::Inline) => Ok(Some(Request::new(&self.line, self.scanner.spans()))),
             Err(error) => {
                 self.failed = Some(error);
                 self.clear();
@@ -164,20 +166,20 @@ impl Decoder {
         }
     }
 
-    /// Finds the next request, and stores the byte ranges of its arguments in the scanner `self.guard`.
-    fn cut(&mut self) -> Result<Cut, ProtocolError> {
+    /// Finds the next request, and stores the byte ranges of its arguments in the scanner.
+    fn scan_request(&mut self) -> Result<ScannedRequest, ProtocolError> {
         loop {
             let is_framed = self.taken < self.frame.len();
             let bytes = match self.frame.get(self.taken..) {
                 Some(rest) if is_framed => rest,
                 _ => &self.buffer,
             };
-            let found = self.guard.advance(bytes, &self.bounds)?;
+            let found = self.scanner.advance(bytes, &self.bounds)?;
             let len = match found {
-                ScanOutcome::Incomplete if is_framed && self.unframe() => continue,
+                ScanOutcome::Incomplete if is_framed && self.rebuffer_partial() => continue,
                 ScanOutcome::Incomplete => {
-                    self.forget_taken();
-                    return Ok(Cut::None);
+                    self.discard_consumed();
+                    return Ok(ScannedRequest::None);
                 }
                 ScanOutcome::Array { len } | ScanOutcome::Inline { len, .. } => len,
             };
@@ -190,19 +192,19 @@ impl Decoder {
             let cut = match found {
                 ScanOutcome::Inline { text_end, .. } => {
                     self.take_line(start, text_end)?;
-                    Cut::Inline
+                    ScannedRequest::Inline
                 }
-                ScanOutcome::Array { .. } | ScanOutcome::Incomplete => Cut::Array(start),
+                ScanOutcome::Array { .. } | ScanOutcome::Incomplete => ScannedRequest::Array(start),
             };
-            self.guard.rewind();
-            if !self.guard.spans().is_empty() {
+            self.scanner.reset();
+            if !self.scanner.spans().is_empty() {
                 return Ok(cut);
             }
         }
     }
 
     /// Splits a complete request of `len` bytes, and any trailing input, off the buffer. Trailing input longer than
-    /// `MOVED_REQUEST_BYTES` is left in the buffer, so that a long partial request does not have to be copied back.
+    /// `REQUEST_COPY_MAX_BYTES` is left in the buffer, so that a long partial request does not have to be copied back.
     fn take_from_buffer(&mut self, len: usize) -> Bytes {
         let received = self.buffer.len();
         if len > LARGE_REQUEST_BYTES && received - len <= len {
@@ -210,8 +212,8 @@ impl Decoder {
             self.buffer = BytesMut::from(self.buffer.as_ref());
             return request;
         }
-        let is_full = self.buffer.capacity() - received < limits::WORTH_FILLING_BYTES;
-        let bytes = if received - len > limits::MOVED_REQUEST_BYTES {
+        let is_full = self.buffer.capacity() - received < limits::INPUT_SPARE_MIN_BYTES;
+        let bytes = if received - len > limits::REQUEST_COPY_MAX_BYTES {
             self.buffer.split_to(len)
         } else if is_full && received <= limits::SMALL_READ_BYTES {
             std::mem::take(&mut self.buffer)
@@ -222,7 +224,7 @@ impl Decoder {
     }
 
     /// Moves a partial request from `frame` back to the front of `buffer`. Returns true if `buffer` held more input.
-    fn unframe(&mut self) -> bool {
+    fn rebuffer_partial(&mut self) -> bool {
         let mut beginning = std::mem::take(&mut self.frame);
         beginning.advance(std::mem::take(&mut self.taken));
         let behind = std::mem::take(&mut self.buffer);
@@ -236,7 +238,7 @@ impl Decoder {
     }
 
     /// Releases the bytes of consumed requests.
-    fn forget_taken(&mut self) {
+    fn discard_consumed(&mut self) {
         self.frame = Bytes::new();
         self.taken = 0;
         self.line = Bytes::new();
@@ -244,9 +246,9 @@ impl Decoder {
 
     fn take_line(&mut self, start: usize, text_end: usize) -> Result<(), ProtocolError> {
         let line = self.frame.get(start..start + text_end).unwrap_or_default();
-        self.line = inline::split(line, self.guard.spans_mut())?;
+        self.line = inline::split_arguments(line, self.scanner.spans_mut())?;
         if self.bounds.is_before_auth {
-            let spans = self.guard.spans();
+            let spans = self.scanner.spans();
             if spans.len() > limits::BEFORE_AUTH_MAX_ARGS {
                 return Err(ProtocolError::CountBeforeAuth);
             }

@@ -10,7 +10,7 @@ use sierradb_protocol::reply::EventFields;
 use sierradb_protocol::{ErrorCode, FieldList, Sink};
 use uuid::Uuid;
 
-use self::event::KeyLine;
+use self::event::EncodedKey;
 use crate::resp::decimal;
 
 /// The RESP protocol variant in which a connection's replies are encoded.
@@ -49,7 +49,7 @@ pub struct Encoder<'a> {
     staged: [u8; STAGE_BYTES],
     staged_len: usize,
     /// The cached encoding of the previous event's partition key.
-    last_key: KeyLine,
+    last_key: EncodedKey,
 }
 
 /// The size of the encoder's staging buffer. It fits several append replies, or most of an event without its payload.
@@ -62,17 +62,24 @@ impl<'a> Encoder<'a> {
     /// Creates an encoder that appends to `out`.
     #[inline]
     pub fn new(out: &'a mut BytesMut, dialect: Dialect) -> Self {
-        Self::with_room(out, dialect, 0)
+        Self::with_capacity(out, dialect, 0)
     }
 
     /// Like `new`, but reserves `room` bytes on the first write if `out` has no capacity.
     #[inline]
-    pub fn with_room(out: &'a mut BytesMut, dialect: Dialect, room: usize) -> Self {
-        Self { out, dialect, room, staged: [0; STAGE_BYTES], staged_len: 0, last_key: KeyLine::NIL }
+    pub fn with_capacity(out: &'a mut BytesMut, dialect: Dialect, room: usize) -> Self {
+        Self {
+            out,
+            dialect,
+            room,
+            staged: [0; STAGE_BYTES],
+            staged_len: 0,
+            last_key: EncodedKey::NIL,
+        }
     }
 
     /// Appends a value that is already encoded in this dialect. If the buffer is empty, the value is not copied.
-    pub fn encoded(&mut self, value: BytesMut) {
+    pub fn put_encoded(&mut self, value: BytesMut) {
         if self.total_len() == 0 {
             *self.out = value;
         } else {
@@ -83,8 +90,8 @@ impl<'a> Encoder<'a> {
     }
 
     /// Reserves the first `room` bytes of the buffer for a header, such as an item count, that is known only after the
-    /// body has been encoded. [`Encoder::put_head`] writes the header.
-    pub fn reserve_head(&mut self, room: usize) {
+    /// body has been encoded. [`Encoder::put_header`] writes the header.
+    pub fn reserve_header(&mut self, room: usize) {
         debug_assert_eq!(self.total_len(), 0, "the head comes first");
         // The header's placeholder bytes need no initialization. Reserve them in the staging buffer instead of in
         // `out`, to postpone the first heap allocation.
@@ -92,12 +99,12 @@ impl<'a> Encoder<'a> {
     }
 
     /// Writes a header, which `write` encodes, directly before the already encoded body. `room` is the size that was
-    /// passed to [`Encoder::reserve_head`], and any unused part of it is dropped.
+    /// passed to [`Encoder::reserve_header`], and any unused part of it is dropped.
     ///
     /// # Panics
     ///
-    /// Panics if the header is longer than `room` or than 1 KiB, or if `reserve_head` was not called.
-    pub fn put_head(&mut self, room: usize, write: impl FnOnce(&mut Self)) {
+    /// Panics if the header is longer than `room` or than 1 KiB, or if `reserve_header` was not called.
+    pub fn put_header(&mut self, room: usize, write: impl FnOnce(&mut Self)) {
         self.flush();
         let len = self.out.len();
         write(self);
@@ -129,11 +136,11 @@ impl<'a> Encoder<'a> {
             place.copy_from_slice(bytes);
             self.staged_len = end;
         } else {
-            self.put_past_stage(bytes);
+            self.put_slow(bytes);
         }
     }
 
-    fn put_past_stage(&mut self, bytes: &[u8]) {
+    fn put_slow(&mut self, bytes: &[u8]) {
         self.flush();
         if let Some(place) = self.staged.get_mut(..bytes.len()) {
             place.copy_from_slice(bytes);
@@ -161,39 +168,39 @@ impl<'a> Encoder<'a> {
 
     /// Writes the type byte `kind`, `text` and CRLF. Uses a fast path if they fit in the staging buffer.
     #[inline(always)]
-    fn line(&mut self, kind: u8, text: &[u8]) {
+    fn put_line(&mut self, kind: u8, text: &[u8]) {
         let end = self.staged_len + text.len() + 3;
         if let Some([first, middle @ .., cr, lf]) = self.staged.get_mut(self.staged_len..end) {
             (*first, *cr, *lf) = (kind, b'\r', b'\n');
             middle.copy_from_slice(text);
             self.staged_len = end;
         } else {
-            self.line_past_stage(kind, text);
+            self.put_line_slow(kind, text);
         }
     }
 
     #[cold]
-    fn line_past_stage(&mut self, kind: u8, text: &[u8]) {
+    fn put_line_slow(&mut self, kind: u8, text: &[u8]) {
         self.put(&[kind]);
         self.put(text);
-        self.line_end();
+        self.put_crlf();
     }
 
     /// Writes the type byte `kind`, `value` and CRLF. Values below 100 have a fast path, because they are common and
     /// often compile-time constants.
     #[inline]
-    fn number_line(&mut self, kind: u8, value: u64) {
+    fn put_number(&mut self, kind: u8, value: u64) {
         match u8::try_from(value) {
-            Ok(one) if one < 10 => self.line(kind, &[b'0' + one]),
-            Ok(two) if two < 100 => self.line(kind, &[b'0' + two / 10, b'0' + two % 10]),
-            _ => self.long_number_line(kind, value),
+            Ok(one) if one < 10 => self.put_line(kind, &[b'0' + one]),
+            Ok(two) if two < 100 => self.put_line(kind, &[b'0' + two / 10, b'0' + two % 10]),
+            _ => self.put_long_number(kind, value),
         }
     }
 
     /// Writes the type byte `kind`, `value` and CRLF. If the staging buffer has room for 16 digits, the number is
     /// formatted in place, without a function call or loop. That may leave garbage after the CRLF, which the next value
     /// overwrites.
-    fn long_number_line(&mut self, kind: u8, value: u64) {
+    fn put_long_number(&mut self, kind: u8, value: u64) {
         if let Some(rest) = self.staged.get_mut(self.staged_len..)
             && let Some((first, rest)) = rest.split_first_mut()
             && let Some(place) = rest.first_chunk_mut()
@@ -202,17 +209,17 @@ impl<'a> Encoder<'a> {
             *first = kind;
             self.staged_len += 1 + len;
         } else {
-            self.line(kind, itoa::Buffer::new().format(value).as_bytes());
+            self.put_line(kind, itoa::Buffer::new().format(value).as_bytes());
         }
     }
 
     #[inline]
-    fn line_end(&mut self) {
+    fn put_crlf(&mut self) {
         self.put(b"\r\n");
     }
 
     /// Writes `text` with control characters replaced by spaces.
-    fn cleaned(&mut self, text: &str) {
+    fn put_sanitized(&mut self, text: &str) {
         if !text.bytes().any(is_control) {
             self.put(text.as_bytes());
             return;
@@ -226,17 +233,17 @@ fn is_control(byte: u8) -> bool {
     byte < 0x20 || byte == 0x7F
 }
 
-fn count(len: usize) -> u64 {
+fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
 /// Formats `id` into `line` as a RESP simple string, in lower case with hyphens. Formatting into a temporary array and
 /// copying that would cause a store-forwarding stall, because the digits are stored two bytes at a time.
 #[inline]
-fn uuid_line(id: Uuid, line: &mut [u8; UUID_LINE.len()]) {
-    const PLACES: [usize; 16] = [1, 3, 5, 7, 10, 12, 15, 17, 20, 22, 25, 27, 29, 31, 33, 35];
+fn format_uuid_line(id: Uuid, line: &mut [u8; UUID_LINE.len()]) {
+    const HEX_OFFSETS: [usize; 16] = [1, 3, 5, 7, 10, 12, 15, 17, 20, 22, 25, 27, 29, 31, 33, 35];
     *line = UUID_LINE;
-    for (byte, at) in id.as_bytes().iter().zip(&PLACES) {
+    for (byte, at) in id.as_bytes().iter().zip(&HEX_OFFSETS) {
         if let Some(place) = line.get_mut(*at..).and_then(<[u8]>::first_chunk_mut) {
             *place = HEX.get(usize::from(*byte)).copied().unwrap_or_default();
         }
@@ -244,9 +251,9 @@ fn uuid_line(id: Uuid, line: &mut [u8; UUID_LINE.len()]) {
 }
 
 /// The two hex digits of each byte value.
-static HEX: [[u8; 2]; 256] = hex();
+static HEX: [[u8; 2]; 256] = hex_table();
 
-const fn hex() -> [[u8; 2]; 256] {
+const fn hex_table() -> [[u8; 2]; 256] {
     let mut pairs = [[0; 2]; 256];
     let mut rest = pairs.as_mut_slice();
     let mut byte = 0_u8;
@@ -281,47 +288,47 @@ impl Sink for Encoder<'_> {
     #[inline]
     fn map(&mut self, entries: usize) {
         if self.is_resp3() {
-            self.number_line(b'%', count(entries));
+            self.put_number(b'%', to_u64(entries));
         } else {
-            self.number_line(b'*', count(entries).saturating_mul(2));
+            self.put_number(b'*', to_u64(entries).saturating_mul(2));
         }
     }
 
     fn array(&mut self, len: usize) {
-        self.number_line(b'*', count(len));
+        self.put_number(b'*', to_u64(len));
     }
 
     fn push(&mut self, len: usize) {
         let kind = if self.dialect == Dialect::Resp2 { b'*' } else { b'>' };
-        self.number_line(kind, count(len));
+        self.put_number(kind, to_u64(len));
     }
 
     fn simple(&mut self, text: &str) {
         self.put(b"+");
-        self.cleaned(text);
-        self.line_end();
+        self.put_sanitized(text);
+        self.put_crlf();
     }
 
     #[inline]
     fn word(&mut self, word: &str) {
         debug_assert!(!word.bytes().any(is_control), "{word:?} is no word");
-        self.line(b'+', word.as_bytes());
+        self.put_line(b'+', word.as_bytes());
     }
 
     fn bulk(&mut self, bytes: &[u8]) {
-        self.number_line(b'$', count(bytes.len()));
+        self.put_number(b'$', to_u64(bytes.len()));
         self.put(bytes);
-        self.line_end();
+        self.put_crlf();
     }
 
     #[inline]
     fn integer(&mut self, value: u64) {
         assert!(i64::try_from(value).is_ok(), "{value} is beyond what a reply can carry");
-        self.number_line(b':', value);
+        self.put_number(b':', value);
     }
 
     fn integer_i64(&mut self, value: i64) {
-        self.line(b':', itoa::Buffer::new().format(value).as_bytes());
+        self.put_line(b':', itoa::Buffer::new().format(value).as_bytes());
     }
 
     fn boolean(&mut self, value: bool) {
@@ -343,7 +350,7 @@ impl Sink for Encoder<'_> {
             self.flush();
         }
         let line = self.staged.get_mut(self.staged_len..).and_then(<[u8]>::first_chunk_mut);
-        uuid_line(id, line.expect("room was just made"));
+        format_uuid_line(id, line.expect("room was just made"));
         self.staged_len += UUID_LINE.len();
     }
 
@@ -362,8 +369,8 @@ impl Sink for Encoder<'_> {
         self.put(b"-");
         self.put(code.as_bytes());
         self.put(b" ");
-        self.cleaned(text);
-        self.line_end();
+        self.put_sanitized(text);
+        self.put_crlf();
     }
 }
 

@@ -15,7 +15,7 @@ use crate::resp::ProtocolError;
 /// # Errors
 /// Fails with [`ProtocolError::Quotes`] if a quote is not closed or is directly followed by more text, and with
 /// [`ProtocolError::Http`] if the line looks like part of an HTTP request.
-pub(super) fn split(line: &[u8], spans: &mut Vec<Span>) -> Result<Bytes, ProtocolError> {
+pub(super) fn split_arguments(line: &[u8], spans: &mut Vec<Span>) -> Result<Bytes, ProtocolError> {
     let mut words = Vec::new();
     let mut rest = line;
     loop {
@@ -51,8 +51,8 @@ fn is_space(byte: u8) -> bool {
 fn take_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
     while let Some((byte, tail)) = rest.split_first() {
         match byte {
-            b'"' => return end_of_word(take_double_quoted(tail, word)?),
-            b'\'' => return end_of_word(take_single_quoted(tail, word)?),
+            b'"' => return check_word_end(take_double_quoted(tail, word)?),
+            b'\'' => return check_word_end(take_single_quoted(tail, word)?),
             space if is_space(*space) => break,
             other => word.push(*other),
         }
@@ -61,7 +61,7 @@ fn take_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Pro
     Ok(rest)
 }
 
-fn end_of_word(rest: &[u8]) -> Result<&[u8], ProtocolError> {
+fn check_word_end(rest: &[u8]) -> Result<&[u8], ProtocolError> {
     match rest.first() {
         Some(byte) if !is_space(*byte) => Err(ProtocolError::Quotes),
         _ => Ok(rest),
@@ -76,7 +76,8 @@ fn take_double_quoted<'a>(
         rest = match rest {
             [b'"', tail @ ..] => return Ok(tail),
             [b'\\', b'x', high, low, tail @ ..]
-                if let (Some(high), Some(low)) = (hex(*high), hex(*low)) =>
+                if let (Some(high), Some(low)) =
+                    (parse_hex_digit(*high), parse_hex_digit(*low)) =>
             {
                 word.push(high << 4 | low);
                 tail
@@ -125,7 +126,7 @@ fn unescape(byte: u8) -> u8 {
     }
 }
 
-fn hex(digit: u8) -> Option<u8> {
+fn parse_hex_digit(digit: u8) -> Option<u8> {
     char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok())
 }
 
@@ -140,7 +141,7 @@ mod tests {
 
     fn split_apart(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
         let mut spans = Vec::new();
-        let words = split(line, &mut spans)?;
+        let words = split_arguments(line, &mut spans)?;
         Ok(spans.iter().map(|span| words[span.start..span.end].to_vec()).collect())
     }
 

@@ -1,6 +1,6 @@
 //! The Redis serialization protocol, RESP2 and RESP3.
 //!
-//! [`Decoder`] splits a client's bytes into requests: [`guard`] finds the bounds of a request and its arguments, and
+//! [`Decoder`] splits a client's bytes into requests: [`scanner`] finds the bounds of a request and its arguments, and
 //! [`inline`](mod@inline) parses requests typed as a line of text. [`Encoder`] writes replies in the [`Dialect`] of the connection.
 //!
 //! # Invariants
@@ -12,9 +12,9 @@ mod decimal;
 mod decode;
 mod encode;
 mod error;
-mod guard;
 mod inline;
+mod scanner;
 
-pub use decode::{Access, Decoder};
+pub use decode::{AuthState, Decoder};
 pub use encode::{Dialect, Encoder};
 pub use error::ProtocolError;

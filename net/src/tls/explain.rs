@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-use super::usage::Forbidden;
-use super::validity::utc;
+use super::usage::UsageError;
+use super::validity::format_utc;
 
 pub(super) const SUPPORTED_KEYS: &str = "Supported keys are ECDSA P-256 and P-384, Ed25519, and RSA with 2048 to 4096 \
      bits; P-521, Ed448, signatures with SHA-1, and ECDSA signatures with SHA-512 are not supported.";
@@ -15,7 +15,7 @@ const UNTRUSTED: &str =
     "the CA file (--cacert, cluster.join_ca_file, tls.client_ca_file, or AWS_CA_BUNDLE for S3)";
 
 /// Returns advice for error messages: an `openssl` command that creates a supported key and certificate for `host`.
-pub(super) fn how_to_make(host: &str) -> String {
+pub(super) fn openssl_hint(host: &str) -> String {
     let names = match host.parse::<IpAddr>() {
         Ok(_) => format!("IP:{host}"),
         Err(_) if host == "localhost" => "DNS:localhost,IP:127.0.0.1".to_owned(),
@@ -29,7 +29,7 @@ pub(super) fn how_to_make(host: &str) -> String {
 }
 
 /// Replaces the message of a common rustls error with an explanation, and keeps the error kind.
-pub(super) fn explained(error: io::Error) -> io::Error {
+pub(super) fn with_explanation(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()).and_then(explain) {
         Some(text) => io::Error::new(error.kind(), text),
         None => error,
@@ -66,11 +66,11 @@ fn explain(error: &Error) -> Option<String> {
 fn explain_certificate(error: &CertificateError) -> Option<String> {
     Some(match error {
         CertificateError::ExpiredContext { not_after, .. } => {
-            format!("its certificate expired at {}; renew it", utc(not_after.as_secs()))
+            format!("its certificate expired at {}; renew it", format_utc(not_after.as_secs()))
         }
         CertificateError::NotValidYetContext { not_before, .. } => format!(
             "its certificate is not valid before {}; check the clocks of both machines",
-            utc(not_before.as_secs())
+            format_utc(not_before.as_secs())
         ),
         CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(
             "its certificate is not signed by a CA in {UNTRUSTED}. Add the CA that signed it, with any intermediate CA, or \
@@ -87,20 +87,20 @@ fn explain_certificate(error: &CertificateError) -> Option<String> {
             };
             format!(
                 "its certificate is not for {host}: it {names}. Connect using a name in the certificate, or replace it. {}",
-                how_to_make(&host)
+                openssl_hint(&host)
             )
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
             "its certificate or its CA uses an unsupported algorithm. {SUPPORTED_KEYS} {}",
-            how_to_make("localhost")
+            openssl_hint("localhost")
         ),
         CertificateError::InvalidPurposeContext { required, .. } => {
             format!(
                 "the extendedKeyUsage of its certificate does not allow {required}; issue one that does"
             )
         }
-        CertificateError::Other(other) if other.0.is::<Forbidden>() => other.0.to_string(),
+        CertificateError::Other(other) if other.0.is::<UsageError>() => other.0.to_string(),
         CertificateError::Other(other) => match other.0.downcast_ref::<webpki::Error>()? {
             webpki::Error::CaUsedAsEndEntity => format!(
                 "its certificate is marked as a CA, and is not itself in {UNTRUSTED}. Add it there, or issue it with \

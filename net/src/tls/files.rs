@@ -21,14 +21,14 @@ pub struct TlsFiles {
 
 /// A snapshot of the PEM files' contents. It does not implement `Debug`, because it holds a private key.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Pems {
-    pub(super) certificate: Option<Pem>,
-    pub(super) key: Option<Pem>,
-    pub(super) authorities: Option<Pem>,
+pub struct PemFiles {
+    pub(super) certificate: Option<PemFile>,
+    pub(super) key: Option<PemFile>,
+    pub(super) authorities: Option<PemFile>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Pem {
+pub(super) struct PemFile {
     pub(super) path: PathBuf,
     pub(super) text: Bytes,
 }
@@ -60,8 +60,8 @@ impl TlsFiles {
     ///
     /// # Errors
     /// Fails if a file is unreadable ([`TlsError::Disk`]) or too large ([`TlsError::TooLarge`]).
-    pub async fn read(&self, io: &Io) -> Result<Pems, TlsError> {
-        Ok(Pems {
+    pub async fn read(&self, io: &Io) -> Result<PemFiles, TlsError> {
+        Ok(PemFiles {
             certificate: read(io, self.certificate.as_deref()).await?,
             key: read(io, self.key.as_deref()).await?,
             authorities: read(io, self.authorities.as_deref()).await?,
@@ -69,12 +69,12 @@ impl TlsFiles {
     }
 }
 
-async fn read(io: &Io, path: Option<&Path>) -> Result<Option<Pem>, TlsError> {
+async fn read(io: &Io, path: Option<&Path>) -> Result<Option<PemFile>, TlsError> {
     let Some(path) = path else { return Ok(None) };
     let file = io.disk().open(path, OpenOptions::READ).await?;
     let len = usize::try_from(file.len().await?).ok().filter(|len| *len <= MAX_FILE_BYTES);
     let len = len.ok_or_else(|| TlsError::TooLarge { path: path.to_owned() })?;
     let (text, read) = file.read_at(BytesMut::zeroed(len), 0).await;
     read?;
-    Ok(Some(Pem { path: path.to_owned(), text: text.freeze() }))
+    Ok(Some(PemFile { path: path.to_owned(), text: text.freeze() }))
 }

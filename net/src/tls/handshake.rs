@@ -9,12 +9,12 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ServerConfig};
 use sierradb_io::Stream;
 
-use super::explain::explained;
-use super::files::{Pems, TlsError};
+use super::explain::with_explanation;
+use super::files::{PemFiles, TlsError};
 use super::identity::Identity;
 use super::pem::CERTIFICATE;
-use super::stream::Encrypted;
-use super::trust::{ClientTrust, Trust};
+use super::stream::EncryptedStream;
+use super::trust::{ClientVerifier, TrustStore};
 use super::validity::Validity;
 
 /// Maximum ciphertext to buffer for a client that does not read. It is limited to one TLS record, because the shared
@@ -35,12 +35,12 @@ impl TlsAcceptor {
     /// # Errors
     /// Fails with a [`TlsError`] if a required file is missing or unusable.
     #[expect(clippy::missing_panics_doc, reason = "the provider is fixed")]
-    pub fn new(pems: &Pems) -> Result<Self, TlsError> {
+    pub fn new(pems: &PemFiles) -> Result<Self, TlsError> {
         let (provider, mut warnings) = (provider(), Vec::new());
         let own = Identity::load(pems, &provider, &mut warnings)?;
         let own = own.ok_or(TlsError::Missing { wanted: CERTIFICATE })?;
         let verifier = match &pems.authorities {
-            Some(file) => Arc::new(ClientTrust::load(file, &provider, &mut warnings)?),
+            Some(file) => Arc::new(ClientVerifier::load(file, &provider, &mut warnings)?),
             None => WebPkiClientVerifier::no_client_auth(),
         };
         let config = ServerConfig::builder_with_provider(provider)
@@ -67,8 +67,8 @@ impl TlsAcceptor {
     /// Fails if the socket fails or rustls rejects the client.
     pub async fn accept(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         let limit = |tls: &mut rustls::ServerConnection| tls.set_buffer_limit(Some(UNSENT_BYTES));
-        let stream = self.acceptor.accept_with(stream, limit).await.map_err(explained)?;
-        Ok(Box::new(Encrypted(stream.into())))
+        let stream = self.acceptor.accept_with(stream, limit).await.map_err(with_explanation)?;
+        Ok(Box::new(EncryptedStream(stream.into())))
     }
 }
 
@@ -86,11 +86,11 @@ impl TlsConnector {
     /// # Errors
     /// Fails with a [`TlsError`] if a required file is missing or unusable.
     #[expect(clippy::missing_panics_doc, reason = "the provider is fixed")]
-    pub fn new(pems: &Pems) -> Result<Self, TlsError> {
+    pub fn new(pems: &PemFiles) -> Result<Self, TlsError> {
         let (provider, mut warnings) = (provider(), Vec::new());
         let own = Identity::load(pems, &provider, &mut warnings)?;
         let file = pems.authorities.as_ref().ok_or(TlsError::Missing { wanted: "CA" })?;
-        let trust = Trust::load(file, &provider, &mut warnings)?;
+        let trust = TrustStore::load(file, &provider, &mut warnings)?;
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring has ciphers for both versions")
@@ -114,9 +114,11 @@ impl TlsConnector {
     ) -> io::Result<Box<dyn Stream>> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        match (self.connector.connect(name, stream).await.map_err(explained), self.warnings.first())
-        {
-            (Ok(stream), _) => Ok(Box::new(Encrypted(stream.into()))),
+        match (
+            self.connector.connect(name, stream).await.map_err(with_explanation),
+            self.warnings.first(),
+        ) {
+            (Ok(stream), _) => Ok(Box::new(EncryptedStream(stream.into()))),
             (Err(error), Some(warning)) if error.kind() == io::ErrorKind::InvalidData => {
                 Err(io::Error::new(error.kind(), format!("{error}. Also, {warning}")))
             }

@@ -6,8 +6,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 
-use super::explain::{SUPPORTED_KEYS, how_to_make};
-use super::files::{Pem, Pems, TlsError};
+use super::explain::{SUPPORTED_KEYS, openssl_hint};
+use super::files::{PemFile, PemFiles, TlsError};
 use super::pem::{CERTIFICATE, KEY};
 use super::validity::Validity;
 use super::x509::Certificate;
@@ -23,7 +23,7 @@ impl Identity {
     /// Loads the certificate chain and key, whose PEM blocks may be in any order. Returns `None` if neither a
     /// certificate file nor a key file is configured.
     pub(super) fn load(
-        pems: &Pems,
+        pems: &PemFiles,
         provider: &CryptoProvider,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Self>, TlsError> {
@@ -60,29 +60,29 @@ impl Identity {
 }
 
 fn parse_all<'a>(
-    file: &Pem,
+    file: &PemFile,
     encoded: &'a [CertificateDer<'_>],
 ) -> Result<Vec<Certificate<'a>>, TlsError> {
     let parse = |(der, number): (&'a CertificateDer<'_>, u32)| {
         let cause = || format!("certificate {number} in it is corrupt; copy the file again");
-        Certificate::parse(der).ok_or_else(|| file.unusable(CERTIFICATE, &cause()))
+        Certificate::parse(der).ok_or_else(|| file.unusable_error(CERTIFICATE, &cause()))
     };
     encoded.iter().zip(1..).map(parse).collect()
 }
 
 /// Loads the supported private keys from a PEM file. Fails if the file has no such key.
 fn signing_keys(
-    file: &Pem,
+    file: &PemFile,
     provider: &CryptoProvider,
 ) -> Result<Vec<Arc<dyn SigningKey>>, TlsError> {
     let keys = file.keys()?.into_iter();
     let keys: Vec<_> =
         keys.filter_map(|key| provider.key_provider.load_private_key(key).ok()).collect();
     if keys.is_empty() {
-        let advice = how_to_make("localhost");
+        let advice = openssl_hint("localhost");
         let cause =
             format!("the key is corrupt or of an unsupported type. {SUPPORTED_KEYS} {advice}");
-        return Err(file.unusable(KEY, &cause));
+        return Err(file.unusable_error(KEY, &cause));
     }
     Ok(keys)
 }

@@ -5,13 +5,11 @@
 //!
 //! Without the `tls` feature the same types exist, but their constructors always fail with [`TlsError::NotBuilt`].
 
-#[cfg(not(feature = "tls"))]
-mod absent;
 #[cfg(feature = "tls")]
 mod explain;
 mod files;
 #[cfg(feature = "fuzzing")]
-mod fuzzing;
+mod fuzz;
 #[cfg(feature = "tls")]
 mod handshake;
 #[cfg(feature = "tls")]
@@ -20,6 +18,8 @@ mod identity;
 mod pem;
 #[cfg(feature = "tls")]
 mod stream;
+#[cfg(not(feature = "tls"))]
+mod stubs;
 #[cfg(feature = "tls")]
 mod trust;
 #[cfg(feature = "tls")]
@@ -28,11 +28,11 @@ mod validity;
 #[cfg(feature = "tls")]
 mod x509;
 
-#[cfg(not(feature = "tls"))]
-pub use absent::{TlsAcceptor, TlsConnector};
-pub use files::{Pems, TlsError, TlsFiles};
+pub use files::{PemFiles, TlsError, TlsFiles};
 #[cfg(feature = "fuzzing")]
-pub use fuzzing::parse_certificates;
+pub use fuzz::parse_certificates;
 #[cfg(feature = "tls")]
 pub use handshake::{TlsAcceptor, TlsConnector};
+#[cfg(not(feature = "tls"))]
+pub use stubs::{TlsAcceptor, TlsConnector};
 pub use validity::Validity;

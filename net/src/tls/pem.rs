@@ -8,7 +8,7 @@
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::files::{Pem, TlsError};
+use super::files::{PemFile, TlsError};
 
 pub(super) const CERTIFICATE: &str = "certificate";
 pub(super) const KEY: &str = "private key";
@@ -31,7 +31,7 @@ struct Blocks {
     skipped: Vec<String>,
 }
 
-impl Pem {
+impl PemFile {
     /// Returns the certificates in this PEM file, and adds a warning for each skipped certificate. Fails if none is
     /// usable.
     pub(super) fn certificates(
@@ -72,12 +72,17 @@ impl Pem {
         self.decode(&blocks, KEY, &["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"])
     }
 
-    pub(super) fn unusable(&self, wanted: &'static str, cause: &dyn std::fmt::Display) -> TlsError {
+    pub(super) fn unusable_error(
+        &self,
+        wanted: &'static str,
+        cause: &dyn std::fmt::Display,
+    ) -> TlsError {
         TlsError::Unusable { path: self.path.clone(), wanted, cause: cause.to_string() }
     }
 
     fn blocks(&self, wanted: &'static str) -> Result<Blocks, TlsError> {
-        split(&String::from_utf8_lossy(&self.text)).map_err(|line| self.corrupt(wanted, line))
+        split_blocks(&String::from_utf8_lossy(&self.text))
+            .map_err(|line| self.corrupt_error(wanted, line))
     }
 
     fn decode<T: PemObject>(
@@ -92,23 +97,23 @@ impl Pem {
                 let text = format!("{BEGIN}{label}{DASHES}\n{body}\n-----END {label}{DASHES}\n");
                 // The parser's own message is not passed on, because it may quote a part of a key.
                 let item = T::from_pem_slice(text.as_bytes());
-                decoded.push(item.map_err(|_| self.corrupt(wanted, *line))?);
+                decoded.push(item.map_err(|_| self.corrupt_error(wanted, *line))?);
             }
         }
         if decoded.is_empty() {
-            return Err(self.unusable(wanted, &self.why_none(blocks, wanted)));
+            return Err(self.unusable_error(wanted, &self.explain_missing(blocks, wanted)));
         }
         Ok(decoded)
     }
 
-    fn corrupt(&self, wanted: &'static str, line: usize) -> TlsError {
+    fn corrupt_error(&self, wanted: &'static str, line: usize) -> TlsError {
         let cause =
             format!("the PEM block at line {line} is truncated or corrupt; copy the file again");
-        self.unusable(wanted, &cause)
+        self.unusable_error(wanted, &cause)
     }
 
     /// Names the likely reason why the file has no block of the wanted kind.
-    fn why_none(&self, blocks: &Blocks, wanted: &str) -> String {
+    fn explain_missing(&self, blocks: &Blocks, wanted: &str) -> String {
         let path = self.path.display();
         if let Some(cause) = blocks.skipped.first() {
             cause.clone()
@@ -129,7 +134,7 @@ impl Pem {
 }
 
 /// Splits `text` into PEM blocks. If a block is unterminated, returns its starting line number as the error.
-fn split(text: &str) -> Result<Blocks, usize> {
+fn split_blocks(text: &str) -> Result<Blocks, usize> {
     let (mut blocks, mut rest, mut line) = (Blocks::default(), text, 1);
     while !rest.is_empty() {
         let (first, after) = rest.split_once(['\n', '\r']).unwrap_or((rest, ""));
@@ -145,7 +150,7 @@ fn split(text: &str) -> Result<Blocks, usize> {
                 }
                 blocks.found.push(Block {
                     label: label.to_owned(),
-                    body: without_breaks(body),
+                    body: strip_line_breaks(body),
                     line,
                 });
                 rest = after;
@@ -169,10 +174,10 @@ fn split(text: &str) -> Result<Blocks, usize> {
 /// Returns whether `text` consists only of whitespace, escaped line breaks, quotes and byte order marks, which editors,
 /// shells and YAML may put before a PEM block.
 fn is_padding(text: &str) -> bool {
-    without_breaks(text).chars().all(|c| matches!(c, '\u{feff}' | '"' | '\''))
+    strip_line_breaks(text).chars().all(|c| matches!(c, '\u{feff}' | '"' | '\''))
 }
 
-fn without_breaks(text: &str) -> String {
+fn strip_line_breaks(text: &str) -> String {
     text.replace("\\n", "").replace("\\r", "").split_whitespace().collect()
 }
 
@@ -185,7 +190,7 @@ mod tests {
     /// Parses `text` as a PEM file. Returns the number of certificates and the warnings, or the error message.
     fn read(text: &str) -> Result<(usize, Vec<String>), String> {
         let (file, mut warnings) =
-            (Pem { path: "a.crt".into(), text: text.to_owned().into() }, vec![]);
+            (PemFile { path: "a.crt".into(), text: text.to_owned().into() }, vec![]);
         let found = file.certificates(&mut warnings).map_err(|error| error.to_string())?;
         assert!(found.iter().all(|it| it.as_ref() == [0, 0, 0, 0, 0, 1]), "{text}");
         Ok((found.len(), warnings))

@@ -9,11 +9,11 @@ use sierradb_io::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-use super::explain::explained;
+use super::explain::with_explanation;
 
-pub(super) struct Encrypted(pub(super) TlsStream<Box<dyn Stream>>);
+pub(super) struct EncryptedStream(pub(super) TlsStream<Box<dyn Stream>>);
 
-impl Stream for Encrypted {
+impl Stream for EncryptedStream {
     fn peer_addr(&self) -> SocketAddr {
         self.0.get_ref().0.peer_addr()
     }
@@ -35,7 +35,7 @@ impl Stream for Encrypted {
     }
 }
 
-impl AsyncRead for Encrypted {
+impl AsyncRead for EncryptedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -45,12 +45,12 @@ impl AsyncRead for Encrypted {
         // because RESP framing reveals a truncated message.
         Pin::new(&mut self.0).poll_read(context, buffer).map(|read| match read {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-            read => read.map_err(explained),
+            read => read.map_err(with_explanation),
         })
     }
 }
 
-impl AsyncWrite for Encrypted {
+impl AsyncWrite for EncryptedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -34,16 +34,16 @@ use rustls::{
 };
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-use super::explain::{SUPPORTED_KEYS, how_to_make};
-use super::files::{Pem, TlsError};
+use super::explain::{SUPPORTED_KEYS, openssl_hint};
+use super::files::{PemFile, TlsError};
 use super::pem::CERTIFICATE;
 use super::usage::Role;
 use super::x509::{Certificate, PublicKey};
 
-/// The trusted certificates from a CA file. This type verifies server certificates, and [`ClientTrust`] wraps it to
+/// The trusted certificates from a CA file. This type verifies server certificates, and [`ClientVerifier`] wraps it to
 /// verify client certificates.
 #[derive(Debug)]
-pub(super) struct Trust {
+pub(super) struct TrustStore {
     roots: Arc<RootCertStore>,
     /// The full DER certificate of each trust anchor in `roots`, in the same order.
     certificates: Vec<CertificateDer<'static>>,
@@ -54,21 +54,23 @@ pub(super) struct Trust {
 
 /// A client certificate verifier that requires every client to present a trusted certificate.
 #[derive(Debug)]
-pub(super) struct ClientTrust {
-    trust: Trust,
+pub(super) struct ClientVerifier {
+    trust: TrustStore,
     standard: Arc<dyn ClientCertVerifier>,
 }
 
-impl Trust {
+impl TrustStore {
     pub(super) fn load(
-        file: &Pem,
+        file: &PemFile,
         provider: &CryptoProvider,
         warnings: &mut Vec<String>,
     ) -> Result<Self, TlsError> {
         let (certificates, mut roots) = (file.certificates(warnings)?, RootCertStore::empty());
         for (certificate, number) in certificates.iter().zip(1..) {
             let cause = || format!("certificate {number} in it is corrupt; copy the file again");
-            roots.add(certificate.clone()).map_err(|_| file.unusable(CERTIFICATE, &cause()))?;
+            roots
+                .add(certificate.clone())
+                .map_err(|_| file.unusable_error(CERTIFICATE, &cause()))?;
         }
         let algorithms = provider.signature_verification_algorithms;
         let is_supported = |key: PublicKey<'_>| {
@@ -80,7 +82,7 @@ impl Trust {
                 "CA {number} in {} has a key of an unsupported type, so the certificates that it has signed are refused. \
                  {SUPPORTED_KEYS} {}",
                 file.path.display(),
-                how_to_make("localhost")
+                openssl_hint("localhost")
             ));
         }
         Ok(Self {
@@ -181,7 +183,10 @@ impl Trust {
         let same = self.certificates.iter().zip(&self.roots.roots).filter(|(_, it)| *it == root);
         for (der, _) in same {
             let ca = parse(der)?;
-            match (ca.check_issuer(role, intermediate_count), ca.validity.fault_at(now.as_secs())) {
+            match (
+                ca.check_issuer(role, intermediate_count),
+                ca.validity.invalid_reason(now.as_secs()),
+            ) {
                 (Ok(()), None) => return Ok(()),
                 (Ok(()), Some(fault)) => outcome = Ok((ca.name_for_messages(), fault)),
                 (Err(forbidden), _) => outcome = outcome.map_err(|_| Error::from(forbidden)),
@@ -235,7 +240,7 @@ impl Trust {
         let is_direct = self.is_listed(der)
             || self.verify_direct_issuer(&certificate, Role::Server, now).is_ok();
         let name = certificate.common_name().filter(|_| is_direct);
-        if name.is_some_and(|name| names_host(name, host)) {
+        if name.is_some_and(|name| matches_host(name, host)) {
             return Ok(());
         }
         let presented = name.into_iter().map(|name| name.escape_debug().to_string()).collect();
@@ -244,7 +249,7 @@ impl Trust {
     }
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for TrustStore {
     fn verify_server_cert(
         &self,
         der: &CertificateDer<'_>,
@@ -299,20 +304,23 @@ impl ServerCertVerifier for Trust {
     }
 }
 
-impl ClientTrust {
+impl ClientVerifier {
     pub(super) fn load(
-        file: &Pem,
+        file: &PemFile,
         provider: &Arc<CryptoProvider>,
         warnings: &mut Vec<String>,
     ) -> Result<Self, TlsError> {
-        let trust = Trust::load(file, provider, warnings)?;
+        let trust = TrustStore::load(file, provider, warnings)?;
         let (roots, provider) = (Arc::clone(&trust.roots), Arc::clone(provider));
         let standard = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
-        Ok(Self { trust, standard: standard.map_err(|error| file.unusable(CERTIFICATE, &error))? })
+        Ok(Self {
+            trust,
+            standard: standard.map_err(|error| file.unusable_error(CERTIFICATE, &error))?,
+        })
     }
 }
 
-impl ClientCertVerifier for ClientTrust {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.standard.root_hint_subjects()
     }
@@ -373,7 +381,7 @@ fn verify_signature(
 }
 
 /// Returns whether a certificate's common name matches `host`. The name `localhost` also matches loopback addresses.
-fn names_host(name: &str, host: &ServerName<'_>) -> bool {
+fn matches_host(name: &str, host: &ServerName<'_>) -> bool {
     let host = host.to_str();
     match host.parse::<IpAddr>() {
         Ok(address) => {

@@ -32,7 +32,7 @@ pub(super) enum Role {
 /// The error for a certificate whose extensions do not permit the way in which it is used.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("the certificate '{name}' {cause}")]
-pub(super) struct Forbidden {
+pub(super) struct UsageError {
     /// The common name of the rejected certificate.
     name: String,
     cause: Cause,
@@ -63,7 +63,7 @@ enum Cause {
 
 impl Certificate<'_> {
     /// Checks that this certificate's key usage extensions permit TLS authentication as `role`.
-    pub(super) fn check_use(&self, role: Role) -> Result<(), Forbidden> {
+    pub(super) fn check_use(&self, role: Role) -> Result<(), UsageError> {
         let usages = match role {
             Role::Server => DIGITAL_SIGNATURE | KEY_AGREEMENT | KEY_ENCIPHERMENT,
             Role::Client => DIGITAL_SIGNATURE | KEY_AGREEMENT,
@@ -78,7 +78,7 @@ impl Certificate<'_> {
         &self,
         role: Role,
         intermediate_count: usize,
-    ) -> Result<(), Forbidden> {
+    ) -> Result<(), UsageError> {
         let (constraints, key_usage) = (self.basic_constraints(), self.key_usage());
         // Legacy root CAs lack `basicConstraints`. Without that extension, treat a certificate as a CA if it is a
         // self-issued version 1 certificate or has `keyUsage`.
@@ -90,7 +90,7 @@ impl Certificate<'_> {
         self.check_purpose(role)
     }
 
-    fn check_purpose(&self, role: Role) -> Result<(), Forbidden> {
+    fn check_purpose(&self, role: Role) -> Result<(), UsageError> {
         let (wanted, name) = match role {
             Role::Server => (SERVER_AUTH, "serverAuth"),
             Role::Client => (CLIENT_AUTH, "clientAuth"),
@@ -101,13 +101,13 @@ impl Certificate<'_> {
         self.require(!self.has_unknown_critical_extension(), Cause::UnknownCritical)
     }
 
-    fn require(&self, holds: bool, cause: Cause) -> Result<(), Forbidden> {
-        if holds { Ok(()) } else { Err(Forbidden { name: self.name_for_messages(), cause }) }
+    fn require(&self, holds: bool, cause: Cause) -> Result<(), UsageError> {
+        if holds { Ok(()) } else { Err(UsageError { name: self.name_for_messages(), cause }) }
     }
 }
 
-impl From<Forbidden> for Error {
-    fn from(forbidden: Forbidden) -> Self {
+impl From<UsageError> for Error {
+    fn from(forbidden: UsageError) -> Self {
         CertificateError::Other(OtherError(Arc::new(forbidden))).into()
     }
 }

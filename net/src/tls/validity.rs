@@ -14,11 +14,11 @@ pub struct Validity {
 impl Validity {
     /// Returns why the certificate is invalid at `now_secs`, as a phrase such as "expired at …", or `None` if it is
     /// valid.
-    pub fn fault_at(self, now_secs: u64) -> Option<String> {
+    pub fn invalid_reason(self, now_secs: u64) -> Option<String> {
         if now_secs > self.not_after_secs {
-            Some(format!("expired at {}", utc(self.not_after_secs)))
+            Some(format!("expired at {}", format_utc(self.not_after_secs)))
         } else if now_secs < self.not_before_secs {
-            Some(format!("is not valid before {}", utc(self.not_before_secs)))
+            Some(format!("is not valid before {}", format_utc(self.not_before_secs)))
         } else {
             None
         }
@@ -26,12 +26,12 @@ impl Validity {
 
     /// Formats the certificate's expiry time as a UTC timestamp, for log and error messages.
     pub fn expiry(self) -> String {
-        utc(self.not_after_secs)
+        format_utc(self.not_after_secs)
     }
 }
 
 /// Formats a Unix time as `2026-01-31T12:00:00Z`.
-pub(super) fn utc(secs: u64) -> String {
+pub(super) fn format_utc(secs: u64) -> String {
     match i64::try_from(secs).ok().and_then(|secs| OffsetDateTime::from_unix_timestamp(secs).ok()) {
         Some(at) => {
             format!("{}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second())
@@ -47,9 +47,15 @@ mod tests {
     #[test]
     fn the_validity_period_includes_both_ends() {
         let validity = Validity { not_before_secs: 86_400, not_after_secs: 1_000_000_000 };
-        assert_eq!(validity.fault_at(86_399).unwrap(), "is not valid before 1970-01-02T00:00:00Z");
-        assert_eq!(validity.fault_at(86_400), None);
-        assert_eq!(validity.fault_at(1_000_000_000), None);
-        assert_eq!(validity.fault_at(1_000_000_001).unwrap(), "expired at 2001-09-09T01:46:40Z");
+        assert_eq!(
+            validity.invalid_reason(86_399).unwrap(),
+            "is not valid before 1970-01-02T00:00:00Z"
+        );
+        assert_eq!(validity.invalid_reason(86_400), None);
+        assert_eq!(validity.invalid_reason(1_000_000_000), None);
+        assert_eq!(
+            validity.invalid_reason(1_000_000_001).unwrap(),
+            "expired at 2001-09-09T01:46:40Z"
+        );
     }
 }

@@ -29,7 +29,7 @@ const BASIC_CONSTRAINTS: u8 = 19;
 const EXTENDED_KEY_USAGE: u8 = 37;
 /// The numbers of additional standard extensions that are accepted when marked critical. They are the name constraints,
 /// which rustls checks, and the revocation list and policy extensions, which are ignored.
-const OTHER_KNOWN: [u8; 6] = [30, 31, 32, 33, 36, 54];
+const OTHER_KNOWN_EXTENSIONS: [u8; 6] = [30, 31, 32, 33, 36, 54];
 
 /// The fields of an X.509 certificate. Names and algorithms are kept as raw DER, without their outer `SEQUENCE` header.
 #[derive(Debug, Clone, Copy)]
@@ -62,7 +62,7 @@ struct Extension<'a> {
     /// The last component of the extension's object identifier, or `None` if it is not a standard extension.
     number: Option<u8>,
     is_critical: bool,
-    value: Reader<'a>,
+    value: DerReader<'a>,
 }
 
 /// A public key and its algorithm.
@@ -75,17 +75,18 @@ pub(super) struct PublicKey<'a> {
 impl<'a> Certificate<'a> {
     /// Parses a DER certificate. Returns `None` if it is malformed or has trailing bytes.
     pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
-        let mut file = Reader(der);
-        let mut outer = Reader(file.take_tagged(SEQUENCE)?);
+        let mut file = DerReader(der);
+        let mut outer = DerReader(file.take_tagged(SEQUENCE)?);
         let signed = outer.next().filter(|it| it.tag == SEQUENCE)?;
         let (signature_algorithm, signature) = (outer.take_tagged(SEQUENCE)?, outer.take_bits()?);
-        let mut fields = Reader(signed.contents);
+        let mut fields = DerReader(signed.contents);
         let version = fields.take_tagged(VERSION);
         let _serial_number = fields.take_tagged(INTEGER)?;
         let signed_algorithm = fields.take_tagged(SEQUENCE)?;
         let issuer = fields.take_tagged(SEQUENCE)?;
-        let mut times = Reader(fields.take_tagged(SEQUENCE)?);
-        let (not_before_secs, not_after_secs) = (seconds(times.next()?)?, seconds(times.next()?)?);
+        let mut times = DerReader(fields.take_tagged(SEQUENCE)?);
+        let (not_before_secs, not_after_secs) =
+            (parse_time(times.next()?)?, parse_time(times.next()?)?);
         let subject = fields.take_tagged(SEQUENCE)?;
         let key_info = fields.next().filter(|it| it.tag == SEQUENCE)?;
         if !file.0.is_empty() || !outer.0.is_empty() || signed_algorithm != signature_algorithm {
@@ -102,7 +103,9 @@ impl<'a> Certificate<'a> {
             signature_algorithm,
             signature,
             extensions: match fields.find(|it| it.tag == EXTENSIONS) {
-                Some(tagged) => Reader(tagged.contents).take_tagged(SEQUENCE).unwrap_or_default(),
+                Some(tagged) => {
+                    DerReader(tagged.contents).take_tagged(SEQUENCE).unwrap_or_default()
+                }
                 None => &[],
             },
         })
@@ -120,7 +123,7 @@ impl<'a> Certificate<'a> {
     /// `key_usage` and `purposes` treat malformed values as permitting no use.
     pub(super) fn basic_constraints(&self) -> Option<BasicConstraints> {
         let mut value = self.extension(BASIC_CONSTRAINTS)?;
-        let mut fields = Reader(value.take_tagged(SEQUENCE).unwrap_or_default());
+        let mut fields = DerReader(value.take_tagged(SEQUENCE).unwrap_or_default());
         let append = |so_far: usize, digit: &u8| so_far.saturating_mul(256) | usize::from(*digit);
         Some(BasicConstraints {
             is_ca: fields.take_flag(),
@@ -137,24 +140,24 @@ impl<'a> Certificate<'a> {
     /// Returns the object identifiers in the `extendedKeyUsage` extension, if it is present.
     pub(super) fn purposes(&self) -> Option<impl Iterator<Item = &'a [u8]> + use<'a>> {
         let list = self.extension(EXTENDED_KEY_USAGE)?.take_tagged(SEQUENCE).unwrap_or_default();
-        Some(Reader(list).filter(|it| it.tag == OBJECT_ID).map(|it| it.contents))
+        Some(DerReader(list).filter(|it| it.tag == OBJECT_ID).map(|it| it.contents))
     }
 
     pub(super) fn has_unknown_critical_extension(&self) -> bool {
         let is_known = |number| {
             [KEY_USAGE, SUBJECT_ALT_NAME, BASIC_CONSTRAINTS, EXTENDED_KEY_USAGE].contains(&number)
-                || OTHER_KNOWN.contains(&number)
+                || OTHER_KNOWN_EXTENSIONS.contains(&number)
         };
         self.all_extensions().any(|it| it.is_critical && !it.number.is_some_and(is_known))
     }
 
-    fn extension(&self, number: u8) -> Option<Reader<'a>> {
+    fn extension(&self, number: u8) -> Option<DerReader<'a>> {
         self.all_extensions().find(|it| it.number == Some(number)).map(|it| it.value)
     }
 
     fn all_extensions(&self) -> impl Iterator<Item = Extension<'a>> + use<'a> {
-        Reader(self.extensions).map(|extension| {
-            let mut fields = Reader(extension.contents);
+        DerReader(self.extensions).map(|extension| {
+            let mut fields = DerReader(extension.contents);
             let id = fields.take_tagged(OBJECT_ID).unwrap_or_default();
             Extension {
                 number: match id.strip_prefix(STANDARD_EXTENSION) {
@@ -162,7 +165,7 @@ impl<'a> Certificate<'a> {
                     _ => None,
                 },
                 is_critical: fields.take_flag(),
-                value: Reader(fields.take_tagged(OCTET_STRING).unwrap_or_default()),
+                value: DerReader(fields.take_tagged(OCTET_STRING).unwrap_or_default()),
             }
         })
     }
@@ -174,9 +177,9 @@ impl<'a> Certificate<'a> {
 
     /// Returns the subject's common name. If there are several, returns the last, which is the most specific.
     pub(super) fn common_name(&self) -> Option<&'a str> {
-        let sets = Reader(self.subject).filter(|it| it.tag == SET);
-        let names = sets.flat_map(|set| Reader(set.contents)).filter_map(|attribute| {
-            let mut attribute = Reader(attribute.contents);
+        let sets = DerReader(self.subject).filter(|it| it.tag == SET);
+        let names = sets.flat_map(|set| DerReader(set.contents)).filter_map(|attribute| {
+            let mut attribute = DerReader(attribute.contents);
             (attribute.take_tagged(OBJECT_ID)? == COMMON_NAME).then(|| attribute.next())?
         });
         std::str::from_utf8(names.last()?.contents).ok()
@@ -186,13 +189,13 @@ impl<'a> Certificate<'a> {
 impl<'a> PublicKey<'a> {
     /// Reads the contents of a `SubjectPublicKeyInfo`.
     pub(super) fn parse(key_info: &'a [u8]) -> Option<Self> {
-        let mut fields = Reader(key_info);
+        let mut fields = DerReader(key_info);
         Some(Self { algorithm: fields.take_tagged(SEQUENCE)?, bytes: fields.take_bits()? })
     }
 }
 
 /// Converts a DER time (`YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`) to Unix seconds. Times before 1970 become 0.
-fn seconds(time: Element<'_>) -> Option<u64> {
+fn parse_time(time: DerElement<'_>) -> Option<u64> {
     let digits = time.contents.strip_suffix(b"Z").filter(|it| it.iter().all(u8::is_ascii_digit))?;
     let (pairs, []) = digits.as_chunks() else { return None };
     let numbers: Vec<u8> =
@@ -211,7 +214,7 @@ fn seconds(time: Element<'_>) -> Option<u64> {
 
 /// One DER value.
 #[derive(Clone, Copy)]
-struct Element<'a> {
+struct DerElement<'a> {
     tag: u8,
     contents: &'a [u8],
     /// The complete encoding of the DER value: tag, length and contents.
@@ -220,9 +223,9 @@ struct Element<'a> {
 
 /// Iterates over consecutive DER values, and stops at one that is malformed.
 #[derive(Clone, Copy)]
-struct Reader<'a>(&'a [u8]);
+struct DerReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> DerReader<'a> {
     /// Returns the contents of the next value if it has this tag. Otherwise the reader stays where it is.
     fn take_tagged(&mut self, tag: u8) -> Option<&'a [u8]> {
         if self.0.first() == Some(&tag) { self.next().map(|it| it.contents) } else { None }
@@ -239,10 +242,10 @@ impl<'a> Reader<'a> {
     }
 }
 
-impl<'a> Iterator for Reader<'a> {
-    type Item = Element<'a>;
+impl<'a> Iterator for DerReader<'a> {
+    type Item = DerElement<'a>;
 
-    fn next(&mut self) -> Option<Element<'a>> {
+    fn next(&mut self) -> Option<DerElement<'a>> {
         let (&[tag, first], rest) = self.0.split_first_chunk()?;
         let (len, rest) = match first {
             0..=0x7f => (usize::from(first), rest),
@@ -255,7 +258,7 @@ impl<'a> Iterator for Reader<'a> {
         let (contents, rest) = rest.split_at_checked(len)?;
         let whole = self.0.get(..self.0.len() - rest.len())?;
         self.0 = rest;
-        Some(Element { tag, contents, whole })
+        Some(DerElement { tag, contents, whole })
     }
 }
 

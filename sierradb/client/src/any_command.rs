@@ -105,7 +105,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         &self,
         query: PartitionQuery,
     ) -> impl Future<Output = Result<FoundEvents, ClientError>> + Send {
-        query.page(self)
+        query.read_page(self)
     }
 
     /// Returns a page of the matching events of one partition key (`EREAD KEY`). Pages work as in
@@ -114,7 +114,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         &self,
         query: KeyQuery,
     ) -> impl Future<Output = Result<KeyEvents, ClientError>> + Send {
-        query.page(self)
+        query.read_page(self)
     }
 
     /// Reads all matching events of one partition key into memory, sending as many requests as necessary. Use it to
@@ -125,7 +125,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         &self,
         query: KeyQuery,
     ) -> impl Future<Output = Result<KeyEvents, ClientError>> + Send {
-        query.all_pages(self)
+        query.read_all_pages(self)
     }
 
     /// Returns the event with this id together with its tags, or `None` if the event does not exist (`EGET`).
@@ -191,14 +191,14 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         &self,
         definition: GroupDefinition,
     ) -> impl Future<Output = Result<(), ClientError>> + Send {
-        async move { group::run_ok(self, definition.into_command()?).await }
+        async move { group::run_expecting_ok(self, definition.into_command()?).await }
     }
 
     /// Deletes a consumer group with its positions and parked streams (`EGROUP DELETE`). Returns false if the group
     /// does not exist, which also happens if the client retries automatically after a lost reply.
     fn egroup_delete(&self, group: &str) -> impl Future<Output = Result<bool, ClientError>> + Send {
         async move {
-            let command = EGroup::Delete(group::name(group)?);
+            let command = EGroup::Delete(group::parse_group_name(group)?);
             Ok(self.run_any(command.into()).await?.number::<u64>()? > 0)
         }
     }
@@ -217,7 +217,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         group: &str,
     ) -> impl Future<Output = Result<GroupInfo, ClientError>> + Send {
         async move {
-            let command = EGroup::Info(group::name(group)?);
+            let command = EGroup::Info(group::parse_group_name(group)?);
             Ok(GroupInfo::read(&self.run_any(command.into()).await?)?)
         }
     }
@@ -246,7 +246,11 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         next: u64,
     ) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move {
-            group::run_ok(self, EGroup::Ack { group: group::name(group)?, delivery, next }).await
+            group::run_expecting_ok(
+                self,
+                EGroup::Ack { group: group::parse_group_name(group)?, delivery, next },
+            )
+            .await
         }
     }
 
@@ -259,8 +263,11 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         next: u64,
     ) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move {
-            group::run_ok(self, EGroup::Release { group: group::name(group)?, delivery, next })
-                .await
+            group::run_expecting_ok(
+                self,
+                EGroup::Release { group: group::parse_group_name(group)?, delivery, next },
+            )
+            .await
         }
     }
 
@@ -275,8 +282,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         reason: &str,
     ) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move {
-            let (group, reason) = (group::name(group)?, reason.to_owned().into());
-            group::run_ok(self, EGroup::Park { group, delivery, sequence, reason }).await
+            let (group, reason) = (group::parse_group_name(group)?, reason.to_owned().into());
+            group::run_expecting_ok(self, EGroup::Park { group, delivery, sequence, reason }).await
         }
     }
 
@@ -287,7 +294,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         group: &str,
     ) -> impl Future<Output = Result<Vec<ParkedStream>, ClientError>> + Send {
         async move {
-            let command = EGroup::Parked(group::name(group)?);
+            let command = EGroup::Parked(group::parse_group_name(group)?);
             Ok(ParkedStream::read_all(&self.run_any(command.into()).await?)?)
         }
     }
@@ -296,7 +303,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     /// resumed streams.
     fn egroup_retry(&self, group: &str) -> impl Future<Output = Result<u64, ClientError>> + Send {
         async move {
-            let command = EGroup::Retry { group: group::name(group)?, stream: None };
+            let command = EGroup::Retry { group: group::parse_group_name(group)?, stream: None };
             Ok(self.run_any(command.into()).await?.number()?)
         }
     }
@@ -313,7 +320,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         async move {
             let stream =
                 RetryStream { partition, stream_id: StreamId::new(stream_id)?, from_version };
-            let command = EGroup::Retry { group: group::name(group)?, stream: Some(stream) };
+            let command =
+                EGroup::Retry { group: group::parse_group_name(group)?, stream: Some(stream) };
             Ok(self.run_any(command.into()).await?.number::<u64>()? > 0)
         }
     }
@@ -329,7 +337,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         timeout: Duration,
     ) -> impl Future<Output = Result<bool, ClientError>> + Send {
         async move {
-            let (group, timeout_ms) = (group::name(group)?, group::milliseconds(timeout));
+            let (group, timeout_ms) =
+                (group::parse_group_name(group)?, group::milliseconds(timeout));
             let command = EGroup::Wait { group, partition, sequence, timeout_ms };
             Ok(self.run_any(command.into()).await?.number::<u64>()? > 0)
         }

@@ -17,10 +17,7 @@
 //! # Ok(())
 //! # }
 //! ```
-#![expect(
-    clippy::disallowed_types,
-    reason = "a client runs in an application, whose threads wait here"
-)]
+#![expect(clippy::disallowed_types, reason = "the blocking API blocks the application's threads")]
 
 mod commands;
 mod filtered;
@@ -52,7 +49,7 @@ pub use store::{Admin, Group, Reader, Store, Transaction, Worker};
 #[derive(Debug, Clone)]
 pub struct SierraClient {
     client: crate::SierraClient,
-    runtime: Arc<OwnRuntime>,
+    runtime: Arc<OwnedRuntime>,
 }
 
 /// A blocking iterator over the events of a subscription. It waits for new events, and ends only after it has returned
@@ -60,15 +57,15 @@ pub struct SierraClient {
 #[derive(Debug)]
 pub struct Messages {
     subscription: Subscription,
-    runtime: Arc<OwnRuntime>,
+    runtime: Arc<OwnedRuntime>,
     has_failed: bool,
 }
 
 /// A Tokio runtime that is safe to drop anywhere, even inside a task of another runtime.
 #[derive(Debug)]
-pub(crate) struct OwnRuntime(Option<Runtime>);
+pub(crate) struct OwnedRuntime(Option<Runtime>);
 
-impl OwnRuntime {
+impl OwnedRuntime {
     fn start() -> Result<Arc<Self>, ClientError> {
         // A dedicated worker thread keeps driving the connection between calls.
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
@@ -76,11 +73,11 @@ impl OwnRuntime {
     }
 
     pub(crate) fn block_on<T>(&self, call: impl Future<Output = T>) -> T {
-        self.0.as_ref().expect("it is there until it is dropped").block_on(call)
+        self.0.as_ref().expect("only `drop` takes the runtime").block_on(call)
     }
 }
 
-impl Drop for OwnRuntime {
+impl Drop for OwnedRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
@@ -104,12 +101,12 @@ impl SierraClient {
     ///
     /// Fails in the same cases as [`ClientOptions::connect`], or if the runtime cannot be started.
     pub fn connect_with(options: ClientOptions) -> Result<Self, ClientError> {
-        let runtime = OwnRuntime::start()?;
+        let runtime = OwnedRuntime::start()?;
         let client = runtime.block_on(options.connect())?;
         Ok(Self { client, runtime })
     }
 
-    fn wait<T>(&self, call: impl Future<Output = T>) -> T {
+    fn block_on<T>(&self, call: impl Future<Output = T>) -> T {
         self.runtime.block_on(call)
     }
 
@@ -130,7 +127,7 @@ impl SierraClient {
         end: Option<u64>,
         count: Option<u64>,
     ) -> Result<EventBatch, ClientError> {
-        self.wait(self.client.escan(stream_id, start, end, count).execute())
+        self.block_on(self.client.escan(stream_id, start, end, count).execute())
     }
 
     /// Reads one page of a partition. See [`SierraAsyncClientExt::epscan`].
@@ -145,7 +142,7 @@ impl SierraClient {
         end: Option<u64>,
         count: Option<u64>,
     ) -> Result<EventBatch, ClientError> {
-        self.wait(self.client.epscan(partition, start, end, count).execute())
+        self.block_on(self.client.epscan(partition, start, end, count).execute())
     }
 
     /// Reads events of several streams without waiting for new events. Continues after the previous result `earlier`,
@@ -164,7 +161,7 @@ impl SierraClient {
             Some(earlier) => request.behind(earlier),
             None => request,
         };
-        self.wait(request.execute())
+        self.block_on(request.execute())
     }
 
     /// Runs an async closure with the underlying [`crate::SierraClient`] and blocks until it finishes. Use it for
@@ -179,7 +176,7 @@ impl SierraClient {
     /// # }
     /// ```
     pub fn call<T>(&self, call: impl AsyncFnOnce(&crate::SierraClient) -> T) -> T {
-        self.wait(call(&self.client))
+        self.block_on(call(&self.client))
     }
 
     /// Subscribes to a stream that has the default partition key, starting at `version` (inclusive).
@@ -188,7 +185,7 @@ impl SierraClient {
     ///
     /// Fails if the stream id is invalid, the server rejects the request, or the connection fails.
     pub fn follow_stream(&self, stream_id: &str, version: u64) -> Result<Messages, ClientError> {
-        self.follow(async {
+        self.open_subscription(async {
             let mut manager = self.client.subscription_manager().await?;
             manager.subscribe_to_stream_from_version(stream_id, version).await
         })
@@ -201,17 +198,17 @@ impl SierraClient {
     ///
     /// Fails if the server rejects the request or the connection fails.
     pub fn follow_all(&self, sequence: Option<u64>) -> Result<Messages, ClientError> {
-        self.follow(async {
+        self.open_subscription(async {
             let mut manager = self.client.subscription_manager().await?;
             manager.subscribe_to_all_partitions(sequence).await
         })
     }
 
-    fn follow(
+    fn open_subscription(
         &self,
         subscribe: impl Future<Output = Result<Subscription, ClientError>>,
     ) -> Result<Messages, ClientError> {
-        let subscription = self.wait(subscribe)?;
+        let subscription = self.block_on(subscribe)?;
         Ok(Messages { subscription, runtime: Arc::clone(&self.runtime), has_failed: false })
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! - Events get their ids before the first attempt, so every retry of an append sends the same ids. A write id
 //!   takes their place.
-//! - Every new connection passes the database id check ([`Identity`]) before it carries an application's request.
+//! - Every new connection passes the database id check ([`DatabaseIdentity`]) before it carries an application's request.
 //! - Once an attempt leaves the outcome of an append unknown, the call reports that error, unless a later attempt
 //!   succeeds or is rejected with `WRONGVER`, `DUPEVENT` or, except for `EWRITE`, `INVALIDARG`.
 
@@ -25,17 +25,17 @@ use socket2::TcpKeepalive;
 use tokio::sync::Mutex;
 use uuid::Uuid;
 
-use crate::ambient::Attempts;
 use crate::any_command::SierraAnyCommandExt;
 use crate::commands::SierraAsyncClientExt;
-use crate::connection::{Connection, Liveness, Policy};
+use crate::connection::{Connection, ConnectionPolicy, Liveness};
 use crate::convert;
 use crate::dial::Dialer;
 use crate::error::{ClientError, is_transient};
-use crate::identity::Identity;
+use crate::identity::DatabaseIdentity;
 use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE, RETRY_FOR};
-use crate::repeat::{blocks_for, is_append, is_verdict, with_event_ids};
+use crate::retry::{blocking_time, is_append, proves_not_stored, with_event_ids};
 use crate::subscription::SubscriptionManager;
+use crate::system::Backoff;
 
 /// An async client with one method for each command. Most applications should use [`Store`](crate::Store) instead.
 ///
@@ -50,19 +50,19 @@ use crate::subscription::SubscriptionManager;
 /// after a restore, calls and subscriptions fail with [`ClientError::OtherDatabase`].
 #[derive(Clone)]
 pub struct SierraClient {
-    shared: Arc<Shared>,
+    shared: Arc<ClientState>,
     /// The idle connections kept for blocking reads. A blocking read on the shared connection would delay all later
     /// requests.
     waiting: Arc<Mutex<Vec<Connection>>>,
 }
 
-struct Shared {
+struct ClientState {
     /// The configured nodes. Never empty.
     nodes: Vec<redis::Client>,
     dialer: Option<Arc<Dialer>>,
     retry_for: Duration,
-    identity: Identity,
-    policy: Policy,
+    identity: DatabaseIdentity,
+    policy: ConnectionPolicy,
     /// The index of the node in use, which new connections try first.
     current: AtomicUsize,
     /// The connection that all requests share.
@@ -144,29 +144,29 @@ impl ClientOptions {
     /// Fails if a URL is invalid, no node accepts a connection within 5 seconds each, the login is rejected, or the
     /// database does not match [`ClientOptions::database_id`].
     pub async fn connect(self) -> Result<SierraClient, ClientError> {
-        let mut attempts = Attempts::new(self.retry_for.min(CONNECT_TIMEOUT));
-        let client = self.build(Policy::default())?;
+        let mut attempts = Backoff::new(self.retry_for.min(CONNECT_TIMEOUT));
+        let client = self.build(ConnectionPolicy::default())?;
         loop {
             match client.connection(None).await {
                 Ok(_) => return Ok(client),
-                Err(error) if error.passes_by_itself() && attempts.next().await => {}
+                Err(error) if error.is_transient() && attempts.wait_for_retry().await => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
     /// Creates a client that has not connected yet.
-    pub(crate) fn build(self, policy: Policy) -> Result<SierraClient, ClientError> {
-        let nodes = self.urls.iter().map(|url| node(url));
+    pub(crate) fn build(self, policy: ConnectionPolicy) -> Result<SierraClient, ClientError> {
+        let nodes = self.urls.iter().map(|url| node_client(url));
         #[cfg(feature = "tls")]
-        let nodes = nodes.map(|node| self.tls.secure(node?));
+        let nodes = nodes.map(|node| self.tls.apply_to(node?));
         let nodes = nodes.collect::<Result<_, _>>()?;
         Ok(SierraClient {
-            shared: Arc::new(Shared {
+            shared: Arc::new(ClientState {
                 nodes,
                 dialer: self.dialer,
                 retry_for: self.retry_for,
-                identity: Identity::new(self.database_id, policy.version_min),
+                identity: DatabaseIdentity::new(self.database_id, policy.version_min),
                 policy,
                 current: AtomicUsize::new(0),
                 link: Mutex::default(),
@@ -193,7 +193,7 @@ impl std::fmt::Debug for ClientOptions {
     }
 }
 
-fn node(url: &str) -> Result<redis::Client, ClientError> {
+fn node_client(url: &str) -> Result<redis::Client, ClientError> {
     let info = url.into_connection_info()?;
     // Do not send `CLIENT SETINFO`. Most restricted users lack the permission, and each denial would appear in `ACL
     // LOG`.
@@ -232,7 +232,7 @@ impl SierraClient {
         self.shared.identity.get()
     }
 
-    pub(crate) fn retry_for(&self) -> Duration {
+    pub(crate) fn retry_period(&self) -> Duration {
         self.shared.retry_for
     }
 
@@ -272,7 +272,7 @@ impl SierraClient {
         }
     }
 
-    /// Returns a connection that no other request uses. Pass it to [`Self::keep`] once its reply has arrived.
+    /// Returns a connection that no other request uses. Pass it to [`Self::return_connection`] once its reply has arrived.
     pub(crate) async fn dedicated_connection(
         &self,
         only: Option<usize>,
@@ -289,7 +289,7 @@ impl SierraClient {
         self.open_watched(only).await
     }
 
-    pub(crate) async fn keep(&self, connection: Connection) {
+    pub(crate) async fn return_connection(&self, connection: Connection) {
         let mut idle = self.waiting.lock().await;
         idle.push(connection);
         if idle.len() > self.shared.policy.idle_max {
@@ -350,36 +350,36 @@ impl SierraClient {
                     foreign = Some(error);
                 }
                 Err(error @ ClientError::Unsupported { .. }) => old = Some(error),
-                Err(error) if error.is_about_the_node() => failed = Some(error),
+                Err(error) if error.is_node_specific() => failed = Some(error),
                 Err(error) => return Err(error),
             }
             if only.is_none() {
-                self.leave(number);
+                self.fail_over(number);
             }
         }
         Err(foreign.or(failed).or(old).expect("a client has at least one node"))
     }
 
     /// Makes later requests use the node after `failed`. Does nothing if the client has already left that node.
-    pub(crate) fn leave(&self, failed: usize) {
+    pub(crate) fn fail_over(&self, failed: usize) {
         let next = |node| if node == failed { (node + 1) % self.shared.nodes.len() } else { node };
         self.shared.current.update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     /// Sends a request once, without retries.
-    pub(crate) async fn attempt(&self, command: &AnyCommand) -> Result<Value, ClientError> {
-        let wait = blocks_for(command);
+    pub(crate) async fn send_once(&self, command: &AnyCommand) -> Result<Value, ClientError> {
+        let wait = blocking_time(command);
         let mut connection = match wait {
             Some(_) => self.dedicated_connection(None).await?,
             None => self.connection(None).await?,
         };
         let timeout = wait.unwrap_or_default().saturating_add(self.shared.policy.reply_timeout);
-        let reply = connection.send(&convert::pack(command), timeout).await;
+        let reply = connection.send(&convert::encode_command(command), timeout).await;
         match &reply {
-            Ok(_) if wait.is_some() => self.keep(connection).await,
-            Err(error) if error.is_about_the_node() => {
+            Ok(_) if wait.is_some() => self.return_connection(connection).await,
+            Err(error) if error.is_node_specific() => {
                 connection.retire();
-                self.leave(connection.node);
+                self.fail_over(connection.node);
             }
             _ => {}
         }
@@ -406,17 +406,17 @@ impl SierraAnyCommandExt for SierraClient {
     async fn run_any(&self, command: AnyCommand) -> Result<Value, ClientError> {
         let command = with_event_ids(command);
         let is_append = is_append(&command);
-        let mut attempts = Attempts::new(self.shared.retry_for);
+        let mut attempts = Backoff::new(self.shared.retry_for);
         // The first error that left the outcome of the append unknown. A later transient error must not hide it.
         let mut open = None;
         loop {
-            let error = match self.attempt(&command).await {
+            let error = match self.send_once(&command).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            let goes_on = error.passes_by_itself() && command.spec().may_be_repeated();
-            if !goes_on || !attempts.next().await {
-                return Err(if is_verdict(&command, &error) {
+            let goes_on = error.is_transient() && command.spec().may_be_repeated();
+            if !goes_on || !attempts.wait_for_retry().await {
+                return Err(if proves_not_stored(&command, &error) {
                     error
                 } else {
                     open.unwrap_or(error)
@@ -431,7 +431,7 @@ impl SierraAnyCommandExt for SierraClient {
 
 impl ClientError {
     /// Returns true if the error is transient, so the client should retry the request automatically.
-    pub(crate) fn passes_by_itself(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self.code() {
             Some(code) => {
                 matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout)
@@ -441,7 +441,7 @@ impl ClientError {
     }
 
     /// Returns true if the request may succeed on another node.
-    fn is_about_the_node(&self) -> bool {
+    fn is_node_specific(&self) -> bool {
         match self {
             Self::Connection(error) => is_transient(error),
             other => other.code() == Some(ErrorCode::ClusterDown),

@@ -114,13 +114,13 @@ pub trait SierraAsyncClientExt: Sync {
     /// Builds a read of several streams that have their default partition keys (`EREAD STREAMS`). It starts at version
     /// 0 unless you set positions. Call [`EReadRequest::execute`] to send it.
     fn eread_streams(&self, stream_ids: &[&str]) -> EReadRequest<'_, Self> {
-        EReadRequest::of_streams(self, stream_ids)
+        EReadRequest::for_streams(self, stream_ids)
     }
 
     /// Builds a read of several partitions (`EREAD PARTITIONS`). It starts at sequence 0 unless you set positions. Call
     /// [`EReadRequest::execute`] to send it.
     fn eread_partitions(&self, partitions: PartitionSet) -> EReadRequest<'_, Self> {
-        EReadRequest::of_partitions(self, partitions)
+        EReadRequest::for_partitions(self, partitions)
     }
 
     /// Returns a page of up to `count` events from all partitions, 100 by default (`EALL`).

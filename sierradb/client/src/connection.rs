@@ -34,7 +34,7 @@ impl Connection {
         timeout: Duration,
     ) -> Result<Value, ClientError> {
         self.redis.set_response_timeout(timeout);
-        convert::reply(self.redis.send_packed_command(words).await?)
+        convert::from_redis_reply(self.redis.send_packed_command(words).await?)
     }
 
     /// Keeps later requests off this connection. Requests in flight can still get their replies.
@@ -68,7 +68,7 @@ impl Liveness {
 }
 
 /// The settings in which the connections of a store differ from those of a plain client.
-pub(crate) struct Policy {
+pub(crate) struct ConnectionPolicy {
     pub(crate) connect_timeout: Duration,
     pub(crate) reply_timeout: Duration,
     /// Beyond this number, the oldest idle dedicated connection is closed.
@@ -80,7 +80,7 @@ pub(crate) struct Policy {
     pub(crate) version_min: Option<&'static str>,
 }
 
-impl Default for Policy {
+impl Default for ConnectionPolicy {
     fn default() -> Self {
         Self {
             connect_timeout: CONNECT_TIMEOUT,
@@ -92,7 +92,7 @@ impl Default for Policy {
     }
 }
 
-impl Policy {
+impl ConnectionPolicy {
     pub(crate) fn config(&self) -> AsyncConnectionConfig {
         AsyncConnectionConfig::new()
             .set_connection_timeout(Some(self.connect_timeout))

@@ -7,14 +7,14 @@ use sierradb_protocol::{AnyCommand, ErrorCode, Value};
 use crate::error::ClientError;
 
 /// Sends one request on `connection` and returns its reply.
-pub(crate) async fn run(
+pub(crate) async fn send_command(
     connection: &mut MultiplexedConnection,
     command: &AnyCommand,
 ) -> Result<Value, ClientError> {
-    reply(connection.send_packed_command(&pack(command)).await?)
+    from_redis_reply(connection.send_packed_command(&encode_command(command)).await?)
 }
 
-pub(crate) fn pack(command: &AnyCommand) -> redis::Cmd {
+pub(crate) fn encode_command(command: &AnyCommand) -> redis::Cmd {
     let mut packed = redis::Cmd::new();
     for word in command.to_args() {
         packed.arg(&*word);
@@ -27,8 +27,8 @@ pub(crate) fn pack(command: &AnyCommand) -> redis::Cmd {
 /// # Errors
 ///
 /// Fails if the server rejected the request, or sent a RESP type that SierraDB never uses.
-pub(crate) fn reply(reply: redis::Value) -> Result<Value, ClientError> {
-    match value(reply)? {
+pub(crate) fn from_redis_reply(reply: redis::Value) -> Result<Value, ClientError> {
+    match from_redis_value(reply)? {
         Value::Error { code, text } => Err(ClientError::Refused { code, text }),
         reply => Ok(reply),
     }
@@ -39,9 +39,9 @@ pub(crate) fn reply(reply: redis::Value) -> Result<Value, ClientError> {
 /// # Errors
 ///
 /// Fails if the value contains a RESP type or an error code that SierraDB never uses.
-pub(crate) fn value(reply: redis::Value) -> Result<Value, ClientError> {
+pub(crate) fn from_redis_value(reply: redis::Value) -> Result<Value, ClientError> {
     let values = |items: Vec<redis::Value>| {
-        items.into_iter().map(value).collect::<Result<Vec<_>, ClientError>>()
+        items.into_iter().map(from_redis_value).collect::<Result<Vec<_>, ClientError>>()
     };
     Ok(match reply {
         redis::Value::Nil => Value::Null,
@@ -52,11 +52,11 @@ pub(crate) fn value(reply: redis::Value) -> Result<Value, ClientError> {
         redis::Value::Boolean(flag) => Value::Boolean(flag),
         redis::Value::Array(items) => Value::Array(values(items)?),
         redis::Value::Map(entries) => {
-            let entry = |(key, entry)| Ok((value(key)?, value(entry)?));
+            let entry = |(key, entry)| Ok((from_redis_value(key)?, from_redis_value(entry)?));
             Value::Map(entries.into_iter().map(entry).collect::<Result<_, ClientError>>()?)
         }
         redis::Value::Push { kind, data } => {
-            let mut items = vec![Value::Simple(push_word(&kind))];
+            let mut items = vec![Value::Simple(push_kind_name(&kind))];
             items.append(&mut values(data)?);
             Value::Push(items)
         }
@@ -64,7 +64,7 @@ pub(crate) fn value(reply: redis::Value) -> Result<Value, ClientError> {
             let text = error.details().unwrap_or_default();
             match ErrorCode::from_word(error.code()) {
                 Some(code) => Value::Error { code, text: text.to_owned() },
-                None => return Err(ClientError::refused(error.code(), text)),
+                None => return Err(ClientError::from_error_reply(error.code(), text)),
             }
         }
         other => {
@@ -75,7 +75,7 @@ pub(crate) fn value(reply: redis::Value) -> Result<Value, ClientError> {
 }
 
 /// Returns the name of a push kind, which is the first element of the push on the wire.
-pub(crate) fn push_word(kind: &redis::PushKind) -> String {
+pub(crate) fn push_kind_name(kind: &redis::PushKind) -> String {
     match kind {
         redis::PushKind::Message => "message".to_owned(),
         redis::PushKind::Subscribe => "subscribe".to_owned(),
@@ -109,15 +109,18 @@ mod tests {
             (simple("has_more"), Value::Boolean(true)),
             (simple("events"), Value::Array(items)),
         ]);
-        assert_eq!(value(reply).unwrap(), expected);
+        assert_eq!(from_redis_value(reply).unwrap(), expected);
         let kind = redis::PushKind::Other("event".into());
         let push = redis::Value::Push { kind, data: vec![redis::Value::Nil] };
-        assert_eq!(value(push).unwrap(), Value::Push(vec![simple("event"), Value::Null]));
+        assert_eq!(
+            from_redis_value(push).unwrap(),
+            Value::Push(vec![simple("event"), Value::Null])
+        );
     }
 
     #[test]
     fn unsupported_resp_types_are_rejected() {
-        assert!(matches!(value(redis::Value::Double(1.0)), Err(ClientError::Reply(_))));
-        assert!(value(redis::Value::Array(vec![redis::Value::Set(vec![])])).is_err());
+        assert!(matches!(from_redis_value(redis::Value::Double(1.0)), Err(ClientError::Reply(_))));
+        assert!(from_redis_value(redis::Value::Array(vec![redis::Value::Set(vec![])])).is_err());
     }
 }

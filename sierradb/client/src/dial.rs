@@ -11,9 +11,9 @@ use redis::{AsyncConnectionConfig, RedisResult};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
-use crate::ambient;
 use crate::client::ClientOptions;
 use crate::limits::CONNECT_TIMEOUT;
+use crate::system;
 
 /// An open byte stream to a server, such as a TCP or TLS connection.
 #[doc(hidden)]
@@ -59,9 +59,9 @@ impl Dialer {
             let stream = (self.dial.0)().await?;
             MultiplexedConnection::new_with_config(settings, stream, config).await
         };
-        let (connection, driver) = ambient::within(CONNECT_TIMEOUT, opened).await??;
+        let (connection, driver) = system::with_timeout(CONNECT_TIMEOUT, opened).await??;
         let mut alive = self.alive.subscribe();
-        ambient::runtime().spawn(async move {
+        system::runtime().spawn(async move {
             tokio::select! {
                 biased; // check shutdown first: a dropped client reads no more replies
                 _ = alive.changed() => {}

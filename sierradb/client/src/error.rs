@@ -181,14 +181,14 @@ impl From<ReplyError> for ClientError {
 impl From<RedisError> for ClientError {
     fn from(error: RedisError) -> Self {
         match (error.code(), error.detail()) {
-            (Some(word), text) => Self::refused(word, text.unwrap_or_default()),
+            (Some(word), text) => Self::from_error_reply(word, text.unwrap_or_default()),
             (None, _) => Self::Connection(error),
         }
     }
 }
 
 impl ClientError {
-    pub(crate) fn refused(word: &str, text: &str) -> Self {
+    pub(crate) fn from_error_reply(word: &str, text: &str) -> Self {
         let text = text.to_owned();
         match ErrorCode::from_word(word) {
             Some(code) => Self::Refused { code, text },
@@ -203,23 +203,23 @@ mod tests {
 
     #[test]
     fn error_replies_keep_their_code_and_text() {
-        let error = ClientError::refused("WRONGVER", "current stream version is 0");
+        let error = ClientError::from_error_reply("WRONGVER", "current stream version is 0");
         assert_eq!(error.code(), Some(ErrorCode::WrongVer));
         assert_eq!(error.to_string(), "WRONGVER current stream version is 0");
-        let error = ClientError::refused("DBOPFAILED", "old server");
+        let error = ClientError::from_error_reply("DBOPFAILED", "old server");
         assert_eq!((error.code(), error.to_string()), (None, "DBOPFAILED old server".into()));
     }
 
     #[test]
     fn only_transient_errors_are_retryable() {
-        let retryable = |word| ClientError::refused(word, "").is_retryable();
+        let retryable = |word| ClientError::from_error_reply(word, "").is_retryable();
         assert!(retryable("TRYAGAIN") && retryable("TIMEOUT"));
         assert!(!retryable("WRONGVER") && !retryable("INVALIDARG") && !retryable("OTHER"));
     }
 
     #[test]
     fn append_outcome_is_unknown_after_a_timeout_error_but_not_after_tryagain() {
-        assert!(ClientError::refused("TIMEOUT", "").is_outcome_unknown());
-        assert!(!ClientError::refused("TRYAGAIN", "").is_outcome_unknown());
+        assert!(ClientError::from_error_reply("TIMEOUT", "").is_outcome_unknown());
+        assert!(!ClientError::from_error_reply("TRYAGAIN", "").is_outcome_unknown());
     }
 }

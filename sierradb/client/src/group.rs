@@ -65,7 +65,7 @@ impl GroupDefinition {
 
     pub(crate) fn into_command(self) -> Result<EGroup, ClientError> {
         self.filter.check()?;
-        let mut create = GroupCreate::new(name(&self.name)?, self.from);
+        let mut create = GroupCreate::new(parse_group_name(&self.name)?, self.from);
         create.lease_ms = self.lease.map_or(create.lease_ms, milliseconds);
         (create.tries, create.filter) = (NonZeroU32::new(self.max_tries), self.filter);
         Ok(EGroup::Create(create))
@@ -92,13 +92,13 @@ impl GroupQuery {
 
     pub(crate) fn into_command(self) -> Result<EGroup, ClientError> {
         let consumer = ConsumerName::new(self.consumer).map_err(ClientError::Name)?;
-        let mut read = GroupRead::new(name(&self.group)?, consumer);
+        let mut read = GroupRead::new(parse_group_name(&self.group)?, consumer);
         (read.count, read.block_ms) = (NonZeroU64::new(self.count), block_ms(self.wait));
         Ok(EGroup::Read(read))
     }
 }
 
-pub(crate) fn name(group: &str) -> Result<GroupName, ClientError> {
+pub(crate) fn parse_group_name(group: &str) -> Result<GroupName, ClientError> {
     GroupName::new(group).map_err(ClientError::Name)
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn milliseconds(time: Duration) -> u64 {
 }
 
 /// Sends a request whose reply must be `OK`.
-pub(crate) async fn run_ok<C: SierraAnyCommandExt + ?Sized>(
+pub(crate) async fn run_expecting_ok<C: SierraAnyCommandExt + ?Sized>(
     client: &C,
     command: EGroup,
 ) -> Result<(), ClientError> {

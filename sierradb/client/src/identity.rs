@@ -16,14 +16,14 @@ use crate::error::ClientError;
 
 /// The id of the database that a client is bound to.
 #[derive(Debug)]
-pub(crate) struct Identity {
+pub(crate) struct DatabaseIdentity {
     /// The database id that the application configured, or else the first database id that a server reported.
     expected: Mutex<Option<Uuid>>,
     is_given: bool,
     version_min: Option<&'static str>,
 }
 
-impl Identity {
+impl DatabaseIdentity {
     pub(crate) fn new(given: Option<Uuid>, version_min: Option<&'static str>) -> Self {
         Self { expected: Mutex::new(given), is_given: given.is_some(), version_min }
     }
@@ -37,11 +37,12 @@ impl Identity {
         &self,
         connection: &mut MultiplexedConnection,
     ) -> Result<(), ClientError> {
-        let hello = convert::run(connection, &Command::Hello(Hello::default()).into()).await?;
+        let hello =
+            convert::send_command(connection, &Command::Hello(Hello::default()).into()).await?;
         if let Some(needed) = self.version_min {
             check_version(&hello, needed)?;
         }
-        let Some(found) = ask(connection, &hello).await? else {
+        let Some(found) = fetch_database_id(connection, &hello).await? else {
             return if self.is_given { Err(ClientError::NoDatabaseId) } else { Ok(()) };
         };
         match *self.lock().get_or_insert(found) {
@@ -69,7 +70,7 @@ fn check_version(hello: &Value, needed: &'static str) -> Result<(), ClientError>
 }
 
 /// Returns the server's database id, or `None` if the server is too old to report it to this user.
-async fn ask(
+async fn fetch_database_id(
     connection: &mut MultiplexedConnection,
     hello: &Value,
 ) -> Result<Option<Uuid>, ClientError> {
@@ -78,7 +79,7 @@ async fn ask(
         return Ok(id);
     }
     // Older servers report the database id only in `INFO`, which the user may lack permission to run.
-    match convert::run(connection, &Command::Info(vec!["server".into()]).into()).await {
+    match convert::send_command(connection, &Command::Info(vec!["server".into()]).into()).await {
         Ok(info) => {
             let id = info.text()?.lines().find_map(|line| line.strip_prefix("database_id:"));
             Ok(id.and_then(|id| id.parse().ok()))

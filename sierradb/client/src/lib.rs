@@ -56,7 +56,6 @@
     reason = "`store::worker` has a task-local, and clippy accepts this exception only for the crate"
 )]
 
-mod ambient;
 mod any_command;
 pub mod blocking;
 mod client;
@@ -73,14 +72,15 @@ pub mod low_level;
 mod operate;
 mod options;
 mod positions;
+mod push_routes;
 mod query;
 mod read;
-mod repeat;
 mod request;
-mod routes;
+mod retry;
 mod snapshot;
 pub mod store;
 mod subscription;
+mod system;
 pub mod testing;
 #[cfg(feature = "tls")]
 mod tls;

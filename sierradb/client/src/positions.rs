@@ -24,7 +24,7 @@ pub(crate) enum Positions {
 }
 
 impl Positions {
-    pub(crate) fn of_streams(request: ESub) -> Result<Self, ClientError> {
+    pub(crate) fn for_streams(request: ESub) -> Result<Self, ClientError> {
         // Positions are tracked by stream id, so a stream id that is listed twice must have the same partition key both
         // times. The client does not know which `KeyRule` the server derives default keys with, so it checks both
         // rules.
@@ -44,13 +44,13 @@ impl Positions {
         Ok(Self::Streams { request, next })
     }
 
-    pub(crate) fn of_partitions(request: EPSub, filter: Filter) -> Self {
+    pub(crate) fn for_partitions(request: EPSub, filter: Filter) -> Self {
         Self::Partitions { request, filter, next: BTreeMap::new() }
     }
 
     /// Returns a read that resolves "latest" to fixed positions, or `None` if all start positions are known. Without
     /// fixed positions, a resumed subscription would start later than the original subscription and skip events.
-    pub(crate) fn question(&self) -> Option<AnyCommand> {
+    pub(crate) fn start_request(&self) -> Option<AnyCommand> {
         let (window, push, count) = (None, PushKind::default(), Some(0));
         match self {
             Self::Streams { request, next } => {
@@ -77,8 +77,8 @@ impl Positions {
     }
 
     /// Stores the start position of each stream or partition from `answer`, the reply to the `EREAD` request that
-    /// `Self::question` built.
-    pub(crate) fn answer(&mut self, answer: &PulledEvents) {
+    /// `Self::start_request` built.
+    pub(crate) fn apply_start_reply(&mut self, answer: &PulledEvents) {
         for (name, position) in &answer.next {
             match self {
                 Self::Streams { next, .. } => {
@@ -98,15 +98,16 @@ impl Positions {
     /// Returns an error if the subscription starts past the end of a stream or partition. `ends` lists the sources that
     /// the server reported as too short, with their end positions. A default start position shared by several sources
     /// causes no error, because some of those sources may simply have fewer events.
-    pub(crate) fn beyond(&self, ends: &[(Bytes, u64)]) -> Option<ClientError> {
-        let ahead = ends.iter().find_map(|(name, end)| Some((name, *end, self.meant_for(name)?)));
+    pub(crate) fn past_end_error(&self, ends: &[(Bytes, u64)]) -> Option<ClientError> {
+        let ahead =
+            ends.iter().find_map(|(name, end)| Some((name, *end, self.explicit_start(name)?)));
         ahead.map(|(name, end, next)| {
             let name = String::from_utf8_lossy(name).into_owned();
             ClientError::Ahead { name, next, end }
         })
     }
 
-    fn meant_for(&self, name: &Bytes) -> Option<u64> {
+    fn explicit_start(&self, name: &Bytes) -> Option<u64> {
         match self {
             Self::Streams { request, next } => {
                 let id = StreamId::from_bytes(name.clone()).ok()?;
@@ -126,33 +127,34 @@ impl Positions {
     }
 
     /// Advances the position past `event`. Returns false if the event was already delivered.
-    pub(crate) fn pass(&mut self, event: &Event) -> bool {
+    pub(crate) fn advance(&mut self, event: &Event) -> bool {
         match self {
             Self::Streams { next, .. } => {
                 let Ok(id) = StreamId::from_bytes(event.stream_id.clone()) else { return true };
-                pass(next.entry(id.detached()).or_default(), event.stream_version)
+                advance_position(next.entry(id.detached()).or_default(), event.stream_version)
             }
-            Self::Partitions { next, .. } => {
-                pass(next.entry(event.partition_id).or_default(), event.partition_sequence)
-            }
+            Self::Partitions { next, .. } => advance_position(
+                next.entry(event.partition_id).or_default(),
+                event.partition_sequence,
+            ),
         }
     }
 
     /// Returns the request that subscribes from the current positions. It uses `PUSH event`, because the `redis` crate
     /// mistakes a `subscribe` push for the reply to the request in flight.
-    pub(crate) fn command(&self) -> AnyCommand {
+    pub(crate) fn subscribe_command(&self) -> AnyCommand {
         let push = PushKind::Event;
         match self {
             Self::Streams { request, next } => {
                 let entries = next.iter().map(|(id, at)| (id.clone(), *at));
-                let from = go_on(&request.from, entries.collect());
+                let from = resume_from(&request.from, entries.collect());
                 Command::ESub(ESub { from, push, ..request.clone() }).into()
             }
             Self::Partitions { request, filter, next } => {
                 let entries = next.iter().map(|(id, at)| (PartitionSelector::Id(*id), *at));
                 // If a partition has several entries, the server uses the last one.
                 let entries = request.from.entries().iter().copied().chain(entries);
-                let from = go_on(&request.from, entries.collect());
+                let from = resume_from(&request.from, entries.collect());
                 let request = EPSub { from, push, ..request.clone() };
                 AnyCommand::EPSubFiltered(EPSubFiltered::new(request, filter.clone()))
             }
@@ -160,13 +162,16 @@ impl Positions {
     }
 }
 
-fn pass(next: &mut u64, position: u64) -> bool {
+fn advance_position(next: &mut u64, position: u64) -> bool {
     let is_new = position >= *next;
     *next = (*next).max(position + 1);
     is_new
 }
 
-fn go_on<Name: Clone>(asked: &FollowFrom<Name>, entries: Vec<(Name, u64)>) -> FollowFrom<Name> {
+fn resume_from<Name: Clone>(
+    asked: &FollowFrom<Name>,
+    entries: Vec<(Name, u64)>,
+) -> FollowFrom<Name> {
     match asked {
         FollowFrom::At(position) if entries.is_empty() => FollowFrom::At(*position),
         _ if entries.is_empty() => FollowFrom::Latest,
@@ -188,12 +193,12 @@ mod tests {
         let words: Vec<_> = line.split(' ').map(|word| word.to_owned().into()).collect();
         match AnyCommand::from_args(&words).expect(line) {
             AnyCommand::Base(Command::ESub(request)) => {
-                Positions::of_streams(request).expect("one key each")
+                Positions::for_streams(request).expect("one key each")
             }
             AnyCommand::Base(Command::EPSub(request)) => {
-                Positions::of_partitions(request, Filter::default())
+                Positions::for_partitions(request, Filter::default())
             }
-            AnyCommand::EPSubFiltered(it) => Positions::of_partitions(it.subscription, it.filter),
+            AnyCommand::EPSubFiltered(it) => Positions::for_partitions(it.subscription, it.filter),
             other => panic!("{other:?}"),
         }
     }
@@ -217,22 +222,22 @@ mod tests {
     #[test]
     fn a_subscription_resumes_after_the_last_delivered_event() {
         let mut streams = parsed("ESUB a b FROM 0 WINDOW 5");
-        assert_eq!(streams.question(), None);
-        assert_eq!(words(&streams.command()), "ESUB a b FROM 0 WINDOW 5 PUSH event");
-        assert!(streams.pass(&event("a", 0, 1, 9)) && streams.pass(&event("a", 1, 1, 10)));
-        assert!(!streams.pass(&event("a", 1, 1, 10)), "the same again");
+        assert_eq!(streams.start_request(), None);
+        assert_eq!(words(&streams.subscribe_command()), "ESUB a b FROM 0 WINDOW 5 PUSH event");
+        assert!(streams.advance(&event("a", 0, 1, 9)) && streams.advance(&event("a", 1, 1, 10)));
+        assert!(!streams.advance(&event("a", 1, 1, 10)), "the same again");
         let again = "ESUB a b FROM MAP a=2 DEFAULT 0 WINDOW 5 PUSH event";
-        assert_eq!(words(&streams.command()), again);
+        assert_eq!(words(&streams.subscribe_command()), again);
         let mut partitions = parsed("EPSUB * FROM MAP 1=5 2=6 DEFAULT 3");
-        assert!(partitions.pass(&event("a", 0, 1, 5)));
+        assert!(partitions.advance(&event("a", 0, 1, 5)));
         let again = "EPSUB * FROM MAP 1=5 2=6 1=6 DEFAULT 3 PUSH event";
-        assert_eq!(words(&partitions.command()), again);
+        assert_eq!(words(&partitions.subscribe_command()), again);
     }
 
     #[test]
     fn subscribing_past_the_end_fails_unless_several_sources_share_the_start_position() {
         let told = |line: &str, name: &'static str| {
-            parsed(line).beyond(&[(name.into(), 3)]).map(|error| error.to_string())
+            parsed(line).past_end_error(&[(name.into(), 3)]).map(|error| error.to_string())
         };
         for (line, name) in [
             ("ESUB a FROM 7", "a"),
@@ -253,34 +258,40 @@ mod tests {
             assert_eq!(told(line, name), None, "{line}");
         }
         let mut resumed = parsed("EPSUB * FROM 0");
-        assert!(resumed.pass(&event("a", 0, 1, 8)));
-        assert!(resumed.beyond(&[("1".into(), 3)]).is_some(), "it had been further already");
+        assert!(resumed.advance(&event("a", 0, 1, 8)));
+        assert!(
+            resumed.past_end_error(&[("1".into(), 3)]).is_some(),
+            "it had been further already"
+        );
     }
 
     #[test]
     fn subscription_from_latest_is_resolved_to_fixed_positions_only_once() {
         let mut streams = parsed("ESUB a b WINDOW 5");
-        let question = streams.question().expect("nobody knows yet");
+        let question = streams.start_request().expect("nobody knows yet");
         assert_eq!(words(&question), "EREAD STREAMS a b FROM LATEST COUNT 0");
         let next = vec![("a".into(), 7), ("b".into(), 0)];
-        streams.answer(&PulledEvents { events: vec![], next });
-        assert_eq!(streams.question(), None);
-        assert_eq!(words(&streams.command()), "ESUB a b FROM MAP a=7 b=0 WINDOW 5 PUSH event");
+        streams.apply_start_reply(&PulledEvents { events: vec![], next });
+        assert_eq!(streams.start_request(), None);
+        assert_eq!(
+            words(&streams.subscribe_command()),
+            "ESUB a b FROM MAP a=7 b=0 WINDOW 5 PUSH event"
+        );
         let mut partitions = parsed("EPSUB 1,2");
-        assert!(partitions.question().is_some());
-        partitions.answer(&PulledEvents { events: vec![], next: vec![("1".into(), 4)] });
-        assert_eq!(words(&partitions.command()), "EPSUB 1,2 FROM MAP 1=4 PUSH event");
+        assert!(partitions.start_request().is_some());
+        partitions.apply_start_reply(&PulledEvents { events: vec![], next: vec![("1".into(), 4)] });
+        assert_eq!(words(&partitions.subscribe_command()), "EPSUB 1,2 FROM MAP 1=4 PUSH event");
     }
 
     #[test]
     fn the_filter_is_sent_both_when_resolving_latest_and_when_resubscribing() {
         let mut positions = parsed("EPSUB 1 PREFIX order- OR TAG t");
-        let question = words(&positions.question().expect("it starts at the latest event"));
+        let question = words(&positions.start_request().expect("it starts at the latest event"));
         assert!(question.contains("PREFIX order- OR TAG t"), "{question}");
-        positions.answer(&PulledEvents { events: vec![], next: vec![("1".into(), 4)] });
-        assert!(positions.pass(&event("order-7", 0, 1, 9)));
+        positions.apply_start_reply(&PulledEvents { events: vec![], next: vec![("1".into(), 4)] });
+        assert!(positions.advance(&event("order-7", 0, 1, 9)));
         let again = "EPSUB 1 FROM MAP 1=10 PUSH event PREFIX order- OR TAG t";
-        assert_eq!(words(&positions.command()), again);
+        assert_eq!(words(&positions.subscribe_command()), again);
     }
 
     #[test]
@@ -289,6 +300,6 @@ mod tests {
         let words: Vec<_> =
             format!("ESUB a a {key}").split(' ').map(|w| w.to_owned().into()).collect();
         let Ok(Command::ESub(request)) = Command::from_args(&words) else { panic!("ESUB") };
-        assert!(matches!(Positions::of_streams(request), Err(ClientError::TwoKeys { .. })));
+        assert!(matches!(Positions::for_streams(request), Err(ClientError::TwoKeys { .. })));
     }
 }

@@ -101,7 +101,7 @@ impl KeyQuery {
         Self { from: None, ..self }
     }
 
-    pub(crate) async fn page<C: SierraAnyCommandExt + ?Sized>(
+    pub(crate) async fn read_page<C: SierraAnyCommandExt + ?Sized>(
         self,
         client: &C,
     ) -> Result<KeyEvents, ClientError> {
@@ -116,7 +116,7 @@ impl KeyQuery {
         })
     }
 
-    pub(crate) async fn all_pages<C: SierraAnyCommandExt + ?Sized>(
+    pub(crate) async fn read_all_pages<C: SierraAnyCommandExt + ?Sized>(
         self,
         client: &C,
     ) -> Result<KeyEvents, ClientError> {
@@ -124,9 +124,9 @@ impl KeyQuery {
         // Ignore a count of 0: every page would be empty, and the loop would never end.
         let count = query.options.count.filter(|count| *count > 0);
         let query = Self { options: Options { count, ..query.options }, ..query };
-        let mut found = query.clone().page(client).await?;
+        let mut found = query.clone().read_page(client).await?;
         while found.has_more {
-            let mut page = query.clone().at(found.next).page(client).await?;
+            let mut page = query.clone().at(found.next).read_page(client).await?;
             found.events.append(&mut page.events);
             found.trimmed += page.trimmed;
             (found.next, found.has_more) = (page.next, page.has_more);
@@ -149,7 +149,7 @@ impl PartitionQuery {
         Self { positions: positions.collect(), ..self }
     }
 
-    pub(crate) async fn page<C: SierraAnyCommandExt + ?Sized>(
+    pub(crate) async fn read_page<C: SierraAnyCommandExt + ?Sized>(
         self,
         client: &C,
     ) -> Result<FoundEvents, ClientError> {

@@ -24,7 +24,7 @@ pub struct EReadRequest<'c, C: ?Sized> {
 }
 
 impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
-    pub(crate) fn of_streams(client: &'c C, ids: &[&str]) -> Self {
+    pub(crate) fn for_streams(client: &'c C, ids: &[&str]) -> Self {
         let source =
             |id: &&str| Ok(StreamSource { stream_id: StreamId::new(*id)?, partition_key: None });
         let sources = ids.iter().map(source).collect::<Result<_, ClientError>>();
@@ -33,7 +33,7 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
         Self::new(client, sources.map(of))
     }
 
-    pub(crate) fn of_partitions(client: &'c C, partitions: PartitionSet) -> Self {
+    pub(crate) fn for_partitions(client: &'c C, partitions: PartitionSet) -> Self {
         let (from, window, push) = (FollowFrom::At(0), None, PushKind::default());
         Self::new(client, Ok(ReadSources::Partitions(EPSub { partitions, from, window, push })))
     }
@@ -57,7 +57,8 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
         self.sources = self.sources.and_then(|sources| match sources {
             ReadSources::Streams(streams) => {
                 let stream = |(name, at)| Ok((StreamId::from_bytes(name)?, at));
-                let from = from(named.map(stream).collect::<Result<_, ClientError>>()?);
+                let from =
+                    build_from_clause(named.map(stream).collect::<Result<_, ClientError>>()?);
                 Ok(ReadSources::Streams(ESub { from, ..streams }))
             }
             ReadSources::Partitions(partitions) => {
@@ -149,10 +150,10 @@ pub(crate) fn partition_positions(
         let invalid = || ClientError::PartitionName { word: Quoted::new(name.as_ref()) };
         Ok((PartitionSelector::from_word(name.as_ref()).ok_or_else(invalid)?, at))
     });
-    Ok(from(entries.collect::<Result<_, ClientError>>()?))
+    Ok(build_from_clause(entries.collect::<Result<_, ClientError>>()?))
 }
 
-fn from<Name>(entries: Vec<(Name, u64)>) -> FollowFrom<Name> {
+fn build_from_clause<Name>(entries: Vec<(Name, u64)>) -> FollowFrom<Name> {
     match entries.as_slice() {
         [] => FollowFrom::At(0),
         _ => FollowFrom::Map { entries, default: Some(0) },

@@ -93,7 +93,7 @@ pub(crate) async fn load<C: SierraAnyCommandExt + ?Sized>(
     let recent = recent?;
     // If the scan returned no events, the stream is empty or fully trimmed.
     let first = recent.rows.last().and_then(|row| row.stream_version).unwrap_or(recent.trimmed);
-    let mut tail = Tail { client, stream_id, first, events: with_ids(recent)? };
+    let mut tail = StreamTail { client, stream_id, first, events: events_with_ids(recent)? };
     tail.events.reverse();
     let snapshot = newest?.events.pop().and_then(|event| read_snapshot(event, schema));
 
@@ -134,7 +134,7 @@ pub(crate) fn read_snapshot(event: Event, schema: &str) -> Option<(LastEvent, By
 }
 
 /// The last events of a stream, oldest first and without gaps.
-struct Tail<'a, C: ?Sized> {
+struct StreamTail<'a, C: ?Sized> {
     client: &'a C,
     stream_id: &'a str,
     /// The version at which `events` begin.
@@ -142,14 +142,14 @@ struct Tail<'a, C: ?Sized> {
     events: Vec<(LastEvent, LoadedEvent)>,
 }
 
-impl<C: SierraAnyCommandExt + ?Sized> Tail<'_, C> {
+impl<C: SierraAnyCommandExt + ?Sized> StreamTail<'_, C> {
     /// Reads and prepends the earlier events, back to version `start` or to the first event that is not trimmed.
     async fn extend_back_to(&mut self, start: u64) -> Result<(), ClientError> {
         let first = self.first;
         let (mut earlier, mut next) = (Vec::new(), start);
         while next < first {
             let scan = self.client.escan(self.stream_id, next, Some(first - 1), None);
-            let mut page = with_ids(scan.execute_fields(FIELDS).await?)?;
+            let mut page = events_with_ids(scan.execute_fields(FIELDS).await?)?;
             let Some((last, _)) = page.last() else { break };
             next = last.stream_version + 1;
             earlier.append(&mut page);
@@ -172,7 +172,7 @@ impl<C: SierraAnyCommandExt + ?Sized> Tail<'_, C> {
     }
 }
 
-pub(crate) fn with_ids(page: RowBatch) -> Result<Vec<(LastEvent, LoadedEvent)>, ReplyError> {
+pub(crate) fn events_with_ids(page: RowBatch) -> Result<Vec<(LastEvent, LoadedEvent)>, ReplyError> {
     let events = page.rows.into_iter().map(|row| {
         let event_id = row.event_id.ok_or(ReplyError::Missing { name: "event_id" })?;
         let event = LoadedEvent::from_row(row)?;

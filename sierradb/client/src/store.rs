@@ -30,8 +30,8 @@ use std::sync::Arc;
 use sierradb_protocol::Value;
 use uuid::Uuid;
 
-use session::{Scope, Session};
-use transact::{Outcome, Transacting};
+use session::{KeyedSession, Session};
+use transact::{Outcome, TransactCall};
 
 pub use admin::Admin;
 pub use codec::Codec;
@@ -59,7 +59,7 @@ pub use write::Receipt;
 /// [`Error::DatabaseChanged`] or [`Error::Closed`]. A write whose future is dropped has an unknown outcome, so pass an
 /// `id` if you may have to repeat it.
 pub struct Store<E> {
-    pub(crate) scope: Scope,
+    pub(crate) scope: KeyedSession,
     codec: Arc<dyn Codec<E>>,
 }
 
@@ -87,7 +87,7 @@ impl<E> Store<E> {
         codec: impl Codec<E> + 'static,
     ) -> Result<Self, Error> {
         let session = Session::open(options).await?;
-        Ok(Self { scope: Scope { session, key: None }, codec: Arc::new(codec) })
+        Ok(Self { scope: KeyedSession { session, key: None }, codec: Arc::new(codec) })
     }
 
     /// Returns the id of the database. Save it with any positions, and pass it to [`Options::database_id`].
@@ -153,7 +153,7 @@ impl<E> Store<E> {
         F: Future<Output = Result<(), X>>,
         X: From<Error>,
     {
-        let mut call = Transacting::new(&self.scope, id)?;
+        let mut call = TransactCall::new(&self.scope, id)?;
         loop {
             let decided = decide(call.begin(self)).await;
             match call.finish(decided.is_ok()).await? {
@@ -170,7 +170,7 @@ impl<E> Store<E> {
     ///
     /// Fails without `stream`, which is any stream of the write, unless the store is keyed or the key rule is `single`.
     pub async fn written(&self, id: &str, stream: Option<&str>) -> Result<Option<Receipt>, Error> {
-        write::written(&self.scope, id, stream).await
+        write::find_receipt(&self.scope, id, stream).await
     }
 
     /// Computes the state of a stream.
@@ -181,17 +181,17 @@ impl<E> Store<E> {
     /// an unknown type or cannot be decoded.
     pub async fn load<S>(&self, model: &Model<S, E>, stream: &str) -> Result<Loaded<S>, Error> {
         let (state, version) = model.load(self, stream).await?;
-        Ok(Loaded { state, version: write::expecting(version) })
+        Ok(Loaded { state, version: write::expected_version(version) })
     }
 
     /// Reads the events of a stream.
     pub fn read(&self, stream: &str, options: ReadOptions) -> Reader<E> {
-        Reader::of_stream(self, stream, options)
+        Reader::for_stream(self, stream, options)
     }
 
     /// Reads the events of all streams in one order, except for snapshots.
     pub fn read_all(&self, options: ReadAllOptions) -> Reader<E> {
-        Reader::of_all(self, options)
+        Reader::for_all(self, options)
     }
 
     /// Creates a consumer group, or opens it if it has these options. Without options, it opens any existing group, or
@@ -212,7 +212,7 @@ impl<E> Store<E> {
     /// Fails with [`Error::NotFound`] if the store's key has no such stream, and with [`Error::Unavailable`] if a node may
     /// still hold the content after the timeout. Repeating the call finishes the erasure.
     pub async fn erase(&self, stream: &str, reason: Option<&str>) -> Result<(), Error> {
-        erase::stream(&self.scope, stream, reason).await
+        erase::erase_stream(&self.scope, stream, reason).await
     }
 
     /// Returns the commands for erasure, retention and the cluster.

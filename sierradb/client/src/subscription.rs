@@ -1,6 +1,6 @@
 //! Subscriptions to streams and partitions that survive reconnects.
 //!
-//! The subscriptions of a [`SubscriptionManager`] share one connection, and [`Routes`] sorts its pushes into one queue
+//! The subscriptions of a [`SubscriptionManager`] share one connection, and [`PushRoutes`] sorts its pushes into one queue
 //! per subscription. Each subscription has a window: the server sends at most that many unacknowledged events, which
 //! bounds the memory that a slow application needs. When the application asks for the next event, the earlier ones are
 //! acknowledged, in batches of half a window.
@@ -28,32 +28,32 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};
 use uuid::Uuid;
 
-use crate::ambient::Attempts;
 use crate::client::SierraClient;
 use crate::convert;
 use crate::error::ClientError;
 use crate::limits::SUBSCRIPTION_WINDOW;
 use crate::positions::Positions;
-use crate::routes::{Routes, Sink, TaggedFrame};
+use crate::push_routes::{PushHandler, PushRoutes, TaggedFrame};
+use crate::system::Backoff;
 
 /// Creates subscriptions that share one connection. Get one from [`SierraClient::subscription_manager`].
 #[derive(Debug, Clone)]
 pub struct SubscriptionManager {
-    hub: Arc<Hub>,
+    hub: Arc<SubscriptionHub>,
 }
 
 /// Owns the connection that a manager's subscriptions share, and reopens it when it is lost.
-struct Hub {
+struct SubscriptionHub {
     client: SierraClient,
     /// The runtime on which dropped subscriptions send their `EUNSUB`.
     runtime: Handle,
-    lane: Mutex<Option<Lane>>,
+    connection: Mutex<Option<PushConnection>>,
 }
 
 #[derive(Clone)]
-struct Lane {
+struct PushConnection {
     connection: MultiplexedConnection,
-    routes: Routes,
+    routes: PushRoutes,
 }
 
 /// A subscription to streams or partitions. It delivers the stored events from its start position, and then new ones.
@@ -63,34 +63,34 @@ struct Lane {
 ///
 /// Dropping a subscription ends it in the background. Use [`Subscription::unsubscribe`] to wait for that.
 pub struct Subscription {
-    hub: Arc<Hub>,
+    hub: Arc<SubscriptionHub>,
     window: NonZeroU32,
     positions: Positions,
-    feed: Option<Feed>,
+    feed: Option<ServerFeed>,
     /// The subscribe request in flight. It is stored here so that [`Subscription::next_message`] is cancel safe.
-    coming: Option<ComingFeed>,
+    subscribing: Option<SubscribeFuture>,
     /// The number of events delivered to the application.
-    handed_out: u64,
+    delivered: u64,
     /// The number of trimmed events that the server skipped before the current `feed` was opened.
     trimmed: u64,
 }
 
-type ComingFeed = Pin<Box<dyn Future<Output = Result<Feed, ClientError>> + Send>>;
+type SubscribeFuture = Pin<Box<dyn Future<Output = Result<ServerFeed, ClientError>> + Send>>;
 
 /// One server-side subscription on one connection. A reconnect replaces it.
-struct Feed {
+struct ServerFeed {
     id: Uuid,
     frames: mpsc::Receiver<TaggedFrame>,
-    lane: Lane,
+    pushes: PushConnection,
     /// The cursor of the last event taken from the queue.
     last: Option<u64>,
     unacknowledged: u32,
     /// The acknowledgement in flight and its cursor. It is stored here for cancel safety, like
-    /// [`Subscription::coming`].
-    acking: Option<(u64, Acking)>,
+    /// [`Subscription::subscribing`].
+    acking: Option<(u64, AckFuture)>,
 }
 
-type Acking = Pin<Box<dyn Future<Output = Result<Value, ClientError>> + Send>>;
+type AckFuture = Pin<Box<dyn Future<Output = Result<Value, ClientError>> + Send>>;
 
 /// An event delivered by a [`Subscription`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,51 +102,51 @@ pub struct SierraMessage {
     pub event: Event,
 }
 
-impl Hub {
+impl SubscriptionHub {
     /// Returns the shared connection, and reconnects first if it is closed.
-    async fn lane(&self) -> Result<Lane, ClientError> {
-        let mut current = self.lane.lock().await;
+    async fn connection(&self) -> Result<PushConnection, ClientError> {
+        let mut current = self.connection.lock().await;
         if let Some(lane) = current.as_ref().filter(|lane| !lane.routes.is_closed()) {
             return Ok(lane.clone());
         }
         let window = usize::try_from(SUBSCRIPTION_WINDOW.get()).unwrap_or(usize::MAX);
-        let routes = Routes::new(window);
-        let sink = Arc::new(Sink(routes.clone()));
+        let routes = PushRoutes::new(window);
+        let sink = Arc::new(PushHandler(routes.clone()));
         let push = move |info| {
             sink.0.push(info);
             Ok(())
         };
         let connection = self.client.open_with_pushes(push).await?;
-        Ok(current.insert(Lane { connection, routes }).clone())
+        Ok(current.insert(PushConnection { connection, routes }).clone())
     }
 
     /// Subscribes, and retries transient errors until the client's retry period ends.
-    async fn feed(&self, command: AnyCommand) -> Result<Feed, ClientError> {
-        let mut attempts = Attempts::new(self.client.retry_for());
+    async fn subscribe(&self, command: AnyCommand) -> Result<ServerFeed, ClientError> {
+        let mut attempts = Backoff::new(self.client.retry_period());
         loop {
-            let error = match self.try_feed(&command).await {
+            let error = match self.try_subscribe(&command).await {
                 Ok(feed) => return Ok(feed),
                 Err(error) => error,
             };
-            if !error.passes_by_itself() || !attempts.next().await {
+            if !error.is_transient() || !attempts.wait_for_retry().await {
                 return Err(error);
             }
         }
     }
 
-    async fn try_feed(&self, command: &AnyCommand) -> Result<Feed, ClientError> {
-        let mut lane = self.lane().await?;
-        let reply = match convert::run(&mut lane.connection, command).await {
+    async fn try_subscribe(&self, command: &AnyCommand) -> Result<ServerFeed, ClientError> {
+        let mut pushes = self.connection().await?;
+        let reply = match convert::send_command(&mut pushes.connection, command).await {
             Err(error @ ClientError::Connection(_)) => {
-                lane.routes.close();
+                pushes.routes.close();
                 return Err(error);
             }
             reply => reply?,
         };
         let id = reply.uuid()?;
-        let frames = lane.routes.claim(id);
+        let frames = pushes.routes.take_queue(id);
         let frames = frames.ok_or_else(|| reply.unexpected("an unused subscription id"))?;
-        Ok(Feed { id, frames, lane, last: None, unacknowledged: 0, acking: None })
+        Ok(ServerFeed { id, frames, pushes, last: None, unacknowledged: 0, acking: None })
     }
 }
 
@@ -169,7 +169,7 @@ impl Subscription {
     ///   again, the subscription waits until the source reaches that position.
     /// - Returns [`ClientError::OtherDatabase`] if it reconnects and finds that the database was restored or replaced.
     pub async fn next_message(&mut self) -> Result<Option<SierraMessage>, ClientError> {
-        let cursor = self.handed_out;
+        let cursor = self.delivered;
         Ok(Some(SierraMessage { cursor, event: self.next_event().await?.event }))
     }
 
@@ -181,14 +181,14 @@ impl Subscription {
     /// Fails in the same cases as [`next_message`](Self::next_message).
     pub async fn next_event(&mut self) -> Result<TaggedEvent, ClientError> {
         loop {
-            self.acknowledge_half().await?;
-            let feed = self.feed().await?;
+            self.ack_at_half_window().await?;
+            let feed = self.ensure_feed().await?;
             match feed.frames.recv().await {
                 Some((Frame::Event { cursor, event, .. }, extras)) => {
                     feed.last = Some(cursor);
                     feed.unacknowledged += 1;
-                    if self.positions.pass(&event) {
-                        self.handed_out += 1;
+                    if self.positions.advance(&event) {
+                        self.delivered += 1;
                         let mut event = TaggedEvent::new(*event, extras.tags);
                         event.is_erased = extras.is_erased;
                         return Ok(event);
@@ -197,17 +197,17 @@ impl Subscription {
                 Some((Frame::Ended { code, text, .. }, _)) => {
                     self.end_feed();
                     let ended = ClientError::Refused { code, text };
-                    if !ended.passes_by_itself() {
+                    if !ended.is_transient() {
                         return Err(ended);
                     }
                 }
                 Some((Frame::Ahead { ends, .. }, _)) => {
-                    if let Some(error) = self.positions.beyond(&ends) {
+                    if let Some(error) = self.positions.past_end_error(&ends) {
                         return Err(error);
                     }
                 }
                 Some((Frame::Subscribed { .. }, _)) => {}
-                None => self.lose_feed(),
+                None => self.drop_connection(),
             }
         }
     }
@@ -217,24 +217,26 @@ impl Subscription {
     /// events skipped after that one are counted twice.
     #[must_use]
     pub fn trimmed(&self) -> u64 {
-        self.trimmed
-            .saturating_add(self.feed.as_ref().map_or(0, |feed| feed.lane.routes.trimmed(feed.id)))
+        self.trimmed.saturating_add(
+            self.feed.as_ref().map_or(0, |feed| feed.pushes.routes.trimmed_count(feed.id)),
+        )
     }
 
-    /// Returns the current server-side subscription (`Feed`). If there is none, subscribes again first.
-    async fn feed(&mut self) -> Result<&mut Feed, ClientError> {
+    /// Returns the current server-side subscription (`ServerFeed`). If there is none, subscribes again first.
+    async fn ensure_feed(&mut self) -> Result<&mut ServerFeed, ClientError> {
         if self.feed.is_none() {
-            let (hub, command) = (Arc::clone(&self.hub), self.positions.command());
-            let coming =
-                self.coming.get_or_insert_with(|| Box::pin(async move { hub.feed(command).await }));
+            let (hub, command) = (Arc::clone(&self.hub), self.positions.subscribe_command());
+            let coming = self
+                .subscribing
+                .get_or_insert_with(|| Box::pin(async move { hub.subscribe(command).await }));
             let came = coming.await;
-            self.coming = None;
+            self.subscribing = None;
             self.feed = Some(came?);
         }
-        Ok(self.feed.as_mut().expect("it is there now"))
+        Ok(self.feed.as_mut().expect("the feed was opened above"))
     }
 
-    async fn acknowledge_half(&mut self) -> Result<(), ClientError> {
+    async fn ack_at_half_window(&mut self) -> Result<(), ClientError> {
         let waiting = self.feed.as_ref().map_or(0, |feed| feed.unacknowledged);
         if waiting >= self.window.get().div_ceil(2) {
             return self.acknowledge().await;
@@ -253,7 +255,7 @@ impl Subscription {
         while let Some(feed) = &mut self.feed
             && let Some(last) = feed.last
         {
-            let (id, mut connection) = (feed.id, feed.lane.connection.clone());
+            let (id, mut connection) = (feed.id, feed.pushes.connection.clone());
             let (cursor, acking) = feed.acking.get_or_insert_with(|| {
                 let command = Command::EAck(EAck { subscription_id: id, cursor: last });
                 (last, Box::pin(async move { run(&mut connection, command).await }))
@@ -262,8 +264,8 @@ impl Subscription {
             feed.acking = None;
             match outcome {
                 // The positions are tracked locally, so the next connection resumes after the last delivered event.
-                Err(ClientError::Connection(_)) => self.lose_feed(),
-                Err(error) if !error.passes_by_itself() && !error.is_unknown_subscription() => {
+                Err(ClientError::Connection(_)) => self.drop_connection(),
+                Err(error) if !error.is_transient() && !error.is_unknown_subscription() => {
                     return Err(error);
                 }
                 // If the server ended the subscription, the end frame is queued after the events still to be delivered.
@@ -286,7 +288,7 @@ impl Subscription {
     pub async fn unsubscribe(mut self) -> Result<(), ClientError> {
         let Some(feed) = &mut self.feed else { return Ok(()) };
         let end = Command::EUnsub(EUnsub { subscription_id: feed.id });
-        run(&mut feed.lane.connection, end).await?;
+        run(&mut feed.pushes.connection, end).await?;
         // The server sends no frames after its reply, so the queue can be removed.
         self.end_feed();
         Ok(())
@@ -296,15 +298,15 @@ impl Subscription {
     fn end_feed(&mut self) {
         self.trimmed = self.trimmed();
         if let Some(feed) = self.feed.take() {
-            feed.lane.routes.remove(feed.id);
+            feed.pushes.routes.remove(feed.id);
         }
     }
 
     /// Discards the server-side subscription and marks its connection as closed, so that the other subscriptions on
     /// that connection reconnect too.
-    fn lose_feed(&mut self) {
+    fn drop_connection(&mut self) {
         if let Some(feed) = &self.feed {
-            feed.lane.routes.close();
+            feed.pushes.routes.close();
         }
         self.end_feed();
     }
@@ -312,7 +314,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let (feed, coming) = (self.feed.take(), self.coming.take());
+        let (feed, coming) = (self.feed.take(), self.subscribing.take());
         if feed.is_none() && coming.is_none() {
             return;
         }
@@ -325,22 +327,25 @@ impl Drop for Subscription {
             let Some(mut feed) = feed else { return };
             let end = Command::EUnsub(EUnsub { subscription_id: feed.id });
             // A failure means that the connection is closed, which also ends the subscription.
-            drop(run(&mut feed.lane.connection, end).await);
-            feed.lane.routes.remove(feed.id);
+            drop(run(&mut feed.pushes.connection, end).await);
+            feed.pushes.routes.remove(feed.id);
         });
     }
 }
 
-impl std::fmt::Debug for Hub {
+impl std::fmt::Debug for SubscriptionHub {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Hub").field("client", &self.client).finish_non_exhaustive()
+        formatter
+            .debug_struct("SubscriptionHub")
+            .field("client", &self.client)
+            .finish_non_exhaustive()
     }
 }
 
 impl std::fmt::Debug for Subscription {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut shown = formatter.debug_struct("Subscription");
-        shown.field("positions", &self.positions).field("handed_out", &self.handed_out);
+        shown.field("positions", &self.positions).field("handed_out", &self.delivered);
         shown.finish_non_exhaustive()
     }
 }
@@ -349,5 +354,5 @@ async fn run(
     connection: &mut MultiplexedConnection,
     command: Command,
 ) -> Result<Value, ClientError> {
-    convert::run(connection, &command.into()).await
+    convert::send_command(connection, &command.into()).await
 }

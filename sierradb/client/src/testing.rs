@@ -12,11 +12,11 @@ use std::{env, fmt, fs, io};
 
 use sierradb_protocol::KeyRule;
 
-use crate::ambient::{Stopwatch, random_name};
+use crate::system::{Stopwatch, random_name};
 
 /// A server that is not ready after this time is killed.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const READY: &str = "ready to receive connections on ";
 
 /// A server with an empty database, on a free port of 127.0.0.1. Dropping it kills the process and deletes the data.
@@ -27,7 +27,7 @@ const READY: &str = "ready to receive connections on ";
 pub struct Server {
     process: Child,
     address: String,
-    folder: Folder,
+    folder: DataDir,
 }
 
 impl Server {
@@ -49,7 +49,7 @@ impl Server {
         let program = std::path::absolute(options.program.map_or_else(find_program, Ok)?)?;
         let path =
             std::path::absolute(env::temp_dir().join(format!("sierradb-{}", random_name())))?;
-        let folder = fs::create_dir(&path).map(|()| Folder(path))?;
+        let folder = fs::create_dir(&path).map(|()| DataDir(path))?;
         let log = fs::File::create(folder.0.join("log"))?;
         let process = Command::new(program)
             .args(["--dir", "data", "--client-address", "127.0.0.1:0", "--log", "info"])
@@ -86,7 +86,7 @@ impl Server {
             {
                 return Ok(address.to_owned());
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
@@ -153,9 +153,9 @@ impl fmt::Debug for ServerOptions {
 }
 
 #[derive(Debug)]
-struct Folder(PathBuf);
+struct DataDir(PathBuf);
 
-impl Drop for Folder {
+impl Drop for DataDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             tracing::warn!(%error, "failed to delete the data of a test server");

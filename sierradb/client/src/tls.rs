@@ -41,9 +41,9 @@ impl Certificates {
     /// Applies these certificates to `node`. Fails if any are set but the URL does not use TLS.
     #[expect(
         deprecated,
-        reason = "as the server: aws-lc has post-quantum key exchange, and a long C build"
+        reason = "ring, as in the server: aws-lc adds post-quantum key exchange but needs a long C build"
     )]
-    pub(crate) fn secure(&self, node: redis::Client) -> Result<redis::Client, ClientError> {
+    pub(crate) fn apply_to(&self, node: redis::Client) -> Result<redis::Client, ClientError> {
         let info = node.get_connection_info();
         if matches!(info.addr(), ConnectionAddr::TcpTls { .. })
             && CryptoProvider::get_default().is_none()

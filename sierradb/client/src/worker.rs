@@ -20,11 +20,11 @@ use sierradb_protocol::limits::LEASE_MIN_MS;
 use sierradb_protocol::reply::{GroupBatch, TaggedEvent};
 use sierradb_protocol::{AnyCommand, Delivery, ErrorCode};
 
-use crate::ambient::{Attempts, Stopwatch};
 use crate::any_command::SierraAnyCommandExt;
 use crate::client::SierraClient;
 use crate::error::ClientError;
 use crate::group::{self, GroupQuery};
+use crate::system::{Backoff, Stopwatch};
 
 /// How long a read waits for a batch. An idle worker notices a request to stop within this time.
 const READ_WAIT: Duration = Duration::from_secs(1);
@@ -108,13 +108,13 @@ impl SierraClient {
     {
         let read = GroupQuery::new(group, consumer).wait(READ_WAIT).into_command()?.into();
         let (client, stop) = (self.with_own_blocking_connection(), pin!(stop));
-        let mut worker = Worker { client, group, read, stop: Stop(Some(stop)), handler };
-        let mut backoff = Attempts::new(Duration::MAX);
+        let mut worker = Worker { client, group, read, stop: StopSignal(Some(stop)), handler };
+        let mut backoff = Backoff::new(Duration::MAX);
         while !worker.stop.is_requested().await {
             match worker.next_batch().await {
-                Ok(()) => backoff = Attempts::new(Duration::MAX),
+                Ok(()) => backoff = Backoff::new(Duration::MAX),
                 Err(error) if is_temporary(&error) => {
-                    backoff.next().await;
+                    backoff.wait_for_retry().await;
                 }
                 Err(error) => return Err(error),
             }
@@ -127,7 +127,7 @@ struct Worker<'a, S, H> {
     client: SierraClient,
     group: &'a str,
     read: AnyCommand,
-    stop: Stop<'a, S>,
+    stop: StopSignal<'a, S>,
     handler: H,
 }
 
@@ -140,7 +140,7 @@ where
 {
     async fn next_batch(&mut self) -> Result<(), ClientError> {
         // Make a single attempt, because the client's retries would delay a request to stop.
-        let reply = self.client.attempt(&self.read).await?;
+        let reply = self.client.send_once(&self.read).await?;
         let Some(batch) = GroupBatch::read(&reply)? else { return Ok(()) };
         match self.process(batch).await {
             // The lease is lost. If the whole group is gone, the next read reports that.
@@ -191,9 +191,13 @@ async fn park(
     sequence: u64,
     reason: String,
 ) -> Result<(), ClientError> {
-    let park =
-        EGroup::Park { group: group::name(group)?, delivery, sequence, reason: reason.into() };
-    let error = match client.attempt(&park.into()).await {
+    let park = EGroup::Park {
+        group: group::parse_group_name(group)?,
+        delivery,
+        sequence,
+        reason: reason.into(),
+    };
+    let error = match client.send_once(&park.into()).await {
         Ok(reply) => return group::expect_ok(&reply),
         Err(error) => error,
     };
@@ -208,9 +212,9 @@ fn is_temporary(error: &ClientError) -> bool {
 }
 
 /// The application's future that completes when the worker should stop, or `None` once that future has completed.
-struct Stop<'a, S>(Option<Pin<&'a mut S>>);
+struct StopSignal<'a, S>(Option<Pin<&'a mut S>>);
 
-impl<S: Future<Output = ()>> Stop<'_, S> {
+impl<S: Future<Output = ()>> StopSignal<'_, S> {
     /// Returns true if the application has asked the worker to stop. Polls the stop future once, without waiting.
     async fn is_requested(&mut self) -> bool {
         std::future::poll_fn(|context| {

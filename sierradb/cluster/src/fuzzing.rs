@@ -9,8 +9,8 @@ use uuid::Uuid;
 
 pub use cluster_file::{decode_record, decode_table, decode_welcome};
 
-use crate::message::raft::{append_frame, count_messages};
-use crate::message::{Content, Envelope, Question, Refused, transactions};
+use crate::message::raft::{count_messages, sample_append_frame};
+use crate::message::{Envelope, ReadRequest, Rpc, WireAppendError, transactions};
 
 /// Decodes the Raft messages in a frame, and returns their number.
 ///
@@ -30,15 +30,15 @@ pub fn decode_request(body: &[u8]) -> bool {
     assert!(twin.as_ref() == Ok(&envelope), "{envelope:?} came back as {twin:?}");
     match envelope.content {
         // Invalid transactions and errors must be rejected here, before they reach the log.
-        Content::Append { transactions, .. } => is_parcel(transactions),
-        Content::AppendIf { conditions, transactions, .. } => {
-            transactions::take_conditional(transactions, conditions).is_ok()
+        Rpc::Append { transactions, .. } => is_valid_batch(transactions),
+        Rpc::AppendIf { conditions, transactions, .. } => {
+            transactions::decode_conditional(transactions, conditions).is_ok()
         }
-        Content::Read(
-            Question::Search { search, .. } | Question::SearchWithTrimmed { search, .. },
+        Rpc::Read(
+            ReadRequest::Search { search, .. } | ReadRequest::SearchWithTrimmed { search, .. },
         ) => search.into_search().is_some(),
-        Content::Appended(answers) => {
-            let is_known = |refused: Refused| refused.into_error().is_some();
+        Rpc::Appended(answers) => {
+            let is_known = |refused: WireAppendError| refused.into_error().is_some();
             answers.into_iter().filter_map(Result::err).all(is_known)
         }
         _ => true,
@@ -47,13 +47,13 @@ pub fn decode_request(body: &[u8]) -> bool {
 
 /// Rewrites a greeting as release 0.5.0 sends it. Returns `None` for any other message.
 pub fn greeting_of_protocol_0(body: &Bytes) -> Option<Bytes> {
-    let Content::Greeting(greeting) = Envelope::decode(body).ok()?.content else { return None };
-    Some(greeting.without_extras().encode())
+    let Rpc::Greeting(greeting) = Envelope::decode(body).ok()?.content else { return None };
+    Some(greeting.into_protocol_0().encode())
 }
 
-fn is_parcel(bytes: Bytes) -> bool {
-    let Ok(transactions) = transactions::take_all(bytes) else { return false };
-    let twin = transactions::take_all(transactions::put_all(transactions.iter(), false));
+fn is_valid_batch(bytes: Bytes) -> bool {
+    let Ok(transactions) = transactions::decode_all(bytes) else { return false };
+    let twin = transactions::decode_all(transactions::encode_all(transactions.iter(), false));
     assert!(twin.as_ref() == Ok(&transactions), "{transactions:?} came back as {twin:?}");
     true
 }
@@ -63,18 +63,18 @@ pub fn sample_messages() -> [Vec<u8>; 2] {
     let event = EventDraft {
         event_id: Uuid::from_u128(2),
         id_origin: IdOrigin::Given,
-        stream_id: StreamId::new("account-1").expect("a good name"),
+        stream_id: StreamId::new("account-1").expect("the name is valid"),
         expected: ExpectedVersion::Exact(7),
-        event_name: EventName::new("MoneyTransferred").expect("a good name"),
+        event_name: EventName::new("MoneyTransferred").expect("the name is valid"),
         timestamp_ns: Some(1_729_247_400_000_000_000),
         payload: Bytes::from_static(b"{\"amount\":5}"),
         metadata: Bytes::new(),
         extensions: Bytes::new(),
     };
     let key = Uuid::from_u128(1);
-    let transaction = Transaction::from_drafts(key, key, vec![event]).expect("one event is fine");
-    let transactions = transactions::put_all([&transaction].into_iter(), false);
-    let content = Content::Append { term: 3, after: 1, transactions };
+    let transaction = Transaction::from_drafts(key, key, vec![event]).expect("one event is valid");
+    let transactions = transactions::encode_all([&transaction].into_iter(), false);
+    let content = Rpc::Append { term: 3, after: 1, transactions };
     let request = Envelope { number: 2, content }.encode();
-    [append_frame(&replica_entry(9, b"{}")).to_vec(), request.to_vec()]
+    [sample_append_frame(&replica_entry(9, b"{}")).to_vec(), request.to_vec()]
 }

@@ -47,15 +47,18 @@ pub use base::limits;
 pub use leadership::Coordinator;
 pub use membership::EnableError;
 pub use message::{
-    Access, AccessSource, Anonymous, CopyBytes, Movement, PeerAccess, SharedUsers, Stage, Welcome,
+    AnonymousAccess, AuthSource, AuthSummary, CopyBytes, JoinInfo, MoveProgress, MoveStage,
+    PeerAuth, UsersVersion,
 };
 pub use node::{
-    Beginning, Belonging, BucketView, JoinError, Node, NodeOptions, OpenNode, StartError,
+    BootstrapMode, BucketView, JoinError, Node, NodeOptions, OpenNode, StartError, StoredMembership,
 };
-pub use peers::{NodeView, new_name};
+pub use peers::{NodeView, random_id};
 pub use read::BucketWatch;
-pub use repair::{Corruption, Integrity, Recovery, RecoveryError, RecoveryProgress, Salvage};
-pub use replica::ElectionSlots;
+pub use repair::{
+    BucketRecovery, Corruption, IntegrityReport, QuorumRecovery, RecoveryError, RecoveryProgress,
+};
+pub use replica::ElectionTimeouts;
 pub use topology::{
-    AmendError, Charter, Holders, InvalidZone, NodeState, Zone, rebalance, with_key_rule,
+    ClusterSpec, InvalidZone, NodeState, Placement, TableError, Zone, rebalance, with_key_rule,
 };

@@ -15,12 +15,12 @@ use tokio_io_timeout::TimeoutWriter;
 
 use crate::error::{PageError, StartError};
 use crate::http::connections::{Connection, Connections};
-use crate::http::guard::Guard;
 use crate::http::logins::Logins;
+use crate::http::origin_guard::OriginGuard;
 use crate::http::request::respond;
 use crate::limits::{MAX_DOWNLOADS, MAX_LIVE_VIEWS, MAX_PAGES, REQUEST_TIMEOUT, STALL_TIMEOUT};
 use crate::list::bookmarks::Bookmarks;
-use crate::server::Server;
+use crate::server::ServerConnection;
 
 /// The settings of a console.
 pub struct ConsoleOptions {
@@ -48,7 +48,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 /// A console. Its owner accepts connections and passes them to [`Console::serve`].
 pub struct Console {
     pub(crate) options: ConsoleOptions,
-    pub(crate) guard: Guard,
+    pub(crate) guard: OriginGuard,
     pub(crate) logins: Logins,
     pub(crate) bookmarks: Bookmarks,
     /// Whether the server has denied `INFO` or `ECLUSTER STATUS` to a visitor without a login.
@@ -67,7 +67,7 @@ impl Console {
     /// Fails if the public URL is invalid.
     pub fn new(options: ConsoleOptions) -> Result<Arc<Self>, StartError> {
         Ok(Arc::new(Self {
-            guard: Guard::new(options.public_url.as_deref())?,
+            guard: OriginGuard::new(options.public_url.as_deref())?,
             logins: Logins::new(&options),
             bookmarks: Bookmarks::default(),
             lacks_info: Arc::default(),
@@ -85,7 +85,7 @@ impl Console {
             if self.options.public_url.is_none() {
                 return Ok(());
             }
-            match Server::connect(&self.options, None).await {
+            match ServerConnection::connect(&self.options, None).await {
                 Err(PageError::Login) => Ok(()),
                 Err(error) => Err(StartError::Unchecked { cause: error.to_string() }),
                 Ok(_) => Err(StartError::OpenServer),
@@ -95,12 +95,12 @@ impl Console {
 
     /// Serves the requests of one connection until it is closed.
     pub fn serve(self: Arc<Self>, socket: Box<dyn Socket>) -> BoxFuture<'static, ()> {
-        self.serve_after(std::future::ready(Some(socket)).boxed())
+        self.serve_after_handshake(std::future::ready(Some(socket)).boxed())
     }
 
     /// Like `serve`, but first awaits `handshake`, which returns `None` if it fails. The console can close the
     /// connection during the handshake, to make room for another.
-    pub fn serve_after(
+    pub fn serve_after_handshake(
         self: Arc<Self>,
         handshake: BoxFuture<'static, Option<Box<dyn Socket>>>,
     ) -> BoxFuture<'static, ()> {
@@ -114,7 +114,7 @@ impl Console {
             tokio::select! {
                 // Check for eviction first, so that an evicted connection does no more work.
                 biased;
-                () = connection.displaced() => {}
+                () = connection.wait_evicted() => {}
                 () = served => {}
             }
         })

@@ -27,11 +27,11 @@ mod http;
 mod limits;
 mod link;
 mod list;
+mod page_request;
 mod pages;
 mod payload;
 mod server;
 mod view;
-mod visit;
 
 pub use console::{Console, ConsoleOptions, Socket};
 pub use error::StartError;

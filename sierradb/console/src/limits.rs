@@ -22,7 +22,7 @@ pub(crate) const MAX_LOGINS: usize = 256;
 pub(crate) const LOGIN_MAX_BYTES: usize = 4_096;
 
 /// A login ends after this time without a request.
-pub(crate) const LOGIN_IDLE: Duration = Duration::from_hours(12);
+pub(crate) const LOGIN_IDLE_TIMEOUT: Duration = Duration::from_hours(12);
 
 /// The maximum number of pages that read events concurrently. Further pages wait. Server status pages are exempt.
 pub(crate) const MAX_PAGES: usize = 16;
@@ -34,7 +34,7 @@ pub(crate) const MAX_LIVE_VIEWS: usize = 32;
 pub(crate) const MAX_DOWNLOADS: usize = 8;
 
 /// The render time after which a page starts to show progress reports.
-pub(crate) const PAGE_PATIENCE: Duration = Duration::from_millis(120);
+pub(crate) const PROGRESS_DELAY: Duration = Duration::from_millis(120);
 
 /// The time between two reports of progress.
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
@@ -46,7 +46,7 @@ pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_mins(5);
 pub(crate) const LIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long an update may take before the live view warns that it is out of date.
-pub(crate) const LIVE_PATIENCE: Duration = Duration::from_secs(4);
+pub(crate) const LIVE_STALE_AFTER: Duration = Duration::from_secs(4);
 
 /// A live view logs in again after this many updates, so that it notices a changed password.
 pub(crate) const LIVE_UPDATES_PER_CONNECTION: u32 = 10;
@@ -97,7 +97,7 @@ pub(crate) const BOOKMARKS_BYTES: usize = 8 << 20;
 pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_hours(24);
 
 /// How long the Streams page keeps searching for more streams once it has found at least one.
-pub(crate) const LISTING_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const LISTING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The number of recent events that the Streams page samples to find stream categories (id prefixes such as `order-`).
 pub(crate) const CATEGORY_SAMPLE: usize = 500;
@@ -106,7 +106,7 @@ pub(crate) const CATEGORY_SAMPLE: usize = 500;
 pub(crate) const CHART_SAMPLES: usize = 120;
 
 /// How long the Cluster page waits to learn whether followers have caught up, before it omits that information.
-pub(crate) const REPLICA_PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const REPLICA_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A live list reads its rows again after this many updates, because their events may have been erased or trimmed.
 pub(crate) const UPDATES_PER_REREAD: u32 = 5;

@@ -37,7 +37,7 @@ impl Link {
     }
 
     /// Returns a link to `page` with the same parameters.
-    pub(crate) fn on(&self, page: &'static str) -> Self {
+    pub(crate) fn with_page(&self, page: &'static str) -> Self {
         Self { page, ..self.clone() }
     }
 
@@ -62,8 +62,8 @@ impl Link {
             .ok_or_else(|| PageError::Invalid(format!("A value for “{name}” is missing.")))
     }
 
-    pub(crate) fn parsed<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
-        self.get(name).map(|value| value.parse().map_err(|_| invalid(name))).transpose()
+    pub(crate) fn parse_param<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
+        self.get(name).map(|value| value.parse().map_err(|_| invalid_param(name))).transpose()
     }
 
     pub(crate) fn query(&self) -> String {
@@ -71,7 +71,7 @@ impl Link {
     }
 }
 
-pub(crate) fn invalid(name: &str) -> PageError {
+pub(crate) fn invalid_param(name: &str) -> PageError {
     PageError::Invalid(format!(
         "“{name}” in this URL is invalid. Check that the URL is complete, and that it belongs to this database."
     ))

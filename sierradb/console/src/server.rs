@@ -20,7 +20,7 @@ const CLIENT_NAME: &str = "console";
 
 /// A connection to the server. Clones share it, and dropping the last one closes it.
 #[derive(Clone)]
-pub(crate) struct Server {
+pub(crate) struct ServerConnection {
     client: SierraClient,
     /// The stream prefixes that the user may read, or `None` if the user may read all streams.
     pub(crate) prefixes: Option<Vec<String>>,
@@ -28,7 +28,7 @@ pub(crate) struct Server {
     pub(crate) lacks_info: Arc<AtomicBool>,
 }
 
-impl Server {
+impl ServerConnection {
     pub(crate) fn connect<'a>(
         options: &'a ConsoleOptions,
         login: Option<&Login>,
@@ -100,15 +100,15 @@ pub(crate) fn field<'a>(map: &'a Value, name: &'static str) -> &'a Value {
 }
 
 /// Returns the field `name` of a map reply, if the field is a number.
-pub(crate) fn number(map: &Value, name: &'static str) -> Option<u64> {
+pub(crate) fn number_field(map: &Value, name: &'static str) -> Option<u64> {
     field(map, name).number().ok()
 }
 
 /// Converts a string reply to a `String`. Returns an empty string for any other type of reply.
 pub(crate) fn text(value: &Value) -> String {
-    lossy(&value.bytes().unwrap_or_default())
+    lossy_string(&value.bytes().unwrap_or_default())
 }
 
-pub(crate) fn lossy(bytes: &[u8]) -> String {
+pub(crate) fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

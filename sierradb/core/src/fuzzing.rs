@@ -27,10 +27,10 @@ pub use secondary::ask_secondary;
 use crate::base::extension;
 use crate::replica::ReplicaEntry;
 use crate::segment::event_codec::{
-    EventFlags, NewEventRef, decode_transaction, encode_transaction, event_keys,
+    EventFlags, NewEventRef, decode_events, decode_transaction, encode_transaction,
 };
 use crate::segment::file::{ActiveSegment, SegmentHeader};
-use crate::segment::frame::{self, Frame, FramePlace, LogEntry};
+use crate::segment::frame::{self, Frame, FramePosition, LogEntry};
 
 /// An in-memory buffer of consecutive single-event frames, encoded as in a segment.
 #[derive(Debug)]
@@ -49,13 +49,13 @@ impl FrameRow {
     /// Encodes an event with this payload, as the planner and the writer do, and appends its frame. If the frame does
     /// not fit into the segment size, the buffer is cleared first.
     pub fn push(&mut self, payload: &[u8]) {
-        let entry = entry_of(self.segment.end().next_index, payload);
+        let entry = sample_entry(self.segment.end().next_index, payload);
         if !self.segment.fits(entry.frame_len()) {
             *self = Self::new(self.segment.header().segment_size_bytes);
         }
         let term = self.segment.end().last_term;
         let header_crc =
-            frame::append(&entry, self.segment.place(term), &mut self.bytes).header_crc;
+            frame::append(&entry, self.segment.next_position(term), &mut self.bytes).header_crc;
         self.segment.push(header_crc, entry.frame_len(), term);
     }
 
@@ -66,7 +66,7 @@ impl FrameRow {
 }
 
 /// Builds a single-event log entry whose event id, version and timestamp are derived from `sequence`.
-fn entry_of(sequence: u64, payload: &[u8]) -> LogEntry {
+fn sample_entry(sequence: u64, payload: &[u8]) -> LogEntry {
     let event = NewEventRef {
         event_id: Uuid::from_u128(u128::from(sequence)),
         stream_version: sequence,
@@ -84,14 +84,14 @@ fn entry_of(sequence: u64, payload: &[u8]) -> LogEntry {
 
 /// Builds the single-event log entry `index` (starting at 1) in the form that is sent between nodes.
 pub fn replica_entry(index: u64, payload: &[u8]) -> ReplicaEntry {
-    let place = FramePlace { index, term: 1, prev_crc: 0, offset: 4096 };
+    let place = FramePosition { index, term: 1, prev_crc: 0, offset: 4096 };
     let mut frame = Vec::new();
-    frame::append(&entry_of(index, payload), place, &mut frame);
+    frame::append(&sample_entry(index, payload), place, &mut frame);
     ReplicaEntry::from_checked_frame((index, 1), frame.into())
 }
 
 /// Decodes consecutive frames from the start of `bytes`, stopping at the first invalid frame.
-fn frames(mut bytes: Bytes) -> impl Iterator<Item = Frame> {
+fn decode_frames(mut bytes: Bytes) -> impl Iterator<Item = Frame> {
     std::iter::from_fn(move || {
         let header = frame::decode_header(&bytes).ok()?;
         let len = usize::try_from(header.frame_len()).ok().filter(|len| *len <= bytes.len())?;
@@ -102,7 +102,7 @@ fn frames(mut bytes: Bytes) -> impl Iterator<Item = Frame> {
 /// Decodes frames and their events without copying. Returns the number of events and of payload bytes.
 pub fn scan_events(bytes: Bytes) -> (u64, u64) {
     let (mut count, mut payload_bytes) = (0, 0);
-    for frame in frames(bytes) {
+    for frame in decode_frames(bytes) {
         let Ok(transaction) = decode_transaction(&frame) else { continue };
         for event in transaction.events().flatten() {
             count += 1;
@@ -116,8 +116,8 @@ pub fn scan_events(bytes: Bytes) -> (u64, u64) {
 /// stream versions.
 pub fn scan_keys(bytes: Bytes) -> (u64, u64) {
     let (mut count, mut versions) = (0, 0_u64);
-    for frame in frames(bytes) {
-        let Ok((_, keys)) = event_keys(&frame) else { continue };
+    for frame in decode_frames(bytes) {
+        let Ok((_, keys)) = decode_events(&frame) else { continue };
         for event in keys.flatten() {
             count += 1;
             versions = versions.wrapping_add(event.stream_version);
@@ -140,7 +140,7 @@ pub fn decode_anything(bytes: &[u8]) -> (u64, u64) {
     if let Some((count, body)) = shared.split_first_chunk::<2>() {
         let event_count = u16::from_le_bytes(*count).max(1);
         let entry = LogEntry::transaction(1, event_count, 0, 0, Bytes::copy_from_slice(body));
-        let place = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 1)).place(1);
+        let place = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 1)).next_position(1);
         let mut frame = Vec::new();
         frame::append(&entry, place, &mut frame);
         decoded += scan_events(frame.into()).0;

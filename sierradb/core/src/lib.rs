@@ -88,14 +88,14 @@ pub use follow::{Source, Sources, Subject, Turn};
 #[doc(hidden)]
 pub use fuzzing as codecs; // its name in 0.7.0
 #[doc(hidden)]
-pub use read::cached::Immediate;
+pub use read::from_cache::Immediate;
 pub use sierradb_protocol::{
     Condition, CurrentVersion, EventName, ExpectedVersion, Filter, FilterError, Key, KeyRule,
     PartitionId, PartitionSelector, Selector, StreamId,
 };
 pub use store::database::Database;
 #[doc(hidden)]
-pub use store::ordered::TimedEvent;
+pub use store::ordered_reads::TimedEvent;
 pub use verify::dump::{DumpItem, OnItem, dump_segment};
 pub use verify::report::{
     BucketReport, Finding, LogEnding, PartitionReport, Problem, Soundness, VerifyDepth,

@@ -33,19 +33,19 @@ use crate::base::limits::CLOSE_DEADLINE;
 use crate::base::options::DatabaseOptions;
 use crate::base::stats::{BucketStats, CacheStats, Stats};
 use crate::bucket::open_buckets::OpenBuckets;
-use crate::bucket::running::Bucket;
+use crate::bucket::state::Bucket;
 use crate::bucket::writer::{ActiveWriters, start_writers};
 use crate::cache::block_cache::{BlockCache, CacheOptions};
-use crate::directory::data_dir::{self, bucket_dir, locked};
-use crate::directory::log_ends::{self, Ends};
+use crate::directory::data_dir::{self, bucket_dir, holding_lock};
+use crate::directory::log_ends::{self, LogEnds};
 use crate::directory::manifest::{Manifest, raise_transaction_limit};
 use crate::directory::reserve::Reserve;
-use crate::index::lookup::damage_notes;
+use crate::index::lookup::corruption_file;
 use crate::maintain::{
-    Indexes, Maintenance, Notes, Scrub, SpaceWatch, keep_compacting, keep_redacting,
+    IndexManager, LogStatusFiles, Maintenance, Scrub, SpaceMonitor, run_compaction, run_redaction,
 };
 use crate::recovery;
-use crate::recovery::open::{Recovered, RecoverySettings};
+use crate::recovery::open::{RecoveredBucket, RecoverySettings};
 use crate::replica::{Members, ReplicaLog};
 
 pub(crate) mod database;
@@ -53,19 +53,19 @@ mod features;
 mod filtered_reads;
 pub(crate) mod folders;
 mod launcher;
-pub(crate) mod ordered;
+pub(crate) mod ordered_reads;
 mod removal;
 mod replicas;
 mod stream_count;
 
-use folders::{create, create_dirs, lock, make_missing};
-use launcher::{Launcher, Running};
+use folders::{create_database, create_dirs, lock, make_missing};
+use launcher::{BucketLauncher, BucketTasks};
 
 /// The buckets that a store opens, and whether they are replicas.
 #[derive(Debug)]
-pub(crate) enum Holding {
+pub(crate) enum BucketSelection {
     /// All buckets, as a single node.
-    Alone,
+    Standalone,
     /// Only the listed replicas.
     Listed(Members),
     /// The listed replicas, and any others found in the directory.
@@ -82,7 +82,7 @@ pub(crate) struct Store {
     buckets: Arc<OpenBuckets>,
     /// The buckets of a single-node store. They never change, so requests access them without a lock.
     fixed: Option<Vec<Arc<Bucket>>>,
-    pub(crate) indexes: Arc<Indexes>,
+    pub(crate) indexes: Arc<IndexManager>,
     pub(crate) scrub: Arc<Scrub>,
     cache: Arc<BlockCache>,
     cache_capacity_bytes: u64,
@@ -94,10 +94,10 @@ pub(crate) struct Store {
     writers: Vec<Task>,
     helpers: Vec<Task>,
     lock: Mutex<Option<Arc<DirLock>>>,
-    running: Mutex<BTreeMap<u16, Running>>,
-    launcher: Launcher,
+    running: Mutex<BTreeMap<u16, BucketTasks>>,
+    launcher: BucketLauncher,
     recovery: Arc<RecoverySettings>,
-    notes: Arc<Notes>,
+    notes: Arc<LogStatusFiles>,
     /// Held while the manifest is replaced.
     manifest_turn: Arc<tokio::sync::Mutex<()>>,
     /// Held while a feature is recorded in the log, so that concurrent requests record it once.
@@ -105,11 +105,11 @@ pub(crate) struct Store {
 }
 
 /// The result of recovery, before any task is started.
-struct Opened {
+struct RecoveredStore {
     lock: Arc<DirLock>,
     max_transaction_bytes: u64,
     recovery: Arc<RecoverySettings>,
-    recovered: Vec<Recovered>,
+    recovered: Vec<RecoveredBucket>,
 }
 
 impl Store {
@@ -121,7 +121,7 @@ impl Store {
         io: Io,
         dir: &Path,
         options: DatabaseOptions,
-        holding: Holding,
+        holding: BucketSelection,
     ) -> Fut<'_, Result<Arc<Self>, OpenError>> {
         // The future is boxed, so that other crates do not compile it again.
         Box::pin(async move {
@@ -129,8 +129,11 @@ impl Store {
             let opened = {
                 let (io, dir, options) = (io.clone(), dir.to_owned(), options.clone());
                 let world = io.clone();
-                on_own_thread(&world, async move { prepare(io, dir, options, holding).await })
-                    .await?
+                on_own_thread(
+                    &world,
+                    async move { lock_and_recover(io, dir, options, holding).await },
+                )
+                .await?
             };
             let store = Arc::new(Self::start(io, &options, opened));
             if let Err(error) = store.recover_features().await {
@@ -141,8 +144,8 @@ impl Store {
         })
     }
 
-    fn start(io: Io, options: &DatabaseOptions, opened: Opened) -> Self {
-        let Opened { lock, max_transaction_bytes, recovery, recovered } = opened;
+    fn start(io: Io, options: &DatabaseOptions, opened: RecoveredStore) -> Self {
+        let RecoveredStore { lock, max_transaction_bytes, recovery, recovered } = opened;
         let RecoverySettings { dir, manifest: settings, feed, cache, ends, .. } =
             (*recovery).clone();
         let (stop, maintain_wake) = (Shutdown::new(), Arc::new(Notify::new()));
@@ -152,7 +155,7 @@ impl Store {
             options.min_free_bytes,
             settings.segment_size_bytes,
         ));
-        let launcher = Launcher {
+        let launcher = BucketLauncher {
             io: io.clone(),
             settings: settings.clone(),
             limits: AdmissionLimits {
@@ -173,8 +176,8 @@ impl Store {
             running.insert(bucket_id, started);
             writers.extend(writer);
         }
-        let notes = Arc::new(Notes::new(&io, &dir, ends));
-        let indexes = Indexes::new(
+        let notes = Arc::new(LogStatusFiles::new(&io, &dir, ends));
+        let indexes = IndexManager::new(
             io.clone(),
             buckets.clone(),
             recovery.sources_changed.clone(),
@@ -189,7 +192,7 @@ impl Store {
             maintain_wake,
         );
         let scrub = Scrub::new(io.clone(), dir.clone(), buckets.clone());
-        let space = SpaceWatch::new(
+        let space = SpaceMonitor::new(
             io.clone(),
             buckets.clone(),
             recovery.space_wanted.clone(),
@@ -198,15 +201,15 @@ impl Store {
         );
         let mut helpers = Vec::new();
         let dedicated = |role, body| io.spawner().dedicated(TaskName { role, key: 0 }, body);
-        helpers.push(dedicated("maintain", locked(&lock, maintenance.run(stop.clone()))));
-        helpers.push(dedicated("space", locked(&lock, space.run(stop.clone()))));
-        helpers.push(dedicated("index", locked(&lock, indexes.clone().run(stop.clone()))));
-        helpers.push(dedicated("scrub", locked(&lock, scrub.clone().run(stop.clone()))));
-        let redaction = keep_redacting(io.clone(), feed.clone(), buckets.clone(), stop.clone());
-        helpers.push(dedicated("redact", locked(&lock, redaction)));
+        helpers.push(dedicated("maintain", holding_lock(&lock, maintenance.run(stop.clone()))));
+        helpers.push(dedicated("space", holding_lock(&lock, space.run(stop.clone()))));
+        helpers.push(dedicated("index", holding_lock(&lock, indexes.clone().run(stop.clone()))));
+        helpers.push(dedicated("scrub", holding_lock(&lock, scrub.clone().run(stop.clone()))));
+        let redaction = run_redaction(io.clone(), feed.clone(), buckets.clone(), stop.clone());
+        helpers.push(dedicated("redact", holding_lock(&lock, redaction)));
         let sealed = recovery.sources_changed.clone();
         let compress_after_ns = Arc::new(AtomicU64::new(u64::MAX));
-        let compaction = keep_compacting(
+        let compaction = run_compaction(
             io.clone(),
             feed.clone(),
             buckets.clone(),
@@ -214,10 +217,10 @@ impl Store {
             compress_after_ns.clone(),
             stop.clone(),
         );
-        helpers.push(dedicated("compact", locked(&lock, compaction)));
+        helpers.push(dedicated("compact", holding_lock(&lock, compaction)));
         let threads = options.write_threads.unwrap_or(buckets.len());
         let writers = start_writers(&io, writers, threads, &lock);
-        let all = || buckets.each().map(|open| open.bucket.clone()).collect();
+        let all = || buckets.iter().map(|open| open.bucket.clone()).collect();
         let fixed = recovery.members.is_none().then(all);
         Self {
             io,
@@ -248,10 +251,10 @@ impl Store {
 
     /// Returns the replica logs of the open buckets. The list is empty outside a cluster.
     pub(crate) fn replicas(&self) -> Vec<ReplicaLog> {
-        self.running().values().filter_map(|running| running.log.clone()).collect()
+        self.bucket_tasks().values().filter_map(|running| running.log.clone()).collect()
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<u16, Running>> {
+    fn bucket_tasks(&self) -> MutexGuard<'_, BTreeMap<u16, BucketTasks>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -266,7 +269,7 @@ impl Store {
     pub(crate) fn buckets(&self) -> Cow<'_, [Arc<Bucket>]> {
         match &self.fixed {
             Some(fixed) => Cow::Borrowed(fixed),
-            None => self.buckets.each().map(|open| open.bucket.clone()).collect(),
+            None => self.buckets.iter().map(|open| open.bucket.clone()).collect(),
         }
     }
 
@@ -326,10 +329,11 @@ impl Store {
         let events = partitions.map(|id| self.feed.watermark(PartitionId::new(id))).sum();
         let (in_flight, refusing) = {
             let admission = bucket.admission();
-            let refusing = admission.health().refusal(bucket.id).map(|refusal| refusal.to_string());
+            let refusing =
+                admission.health().append_error(bucket.id).map(|refusal| refusal.to_string());
             (admission.in_flight_count() + admission.waiting_count(), refusing)
         };
-        let damaged = bucket.segment_set.damaged_places();
+        let corrupt = bucket.segment_set.corrupt_locations();
         let note_streams = self.known_note_streams(bucket);
         let segments = bucket.segment_set.read();
         let count = |len: usize| u64::try_from(len).unwrap_or(u64::MAX);
@@ -359,13 +363,13 @@ impl Store {
             live_events: live_events - live_notes,
             live_index_bytes: count(live_bytes),
             refusing,
-            damaged_ranges: count(damaged.len()),
-            damaged,
+            damaged_ranges: count(corrupt.len()),
+            damaged: corrupt,
         }
     }
 
     /// Waits until [`Store::close`] has stopped the log writers.
-    pub(crate) async fn closed(&self) {
+    pub(crate) async fn wait_closed(&self) {
         self.stop.cancelled().await;
     }
 
@@ -377,7 +381,7 @@ impl Store {
         self.buckets().iter().for_each(|bucket| bucket.close());
         replicas.iter().for_each(ReplicaLog::close);
         let (log_writers, helpers): (Vec<_>, Vec<_>) =
-            self.running().values().map(|it| (it.writer.clone(), it.helper.clone())).unzip();
+            self.bucket_tasks().values().map(|it| (it.writer.clone(), it.helper.clone())).unzip();
         let mut writers: Vec<&Task> = self.writers.iter().collect();
         writers.extend(log_writers.iter().filter_map(Option::as_deref));
         let all_written = async {
@@ -408,7 +412,7 @@ impl Drop for Store {
         self.cache.clear();
         self.buckets().iter().for_each(|bucket| bucket.is_dropped.store(true, Ordering::Release));
         self.writers.iter().for_each(Task::cancel);
-        for running in self.running().values() {
+        for running in self.bucket_tasks().values() {
             running.writer.iter().chain([&running.helper]).for_each(|task| task.cancel());
         }
         self.helpers.iter().for_each(Task::cancel);
@@ -429,22 +433,22 @@ async fn on_own_thread<T: Send + 'static>(
 }
 
 /// Locks the directory, reads or creates its manifest, and recovers all buckets in parallel.
-async fn prepare(
+async fn lock_and_recover(
     io: Io,
     dir: PathBuf,
     options: DatabaseOptions,
-    holding: Holding,
-) -> Result<Opened, OpenError> {
+    holding: BucketSelection,
+) -> Result<RecoveredStore, OpenError> {
     create_dirs(&io, &dir).await?;
     let lock = lock(&io, &dir).await?;
     let mut settings = match Manifest::load(&io, &dir).await? {
         Some(manifest) => {
-            manifest.check(&options)?;
+            manifest.check_options(&options)?;
             // If the creating process was killed, the manifest's directory entry may not be durable yet.
             io.disk().sync_dir(&dir).await?;
             manifest
         }
-        None => create(&io, &dir, &options).await?,
+        None => create_database(&io, &dir, &options).await?,
     };
     let max_transaction_bytes = raise_transaction_limit(&io, &dir, &mut settings, &options).await?;
     let feed = Arc::new(Feed::with_hidden(settings.partition_count, settings.bucket_count));
@@ -453,14 +457,14 @@ async fn prepare(
         capacity_bytes: options.cache_capacity_bytes,
         block_bytes: options.cache_block_bytes,
     }));
-    let (held, members) = held_buckets(&io, &dir, settings.bucket_count, holding).await?;
+    let (held, members) = buckets_to_open(&io, &dir, settings.bucket_count, holding).await?;
     feed.set_salting(members.is_none());
-    let ends = Ends::load(&io, &dir, &held).await?;
+    let ends = LogEnds::load(&io, &dir, &held).await?;
     let is_sole = |members: &Members, id| members.voters.get(&id).is_some_and(|it| it.len() <= 1);
     let is_alone = |id: &u16| members.as_ref().is_none_or(|members| is_sole(members, *id));
     log_ends::check(&io, &dir, &ends, held.iter().copied().filter(is_alone)).await?;
     make_missing(&io, &dir, &held).await?;
-    let lock = Arc::new(data_dir::hold_buckets(&io, &dir, lock).await?);
+    let lock = Arc::new(data_dir::lock_buckets_dir(&io, &dir, lock).await?);
     let shared = Arc::new(RecoverySettings {
         dir,
         manifest: settings,
@@ -488,23 +492,23 @@ async fn prepare(
         outcomes.push(bucket.await.unwrap_or(Err(OpenError::Interrupted)));
     }
     let recovered = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
-    for Recovered { segment_set, log, .. } in &recovered {
-        segment_set.recall_damages(damage_notes::load(&io, &log.dir).await);
+    for RecoveredBucket { segment_set, log, .. } in &recovered {
+        segment_set.restore_corruptions(corruption_file::load(&io, &log.dir).await);
     }
-    Ok(Opened { lock, max_transaction_bytes, recovery: shared, recovered })
+    Ok(RecoveredStore { lock, max_transaction_bytes, recovery: shared, recovered })
 }
 
 /// Returns the buckets to open and, in a cluster, the expected members.
-async fn held_buckets(
+async fn buckets_to_open(
     io: &Io,
     dir: &Path,
     count: u16,
-    holding: Holding,
+    holding: BucketSelection,
 ) -> Result<(Vec<u16>, Option<Members>), OpenError> {
     let (members, takes_found) = match holding {
-        Holding::Alone => return Ok(((0..count).collect(), None)),
-        Holding::Listed(members) => (members, false),
-        Holding::Found(members) => (members, true),
+        BucketSelection::Standalone => return Ok(((0..count).collect(), None)),
+        BucketSelection::Listed(members) => (members, false),
+        BucketSelection::Found(members) => (members, true),
     };
     let mut held = Vec::new();
     for id in 0..count {

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use crate::id::parse_uuid;
 use crate::key::KeyRule;
-use crate::keyword::upper_key;
+use crate::keyword::pack_upper;
 use crate::limits::KEYWORD_MAX_BYTES;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
@@ -149,7 +149,7 @@ impl<'a> Args<'a> {
 impl Upper {
     /// Converts `word` to upper case.
     pub fn of(word: &[u8]) -> Self {
-        match upper_key(word) {
+        match pack_upper(word) {
             Some(key) => Self { bytes: key.to_be_bytes(), len: word.len() },
             None => Self { bytes: [0; KEYWORD_MAX_BYTES], len: 0 },
         }

@@ -18,13 +18,13 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use uuid::Uuid;
 
-const FORM: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// The length of the longest cursor text: the header, and ten bytes for each of 65,535 partitions and for the seal.
 const TEXT_MAX_BYTES: usize = (3 + 10 * 65_536_usize).div_ceil(3) * 4;
 
 /// The bit that marks a cursor's last number as its seal (database id and checksum) rather than a position.
-const SEAL: u64 = 1 << 63;
+const SEAL_FLAG: u64 = 1 << 63;
 
 /// The position of a read across all partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -51,7 +51,7 @@ impl Cursor {
     /// Creates a cursor that carries a checksum and is valid only for `database`. `next` must have one position per
     /// partition.
     pub fn sealed(turn: u16, mut next: Vec<u64>, database: Uuid) -> Self {
-        next.push(seal(turn, &next, name_of(database)));
+        next.push(compute_seal(turn, &next, database_bits(database)));
         Self { turn, next }
     }
 
@@ -62,18 +62,23 @@ impl Cursor {
     /// Returns a [`CursorFault`] if the cursor was modified, or does not belong to `database` with `count` partitions.
     pub fn positions(&self, database: Uuid, count: u16) -> Result<&[u64], CursorFault> {
         let (positions, found) = match self.next.split_last() {
-            Some((last, positions)) if last & SEAL != 0 => (positions, Some(*last)),
+            Some((last, positions)) if last & SEAL_FLAG != 0 => (positions, Some(*last)),
             _ => (self.next.as_slice(), None),
         };
-        let name = name_of(database);
+        let name = database_bits(database);
         match found {
-            Some(found) if seal(self.turn, positions, found & !SEAL & !CHECKSUM) != found => {
+            Some(found)
+                if compute_seal(self.turn, positions, found & !SEAL_FLAG & !CHECKSUM_MASK)
+                    != found =>
+            {
                 Err(CursorFault::Changed)
             }
             _ if !self.next.is_empty() && positions.len() != usize::from(count) => {
                 Err(CursorFault::Partitions(positions.len()))
             }
-            Some(found) if found & !SEAL & !CHECKSUM != name => Err(CursorFault::Database),
+            Some(found) if found & !SEAL_FLAG & !CHECKSUM_MASK != name => {
+                Err(CursorFault::Database)
+            }
             Some(_) | None => Ok(positions),
         }
     }
@@ -90,11 +95,11 @@ impl Cursor {
         let (&[form, low, high], mut rest) = bytes.split_first_chunk()?;
         let mut next = Vec::new();
         while !rest.is_empty() {
-            let (number, behind) = read_number(rest)?;
+            let (number, behind) = read_varint(rest)?;
             next.push(number);
             rest = behind;
         }
-        (form == FORM && !next.is_empty())
+        (form == FORMAT_VERSION && !next.is_empty())
             .then(|| Self { turn: u16::from_le_bytes([low, high]), next })
     }
 }
@@ -105,25 +110,25 @@ impl fmt::Display for Cursor {
             return formatter.write_str("0");
         }
         let [low, high] = self.turn.to_le_bytes();
-        let mut bytes = vec![FORM, low, high];
-        self.next.iter().for_each(|number| put_number(&mut bytes, *number));
+        let mut bytes = vec![FORMAT_VERSION, low, high];
+        self.next.iter().for_each(|number| put_varint(&mut bytes, *number));
         formatter.write_str(&URL_SAFE_NO_PAD.encode(bytes))
     }
 }
 
 /// The mask for the checksum bits in a cursor's seal (the trailing number that contains the database id and checksum).
-const CHECKSUM: u64 = u32::MAX as u64;
+const CHECKSUM_MASK: u64 = u32::MAX as u64;
 
 /// Returns the 31 bits of the database id that a cursor stores, shifted to their position in the cursor's seal (its
 /// trailing validation number).
-fn name_of(database: Uuid) -> u64 {
+fn database_bits(database: Uuid) -> u64 {
     let (_, low) = database.as_u64_pair();
-    (low << 32) & !SEAL
+    (low << 32) & !SEAL_FLAG
 }
 
 /// Computes a cursor's seal (its trailing validation number) from a checksum of the cursor and from `name`, the
-/// database id bits that `name_of` returns.
-fn seal(turn: u16, positions: &[u64], name: u64) -> u64 {
+/// database id bits that `database_bits` returns.
+fn compute_seal(turn: u16, positions: &[u64], name: u64) -> u64 {
     let numbers = std::iter::once(u64::from(turn)).chain(positions.iter().copied());
     // 64-bit FNV-1a, folded to 32 bits. It misses a modification about once in four billion times.
     let hash = numbers
@@ -132,10 +137,10 @@ fn seal(turn: u16, positions: &[u64], name: u64) -> u64 {
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
         });
-    SEAL | name | ((hash ^ (hash >> 32)) & CHECKSUM)
+    SEAL_FLAG | name | ((hash ^ (hash >> 32)) & CHECKSUM_MASK)
 }
 
-fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
+fn put_varint(bytes: &mut Vec<u8>, mut number: u64) {
     loop {
         let [low, ..] = number.to_le_bytes();
         number >>= 7;
@@ -147,7 +152,7 @@ fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Decodes one varint, and returns it with the remaining bytes.
-fn read_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+fn read_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0_u64;
     for (at, byte) in bytes.iter().enumerate() {
         let part = u64::from(byte & 0x7F);

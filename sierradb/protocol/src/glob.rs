@@ -18,14 +18,14 @@ pub fn glob_begins(pattern: &[u8], beginning: &[u8]) -> bool {
     // A `*` can match any number of bytes, so several match states are possible at once. Each state is stored as the
     // length of the remaining pattern.
     let mut open = BTreeSet::new();
-    open_up(pattern, &mut open);
+    add_match_states(pattern, &mut open);
     for byte in beginning {
         let before = std::mem::take(&mut open);
         for rest in before.iter().filter_map(|left| pattern.get(pattern.len() - left..)) {
             if rest.starts_with(b"*") {
                 open.insert(rest.len());
             } else if let Some(after) = match_one(rest, *byte, |byte| byte) {
-                open_up(after, &mut open);
+                add_match_states(after, &mut open);
             }
         }
     }
@@ -34,7 +34,7 @@ pub fn glob_begins(pattern: &[u8], beginning: &[u8]) -> bool {
 
 /// Adds the remaining pattern `rest` to the set of match states `open`, along with each state reached by skipping its
 /// leading `*` characters.
-fn open_up(rest: &[u8], open: &mut BTreeSet<usize>) {
+fn add_match_states(rest: &[u8], open: &mut BTreeSet<usize>) {
     let mut rest = rest;
     while open.insert(rest.len())
         && let Some(after) = rest.strip_prefix(b"*")

@@ -20,7 +20,7 @@ impl GroupName {
     pub fn new(name: impl AsRef<[u8]>) -> Result<Self, ParseError> {
         let name = name.as_ref();
         let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-_.:".contains(it);
-        let text = text_of(name, GROUP_NAME_MAX_BYTES, is_allowed);
+        let text = validate_name(name, GROUP_NAME_MAX_BYTES, is_allowed);
         text.map(Self).ok_or_else(|| ParseError::InvalidGroupName { word: Quoted::new(name) })
     }
 
@@ -48,7 +48,7 @@ impl ConsumerName {
     /// Returns [`ParseError::InvalidConsumerName`] if the name is empty, too long or has an invalid character.
     pub fn new(name: impl AsRef<[u8]>) -> Result<Self, ParseError> {
         let name = name.as_ref();
-        let text = text_of(name, CONSUMER_NAME_MAX_BYTES, |it| !it.is_control());
+        let text = validate_name(name, CONSUMER_NAME_MAX_BYTES, |it| !it.is_control());
         text.map(Self).ok_or_else(|| ParseError::InvalidConsumerName { word: Quoted::new(name) })
     }
 
@@ -64,7 +64,11 @@ impl fmt::Display for ConsumerName {
     }
 }
 
-fn text_of(name: &[u8], max_bytes: usize, is_allowed: impl Fn(char) -> bool) -> Option<String> {
+fn validate_name(
+    name: &[u8],
+    max_bytes: usize,
+    is_allowed: impl Fn(char) -> bool,
+) -> Option<String> {
     let text = str::from_utf8(name).ok().filter(|it| (1..=max_bytes).contains(&it.len()))?;
     text.chars().all(is_allowed).then(|| text.to_owned())
 }

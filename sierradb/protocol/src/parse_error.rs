@@ -6,8 +6,8 @@ pub(crate) mod misplaced;
 
 use std::fmt;
 
-use crate::command::instead::CommandNote;
-use crate::command::usage::own_usage;
+use crate::command::command_hints::CommandNote;
+use crate::command::usage::native_usage;
 use crate::error_code::ErrorCode;
 use crate::field::{EventField, FIELD_COUNT};
 use crate::filter::FilterError;
@@ -64,11 +64,11 @@ pub enum ParseError {
     DbIndex,
     #[error(
         "unknown channel {word}: expected es:stream:<id>, es:partition:<n> or es:all, optionally followed by ? and the options from=<n>, from=latest, window=<n> or partition_key=<uuid>{}",
-        Meant(.meant.as_ref())
+        SuggestionSuffix(.meant.as_ref())
     )]
     UnknownChannel { word: Quoted, meant: Option<Quoted> },
     // ---- SierraDB-specific errors ----
-    #[error("unknown option {word} for {command}: expected {}{note}{}", OneOf(.expected), Misplaced(.command, .word))]
+    #[error("unknown option {word} for {command}: expected {}{note}{}", OneOf(.expected), MisplacedHint(.command, .word))]
     UnknownOption {
         word: Quoted,
         command: &'static str,
@@ -87,7 +87,7 @@ pub enum ParseError {
     PartitionKeyAfterOptions,
     #[error("missing value for {option}")]
     MissingValue { option: &'static str },
-    #[error("{} already specified", Spoken(.option))]
+    #[error("{} already specified", KeywordAsProse(.option))]
     AlreadySpecified { option: &'static str },
     #[error(
         "missing event name for stream {stream}: one stream id comes first, then one event name"
@@ -386,9 +386,9 @@ impl fmt::Display for OptionNote {
 }
 
 /// Displays the hint for an option that belongs to another command or position.
-struct Misplaced<'a>(&'a str, &'a Quoted);
+struct MisplacedHint<'a>(&'a str, &'a Quoted);
 
-impl fmt::Display for Misplaced<'_> {
+impl fmt::Display for MisplacedHint<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hint = misplaced::hint(self.0, self.1.as_str().as_bytes());
         hint.map_or(Ok(()), |hint| write!(formatter, "; {hint}"))
@@ -396,9 +396,9 @@ impl fmt::Display for Misplaced<'_> {
 }
 
 /// Displays an optional "did you mean …?" suffix.
-pub(crate) struct Meant<'a>(pub(crate) Option<&'a Quoted>);
+pub(crate) struct SuggestionSuffix<'a>(pub(crate) Option<&'a Quoted>);
 
-impl fmt::Display for Meant<'_> {
+impl fmt::Display for SuggestionSuffix<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.map_or(Ok(()), |meant| write!(formatter, "; did you mean {meant}?"))
     }
@@ -422,7 +422,7 @@ struct Usage<'a>(&'a str);
 
 impl fmt::Display for Usage<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        own_usage(self.0).map_or(Ok(()), |usage| write!(formatter, ": {usage}"))
+        native_usage(self.0).map_or(Ok(()), |usage| write!(formatter, ": {usage}"))
     }
 }
 
@@ -451,9 +451,9 @@ fn field_names() -> String {
 }
 
 /// Displays a keyword as prose, such as `event id` for `EVENT_ID`.
-struct Spoken<'a>(&'a str);
+struct KeywordAsProse<'a>(&'a str);
 
-impl fmt::Display for Spoken<'_> {
+impl fmt::Display for KeywordAsProse<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.0.to_ascii_lowercase().replace('_', " "))
     }

@@ -13,7 +13,7 @@ pub struct Quoted(Box<str>);
 impl Quoted {
     /// Quotes `word`.
     pub fn new(word: &[u8]) -> Self {
-        Self(String::from_utf8_lossy(cut(word, QUOTED_MAX_BYTES)).into())
+        Self(String::from_utf8_lossy(truncate_utf8(word, QUOTED_MAX_BYTES)).into())
     }
 
     /// The text without quotation marks.
@@ -35,7 +35,7 @@ impl fmt::Debug for Quoted {
 }
 
 /// Truncates `word` to at most `max` bytes, at a UTF-8 character boundary.
-pub(crate) fn cut(word: &[u8], max: usize) -> &[u8] {
+pub(crate) fn truncate_utf8(word: &[u8], max: usize) -> &[u8] {
     let Some((head, tail)) = word.split_at_checked(max) else { return word };
     if !tail.first().is_some_and(|byte| is_continuation(*byte)) {
         return head;
@@ -86,7 +86,7 @@ mod tests {
 
         #[test]
         fn truncating_arbitrary_bytes_respects_the_length_limit(word: Vec<u8>) {
-            prop_assert!(cut(&word, 5).len() <= 5);
+            prop_assert!(truncate_utf8(&word, 5).len() <= 5);
         }
     }
 }

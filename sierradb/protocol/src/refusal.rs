@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::error_code::ErrorCode;
 use crate::group::GroupName;
-use crate::parse_error::Meant;
+use crate::parse_error::SuggestionSuffix;
 use crate::partition::{NoSuchPartition, PartitionId};
 use crate::quote::Quoted;
 use crate::stream_id::StreamId;
@@ -53,7 +53,7 @@ pub enum Refusal {
     NoWatch,
     #[error(
         "pattern {pattern} matches no channel: the channels are es:stream:<id>, es:partition:<n> and es:all{}",
-        Meant(.meant.as_ref())
+        SuggestionSuffix(.meant.as_ref())
     )]
     StrayPattern { pattern: Quoted, meant: Option<Quoted> },
     #[error("pattern {pattern} has an invalid option: use only from=0 or from=latest")]

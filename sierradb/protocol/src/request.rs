@@ -96,7 +96,7 @@ pub struct RequestWords<'a> {
 impl<'a> RequestWords<'a> {
     /// Returns the next argument without consuming it.
     pub fn peek(&self) -> Option<Word<'a>> {
-        self.spans.as_slice().first().map(|span| Word::at(self.frame, self.start, *span))
+        self.spans.as_slice().first().map(|span| Word::from_span(self.frame, self.start, *span))
     }
 }
 
@@ -104,7 +104,7 @@ impl<'a> Iterator for RequestWords<'a> {
     type Item = Word<'a>;
 
     fn next(&mut self) -> Option<Word<'a>> {
-        self.spans.next().map(|span| Word::at(self.frame, self.start, *span))
+        self.spans.next().map(|span| Word::from_span(self.frame, self.start, *span))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -115,7 +115,7 @@ impl<'a> Iterator for RequestWords<'a> {
 impl ExactSizeIterator for RequestWords<'_> {}
 
 impl<'a> Word<'a> {
-    fn at(frame: &'a Bytes, start: usize, span: Span) -> Self {
+    fn from_span(frame: &'a Bytes, start: usize, span: Span) -> Self {
         let (start, end) = (start + span.start, start + span.end);
         let (start, bytes) = match frame.get(start..end) {
             Some(bytes) => (start, bytes),

@@ -68,7 +68,7 @@ impl StreamId {
             let word = Quoted::new(&bytes);
             return Err(StreamIdError::Length { len: bytes.len(), word });
         }
-        if !is_plain(&bytes) {
+        if !is_plain_ascii(&bytes) {
             if bytes.contains(&0) {
                 return Err(StreamIdError::NullByte);
             }
@@ -86,7 +86,7 @@ impl StreamId {
 
     /// The name as text.
     pub fn as_str(&self) -> &str {
-        text(&self.0)
+        validated_str(&self.0)
     }
 
     /// Returns a shared handle to the bytes, without copying them.
@@ -119,7 +119,7 @@ impl EventName {
     /// Fails in the same cases as [`EventName::new`], or if the bytes are not UTF-8.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, EventNameError> {
         check_len(&bytes)?;
-        if !is_plain(&bytes) && std::str::from_utf8(&bytes).is_err() {
+        if !is_plain_ascii(&bytes) && std::str::from_utf8(&bytes).is_err() {
             return Err(EventNameError::NotUtf8);
         }
         Ok(Self(bytes))
@@ -147,7 +147,7 @@ impl EventName {
 
     /// The name as text.
     pub fn as_str(&self) -> &str {
-        text(&self.0)
+        validated_str(&self.0)
     }
 
     /// Returns a shared handle to the bytes, without copying them.
@@ -165,7 +165,7 @@ fn check_len(name: &[u8]) -> Result<(), EventNameError> {
 
 /// Returns true if all bytes are non-NUL ASCII, so that UTF-8 validation can be skipped. It checks eight bytes at a
 /// time.
-fn is_plain(name: &[u8]) -> bool {
+fn is_plain_ascii(name: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
     // A non-ASCII byte already has its high bit set, and subtracting one from each byte sets the high bit of a NUL. A
@@ -184,7 +184,7 @@ fn is_plain(name: &[u8]) -> bool {
     }
 }
 
-fn text(checked: &[u8]) -> &str {
+fn validated_str(checked: &[u8]) -> &str {
     std::str::from_utf8(checked).expect("names are made of UTF-8 and never change")
 }
 
@@ -264,11 +264,11 @@ mod tests {
     proptest! {
         #[test]
         fn is_plain_accepts_only_ascii_without_nul(mut name in proptest::collection::vec(1..0x80_u8, 0..40), at: usize, byte: u8) {
-            prop_assert!(is_plain(&name));
+            prop_assert!(is_plain_ascii(&name));
             name.push(1);
             let len = name.len();
             name[at % len] = byte;
-            prop_assert_eq!(is_plain(&name), name.is_ascii() && !name.contains(&0));
+            prop_assert_eq!(is_plain_ascii(&name), name.is_ascii() && !name.contains(&0));
         }
     }
 

@@ -169,19 +169,19 @@ pub struct ValueBuilder {
     /// The completed top-level values.
     done: Vec<Value>,
     /// The maps, arrays and push frames that are still missing elements, outermost first.
-    open: Vec<Open>,
+    open: Vec<OpenContainer>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+enum ContainerKind {
     Map,
     Array,
     Push,
 }
 
 #[derive(Debug)]
-struct Open {
-    kind: Kind,
+struct OpenContainer {
+    kind: ContainerKind,
     /// The number of elements that the writer declared for this aggregate. It is always greater than `items.len()`,
     /// because an aggregate is closed as soon as it is full.
     len: usize,
@@ -199,11 +199,11 @@ impl ValueBuilder {
         self.done
     }
 
-    fn announce(&mut self, kind: Kind, len: usize) {
+    fn open_container(&mut self, kind: ContainerKind, len: usize) {
         if len == 0 {
-            self.add(close(kind, Vec::new()));
+            self.add(close_container(kind, Vec::new()));
         } else {
-            self.open.push(Open { kind, len, items: Vec::new() });
+            self.open.push(OpenContainer { kind, len, items: Vec::new() });
         }
     }
 
@@ -215,17 +215,17 @@ impl ValueBuilder {
                 self.open.push(open);
                 return;
             }
-            value = close(open.kind, open.items);
+            value = close_container(open.kind, open.items);
         }
         self.done.push(value);
     }
 }
 
-fn close(kind: Kind, items: Vec<Value>) -> Value {
+fn close_container(kind: ContainerKind, items: Vec<Value>) -> Value {
     match kind {
-        Kind::Array => Value::Array(items),
-        Kind::Push => Value::Push(items),
-        Kind::Map => {
+        ContainerKind::Array => Value::Array(items),
+        ContainerKind::Push => Value::Push(items),
+        ContainerKind::Map => {
             let mut entries = Vec::with_capacity(items.len() / 2);
             let mut items = items.into_iter();
             while let (Some(key), Some(value)) = (items.next(), items.next()) {
@@ -238,15 +238,15 @@ fn close(kind: Kind, items: Vec<Value>) -> Value {
 
 impl Sink for ValueBuilder {
     fn map(&mut self, entries: usize) {
-        self.announce(Kind::Map, entries * 2);
+        self.open_container(ContainerKind::Map, entries * 2);
     }
 
     fn array(&mut self, len: usize) {
-        self.announce(Kind::Array, len);
+        self.open_container(ContainerKind::Array, len);
     }
 
     fn push(&mut self, len: usize) {
-        self.announce(Kind::Push, len);
+        self.open_container(ContainerKind::Push, len);
     }
 
     fn simple(&mut self, text: &str) {

@@ -19,7 +19,7 @@ mod services;
 
 pub use base::start_error::StartError;
 pub use base::users_error::UsersError;
-pub use base::{config, limits, logging, stop};
+pub use base::{config, limits, logging, signals};
 pub use cli::{bundle, flags, hints, offline, process, recover, repair, tool};
 pub use observe::http;
 pub use run::{Server, run};
@@ -27,10 +27,10 @@ pub use run::{Server, run};
 /// Compiles the README's Rust examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
-struct Readme;
+struct ReadmeDoctests;
 
 /// Compiles the Rust examples of the user guide as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/index.md")]
 #[doc = include_str!("../../docs/guide/embedded.md")]
-struct Pages;
+struct GuideDoctests;

@@ -20,44 +20,44 @@ use sierradb::Database;
 use sierradb::backup::Fork;
 use sierradb_cluster::JoinError;
 use sierradb_io::{Fut, Io, Listener, Shutdown, TaskName, site};
-use sierradb_net::limits::OWN_OUTPUT_BYTES;
+use sierradb_net::limits::UNBUDGETED_OUTPUT_BYTES;
 use sierradb_net::{Acceptor, OutputBudget};
 use sierradb_protocol::KeyRule;
 use tokio::sync::oneshot;
 
 use crate::base::clients::Clients;
 use crate::base::config::Config;
-use crate::base::debug::Debug;
-use crate::base::host;
+use crate::base::debug::DebugLogs;
 use crate::base::limits::{DRAIN_TIMEOUT, OUTPUT_LEAST_BYTES};
 use crate::base::metrics::Metrics;
-use crate::base::paths::{self, DATABASE_FILES};
-use crate::base::slow::Slow;
-use crate::base::start_error::{StartError, resolve};
-use crate::base::tuning::Tuning;
+use crate::base::path_checks::{self, DATABASE_FILES};
+use crate::base::process_usage;
+use crate::base::runtime_settings::RuntimeSettings;
+use crate::base::slow_log::SlowLog;
+use crate::base::start_error::{StartError, resolve_address};
 use crate::data::client_port::ClientPort;
 use crate::data::compression;
 use crate::data::coordinator::Coordinator;
-use crate::data::marker;
+use crate::data::marker_files;
 use crate::data::member::{self, key_rule};
 use crate::data::node_key::{self, IdentityError};
 use crate::data::store::Store;
 use crate::observe::http::{HttpPort, send_traces};
-use crate::observe::watch::watch;
-use crate::read::plan::Reader;
-use crate::read::times::Times;
+use crate::observe::state_sampler::run_sampler;
+use crate::read::plan::ReadContext;
+use crate::read::timestamp_cache::TimestampCache;
 use crate::serve::conn::{self, Tls};
-use crate::serve::memory::budget::Budget;
-use crate::serve::memory::stream_lists::StreamLists;
-use crate::serve::memory::uploads::Uploads;
-use crate::serve::pubsub::Bridge;
+use crate::serve::memory::budget::AppendBudget;
+use crate::serve::memory::stream_lists::StreamListBudget;
+use crate::serve::memory::uploads::UploadSlots;
+use crate::serve::pubsub::PubSubRegistry;
 use crate::serve::shared::{LastScan, Shared};
-use crate::serve::subscription::lag::Positions;
-use crate::serve::subscription::turns::Turns;
-use crate::services::groups::{self, Groups};
-use crate::services::removal::{self, Removals};
-use crate::services::users::denials::Denials;
-use crate::services::users::logins::Logins;
+use crate::serve::subscription::lag::LagRegistry;
+use crate::serve::subscription::scheduler::ReadScheduler;
+use crate::services::groups::{self, GroupService};
+use crate::services::removal::{self, RemovalService};
+use crate::services::users::denials::DenialLog;
+use crate::services::users::login_throttle::LoginThrottle;
 use crate::services::users::{self, UserService, Users};
 
 /// A running server.
@@ -87,17 +87,18 @@ impl Server {
     }
 
     async fn open(io: Io, mut config: Config) -> Result<Self, StartError> {
-        let checked = paths::check(&io, "the data directory", &config.dir, DATABASE_FILES).await;
+        let checked =
+            path_checks::check(&io, "the data directory", &config.dir, DATABASE_FILES).await;
         config.warnings.extend(checked.map_err(|text| StartError::Config { text })?);
         let dir = config.dir.display();
         tracing::info!(target: "sierradb", "SierraDB {}, data directory {dir}", env!("CARGO_PKG_VERSION"));
         for warning in &config.warnings {
             tracing::warn!(target: "sierradb", "{warning}");
         }
-        let address = resolve(&io, &config.network.client_address).await?;
+        let address = resolve_address(&io, &config.network.client_address).await?;
         let users = Arc::new(Users::load(&io, &config).await?);
         let is_open =
-            |config: &Config| users.without_login().is_some() && !config.wants_certificates();
+            |config: &Config| users.anonymous_user().is_some() && !config.requires_client_cert();
         config
             .check_empty_file(address, is_open(&config))
             .map_err(|it| StartError::Config { text: it.0 })?;
@@ -113,9 +114,9 @@ impl Server {
         let opened = open_store(&io, &mut config, &port, &users).await;
         let (database, peer_id) = match opened {
             Ok(opened) => opened,
-            Err(error) => return Err(host::explain(&config, error)),
+            Err(error) => return Err(process_usage::explain_fd_limit(&config, error)),
         };
-        let openness = Config::openness(config.password.as_deref(), address);
+        let openness = Config::no_password_warning(config.password.as_deref(), address);
         if let Some(warning) = openness.filter(|_| is_open(&config)) {
             tracing::warn!(target: "sierradb", "{warning}");
         }
@@ -123,20 +124,20 @@ impl Server {
         database.local().set_head_memory(config.head_bytes);
         database.local().set_stream_cache_memory(config.stream_bytes);
         database.local().set_scrub_pace(config.scrub_interval, config.scrub_bytes_per_second);
-        if let Some(in_use) = host::open_files(&io).await
-            && let Some(warning) = config.leave_open_files_to_data_in_use(in_use)
+        if let Some(in_use) = process_usage::count_open_files(&io).await
+            && let Some(warning) = config.cap_clients_by_free_fds(in_use)
         {
             tracing::warn!(target: "sierradb", "{warning}");
         }
-        let listener = match port.open().await {
+        let listener = match port.take_or_bind().await {
             Ok(listener) => listener,
             Err(error) => {
                 database.close().await;
                 return Err(error);
             }
         };
-        users.mark_directory().await;
-        announce(&database, &peer_id);
+        users.update_login_marker().await;
+        log_startup(&database, &peer_id);
         let fork = Fork::load(&io, &config.dir).await;
         Ok(Self::serve(io, config, database, fork, peer_id, Ports { listener, users, tls, http }))
     }
@@ -153,8 +154,8 @@ impl Server {
         let addr = listener.local_addr();
         let max_clients = u32::try_from(config.network.max_clients).unwrap_or(u32::MAX);
         let acceptor = Acceptor::new(io.clone(), listener, max_clients);
-        let run_id = run_id(&io);
-        let debug = Debug::start(&io, &config);
+        let run_id = random_run_id(&io);
+        let debug = DebugLogs::start(&io, &config);
         let start = json!({
             "version": env!("CARGO_PKG_VERSION"),
             "run_id": run_id,
@@ -162,11 +163,11 @@ impl Server {
             "buckets": database.bucket_count(),
             "partitions": database.partition_count(),
         });
-        debug.note(&io, "start", start);
+        debug.record(&io, "start", start);
         let output = output_budget(&io, &config);
         let (stopping, clients) = (Shutdown::new(), Arc::new(Clients::default()));
         let metrics = Arc::new(Metrics::new(io.clock().now()));
-        let tuning = Arc::new(Tuning::new(&config.log, config.trim_grace));
+        let settings = Arc::new(RuntimeSettings::new(&config.log, config.trim_grace));
         let coordinator = Coordinator {
             io: io.clone(),
             database: database.clone(),
@@ -174,17 +175,21 @@ impl Server {
             timeout: config.database.append_timeout,
         };
         let reply_max_bytes = config.network.reply_max_bytes;
-        let groups = Arc::new(Groups::new(
+        let groups = Arc::new(GroupService::new(
             coordinator.clone(),
             fork.clone(),
             metrics.clone(),
             reply_max_bytes,
         ));
-        let removals =
-            Removals::new(coordinator.clone(), tuning.clone(), groups.clone(), debug.purge.clone());
+        let removals = RemovalService::new(
+            coordinator.clone(),
+            settings.clone(),
+            groups.clone(),
+            debug.purge.clone(),
+        );
         let user_service =
             UserService { users: users.clone(), clients: clients.clone(), coordinator };
-        let reader = Reader {
+        let reader = ReadContext {
             io: io.clone(),
             database: database.clone(),
             fork,
@@ -200,24 +205,28 @@ impl Server {
             counts: acceptor.counts(),
             addr,
             last_scan: LastScan::default(),
-            times: Times::new(),
-            slow: Slow::default(),
+            timestamps: TimestampCache::new(),
+            slow_log: SlowLog::default(),
             users,
-            denials: Denials::default(),
-            logins: Logins::default(),
-            tuning,
-            bridge: Bridge::default(),
+            denials: DenialLog::default(),
+            logins: LoginThrottle::default(),
+            settings,
+            pubsub: PubSubRegistry::default(),
             groups,
             removals: Arc::new(removals),
             user_service: Arc::new(user_service),
-            budget: Budget::new(&io, &config),
-            uploads: Uploads::new(&io, config.network.max_request_bytes, config.memory_limit_bytes),
-            stream_lists: StreamLists::new(config.memory_limit_bytes),
+            budget: AppendBudget::new(&io, &config),
+            uploads: UploadSlots::new(
+                &io,
+                config.network.max_request_bytes,
+                config.memory_limit_bytes,
+            ),
+            stream_lists: StreamListBudget::new(config.memory_limit_bytes),
             filters: Default::default(),
-            mistakes: Default::default(),
+            usage_warnings: Default::default(),
             output,
-            turns: Turns::new(),
-            positions: Positions::default(),
+            turns: ReadScheduler::new(),
+            positions: LagRegistry::default(),
             tls,
             clients,
             stopping,
@@ -227,23 +236,23 @@ impl Server {
             reader: Arc::new(reader),
             peer_id,
         });
-        let body = conn::accept(Arc::clone(&shared), acceptor);
+        let body = conn::accept_loop(Arc::clone(&shared), acceptor);
         shared.io.spawner().spawn(TaskName { role: "accept", key: 0 }, Box::pin(body));
         let owner = Arc::clone(&shared);
         let body = async move {
             tokio::select! {
                 biased; // check for shutdown first, which ends all subscriptions
                 () = owner.stopping.cancelled() => {}
-                () = owner.turns.go_round() => {}
+                () = owner.turns.refill_loop() => {}
             }
         };
         shared.io.spawner().spawn(TaskName { role: "rounds", key: 0 }, Box::pin(body));
-        let body = watch(Arc::clone(&shared));
+        let body = run_sampler(Arc::clone(&shared));
         shared.io.spawner().spawn(TaskName { role: "watch", key: 0 }, Box::pin(body));
         if let Some(tls) = shared.tls.clone() {
             let stopping = shared.stopping.clone();
             let body = async move {
-                stopping.run_until_cancelled(tls.follow_files()).await.unwrap_or_default()
+                stopping.run_until_cancelled(tls.watch_files()).await.unwrap_or_default()
             };
             shared.io.spawner().spawn(TaskName { role: "certificates", key: 0 }, Box::pin(body));
         }
@@ -251,8 +260,12 @@ impl Server {
             node.set_coordinator(Arc::<Shared>::downgrade(&shared));
             let owner = Arc::clone(&shared);
             let body = async move {
-                let follow =
-                    users::access::follow_access(&owner.io, &owner.config, &owner.users, &node);
+                let follow = users::login_policy::publish_policy_loop(
+                    &owner.io,
+                    &owner.config,
+                    &owner.users,
+                    &node,
+                );
                 owner.stopping.run_until_cancelled(follow).await.unwrap_or_default();
             };
             shared.io.spawner().spawn(TaskName { role: "access", key: 0 }, Box::pin(body));
@@ -265,13 +278,13 @@ impl Server {
             };
             shared.io.spawner().spawn(TaskName { role: "compression", key: 0 }, Box::pin(body));
         }
-        users::follow::start(&shared.user_service);
+        users::sync_task::start(&shared.user_service);
 
         groups::start(&shared.groups);
         removal::start(&shared.removals);
         send_traces(&shared);
         if let Some(http) = &http {
-            http.show(&shared);
+            http.attach_server(&shared);
         }
         tracing::info!(target: "sierradb", "ready to receive connections on {addr}");
         Self { shared, http }
@@ -287,20 +300,20 @@ impl Server {
     pub async fn stop(self) {
         self.shared.stopping.cancel();
         let shared = &self.shared;
-        if shared.io.timeout(DRAIN_TIMEOUT, shared.counts.drained()).await.is_none() {
+        if shared.io.timeout(DRAIN_TIMEOUT, shared.counts.wait_drained()).await.is_none() {
             shared.io.mark(site!("server.drain_timed_out"));
             tracing::warn!(target: "sierradb", "shutdown timed out; closing {} connections, whose appends in flight may or may not be stored", shared.counts.open());
             shared.clients.kill_all();
         }
-        users::follow::flush(&shared.user_service).await;
+        users::sync_task::flush_to_log(&shared.user_service).await;
         groups::stop(&shared.groups).await;
-        removal::save_elapsed(&shared.removals).await;
-        shared.debug.note(&shared.io, "stop", json!({}));
+        removal::save_elapsed_grace(&shared.removals).await;
+        shared.debug.record(&shared.io, "stop", json!({}));
         shared.debug.close(&shared.io).await; // must finish before the directory lock is released
         shared.database.close().await;
         #[cfg_attr(
             not(feature = "http"),
-            expect(clippy::drop_non_drop, reason = "there is no port")
+            expect(clippy::drop_non_drop, reason = "HttpPort is a stub")
         )]
         drop(self.http);
         // Do not reword this log line: `process.md` documents it, and scripts use it to detect a clean shutdown.
@@ -313,11 +326,11 @@ impl Server {
 /// # Errors
 /// Fails with a [`StartError`] if the server cannot start, or if its cluster rejects the data directory later.
 pub async fn run(io: Io, config: Config, stop: Shutdown) -> Result<(), StartError> {
-    run_and_tell(io, config, stop, |_| {}).await
+    run_with_ready_hook(io, config, stop, |_| {}).await
 }
 
 /// Like `run`, but calls `ready` once the server is serving requests.
-pub(crate) async fn run_and_tell(
+pub(crate) async fn run_with_ready_hook(
     io: Io,
     config: Config,
     stop: Shutdown,
@@ -333,11 +346,11 @@ pub(crate) async fn run_and_tell(
         let Some(node) = server.shared.database.node() else { return std::future::pending().await };
         tokio::select! {
             biased; // the error takes priority
-            () = node.outrun() => {
+            () = node.duplicate_detected() => {
                 let dir = server.shared.config.dir.clone();
-                Err(JoinError::Outrun { dir, node: node.id().0 - 1 }.into())
+                Err(JoinError::StaleCopy { dir, node: node.id().0 - 1 }.into())
             }
-            () = node.removed() => {
+            () = node.wait_until_removed() => {
                 tracing::warn!(target: "sierradb", "this node was removed from its cluster; shutting down");
                 Ok(())
             }
@@ -356,14 +369,14 @@ async fn open_store(
     port: &ClientPort,
     users: &Arc<Users>,
 ) -> Result<(Store, String), StartError> {
-    key_rule::adopt_single(io, config).await?;
+    key_rule::adopt_single_rule(io, config).await?;
     let (store, peer_id) = match member::start(io, config, port).await? {
         Some((node, peer_id)) => (node.into(), peer_id),
-        None => open(io, config).await?,
+        None => open_standalone(io, config).await?,
     };
     let settled = async {
-        users::follow::settle(users, &store).await?;
-        users::access::check_access(io, config, &store, users).await
+        users::sync_task::sync_at_startup(users, &store).await?;
+        users::login_policy::check_access(io, config, &store, users).await
     };
     if let Err(error) = settled.await {
         store.close().await;
@@ -373,12 +386,12 @@ async fn open_store(
 }
 
 /// Opens the single-node database on a dedicated thread, which may block on the disk.
-async fn open(io: &Io, config: &Config) -> Result<(Store, String), StartError> {
-    key_rule::create(io, config).await?;
+async fn open_standalone(io: &Io, config: &Config) -> Result<(Store, String), StartError> {
+    key_rule::create_data_dir(io, config).await?;
     let ((sender, receiver), rule) = (oneshot::channel(), config.key_rule);
     let (world, dir, options) = (io.clone(), config.dir.clone(), config.database.clone());
     let body = async move {
-        let opened = open_here(world, &dir, options, rule).await;
+        let opened = open_database(world, &dir, options, rule).await;
         // The send fails only if startup was cancelled, in which case the database is dropped.
         drop(sender.send(opened));
     };
@@ -387,7 +400,7 @@ async fn open(io: &Io, config: &Config) -> Result<(Store, String), StartError> {
     Ok((database.into(), peer_id))
 }
 
-async fn open_here(
+async fn open_database(
     io: Io,
     dir: &Path,
     options: sierradb::DatabaseOptions,
@@ -395,9 +408,9 @@ async fn open_here(
 ) -> Result<(Database, String), StartError> {
     let database = Database::open_with(io.clone(), dir, options).await?;
     let prepared = async {
-        key_rule::settle(rule, &database).await?;
-        marker::mark_if_new(&io, dir, &database).await?;
-        node_key::peer_id(&io, dir).await.map_err(|error| no_identity(dir, &error))
+        key_rule::check_and_record(rule, &database).await?;
+        marker_files::mark_if_new(&io, dir, &database).await?;
+        node_key::peer_id(&io, dir).await.map_err(|error| identity_error(dir, &error))
     };
     match prepared.await {
         Ok(peer_id) => Ok((database, peer_id)),
@@ -408,7 +421,7 @@ async fn open_here(
     }
 }
 
-fn no_identity(dir: &Path, error: &IdentityError) -> StartError {
+fn identity_error(dir: &Path, error: &IdentityError) -> StartError {
     StartError::Identity { dir: dir.to_owned(), cause: error.to_string() }
 }
 
@@ -417,7 +430,7 @@ fn no_identity(dir: &Path, error: &IdentityError) -> StartError {
 /// The lines about partition assignments and the peer id repeat the startup log of SierraDB 0.3.1, because scripts may
 /// wait for them. Despite their text, a single-node server has all partitions and recalculates nothing. Do not reword
 /// these lines.
-fn announce(database: &Store, peer_id: &str) {
+fn log_startup(database: &Store, peer_id: &str) {
     if database.node().is_some() {
         tracing::info!(target: "sierradb_net", "local_peer_id={peer_id}");
         return;
@@ -435,15 +448,15 @@ fn announce(database: &Store, peer_id: &str) {
 
 fn output_budget(io: &Io, config: &Config) -> OutputBudget {
     let bytes = config.network.output_max_bytes;
-    // Each connection may buffer `OWN_OUTPUT_BYTES` without using the shared budget, so subtract that memory from the
+    // Each connection may buffer `UNBUDGETED_OUTPUT_BYTES` without using the shared budget, so subtract that memory from the
     // budget.
-    let own = config.network.max_clients.saturating_mul(OWN_OUTPUT_BYTES).min(bytes / 2);
+    let own = config.network.max_clients.saturating_mul(UNBUDGETED_OUTPUT_BYTES).min(bytes / 2);
     let shared = u64::try_from(bytes - own).unwrap_or(u64::MAX);
     let shared = io.knob(site!("output.max_bytes"), shared, OUTPUT_LEAST_BYTES);
     OutputBudget::new(usize::try_from(shared).unwrap_or(usize::MAX))
 }
 
-fn run_id(io: &Io) -> String {
+fn random_run_id(io: &Io) -> String {
     let mut bytes = [0; 20];
     io.entropy().fill_secret(&mut bytes);
     bytes.iter().fold(String::with_capacity(40), |mut text, byte| {

@@ -8,10 +8,10 @@ use sierradb_server::limits::OP_LOG_REPLY_VALUES;
 use uuid::Uuid;
 
 use super::connection::Exchange;
-use super::record::{Op, Place};
+use super::record::{EventPosition, RecordedRequest};
 
 /// What a reply has in common with the record. The record never has the whole reply.
-pub(super) enum Agreement {
+pub(super) enum ReplyMatch {
     /// The record has only the outcome, and that is the same.
     Outcome,
     /// The recorded positions or sizes are the same too.
@@ -19,52 +19,59 @@ pub(super) enum Agreement {
 }
 
 /// Compares the reply with the record. The error describes the first difference.
-pub(super) fn compare(op: &Op, exchange: &Exchange) -> Result<Agreement, String> {
+pub(super) fn compare_reply(
+    op: &RecordedRequest,
+    exchange: &Exchange,
+) -> Result<ReplyMatch, String> {
     let reply = &exchange.reply;
-    same("the outcome", op.outcome.as_str(), exchange.outcome())?;
+    require_equal("the outcome", op.outcome.as_str(), exchange.outcome())?;
     if op.sequence.is_some() {
-        let places: Vec<_> = acknowledged(reply).into_iter().map(|(_, place)| place).collect();
-        same("the partition", op.partition, places.first().map(|it| it.partition))?;
-        same("the sequence", op.sequence, places.first().map(|it| it.sequence))?;
-        same("the list of versions", &op.versions, &places.iter().map(|it| it.version).collect())?;
+        let places: Vec<_> = acked_events(reply).into_iter().map(|(_, place)| place).collect();
+        require_equal("the partition", op.partition, places.first().map(|it| it.partition))?;
+        require_equal("the sequence", op.sequence, places.first().map(|it| it.sequence))?;
+        require_equal(
+            "the list of versions",
+            &op.versions,
+            &places.iter().map(|it| it.version).collect(),
+        )?;
     } else if let Some(found) = &op.found {
-        let place = TaggedEvent::read(reply).ok().map(|it| Place {
+        let place = TaggedEvent::read(reply).ok().map(|it| EventPosition {
             partition: it.partition_id.get(),
             sequence: it.partition_sequence,
             version: it.stream_version,
         });
-        same("the event", found.first(), place.as_ref())?;
+        require_equal("the event", found.first(), place.as_ref())?;
     } else if let Some(position) = op.position {
-        same("the position", position, reply.number().ok())?;
+        require_equal("the position", position, reply.number().ok())?;
     } else if let Some(len) = op.reply_len.filter(|_| op.resp.is_some()) {
         // Each server numbers its deliveries in its own way.
         let own = Fields::of(reply).and_then(|it| it.get("delivery")?.number::<u64>()).ok();
         let recorded = op.delivery().map(|(it, _)| it.number);
         let numbers =
             leading_numbers(reply).map(|it| recorded.filter(|_| Some(it) == own).unwrap_or(it));
-        same("the start of the reply", &op.numbers, &numbers.collect())?;
-        same("the length of the reply", len, exchange.reply_len)?;
+        require_equal("the start of the reply", &op.numbers, &numbers.collect())?;
+        require_equal("the length of the reply", len, exchange.reply_len)?;
     } else {
-        return Ok(Agreement::Outcome);
+        return Ok(ReplyMatch::Outcome);
     }
-    Ok(Agreement::Details)
+    Ok(ReplyMatch::Details)
 }
 
 /// Returns the ids and places of the events that the reply to an append or to `EXEC` acknowledges.
-pub(super) fn acknowledged(reply: &Value) -> Vec<(Uuid, Place)> {
+pub(super) fn acked_events(reply: &Value) -> Vec<(Uuid, EventPosition)> {
     if let Ok(many) = MultiAppended::read(reply) {
         let (partition, events) =
             (many.partition_id.get(), (many.first_partition_sequence..).zip(many.events));
         events
             .map(|(sequence, it)| {
-                (it.event_id, Place { partition, sequence, version: it.stream_version })
+                (it.event_id, EventPosition { partition, sequence, version: it.stream_version })
             })
             .collect()
     } else if let Ok(one) = Appended::read(reply) {
         let (partition, sequence) = (one.partition_id.get(), one.partition_sequence);
-        vec![(one.event_id, Place { partition, sequence, version: one.stream_version })]
+        vec![(one.event_id, EventPosition { partition, sequence, version: one.stream_version })]
     } else {
-        reply.items().unwrap_or_default().iter().flat_map(acknowledged).collect()
+        reply.items().unwrap_or_default().iter().flat_map(acked_events).collect()
     }
 }
 
@@ -82,7 +89,7 @@ fn leading_numbers(reply: &Value) -> impl Iterator<Item = u64> {
         .filter_map(|it| it.number().ok())
 }
 
-fn same<T: Debug + PartialEq>(what: &str, recorded: T, replayed: T) -> Result<(), String> {
+fn require_equal<T: Debug + PartialEq>(what: &str, recorded: T, replayed: T) -> Result<(), String> {
     if recorded == replayed {
         return Ok(());
     }

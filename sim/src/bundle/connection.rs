@@ -5,19 +5,19 @@ use sierradb_io::{Io, Stream};
 use sierradb_protocol::command::Flag;
 use sierradb_protocol::{AnyCommand, Command, Value};
 
-use crate::roles::words;
-use crate::violation::{Checked, Violation};
-use crate::workload::stage::within_ms;
-use crate::workload::wire::{Broken, Wire};
+use crate::roles::split_args;
+use crate::violation::{CheckResult, Violation};
+use crate::workload::context::timeout_after;
+use crate::workload::wire::{RespConnection, WireError};
 
 /// The client port of the simulated server.
 pub(super) const PORT: u16 = 9_090;
 
 /// A request without a reply after this long is a violation.
-const PATIENCE_MS: u64 = 120_000;
+const TIMEOUT_MS: u64 = 120_000;
 
 pub(super) struct Connection {
-    wire: Wire<Box<dyn Stream>>,
+    wire: RespConnection<Box<dyn Stream>>,
     /// The RESP version, if it is known.
     resp: Option<u8>,
     /// The requests since `MULTI`, while a transaction is open.
@@ -45,32 +45,37 @@ impl Exchange {
 }
 
 impl Connection {
-    pub(super) async fn open(io: &Io) -> Checked<Self> {
+    pub(super) async fn open(io: &Io) -> CheckResult<Self> {
         let stream = io.net().connect("127.0.0.1", PORT).await;
-        let stream = stream.map_err(|error| broken(Broken::Ended(error.to_string())))?;
-        Ok(Self { wire: Wire::new(stream), resp: None, queue: None })
+        let stream = stream.map_err(|error| wire_violation(WireError::Ended(error.to_string())))?;
+        Ok(Self { wire: RespConnection::new(stream), resp: None, queue: None })
     }
 
     /// Sends a request in the RESP version `resp`, and waits for its reply.
-    pub(super) async fn ask(&mut self, command: AnyCommand, resp: u8) -> Checked<Exchange> {
+    pub(super) async fn request(&mut self, command: AnyCommand, resp: u8) -> CheckResult<Exchange> {
         if self.queue.is_none() && self.resp.replace(resp) != Some(resp) {
-            self.call(&[words(&format!("HELLO {resp}"))]).await?;
+            self.round_trip(&[split_args(&format!("HELLO {resp}"))]).await?;
         }
         let spec = command.spec();
         let is_of_subscriptions = spec.flags.contains(&Flag::PubSub) && self.queue.is_none();
         if is_of_subscriptions {
             // Read pending push frames first, because a request can only acknowledge frames that were sent.
-            while within_ms(0, self.wire.next()).await.transpose().map_err(broken)?.is_some() {}
+            while timeout_after(0, self.wire.next())
+                .await
+                .transpose()
+                .map_err(wire_violation)?
+                .is_some()
+            {}
         }
         let reply = if is_of_subscriptions && spec.group == "pubsub" {
             // Channels are confirmed with any number of push frames, so a `PING` marks their end.
-            let first = self.call(&[command.to_args(), words("PING")]).await?;
+            let first = self.round_trip(&[command.to_args(), split_args("PING")]).await?;
             if first.text() != Ok("PONG") {
                 self.reply().await?;
             }
             first
         } else {
-            self.call(&[command.to_args()]).await?
+            self.round_trip(&[command.to_args()]).await?
         };
         let mut exchange =
             Exchange { command, queued: Vec::new(), reply, reply_len: self.wire.last_len() };
@@ -86,25 +91,25 @@ impl Connection {
     }
 
     /// Discards the open transaction, if there is one.
-    pub(super) async fn discard(&mut self) -> Checked {
+    pub(super) async fn discard_multi(&mut self) -> CheckResult {
         if self.queue.take().is_some() {
-            self.call(&[Command::Discard.to_args()]).await?;
+            self.round_trip(&[Command::Discard.to_args()]).await?;
         }
         Ok(())
     }
 
-    async fn call(&mut self, requests: &[Vec<Bytes>]) -> Checked<Value> {
-        self.wire.send(requests).await.map_err(broken)?;
+    async fn round_trip(&mut self, requests: &[Vec<Bytes>]) -> CheckResult<Value> {
+        self.wire.send(requests).await.map_err(wire_violation)?;
         self.reply().await
     }
 
-    async fn reply(&mut self) -> Checked<Value> {
+    async fn reply(&mut self) -> CheckResult<Value> {
         loop {
             let silent = || Violation::new("liveness", "stuck", "the server did not reply");
-            match within_ms(PATIENCE_MS, self.wire.next())
+            match timeout_after(TIMEOUT_MS, self.wire.next())
                 .await
                 .ok_or_else(silent)?
-                .map_err(broken)?
+                .map_err(wire_violation)?
             {
                 Value::Push(_) => {}
                 reply => return Ok(reply),
@@ -113,9 +118,9 @@ impl Connection {
     }
 }
 
-fn broken(error: Broken) -> Violation {
+fn wire_violation(error: WireError) -> Violation {
     match error {
-        Broken::Ended(text) => Violation::new("liveness", "connection-ended", text),
-        Broken::Malformed(text) => Violation::new("wire", "malformed", text),
+        WireError::Ended(text) => Violation::new("liveness", "connection-ended", text),
+        WireError::Malformed(text) => Violation::new("wire", "malformed", text),
     }
 }

@@ -7,23 +7,23 @@ use sierradb::{Database, DatabaseOptions, PartitionId};
 use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, SimHost, run_with};
 use uuid::Uuid;
 
-use super::load::{Bundle, Part};
-use super::record::Op;
-use crate::history::Seen;
-use crate::reader::{Image, LogReader, StoredFrame};
-use crate::violation::{Checked, Violation, require};
+use super::load::{ArchiveMember, Bundle};
+use super::record::RecordedRequest;
+use crate::history::SeenEvent;
+use crate::reader::{BucketFiles, LogReader, StoredFrame};
+use crate::violation::{CheckResult, Violation, require};
 
 /// Path of the data directory on the simulated machine.
 pub(super) const DIR: &str = "/data";
 
 /// Maximum number of crash points to test, spread evenly over the disk operations of a startup.
-const MOST_CRASHES: u64 = 200;
+const MAX_CRASHES: u64 = 200;
 
 /// The events read from the segment files that a debug bundle contains in full.
 #[derive(Debug, Default)]
-pub struct Log {
+pub struct BundledLog {
     /// Events by their ids.
-    pub events: BTreeMap<u128, Seen>,
+    pub events: BTreeMap<u128, SeenEvent>,
     /// The first and the last event sequence of each partition.
     pub partitions: BTreeMap<u16, (u64, u64)>,
     /// The frames, in log order within each bucket.
@@ -35,14 +35,14 @@ struct Files<'a> {
     dir: PathBuf,
 }
 
-impl Image for Files<'_> {
+impl BucketFiles for Files<'_> {
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
         self.host.read_durable(self.dir.join(file), offset, buf)
     }
 }
 
 impl Bundle {
-    fn files(&self) -> impl Iterator<Item = (&Part, &str)> {
+    fn files(&self) -> impl Iterator<Item = (&ArchiveMember, &str)> {
         self.about.parts.iter().filter_map(|part| Some((part, part.file.as_deref()?)))
     }
 
@@ -52,7 +52,7 @@ impl Bundle {
     }
 
     /// Returns whether the bundle contains every segment in full.
-    pub(super) fn has_whole_log(&self) -> bool {
+    pub(super) fn has_full_log(&self) -> bool {
         self.has_data() && self.files().all(|(part, file)| part.complete || !file.ends_with(".seg"))
     }
 
@@ -71,7 +71,7 @@ impl Bundle {
 
     /// Returns, for each bucket, the lowest segment number such that the bundle contains that segment and all later
     /// segments in full.
-    fn buckets(&self) -> BTreeMap<u16, u64> {
+    fn first_full_segments(&self) -> BTreeMap<u16, u64> {
         let mut segments: BTreeMap<u16, BTreeMap<u64, bool>> = BTreeMap::new();
         for (part, file) in self.files() {
             let names = file.strip_prefix("buckets/").and_then(|it| it.split_once('/'));
@@ -89,11 +89,11 @@ impl Bundle {
     }
 
     /// Reads the bundled segments with the simulator's own log parser, which is independent of the store's code.
-    pub fn log(&self) -> Log {
+    pub fn read_log(&self) -> BundledLog {
         let host = SimHost::new(0, SimConfig::default());
         self.install(&host);
-        let mut log = Log::default();
-        for (bucket, segment) in self.buckets() {
+        let mut log = BundledLog::default();
+        for (bucket, segment) in self.first_full_segments() {
             let files = Files { host: &host, dir: format!("{DIR}/buckets/{bucket:05}").into() };
             let Some(mut reader) = LogReader::at_segment(bucket, &files, segment) else { continue };
             while let Ok(frame) = reader.next_frame(&files) {
@@ -113,17 +113,17 @@ impl Bundle {
     ///
     /// # Errors
     /// Fails if the store does not open, or if a crash changes the recovered sequences.
-    pub fn recover(&self) -> Checked<u64> {
+    pub fn check_recovery(&self) -> CheckResult<u64> {
         let options = self.options();
-        let (first, operations) = self.start(&options, None);
+        let (first, operations) = self.open_store(&options, None);
         if let Err(error) = &first {
             return Err(Violation::new("recovery", "not-opened", error));
         }
-        let step = operations.div_ceil(MOST_CRASHES).max(1);
+        let step = operations.div_ceil(MAX_CRASHES).max(1);
         let points = (1..=operations).step_by(usize::try_from(step).unwrap_or(1));
         let mut crashes = 0;
         for point in points {
-            let (found, _) = self.start(&options, Some(point));
+            let (found, _) = self.open_store(&options, Some(point));
             require(found == first, "recovery", "changed-by-crash", || {
                 format!("crash at operation {point}/{operations} left {found:?}, not {first:?}")
             })?;
@@ -134,7 +134,7 @@ impl Bundle {
 
     /// Opens the store, and returns the last sequence of each partition and the number of disk operations. If `crash`
     /// is set, a first startup crashes at that disk operation, and the result describes the startup after the crash.
-    fn start(&self, options: &DatabaseOptions, crash: Option<u64>) -> (Heads, u64) {
+    fn open_store(&self, options: &DatabaseOptions, crash: Option<u64>) -> (LastSequences, u64) {
         run_with(crash.unwrap_or(0), SimConfig::default(), |host| async move {
             self.install(&host);
             if let Some(point) = crash {
@@ -143,37 +143,37 @@ impl Bundle {
                 let started = Database::open_with(io, Path::new(DIR), options.clone());
                 drop(host.until_crash(started).await);
                 host.kill();
-                host.heal();
+                host.clear_faults();
             }
-            let before = host.completions();
+            let before = host.disk_op_count();
             let heads =
                 match Database::open_with(host.boot(), Path::new(DIR), options.clone()).await {
-                    Ok(store) => heads(&store),
+                    Ok(store) => last_sequences(&store),
                     Err(error) => Err(error.to_string()),
                 };
-            (heads, host.completions() - before)
+            (heads, host.disk_op_count() - before)
         })
     }
 }
 
 /// The last sequence of each partition, or the error from opening the store.
-type Heads = Result<Vec<Result<Option<u64>, String>>, String>;
+type LastSequences = Result<Vec<Result<Option<u64>, String>>, String>;
 
-fn heads(store: &Database) -> Heads {
+fn last_sequences(store: &Database) -> LastSequences {
     let head = |partition| {
         store.partition_sequence(PartitionId(partition)).map_err(|error| error.to_string())
     };
     Ok((0..store.partition_count()).map(head).collect())
 }
 
-impl Log {
+impl BundledLog {
     /// Returns whether the bundle has the first event of `partition`.
     pub(super) fn has_start_of(&self, partition: u16) -> bool {
         self.partitions.get(&partition).is_some_and(|(first, _)| *first == 0)
     }
 
     /// Returns the notes that the server wrote before `t_us`.
-    pub(super) fn notes_before(&self, t_us: u64) -> impl Iterator<Item = &Seen> {
+    pub(super) fn notes_before(&self, t_us: u64) -> impl Iterator<Item = &SeenEvent> {
         let frames =
             self.frames.iter().filter(move |it| it.is_note && it.append_time_ns / 1_000 < t_us);
         frames.flat_map(|it| &it.events)
@@ -183,7 +183,7 @@ impl Log {
     ///
     /// # Errors
     /// Fails at the first acknowledged event that is not at its reported position.
-    pub fn check(&self, ops: &[Op]) -> Checked<u64> {
+    pub fn check_acks(&self, ops: &[RecordedRequest]) -> CheckResult<u64> {
         let mut checked = 0;
         for op in ops {
             let (Some(partition), Some(first)) = (op.partition, op.sequence) else { continue };
@@ -193,14 +193,19 @@ impl Log {
                     continue;
                 }
                 let id = Uuid::parse_str(id).unwrap_or_default().as_u128();
-                self.holds(id, (partition, sequence, *version), op)?;
+                self.require_event_at(id, (partition, sequence, *version), op)?;
                 checked += 1;
             }
         }
         Ok(checked)
     }
 
-    fn holds(&self, id: u128, place: (u16, u64, u64), op: &Op) -> Checked {
+    fn require_event_at(
+        &self,
+        id: u128,
+        place: (u16, u64, u64),
+        op: &RecordedRequest,
+    ) -> CheckResult {
         let found = self.events.get(&id).map(|seen| (seen.partition, seen.sequence, seen.version));
         require(
             found == Some(place),

@@ -17,20 +17,20 @@ pub const MAX_PACKED_BYTES: usize = 1 << 30;
 const MAX_BYTES: u64 = 2 << 30;
 const MAX_MEMBERS: usize = 100_000;
 
-/// Maximum original file length (`Part::file_len`) that a bundle may declare.
+/// Maximum original file length (`ArchiveMember::file_len`) that a bundle may declare.
 const MAX_FILE_BYTES: u64 = 1 << 36;
 
 /// An unpacked bundle with verified hashes.
 #[derive(Debug)]
 pub struct Bundle {
     /// The bundle's metadata.
-    pub about: About,
+    pub about: BundleMetadata,
     members: BTreeMap<String, Vec<u8>>,
 }
 
 /// The fields of a bundle's metadata file, `bundle.json`, that the simulator uses.
 #[derive(Debug, Deserialize)]
-pub struct About {
+pub struct BundleMetadata {
     format: u64,
     /// Version of the server that wrote the bundle.
     pub version: String,
@@ -44,12 +44,12 @@ pub struct About {
     #[serde(default)]
     pub node_count: u64,
     /// The archive members other than `bundle.json`.
-    pub parts: Vec<Part>,
+    pub parts: Vec<ArchiveMember>,
 }
 
 /// An archive member, and the file range that it was copied from.
 #[derive(Debug, Deserialize)]
-pub struct Part {
+pub struct ArchiveMember {
     /// The member's name in the archive.
     pub path: String,
     len: u64,
@@ -120,7 +120,7 @@ impl Bundle {
         for entry in archive.entries()? {
             let mut entry = entry?;
             let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-            if !entry.header().entry_type().is_file() || !is_plain(&path) {
+            if !entry.header().entry_type().is_file() || !is_safe_path(&path) {
                 return Err(BundleError::Path { path });
             }
             left = left.checked_sub(entry.size()).ok_or(BundleError::TooLarge)?;
@@ -132,17 +132,17 @@ impl Bundle {
             members.insert(path, bytes);
         }
         let about = members.remove("bundle.json").unwrap_or_default();
-        let about: About = serde_json::from_slice(&about)?;
+        let about: BundleMetadata = serde_json::from_slice(&about)?;
         if about.format != FORMAT {
             return Err(BundleError::Format { found: about.format });
         }
         let bundle = Self { about, members };
-        bundle.about.parts.iter().try_for_each(|part| bundle.check(part))?;
+        bundle.about.parts.iter().try_for_each(|part| bundle.check_member(part))?;
         Ok(bundle)
     }
 
-    fn check(&self, part: &Part) -> Result<(), BundleError> {
-        if part.file.as_ref().is_some_and(|file| !is_plain(file)) {
+    fn check_member(&self, part: &ArchiveMember) -> Result<(), BundleError> {
+        if part.file.as_ref().is_some_and(|file| !is_safe_path(file)) {
             return Err(BundleError::Path { path: part.path.clone() });
         }
         let bytes = self.member(&part.path).unwrap_or_default();
@@ -159,13 +159,13 @@ impl Bundle {
     }
 
     /// Returns the content of a member as text.
-    pub fn text(&self, path: &str) -> Option<String> {
+    pub fn member_text(&self, path: &str) -> Option<String> {
         self.member(path).map(|bytes| String::from_utf8_lossy(bytes).into_owned())
     }
 }
 
 /// Returns whether a path is relative and cannot escape its base directory.
-fn is_plain(path: &str) -> bool {
+fn is_safe_path(path: &str) -> bool {
     !path.is_empty() && Path::new(path).components().all(|it| matches!(it, Component::Normal(_)))
 }
 
@@ -188,7 +188,7 @@ mod tests {
         archive.into_inner().unwrap()
     }
 
-    fn about(parts: serde_json::Value) -> Vec<u8> {
+    fn metadata_json(parts: serde_json::Value) -> Vec<u8> {
         let about = json!({ "format": 1, "version": "0.4.0", "data": "tail", "redaction": "none", "parts": parts });
         about.to_string().into_bytes()
     }
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn bundle_with_a_modified_file_or_an_unsafe_path_is_rejected() {
         let part = |hash: u64| json!([{ "path": "a", "len": 1, "xxh3": format!("{hash:016x}") }]);
-        let good = about(part(xxh3_64(b"x")));
+        let good = metadata_json(part(xxh3_64(b"x")));
         let bundle = Bundle::read_tar(&*archive(&[("a", b"x"), ("bundle.json", &good)])).unwrap();
         assert_eq!(bundle.member("a"), Some(&b"x"[..]));
         let altered = archive(&[("a", b"y"), ("bundle.json", &good)]);
@@ -213,7 +213,7 @@ mod tests {
         let packed = archive(&[
             ("data/manifest", b"partition_count = 1\nbucket_count = 1\nrequires = single-key\n"),
             ("config.toml", b"append.strict_keys = false\n"),
-            ("bundle.json", &about(json!([]))),
+            ("bundle.json", &metadata_json(json!([]))),
         ]);
         let config = Bundle::read_tar(&*packed).unwrap().replay_config().unwrap();
         assert_eq!((config.key_rule.name(), config.strict_keys), ("single", true));

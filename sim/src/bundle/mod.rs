@@ -4,18 +4,18 @@
 //! 2. [`data`] checks the recorded replies against the bundled log, and crashes recovery at each of its disk
 //!    operations.
 //! 3. [`replay`] sends the recorded requests to a simulated server, one at a time in the order that `plan` gives them.
-//!    `compare` compares each reply with the record, and `judge` passes it to the checkers. The [`report`] accounts for
+//!    `compare` compares each reply with the record, and `checker` passes it to the checkers. The [`report`] accounts for
 //!    every request.
 //! 4. [`variations`] converts the pattern of appends, reads and faults into whole-system simulations
 //!    (`--lane everything`), in which the connections run concurrently.
 //!
-//! A new command is replayed and compared without any code here. The report lists it as unchecked until `judge` knows it.
+//! A new command is replayed and compared without any code here. The report lists it as unchecked until `checker` knows it.
 
+mod checker;
 mod compare;
 mod connection;
 pub mod data;
-mod format_1;
-mod judge;
+mod legacy_format;
 pub mod load;
 mod plan;
 pub mod record;

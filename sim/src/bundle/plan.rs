@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use sierradb_protocol::command::{Acl, ClientCommand, Profile};
 use sierradb_protocol::{AnyCommand, Command};
 
-use super::data::Log;
-use super::record::{Omitted, Op, Record};
-use super::values::Values;
-use crate::history::Seen;
+use super::data::BundledLog;
+use super::record::{OmitReason, RecordedRequest, Recording};
+use super::values::ArgSubstitutes;
+use crate::history::SeenEvent;
 use crate::oracle::removals::{self, Effect};
 
 /// A blocking read is placed this much later, because its reply can precede that of the append that woke it.
@@ -24,20 +24,20 @@ pub(super) type ConnectionId = (usize, u64);
 /// One action of a replay.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step<'a> {
-    Send(ConnectionId, &'a Op),
+    Send(ConnectionId, &'a RecordedRequest),
     /// Leaves out a request for the given reason.
-    Skip(ConnectionId, &'a Op, &'static str),
+    Skip(ConnectionId, &'a RecordedRequest, &'static str),
     Close(ConnectionId),
     /// Appends a transaction of the bundled log.
-    Restore(&'a [Seen]),
+    Restore(&'a [SeenEvent]),
     /// Trims a stream up to and including this event.
-    Trim(&'a Seen),
+    Trim(&'a SeenEvent),
     Restart {
         is_clean: bool,
     },
 }
 
-struct Item<'a> {
+struct TimedStep<'a> {
     step: Step<'a>,
     at_us: u64,
     /// The partition and the first sequence of the events that the step stores.
@@ -46,39 +46,46 @@ struct Item<'a> {
     after: Vec<usize>,
 }
 
-impl<'a> Item<'a> {
+impl<'a> TimedStep<'a> {
     fn new(at_us: u64, step: Step<'a>) -> Self {
         Self { step, at_us, position: None, after: Vec::new() }
     }
 }
 
-pub(super) fn steps<'a>(record: &'a Record, log: &'a Log, values: &mut Values) -> Vec<Step<'a>> {
+pub(super) fn plan_steps<'a>(
+    record: &'a Recording,
+    log: &'a BundledLog,
+    values: &mut ArgSubstitutes,
+) -> Vec<Step<'a>> {
     let (start_us, end_us) =
-        (record.start_us(), record.ops.iter().map(Op::end_us).max().unwrap_or(0));
-    let mut items = requests(record, values);
+        (record.start_us(), record.ops.iter().map(RecordedRequest::end_us).max().unwrap_or(0));
+    let mut items = request_steps(record, values);
     let replayed: BTreeSet<_> = items.iter().filter_map(|it| it.position).collect();
     for frame in log.frames.iter().filter(|it| !it.is_note) {
         let (at_us, position) =
-            (frame.append_time_ns / 1_000, frame.events.first().map(Seen::position));
+            (frame.append_time_ns / 1_000, frame.events.first().map(SeenEvent::position));
         if at_us <= end_us
             && position.is_some_and(|it| log.has_start_of(it.0) && !replayed.contains(&it))
         {
-            items.push(Item { position, ..Item::new(at_us, Step::Restore(&frame.events)) });
+            items.push(TimedStep {
+                position,
+                ..TimedStep::new(at_us, Step::Restore(&frame.events))
+            });
         }
     }
     let trims = last_trimmed(log, start_us);
-    items.extend(trims.map(|event| Item::new(start_us.saturating_sub(1), Step::Trim(event))));
+    items.extend(trims.map(|event| TimedStep::new(start_us.saturating_sub(1), Step::Trim(event))));
     let mut is_clean = false;
     for note in &record.notes {
         if note.event == "start" && start_us < note.t_us && note.t_us <= end_us {
-            items.push(Item::new(note.t_us - 1, Step::Restart { is_clean }));
+            items.push(TimedStep::new(note.t_us - 1, Step::Restart { is_clean }));
         }
         is_clean = note.event == "stop";
     }
-    ordered(items)
+    sort_steps(items)
 }
 
-fn requests<'a>(record: &'a Record, values: &mut Values) -> Vec<Item<'a>> {
+fn request_steps<'a>(record: &'a Recording, values: &mut ArgSubstitutes) -> Vec<TimedStep<'a>> {
     let starts: Vec<u64> =
         record.notes.iter().filter(|it| it.event == "start").map(|it| it.t_us).collect();
     let (mut items, mut last) = (Vec::new(), BTreeMap::new());
@@ -86,9 +93,9 @@ fn requests<'a>(record: &'a Record, values: &mut Values) -> Vec<Item<'a>> {
     let mut queueing = BTreeSet::new();
     for op in &record.ops {
         let id = (starts.partition_point(|t_us| *t_us <= op.t_us), op.conn);
-        let command = values.command(op);
+        let command = values.rebuild_command(op);
         let is_queued = op.outcome == "queued" || (op.ends_transaction() && op.outcome != "ERR");
-        let obstacle = obstacle(op, command.as_ref())
+        let obstacle = skip_reason(op, command.as_ref())
             .or((is_queued && !queueing.contains(&id))
                 .then_some("part of an incomplete transaction"));
         if obstacle.is_some() || op.ends_transaction() {
@@ -98,29 +105,33 @@ fn requests<'a>(record: &'a Record, values: &mut Values) -> Vec<Item<'a>> {
         }
         let blocks = command.is_some_and(|it| Profile::of(&it).block_ms.is_some());
         let at_us = op.end_us().saturating_add(if blocks { WAKE_US } else { 0 });
-        items.push(Item {
+        items.push(TimedStep {
             step: obstacle.map_or(Step::Send(id, op), |reason| Step::Skip(id, op, reason)),
             at_us,
             position: op.partition.zip(op.sequence).filter(|_| obstacle.is_none() && !op.repeated),
             after: last.insert(id, (items.len(), at_us)).map(|it| it.0).into_iter().collect(),
         });
     }
-    let close =
-        |(id, (index, at_us))| Item { after: vec![index], ..Item::new(at_us, Step::Close(id)) };
+    let close = |(id, (index, at_us))| TimedStep {
+        after: vec![index],
+        ..TimedStep::new(at_us, Step::Close(id))
+    };
     items.extend(last.into_iter().map(close));
     items
 }
 
 /// Returns the reason why a request cannot be replayed.
-fn obstacle(op: &Op, command: Option<&AnyCommand>) -> Option<&'static str> {
+fn skip_reason(op: &RecordedRequest, command: Option<&AnyCommand>) -> Option<&'static str> {
     Some(match (op.omitted, op.outcome.as_str(), command) {
-        (Some(Omitted::Secret), ..) | (.., Some(AnyCommand::Base(Command::Acl(Acl::Load)))) => {
+        (Some(OmitReason::Secret), ..) | (.., Some(AnyCommand::Base(Command::Acl(Acl::Load)))) => {
             "users and secrets are not recorded"
         }
-        (Some(Omitted::Rejected), ..) | (_, "NOPERM" | "NOAUTH", _) => "invalid or not permitted",
-        (Some(Omitted::Long), ..) => "too long to be recorded",
-        (Some(Omitted::Old), ..) => "that release did not record all arguments",
-        (Some(Omitted::Other), ..) => "the arguments were not recorded",
+        (Some(OmitReason::Rejected), ..) | (_, "NOPERM" | "NOAUTH", _) => {
+            "invalid or not permitted"
+        }
+        (Some(OmitReason::Long), ..) => "too long to be recorded",
+        (Some(OmitReason::Old), ..) => "that release did not record all arguments",
+        (Some(OmitReason::Other), ..) => "the arguments were not recorded",
         (_, "unanswered", _) => "the connection closed before the reply",
         (_, "TRYAGAIN" | "CLUSTERDOWN" | "TIMEOUT" | "MISCONF" | "READERR" | "WRITEERR", _) => {
             "failed because of a fault or overload"
@@ -137,7 +148,7 @@ fn obstacle(op: &Op, command: Option<&AnyCommand>) -> Option<&'static str> {
 }
 
 /// Returns the last event of each stream that was trimmed when the record began.
-fn last_trimmed(log: &Log, start_us: u64) -> impl Iterator<Item = &Seen> {
+fn last_trimmed(log: &BundledLog, start_us: u64) -> impl Iterator<Item = &SeenEvent> {
     let mut trimmed = BTreeSet::new();
     for note in log.notes_before(start_us).filter_map(removals::parse) {
         match note.effect {
@@ -156,7 +167,7 @@ fn last_trimmed(log: &Log, start_us: u64) -> impl Iterator<Item = &Seen> {
 }
 
 /// Sorts the items by time, and moves those on which an item depends in front of it.
-fn ordered(mut items: Vec<Item<'_>>) -> Vec<Step<'_>> {
+fn sort_steps(mut items: Vec<TimedStep<'_>>) -> Vec<Step<'_>> {
     let stored: BTreeSet<_> =
         items.iter().enumerate().filter_map(|(index, it)| Some((it.position?, index))).collect();
     for (((one, _), earlier), ((other, _), later)) in stored.iter().zip(stored.iter().skip(1)) {

@@ -7,12 +7,12 @@ use serde_json::Value as Json;
 use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
 use sierradb_protocol::{Delivery, PartitionId};
 
-use super::format_1;
+use super::legacy_format;
 use super::load::Bundle;
 
 /// A request, from `ops.jsonl`.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Op {
+pub struct RecordedRequest {
     /// Arrival time, in microseconds since 1970.
     pub t_us: u64,
     /// Time until the reply, in microseconds.
@@ -29,9 +29,9 @@ pub struct Op {
     /// The subcommand name.
     pub subcommand: Option<String>,
     /// The arguments after the command and subcommand.
-    pub args: Option<Vec<Word>>,
+    pub args: Option<Vec<RecordedArg>>,
     /// Why the arguments are missing or incomplete.
-    pub omitted: Option<Omitted>,
+    pub omitted: Option<OmitReason>,
     /// Sequence assigned to the first event.
     pub sequence: Option<u64>,
     /// Stream versions assigned to the events.
@@ -44,9 +44,9 @@ pub struct Op {
     #[serde(default)]
     pub repeated: bool,
     /// The event that `EGET` found, if any.
-    pub found: Option<Vec<Place>>,
+    pub found: Option<Vec<EventPosition>>,
     /// A reply that is a version, a sequence or null.
-    #[serde(default, deserialize_with = "present")]
+    #[serde(default, deserialize_with = "deserialize_present")]
     pub position: Option<Option<u64>>,
     /// The id of a new subscription.
     pub subscription: Option<String>,
@@ -62,7 +62,7 @@ pub struct Op {
 /// A recorded argument.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
-pub enum Word {
+pub enum RecordedArg {
     /// A keyword or a readable value.
     Text(String),
     /// A redacted value.
@@ -77,7 +77,7 @@ pub enum Word {
 /// The reason why a request was recorded without its arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Omitted {
+pub enum OmitReason {
     /// They may include a secret.
     Secret,
     /// The request was refused before it ran.
@@ -93,7 +93,7 @@ pub enum Omitted {
 
 /// The position of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub struct Place {
+pub struct EventPosition {
     /// Its partition.
     pub partition: u16,
     /// Its sequence in the partition.
@@ -102,7 +102,7 @@ pub struct Place {
     pub version: u64,
 }
 
-impl Op {
+impl RecordedRequest {
     /// Returns the names of the command and its subcommand.
     pub fn name(&self) -> String {
         let name = self.cmd.as_deref().unwrap_or("unknown");
@@ -124,7 +124,7 @@ impl Op {
     }
 }
 
-impl fmt::Display for Op {
+impl fmt::Display for RecordedRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at {} us on connection {}", self.name(), self.t_us, self.conn)
     }
@@ -132,7 +132,7 @@ impl fmt::Display for Op {
 
 /// A lifecycle event or fault of the server, from `events.jsonl`.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Note {
+pub struct ServerEvent {
     /// Timestamp in microseconds since 1970.
     pub t_us: u64,
     /// The kind of event: `start`, `stop`, `bucket`, `stall`, `clock_step`, …
@@ -147,26 +147,26 @@ pub struct Note {
 
 /// The history recorded in a bundle.
 #[derive(Debug, Clone, Default)]
-pub struct Record {
+pub struct Recording {
     /// Requests in arrival order.
-    pub ops: Vec<Op>,
+    pub ops: Vec<RecordedRequest>,
     /// Server events, oldest first.
-    pub notes: Vec<Note>,
+    pub notes: Vec<ServerEvent>,
     /// The number of requests that the server could not record.
     pub dropped: u64,
     /// The number of lines of the request log that do not parse.
     pub unreadable: u64,
 }
 
-impl Record {
+impl Recording {
     /// Extracts the history from a bundle.
-    pub fn of(bundle: &Bundle) -> Self {
-        let text = |member| bundle.text(member).unwrap_or_default();
-        Self::read(&text("ops.jsonl"), &text("events.jsonl"))
+    pub fn from_bundle(bundle: &Bundle) -> Self {
+        let text = |member| bundle.member_text(member).unwrap_or_default();
+        Self::parse(&text("ops.jsonl"), &text("events.jsonl"))
     }
 
     /// Parses the contents of `ops.jsonl` and `events.jsonl`.
-    pub fn read(ops: &str, notes: &str) -> Self {
+    pub fn parse(ops: &str, notes: &str) -> Self {
         let notes = notes.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let mut record = Self { notes, ..Self::default() };
         for line in ops.lines() {
@@ -174,8 +174,8 @@ impl Record {
             if let Some(count) = line.get("dropped").and_then(Json::as_u64) {
                 record.dropped = record.dropped.saturating_add(count);
             } else if line.get("format").is_none() {
-                format_1::upgrade(&mut line);
-                match Op::deserialize(line) {
+                legacy_format::upgrade_line(&mut line);
+                match RecordedRequest::deserialize(line) {
                     Ok(op) if op.end_us() / 1_000 <= TIMESTAMP_MAX_MS => record.ops.push(op),
                     Ok(_) | Err(_) => record.unreadable += 1,
                 }
@@ -192,6 +192,8 @@ impl Record {
 }
 
 /// Distinguishes a field that is null from a missing one.
-fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<u64>>, D::Error> {
+fn deserialize_present<'de, D: Deserializer<'de>>(
+    field: D,
+) -> Result<Option<Option<u64>>, D::Error> {
     Option::deserialize(field).map(Some)
 }

@@ -14,42 +14,47 @@ use sierradb_server::Server;
 use sierradb_server::config::Config;
 use uuid::Uuid;
 
-use super::compare::{Agreement, compare};
+use super::checker::ReplayChecker;
+use super::compare::{ReplyMatch, compare_reply};
 use super::connection::{Connection, Exchange};
-use super::data::{DIR, Log};
-use super::judge::Judge;
+use super::data::{BundledLog, DIR};
 use super::load::Bundle;
 use super::plan::{self, ConnectionId, Step};
-use super::record::{Op, Record};
+use super::record::{RecordedRequest, Recording};
 use super::report::Report;
-use super::translate::Translation;
-use super::values::Values;
+use super::translate::IdTranslator;
+use super::values::ArgSubstitutes;
 use crate::campaign::panic_text;
-use crate::history::Seen;
+use crate::history::SeenEvent;
 use crate::oracle::erased::NOTICE;
-use crate::roles::words;
-use crate::violation::{Checked, Violation};
-use crate::workload::stage::sleep_ms;
+use crate::roles::split_args;
+use crate::violation::{CheckResult, Violation};
+use crate::workload::context::sleep_ms;
 
 /// Limits on the simulated time of one pause and of the whole replay. Beyond them, only the wall clock advances.
-const MOST_PAUSE_MS: u64 = 3_600_000;
-const MOST_MS: u64 = 12 * MOST_PAUSE_MS;
+const MAX_PAUSE_MS: u64 = 3_600_000;
+const MAX_MS: u64 = 12 * MAX_PAUSE_MS;
 
 /// The connection for the replay's own requests.
-const OWN: ConnectionId = (usize::MAX, 0);
+const OWN_CONNECTION: ConnectionId = (usize::MAX, 0);
 
 struct Replay<'a> {
     host: SimHost,
     io: Io,
     connections: BTreeMap<ConnectionId, Connection>,
-    values: Values,
-    translation: Translation,
-    judge: Judge,
+    values: ArgSubstitutes,
+    translation: IdTranslator,
+    judge: ReplayChecker,
     report: &'a mut Report,
 }
 
 /// Replays `record` with the deliberate bugs `mutants`. `log` is the log of `bundle`.
-pub fn run(bundle: &Bundle, record: &Record, log: &Log, mutants: &BTreeSet<String>) -> Report {
+pub fn run(
+    bundle: &Bundle,
+    record: &Recording,
+    log: &BundledLog,
+    mutants: &BTreeSet<String>,
+) -> Report {
     let mut report = Report {
         recorded: record.ops.len(),
         caveats: caveats(bundle, record, log),
@@ -62,43 +67,43 @@ pub fn run(bundle: &Bundle, record: &Record, log: &Log, mutants: &BTreeSet<Strin
             return report;
         }
     };
-    let mut values = Values::of(log);
-    let steps = plan::steps(record, log, &mut values);
+    let mut values = ArgSubstitutes::from_log(log);
+    let steps = plan::plan_steps(record, log, &mut values);
     let mut machine = SimConfig { mutants: mutants.clone(), ..SimConfig::default() };
     machine.clock.epoch_ms = record.start_us() / 1_000;
     let body = async |host: SimHost| {
         host.make_dir(DIR);
         let (io, judge) =
-            (host.boot(), Judge::new(host.clone(), &config.database, bundle.key_rule()));
+            (host.boot(), ReplayChecker::new(host.clone(), &config.database, bundle.key_rule()));
         let (connections, translation) = Default::default();
         let mut replay =
             Replay { host, io, connections, values, translation, judge, report: &mut report };
-        replay.play(&config, &steps).await
+        replay.run_steps(&config, &steps).await
     };
     let ended =
         catch_unwind(AssertUnwindSafe(|| run_with(0, machine, body))).unwrap_or_else(|payload| {
             Err(Violation::new("panic", "server", panic_text(payload.as_ref())))
         });
     if let Err(violation) = ended {
-        report.fail(violation);
+        report.add_violation(violation);
     }
     report
 }
 
 impl Replay<'_> {
-    async fn play(&mut self, config: &Config, steps: &[Step<'_>]) -> Checked {
-        let mut server = self.start(config).await?;
+    async fn run_steps(&mut self, config: &Config, steps: &[Step<'_>]) -> CheckResult {
+        let mut server = self.start_server(config).await?;
         for step in steps {
             match *step {
-                Step::Send(id, op) => self.send(id, op).await.map_err(|it| it.during(op))?,
+                Step::Send(id, op) => self.send(id, op).await.map_err(|it| it.with_context(op))?,
                 Step::Skip(id, op, reason) => self.skip(id, op, reason).await?,
                 Step::Close(id) => drop(self.connections.remove(&id)),
                 Step::Restore(events) => {
-                    if self.restore(write_of(events)).await? {
+                    if self.restore(write_command(events)).await? {
                         self.report.restored += events.len();
                     }
                 }
-                Step::Trim(last) => drop(self.restore(trim_of(last)).await?),
+                Step::Trim(last) => drop(self.restore(trim_command(last)).await?),
                 Step::Restart { is_clean } => {
                     self.connections.clear();
                     if is_clean {
@@ -106,26 +111,27 @@ impl Replay<'_> {
                     }
                     self.host.kill();
                     self.io = self.host.boot();
-                    server = self.start(config).await?;
+                    server = self.start_server(config).await?;
                 }
             }
         }
         for group in self.judge.group_names() {
-            let info = self.ask(OWN, EGroup::Info(group.clone()).into(), 3).await?;
-            let parked = self.ask(OWN, EGroup::Parked(group.clone()).into(), 3).await?;
-            self.judge.group_positions(&group, &info.reply, &parked.reply)?;
+            let info = self.request(OWN_CONNECTION, EGroup::Info(group.clone()).into(), 3).await?;
+            let parked =
+                self.request(OWN_CONNECTION, EGroup::Parked(group.clone()).into(), 3).await?;
+            self.judge.check_group_positions(&group, &info.reply, &parked.reply)?;
         }
         Ok(())
     }
 
-    async fn start(&self, config: &Config) -> Checked<Server> {
+    async fn start_server(&self, config: &Config) -> CheckResult<Server> {
         let started = Server::start(self.io.clone(), config.clone()).await;
         started.map_err(|error| Violation::new("recovery", "not-opened", error.to_string()))
     }
 
-    async fn send(&mut self, id: ConnectionId, op: &Op) -> Checked {
-        let command = self.values.command(op).expect("the plan has parsed the request");
-        let command = match self.translation.request(op, command, &self.judge) {
+    async fn send(&mut self, id: ConnectionId, op: &RecordedRequest) -> CheckResult {
+        let command = self.values.rebuild_command(op).expect("the plan has parsed the request");
+        let command = match self.translation.translate_request(op, command, &self.judge) {
             Ok(command) => command,
             Err(reason) => return self.skip(id, op, reason).await,
         };
@@ -137,16 +143,16 @@ impl Replay<'_> {
         {
             self.substitute_group(&read.group).await?;
         }
-        let exchange = self.ask(id, command, op.resp.unwrap_or(3)).await?;
-        self.translation.learn(op, &exchange, &self.judge);
-        match compare(op, &exchange) {
-            Ok(Agreement::Outcome) => self.report.same_outcomes += 1,
-            Ok(Agreement::Details) => self.report.same_details += 1,
+        let exchange = self.request(id, command, op.resp.unwrap_or(3)).await?;
+        self.translation.record_reply(op, &exchange, &self.judge);
+        match compare_reply(op, &exchange) {
+            Ok(ReplyMatch::Outcome) => self.report.same_outcomes += 1,
+            Ok(ReplyMatch::Details) => self.report.same_details += 1,
             Err(difference) => self.report.differences.push(format!("{op}: {difference}")),
         }
         match self.judge.check(&exchange) {
             Some(Ok(())) => {}
-            Some(Err(violation)) => self.report.fail(violation.during(op)),
+            Some(Err(violation)) => self.report.add_violation(violation.with_context(op)),
             None => *self.report.unchecked.entry(op.name()).or_default() += 1,
         }
         if exchange.command.spec().name == "QUIT" {
@@ -156,26 +162,31 @@ impl Replay<'_> {
     }
 
     /// Creates a group in place of one that is older than the record, whose definition the bundle redacts.
-    async fn substitute_group(&mut self, name: &GroupName) -> Checked {
-        let create = AnyCommand::from_args(&words(&format!("EGROUP CREATE {name} FROM 0")));
-        let exchange = self.ask(OWN, create.expect("the name is valid"), 3).await?;
+    async fn substitute_group(&mut self, name: &GroupName) -> CheckResult {
+        let create = AnyCommand::from_args(&split_args(&format!("EGROUP CREATE {name} FROM 0")));
+        let exchange = self.request(OWN_CONNECTION, create.expect("the name is valid"), 3).await?;
         let caveat = "a group from before the record was replaced with one that reads all events from the start";
         self.report.caveats.insert(caveat.to_owned());
         self.judge.check(&exchange).unwrap_or(Ok(()))
     }
 
-    async fn skip(&mut self, id: ConnectionId, op: &Op, reason: &'static str) -> Checked {
+    async fn skip(
+        &mut self,
+        id: ConnectionId,
+        op: &RecordedRequest,
+        reason: &'static str,
+    ) -> CheckResult {
         if let Some(connection) = self.connections.get_mut(&id) {
-            connection.discard().await?;
+            connection.discard_multi().await?;
         }
         *self.report.skipped.entry(reason).or_default().entry(op.name()).or_default() += 1;
         Ok(())
     }
 
     /// Sends a request that restores bundled data, and returns whether it has succeeded.
-    async fn restore(&mut self, command: Option<AnyCommand>) -> Checked<bool> {
+    async fn restore(&mut self, command: Option<AnyCommand>) -> CheckResult<bool> {
         let outcome = match command {
-            Some(command) => self.ask(OWN, command, 3).await?.outcome(),
+            Some(command) => self.request(OWN_CONNECTION, command, 3).await?.outcome(),
             None => "invalid name",
         };
         if outcome != "ok" {
@@ -186,20 +197,25 @@ impl Replay<'_> {
         Ok(outcome == "ok")
     }
 
-    async fn ask(&mut self, id: ConnectionId, command: AnyCommand, resp: u8) -> Checked<Exchange> {
+    async fn request(
+        &mut self,
+        id: ConnectionId,
+        command: AnyCommand,
+        resp: u8,
+    ) -> CheckResult<Exchange> {
         let mut connection = match self.connections.remove(&id) {
             Some(connection) => connection,
             None => Connection::open(&self.io).await?,
         };
         self.judge.before_request().await?;
-        let exchange = connection.ask(command, resp).await?;
+        let exchange = connection.request(command, resp).await?;
         self.connections.insert(id, connection);
         self.judge.after_reply().map(|()| exchange)
     }
 
     async fn wait_until(&mut self, t_us: u64) {
         let pause_ms = (t_us / 1_000).saturating_sub(self.io.clock().wall_ns() / 1_000_000);
-        let slept_ms = pause_ms.min(MOST_PAUSE_MS).min(MOST_MS.saturating_sub(self.judge.now_ms()));
+        let slept_ms = pause_ms.min(MAX_PAUSE_MS).min(MAX_MS.saturating_sub(self.judge.now_ms()));
         if slept_ms > 0 {
             sleep_ms(slept_ms).await;
         }
@@ -213,8 +229,8 @@ impl Replay<'_> {
 }
 
 /// Returns the write that stores `events` again.
-fn write_of(events: &[Seen]) -> Option<AnyCommand> {
-    let event = |it: &Seen| {
+fn write_command(events: &[SeenEvent]) -> Option<AnyCommand> {
+    let event = |it: &SeenEvent| {
         // Only the server may write the notice of an erasure, so another event takes its place.
         let name =
             if it.name == NOTICE { NOTICE.replace('.', "_").into() } else { it.name.clone() };
@@ -237,27 +253,28 @@ fn write_of(events: &[Seen]) -> Option<AnyCommand> {
     Some(AnyCommand::EWrite(EWrite::new(None, Some(key), Vec::new(), events)))
 }
 
-fn trim_of(last: &Seen) -> Option<AnyCommand> {
+fn trim_command(last: &SeenEvent) -> Option<AnyCommand> {
     let trim = ETrim::before(StreamId::from_bytes(last.stream.clone()).ok()?, last.version + 1);
     Some(AnyCommand::ETrim(trim.partition_key(Uuid::from_u128(last.partition_key))))
 }
 
 /// Describes what the original server had or went through, and the replay lacks.
-fn caveats(bundle: &Bundle, record: &Record, log: &Log) -> BTreeSet<String> {
+fn caveats(bundle: &Bundle, record: &Recording, log: &BundledLog) -> BTreeSet<String> {
     let start_us = record.start_us();
     let had = |name: &str| log.notes_before(start_us).any(|it| it.name == name);
     let has_faults = record
         .notes
         .iter()
         .any(|it| it.t_us > start_us && !["start", "stop"].contains(&&*it.event));
-    let subscribes = |op: &Op| op.subscription.is_some() || op.name().ends_with("SUBSCRIBE");
+    let subscribes =
+        |op: &RecordedRequest| op.subscription.is_some() || op.name().ends_with("SUBSCRIBE");
     let dropped = format!("the server dropped {} requests from the record", record.dropped);
     let unreadable = format!("{} lines of the record are unreadable", record.unreadable);
     let all = [
         (record.dropped > 0, dropped.as_str()),
         (record.unreadable > 0, &unreadable),
         (
-            !bundle.has_whole_log(),
+            !bundle.has_full_log(),
             "the bundle lacks older events, so positions may differ; ask for one with `--data full`",
         ),
         (

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::violation::Violation;
 
 /// Maximum number of differences to print. The others are only counted.
-const MOST_DIFFERENCES: usize = 5;
+const MAX_DIFFERENCES: usize = 5;
 
 /// Numbers of requests by command.
-pub type Counts = BTreeMap<String, usize>;
+pub type CountsByCommand = BTreeMap<String, usize>;
 
 /// What a replay did, found and left out.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub struct Report {
     /// The number of requests in the record.
     pub recorded: usize,
     /// The requests that were not sent, by reason.
-    pub skipped: BTreeMap<&'static str, Counts>,
+    pub skipped: BTreeMap<&'static str, CountsByCommand>,
     /// The number of replies that agree with the record in their outcome, which is all that was recorded.
     pub same_outcomes: usize,
     /// The number of replies that also have the recorded positions or sizes.
@@ -24,7 +24,7 @@ pub struct Report {
     /// A description of each reply that differs from the record.
     pub differences: Vec<String>,
     /// The replayed requests whose replies no checker has judged.
-    pub unchecked: Counts,
+    pub unchecked: CountsByCommand,
     /// The number of events that came from the bundle's data instead of a request.
     pub restored: usize,
     /// The ways in which the replay's conditions differ from the original ones.
@@ -35,11 +35,11 @@ pub struct Report {
 
 impl Report {
     /// Returns the number of requests that were sent and answered.
-    pub fn replayed(&self) -> usize {
+    pub fn replayed_count(&self) -> usize {
         self.same_outcomes + self.same_details + self.differences.len()
     }
 
-    pub(super) fn fail(&mut self, violation: Violation) {
+    pub(super) fn add_violation(&mut self, violation: Violation) {
         if self.violations.iter().all(|it| it.signature != violation.signature) {
             self.violations.push(violation);
         }
@@ -48,15 +48,16 @@ impl Report {
     /// Returns the lines to print.
     pub fn lines(&self) -> Vec<String> {
         let Self { recorded, restored, same_outcomes, same_details, .. } = self;
-        let replayed = self.replayed();
+        let replayed = self.replayed_count();
         let mut lines = vec![format!(
             "replay   {replayed} of {recorded} requests, one at a time; {restored} other events came from the data"
         )];
         for (reason, counts) in &self.skipped {
-            lines.push(format!("         not replayed ({reason}): {}", listed(counts)));
+            lines.push(format!("         not replayed ({reason}): {}", format_counts(counts)));
         }
-        let left =
-            recorded - replayed - self.skipped.values().flat_map(Counts::values).sum::<usize>();
+        let left = recorded
+            - replayed
+            - self.skipped.values().flat_map(CountsByCommand::values).sum::<usize>();
         if left > 0 {
             lines.push(format!("         not replayed (the replay ended early): {left} requests"));
         }
@@ -66,18 +67,18 @@ impl Report {
             self.differences.len()
         ));
         lines.extend(
-            self.differences.iter().take(MOST_DIFFERENCES).map(|it| format!("         {it}")),
+            self.differences.iter().take(MAX_DIFFERENCES).map(|it| format!("         {it}")),
         );
         let checked = replayed - self.unchecked.values().sum::<usize>();
         lines.push(format!("checked  {checked} of {replayed} replies"));
         if !self.unchecked.is_empty() {
-            lines.push(format!("         not checked: {}", listed(&self.unchecked)));
+            lines.push(format!("         not checked: {}", format_counts(&self.unchecked)));
         }
         lines.extend(self.violations.iter().map(|it| format!("FAIL     {it}")));
         lines
     }
 }
 
-fn listed(counts: &Counts) -> String {
+fn format_counts(counts: &CountsByCommand) -> String {
     counts.iter().map(|(name, count)| format!("{count} {name}")).collect::<Vec<_>>().join(", ")
 }

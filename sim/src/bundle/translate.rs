@@ -9,27 +9,27 @@ use sierradb_protocol::command::{
 };
 use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, GroupName, PartitionId};
 
-use super::compare::acknowledged;
+use super::checker::ReplayChecker;
+use super::compare::acked_events;
 use super::connection::Exchange;
-use super::judge::Judge;
-use super::record::Op;
+use super::record::RecordedRequest;
 use crate::oracle::group::Batch;
 
 #[derive(Debug, Default)]
-pub(super) struct Translation {
+pub(super) struct IdTranslator {
     /// The ids of events and subscriptions, by their recorded text.
     ids: BTreeMap<Bytes, Bytes>,
     /// The recorded `next` and the replay's batch, by group, recorded partition and recorded delivery number.
     deliveries: BTreeMap<(String, PartitionId, u64), (u64, Batch)>,
 }
 
-impl Translation {
+impl IdTranslator {
     /// Returns the request to send, or the reason why there is none.
-    pub(super) fn request(
+    pub(super) fn translate_request(
         &self,
-        op: &Op,
+        op: &RecordedRequest,
         mut command: AnyCommand,
-        judge: &Judge,
+        judge: &ReplayChecker,
     ) -> Result<AnyCommand, &'static str> {
         let has_succeeded = op.outcome == "ok";
         match &mut command {
@@ -61,9 +61,9 @@ impl Translation {
                 EGroup::Ack { group, delivery, next }
                 | EGroup::Release { group, delivery, next }
                 | EGroup::Park { group, delivery, sequence: next, .. },
-            ) => self.delivery(op, group, delivery, Some(next))?,
+            ) => self.translate_delivery(op, group, delivery, Some(next))?,
             AnyCommand::EGroup(EGroup::Fail { group, delivery, sequence, .. }) => {
-                self.delivery(op, group, delivery, sequence.as_mut())?
+                self.translate_delivery(op, group, delivery, sequence.as_mut())?
             }
             _ => {}
         }
@@ -75,8 +75,11 @@ impl Translation {
             words.splice(at..=at, [Bytes::from_static(b"1")]);
         }
         for word in &mut words {
-            if let Some(own) =
-                self.ids.get(word).cloned().or_else(|| unsealed(word).filter(|_| has_succeeded))
+            if let Some(own) = self
+                .ids
+                .get(word)
+                .cloned()
+                .or_else(|| strip_cursor_seal(word).filter(|_| has_succeeded))
             {
                 *word = own;
             }
@@ -85,9 +88,9 @@ impl Translation {
     }
 
     /// Replaces a recorded delivery, and a sequence in its batch, with those of the replay.
-    fn delivery(
+    fn translate_delivery(
         &self,
-        op: &Op,
+        op: &RecordedRequest,
         group: &GroupName,
         delivery: &mut Delivery,
         next: Option<&mut u64>,
@@ -111,14 +114,19 @@ impl Translation {
     }
 
     /// Pairs the values in a reply with those in the record.
-    pub(super) fn learn(&mut self, op: &Op, exchange: &Exchange, judge: &Judge) {
-        let events = op.ids.iter().zip(acknowledged(&exchange.reply).into_iter().map(|(id, _)| id));
+    pub(super) fn record_reply(
+        &mut self,
+        op: &RecordedRequest,
+        exchange: &Exchange,
+        judge: &ReplayChecker,
+    ) {
+        let events = op.ids.iter().zip(acked_events(&exchange.reply).into_iter().map(|(id, _)| id));
         let pairs = events.chain(op.subscription.iter().zip(exchange.reply.uuid()));
         self.ids
             .extend(pairs.map(|(recorded, own)| (recorded.clone().into(), own.to_string().into())));
         if let AnyCommand::EGroup(EGroup::Read(read)) = &exchange.command
             && let Some((delivery, next)) = op.delivery()
-            && let Ok(Some(batch)) = judge.batch(read, &exchange.reply)
+            && let Ok(Some(batch)) = judge.decode_batch(read, &exchange.reply)
         {
             self.deliveries.insert(
                 (read.group.to_string(), delivery.partition, delivery.number),
@@ -136,7 +144,7 @@ fn similar_position(batch: &Batch, left: u64) -> u64 {
 }
 
 /// If `word` is a cursor, returns it without the seal that ties it to the original database.
-fn unsealed(word: &[u8]) -> Option<Bytes> {
+fn strip_cursor_seal(word: &[u8]) -> Option<Bytes> {
     let mut cursor = Cursor::from_word(word)?;
     cursor.next.pop_if(|last| *last >> 63 == 1)?;
     Some(cursor.to_string().into())

@@ -2,7 +2,7 @@
 //!
 //! The simulation starts with an empty store and renames keys and streams, so it preserves the access pattern but not
 //! the data, tags or conditions. The real server's thread schedule is not reproduced, so reproducing a failure may take
-//! several seeds ([`around`]).
+//! several seeds ([`vary_spec`]).
 
 use std::collections::BTreeMap;
 
@@ -10,30 +10,30 @@ use sierradb::DatabaseOptions;
 use sierradb_protocol::command::{EScan, EWrite};
 use sierradb_protocol::{AnyCommand, Command, ExpectedVersion, Key, StreamId};
 
-use super::judge::write_of;
-use super::record::{Note, Op, Record};
-use super::values::Values;
-use crate::config::Trouble;
-use crate::nemesis::act::{Act, Failing, Scheduled};
-use crate::nemesis::recipe::{self, Scene};
+use super::checker::merge_appends;
+use super::record::{RecordedRequest, Recording, ServerEvent};
+use super::values::ArgSubstitutes;
+use crate::config::FaultClass;
+use crate::nemesis::act::{Act, DiskFailure, ScheduledAct};
+use crate::nemesis::recipe::{self, RecipeParams};
 use crate::spec::{Machine, RunSpec, Settings};
-use crate::swarm::Choices;
-use crate::workload::plan::{ClientPlan, EventPlan, Expect, Request, Step};
+use crate::swarm::Overrides;
+use crate::workload::plan::{ClientPlan, EventPlan, RelativeVersion, Request, Step};
 
 /// Maximum number of connections to replay. The busiest are chosen.
-pub const MOST_CLIENTS: usize = 100;
+pub const MAX_CLIENTS: usize = 100;
 
 /// Maximum simulated duration of a bundle's replay.
-const MOST_MS: u64 = 600_000;
+const MAX_MS: u64 = 600_000;
 
 /// Maximum segment size of the simulated store.
-const MOST_SEGMENT_BYTES: u64 = 64 << 20;
+const MAX_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// A scan for more events asks for this many.
-const MOST_SCANNED: u64 = 10_000;
+const MAX_SCANNED: u64 = 10_000;
 
 /// Maximum downtime of a node after a crash.
-const MOST_DOWN_MS: u64 = 2_000;
+const MAX_DOWN_MS: u64 = 2_000;
 
 /// Assumed round-trip time of a simulated request.
 const REQUEST_US: u64 = 5_000;
@@ -43,21 +43,23 @@ const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
 /// Builds the specification of a simulation that replays `record`. Returns `None` if no request can be replayed.
-pub fn spec(record: &Record, options: &DatabaseOptions) -> Option<RunSpec> {
-    let mut places = Places::default();
-    commands(record).for_each(|(op, command)| places.learn(op, &command));
+pub fn build_spec(record: &Recording, options: &DatabaseOptions) -> Option<RunSpec> {
+    let mut places = StreamTable::default();
+    recorded_commands(record).for_each(|(op, command)| places.register_streams(op, &command));
     // Convert the requests in arrival order, because each relative expected version depends on the earlier appends of
     // all connections.
-    let asked = commands(record).filter_map(|(op, it)| Some((op, request(op, &it, &mut places)?)));
-    let mut connections: BTreeMap<u64, Vec<Asked<'_>>> = BTreeMap::new();
+    let asked = recorded_commands(record)
+        .filter_map(|(op, it)| Some((op, plan_request(op, &it, &mut places)?)));
+    let mut connections: BTreeMap<u64, Vec<RequestPair<'_>>> = BTreeMap::new();
     asked.for_each(|asked| connections.entry(asked.0.conn).or_default().push(asked));
-    let connections = busiest(connections);
-    let pace = Pace::of(&connections)?;
-    let plan = |asked| ClientPlan { steps: steps(asked, &pace), ..ClientPlan::default() };
+    let connections = busiest_connections(connections);
+    let pace = TimeScale::from_connections(&connections)?;
+    let plan =
+        |asked| ClientPlan { steps: group_into_steps(asked, &pace), ..ClientPlan::default() };
     let clients = connections.into_iter().map(plan).collect();
-    let faults_ms = (pace.at_ms(record.ops.last()?.t_us) + 1_000).min(MOST_MS);
-    let settings = settings(options, &places, trouble(&record.notes), faults_ms);
-    let nemesis = nemesis(record, &pace, faults_ms);
+    let faults_ms = (pace.at_ms(record.ops.last()?.t_us) + 1_000).min(MAX_MS);
+    let settings = build_settings(options, &places, fault_class(&record.notes), faults_ms);
+    let nemesis = fault_schedule(record, &pace, faults_ms);
     Some(RunSpec {
         seed: 0,
         settings,
@@ -69,64 +71,65 @@ pub fn spec(record: &Record, options: &DatabaseOptions) -> Option<RunSpec> {
 }
 
 /// A recorded request and its simulated equivalent.
-type Asked<'a> = (&'a Op, Request);
+type RequestPair<'a> = (&'a RecordedRequest, Request);
 
 /// Returns the requests of the busiest connections, busiest first.
-fn busiest<T>(connections: BTreeMap<u64, Vec<T>>) -> Vec<Vec<T>> {
+fn busiest_connections<T>(connections: BTreeMap<u64, Vec<T>>) -> Vec<Vec<T>> {
     let mut connections: Vec<Vec<T>> = connections.into_values().collect();
     connections.sort_by_key(|asked| std::cmp::Reverse(asked.len()));
-    connections.truncate(MOST_CLIENTS);
+    connections.truncate(MAX_CLIENTS);
     connections
 }
 
 /// Scales recorded time to simulated time, because simulated requests are slower than real ones.
-struct Pace {
+struct TimeScale {
     start_us: u64,
     factor: u64,
 }
 
-impl Pace {
-    fn of(connections: &[Vec<Asked<'_>>]) -> Option<Self> {
+impl TimeScale {
+    fn from_connections(connections: &[Vec<RequestPair<'_>>]) -> Option<Self> {
         let start_us =
             connections.iter().filter_map(|asked| asked.first()).map(|it| it.0.t_us).min()?;
-        let factor = |asked: &Vec<Asked<'_>>| {
+        let factor = |asked: &Vec<RequestPair<'_>>| {
             let took_us = asked.last().map_or(1, |it| (it.0.t_us - start_us).max(1));
             (asked.len() as u64 * REQUEST_US).div_ceil(took_us)
         };
         Some(Self { start_us, factor: connections.iter().map(factor).max()?.max(1) })
     }
 
-    fn ms(&self, us: u64) -> u64 {
-        (us.saturating_mul(self.factor) / 1_000).min(MOST_MS)
+    fn scaled_ms(&self, us: u64) -> u64 {
+        (us.saturating_mul(self.factor) / 1_000).min(MAX_MS)
     }
 
     fn at_ms(&self, t_us: u64) -> u64 {
-        self.ms(t_us.saturating_sub(self.start_us))
+        self.scaled_ms(t_us.saturating_sub(self.start_us))
     }
 }
 
 /// Returns a variation of `spec` with the same requests, random machine parameters and additional faults.
-pub fn around(spec: &RunSpec, seed: u64) -> RunSpec {
-    let drawn = RunSpec::draw_with(seed, &Choices::single_server());
+pub fn vary_spec(spec: &RunSpec, seed: u64) -> RunSpec {
+    let drawn = RunSpec::generate_with(seed, &Overrides::single_server());
     let clients = u8::try_from(spec.clients.len()).unwrap_or(u8::MAX);
-    let scene = Scene { faults_ms: spec.settings.faults_ms, nodes: 1, clients };
+    let scene = RecipeParams { faults_ms: spec.settings.faults_ms, nodes: 1, clients };
     let mut nemesis = spec.nemesis.clone();
-    nemesis.extend(recipe::plan(seed, spec.settings.trouble, &scene));
+    nemesis.extend(recipe::plan_faults(seed, spec.settings.trouble, &scene));
     nemesis.sort_by_key(|act| act.at_ms);
     RunSpec { seed, machine: drawn.machine, nemesis, ..spec.clone() }
 }
 
 /// Returns the valid requests of the record, with each append or transaction as one `EWRITE`.
-fn commands(record: &Record) -> impl Iterator<Item = (&Op, AnyCommand)> {
-    let (mut values, mut queues) = (Values::default(), BTreeMap::<u64, Vec<AnyCommand>>::new());
+fn recorded_commands(record: &Recording) -> impl Iterator<Item = (&RecordedRequest, AnyCommand)> {
+    let (mut values, mut queues) =
+        (ArgSubstitutes::default(), BTreeMap::<u64, Vec<AnyCommand>>::new());
     record.ops.iter().filter_map(move |op| {
-        let command = values.command(op)?;
+        let command = values.rebuild_command(op)?;
         if op.outcome == "queued" {
             queues.entry(op.conn).or_default().push(command);
             return None;
         }
         let queued = queues.remove(&op.conn).filter(|_| command == Command::Exec.into());
-        match write_of(queued.iter().flatten().chain([&command])) {
+        match merge_appends(queued.iter().flatten().chain([&command])) {
             Some(_) if matches!(op.outcome.as_str(), "INVALIDARG" | "ERR" | "EXECABORT") => None,
             Some(write) => Some((op, AnyCommand::EWrite(write))),
             None => Some((op, command)),
@@ -140,7 +143,7 @@ fn key_of(write: &EWrite) -> Option<Key> {
 
 /// Maps recorded keys and streams to indexes, and tracks stream versions.
 #[derive(Default)]
-struct Places {
+struct StreamTable {
     keys: Vec<String>,
     streams: Vec<Vec<String>>,
     /// For each partition, the index in `keys` of a partition key that maps to it.
@@ -149,20 +152,20 @@ struct Places {
     next: BTreeMap<(u32, u32), u64>,
 }
 
-impl Places {
+impl StreamTable {
     /// Returns the key index and stream index of a stream. A stream without a key gets a key of its own.
-    fn place(&mut self, key: Option<Key>, stream: &StreamId) -> (u32, u32) {
+    fn indexes_of(&mut self, key: Option<Key>, stream: &StreamId) -> (u32, u32) {
         let key = key.unwrap_or_else(|| Key::Name(stream.clone())).uuid().to_string();
-        let at = number(&mut self.keys, &key);
+        let at = intern_name(&mut self.keys, &key);
         self.streams.resize(self.keys.len(), Vec::new());
-        let streams = self.streams.get_mut(at).map(|streams| number(streams, stream.as_str()));
+        let streams = self.streams.get_mut(at).map(|streams| intern_name(streams, stream.as_str()));
         (to_u32(at), to_u32(streams.unwrap_or(0)))
     }
 
-    fn learn(&mut self, op: &Op, command: &AnyCommand) {
+    fn register_streams(&mut self, op: &RecordedRequest, command: &AnyCommand) {
         let AnyCommand::EWrite(write) = command else { return };
         for event in write.events.iter().map(|it| &it.event) {
-            let (key, _) = self.place(key_of(write), &event.stream_id);
+            let (key, _) = self.indexes_of(key_of(write), &event.stream_id);
             self.of_partition.extend(op.partition.map(|partition| (partition, key)));
         }
     }
@@ -171,15 +174,15 @@ impl Places {
         partition.and_then(|it| self.of_partition.get(&it)).copied().unwrap_or(0)
     }
 
-    fn events(&mut self, op: &Op, write: &EWrite) -> (u32, Vec<EventPlan>) {
+    fn plan_events(&mut self, op: &RecordedRequest, write: &EWrite) -> (u32, Vec<EventPlan>) {
         let mut first = 0;
         let mut events = Vec::with_capacity(write.events.len());
         for (nth, event) in write.events.iter().map(|it| &it.event).enumerate() {
-            let (key, stream) = self.place(key_of(write), &event.stream_id);
+            let (key, stream) = self.indexes_of(key_of(write), &event.stream_id);
             first = key;
             let got = op.versions.get(nth).copied();
             let next = self.next.get(&(key, stream)).copied().or(got);
-            let expect = expect(event.expected_version, next, op.outcome == "WRONGVER");
+            let expect = relative_version(event.expected_version, next, op.outcome == "WRONGVER");
             events.push(EventPlan { stream, expect, len: event.payload.len() });
             self.next.extend(got.map(|got| ((key, stream), got.saturating_add(1))));
         }
@@ -189,20 +192,24 @@ impl Places {
 
 /// Converts a recorded expected version to an offset from the stream's last version, so that a version check that
 /// succeeded in the recording also succeeds in the replay.
-fn expect(expected: ExpectedVersion, next: Option<u64>, was_refused: bool) -> Expect {
+fn relative_version(
+    expected: ExpectedVersion,
+    next: Option<u64>,
+    was_refused: bool,
+) -> RelativeVersion {
     let missed_by = i64::from(was_refused);
     match (expected, next) {
-        (ExpectedVersion::Any, _) => Expect::Any,
-        (ExpectedVersion::Exists, _) => Expect::Exists,
+        (ExpectedVersion::Any, _) => RelativeVersion::Any,
+        (ExpectedVersion::Exists, _) => RelativeVersion::Exists,
         (ExpectedVersion::Exact(version), Some(next)) => {
             let away = i128::from(version) + 1 - i128::from(next);
-            Expect::Last(i64::try_from(away).unwrap_or(missed_by))
+            RelativeVersion::Last(i64::try_from(away).unwrap_or(missed_by))
         }
-        _ => Expect::Last(missed_by),
+        _ => RelativeVersion::Last(missed_by),
     }
 }
 
-fn number(names: &mut Vec<String>, name: &str) -> usize {
+fn intern_name(names: &mut Vec<String>, name: &str) -> usize {
     names.iter().position(|known| known == name).unwrap_or_else(|| {
         names.push(name.to_owned());
         names.len() - 1
@@ -214,7 +221,7 @@ fn to_u32(number: usize) -> u32 {
 }
 
 /// Groups requests into steps. A request that arrived while a reply was pending is pipelined with the previous one.
-fn steps(asked: Vec<Asked<'_>>, pace: &Pace) -> Vec<Step> {
+fn group_into_steps(asked: Vec<RequestPair<'_>>, pace: &TimeScale) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut answered_us = pace.start_us;
     for (op, request) in asked {
@@ -222,7 +229,7 @@ fn steps(asked: Vec<Asked<'_>>, pace: &Pace) -> Vec<Step> {
             Some(step) => step.requests.push(request),
             None => steps.push(Step {
                 number: to_u32(steps.len()),
-                wait_ms: pace.ms(op.t_us.saturating_sub(answered_us)),
+                wait_ms: pace.scaled_ms(op.t_us.saturating_sub(answered_us)),
                 requests: vec![request],
                 hangs_up: false,
             }),
@@ -232,26 +239,30 @@ fn steps(asked: Vec<Asked<'_>>, pace: &Pace) -> Vec<Step> {
     steps
 }
 
-fn request(op: &Op, command: &AnyCommand, places: &mut Places) -> Option<Request> {
+fn plan_request(
+    op: &RecordedRequest,
+    command: &AnyCommand,
+    places: &mut StreamTable,
+) -> Option<Request> {
     let mut scan = |it: &EScan| {
-        let (key, stream) = places.place(it.partition_key.map(Key::Uuid), &it.stream_id);
-        let count = it.count().min(MOST_SCANNED);
+        let (key, stream) = places.indexes_of(it.partition_key.map(Key::Uuid), &it.stream_id);
+        let count = it.count().min(MAX_SCANNED);
         Request::ScanStream { key, stream, back: count, count }
     };
     Some(match command {
         AnyCommand::EWrite(write) => {
-            let (key, events) = places.events(op, write);
+            let (key, events) = places.plan_events(op, write);
             Request::Append { key, events, is_queued: op.ends_transaction(), more: 0 }
         }
         AnyCommand::EScanFields(it) => scan(&it.scan),
         AnyCommand::Base(Command::EScan(it)) => scan(it),
         AnyCommand::Base(Command::EGet(_)) => Request::Get { back: 0 },
         AnyCommand::Base(Command::EPScan(it)) => {
-            let count = it.count().min(MOST_SCANNED);
+            let count = it.count().min(MAX_SCANNED);
             Request::ScanPartition { key: places.key_of(op.partition), back: count, count }
         }
         AnyCommand::Base(Command::ESVer(it)) => {
-            let (key, stream) = places.place(it.partition_key.map(Key::Uuid), &it.stream_id);
+            let (key, stream) = places.indexes_of(it.partition_key.map(Key::Uuid), &it.stream_id);
             Request::StreamVersion { key, stream }
         }
         AnyCommand::Base(Command::EPSeq(_)) => {
@@ -262,19 +273,19 @@ fn request(op: &Op, command: &AnyCommand, places: &mut Places) -> Option<Request
     })
 }
 
-fn trouble(notes: &[Note]) -> Trouble {
+fn fault_class(notes: &[ServerEvent]) -> FaultClass {
     let has = |errno| notes.iter().any(|note| note.errno == Some(errno));
     match (has(EIO), has(ENOSPC)) {
-        (true, _) => Trouble::Errors,
-        (_, true) => Trouble::Full,
-        _ => Trouble::Crashes,
+        (true, _) => FaultClass::Errors,
+        (_, true) => FaultClass::Full,
+        _ => FaultClass::Crashes,
     }
 }
 
-fn settings(
+fn build_settings(
     options: &DatabaseOptions,
-    places: &Places,
-    trouble: Trouble,
+    places: &StreamTable,
+    trouble: FaultClass,
     faults_ms: u64,
 ) -> Settings {
     let streams = places.streams.iter().map(Vec::len).max().unwrap_or(1);
@@ -286,7 +297,7 @@ fn settings(
         latency_max_ms: 1,
         partitions: options.partition_count.min(1_024),
         buckets: options.bucket_count.min(64),
-        segment_size_bytes: options.segment_size_bytes.min(MOST_SEGMENT_BYTES),
+        segment_size_bytes: options.segment_size_bytes.min(MAX_SEGMENT_BYTES),
         append_buffer_count: options.append_buffer_count,
         is_zeroed: false,
         cache_capacity_bytes: options.cache_capacity_bytes,
@@ -307,7 +318,7 @@ fn settings(
 }
 
 /// Converts the recorded faults into a fault schedule.
-fn nemesis(record: &Record, pace: &Pace, faults_ms: u64) -> Vec<Scheduled> {
+fn fault_schedule(record: &Recording, pace: &TimeScale, faults_ms: u64) -> Vec<ScheduledAct> {
     let mut acts = Vec::new();
     let mut was_stopped = true;
     for note in &record.notes {
@@ -316,12 +327,12 @@ fn nemesis(record: &Record, pace: &Pace, faults_ms: u64) -> Vec<Scheduled> {
         let last_us =
             record.ops.iter().map(|op| op.t_us).take_while(|t_us| *t_us < note.t_us).last();
         let since_us = last_us.unwrap_or(note.t_us);
-        let down_ms = ((note.t_us - since_us) / 1_000).clamp(1, MOST_DOWN_MS);
+        let down_ms = ((note.t_us - since_us) / 1_000).clamp(1, MAX_DOWN_MS);
         let (at_us, act) = match note.event.as_str() {
             // A start without a preceding stop implies a crash. Place the crash right after the last request.
             "start" if !was_stopped => (since_us, Some(Act::Power { node: 0, down_ms })),
             "stop" => (note.t_us, Some(Act::Stop { node: 0, down_ms: 1 })),
-            _ => (note.t_us, fault(note)),
+            _ => (note.t_us, to_fault(note)),
         };
         match note.event.as_str() {
             "start" => was_stopped = false,
@@ -330,12 +341,12 @@ fn nemesis(record: &Record, pace: &Pace, faults_ms: u64) -> Vec<Scheduled> {
         }
         let at_ms = pace.at_ms(at_us);
         let act = act.filter(|_| is_late && at_ms < faults_ms);
-        acts.extend(act.map(|act| Scheduled { at_ms, act }));
+        acts.extend(act.map(|act| ScheduledAct { at_ms, act }));
     }
     acts
 }
 
-fn fault(note: &Note) -> Option<Act> {
+fn to_fault(note: &ServerEvent) -> Option<Act> {
     match note.event.as_str() {
         "stall" => note.late_ms.map(|for_ms| Act::Pause { node: 0, for_ms }),
         "clock_step" => note.by_ms.map(|by_ms| Act::ClockJump { node: 0, by_ms }),
@@ -343,7 +354,7 @@ fn fault(note: &Note) -> Option<Act> {
             Some(Act::Fill { node: 0, for_ms: 2_000, free_bytes: None })
         }
         "bucket" if note.errno == Some(EIO) => {
-            Some(Act::Fail { node: 0, how: Failing::Sync, suffix: ".seg".to_owned(), after: 0 })
+            Some(Act::Fail { node: 0, how: DiskFailure::Sync, suffix: ".seg".to_owned(), after: 0 })
         }
         _ => None,
     }
@@ -355,10 +366,10 @@ mod tests {
 
     use super::*;
 
-    fn op(t_us: u64, more: serde_json::Value) -> Op {
+    fn op(t_us: u64, more: serde_json::Value) -> RecordedRequest {
         let mut line = json!({ "t_us": t_us, "took_us": 900, "conn": 3, "cmd": "EAPPEND", "partition": 7, "outcome": "ok" });
         line.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        Record::read(&line.to_string(), "").ops.remove(0)
+        Recording::parse(&line.to_string(), "").ops.remove(0)
     }
 
     #[test]
@@ -378,19 +389,19 @@ mod tests {
             serde_json::from_value(json!({ "t_us": t_us, "event": event })).unwrap()
         };
         let notes = vec![note(5, "start"), note(1_200_000, "start")];
-        let record = Record { ops, notes, ..Record::default() };
-        let spec = spec(&record, &DatabaseOptions::default()).unwrap();
+        let record = Recording { ops, notes, ..Recording::default() };
+        let spec = build_spec(&record, &DatabaseOptions::default()).unwrap();
         let expects = |step: &Step| match &step.requests[0] {
             Request::Append { events, .. } => Some(events[0].expect),
             _ => None,
         };
         let steps = &spec.clients[0].steps;
         assert_eq!(steps.iter().map(|it| it.requests.len()).collect::<Vec<_>>(), [2, 1, 1]);
-        assert_eq!(expects(&steps[0]), Some(Expect::Last(0)));
-        assert_eq!(expects(&steps[1]), Some(Expect::Last(-2)));
+        assert_eq!(expects(&steps[0]), Some(RelativeVersion::Last(0)));
+        assert_eq!(expects(&steps[1]), Some(RelativeVersion::Last(-2)));
         assert_eq!(steps[1].wait_ms, 498);
         let power = Act::Power { node: 0, down_ms: 199 };
-        assert_eq!(spec.nemesis, [Scheduled { at_ms: 0, act: power }]);
+        assert_eq!(spec.nemesis, [ScheduledAct { at_ms: 0, act: power }]);
         assert_eq!(spec.check(), Ok(()));
     }
 }

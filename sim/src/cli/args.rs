@@ -64,7 +64,7 @@ enum Command {
 impl Cli {
     /// Runs the command and returns the process exit code.
     pub fn run(self) -> u8 {
-        quiet_panics();
+        silence_panics();
         if let Some(number) = self.generated {
             sierradb_io::sim::generated::activate(number);
         }
@@ -73,33 +73,33 @@ impl Cli {
             Command::Replay(args) => replay::replay(&args),
             Command::Shrink(args) => replay::shrink(&args),
             Command::Bisect(args) => bisect::bisect(&args),
-            Command::BisectStep(args) => bisect::step(&args),
+            Command::BisectStep(args) => bisect::test_commit(&args),
             Command::Explain(args) => view::explain(&args),
-            Command::Timeline(args) => view::timeline(&args),
+            Command::Timeline(args) => view::render_timeline(&args),
             Command::CheckDeterminism(args) => Ok(replay::check_determinism(&args)),
-            Command::Corpus(args) => replay::corpus(&args),
+            Command::Corpus(args) => replay::run_corpus(&args),
             Command::Reproduce(args) => reproduce::reproduce(&args),
             Command::Mutants(args) => mutants::run(&args),
             Command::Trial(args) => Ok(trial::run(&args)),
             Command::Scale(args) => scale::run(args),
-            Command::Promises => Ok(view::promises()),
+            Command::Promises => Ok(view::print_promises()),
         };
         result.unwrap_or_else(|wrong| {
-            say(&format!("error: {wrong}"));
+            print_line(&format!("error: {wrong}"));
             2
         })
     }
 }
 
 /// Prints one line of the report.
-#[expect(clippy::print_stdout, reason = "this is the simulator's report")]
-pub(super) fn say(line: &str) {
+#[expect(clippy::print_stdout, reason = "the simulator prints its report to stdout")]
+pub(super) fn print_line(line: &str) {
     println!("{line}");
 }
 
 /// A usage or file error that stops a command.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Wrong {
+pub(super) enum CliError {
     #[error("{0}")]
     Usage(String),
     #[error("{path}: {source}", path = path.display())]
@@ -167,7 +167,7 @@ pub fn parse_seed(text: &str) -> Result<u64, ParseIntError> {
 }
 
 /// Silences the panic hook, because panics in simulated code are reported as violations.
-fn quiet_panics() {
+fn silence_panics() {
     std::panic::set_hook(Box::new(|_| {}));
 }
 
@@ -196,7 +196,7 @@ pub(super) mod watch {
 }
 
 /// Creates a progress bar, which is drawn on stderr only if that is a terminal.
-pub(super) fn bar(length: u64, unit: &str) -> ProgressBar {
+pub(super) fn progress_bar(length: u64, unit: &str) -> ProgressBar {
     let style =
         ProgressStyle::with_template(&format!("{{bar:40}} {{pos}}/{{len}} {unit}  {{eta}} left"));
     let bar = ProgressBar::new(length);

@@ -9,9 +9,9 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
 /// Prefixes log lines with the simulated time in milliseconds and the machine number.
-struct WorldTime;
+struct SimTimeFormat;
 
-impl FormatTime for WorldTime {
+impl FormatTime for SimTimeFormat {
     fn format_time(&self, out: &mut Writer<'_>) -> fmt::Result {
         let (host, time) = last_polled();
         write!(out, "{:>10.3}ms n{host}", time.as_secs_f64() * 1_000.0)
@@ -25,6 +25,6 @@ pub(super) fn parse_filter(text: &str) -> Result<Box<EnvFilter>, ParseError> {
 
 /// Installs a subscriber that prints the logs to stderr.
 pub(super) fn print_logs(filter: EnvFilter) {
-    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_timer(WorldTime);
+    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_timer(SimTimeFormat);
     logs.with_ansi(false).with_writer(std::io::stderr).init();
 }

@@ -2,12 +2,12 @@
 
 mod args;
 mod bisect;
-mod keep;
 mod log;
 mod mutants;
 mod replay;
 mod reproduce;
 mod run;
+mod save_failure;
 mod scale;
 mod trial;
 mod view;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::args::{Wrong, parse_mutant, say};
-use crate::mutants::{HARD_TO_SEE, score};
+use super::args::{CliError, parse_mutant, print_line};
+use crate::mutants::{HARD_TO_DETECT, test_mutants};
 use crate::results::{PATH, Results};
 
 #[derive(Debug, clap::Args)]
@@ -22,48 +22,48 @@ pub(super) struct MutantArgs {
     write: bool,
 }
 
-pub(super) fn run(args: &MutantArgs) -> Result<u8, Wrong> {
+pub(super) fn run(args: &MutantArgs) -> Result<u8, CliError> {
     if !cfg!(feature = "mutants") {
         let how = "this build has no deliberate bugs; run `cargo ci mutants` instead";
-        return Err(Wrong::Usage(how.to_owned()));
+        return Err(CliError::Usage(how.to_owned()));
     }
     let (mut verdicts, mut survivors, mut has_failed) = (Vec::new(), 0, false);
-    for verdict in score(&args.only, args.first_seed, args.jobs.max(1)) {
+    for verdict in test_mutants(&args.only, args.first_seed, args.jobs.max(1)) {
         let (name, breaks) = (verdict.mutant.name, verdict.mutant.breaks);
         let lane = verdict.mutant.lane;
         match &verdict.killed {
             Some((seeds, signature)) => {
-                say(&format!(
+                print_line(&format!(
                     "killed   {name:<27} {breaks:<81} {lane:<10} after {seeds:>3} seeds by {signature}"
                 ));
             }
             None => {
                 survivors += 1;
-                let is_explained = HARD_TO_SEE.iter().any(|(known, _)| *known == name);
+                let is_explained = HARD_TO_DETECT.iter().any(|(known, _)| *known == name);
                 has_failed |= !is_explained;
                 let budget = verdict.mutant.budget_seeds;
                 let verdict = if is_explained { "HARD    " } else { "SURVIVED" };
-                say(&format!("{verdict} {name:<27} {breaks:<81} {lane:<10} {budget} seeds"));
+                print_line(&format!("{verdict} {name:<27} {breaks:<81} {lane:<10} {budget} seeds"));
             }
         }
         if let Some((seed, signature)) = &verdict.unrelated {
             has_failed = true;
-            say(&format!(
+            print_line(&format!(
                 "FAIL     {name}: the search ended at seed {seed:#x}, which fails without this bug too ({signature})"
             ));
         }
         verdicts.push(verdict);
     }
-    say(&format!("mutants  {} of {} killed", verdicts.len() - survivors, verdicts.len()));
+    print_line(&format!("mutants  {} of {} killed", verdicts.len() - survivors, verdicts.len()));
     if args.write {
-        keep_results(|results| results.judged(&verdicts))?;
+        update_results(|results| results.record_verdicts(&verdicts))?;
     }
     Ok(has_failed.into())
 }
 
 /// Applies `change` to the results file in the repository.
-pub(super) fn keep_results(change: impl FnOnce(&mut Results)) -> Result<(), Wrong> {
-    let wrong = |source| Wrong::File { path: PATH.into(), source };
+pub(super) fn update_results(change: impl FnOnce(&mut Results)) -> Result<(), CliError> {
+    let wrong = |source| CliError::File { path: PATH.into(), source };
     let mut results = Results::load(Path::new(".")).map_err(wrong)?;
     change(&mut results);
     results.save(Path::new(".")).map_err(wrong)

@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 
 use tracing_subscriber::EnvFilter;
 
-use super::args::{Wrong, bar, parse_seeds, say};
+use super::args::{CliError, parse_seeds, print_line, progress_bar};
 use super::log::{parse_filter, print_logs};
 use crate::campaign::{Campaign, Lane};
 use crate::files;
-use crate::repro::{Expect, MAX_BYTES, Repro, ShrinkReport};
+use crate::repro::{ExpectedResult, MAX_BYTES, Repro, ShrinkReport};
 use crate::shrink::{self, Limits};
 
 /// Prefix of the line that `sim replay` prints if the simulation violates no guarantee.
-pub(super) const CLEAN: &str = "replay   the run is clean";
+pub(super) const CLEAN_PREFIX: &str = "replay   the run is clean";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ReplayArgs {
@@ -64,27 +64,29 @@ pub(super) struct CorpusArgs {
     dir: PathBuf,
 }
 
-pub(super) fn load(path: &Path) -> Result<Repro, Wrong> {
-    let wrong = |source| Wrong::File { path: path.to_owned(), source };
+pub(super) fn load_repro(path: &Path) -> Result<Repro, CliError> {
+    let wrong = |source| CliError::File { path: path.to_owned(), source };
     let text = files::read(path, MAX_BYTES).map_err(wrong)?;
-    Repro::read(&text).map_err(|source| Wrong::Repro { path: path.to_owned(), source })
+    Repro::parse(&text).map_err(|source| CliError::Repro { path: path.to_owned(), source })
 }
 
-fn save(path: &Path, text: &str) -> Result<(), Wrong> {
-    files::write(path, text).map_err(|source| Wrong::File { path: path.to_owned(), source })
+fn save(path: &Path, text: &str) -> Result<(), CliError> {
+    files::write(path, text).map_err(|source| CliError::File { path: path.to_owned(), source })
 }
 
-pub(super) fn needs_mutants(repro: &Repro) -> Result<(), Wrong> {
+pub(super) fn require_mutant_build(repro: &Repro) -> Result<(), CliError> {
     if repro.mutants.is_empty() || cfg!(feature = "mutants") {
         return Ok(());
     }
     let names = repro.mutants.join(", ");
-    Err(Wrong::Usage(format!("this repro has deliberate bugs ({names}): add `--features mutants`")))
+    Err(CliError::Usage(format!(
+        "this repro has deliberate bugs ({names}): add `--features mutants`"
+    )))
 }
 
-pub(super) fn replay(args: &ReplayArgs) -> Result<u8, Wrong> {
-    let repro = load(&args.file)?;
-    needs_mutants(&repro)?;
+pub(super) fn replay(args: &ReplayArgs) -> Result<u8, CliError> {
+    let repro = load_repro(&args.file)?;
+    require_mutant_build(&repro)?;
     if let Some(filter) = &args.log {
         print_logs(filter.as_ref().clone());
     }
@@ -93,20 +95,25 @@ pub(super) fn replay(args: &ReplayArgs) -> Result<u8, Wrong> {
     let trace = if is_equal { "same trace" } else { "different trace" };
     match (&outcome.violation, repro.is_as_expected(&outcome)) {
         (Some((violation, t_us)), true) => {
-            say(&format!("replay   reproduced at {:.3} s, {trace}: {violation}", seconds(*t_us)));
+            print_line(&format!(
+                "replay   reproduced at {:.3} s, {trace}: {violation}",
+                seconds(*t_us)
+            ));
         }
         (Some((violation, _)), false) => {
-            say(&format!("replay   something else ({trace}): {violation}"))
+            print_line(&format!("replay   something else ({trace}): {violation}"))
         }
         (None, _) => {
             let (version, signature) = (&repro.version, &repro.violation.signature);
-            say(&format!("{CLEAN} ({trace}); it failed in version {version} with {signature}"));
+            print_line(&format!(
+                "{CLEAN_PREFIX} ({trace}); it failed in version {version} with {signature}"
+            ));
         }
     }
     if args.trace.is_some() || args.text > 0 {
         let events = repro.replay(true).events;
         for event in events.iter().skip(events.len().saturating_sub(args.text)) {
-            say(&event.to_string());
+            print_line(&event.to_string());
         }
         if let Some(path) = &args.trace {
             let lines =
@@ -117,27 +124,27 @@ pub(super) fn replay(args: &ReplayArgs) -> Result<u8, Wrong> {
     Ok(u8::from(outcome.violation.is_some()))
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a time for people")]
+#[expect(clippy::cast_precision_loss, reason = "the time is only displayed")]
 pub(crate) fn seconds(t_us: u64) -> f64 {
     t_us as f64 / 1e6
 }
 
-pub(super) fn shrink(args: &ShrinkArgs) -> Result<u8, Wrong> {
-    let mut repro = load(&args.file)?;
-    needs_mutants(&repro)?;
+pub(super) fn shrink(args: &ShrinkArgs) -> Result<u8, CliError> {
+    let mut repro = load_repro(&args.file)?;
+    require_mutant_build(&repro)?;
     let (from_acts, from_requests) = repro.run.size();
     let limits = Limits { runs: args.runs };
     let shrunk =
         shrink::shrink(&repro.run, &repro.violation.signature, &repro.options(false), limits);
     let Some(smaller) = Repro::new(shrunk.spec, &shrunk.outcome, repro.mutants.clone()) else {
-        say("shrink   the run no longer fails");
+        print_line("shrink   the run no longer fails");
         return Ok(1);
     };
     let (acts, requests) = smaller.run.size();
     let shrink_report = ShrinkReport { from_acts, from_requests, runs: shrunk.runs };
     repro = Repro { note: repro.note, shrunk: Some(shrink_report), ..smaller };
-    save(&args.file, &repro.text())?;
-    say(&format!(
+    save(&args.file, &repro.to_json())?;
+    print_line(&format!(
         "shrink   acts {from_acts}→{acts}  requests {from_requests}→{requests}  {} runs",
         shrunk.runs
     ));
@@ -145,9 +152,9 @@ pub(super) fn shrink(args: &ShrinkArgs) -> Result<u8, Wrong> {
 }
 
 pub(super) fn check_determinism(args: &DeterminismArgs) -> u8 {
-    let campaign = Campaign::of(args.lane, args.seeds.0, args.seeds.1);
+    let campaign = Campaign::new(args.lane, args.seeds.0, args.seeds.1);
     let (mut all, mut different) = (0_u128, 0);
-    let progress = bar(args.seeds.1 - args.seeds.0, "seeds");
+    let progress = progress_bar(args.seeds.1 - args.seeds.0, "seeds");
     for seed in args.seeds.0..args.seeds.1 {
         let first = campaign.run_seed(seed);
         // Run another seed in between, to detect state that leaks from one run to the next.
@@ -156,60 +163,66 @@ pub(super) fn check_determinism(args: &DeterminismArgs) -> u8 {
         all = all.rotate_left(7) ^ first.trace_hash;
         if first != second {
             different += 1;
-            say(&format!("DIFFERENT seed {seed:#x}"));
+            print_line(&format!("DIFFERENT seed {seed:#x}"));
             show_difference(&campaign, seed);
         }
         progress.inc(1);
     }
     progress.finish_and_clear();
-    say(&format!("determinism  {} seeds, {different} different", args.seeds.1 - args.seeds.0));
+    print_line(&format!(
+        "determinism  {} seeds, {different} different",
+        args.seeds.1 - args.seeds.0
+    ));
     if args.hash {
-        say(&format!("hash     {all:032x}"));
+        print_line(&format!("hash     {all:032x}"));
     }
     u8::from(different > 0)
 }
 
 /// Prints the first trace line that differs between two runs, and the lines before it.
 fn show_difference(campaign: &Campaign, seed: u64) {
-    const BEFORE: usize = 20;
+    const CONTEXT_LINES: usize = 20;
     let loud = Campaign { trace_lines: usize::MAX, ..campaign.clone() };
     let [one, other] = [0, 1].map(|_| loud.run_seed(seed).trace);
     let Some(at) = one.iter().zip(&other).position(|(one, other)| one != other) else {
         let is_kept = !one.is_empty();
-        say(match is_kept {
+        print_line(match is_kept {
             true => "the difference disappears when all events are recorded",
             false => "this lane records no events to compare",
         });
         return;
     };
-    one.iter().skip(at.saturating_sub(BEFORE)).take(at.min(BEFORE)).for_each(|line| say(line));
+    one.iter()
+        .skip(at.saturating_sub(CONTEXT_LINES))
+        .take(at.min(CONTEXT_LINES))
+        .for_each(|line| print_line(line));
     for (mark, trace) in [('<', &one), ('>', &other)] {
-        say(&format!("{mark} {}", trace.get(at).map_or("", String::as_str)));
+        print_line(&format!("{mark} {}", trace.get(at).map_or("", String::as_str)));
     }
 }
 
-pub(super) fn corpus(args: &CorpusArgs) -> Result<u8, Wrong> {
+pub(super) fn run_corpus(args: &CorpusArgs) -> Result<u8, CliError> {
     if let Some(path) = &args.add {
-        let mut repro = load(path)?;
+        let mut repro = load_repro(path)?;
         if repro.mutants.is_empty() {
-            repro.expect = Expect::Clean;
+            repro.expect = ExpectedResult::Clean;
         }
         repro.note.clone_from(&args.note);
-        let number = files::repros(&args.dir).map_or(0, |files| files.len()) + 1;
+        let number = files::list_repros(&args.dir).map_or(0, |files| files.len()) + 1;
         let name = repro.violation.signature.replace('/', "-");
         let file = args.dir.join(format!("{number:03}-{name}.json"));
-        save(&file, &repro.text())?;
-        say(&format!("corpus   {} added", file.display()));
+        save(&file, &repro.to_json())?;
+        print_line(&format!("corpus   {} added", file.display()));
         return Ok(0);
     }
-    let wrong = |source| Wrong::File { path: args.dir.clone(), source };
-    let (mut failed, files) = (0, files::repros(&args.dir).map_err(wrong)?);
+    let wrong = |source| CliError::File { path: args.dir.clone(), source };
+    let (mut failed, files) = (0, files::list_repros(&args.dir).map_err(wrong)?);
     for path in &files {
-        if let Some(wrong) = load(path)?.wrong() {
+        if let Some(wrong) = load_repro(path)?.check_regression() {
             failed += 1;
-            say(&format!("FAIL     {}: {wrong}", path.display()));
+            print_line(&format!("FAIL     {}: {wrong}", path.display()));
         }
     }
-    say(&format!("corpus   {} files, {failed} failed", files.len()));
+    print_line(&format!("corpus   {} files, {failed} failed", files.len()));
     Ok(u8::from(failed > 0))
 }

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use super::args::{Wrong, bar, parse_mutant, say};
-use super::keep::keep;
-use crate::bundle::data::Log;
+use super::args::{CliError, parse_mutant, print_line, progress_bar};
+use super::save_failure::shrink_and_save;
+use crate::bundle::data::BundledLog;
 use crate::bundle::load::{Bundle, MAX_PACKED_BYTES};
-use crate::bundle::record::Record;
+use crate::bundle::record::Recording;
 use crate::bundle::{replay, variations};
 use crate::files;
 use crate::lane::everything::{self, Options};
-use crate::violation::Checked;
+use crate::violation::CheckResult;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ReproduceArgs {
@@ -28,48 +28,48 @@ pub(super) struct ReproduceArgs {
     out: PathBuf,
 }
 
-pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, Wrong> {
+pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, CliError> {
     let mutants: BTreeSet<String> = args.mutants.iter().cloned().collect();
     if !mutants.is_empty() && !cfg!(feature = "mutants") {
-        return Err(Wrong::Usage("deliberate bugs need `--features mutants`".to_owned()));
+        return Err(CliError::Usage("deliberate bugs need `--features mutants`".to_owned()));
     }
-    let file = |source| Wrong::File { path: args.bundle.clone(), source };
+    let file = |source| CliError::File { path: args.bundle.clone(), source };
     let packed = files::read(&args.bundle, MAX_PACKED_BYTES).map_err(file)?;
     let bundle = Bundle::read(&packed)
-        .map_err(|source| Wrong::Bundle { path: args.bundle.clone(), source })?;
-    introduce(&bundle);
-    let record = Record::of(&bundle);
-    let log = bundle.log();
-    let mut broken = look_at_data(&bundle, &record, &log);
+        .map_err(|source| CliError::Bundle { path: args.bundle.clone(), source })?;
+    print_bundle_info(&bundle);
+    let record = Recording::from_bundle(&bundle);
+    let log = bundle.read_log();
+    let mut broken = check_data(&bundle, &record, &log);
     if record.ops.is_empty() && record.dropped == 0 && record.unreadable == 0 {
-        say("replay   no requests; set `debug.op_log_bytes` on the server to record them");
-        return Ok(verdict(broken));
+        print_line("replay   no requests; set `debug.op_log_bytes` on the server to record them");
+        return Ok(exit_code(broken));
     }
     let report = replay::run(&bundle, &record, &log, &mutants);
-    report.lines().iter().for_each(|line| say(line));
+    report.lines().iter().for_each(|line| print_line(line));
     broken += u32::from(!report.violations.is_empty());
-    let Some(spec) = variations::spec(&record, &bundle.options()) else {
-        say("seeds    none, because the record has no appends or simple reads");
-        return Ok(verdict(broken));
+    let Some(spec) = variations::build_spec(&record, &bundle.options()) else {
+        print_line("seeds    none, because the record has no appends or simple reads");
+        return Ok(exit_code(broken));
     };
     let (acts, requests) = spec.size();
-    say(&format!(
+    print_line(&format!(
         "seeds    only {requests} appends and simple reads, without tags or conditions, on {} connections over {} s, with {acts} faults",
         spec.clients.len(),
         spec.settings.faults_ms / 1_000
     ));
     let quiet = Options { mutants: mutants.clone(), keeps_events: false };
     let runs = std::iter::once(spec.clone())
-        .chain((1..=args.seeds).map(|seed| variations::around(&spec, seed)));
+        .chain((1..=args.seeds).map(|seed| variations::vary_spec(&spec, seed)));
     let mut seen = BTreeSet::new();
-    let progress = bar(args.seeds + 1, "runs");
+    let progress = progress_bar(args.seeds + 1, "runs");
     for run in runs {
         let outcome = everything::run(&run, &quiet);
         progress.inc(1);
         let Some((violation, _)) = outcome.violation else { continue };
         if seen.insert(violation.signature.clone()) {
-            say(&format!("FAIL     {violation}"));
-            keep(&run, &violation.signature, &mutants, &args.out)?;
+            print_line(&format!("FAIL     {violation}"));
+            shrink_and_save(&run, &violation.signature, &mutants, &args.out)?;
             broken += 1;
         }
         if seen.len() >= 3 {
@@ -78,15 +78,18 @@ pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, Wrong> {
     }
     progress.finish_and_clear();
     if seen.is_empty() {
-        say(&format!("         no violation in that run and {} variations of it", args.seeds));
+        print_line(&format!(
+            "         no violation in that run and {} variations of it",
+            args.seeds
+        ));
     }
-    Ok(verdict(broken))
+    Ok(exit_code(broken))
 }
 
-fn introduce(bundle: &Bundle) {
+fn print_bundle_info(bundle: &Bundle) {
     let about = &bundle.about;
     let commit = about.commit.as_deref().unwrap_or("unknown");
-    say(&format!(
+    print_line(&format!(
         "bundle   from SierraDB {} (commit {commit}), data {}, redacted: {}, {} parts verified",
         about.version,
         about.data,
@@ -94,7 +97,7 @@ fn introduce(bundle: &Bundle) {
         about.parts.len()
     ));
     if about.version != env!("CARGO_PKG_VERSION") {
-        say(&format!(
+        print_line(&format!(
             "         this simulator is {}; if nothing fails, retry with the bundle's version",
             env!("CARGO_PKG_VERSION")
         ));
@@ -102,26 +105,30 @@ fn introduce(bundle: &Bundle) {
 }
 
 /// Checks the bundled data and returns the number of violations.
-fn look_at_data(bundle: &Bundle, record: &Record, log: &Log) -> u32 {
+fn check_data(bundle: &Bundle, record: &Recording, log: &BundledLog) -> u32 {
     if !bundle.has_data() {
-        say("data     none");
+        print_line("data     none");
         return 0;
     }
-    say(&format!("data     {} events in {} partitions", log.events.len(), log.partitions.len()));
-    let told = |found: Checked<u64>, good: &str| match found {
+    print_line(&format!(
+        "data     {} events in {} partitions",
+        log.events.len(),
+        log.partitions.len()
+    ));
+    let told = |found: CheckResult<u64>, good: &str| match found {
         Ok(count) => {
-            say(&format!("         {count} {good}"));
+            print_line(&format!("         {count} {good}"));
             0
         }
         Err(violation) => {
-            say(&format!("FAIL     {violation}"));
+            print_line(&format!("FAIL     {violation}"));
             1
         }
     };
-    told(log.check(&record.ops), "acknowledged events are at their reported positions")
-        + told(bundle.recover(), "crashes during recovery left the data unchanged")
+    told(log.check_acks(&record.ops), "acknowledged events are at their reported positions")
+        + told(bundle.check_recovery(), "crashes during recovery left the data unchanged")
 }
 
-fn verdict(broken: u32) -> u8 {
+fn exit_code(broken: u32) -> u8 {
     u8::from(broken > 0)
 }

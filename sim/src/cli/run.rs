@@ -9,14 +9,16 @@ use serde_json::json;
 use tracing_subscriber::EnvFilter;
 
 use super::args::watch::Stopwatch;
-use super::args::{Wrong, bar, parse_budget, parse_mutant, parse_seeds, say};
-use super::keep::keep;
+use super::args::{CliError, parse_budget, parse_mutant, parse_seeds, print_line, progress_bar};
 use super::log::{parse_filter, print_logs};
-use super::mutants::keep_results;
-use crate::campaign::{Campaign, Lane, Repeats, Summary, Until, repro_line, run as run_all};
-use crate::marks::missed;
+use super::mutants::update_results;
+use super::save_failure::shrink_and_save;
+use crate::campaign::{
+    Campaign, Lane, RepeatMode, StopCondition, Summary, repro_line, run as run_all,
+};
+use crate::marks::missed_marks;
 use crate::roles::RoleKind;
-use crate::roles::table::{Entry, entries};
+use crate::roles::command_table::{CommandEntry, entries};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RunArgs {
@@ -75,12 +77,12 @@ pub(super) struct RunArgs {
 }
 
 /// Maximum number of distinct failures to shrink. Any others are only listed.
-const MOST_SHRUNK: usize = 5;
+const MAX_SHRUNK: usize = 5;
 
-pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
+pub(super) fn run(args: RunArgs) -> Result<u8, CliError> {
     let mutants: BTreeSet<String> = args.mutants.into_iter().collect();
     if !mutants.is_empty() && !cfg!(feature = "mutants") {
-        return Err(Wrong::Usage("deliberate bugs need `--features mutants`".to_owned()));
+        return Err(CliError::Usage("deliberate bugs need `--features mutants`".to_owned()));
     }
     let lane = args.lane;
     let campaign = Campaign {
@@ -88,8 +90,8 @@ pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
         first_seed: args.seeds.0,
         next_seed: if args.budget.is_some() { u64::MAX } else { args.seeds.1 },
         jobs: args.jobs.max(1),
-        repeats: if args.once { Repeats::Once } else { Repeats::Twice },
-        until: if args.first { Until::FirstFailure } else { Until::LastSeed },
+        repeats: if args.once { RepeatMode::Once } else { RepeatMode::Twice },
+        until: if args.first { StopCondition::FirstFailure } else { StopCondition::LastSeed },
         mutants,
         trace_lines: args.trace,
         tick_ms: args.tick,
@@ -100,7 +102,7 @@ pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
         print_logs(*filter);
     }
     let clock = Stopwatch::start();
-    let bar = progress(&campaign, args.budget);
+    let bar = campaign_progress(&campaign, args.budget);
     let summary = run_all(&campaign, &|| {
         let elapsed = clock.elapsed();
         match args.budget {
@@ -111,61 +113,68 @@ pub(super) fn run(args: RunArgs) -> Result<u8, Wrong> {
     });
     bar.finish_and_clear();
     let took = clock.elapsed();
-    report(&campaign, &summary, took);
+    print_summary(&campaign, &summary, took);
     if args.marks {
         for (site, mark) in &summary.marks {
-            say(&format!("MARK     {}  {} hits  {} seeds", site.name(), mark.hits, mark.seeds));
+            print_line(&format!(
+                "MARK     {}  {} hits  {} seeds",
+                site.name(),
+                mark.hits,
+                mark.seeds
+            ));
         }
-        let forms = entries().flat_map(Entry::forms).filter(|_| lane == Lane::Everything);
-        forms.filter(|it| !summary.sent.contains(it)).for_each(|it| say(&format!("UNSENT   {it}")));
-        for (promise, modes) in summary.modes.untested() {
-            say(&format!("UNTESTED {promise} with {}", modes.join(", ")));
+        let forms = entries().flat_map(CommandEntry::forms).filter(|_| lane == Lane::Everything);
+        forms
+            .filter(|it| !summary.sent.contains(it))
+            .for_each(|it| print_line(&format!("UNSENT   {it}")));
+        for (promise, modes) in summary.modes.untested_promises() {
+            print_line(&format!("UNTESTED {promise} with {}", modes.join(", ")));
         }
     }
     if args.json {
-        say(&as_json(&campaign, &summary, took));
+        print_line(&as_json(&campaign, &summary, took));
     }
-    failures(&campaign, &summary, (!args.no_shrink).then_some(&args.out))?;
+    report_failures(&campaign, &summary, (!args.no_shrink).then_some(&args.out))?;
     let is_whole_lane =
         campaign.mutants.is_empty() && campaign.nodes.is_none() && campaign.roles.is_none();
-    let missed = if is_whole_lane { missed(lane, &summary) } else { Vec::new() };
+    let missed = if is_whole_lane { missed_marks(lane, &summary) } else { Vec::new() };
     for mark in &missed {
         let (name, due) = (mark.name, mark.seeds);
-        say(&format!("MISSED   {name}: no seed got there, and {due} are enough as a rule"));
+        print_line(&format!("MISSED   {name}: no seed got there, and {due} are enough as a rule"));
     }
     let is_clean = summary.failures.is_empty() && missed.is_empty();
     if is_clean && args.record {
-        keep_results(|results| results.ran(&campaign, &summary))?;
+        update_results(|results| results.record_campaign(&campaign, &summary))?;
     }
     Ok(u8::from(!is_clean))
 }
 
-fn progress(campaign: &Campaign, budget: Option<Duration>) -> ProgressBar {
+fn campaign_progress(campaign: &Campaign, budget: Option<Duration>) -> ProgressBar {
     match budget {
-        Some(budget) => bar(budget.as_secs(), "s"),
-        None => bar(campaign.next_seed.saturating_sub(campaign.first_seed), "seeds"),
+        Some(budget) => progress_bar(budget.as_secs(), "s"),
+        None => progress_bar(campaign.next_seed.saturating_sub(campaign.first_seed), "seeds"),
     }
 }
 
-fn report(campaign: &Campaign, summary: &Summary, took: Duration) {
-    let times = if campaign.repeats == Repeats::Twice { 2 } else { 1 };
+fn print_summary(campaign: &Campaign, summary: &Summary, took: Duration) {
+    let times = if campaign.repeats == RepeatMode::Twice { 2 } else { 1 };
     let failed = summary.failures.len() as u64;
     let counts: Vec<String> =
         summary.counts.iter().map(|(name, count)| format!("{count} {name}")).collect();
-    say(&format!(
+    print_line(&format!(
         "run      lane {}  seeds {:#x}..{:#x} ×{times}  {} ok  {failed} failed  {took:.1?}  {} runs per CPU hour",
         campaign.lane,
         campaign.first_seed,
         campaign.first_seed + summary.seeds,
         summary.seeds - failed,
-        per_cpu_hour(campaign, summary, took),
+        runs_per_cpu_hour(campaign, summary, took),
     ));
-    say(&format!("         {}", counts.join("  ")));
+    print_line(&format!("         {}", counts.join("  ")));
 }
 
 /// Returns the number of simulations per CPU hour. A seed that runs twice counts as two simulations.
-fn per_cpu_hour(campaign: &Campaign, summary: &Summary, took: Duration) -> u64 {
-    let times = if campaign.repeats == Repeats::Twice { 2 } else { 1 };
+fn runs_per_cpu_hour(campaign: &Campaign, summary: &Summary, took: Duration) -> u64 {
+    let times = if campaign.repeats == RepeatMode::Twice { 2 } else { 1 };
     let cpu_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).max(1) * campaign.jobs as u64;
     summary.seeds * times * 3_600_000 / cpu_ms
 }
@@ -183,7 +192,7 @@ fn as_json(campaign: &Campaign, summary: &Summary, took: Duration) -> String {
         "first_seed": format!("{:#x}", campaign.first_seed),
         "seeds": summary.seeds,
         "seconds": took.as_secs(),
-        "runs_per_cpu_hour": per_cpu_hour(campaign, summary, took),
+        "runs_per_cpu_hour": runs_per_cpu_hour(campaign, summary, took),
         "counts": summary.counts,
         "marks": marks,
         "failures": failures,
@@ -193,25 +202,29 @@ fn as_json(campaign: &Campaign, summary: &Summary, took: Duration) -> String {
 
 /// Prints the failures. The first failure with each signature is shrunk, and saved in `out` as a repro file and a
 /// timeline.
-fn failures(campaign: &Campaign, summary: &Summary, out: Option<&Path>) -> Result<(), Wrong> {
+fn report_failures(
+    campaign: &Campaign,
+    summary: &Summary,
+    out: Option<&Path>,
+) -> Result<(), CliError> {
     let mut seen = BTreeSet::new();
     for failure in &summary.failures {
-        failure.trace.iter().for_each(|line| say(line));
-        say(&format!("FAIL     seed {:#x}  {}", failure.seed, failure.violation));
+        failure.trace.iter().for_each(|line| print_line(line));
+        print_line(&format!("FAIL     seed {:#x}  {}", failure.seed, failure.violation));
         let is_new = seen.insert(failure.violation.signature.clone());
         if is_new {
-            say(&format!("SETTINGS {}", campaign.settings(failure.seed)));
+            print_line(&format!("SETTINGS {}", campaign.describe_settings(failure.seed)));
         }
-        let is_shrunk = campaign.lane == Lane::Everything && is_new && seen.len() <= MOST_SHRUNK;
+        let is_shrunk = campaign.lane == Lane::Everything && is_new && seen.len() <= MAX_SHRUNK;
         let is_kept = match out.filter(|_| is_shrunk) {
             Some(out) => {
                 let (spec, signature) = (campaign.spec(failure.seed), &failure.violation.signature);
-                keep(&spec, signature, &campaign.mutants, out)?
+                shrink_and_save(&spec, signature, &campaign.mutants, out)?
             }
             None => false,
         };
         if !is_kept {
-            say(&repro_line(campaign, failure));
+            print_line(&repro_line(campaign, failure));
         }
     }
     Ok(())

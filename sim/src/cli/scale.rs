@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::args::watch::Stopwatch;
-use super::args::{Wrong, parse_seed, say};
+use super::args::{CliError, parse_seed, print_line};
 use crate::files;
 use crate::scale::Report;
 
@@ -20,21 +20,21 @@ pub(super) struct ScaleArgs {
     out: Option<PathBuf>,
 }
 
-pub(super) fn run(args: ScaleArgs) -> Result<u8, Wrong> {
+pub(super) fn run(args: ScaleArgs) -> Result<u8, CliError> {
     let (mut report, mut violations) = (Report::default(), Vec::new());
     for nodes in args.nodes {
         let watch = Stopwatch::start();
         violations.extend(report.measure(args.seed, nodes).err());
-        say(&format!("simulated {nodes} nodes in {:.1?}", watch.elapsed()));
+        print_line(&format!("simulated {nodes} nodes in {:.1?}", watch.elapsed()));
     }
-    say(
+    print_line(
         "\nMessages per append are above the idle rate. Commands show round trips through the slowest node.\n",
     );
-    say(&report.table());
+    print_line(&report.table());
     violations.extend(report.violations());
-    violations.iter().for_each(|it| say(&format!("FAIL {it}")));
+    violations.iter().for_each(|it| print_line(&format!("FAIL {it}")));
     if let Some(path) = args.out {
-        files::write(&path, &report.json()).map_err(|source| Wrong::File { path, source })?;
+        files::write(&path, &report.json()).map_err(|source| CliError::File { path, source })?;
     }
     Ok(u8::from(!violations.is_empty()))
 }

@@ -2,7 +2,7 @@
 
 use sierradb_io::sim::generated;
 
-use super::args::say;
+use super::args::print_line;
 use crate::campaign::{Campaign, Lane};
 
 #[derive(Debug, clap::Args)]
@@ -12,12 +12,12 @@ pub(super) struct TrialArgs {
 }
 
 pub(super) fn run(args: &TrialArgs) -> u8 {
-    let outcome = Campaign::of(args.lane, args.seed, args.seed).run_seed(args.seed);
+    let outcome = Campaign::new(args.lane, args.seed, args.seed).run_seed(args.seed);
     let result = serde_json::json!({
         "failure": outcome.result.err().map(|violation| violation.signature),
         "trace_hash": format!("{:x}", outcome.trace_hash),
         "differences": generated::differences(),
     });
-    say(&result.to_string());
+    print_line(&result.to_string());
     0
 }

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use super::args::{Wrong, say};
-use super::replay::{load, needs_mutants};
+use super::args::{CliError, print_line};
+use super::replay::{load_repro, require_mutant_build};
 use crate::promises::{PROMISES, Promise};
 use crate::{explain, files, timeline};
 
@@ -25,34 +25,34 @@ pub(super) struct TimelineArgs {
     text: bool,
 }
 
-pub(super) fn explain(args: &FileArgs) -> Result<u8, Wrong> {
-    let repro = load(&args.file)?;
-    needs_mutants(&repro)?;
+pub(super) fn explain(args: &FileArgs) -> Result<u8, CliError> {
+    let repro = load_repro(&args.file)?;
+    require_mutant_build(&repro)?;
     let outcome = repro.replay(true);
-    explain::lines(&repro, &outcome).iter().for_each(|line| say(line));
+    explain::explain_failure(&repro, &outcome).iter().for_each(|line| print_line(line));
     Ok(0)
 }
 
-pub(super) fn timeline(args: &TimelineArgs) -> Result<u8, Wrong> {
-    let repro = load(&args.file)?;
-    needs_mutants(&repro)?;
+pub(super) fn render_timeline(args: &TimelineArgs) -> Result<u8, CliError> {
+    let repro = load_repro(&args.file)?;
+    require_mutant_build(&repro)?;
     let events = repro.replay(true).events;
     if args.text {
-        timeline::columns(&repro, &events).iter().for_each(|line| say(line));
+        timeline::render_text(&repro, &events).iter().for_each(|line| print_line(line));
         return Ok(0);
     }
     let path = args.out.clone().unwrap_or_else(|| args.file.with_extension("html"));
-    let wrong = |source| Wrong::File { path: path.clone(), source };
-    files::write(&path, &timeline::page(&repro, &events)).map_err(wrong)?;
-    say(&format!("timeline {}", path.display()));
+    let wrong = |source| CliError::File { path: path.clone(), source };
+    files::write(&path, &timeline::render_html(&repro, &events)).map_err(wrong)?;
+    print_line(&format!("timeline {}", path.display()));
     Ok(0)
 }
 
-pub(super) fn promises() -> u8 {
+pub(super) fn print_promises() -> u8 {
     for Promise { id, text, checkers, faults, lanes, .. } in PROMISES {
         let lanes: Vec<String> = lanes.iter().map(ToString::to_string).collect();
         let (checkers, lanes) = (checkers.join(", "), lanes.join(", "));
-        say(&format!(
+        print_line(&format!(
             "{id:<4} {text}\n     checkers: {checkers}; faults: {faults}; lanes: {lanes}"
         ));
     }

@@ -9,19 +9,19 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sierradb::{Database, DatabaseOptions, PartitionId, Preallocate};
-use sierradb_io::sim::{CrashKind, Fault, SimHost, Survival};
+use sierradb_io::sim::{CrashKind, Fault, SimHost, SurvivalRate};
 use sierradb_io::{Prng, Site};
 
-use super::{verify, world_sleep};
-use crate::campaign::Tally;
-use crate::config::{DiskSpec, Trouble};
+use super::{global_sleep, verify};
+use crate::campaign::RunStats;
+use crate::config::{DiskSpec, FaultClass};
+use crate::disk_observer::DiskObserver;
+use crate::oracle::disk_log::DiskLog;
 use crate::oracle::fallbacks::{self, Cause};
-use crate::oracle::ghost::Ghost;
-use crate::oracle::{index_scan, recovery, space, syncs};
-use crate::violation::{Checked, Violation};
-use crate::watch::Watch;
+use crate::oracle::{full_disk, index_scan, recovery, syncs};
+use crate::violation::{CheckResult, Violation};
+use crate::workload::checks::Oracle;
 use crate::workload::client::Client;
-use crate::workload::judge::World;
 
 /// The data directory on the simulated machine.
 const DIR: &str = "/data";
@@ -37,11 +37,11 @@ const LAST_FRAME_READ_BYTES: u64 = 4 << 10;
 const SCAN_READS_BYTES: u64 = 256 << 10;
 
 /// Number of events looked up by id when the final verification reopens the store for a second check.
-const SECOND_LOOK_IDS: usize = 50;
+const RECHECKED_IDS: usize = 50;
 
 /// Maximum number of attempts to open the store at the end of a simulation. Retries are needed because a fault that was
 /// scheduled earlier may still trigger.
-const LAST_OPENS: u32 = 12;
+const FINAL_OPEN_ATTEMPTS: u32 = 12;
 
 /// The time in which an idle store finishes its background work.
 const IDLE_TIME: Duration = Duration::from_secs(3);
@@ -65,7 +65,7 @@ pub struct Report {
 
 impl Report {
     /// Converts the report to named counters.
-    pub fn tally(self) -> Tally {
+    pub fn into_stats(self) -> RunStats {
         let counts = [
             ("boots", self.cycles),
             ("power-losses", self.power_losses),
@@ -73,17 +73,17 @@ impl Report {
             ("events", self.events),
             ("torn", self.torn),
         ];
-        Tally { counts: counts.into(), marks: self.marks, ..Tally::default() }
+        RunStats { counts: counts.into(), marks: self.marks, ..RunStats::default() }
     }
 }
 
 /// The state of a running simulation of an embedded store.
-pub(super) struct Run<'a> {
+pub(super) struct DiskRun<'a> {
     pub(super) spec: &'a DiskSpec,
-    pub(super) world: World,
+    pub(super) world: Oracle,
     pub(super) options: DatabaseOptions,
     pub(super) dir: PathBuf,
-    pub(super) draw: Prng,
+    pub(super) rng: Prng,
     report: Report,
     /// If `Some(n)`, a power loss interrupts sync number `n`, counting from when the store has opened.
     pub(super) torn_sync: Option<u64>,
@@ -95,9 +95,9 @@ pub(super) struct Run<'a> {
 ///
 /// # Errors
 /// Returns the first violation.
-pub async fn run(host: SimHost, spec: &DiskSpec) -> Checked<Report> {
-    let mut run = Run::new(host, spec);
-    let outcome = run.cycles().await;
+pub async fn run(host: SimHost, spec: &DiskSpec) -> CheckResult<Report> {
+    let mut run = DiskRun::new(host, spec);
+    let outcome = run.run_boots().await;
     let report = Report {
         torn: run.world.host.mark_hits("recovery.torn_tail_zeroed"),
         marks: run.world.host.marks(),
@@ -107,47 +107,47 @@ pub async fn run(host: SimHost, spec: &DiskSpec) -> Checked<Report> {
         detail: format!(
             "[{}, boot {}] {}",
             spec.trouble.name(),
-            run.world.host.boots(),
+            run.world.host.boot_count(),
             violation.detail
         ),
         ..violation
     })
 }
 
-impl<'a> Run<'a> {
+impl<'a> DiskRun<'a> {
     fn new(host: SimHost, spec: &'a DiskSpec) -> Self {
         let dir = PathBuf::from(DIR);
         host.put_file(dir.join("placeholder"), &[]);
         host.remove_file(dir.join("placeholder"));
-        let world = World::new(host, &dir, spec.trouble, spec.buckets, spec.places());
-        let draw = Prng::new(spec.seed ^ 0x6e65_6d65_7369_7321);
-        let (options, report) = (options(spec), Report::default());
-        Self { spec, world, options, dir, draw, report, torn_sync: None, was_closed: false }
+        let world = Oracle::new(host, &dir, spec.trouble, spec.buckets, spec.keyspace_size());
+        let rng = Prng::new(spec.seed ^ 0x6e65_6d65_7369_7321);
+        let (options, report) = (database_options(spec), Report::default());
+        Self { spec, world, options, dir, rng, report, torn_sync: None, was_closed: false }
     }
 
-    async fn cycles(&mut self) -> Checked {
+    async fn run_boots(&mut self) -> CheckResult {
         for cycle in 0..self.spec.cycles {
-            self.cycle(cycle).await?;
+            self.run_boot(cycle).await?;
         }
-        self.finish().await?;
+        self.run_final_boots().await?;
         syncs::check(&self.world.host)?;
-        let causes = [Cause::of(self.spec.trouble), vec![Cause::Restart]].concat();
-        fallbacks::explained(&self.world.host.marks(), &causes)
+        let causes = [Cause::from_fault_class(self.spec.trouble), vec![Cause::Restart]].concat();
+        fallbacks::check_explained(&self.world.host.marks(), &causes)
     }
 
     /// Boots the host, opens the store, and runs the workload until the store crashes or closes.
-    async fn cycle(&mut self, cycle: u32) -> Checked {
-        self.damage_files();
+    async fn run_boot(&mut self, cycle: u32) -> CheckResult {
+        self.corrupt_files();
         self.set_clock_back();
-        let watch = Watch::default();
-        let io = watch.listen(&self.world.host.boot());
-        let (kind, closes) = self.arm_end();
+        let watch = DiskObserver::default();
+        let io = watch.wrap_io(&self.world.host.boot());
+        let (kind, closes) = self.choose_shutdown();
         self.inject_errors(closes);
         let host = self.world.host.clone();
         let lives = async {
             let Some(db) = self.open(io, &watch).await? else { return Ok(()) };
             self.arm_torn_sync();
-            self.work(&db, &watch, cycle).await?;
+            self.run_workload(&db, &watch, cycle).await?;
             if closes {
                 db.close().await;
             }
@@ -157,7 +157,7 @@ impl<'a> Run<'a> {
         self.was_closed = matches!(ended, Some(Ok(()))) && closes;
         ended.unwrap_or(Ok(()))?;
         watch.check()?;
-        let kind = self.after_faults(kind, &watch);
+        let kind = self.choose_crash_kind(kind, &watch);
         if self.world.host.is_up() {
             match kind {
                 CrashKind::Kill => self.world.host.kill(),
@@ -168,59 +168,63 @@ impl<'a> Run<'a> {
         *self.world.is_full.borrow_mut() = false;
         self.report.cycles += 1;
         self.report.power_losses += u64::from(kind == CrashKind::Power);
-        self.boundary()
+        self.check_after_shutdown()
     }
 
     /// Occasionally sets the wall clock back while the store is down.
     fn set_clock_back(&self) {
-        let key = self.world.host.boots().wrapping_mul(0x636c_6f63_6b21);
-        let mut draw = Prng::new(self.spec.seed ^ key);
-        if draw.chance(1, 6) {
-            self.world.host.clock_jump(-i64::try_from(draw.below(60_000)).unwrap_or(0));
+        let key = self.world.host.boot_count().wrapping_mul(0x636c_6f63_6b21);
+        let mut rng = Prng::new(self.spec.seed ^ key);
+        if rng.chance(1, 6) {
+            self.world.host.clock_jump(-i64::try_from(rng.below(60_000)).unwrap_or(0));
         }
     }
 
     /// Chooses how the boot ends. A store that is poisoned by a failed sync is usually restarted without a power loss,
     /// so that recovery sees data that exists only in the page cache.
-    fn after_faults(&self, kind: CrashKind, watch: &Watch) -> CrashKind {
+    fn choose_crash_kind(&self, kind: CrashKind, watch: &DiskObserver) -> CrashKind {
         let is_poisoned = (0..self.spec.buckets).any(|bucket| watch.is_poisoned(bucket));
-        let key = self.world.host.boots().wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let key = self.world.host.boot_count().wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let is_restarted = Prng::new(self.spec.seed ^ key).chance(7, 8);
         if is_poisoned && is_restarted && self.world.host.is_up() { CrashKind::Kill } else { kind }
     }
 
     /// After the host goes down, checks the durable log against the clients' history, and checks that sealed segments
     /// have their final length.
-    fn boundary(&self) -> Checked {
-        self.world.ledger.borrow_mut().crashed(self.world.host.boots());
-        if self.world.trouble == Trouble::Lying {
+    fn check_after_shutdown(&self) -> CheckResult {
+        self.world.ledger.borrow_mut().record_crash(self.world.host.boot_count());
+        if self.world.trouble == FaultClass::Lying {
             return Ok(());
         }
-        let mut ghost = self.world.ghost.borrow_mut();
-        ghost.advance(&self.world.host, &self.world.ledger.borrow())?;
-        ghost.sealed_are_final(&self.world.host)
+        let mut disk_log = self.world.disk_log.borrow_mut();
+        disk_log.read_new_frames(&self.world.host, &self.world.ledger.borrow())?;
+        disk_log.check_sealed_segments(&self.world.host)
     }
 
     /// Opens the store. Returns `None` if opening fails and an injected fault can explain it.
-    async fn open(&self, io: sierradb_io::Io, watch: &Watch) -> Checked<Option<Database>> {
-        let is_bounded = self.spec.trouble == Trouble::Crashes;
-        let read_limit = if is_bounded { self.start_limit() } else { u64::MAX };
+    async fn open(
+        &self,
+        io: sierradb_io::Io,
+        watch: &DiskObserver,
+    ) -> CheckResult<Option<Database>> {
+        let is_bounded = self.spec.trouble == FaultClass::Crashes;
+        let read_limit = if is_bounded { self.startup_read_limit() } else { u64::MAX };
         let opened = Database::open_with(io, &self.dir, self.options.clone()).await;
-        let is_healthy = matches!(self.spec.trouble, Trouble::Crashes | Trouble::Derived);
+        let is_healthy = matches!(self.spec.trouble, FaultClass::Crashes | FaultClass::Derived);
         let db = match opened {
             Ok(db) => db,
             Err(error) => {
                 if is_healthy {
-                    recovery::opened(Some(&error.to_string()))?;
+                    recovery::check_opened(Some(&error.to_string()))?;
                 }
                 return Ok(None);
             }
         };
         if is_healthy {
             for (bucket, stats) in db.stats().buckets.iter().enumerate() {
-                recovery::healthy(bucket, stats.refusing.as_deref())?;
+                recovery::check_writable(bucket, stats.refusing.as_deref())?;
             }
-            recovery::bounded(watch.segment_bytes_read(), read_limit)?;
+            recovery::check_bytes_read(watch.segment_bytes_read(), read_limit)?;
         }
         Ok(Some(db))
     }
@@ -231,8 +235,8 @@ impl<'a> Run<'a> {
     /// frame, and the space after that frame twice (to look for frames and to classify the tail). After an unclean
     /// stop, it may read all frames of unsealed segments. An indexed segment counts as unsealed if no later segment has
     /// a frame, because it becomes active again when its successor's torn first batch is truncated.
-    fn start_limit(&self) -> u64 {
-        let ghost = self.world.ghost.borrow();
+    fn startup_read_limit(&self) -> u64 {
+        let disk_log = self.world.disk_log.borrow();
         let files = self.world.host.files();
         let mut limit = 0;
         for (path, len) in &files {
@@ -246,7 +250,7 @@ impl<'a> Run<'a> {
                 continue;
             };
             limit += HEADER_READ_BYTES;
-            limit += match ghost.log_of(path) {
+            limit += match disk_log.log_tip(path) {
                 Some(log) if log.segment == number && self.was_closed => {
                     2 * len.saturating_sub(log.end) + LAST_FRAME_READ_BYTES + log.last_frame_len
                 }
@@ -259,23 +263,23 @@ impl<'a> Run<'a> {
     }
 
     /// Verifies the recovered state, then runs the clients for one boot.
-    async fn work(&self, db: &Database, watch: &Watch, cycle: u32) -> Checked {
-        if self.spec.trouble == Trouble::Lying {
-            self.nothing_beyond_the_log(db)?;
+    async fn run_workload(&self, db: &Database, watch: &DiskObserver, cycle: u32) -> CheckResult {
+        if self.spec.trouble == FaultClass::Lying {
+            self.check_recovered_ends(db)?;
         }
-        verify::heads(&self.world, db, watch).await?;
+        verify::check_heads(&self.world, db, watch).await?;
         let client = |number: u32| {
             let key = (u64::from(cycle) << 32) | u64::from(number);
-            let draw = Prng::new(self.spec.seed ^ key.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            Client::new(&self.world, db, watch, draw)
+            let rng = Prng::new(self.spec.seed ^ key.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+            Client::new(&self.world, db, watch, rng)
         };
         let clients = (0..self.spec.clients).map(|number| {
             let mut client = client(number);
-            async move { client.work(self.spec.operations).await }
+            async move { client.run(self.spec.operations).await }
         });
         futures_util::future::try_join_all(clients).await?;
-        if self.spec.trouble == Trouble::Full {
-            self.fill(db, watch, &mut client(1_000)).await?;
+        if self.spec.trouble == FaultClass::Full {
+            self.test_full_disk(db, watch, &mut client(1_000)).await?;
         }
         Ok(())
     }
@@ -283,93 +287,101 @@ impl<'a> Run<'a> {
     /// Checks that recovery reports no sequence beyond the end of the log. The check runs only if the disk loses all
     /// data that it falsely reported as synced, so that a prefix of the log remains. Buckets with sealed segments are
     /// skipped, because startup trusts their index files.
-    fn nothing_beyond_the_log(&self, db: &Database) -> Checked {
-        if self.spec.machine.survival != Survival::Permille(0) {
+    fn check_recovered_ends(&self, db: &Database) -> CheckResult {
+        if self.spec.machine.survival != SurvivalRate::Permille(0) {
             return Ok(());
         }
         let files = self.world.host.files();
         let is_index = |path: &Path| path.extension().is_some_and(|it| it == "idx");
-        let ghost = self.world.ghost.borrow();
+        let disk_log = self.world.disk_log.borrow();
         let is_sealed = |partition: u16| {
-            let dir = ghost.bucket_dir(partition % self.spec.buckets);
+            let dir = disk_log.bucket_dir(partition % self.spec.buckets);
             files
                 .iter()
                 .any(|(path, _)| is_index(path) && dir.is_some_and(|it| path.starts_with(it)))
         };
-        let stored = Ghost::count_seen(&self.dir, self.spec.buckets, &self.world.host);
+        let stored = DiskLog::count_visible(&self.dir, self.spec.buckets, &self.world.host);
         for partition in (0..self.spec.partitions).filter(|it| !is_sealed(*it)) {
             // Ignore errors, which are expected from a bucket that has detected corruption.
             if let Ok(Some(last)) = db.partition_sequence(PartitionId(partition)) {
                 let found = stored.get(&partition).copied().unwrap_or(0);
-                index_scan::start_claims(partition, last + 1, found)?;
+                index_scan::check_recovered_len(partition, last + 1, found)?;
             }
         }
         Ok(())
     }
 
     /// Fills the disk, continues the workload, frees the space, and checks that appends succeed again.
-    async fn fill(&self, db: &Database, watch: &Watch, client: &mut Client<'_>) -> Checked {
+    async fn test_full_disk(
+        &self,
+        db: &Database,
+        watch: &DiskObserver,
+        client: &mut Client<'_>,
+    ) -> CheckResult {
         self.world.host.inject(Fault::Fill { free_bytes: 4_096 });
         *self.world.is_full.borrow_mut() = true;
-        client.work(self.spec.operations).await?;
+        client.run(self.spec.operations).await?;
         // Give the store time to check the free space.
-        world_sleep(Duration::from_secs(2)).await;
-        client.work(2 * self.spec.operations).await?;
+        global_sleep(Duration::from_secs(2)).await;
+        client.run(2 * self.spec.operations).await?;
         self.world.host.inject(Fault::Free);
-        world_sleep(Duration::from_secs(5)).await;
+        global_sleep(Duration::from_secs(5)).await;
         *self.world.is_full.borrow_mut() = false;
         for bucket in 0..self.spec.buckets {
             if !watch.is_poisoned(bucket) {
                 let refusing =
                     db.stats().buckets.get(usize::from(bucket)).and_then(|b| b.refusing.clone());
-                space::append_works_again(bucket, refusing.as_deref())?;
+                full_disk::check_append_resumed(bucket, refusing.as_deref())?;
             }
         }
-        client.work(self.spec.operations / 2 + 1).await
+        client.run(self.spec.operations / 2 + 1).await
     }
 
     /// Runs the final boots, which inject no new faults and read all data back.
-    async fn finish(&mut self) -> Checked {
-        for attempt in 0..LAST_OPENS {
-            if attempt + 1 == LAST_OPENS {
+    async fn run_final_boots(&mut self) -> CheckResult {
+        for attempt in 0..FINAL_OPEN_ATTEMPTS {
+            if attempt + 1 == FINAL_OPEN_ATTEMPTS {
                 // Every attempt so far hit a previously armed fault. Clear the faults for the last attempt.
-                self.world.host.heal();
+                self.world.host.clear_faults();
             }
-            let watch = Watch::default();
-            let io = watch.listen(&self.world.host.boot());
+            let watch = DiskObserver::default();
+            let io = watch.wrap_io(&self.world.host.boot());
             let Some(db) = self.open(io, &watch).await? else { continue };
-            verify::everything(&self.world, &db, &watch, usize::MAX).await?;
-            world_sleep(IDLE_TIME).await;
+            verify::check_all_data(&self.world, &db, &watch, usize::MAX).await?;
+            global_sleep(IDLE_TIME).await;
             db.close().await;
             self.was_closed = true;
             self.world.host.kill();
-            self.boundary()?;
+            self.check_after_shutdown()?;
             // Open and verify again: the writes of the first recovery must not change the result of the second.
-            if attempt + 1 < LAST_OPENS && self.spec.trouble == Trouble::Crashes {
-                fallbacks::indexed(&self.world.host)?;
-                fallbacks::saved(&self.world.host, &fallbacks::active_segments(&self.world.host))?;
+            if attempt + 1 < FINAL_OPEN_ATTEMPTS && self.spec.trouble == FaultClass::Crashes {
+                fallbacks::check_indexed(&self.world.host)?;
+                fallbacks::check_saved(
+                    &self.world.host,
+                    &fallbacks::active_segments(&self.world.host),
+                )?;
                 let marks = self.world.host.marks();
-                let io = watch.listen(&self.world.host.boot());
-                if let Some(db) = self.open(io, &Watch::default()).await? {
-                    verify::everything(&self.world, &db, &watch, SECOND_LOOK_IDS).await?;
-                    world_sleep(IDLE_TIME).await;
+                let io = watch.wrap_io(&self.world.host.boot());
+                if let Some(db) = self.open(io, &DiskObserver::default()).await? {
+                    verify::check_all_data(&self.world, &db, &watch, RECHECKED_IDS).await?;
+                    global_sleep(IDLE_TIME).await;
                     db.close().await;
-                    fallbacks::reused(&self.world.host, &marks)?;
+                    fallbacks::check_reused(&self.world.host, &marks)?;
                 }
-                self.left_out().await?;
+                self.test_missing_bucket().await?;
             }
             self.report.acks = self.world.ledger.borrow().acks;
-            self.report.events = self.world.ghost.borrow().events().len() as u64;
+            self.report.events = self.world.disk_log.borrow().events().len() as u64;
             return Ok(());
         }
-        if matches!(self.spec.trouble, Trouble::Rot | Trouble::Garbage | Trouble::Lying) {
+        if matches!(self.spec.trouble, FaultClass::Rot | FaultClass::Garbage | FaultClass::Lying) {
             return Ok(());
         }
-        recovery::opened(Some("every final attempt without faults failed"))
+        recovery::check_opened(Some("every final attempt without faults failed"))
     }
 }
 
-fn options(spec: &DiskSpec) -> DatabaseOptions {
+fn database_options(spec: &DiskSpec) -> DatabaseOptions {
     DatabaseOptions {
         partition_count: spec.partitions,
         bucket_count: spec.buckets,

@@ -5,20 +5,20 @@
 //! |---|---|---|
 //! | `everything` | [`everything`] | real servers, clients and operators over simulated TCP |
 //! | `disk` | [`disk`] | one embedded store that crashes and recovers repeatedly |
-//! | `replica` | [`group`], on the harness in [`replica`] | cluster nodes linked by unreliable queues |
-//! | `members` | `group::changes` | the replica lane while nodes join, leave and are replaced |
+//! | `replica` | [`raft`], on the harness in [`replica`] | cluster nodes linked by unreliable queues |
+//! | `members` | `raft::membership` | the replica lane while nodes join, leave and are replaced |
 //!
 //! Invariants:
 //! - A lane builds all its state for each run and takes all its randomness from the seed.
 //! - Liveness is required only after the faults have ended. Safety is required throughout.
 
 pub mod disk;
+mod disk_faults;
 pub mod everything;
-pub mod group;
-mod left_out;
-mod pause;
+mod missing_bucket;
+pub mod raft;
 pub mod replica;
-mod trouble;
+mod sleep;
 pub mod verify;
 
-pub(crate) use pause::world_sleep;
+pub(crate) use sleep::global_sleep;

@@ -14,19 +14,19 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::sim::{CrashKind, SectorWrites, SimConfig, SimHost, run_with};
 use sierradb_io::{ClusterLink, Io, NodeId, Prng, Shutdown, Site};
 
-use super::world_sleep;
+use super::global_sleep;
 use crate::campaign::panic_text;
-use crate::link::queue::{Held, Switchboard, Traffic, Weather};
-use crate::nemesis::act::{Act, PARTS, Parted, Scheduled};
+use crate::link::queue::{HoldFilter, NetConditions, QueueNetwork, TrafficCounts};
+use crate::nemesis::act::{Act, LEADER_BASE, PartitionKind, ScheduledAct};
 use crate::nemesis::machine;
-use crate::nemesis::recipe::{self, Scene};
-use crate::violation::{Checked, Violation};
+use crate::nemesis::recipe::{self, RecipeParams};
+use crate::violation::{CheckResult, Violation};
 
 /// Duration of the fault phase. It includes the few seconds that a new cluster needs to form.
 const FAULTS_MS: u64 = 13_000;
 
 /// Delay before restarting a program that has exited.
-const START_AGAIN_MS: u64 = 100;
+const RESTART_DELAY_MS: u64 = 100;
 
 /// Time limit for background work to finish after the faults end, and the polling interval.
 const SETTLE_MS: (u64, u64) = (60_000, 500);
@@ -44,9 +44,9 @@ pub struct ReplicaSpec {
     /// Duration of the fault-free phase before the disks are checked.
     pub quiet_ms: u64,
     /// Network conditions during the fault phase.
-    pub weather: Weather,
+    pub network: NetConditions,
     /// The scheduled faults, such as crashes, network partitions and disk faults.
-    pub nemesis: Vec<Scheduled>,
+    pub nemesis: Vec<ScheduledAct>,
     /// Names of the enabled deliberate bugs.
     #[serde(default)]
     pub mutants: BTreeSet<String>,
@@ -54,30 +54,30 @@ pub struct ReplicaSpec {
 
 impl ReplicaSpec {
     /// Generates the simulation parameters for `seed`, with three or five machines and random network conditions.
-    pub fn draw(seed: u64) -> Self {
-        let mut draw = Prng::new(seed ^ 0x6c61_6e65_0000_0002);
-        let nodes = draw.pick(&[3, 3, 3, 5]).copied().unwrap_or(3);
-        Self::draw_on(seed, nodes, &mut draw)
+    pub fn generate(seed: u64) -> Self {
+        let mut rng = Prng::new(seed ^ 0x6c61_6e65_0000_0002);
+        let nodes = rng.pick(&[3, 3, 3, 5]).copied().unwrap_or(3);
+        Self::generate_for(seed, nodes, &mut rng)
     }
 
     /// Generates random simulation parameters for a cluster of `nodes` machines.
-    pub fn draw_on(seed: u64, nodes: u8, draw: &mut Prng) -> Self {
-        let longest = draw.pick(&[500, 5_000, 80_000]).copied().unwrap_or(500);
-        let mut permille = || draw.pick(&[0, 0, 10, 200]).copied().unwrap_or(0);
+    pub fn generate_for(seed: u64, nodes: u8, rng: &mut Prng) -> Self {
+        let longest = rng.pick(&[500, 5_000, 80_000]).copied().unwrap_or(500);
+        let mut permille = || rng.pick(&[0, 0, 10, 200]).copied().unwrap_or(0);
         let (lost_permille, repeated_permille) = (permille(), permille());
-        let overtakes = draw.chance(1, 2);
-        let weather =
-            Weather { delay_us: (100, longest), lost_permille, repeated_permille, overtakes };
-        let scene = Scene { faults_ms: FAULTS_MS, nodes, clients: 0 };
+        let overtakes = rng.chance(1, 2);
+        let network =
+            NetConditions { delay_us: (100, longest), lost_permille, repeated_permille, overtakes };
+        let scene = RecipeParams { faults_ms: FAULTS_MS, nodes, clients: 0 };
         let nemesis = recipe::plan_for_replicas(seed, &scene);
         let (faults_ms, quiet_ms, mutants) = (scene.faults_ms, 10_000, BTreeSet::new());
-        Self { seed, nodes, faults_ms, quiet_ms, weather, nemesis, mutants }
+        Self { seed, nodes, faults_ms, quiet_ms, network, nemesis, mutants }
     }
 }
 
 /// The environment that a simulated node's program receives at each start.
 #[derive(Clone)]
-pub struct Seat {
+pub struct NodeEnv {
     /// The machine's I/O interface.
     pub io: Io,
     /// The link to other nodes. The program chooses which peers to connect to.
@@ -96,7 +96,7 @@ pub struct Seat {
 
 /// Signals for the end of the faults and the end of the workload.
 #[derive(Clone, Default)]
-struct Hours {
+struct PhaseSignals {
     calm: Shutdown,
     rest: Shutdown,
 }
@@ -105,11 +105,11 @@ struct Hours {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// The checker's result. A panic counts as a violation.
-    pub result: Checked,
+    pub result: CheckResult,
     /// Hash of the trace, which is equal for identical runs; 0 after a panic.
     pub trace_hash: u128,
     /// Message counters.
-    pub traffic: Traffic,
+    pub traffic: TrafficCounts,
     /// Number of program starts.
     pub boots: u64,
     /// How often each coverage mark (instrumented code location) was reached, summed over all machines.
@@ -117,67 +117,69 @@ pub struct Outcome {
 }
 
 /// Hooks through which fault injection queries and controls the system under test.
-pub trait Insight {
+pub trait ClusterHooks {
     /// Returns the zero-based machine number of the last known leader.
     fn leader(&self) -> Option<usize>;
 
     /// Transfers leadership to a machine.
-    fn hand_over(&self, to: usize);
+    fn transfer_leadership(&self, to: usize);
 
     /// Flips a bit of a stored frame, as in [`Act::Rot`].
-    fn rot(&self, number: usize, machine: &SimHost, back: u64, byte: u64, bit: u8);
+    fn inject_bit_rot(&self, number: usize, machine: &SimHost, back: u64, byte: u64, bit: u8);
 
     /// Returns whether the programs have finished their background work. The run waits up to a minute for this.
-    fn is_settled(&self) -> bool {
+    fn is_idle(&self) -> bool {
         true
     }
 }
 
 /// No-op hooks for programs without a leader or a known file format.
-impl Insight for () {
+impl ClusterHooks for () {
     fn leader(&self) -> Option<usize> {
         None
     }
 
-    fn hand_over(&self, _: usize) {}
+    fn transfer_leadership(&self, _: usize) {}
 
-    fn rot(&self, _: usize, _: &SimHost, _: u64, _: u64, _: u8) {}
+    fn inject_bit_rot(&self, _: usize, _: &SimHost, _: u64, _: u64, _: u8) {}
 }
 
 /// Runs `program` on every machine of `spec` through the fault phase and the fault-free phase, then calls `check` on
 /// the disks.
 pub fn run<F: Future<Output = ()>>(
     spec: &ReplicaSpec,
-    insight: &impl Insight,
-    program: impl Fn(Seat) -> F,
-    check: impl FnOnce(&[SimHost]) -> Checked,
+    insight: &impl ClusterHooks,
+    program: impl Fn(NodeEnv) -> F,
+    check: impl FnOnce(&[SimHost]) -> CheckResult,
 ) -> Outcome {
     let run = || {
         run_with(spec.seed, SimConfig::default(), |world| async move {
-            course(spec, insight, world, &program, check).await
+            simulate(spec, insight, world, &program, check).await
         })
     };
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| {
         let result = Err(Violation::new("panic", "program", panic_text(payload.as_ref())));
-        let (traffic, marks) = (Traffic::default(), BTreeMap::new());
+        let (traffic, marks) = (TrafficCounts::default(), BTreeMap::new());
         Outcome { result, trace_hash: 0, traffic, boots: 0, marks }
     })
 }
 
-async fn course<F: Future<Output = ()>>(
+async fn simulate<F: Future<Output = ()>>(
     spec: &ReplicaSpec,
-    insight: &impl Insight,
+    insight: &impl ClusterHooks,
     world: SimHost,
-    program: &impl Fn(Seat) -> F,
-    check: impl FnOnce(&[SimHost]) -> Checked,
+    program: &impl Fn(NodeEnv) -> F,
+    check: impl FnOnce(&[SimHost]) -> CheckResult,
 ) -> Outcome {
-    let board = Switchboard::new(spec.seed, world.clone(), spec.weather);
+    let board = QueueNetwork::new(spec.seed, world.clone(), spec.network);
     let nodes: Vec<Node> = (1..=spec.nodes).map(|it| Node::new(spec, it)).collect();
     let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
-    let (hours, machines) = (Hours::default(), nodes.iter().map(|node| node.host.clone()));
+    let (hours, machines) = (PhaseSignals::default(), nodes.iter().map(|node| node.host.clone()));
     let machines: Vec<SimHost> = machines.collect();
-    let lives = nodes.iter().map(|node| node.live(&board, &ids, &machines, hours.clone(), program));
-    let stage = Stage {
+    let lives = nodes
+        .iter()
+        .map(|node| node.run_with_restarts(&board, &ids, &machines, hours.clone(), program));
+    let stage = FaultInjector {
         nodes: &nodes,
         board: &board,
         insight,
@@ -186,7 +188,7 @@ async fn course<F: Future<Output = ()>>(
     };
     tokio::select! {
         biased; // inject faults before polling the programs
-        () = strike(spec, &world, stage, &hours) => {}
+        () = run_fault_schedule(spec, &world, stage, &hours) => {}
         _ = futures_util::future::join_all(lives) => {}
     }
     let hosts: Vec<SimHost> = nodes.iter().map(|node| node.host.clone()).collect();
@@ -201,7 +203,7 @@ async fn course<F: Future<Output = ()>>(
     for host in &hosts {
         trace_hash = trace_hash.rotate_left(7) ^ host.trace_hash();
     }
-    let boots = hosts.iter().map(SimHost::boots).sum();
+    let boots = hosts.iter().map(SimHost::boot_count).sum();
     let mut marks = BTreeMap::new();
     for (site, hits) in hosts.iter().flat_map(SimHost::marks) {
         *marks.entry(site).or_default() += hits;
@@ -223,7 +225,7 @@ impl Node {
         let mut config = SimConfig {
             mutants: spec.mutants.clone(),
             host: number.into(),
-            least_knobs: crate::config::least_knobs(seed),
+            least_knobs: crate::config::minimised_knobs(seed),
             // Make sector writes atomic, because a torn sector could corrupt synced data, which this simulation's
             // checkers do not expect.
             sectors: SectorWrites::Atomic,
@@ -236,19 +238,19 @@ impl Node {
         Self {
             id: NodeId(number.into()),
             host: SimHost::new(seed, config),
-            down_ms: Cell::new(START_AGAIN_MS),
+            down_ms: Cell::new(RESTART_DELAY_MS),
             stop: RefCell::new(Shutdown::new()),
         }
     }
 
     /// Runs the program, and restarts it whenever it exits or crashes.
-    async fn live<F: Future<Output = ()>>(
+    async fn run_with_restarts<F: Future<Output = ()>>(
         &self,
-        board: &Arc<Switchboard>,
+        board: &Arc<QueueNetwork>,
         nodes: &[NodeId],
         machines: &[SimHost],
-        Hours { calm, rest }: Hours,
-        program: &impl Fn(Seat) -> F,
+        PhaseSignals { calm, rest }: PhaseSignals,
+        program: &impl Fn(NodeEnv) -> F,
     ) {
         loop {
             let stop = Shutdown::new();
@@ -256,11 +258,11 @@ impl Node {
             let (io, link) = (self.host.boot(), board.attach(self.id));
             let (nodes, machines) = (nodes.to_vec(), machines.to_vec());
             let (calm, rest) = (calm.clone(), rest.clone());
-            let body = program(Seat { io, link, nodes, stop, calm, rest, machines });
+            let body = program(NodeEnv { io, link, nodes, stop, calm, rest, machines });
             self.host.until_crash(body).await;
             self.host.kill();
             board.detach(self.id);
-            world_sleep(Duration::from_millis(self.down_ms.replace(START_AGAIN_MS))).await;
+            global_sleep(Duration::from_millis(self.down_ms.replace(RESTART_DELAY_MS))).await;
         }
     }
 
@@ -277,15 +279,15 @@ impl Node {
 
 /// Whether a scheduled fault begins or ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Edge {
+enum FaultEdge {
     Ends,
     Begins,
 }
 
 /// The nodes and links that faults are injected into.
-struct Stage<'a, I> {
+struct FaultInjector<'a, I> {
     nodes: &'a [Node],
-    board: &'a Switchboard,
+    board: &'a QueueNetwork,
     insight: &'a I,
     /// The node index for each leader-relative node number: entry 0 is the leader as of the last `Act::Cast`, entry 1
     /// the next node, and so on.
@@ -295,10 +297,10 @@ struct Stage<'a, I> {
     struck: BTreeMap<usize, (usize, usize)>,
 }
 
-impl<I: Insight> Stage<'_, I> {
-    fn begin(&mut self, number: usize, act: &Act) {
+impl<I: ClusterHooks> FaultInjector<'_, I> {
+    fn begin_fault(&mut self, number: usize, act: &Act) {
         let peer = if let Act::Part { peer, .. } = act { *peer } else { act.node() };
-        let (at, peer_at) = (self.place(act.node()), self.place(peer));
+        let (at, peer_at) = (self.node_index(act.node()), self.node_index(peer));
         self.struck.insert(number, (at, peer_at));
         let Some(node) = self.nodes.get(at) else { return };
         match act {
@@ -306,8 +308,8 @@ impl<I: Insight> Stage<'_, I> {
                 let first = self.insight.leader().unwrap_or(0);
                 self.cast = (0..self.nodes.len()).map(|it| it + first).collect();
             }
-            Act::HandOver { .. } => self.insight.hand_over(at),
-            Act::Part { how, .. } => self.part((at, peer_at), *how, Edge::Begins),
+            Act::HandOver { .. } => self.insight.transfer_leadership(at),
+            Act::Part { how, .. } => self.set_partition((at, peer_at), *how, FaultEdge::Begins),
             Act::Kill { down_ms, .. } => node.crash(CrashKind::Kill, *down_ms),
             Act::Power { down_ms, .. } => node.crash(CrashKind::Power, *down_ms),
             Act::Stop { down_ms, .. } => {
@@ -316,97 +318,105 @@ impl<I: Insight> Stage<'_, I> {
             }
             Act::Crash { down_ms, .. } => {
                 node.down_ms.set(*down_ms);
-                machine::strike(&node.host, act);
+                machine::inject(&node.host, act);
             }
             Act::Rot { back, byte, bit, .. } => {
-                self.insight.rot(at, &node.host, *back, *byte, *bit);
+                self.insight.inject_bit_rot(at, &node.host, *back, *byte, *bit);
             }
-            _ => machine::strike(&node.host, act),
+            _ => machine::inject(&node.host, act),
         }
     }
 
-    fn end(&mut self, number: usize, act: &Act) {
+    fn end_fault(&mut self, number: usize, act: &Act) {
         let Some(ends) = self.struck.remove(&number) else { return };
         match act {
-            Act::Part { how, .. } => self.part(ends, *how, Edge::Ends),
+            Act::Part { how, .. } => self.set_partition(ends, *how, FaultEdge::Ends),
             _ => {
                 if let Some(node) = self.nodes.get(ends.0) {
-                    machine::relent(&node.host, act);
+                    machine::end_fault(&node.host, act);
                 }
             }
         }
     }
 
     /// Resolves an absolute or leader-relative node number to a node index.
-    fn place(&self, number: u8) -> usize {
+    fn node_index(&self, number: u8) -> usize {
         let count = self.nodes.len().max(1);
-        let part = number.checked_sub(PARTS).map(|part| usize::from(part) % count);
+        let part = number.checked_sub(LEADER_BASE).map(|part| usize::from(part) % count);
         let node = part.and_then(|part| self.cast.get(part).copied());
         node.unwrap_or(number.into()) % count
     }
 
-    fn part(&self, (at, peer_at): (usize, usize), how: Parted, edge: Edge) {
+    fn set_partition(&self, (at, peer_at): (usize, usize), how: PartitionKind, edge: FaultEdge) {
         let (Some(node), Some(peer)) = (self.nodes.get(at), self.nodes.get(peer_at)) else {
             return;
         };
-        let is_one_way = !matches!(how, Parted::Both | Parted::Held);
+        let is_one_way = !matches!(how, PartitionKind::Both | PartitionKind::Held);
         let back = (!is_one_way).then_some((peer.id, node.id));
         for (from, to) in [Some((node.id, peer.id)), back].into_iter().flatten() {
             match (edge, how) {
                 _ if from == to => {}
-                (Edge::Ends, _) => self.board.heal(from, to),
-                (Edge::Begins, Parted::Held) => self.board.hold(from, to, Held::All),
-                (Edge::Begins, Parted::LateRequests) => self.board.hold(from, to, Held::Requests),
-                (Edge::Begins, Parted::SomeLateRequests) => {
-                    self.board.hold(from, to, Held::SomeRequests);
+                (FaultEdge::Ends, _) => self.board.heal(from, to),
+                (FaultEdge::Begins, PartitionKind::Held) => {
+                    self.board.hold(from, to, HoldFilter::All)
                 }
-                (Edge::Begins, Parted::LateEntries) => self.board.hold(from, to, Held::Entries),
-                (Edge::Begins, Parted::Both | Parted::OneWay) => self.board.cut(from, to),
+                (FaultEdge::Begins, PartitionKind::LateRequests) => {
+                    self.board.hold(from, to, HoldFilter::Requests)
+                }
+                (FaultEdge::Begins, PartitionKind::SomeLateRequests) => {
+                    self.board.hold(from, to, HoldFilter::SomeRequests);
+                }
+                (FaultEdge::Begins, PartitionKind::LateEntries) => {
+                    self.board.hold(from, to, HoldFilter::Entries)
+                }
+                (FaultEdge::Begins, PartitionKind::Both | PartitionKind::OneWay) => {
+                    self.board.cut(from, to)
+                }
             }
         }
     }
 }
 
 /// Executes the fault schedule, then heals all faults and waits for the run to end.
-async fn strike<I: Insight>(
+async fn run_fault_schedule<I: ClusterHooks>(
     spec: &ReplicaSpec,
     world: &SimHost,
-    mut stage: Stage<'_, I>,
-    hours: &Hours,
+    mut stage: FaultInjector<'_, I>,
+    hours: &PhaseSignals,
 ) {
-    let edges = |(number, it): (usize, &Scheduled)| {
-        let until = it.at_ms + it.act.lasts_ms();
-        [(it.at_ms, Edge::Begins, number), (until, Edge::Ends, number)]
+    let edges = |(number, it): (usize, &ScheduledAct)| {
+        let until = it.at_ms + it.act.duration_ms();
+        [(it.at_ms, FaultEdge::Begins, number), (until, FaultEdge::Ends, number)]
     };
-    let mut plan: Vec<(u64, Edge, usize)> =
+    let mut plan: Vec<(u64, FaultEdge, usize)> =
         spec.nemesis.iter().enumerate().flat_map(edges).collect();
     plan.sort_by_key(|(at_ms, edge, _)| (*at_ms, *edge));
     for (at_ms, edge, number) in plan.into_iter().filter(|it| it.0 < spec.faults_ms) {
-        until(world, at_ms).await;
-        let Some(Scheduled { act, .. }) = spec.nemesis.get(number) else { continue };
+        sleep_until(world, at_ms).await;
+        let Some(ScheduledAct { act, .. }) = spec.nemesis.get(number) else { continue };
         match edge {
-            Edge::Begins => stage.begin(number, act),
-            Edge::Ends => stage.end(number, act),
+            FaultEdge::Begins => stage.begin_fault(number, act),
+            FaultEdge::Ends => stage.end_fault(number, act),
         }
     }
-    until(world, spec.faults_ms).await;
-    stage.board.set_weather(Weather::default());
+    sleep_until(world, spec.faults_ms).await;
+    stage.board.set_conditions(NetConditions::default());
     for node in stage.nodes {
-        node.host.heal();
+        node.host.clear_faults();
         node.host.resume();
         stage.nodes.iter().for_each(|peer| stage.board.heal(node.id, peer.id));
     }
     hours.calm.cancel();
-    until(world, spec.faults_ms + spec.quiet_ms * 6 / 10).await;
+    sleep_until(world, spec.faults_ms + spec.quiet_ms * 6 / 10).await;
     let mut late_ms = 0;
-    while !stage.insight.is_settled() && late_ms < SETTLE_MS.0 {
+    while !stage.insight.is_idle() && late_ms < SETTLE_MS.0 {
         late_ms += SETTLE_MS.1;
-        world_sleep(Duration::from_millis(SETTLE_MS.1)).await;
+        global_sleep(Duration::from_millis(SETTLE_MS.1)).await;
     }
     hours.rest.cancel();
-    until(world, spec.faults_ms + spec.quiet_ms + late_ms).await;
+    sleep_until(world, spec.faults_ms + spec.quiet_ms + late_ms).await;
 }
 
-async fn until(world: &SimHost, at_ms: u64) {
-    world_sleep(Duration::from_millis(at_ms).saturating_sub(world.world_time())).await;
+async fn sleep_until(world: &SimHost, at_ms: u64) {
+    global_sleep(Duration::from_millis(at_ms).saturating_sub(world.sim_time())).await;
 }

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use sierradb::Database;
 use sierradb_io::Prng;
 
-use crate::config::Trouble;
+use crate::config::FaultClass;
+use crate::disk_observer::DiskObserver;
 use crate::history::StreamKey;
 use crate::oracle::index_scan;
 use crate::reader::indexes;
-use crate::violation::Checked;
-use crate::watch::Watch;
+use crate::violation::CheckResult;
+use crate::workload::checks::Oracle;
 use crate::workload::client::Client;
-use crate::workload::judge::World;
 
 /// Number of events requested per scan in the full check.
 const SCAN_COUNT: usize = 256;
@@ -22,7 +22,7 @@ const SCAN_COUNT: usize = 256;
 ///
 /// # Errors
 /// Fails if the store reports an earlier position than a client has seen.
-pub async fn heads(world: &World, db: &Database, watch: &Watch) -> Checked {
+pub async fn check_heads(world: &Oracle, db: &Database, watch: &DiskObserver) -> CheckResult {
     let client = Client::new(world, db, watch, Prng::new(0));
     let partitions: Vec<u16> =
         world.ledger.borrow().partitions().map(|(partition, _)| partition).collect();
@@ -42,18 +42,23 @@ pub async fn heads(world: &World, db: &Database, watch: &Watch) -> Checked {
 ///
 /// # Errors
 /// Fails if a result differs from the model, or from the events that the simulator's own log parser finds on disk.
-pub async fn everything(world: &World, db: &Database, watch: &Watch, by_id: usize) -> Checked {
+pub async fn check_all_data(
+    world: &Oracle,
+    db: &Database,
+    watch: &DiskObserver,
+    by_id: usize,
+) -> CheckResult {
     let client = Client::new(world, db, watch, Prng::new(0));
-    let is_exact = world.is_whole();
+    let is_exact = world.expects_all_readable();
     let (ids, counts) = {
-        let (ledger, mut ghost) = (world.ledger.borrow(), world.ghost.borrow_mut());
-        if world.trouble != Trouble::Lying {
-            ghost.advance(&world.host, &ledger)?;
-            for (id, place) in ledger.places() {
-                ghost.holds_place(id, place)?;
+        let (ledger, mut disk_log) = (world.ledger.borrow(), world.disk_log.borrow_mut());
+        if world.trouble != FaultClass::Lying {
+            disk_log.read_new_frames(&world.host, &ledger)?;
+            for (id, place) in ledger.positions() {
+                disk_log.check_position(id, place)?;
             }
         }
-        (ledger.ids().to_vec(), ghost.progress().sequences().clone())
+        (ledger.ids().to_vec(), disk_log.next_positions().sequences().clone())
     };
     if by_id == usize::MAX {
         indexes::check(&world.host, &mut |_| ())?;
@@ -62,23 +67,23 @@ pub async fn everything(world: &World, db: &Database, watch: &Watch, by_id: usiz
     for id in ids.into_iter().step_by(step) {
         let found = client.read_event(id).await?;
         if let Some(found) = found.filter(|_| is_exact) {
-            index_scan::event(&world.ghost.borrow(), id, found.as_ref())?;
+            index_scan::check_lookup(&world.disk_log.borrow(), id, found.as_ref())?;
         }
     }
-    partitions(world, &client, &counts, is_exact).await?;
-    streams(world, &client, is_exact).await
+    check_partitions(world, &client, &counts, is_exact).await?;
+    check_streams(world, &client, is_exact).await
 }
 
-async fn partitions(
-    world: &World,
+async fn check_partitions(
+    world: &Oracle,
     client: &Client<'_>,
     counts: &BTreeMap<u16, u64>,
     is_exact: bool,
-) -> Checked {
+) -> CheckResult {
     for (partition, stored) in counts {
         let end = client.partition_end(*partition)?;
         if let Some(end) = end.filter(|_| is_exact) {
-            index_scan::partition_end(&world.ghost.borrow(), *partition, end)?;
+            index_scan::check_partition_end(&world.disk_log.borrow(), *partition, end)?;
         }
         let mut next = 0;
         while let Some((end, has_more)) =
@@ -90,19 +95,19 @@ async fn partitions(
             }
         }
         if is_exact {
-            index_scan::scan_len(&format!("partition {partition}"), *stored, next)?;
+            index_scan::check_scan_len(&format!("partition {partition}"), *stored, next)?;
         }
         client.scan_partition(*partition, 0, SCAN_COUNT, true).await?;
     }
     Ok(())
 }
 
-async fn streams(world: &World, client: &Client<'_>, is_exact: bool) -> Checked {
-    let streams = world.ghost.borrow().progress().versions().clone();
+async fn check_streams(world: &Oracle, client: &Client<'_>, is_exact: bool) -> CheckResult {
+    let streams = world.disk_log.borrow().next_positions().versions().clone();
     for (stream, stored) in &streams {
         let end = client.stream_end(stream).await?;
         if let Some(end) = end.filter(|_| is_exact) {
-            index_scan::stream_end(&world.ghost.borrow(), stream, end)?;
+            index_scan::check_stream_end(&world.disk_log.borrow(), stream, end)?;
         }
         let mut next = 0;
         while let Some((end, has_more)) =
@@ -114,7 +119,7 @@ async fn streams(world: &World, client: &Client<'_>, is_exact: bool) -> Checked 
             }
         }
         if is_exact {
-            index_scan::scan_len(&format!("stream {stream:?}"), *stored, next)?;
+            index_scan::check_scan_len(&format!("stream {stream:?}"), *stored, next)?;
         }
         client.scan_stream(stream, 0, SCAN_COUNT, true).await?;
     }

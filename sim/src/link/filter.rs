@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::{Buf, Bytes};
 use sierradb_io::{Class, ClusterLink, Fut, LinkEpoch, LinkEvent, NodeId, Proof, SendError};
 
-use crate::workload::stage::sleep_ms;
+use crate::workload::context::sleep_ms;
 
 /// The longest time that a node may wait for a reply. This is twice the timeout of a request.
 const MAX_WAIT_MS: u64 = 4_000;
@@ -17,14 +17,14 @@ const MAX_WAIT_MS: u64 = 4_000;
 const WAIT_STEP_MS: u64 = 250;
 
 /// A link whose outgoing frames pass through a function.
-pub struct Filtered<F> {
+pub struct FilteredLink<F> {
     /// The link that carries the frames.
     pub link: Arc<dyn ClusterLink>,
     /// Returns the body to send, or `None` to lose the frame.
     pub filter: F,
 }
 
-impl<F: Fn(NodeId, Class, Bytes) -> Option<Bytes> + Send + Sync> ClusterLink for Filtered<F> {
+impl<F: Fn(NodeId, Class, Bytes) -> Option<Bytes> + Send + Sync> ClusterLink for FilteredLink<F> {
     fn try_send(&self, peer: NodeId, class: Class, body: Bytes) -> Result<(), SendError> {
         (self.filter)(peer, class, body)
             .map_or(Ok(()), |body| self.link.try_send(peer, class, body))
@@ -92,17 +92,17 @@ impl<F: Fn(NodeId, Class, Bytes) -> Option<Bytes> + Send + Sync> ClusterLink for
 
 /// The requests and replies that a machine is about to lose.
 #[derive(Debug, Default)]
-pub struct Losses {
+pub struct MessageDrops {
     /// One bit for each kind of message. The next message of that kind is lost, which clears the bit.
     pub kinds: AtomicU64,
     /// Set whenever a message is lost.
     pub has_lost: AtomicBool,
 }
 
-impl Losses {
+impl MessageDrops {
     /// Returns whether this frame is lost.
-    pub fn takes(&self, class: Class, body: &[u8]) -> bool {
-        let Some([kind, ..]) = call_content(class, body) else { return false };
+    pub fn should_drop(&self, class: Class, body: &[u8]) -> bool {
+        let Some([kind, ..]) = rpc_content(class, body) else { return false };
         let bit = 1 << (kind % 64);
         let is_lost = self.kinds.fetch_and(!bit, Ordering::Relaxed) & bit != 0;
         self.has_lost.fetch_or(is_lost, Ordering::Relaxed);
@@ -112,7 +112,7 @@ impl Losses {
 
 /// Returns the encoded content of a request or reply, whose first byte is its kind. Returns `None` for Raft frames and
 /// for messages without a request number, such as greetings. The format is that of `Envelope::encode` in `cluster`.
-pub fn call_content(class: Class, body: &[u8]) -> Option<&[u8]> {
+pub fn rpc_content(class: Class, body: &[u8]) -> Option<&[u8]> {
     let (before, lens) = body.split_last_chunk::<8>().filter(|_| class != Class::Raft)?;
     let len = usize::try_from(lens.as_slice().get_u32_le()).ok()?;
     let envelope = before.get(before.len().checked_sub(len)?..)?;

@@ -1,6 +1,6 @@
 //! In-memory queues that link the nodes of the replication simulation.
 //!
-//! With the default network conditions ([`Weather`]), the queues satisfy the contract of [`ClusterLink`]. Otherwise
+//! With the default network conditions ([`NetConditions`]), the queues satisfy the contract of [`ClusterLink`]. Otherwise
 //! they are less reliable than any real transport: they also lose, duplicate and reorder frames within one connection
 //! (link epoch). Code that tolerates these faults also tolerates a real network.
 
@@ -14,7 +14,7 @@ use sierradb_io::sim::SimHost;
 use sierradb_io::{Class, ClusterLink, Fut, LinkEpoch, LinkEvent, NodeId, Prng, SendError};
 use tokio::sync::Notify;
 
-use crate::lane::world_sleep;
+use crate::lane::global_sleep;
 
 /// Maximum number of frames in flight per traffic class (such as Raft or RPC) in each direction of a link.
 const QUEUE_FRAMES: usize = 1_000;
@@ -27,12 +27,12 @@ pub const ENTRIES_BYTES: usize = 128;
 
 /// Bounds of the delay until a node detects a connect or disconnect, in microseconds: `(minimum, possible maximums)`.
 /// Each simulation picks one of the maximums at random.
-const NOTICE_US: (u64, [u64; 2]) = (1_000, [50_000, 2_000_000]);
+const DETECTION_DELAY_US: (u64, [u64; 2]) = (1_000, [50_000, 2_000_000]);
 
 /// Network conditions: delay, loss, duplication and reordering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Weather {
+pub struct NetConditions {
     /// Minimum and maximum delay, in microseconds.
     pub delay_us: (u64, u64),
     /// Frames lost per 1,000.
@@ -43,7 +43,7 @@ pub struct Weather {
     pub overtakes: bool,
 }
 
-impl Default for Weather {
+impl Default for NetConditions {
     /// Returns a reliable network with a delay of half a millisecond.
     fn default() -> Self {
         Self { delay_us: (500, 500), lost_permille: 0, repeated_permille: 0, overtakes: false }
@@ -52,7 +52,7 @@ impl Default for Weather {
 
 /// Frame counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct TrafficCounts {
     /// Frames accepted for sending.
     pub sent: u64,
     /// Frames lost at random, on a cut link, or because their connection closed.
@@ -65,7 +65,7 @@ pub struct Traffic {
 
 /// The frames that a link holds back until it is healed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Held {
+pub enum HoldFilter {
     /// All frames.
     All,
     /// RPC requests and replies.
@@ -77,13 +77,13 @@ pub enum Held {
 }
 
 /// One direction of a link, as `(sender, receiver)`.
-type Way = (NodeId, NodeId);
+type Direction = (NodeId, NodeId);
 
 /// A sent frame: its traffic class, the id of the connection (link epoch) that it was sent on, and its body.
-type Sent = (Class, LinkEpoch, Bytes);
+type SentFrame = (Class, LinkEpoch, Bytes);
 
 /// All links of a simulation.
-pub struct Switchboard {
+pub struct QueueNetwork {
     /// The host that provides the global simulated time.
     world: SimHost,
     state: Mutex<QueueState>,
@@ -91,48 +91,51 @@ pub struct Switchboard {
 }
 
 struct QueueState {
-    draw: Prng,
+    rng: Prng,
     longest_notice_us: u64,
-    weather: Weather,
+    conditions: NetConditions,
     /// The running nodes, each with its incarnation number and its configured peers.
     nodes: BTreeMap<NodeId, (u64, BTreeSet<NodeId>)>,
     lives: u64,
     /// For each pair of nodes (lower id first), the id of their open connection, if any, and the time at which they
     /// detect the latest connect or disconnect.
-    pairs: BTreeMap<Way, (Option<LinkEpoch>, u64)>,
+    pairs: BTreeMap<Direction, (Option<LinkEpoch>, u64)>,
     epochs: u64,
     /// For each `(node, peer)`, the id of the connection that the node believes to be open.
-    known: BTreeMap<Way, LinkEpoch>,
-    cuts: BTreeSet<Way>,
-    held: BTreeMap<Way, (Held, Vec<Sent>)>,
+    known: BTreeMap<Direction, LinkEpoch>,
+    cuts: BTreeSet<Direction>,
+    held: BTreeMap<Direction, (HoldFilter, Vec<SentFrame>)>,
     /// The pending events of each node, ordered by delivery time and sequence number.
     inboxes: BTreeMap<NodeId, BTreeMap<(u64, u64), LinkEvent>>,
     events: u64,
     /// The number of frames in flight on each queue, and the arrival time of the last one.
     queues: BTreeMap<(NodeId, NodeId, Class), (usize, u64)>,
-    traffic: Traffic,
+    traffic: TrafficCounts,
 }
 
 /// The result of polling a node's inbox.
-enum Next {
+enum InboxPoll {
     Event(LinkEvent),
     /// The next event is due in this many microseconds.
     In(u64),
     Nothing,
 }
 
-fn pair(a: NodeId, b: NodeId) -> Way {
+fn link_key(a: NodeId, b: NodeId) -> Direction {
     (a.min(b), a.max(b))
 }
 
-impl Switchboard {
+impl QueueNetwork {
     /// Creates a simulated network with no nodes attached.
-    pub fn new(seed: u64, world: SimHost, weather: Weather) -> Arc<Self> {
-        let mut draw = Prng::new(seed ^ 0x0071_7565_7565_7321);
+    pub fn new(seed: u64, world: SimHost, conditions: NetConditions) -> Arc<Self> {
+        let mut rng = Prng::new(seed ^ 0x0071_7565_7565_7321);
         let state = QueueState {
-            longest_notice_us: draw.pick(&NOTICE_US.1).copied().unwrap_or(NOTICE_US.0),
-            draw,
-            weather,
+            longest_notice_us: rng
+                .pick(&DETECTION_DELAY_US.1)
+                .copied()
+                .unwrap_or(DETECTION_DELAY_US.0),
+            rng,
+            conditions,
             nodes: BTreeMap::new(),
             lives: 0,
             pairs: BTreeMap::new(),
@@ -143,7 +146,7 @@ impl Switchboard {
             inboxes: BTreeMap::new(),
             events: 0,
             queues: BTreeMap::new(),
-            traffic: Traffic::default(),
+            traffic: TrafficCounts::default(),
         };
         Arc::new(Self { world, state: Mutex::new(state), changed: Notify::new() })
     }
@@ -164,49 +167,52 @@ impl Switchboard {
 
     /// Detaches a stopped node. Its peers detect this after a delay.
     pub fn detach(&self, node: NodeId) {
-        self.change(|state, now_us| {
+        self.update_state(|state, now_us| {
             state.nodes.remove(&node);
             state.inboxes.remove(&node);
             state.known.retain(|(owner, _), _| *owner != node);
             state.queues.retain(|(_, to, _), _| *to != node);
-            state.connect(now_us);
+            state.update_connections(now_us);
         });
     }
 
     /// Drops all frames from `from` to `to`, including those in flight. The nodes detect a disconnect only if both
     /// directions are cut.
     pub fn cut(&self, from: NodeId, to: NodeId) {
-        self.change(|state, now_us| {
+        self.update_state(|state, now_us| {
             state.cuts.insert((from, to));
-            state.lose(to, |event| matches!(event, LinkEvent::Frame { peer, .. } if *peer == from));
-            state.connect(now_us);
+            state.drop_events(
+                to,
+                |event| matches!(event, LinkEvent::Frame { peer, .. } if *peer == from),
+            );
+            state.update_connections(now_us);
         });
     }
 
     /// Holds back new frames that match `held` until the next [`Self::heal`].
-    pub fn hold(&self, from: NodeId, to: NodeId, held: Held) {
+    pub fn hold(&self, from: NodeId, to: NodeId, held: HoldFilter) {
         self.state().held.entry((from, to)).or_insert((held, Vec::new())).0 = held;
     }
 
     /// Restores one direction of a link, and sends the frames that were held back.
     pub fn heal(&self, from: NodeId, to: NodeId) {
-        self.change(|state, now_us| {
+        self.update_state(|state, now_us| {
             state.cuts.remove(&(from, to));
             let held = state.held.remove(&(from, to)).map(|(_, frames)| frames);
             for (class, epoch, body) in held.unwrap_or_default() {
-                state.send_on((from, to), class, (epoch, body), now_us);
+                state.transmit((from, to), class, (epoch, body), now_us);
             }
-            state.connect(now_us);
+            state.update_connections(now_us);
         });
     }
 
     /// Sets the network conditions for frames sent from now on.
-    pub fn set_weather(&self, weather: Weather) {
-        self.state().weather = weather;
+    pub fn set_conditions(&self, weather: NetConditions) {
+        self.state().conditions = weather;
     }
 
     /// Returns the frame counters.
-    pub fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> TrafficCounts {
         self.state().traffic
     }
 
@@ -215,10 +221,10 @@ impl Switchboard {
     }
 
     fn now_us(&self) -> u64 {
-        u64::try_from(self.world.world_time().as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(self.world.sim_time().as_micros()).unwrap_or(u64::MAX)
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut QueueState, u64) -> T) -> T {
+    fn update_state<T>(&self, change: impl FnOnce(&mut QueueState, u64) -> T) -> T {
         let now_us = self.now_us();
         let result = change(&mut self.state(), now_us);
         self.changed.notify_waiters();
@@ -229,28 +235,31 @@ impl Switchboard {
 impl QueueState {
     /// Closes the connection (link epoch) of each node pair that is now disconnected, and opens a connection for each
     /// pair that can now connect.
-    fn connect(&mut self, now_us: u64) {
+    fn update_connections(&mut self, now_us: u64) {
         let wanted = self.nodes.iter().flat_map(|(node, (_, peers))| {
-            peers.iter().filter(|peer| self.nodes.contains_key(peer)).map(|peer| pair(*node, *peer))
+            peers
+                .iter()
+                .filter(|peer| self.nodes.contains_key(peer))
+                .map(|peer| link_key(*node, *peer))
         });
         let is_open =
-            |(a, b): &Way| !(self.cuts.contains(&(*a, *b)) && self.cuts.contains(&(*b, *a)));
-        let wanted: BTreeSet<Way> = wanted.filter(|it| it.0 != it.1 && is_open(it)).collect();
-        let pairs: BTreeSet<Way> =
+            |(a, b): &Direction| !(self.cuts.contains(&(*a, *b)) && self.cuts.contains(&(*b, *a)));
+        let wanted: BTreeSet<Direction> = wanted.filter(|it| it.0 != it.1 && is_open(it)).collect();
+        let pairs: BTreeSet<Direction> =
             self.pairs.keys().copied().chain(wanted.iter().copied()).collect();
         for way in pairs {
             let (epoch, noticed_us) = self.pairs.get(&way).copied().unwrap_or_default();
-            let due_us =
-                noticed_us.max(now_us + self.draw.between(NOTICE_US.0, self.longest_notice_us));
+            let due_us = noticed_us
+                .max(now_us + self.rng.between(DETECTION_DELAY_US.0, self.longest_notice_us));
             let next = match (epoch, wanted.contains(&way)) {
                 (Some(epoch), false) => {
-                    self.tell(way, due_us, |peer| LinkEvent::Down { peer, epoch });
+                    self.notify_both(way, due_us, |peer| LinkEvent::Down { peer, epoch });
                     None
                 }
                 (None, true) => {
                     self.epochs += 1;
                     let epoch = LinkEpoch(self.epochs);
-                    self.tell(way, due_us, |peer| LinkEvent::Up { peer, epoch });
+                    self.notify_both(way, due_us, |peer| LinkEvent::Up { peer, epoch });
                     Some(epoch)
                 }
                 (Some(_), true) | (None, false) => continue,
@@ -260,20 +269,26 @@ impl QueueState {
     }
 
     /// Schedules `event` at time `due_us` for both nodes of a link, skipping a node that is not running.
-    fn tell(&mut self, (a, b): Way, due_us: u64, event: impl Fn(NodeId) -> LinkEvent) {
+    fn notify_both(&mut self, (a, b): Direction, due_us: u64, event: impl Fn(NodeId) -> LinkEvent) {
         for (node, peer) in [(a, b), (b, a)] {
             if self.nodes.contains_key(&node) {
-                self.post(node, due_us, event(peer));
+                self.enqueue(node, due_us, event(peer));
             }
         }
     }
 
-    fn post(&mut self, to: NodeId, due_us: u64, event: LinkEvent) {
+    fn enqueue(&mut self, to: NodeId, due_us: u64, event: LinkEvent) {
         self.events += 1;
         self.inboxes.entry(to).or_default().insert((due_us, self.events), event);
     }
 
-    fn send(&mut self, way: Way, class: Class, body: Bytes, now_us: u64) -> Result<(), SendError> {
+    fn send(
+        &mut self,
+        way: Direction,
+        class: Class,
+        body: Bytes,
+        now_us: u64,
+    ) -> Result<(), SendError> {
         let epoch = *self.known.get(&way).ok_or(SendError::Down)?;
         if body.len() > FRAME_BYTES {
             return Err(SendError::TooLarge);
@@ -282,41 +297,47 @@ impl QueueState {
             return Err(SendError::Full);
         }
         self.traffic.sent += 1;
-        let draw = &mut self.draw;
-        let mut waits = |held: Held| match held {
-            Held::All => true,
-            Held::Requests => class == Class::Rpc,
-            Held::SomeRequests => class == Class::Rpc && draw.chance(1, 3),
-            Held::Entries => class == Class::Raft && body.len() > ENTRIES_BYTES,
+        let rng = &mut self.rng;
+        let mut waits = |held: HoldFilter| match held {
+            HoldFilter::All => true,
+            HoldFilter::Requests => class == Class::Rpc,
+            HoldFilter::SomeRequests => class == Class::Rpc && rng.chance(1, 3),
+            HoldFilter::Entries => class == Class::Raft && body.len() > ENTRIES_BYTES,
         };
         match self.held.get_mut(&way) {
             Some((held, frames)) if waits(*held) => frames.push((class, epoch, body)),
-            _ => self.send_on(way, class, (epoch, body), now_us),
+            _ => self.transmit(way, class, (epoch, body), now_us),
         }
         Ok(())
     }
 
-    fn has_room(&self, (from, to): Way, class: Class) -> bool {
+    fn has_room(&self, (from, to): Direction, class: Class) -> bool {
         let held = self.held.get(&(from, to)).map_or(0, |(_, frames)| frames.len());
         self.queues.get(&(from, to, class)).map_or(0, |queue| queue.0) + held < QUEUE_FRAMES
     }
 
-    fn send_on(&mut self, (from, to): Way, class: Class, frame: (LinkEpoch, Bytes), now_us: u64) {
-        let weather = self.weather;
-        let is_lost = self.draw.chance(weather.lost_permille.into(), 1_000);
+    fn transmit(
+        &mut self,
+        (from, to): Direction,
+        class: Class,
+        frame: (LinkEpoch, Bytes),
+        now_us: u64,
+    ) {
+        let weather = self.conditions;
+        let is_lost = self.rng.chance(weather.lost_permille.into(), 1_000);
         if is_lost || self.cuts.contains(&(from, to)) || !self.nodes.contains_key(&to) {
             self.traffic.lost += 1;
             return;
         }
-        let is_repeated = self.draw.chance(weather.repeated_permille.into(), 1_000);
+        let is_repeated = self.rng.chance(weather.repeated_permille.into(), 1_000);
         self.traffic.repeated += u64::from(is_repeated);
         let (epoch, body) = frame;
         for _ in 0..=u32::from(is_repeated) {
-            let due_us = now_us + self.draw.between(weather.delay_us.0, weather.delay_us.1);
+            let due_us = now_us + self.rng.between(weather.delay_us.0, weather.delay_us.1);
             let (count, last_us) = self.queues.entry((from, to, class)).or_default();
             let due_us = if weather.overtakes { due_us } else { due_us.max(*last_us) };
             (*count, *last_us) = (*count + 1, due_us.max(*last_us));
-            self.post(
+            self.enqueue(
                 to,
                 due_us,
                 LinkEvent::Frame { peer: from, epoch, class, body: body.clone() },
@@ -325,7 +346,7 @@ impl QueueState {
     }
 
     /// Drops the events that match `is_lost` from a node's inbox.
-    fn lose(&mut self, node: NodeId, is_lost: impl Fn(&LinkEvent) -> bool) {
+    fn drop_events(&mut self, node: NodeId, is_lost: impl Fn(&LinkEvent) -> bool) {
         let Some(inbox) = self.inboxes.get_mut(&node) else { return };
         let before = inbox.len();
         inbox.retain(|_, event| {
@@ -341,13 +362,13 @@ impl QueueState {
         self.traffic.lost += (before - inbox.len()) as u64;
     }
 
-    fn take(&mut self, node: NodeId, now_us: u64) -> Next {
+    fn poll_inbox(&mut self, node: NodeId, now_us: u64) -> InboxPoll {
         loop {
-            let Some(inbox) = self.inboxes.get_mut(&node) else { return Next::Nothing };
-            let Some(first) = inbox.first_entry() else { return Next::Nothing };
+            let Some(inbox) = self.inboxes.get_mut(&node) else { return InboxPoll::Nothing };
+            let Some(first) = inbox.first_entry() else { return InboxPoll::Nothing };
             let due_us = first.key().0;
             if due_us > now_us {
-                return Next::In(due_us - now_us);
+                return InboxPoll::In(due_us - now_us);
             }
             let event = first.remove();
             match &event {
@@ -360,7 +381,7 @@ impl QueueState {
                     }
                     self.known.remove(&(node, *peer));
                     let ended = *epoch;
-                    self.lose(
+                    self.drop_events(
                         node,
                         |it| matches!(it, LinkEvent::Frame { epoch, .. } if *epoch == ended),
                     );
@@ -376,14 +397,14 @@ impl QueueState {
                     self.traffic.received += 1;
                 }
             }
-            return Next::Event(event);
+            return InboxPoll::Event(event);
         }
     }
 }
 
 /// A node's handle to the simulated network. It is valid until the node stops or crashes.
 struct QueueLink {
-    board: Arc<Switchboard>,
+    board: Arc<QueueNetwork>,
     node: NodeId,
     life: u64,
 }
@@ -400,17 +421,17 @@ impl ClusterLink for QueueLink {
     }
 
     fn set_peers(&self, peers: &[(NodeId, String)]) {
-        self.board.change(|state, now_us| {
+        self.board.update_state(|state, now_us| {
             if self.is_current(state) {
                 let peers = peers.iter().map(|(peer, _)| *peer).collect();
                 state.nodes.insert(self.node, (self.life, peers));
-                state.connect(now_us);
+                state.update_connections(now_us);
             }
         });
     }
 
     fn try_send(&self, peer: NodeId, class: Class, body: Bytes) -> Result<(), SendError> {
-        self.board.change(|state, now_us| match self.is_current(state) {
+        self.board.update_state(|state, now_us| match self.is_current(state) {
             true => state.send((self.node, peer), class, body, now_us),
             false => Err(SendError::Down),
         })
@@ -436,22 +457,22 @@ impl ClusterLink for QueueLink {
                 let next = {
                     let mut state = self.board.state();
                     if self.is_current(&state) {
-                        state.take(self.node, now_us)
+                        state.poll_inbox(self.node, now_us)
                     } else {
-                        Next::Nothing
+                        InboxPoll::Nothing
                     }
                 };
                 match next {
-                    Next::Event(event) => {
+                    InboxPoll::Event(event) => {
                         self.board.changed.notify_waiters(); // wake senders waiting for space
                         return event;
                     }
-                    Next::In(wait_us) => tokio::select! {
+                    InboxPoll::In(wait_us) => tokio::select! {
                         biased;
                         () = changed => {}
-                        () = world_sleep(Duration::from_micros(wait_us)) => {}
+                        () = global_sleep(Duration::from_micros(wait_us)) => {}
                     },
-                    Next::Nothing => changed.await,
+                    InboxPoll::Nothing => changed.await,
                 }
             }
         })

@@ -6,22 +6,22 @@ use serde::{Deserialize, Serialize};
 /// A fault or operator action, and its start time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Scheduled {
+pub struct ScheduledAct {
     /// Milliseconds since the run began.
     pub at_ms: u64,
     /// The fault to inject or the operator action to perform.
     pub act: Act,
 }
 
-/// Node numbers from this value up are relative to the leader: `PARTS` is the leader, `PARTS + 1` the next node, and so
+/// Node numbers from this value up are relative to the leader: `LEADER_BASE` is the leader, `PARTS + 1` the next node, and so
 /// on. [`Act::Cast`] maps them to actual nodes.
-pub const PARTS: u8 = 100;
+pub const LEADER_BASE: u8 = 100;
 
 /// A fault or operator action in a run. Nodes and clients are numbered from 0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Act {
-    /// Binds node number `PARTS` to the current leader, and `PARTS + 1` onwards to the following nodes in ring order,
+    /// Binds node number `LEADER_BASE` to the current leader, and `PARTS + 1` onwards to the following nodes in ring order,
     /// so that later faults can target them. Only in the replication and membership simulations.
     Cast,
     /// An operator transfers leadership to a node.
@@ -51,7 +51,7 @@ pub enum Act {
         /// The node to crash.
         node: u8,
         /// The operation that triggers the crash.
-        point: Moment,
+        point: CrashTrigger,
         /// Whether the crash is a power loss instead of a kill.
         power: bool,
         /// Downtime before the restart.
@@ -79,7 +79,7 @@ pub enum Act {
         client: u8,
         /// The direction to cut; both if `None`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        only: Option<Way>,
+        only: Option<Direction>,
         /// Duration of the cut.
         for_ms: u64,
     },
@@ -99,7 +99,7 @@ pub enum Act {
         /// The second node. The fault has no effect if this equals `node`.
         peer: u8,
         /// Whether messages between the two nodes are lost or delayed, and in which direction.
-        how: Parted,
+        how: PartitionKind,
         /// Duration of the partition.
         for_ms: u64,
     },
@@ -183,7 +183,7 @@ pub enum Act {
         /// The node whose disk fails.
         node: u8,
         /// The operation and its failure mode.
-        how: Failing,
+        how: DiskFailure,
         /// The name suffix of the affected files.
         suffix: String,
         /// Number of matching operations that succeed first.
@@ -194,8 +194,8 @@ pub enum Act {
         /// The node whose disk fails.
         node: u8,
         /// The operation and its failure mode.
-        how: Failing,
-        /// Selects the marks, as in [`Moment::AfterMark`].
+        how: DiskFailure,
+        /// Selects the marks, as in [`CrashTrigger::AfterMark`].
         group: u8,
         /// Number of matching operations after the mark that succeed first.
         after: u64,
@@ -216,7 +216,7 @@ pub enum Act {
 /// One direction of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Way {
+pub enum Direction {
     /// From the client to the node, which affects requests.
     ToNode,
     /// From the node to the client, which affects replies and pushes.
@@ -226,7 +226,7 @@ pub enum Way {
 /// An operation at which a node crashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Moment {
+pub enum CrashTrigger {
     /// At the nth disk operation from now.
     Operation(u64),
     /// At the end of the nth sync from now.
@@ -251,7 +251,7 @@ pub enum Moment {
 /// The effect of a network partition on the messages between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Parted {
+pub enum PartitionKind {
     /// Messages are lost in both directions.
     Both,
     /// Messages to the peer are lost.
@@ -272,7 +272,7 @@ pub enum Parted {
 /// How an operation fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Failing {
+pub enum DiskFailure {
     /// A sync fails with `EIO` after persisting half of the data.
     Sync,
     /// A write fails with `EIO`.
@@ -362,7 +362,7 @@ impl Act {
     /// Returns the target node.
     pub fn node(&self) -> u8 {
         match self {
-            Self::Cast => PARTS,
+            Self::Cast => LEADER_BASE,
             Self::HandOver { node, .. }
             | Self::Kill { node, .. }
             | Self::Power { node, .. }
@@ -406,7 +406,7 @@ impl Act {
     }
 
     /// Returns the fault's duration, or 0 if it is instantaneous or waits for a trigger.
-    pub fn lasts_ms(&self) -> u64 {
+    pub fn duration_ms(&self) -> u64 {
         match self {
             Self::Kill { down_ms: ms, .. }
             | Self::Power { down_ms: ms, .. }

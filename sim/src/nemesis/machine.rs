@@ -6,7 +6,7 @@ use sierradb_io::DiskOp;
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target};
 
 use super::act::{
-    Act, CRASH_MARKS, Failing, MEMBERSHIP_MARKS, Moment, REMOVAL_MARKS, REPLICA_MARKS,
+    Act, CRASH_MARKS, CrashTrigger, DiskFailure, MEMBERSHIP_MARKS, REMOVAL_MARKS, REPLICA_MARKS,
 };
 
 /// Free bytes that remain on a filled disk.
@@ -14,7 +14,7 @@ const FULL_BYTES: u64 = 4_096;
 
 /// Injects the fault `act` if doing so needs only `host`. The caller must handle faults that stop the process, cut
 /// links or depend on file contents.
-pub fn strike(host: &SimHost, act: &Act) {
+pub fn inject(host: &SimHost, act: &Act) {
     match act {
         Act::Crash { point, power, .. } => {
             let kind = if *power { CrashKind::Power } else { CrashKind::Kill };
@@ -35,12 +35,12 @@ pub fn strike(host: &SimHost, act: &Act) {
             host.inject(Fault::Fill { free_bytes: free_bytes.unwrap_or(FULL_BYTES) })
         }
         Act::Fail { how, suffix, after, .. } => {
-            let (op, fault) = failing(*how);
+            let (op, fault) = to_op_fault(*how);
             let target = Target::Suffix(suffix.clone());
             host.inject(Fault::On { op, target, after: *after, fault });
         }
         Act::FailAfterMark { how, group, after, .. } => {
-            let (op, fault) = failing(*how);
+            let (op, fault) = to_op_fault(*how);
             let fault = Box::new(Fault::On { op, target: Target::Any, after: *after, fault });
             host.inject(Fault::AtMark { group: *group, fault });
         }
@@ -62,7 +62,7 @@ pub fn strike(host: &SimHost, act: &Act) {
 }
 
 /// Ends a temporary fault.
-pub fn relent(host: &SimHost, act: &Act) {
+pub fn end_fault(host: &SimHost, act: &Act) {
     match act {
         Act::Pause { .. } => host.resume(),
         Act::Fill { .. } => host.inject(Fault::Free),
@@ -70,17 +70,17 @@ pub fn relent(host: &SimHost, act: &Act) {
     }
 }
 
-fn crash_point(moment: &Moment) -> Option<CrashPoint> {
+fn crash_point(moment: &CrashTrigger) -> Option<CrashPoint> {
     Some(match moment {
-        Moment::Operation(nth) => CrashPoint::Completion((*nth).max(1)),
-        Moment::Sync(nth) => CrashPoint::Sync((*nth).max(1)),
-        Moment::TornSync(nth) => CrashPoint::Unsynced(".seg", (*nth).max(1)),
-        Moment::AfterMark { group, nth, operation } => CrashPoint::AfterMark {
+        CrashTrigger::Operation(nth) => CrashPoint::Completion((*nth).max(1)),
+        CrashTrigger::Sync(nth) => CrashPoint::Sync((*nth).max(1)),
+        CrashTrigger::TornSync(nth) => CrashPoint::Unsynced(".seg", (*nth).max(1)),
+        CrashTrigger::AfterMark { group, nth, operation } => CrashPoint::AfterMark {
             group: *group,
             nth: (*nth).max(1),
             operation: (*operation).max(1),
         },
-        Moment::Mark(name, nth) => {
+        CrashTrigger::Mark(name, nth) => {
             let known = CRASH_MARKS
                 .into_iter()
                 .chain(REPLICA_MARKS)
@@ -92,20 +92,20 @@ fn crash_point(moment: &Moment) -> Option<CrashPoint> {
     })
 }
 
-fn failing(how: Failing) -> (DiskOp, OpFault) {
+fn to_op_fault(how: DiskFailure) -> (DiskOp, OpFault) {
     /// The OS error number `EMFILE`.
     const TOO_MANY_FILES: i32 = 24;
     match how {
-        Failing::Sync => (DiskOp::Sync, OpFault::Eio),
-        Failing::Write => (DiskOp::Write, OpFault::Eio),
-        Failing::WriteSpace => (DiskOp::Write, OpFault::NoSpace),
-        Failing::AllocateSpace => (DiskOp::Allocate, OpFault::NoSpace),
-        Failing::Open => (DiskOp::Open, OpFault::Errno(TOO_MANY_FILES)),
-        Failing::Read => (DiskOp::Read, OpFault::Eio),
-        Failing::Rename => (DiskOp::Rename, OpFault::Eio),
-        Failing::Remove => (DiskOp::Remove, OpFault::Eio),
-        Failing::SyncDir => (DiskOp::SyncDir, OpFault::Eio),
-        Failing::SlowSync => (DiskOp::Sync, OpFault::Stall(Duration::from_millis(300))),
-        Failing::LyingSync => (DiskOp::Sync, OpFault::LyingFlush),
+        DiskFailure::Sync => (DiskOp::Sync, OpFault::Eio),
+        DiskFailure::Write => (DiskOp::Write, OpFault::Eio),
+        DiskFailure::WriteSpace => (DiskOp::Write, OpFault::NoSpace),
+        DiskFailure::AllocateSpace => (DiskOp::Allocate, OpFault::NoSpace),
+        DiskFailure::Open => (DiskOp::Open, OpFault::Errno(TOO_MANY_FILES)),
+        DiskFailure::Read => (DiskOp::Read, OpFault::Eio),
+        DiskFailure::Rename => (DiskOp::Rename, OpFault::Eio),
+        DiskFailure::Remove => (DiskOp::Remove, OpFault::Eio),
+        DiskFailure::SyncDir => (DiskOp::SyncDir, OpFault::Eio),
+        DiskFailure::SlowSync => (DiskOp::Sync, OpFault::Stall(Duration::from_millis(300))),
+        DiskFailure::LyingSync => (DiskOp::Sync, OpFault::LyingFlush),
     }
 }

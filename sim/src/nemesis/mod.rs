@@ -3,7 +3,7 @@
 //! Each fault is an [`act`] with a start time. Before the run, the seed selects recipes ([`recipe`]), and each recipe generates
 //! acts. [`replicas`] adds *plays*, which are short sequences of acts aimed at one replication rule. [`machine`] executes the
 //! acts that affect a single machine, and the lanes execute those that involve several. The disk lane has its own faults, in
-//! `lane/trouble.rs`.
+//! `lane/disk_faults.rs`.
 //!
 //! Invariants:
 //! - An act is plain data. It names its target and its duration, and uses no randomness.

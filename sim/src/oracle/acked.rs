@@ -3,18 +3,23 @@
 use std::rc::Rc;
 
 use super::idempotent;
-use super::invention;
 use super::ledger::{EventPosition, Ledger, OpId};
-use crate::history::{Acked, Seen, StreamKey};
-use crate::violation::{Checked, Violation, require};
+use super::provenance;
+use crate::history::{AppendAck, SeenEvent, StreamKey};
+use crate::violation::{CheckResult, Violation, require};
 
 /// Checks and records an acknowledgement. `was_stored` is true if the submission was known to be stored when the
 /// attempt began.
 ///
 /// # Errors
 /// Fails if the reply is malformed, or contradicts the submission or earlier observations.
-pub fn acknowledged(ledger: &mut Ledger, op: OpId, acked: &Acked, was_stored: bool) -> Checked {
-    ledger.answered(op);
+pub fn check_ack(
+    ledger: &mut Ledger,
+    op: OpId,
+    acked: &AppendAck,
+    was_stored: bool,
+) -> CheckResult {
+    ledger.record_ack(op);
     let known = ledger.op(op);
     let submission = Rc::clone(&known.submission);
     let (partition, events) = (submission.partition, &submission.events);
@@ -23,9 +28,9 @@ pub fn acknowledged(ledger: &mut Ledger, op: OpId, acked: &Acked, was_stored: bo
     require(ids_match && count == Some(events.len() as u64), "acked", "malformed", || {
         format!("malformed reply to submission {op} of {} events: {acked:?}", events.len())
     })?;
-    idempotent::answered(ledger, op, acked, was_stored)?;
+    idempotent::check_ack(ledger, op, acked, was_stored)?;
     if !acked.is_duplicate {
-        met_expectations(ledger, op, acked)?;
+        check_versions(ledger, op, acked)?;
     }
     for (nth, (sequence, (id, version, timestamp_ns))) in
         acked.sequences.clone().zip(&acked.events).enumerate()
@@ -43,14 +48,14 @@ pub fn acknowledged(ledger: &mut Ledger, op: OpId, acked: &Acked, was_stored: bo
             *known = Some(*timestamp_ns);
         }
         let place = EventPosition { partition, sequence, version: *version, op, nth };
-        ledger.pin(*id, place)?;
+        ledger.record_position(*id, place)?;
     }
     ledger.acks += 1;
     Ok(())
 }
 
 /// Checks the assigned versions against the submission's expected versions.
-fn met_expectations(ledger: &Ledger, op: OpId, acked: &Acked) -> Checked {
+fn check_versions(ledger: &Ledger, op: OpId, acked: &AppendAck) -> CheckResult {
     for (draft, (_, version, _)) in ledger.op(op).submission.events.iter().zip(&acked.events) {
         require(draft.expected.is_met_by(*version), "acked", "expectation", || {
             format!(
@@ -66,8 +71,8 @@ fn met_expectations(ledger: &Ledger, op: OpId, acked: &Acked) -> Checked {
 ///
 /// # Errors
 /// Fails if the event was never submitted, or has moved or changed.
-pub fn seen(ledger: &mut Ledger, seen: &Seen) -> Checked<OpId> {
-    let (op, nth) = invention::origin(ledger, seen)?;
+pub fn check_read_event(ledger: &mut Ledger, seen: &SeenEvent) -> CheckResult<OpId> {
+    let (op, nth) = provenance::find_submission(ledger, seen)?;
     let known = ledger.op_mut(op);
     if let Some(at) = known.timestamps.get_mut(nth) {
         let before = at.replace(seen.timestamp_ns);
@@ -89,7 +94,7 @@ pub fn seen(ledger: &mut Ledger, seen: &Seen) -> Checked<OpId> {
         op,
         nth,
     };
-    ledger.pin(seen.id, place)?;
+    ledger.record_position(seen.id, place)?;
     Ok(op)
 }
 
@@ -97,7 +102,7 @@ pub fn seen(ledger: &mut Ledger, seen: &Seen) -> Checked<OpId> {
 ///
 /// # Errors
 /// Fails if `next` is below `floor`.
-pub fn partition_reaches(partition: u16, next: u64, floor: u64) -> Checked {
+pub fn check_partition_end(partition: u16, next: u64, floor: u64) -> CheckResult {
     require(next >= floor, "acked", "lost", || {
         format!("partition {partition} goes up to {next}, but sequence {} was seen", floor - 1)
     })
@@ -107,7 +112,7 @@ pub fn partition_reaches(partition: u16, next: u64, floor: u64) -> Checked {
 ///
 /// # Errors
 /// Fails if `next` is below `floor`.
-pub fn stream_reaches(stream: &StreamKey, next: u64, floor: u64) -> Checked {
+pub fn check_stream_end(stream: &StreamKey, next: u64, floor: u64) -> CheckResult {
     require(next >= floor, "acked", "lost", || {
         format!("stream {stream:?} goes up to {next}, but version {} was seen", floor - 1)
     })
@@ -117,7 +122,7 @@ pub fn stream_reaches(stream: &StreamKey, next: u64, floor: u64) -> Checked {
 ///
 /// # Errors
 /// Fails if the event was not found.
-pub fn event_is_there(id: u128, found: bool) -> Checked {
+pub fn check_found(id: u128, found: bool) -> CheckResult {
     require(found, "acked", "lost", || {
         format!("event {id:032x} was acknowledged or seen and is not found by its id")
     })

@@ -1,14 +1,18 @@
 //! P4: a transaction is visible in full or not at all, and its events are contiguous in their partition.
 
 use super::ledger::{Ledger, OpId};
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// Checks the result of a forward partition scan. `events` holds each event's submission and its index in it. `is_end`
 /// is true if the store reported no more events.
 ///
 /// # Errors
 /// Fails if a transaction is not contiguous, or is incomplete at the end.
-pub fn partition_scan(ledger: &Ledger, events: &[(OpId, usize)], is_end: bool) -> Checked {
+pub fn check_partition_scan(
+    ledger: &Ledger,
+    events: &[(OpId, usize)],
+    is_end: bool,
+) -> CheckResult {
     for pair in events.windows(2) {
         let [(op, nth), (next_op, next_nth)] = pair else { continue };
         let len = ledger.op(*op).submission.events.len();

@@ -11,54 +11,54 @@ use serde::Deserialize;
 use sierradb_io::sim::SimHost;
 use uuid::Uuid;
 
-use super::ghost::Ghost;
+use super::disk_log::DiskLog;
 use super::removals::{self, Effect, Position};
-use crate::history::Seen;
+use crate::history::SeenEvent;
 use crate::reader::{compacted, unmask};
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// The name of the event that announces an erasure.
 pub const NOTICE: &str = "sierradb.erased";
 
 /// A set of eight-byte marker strings. Each is embedded in one event's content, so that files can be searched for that
 /// content.
-pub type Words = BTreeSet<String>;
+pub type Markers = BTreeSet<String>;
 
 /// Returns the marker string embedded in the content of event `id`: `#` followed by the last seven hex digits of the
 /// id.
 #[must_use]
-pub fn word_of(id: u128) -> String {
+pub fn marker_of(id: u128) -> String {
     format!("#{:07x}", id & 0xfff_ffff)
 }
 
 /// Returns the positions of the events that are erased by the internal log records in `notes`.
-pub fn targets_of<'a>(notes: impl Iterator<Item = &'a Seen>) -> BTreeSet<Position> {
+pub fn erased_positions<'a>(notes: impl Iterator<Item = &'a SeenEvent>) -> BTreeSet<Position> {
     let tombstones = notes.filter_map(removals::parse).filter(|it| it.effect == Effect::Erase);
     tombstones.flat_map(|it| it.targets).collect()
 }
 
-/// Returns the marker strings (see `word_of`) of the erased events in a log. `events` must include the log's erasure
+/// Returns the marker strings (see `marker_of`) of the erased events in a log. `events` must include the log's erasure
 /// records.
-pub fn words_in<'a>(events: impl Iterator<Item = &'a Seen>) -> Words {
+pub fn erased_markers<'a>(events: impl Iterator<Item = &'a SeenEvent>) -> Markers {
     let (notes, events): (Vec<_>, Vec<_>) = events.partition(|it| it.stream == "removals");
-    let targets = targets_of(notes.into_iter());
+    let targets = erased_positions(notes.into_iter());
     events
         .into_iter()
         .filter(|it| targets.contains(&it.position()))
-        .map(|it| word_of(it.id))
+        .map(|it| marker_of(it.id))
         .collect()
 }
 
 /// Returns the first of the marker `words` found in `file`. Also searches inside compressed blocks.
 #[must_use]
-pub fn find<'a>(file: &[u8], words: &'a Words) -> Option<&'a String> {
+pub fn find_marker<'a>(file: &[u8], words: &'a Markers) -> Option<&'a String> {
     let search = |bytes: &[u8]| {
         let (mut previous, mut tried) = (0, 0);
         for chunk in bytes.as_chunks::<8>().0 {
             let number = u64::from_le_bytes(*chunk);
             if number == previous && number != tried {
                 tried = number;
-                if let Some(word) = (0..8).find_map(|mask| recognise(*chunk, mask, words)) {
+                if let Some(word) = (0..8).find_map(|mask| match_marker(*chunk, mask, words)) {
                     return Some(word);
                 }
             }
@@ -66,10 +66,10 @@ pub fn find<'a>(file: &[u8], words: &'a Words) -> Option<&'a String> {
         }
         None
     };
-    search(file).or_else(|| search(&compacted::expand(file)?))
+    search(file).or_else(|| search(&compacted::decompress(file)?))
 }
 
-fn recognise(mut chunk: [u8; 8], mask: u8, words: &Words) -> Option<&String> {
+fn match_marker(mut chunk: [u8; 8], mask: u8, words: &Markers) -> Option<&String> {
     unmask(&mut chunk, mask);
     let start = chunk.iter().position(|byte| *byte == b'#')?;
     chunk.rotate_left(start);
@@ -85,17 +85,17 @@ pub fn files_in(host: &SimHost, dir: &Path) -> impl Iterator<Item = PathBuf> {
 ///
 /// # Errors
 /// Fails with `code` if any file contains one of `words`.
-pub fn require_gone(
+pub fn require_erased(
     code: &str,
     host: &SimHost,
     paths: impl Iterator<Item = PathBuf>,
-    words: &Words,
-) -> Checked {
+    words: &Markers,
+) -> CheckResult {
     for path in paths.take_while(|_| !words.is_empty()) {
         let current = host.current_image(&path);
         let durable = host.durable_image(&path).filter(|it| Some(it) != current.as_ref());
         for (bytes, view) in [(current, "cached"), (durable, "durable")] {
-            let word = bytes.and_then(|it| find(&it, words));
+            let word = bytes.and_then(|it| find_marker(&it, words));
             require(word.is_none(), "erased", code, || {
                 format!(
                     "the {view} bytes of {} on machine {} hold {word:?}",
@@ -110,7 +110,7 @@ pub fn require_gone(
 
 /// Returns the event ids listed in the payload of an erasure notice.
 #[must_use]
-pub fn listed(notice: &Seen) -> Vec<u128> {
+pub fn listed_ids(notice: &SeenEvent) -> Vec<u128> {
     #[derive(Deserialize)]
     struct Payload {
         event_ids: Vec<String>,
@@ -124,14 +124,14 @@ pub fn listed(notice: &Seen) -> Vec<u128> {
 ///
 /// # Errors
 /// Fails if `notice` lists anything but erased events that have the same partition key as `notice`.
-pub fn check_notice(ghost: &Ghost, notice: &Seen) -> Checked {
+pub fn check_notice(disk_log: &DiskLog, notice: &SeenEvent) -> CheckResult {
     let is_erased = |id: &u128| {
-        ghost.events().get(id).is_some_and(|it| {
+        disk_log.events().get(id).is_some_and(|it| {
             it.partition_key == notice.partition_key
-                && ghost.removals.state(it.position(), u64::MAX).is_erased
+                && disk_log.removals.state(it.position(), u64::MAX).is_erased
         })
     };
-    let (ids, key) = (listed(notice), Uuid::from_u128(notice.partition_key));
+    let (ids, key) = (listed_ids(notice), Uuid::from_u128(notice.partition_key));
     let is_right =
         !ids.is_empty() && ids.iter().all(is_erased) && notice.stream == format!("{NOTICE}.{key}");
     require(is_right, "erased", "notice", || format!("{notice:?}"))
@@ -143,12 +143,12 @@ mod tests {
 
     #[test]
     fn search_finds_erased_content_at_any_file_offset_even_in_masked_frames() {
-        let (word, other) = (word_of(0x123_4567), word_of(0x123_4568));
+        let (word, other) = (marker_of(0x123_4567), marker_of(0x123_4568));
         for (offset, mask) in (0..8).flat_map(|offset| (0..8).map(move |mask| (offset, mask))) {
             let mut file = [vec![0; offset], word.repeat(3).into_bytes(), vec![0; 8]].concat();
             unmask(&mut file, mask);
-            assert_eq!(find(&file, &Words::from([word.clone()])), Some(&word));
-            assert_eq!(find(&file, &Words::from([other.clone()])), None);
+            assert_eq!(find_marker(&file, &Markers::from([word.clone()])), Some(&word));
+            assert_eq!(find_marker(&file, &Markers::from([other.clone()])), None);
         }
     }
 }

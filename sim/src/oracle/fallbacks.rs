@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use sierradb_io::Site;
 use sierradb_io::sim::SimHost;
 
-use crate::config::Trouble;
+use crate::config::FaultClass;
 use crate::disks::DIR;
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// The length of a segment's header, which the first frame follows.
 const HEADER_BYTES: u64 = 4_096;
@@ -67,12 +67,12 @@ const FALLBACKS: [(&[Cause], &[&str]); 10] = [
 
 impl Cause {
     /// Returns what a class of disk faults explains.
-    pub fn of(trouble: Trouble) -> Vec<Self> {
+    pub fn from_fault_class(trouble: FaultClass) -> Vec<Self> {
         match trouble {
-            Trouble::Crashes => Vec::new(),
-            Trouble::Derived => vec![Self::BadIndex, Self::BadSecondary],
-            Trouble::Full => vec![Self::FullDisk],
-            Trouble::Errors | Trouble::Rot | Trouble::Garbage | Trouble::Lying => {
+            FaultClass::Crashes => Vec::new(),
+            FaultClass::Derived => vec![Self::BadIndex, Self::BadSecondary],
+            FaultClass::Full => vec![Self::FullDisk],
+            FaultClass::Errors | FaultClass::Rot | FaultClass::Garbage | FaultClass::Lying => {
                 vec![Self::BadDisk]
             }
         }
@@ -83,7 +83,7 @@ impl Cause {
 ///
 /// # Errors
 /// Fails if one belongs to a fallback that none of `causes` explains.
-pub fn explained(marks: &BTreeMap<Site, u64>, causes: &[Cause]) -> Checked {
+pub fn check_explained(marks: &BTreeMap<Site, u64>, causes: &[Cause]) -> CheckResult {
     let is_reached = |name| marks.contains_key(&Site::new(name));
     let mut causes = causes.to_vec();
     causes.extend(is_reached("recovery.index_without_successor").then_some(Cause::Reopened));
@@ -101,8 +101,8 @@ pub fn explained(marks: &BTreeMap<Site, u64>, causes: &[Cause]) -> Checked {
 ///
 /// # Errors
 /// Fails if a full segment lacks one of its index files.
-pub fn indexed(host: &SimHost) -> Checked {
-    let logs = logs(host, HEADER_BYTES);
+pub fn check_indexed(host: &SimHost) -> CheckResult {
+    let logs = segment_paths(host, HEADER_BYTES);
     let full = logs.iter().flat_map(|log| log.iter().rev().skip(1));
     full.flat_map(|it| ["idx", "sdx"].map(|kind| it.with_extension(kind)))
         .try_for_each(|path| require_file(host, &path, 0))
@@ -112,7 +112,7 @@ pub fn indexed(host: &SimHost) -> Checked {
 #[must_use]
 pub fn active_segments(host: &SimHost) -> Vec<PathBuf> {
     let has_events = |path: &PathBuf| is_nonzero(host, path, HEADER_BYTES + EVENT_COUNT_OFFSET);
-    logs(host, 0).into_iter().filter_map(|mut log| log.pop()).filter(has_events).collect()
+    segment_paths(host, 0).into_iter().filter_map(|mut log| log.pop()).filter(has_events).collect()
 }
 
 /// Checks a healthy store that was idle and has been closed. `idle` has the [`active_segments`] from that idle time. A
@@ -121,8 +121,8 @@ pub fn active_segments(host: &SimHost) -> Vec<PathBuf> {
 /// # Errors
 /// Fails if the next startup would have to scan an active segment that begins with an event, or if a merge has
 /// left a file behind.
-pub fn saved(host: &SimHost, idle: &[PathBuf]) -> Checked {
-    require_tidy_runs(host)?;
+pub fn check_saved(host: &SimHost, idle: &[PathBuf]) -> CheckResult {
+    check_index_runs(host)?;
     active_segments(host).iter().filter(|it| idle.contains(it)).try_for_each(|active| {
         require_file(host, &active.with_extension("ckp"), FIRST_DELTA_OFFSET)?;
         require_file(host, &active.with_file_name("unsealed.sdx"), 0)
@@ -130,7 +130,7 @@ pub fn saved(host: &SimHost, idle: &[PathBuf]) -> Checked {
 }
 
 /// Requires that each run is complete and shares no segment with another run.
-fn require_tidy_runs(host: &SimHost) -> Checked {
+fn check_index_runs(host: &SimHost) -> CheckResult {
     let (buckets, mut covered) = (Path::new(DIR).join("buckets"), BTreeSet::new());
     let files = host.files();
     for (path, _) in files.iter().filter(|it| it.0.ancestors().nth(2) == Some(buckets.as_path())) {
@@ -156,7 +156,7 @@ fn require_tidy_runs(host: &SimHost) -> Checked {
 ///
 /// # Errors
 /// Fails if the store has written a derived file again, which shows that it did not use the saved one.
-pub fn reused(host: &SimHost, before: &BTreeMap<Site, u64>) -> Checked {
+pub fn check_reused(host: &SimHost, before: &BTreeMap<Site, u64>) -> CheckResult {
     let marks = host.marks();
     let writes = ["secondary.saved", "secondary.rebuilt", "checkpoint.extended", "segment.sealed"];
     writes.map(Site::new).iter().try_for_each(|site| {
@@ -167,7 +167,7 @@ pub fn reused(host: &SimHost, before: &BTreeMap<Site, u64>) -> Checked {
 }
 
 /// Returns the paths of the segments that have data at `offset`, for each bucket and in order.
-fn logs(host: &SimHost, offset: u64) -> Vec<Vec<PathBuf>> {
+fn segment_paths(host: &SimHost, offset: u64) -> Vec<Vec<PathBuf>> {
     let buckets = Path::new(DIR).join("buckets");
     let is_used = |path: &PathBuf| {
         path.extension().is_some_and(|it| it == "seg")
@@ -183,7 +183,7 @@ fn is_nonzero(host: &SimHost, path: &Path, offset: u64) -> bool {
     host.read_current(path, offset, &mut bytes).is_some() && bytes != [0; 2]
 }
 
-fn require_file(host: &SimHost, path: &Path, empty_len: u64) -> Checked {
+fn require_file(host: &SimHost, path: &Path, empty_len: u64) -> CheckResult {
     let is_written = host.read_durable(path, 0, &mut []) > Some(empty_len);
     require(is_written, "fallbacks", "not-written", || {
         format!("{} is missing or empty on machine {}", path.display(), host.config().host)

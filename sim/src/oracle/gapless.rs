@@ -2,25 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Seen, StreamKey};
-use crate::violation::{Checked, Violation, require};
+use crate::history::{SeenEvent, StreamKey};
+use crate::violation::{CheckResult, Violation, require};
 
 /// The next expected sequence of each partition and version of each stream, tracked while the simulator scans the log
 /// on disk.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct NextPositions {
     sequences: BTreeMap<u16, u64>,
     versions: BTreeMap<StreamKey, u64>,
     /// The partition key of each stream's last event.
     keys: BTreeMap<StreamKey, u128>,
 }
 
-impl Progress {
+impl NextPositions {
     /// Checks and records the next event of the log.
     ///
     /// # Errors
     /// Fails if the event is not next in its partition and stream, or its partition key differs from the stream's.
-    pub fn next(&mut self, seen: &Seen) -> Checked {
+    pub fn check_next(&mut self, seen: &SeenEvent) -> CheckResult {
         let sequence = self.sequences.entry(seen.partition).or_default();
         require(*sequence == seen.sequence, "gapless", "log/sequence", || {
             format!("partition {}: {} follows {sequence} events", seen.partition, seen.sequence)
@@ -40,7 +40,7 @@ impl Progress {
     }
 
     /// Rewinds the expected sequence and version after `seen`, the last event of the log, was rolled back.
-    pub fn take_back(&mut self, seen: &Seen) {
+    pub fn roll_back(&mut self, seen: &SeenEvent) {
         let stream = (seen.partition, String::from_utf8_lossy(&seen.stream).into_owned());
         self.sequences.insert(seen.partition, seen.sequence);
         self.versions.insert(stream, seen.version);
@@ -61,7 +61,11 @@ impl Progress {
 ///
 /// # Errors
 /// Fails at the first unexpected position.
-pub fn batch(what: &str, start: u64, positions: impl Iterator<Item = u64>) -> Checked {
+pub fn check_consecutive(
+    what: &str,
+    start: u64,
+    positions: impl Iterator<Item = u64>,
+) -> CheckResult {
     for (expected, found) in (start..).zip(positions) {
         if found != expected {
             let detail = format!("{what}: expected position {expected}, got {found}");

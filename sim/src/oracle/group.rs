@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use sierradb_protocol::reply::ParkedStream;
 
-use super::filter::Wanted;
-use super::ghost::Ghost;
+use super::disk_log::DiskLog;
+use super::filter::ReadFilter;
 use super::removals::RETAINED;
-use crate::history::Seen;
-use crate::violation::{Checked, require};
-use crate::workload::stage::now_ms;
+use crate::history::SeenEvent;
+use crate::violation::{CheckResult, require};
+use crate::workload::context::now_ms;
 
 /// Tolerance for leases that appear to expire early, because simulated clocks drift and advance in ticks.
 const SLACK_MS: u64 = 25;
@@ -41,7 +41,7 @@ pub struct Batch {
     /// The position that a worker sends in `EGROUP ACK` to acknowledge the whole batch.
     pub next: u64,
     /// The delivered events.
-    pub events: Vec<Seen>,
+    pub events: Vec<SeenEvent>,
 }
 
 /// The model's record of one delivery.
@@ -71,7 +71,7 @@ struct Lease {
 
 /// An `EGROUP PARK` request that a worker has sent to suspend delivery of a stream.
 #[derive(Debug)]
-struct Park {
+struct ParkRequest {
     stream: Stream,
     sequence: u64,
     sent_ms: u64,
@@ -86,7 +86,7 @@ pub struct GroupModel {
     /// The current time, for a model outside the whole-system simulation.
     pub clock_ms: Option<u64>,
     /// The group's filter.
-    pub wanted: Wanted,
+    pub wanted: ReadFilter,
     /// The shortest `LEASE` that the group may have.
     pub lease_ms: u64,
     /// Every `LEASE` that was requested.
@@ -126,14 +126,14 @@ pub struct GroupModel {
     leases: BTreeMap<(Lane, u64), Lease>,
     /// `EGROUP PARK` requests, keyed by the number of restores and recoveries so far, the partition and the delivery
     /// number.
-    parks: BTreeMap<(usize, u16, u64), Park>,
+    parks: BTreeMap<(usize, u16, u64), ParkRequest>,
     /// The stream of each `RETRY`, and the time of its reply if it has succeeded.
     retries: Vec<(Option<Stream>, Option<u64>)>,
     era: usize,
 }
 
 /// Returns the partition and stream id of an event.
-fn stream_of(event: &Seen) -> Stream {
+fn stream_of(event: &SeenEvent) -> Stream {
     (event.partition, event.stream.clone())
 }
 
@@ -146,7 +146,7 @@ impl Batch {
         (self.lane(), self.number)
     }
 
-    fn before(&self, next: u64) -> impl Iterator<Item = &Seen> {
+    fn events_before(&self, next: u64) -> impl Iterator<Item = &SeenEvent> {
         self.events.iter().take_while(move |it| it.sequence < next)
     }
 }
@@ -164,28 +164,28 @@ impl GroupModel {
 
     /// Returns whether the consumer group is allowed not to deliver `event`, because it may have been processed,
     /// skipped, filtered out or trimmed.
-    pub fn may_be_done(&self, ghost: &Ghost, event: &Seen) -> bool {
+    pub fn may_be_done(&self, disk_log: &DiskLog, event: &SeenEvent) -> bool {
         let has_earlier_rule =
             || self.earlier_rules.iter().any(|it| event.stream.starts_with(it.as_bytes()));
         let is_held = event.stream.starts_with(RETAINED.as_bytes())
             && self.held_from.as_ref().is_some_and(|ends| {
                 ends.get(&event.partition) <= Some(&event.sequence) || !has_earlier_rule()
             });
-        !self.wanted.passes_erasure(ghost, event)
-            || (!is_held && ghost.removals.window().may_hide(event.position()))
+        !self.wanted.matches_if_erased(disk_log, event)
+            || (!is_held && disk_log.removals.window().may_hide(event.position()))
             || self.starts.get(&event.partition).is_some_and(|it| event.sequence < it.1)
             || self.done.get(&event.id).is_some_and(|count| *count > 0)
             || self.may_be_skipped(event)
     }
 
     /// Returns whether `SKIP` or `RETRY … FROM` may have skipped `event`, even if the event is currently leased to a worker.
-    pub fn may_be_skipped(&self, event: &Seen) -> bool {
+    pub fn may_be_skipped(&self, event: &SeenEvent) -> bool {
         self.skipped_ids.contains(&event.id)
             || self.skipped.get(&stream_of(event)).is_some_and(|it| event.version < *it)
     }
 
     /// Records that `consumer` is sending an `EGROUP READ`, which may end the leases of its earlier deliveries.
-    pub fn reading(&mut self, consumer: &str) {
+    pub fn on_read_sent(&mut self, consumer: &str) {
         for lease in self.leases.values_mut().filter(|it| it.consumer == consumer) {
             lease.left_ms.get_or_insert(self.clock_ms.unwrap_or_else(now_ms));
         }
@@ -195,20 +195,20 @@ impl GroupModel {
     ///
     /// # Errors
     /// Fails if the group must not deliver these events at this time.
-    pub fn delivered(
+    pub fn check_delivery(
         &mut self,
-        ghost: &Ghost,
+        disk_log: &DiskLog,
         batch: &Batch,
         consumer: &str,
         sent_ms: u64,
-    ) -> Checked {
+    ) -> CheckResult {
         let (lane, number) = batch.key();
         let mut later = self.leases.range((lane, number)..=(lane, u64::MAX));
         let earlier = later.find(|(key, it)| key.1 == number || it.received_ms < sent_ms);
         require(earlier.is_none(), "group", "number-fell", || {
             format!("delivery {number:#x}, requested at {sent_ms} ms, follows {earlier:?}")
         })?;
-        batch.events.iter().try_for_each(|event| self.check_event(ghost, batch, event))?;
+        batch.events.iter().try_for_each(|event| self.check_event(disk_log, batch, event))?;
         let lease = Lease {
             consumer: consumer.to_owned(),
             received_ms: self.clock_ms.unwrap_or_else(now_ms),
@@ -222,21 +222,21 @@ impl GroupModel {
         self.check_leases(lane)
     }
 
-    fn check_event(&self, ghost: &Ghost, batch: &Batch, event: &Seen) -> Checked {
+    fn check_event(&self, disk_log: &DiskLog, batch: &Batch, event: &SeenEvent) -> CheckResult {
         let (stream, number) = (stream_of(event), batch.number);
         let place =
             || format!("delivery {number:#x} has {stream:?} at sequence {}", event.sequence);
         let start = self.starts.get(&event.partition).map_or(0, |it| it.0);
-        require(self.wanted.passes(event) && event.sequence >= start, "group", "unwanted", place)?;
+        require(self.wanted.matches(event) && event.sequence >= start, "group", "unwanted", place)?;
         let lane = xxhash_rust::xxh3::xxh3_64(&event.stream) % u64::from(self.lanes.max(1));
         require(lane == u64::from(batch.lane), "group", "wrong-lane", place)?;
 
-        let ids = ghost.ids_of(event.partition, Some(&event.stream)).iter();
+        let ids = disk_log.event_ids(event.partition, Some(&event.stream)).iter();
         let earlier = ids.take(usize::try_from(event.version).unwrap_or(0)).rev();
         let previous =
-            earlier.filter_map(|id| ghost.events().get(id)).find(|it| self.wanted.passes(it));
-        let is_in_batch = |it: &Seen| batch.events.iter().any(|own| own.id == it.id);
-        let pending = previous.filter(|it| !self.may_be_done(ghost, it) && !is_in_batch(it));
+            earlier.filter_map(|id| disk_log.events().get(id)).find(|it| self.wanted.matches(it));
+        let is_in_batch = |it: &SeenEvent| batch.events.iter().any(|own| own.id == it.id);
+        let pending = previous.filter(|it| !self.may_be_done(disk_log, it) && !is_in_batch(it));
         require(pending.is_none(), "group", "out-of-order", || {
             format!("{}, but {:?} is not done", place(), pending.map(|it| it.sequence))
         })?;
@@ -250,7 +250,7 @@ impl GroupModel {
         })?;
 
         let holding =
-            self.holding(self.clock_ms.unwrap_or_else(now_ms)).find(|(parked_in, park)| {
+            self.active_parks(self.clock_ms.unwrap_or_else(now_ms)).find(|(parked_in, park)| {
                 park.stream == stream && park.sequence <= event.sequence && *parked_in < number
             });
         require(holding.is_none(), "group", "parked-delivered", || {
@@ -260,7 +260,7 @@ impl GroupModel {
 
     /// Checks that no delivery of a lane was received while the previous delivery's lease was certainly still
     /// valid.
-    fn check_leases(&self, lane: Lane) -> Checked {
+    fn check_leases(&self, lane: Lane) -> CheckResult {
         let leases = self.leases.range((lane, 0)..=(lane, u64::MAX));
         leases.clone().zip(leases.skip(1)).try_for_each(|(old, new)| {
             let expiry_ms = old.1.renewed_ms + old.1.duration_ms - SLACK_MS;
@@ -273,7 +273,7 @@ impl GroupModel {
 
     /// Records that a worker is sending an `ACK`, `RELEASE` or `PARK` for the events before `next`. Returns whether the
     /// server may accept it.
-    pub fn finishing(&mut self, batch: &Batch, next: u64, ends: bool) -> bool {
+    pub fn on_finish_sent(&mut self, batch: &Batch, next: u64, ends: bool) -> bool {
         let key = batch.key();
         let is_replaced = self.leases.range(key..=(key.0, u64::MAX)).nth(1).is_some();
         let Some(lease) = self.leases.get_mut(&key) else { return true };
@@ -284,34 +284,34 @@ impl GroupModel {
             lease.was_ended = true;
             lease.left_ms.get_or_insert(self.clock_ms.unwrap_or_else(now_ms));
         }
-        batch.before(next).for_each(|it| *self.done.entry(it.id).or_default() += 1);
+        batch.events_before(next).for_each(|it| *self.done.entry(it.id).or_default() += 1);
         true
     }
 
     /// Records the success of an `ACK`, `RELEASE` or `PARK` that was sent at `sent_ms` and registered with
-    /// [`Self::finishing`].
+    /// [`Self::on_finish_sent`].
     ///
     /// # Errors
     /// Fails if the renewed lease overlaps the next lease.
-    pub fn finished(&mut self, batch: &Batch, next: u64, sent_ms: u64) -> Checked {
-        self.acknowledged.extend(batch.before(next).map(|it| (it.id, batch.number)));
+    pub fn on_finish_ok(&mut self, batch: &Batch, next: u64, sent_ms: u64) -> CheckResult {
+        self.acknowledged.extend(batch.events_before(next).map(|it| (it.id, batch.number)));
         if let Some(lease) = self.leases.get_mut(&batch.key()) {
             lease.renewed_ms = sent_ms;
         }
         self.check_leases(batch.lane())
     }
 
-    /// Records that an `ACK`, `RELEASE` or `PARK` registered with [`Self::finishing`] definitely had no effect.
-    pub fn not_finished(&mut self, batch: &Batch, next: u64) {
-        for event in batch.before(next) {
+    /// Records that an `ACK`, `RELEASE` or `PARK` registered with [`Self::on_finish_sent`] definitely had no effect.
+    pub fn on_finish_rejected(&mut self, batch: &Batch, next: u64) {
+        for event in batch.events_before(next) {
             self.done.entry(event.id).and_modify(|count| *count = count.saturating_sub(1));
         }
     }
 
     /// Records that a worker is sending a `PARK` for `event`.
-    pub fn parking(&mut self, batch: &Batch, event: &Seen) {
+    pub fn on_park_sent(&mut self, batch: &Batch, event: &SeenEvent) {
         let (stream, sequence) = (stream_of(event), event.sequence);
-        let park = Park {
+        let park = ParkRequest {
             stream,
             sequence,
             sent_ms: self.clock_ms.unwrap_or_else(now_ms),
@@ -322,7 +322,7 @@ impl GroupModel {
     }
 
     /// Records that the `PARK` for `batch`, or a retry of it, has succeeded.
-    pub fn parked(&mut self, batch: &Batch) {
+    pub fn on_park_ok(&mut self, batch: &Batch) {
         if let Some(park) = self.parks.get_mut(&(self.era, batch.partition, batch.number)) {
             park.next_retry = self.retries.len();
             park.acknowledged_ms = Some(self.clock_ms.unwrap_or_else(now_ms));
@@ -331,7 +331,7 @@ impl GroupModel {
 
     /// Records that an operator is sending a `RETRY` that skips the versions before `from`. Returns the request's
     /// number.
-    pub fn retrying(&mut self, stream: Option<Stream>, from: u64) -> usize {
+    pub fn on_retry_sent(&mut self, stream: Option<Stream>, from: u64) -> usize {
         if let Some(stream) = stream.clone() {
             self.skipped.entry(stream).and_modify(|it| *it = from.max(*it)).or_insert(from);
         }
@@ -340,13 +340,13 @@ impl GroupModel {
     }
 
     /// Records that an operator is sending a `SKIP` of `event`, which also retries its stream if that is parked.
-    pub fn skipping(&mut self, event: &Seen) {
+    pub fn on_skip_sent(&mut self, event: &SeenEvent) {
         self.skipped_ids.insert(event.id);
-        self.retrying(Some(stream_of(event)), 0);
+        self.on_retry_sent(Some(stream_of(event)), 0);
     }
 
     /// Records that the `RETRY` with this number has succeeded, so it cannot affect later parks.
-    pub fn retried(&mut self, number: usize) {
+    pub fn on_retry_ok(&mut self, number: usize) {
         if let Some((_, replied_ms)) = self.retries.get_mut(number) {
             *replied_ms = Some(self.clock_ms.unwrap_or_else(now_ms));
         }
@@ -354,8 +354,8 @@ impl GroupModel {
 
     /// Returns the `PARK` requests that must still be in effect, with their delivery numbers. These were acknowledged
     /// before time `ms`, and no `RETRY` can have undone them.
-    fn holding(&self, ms: u64) -> impl Iterator<Item = (u64, &Park)> {
-        let may_be_released = |park: &Park| {
+    fn active_parks(&self, ms: u64) -> impl Iterator<Item = (u64, &ParkRequest)> {
+        let may_be_released = |park: &ParkRequest| {
             self.retries.iter().any(|(stream, replied_ms)| {
                 stream.as_ref().is_none_or(|it| *it == park.stream)
                     && replied_ms.is_none_or(|it| it >= park.sent_ms)
@@ -371,13 +371,13 @@ impl GroupModel {
     ///
     /// # Errors
     /// Fails if the reply omits a parked stream, or lists one that was never parked.
-    pub fn check_parked(&self, listed: &[ParkedStream], sent_ms: u64) -> Checked {
+    pub fn check_parked(&self, listed: &[ParkedStream], sent_ms: u64) -> CheckResult {
         let stream = |it: &ParkedStream| (it.partition.get(), it.stream_id.clone());
-        let is_listed = |park: &Park| {
+        let is_listed = |park: &ParkRequest| {
             let mut waiting = listed.iter().filter(|it| !it.is_retrying);
             waiting.any(|it| stream(it) == park.stream && it.partition_sequence == park.sequence)
         };
-        let lost = self.holding(sent_ms).find(|(_, park)| !is_listed(park));
+        let lost = self.active_parks(sent_ms).find(|(_, park)| !is_listed(park));
         require(lost.is_none(), "group", "park-lost", || format!("{listed:?} lacks {lost:?}"))?;
         let is_explained = |it: &ParkedStream| {
             self.parks.values().any(|park| park.stream == stream(it))
@@ -393,17 +393,17 @@ impl GroupModel {
     /// Fails if an event before `next` is neither done nor parked.
     pub fn check_position(
         &self,
-        ghost: &Ghost,
+        disk_log: &DiskLog,
         partition: u16,
         next: u64,
         parked: &[ParkedStream],
-    ) -> Checked {
-        let waits = |event: &Seen| {
+    ) -> CheckResult {
+        let waits = |event: &SeenEvent| {
             let mut own = parked.iter().filter(|it| it.partition.get() == partition);
             own.any(|it| it.stream_id == event.stream && it.stream_version <= event.version)
         };
-        let mut passed = ghost.events_from(partition, 0).take_while(|it| it.sequence < next);
-        let lost = passed.find(|it| !self.may_be_done(ghost, it) && !waits(it));
+        let mut passed = disk_log.events_from(partition, 0).take_while(|it| it.sequence < next);
+        let lost = passed.find(|it| !self.may_be_done(disk_log, it) && !waits(it));
         require(lost.is_none(), "group", "skipped", || {
             let lost = lost.map(|it| (&it.stream, it.sequence));
             format!(

@@ -1,20 +1,20 @@
 //! P15: the store's index lookups agree with a full scan of the log by the simulator's own parser.
 
-use super::ghost::Ghost;
-use crate::history::{Seen, StreamKey};
-use crate::violation::{Checked, require};
+use super::disk_log::DiskLog;
+use crate::history::{SeenEvent, StreamKey};
+use crate::violation::{CheckResult, require};
 
 /// Checks the result of a lookup by id.
 ///
 /// # Errors
 /// Fails if the result differs from the durable log.
-pub fn event(ghost: &Ghost, id: u128, found: Option<&Seen>) -> Checked {
-    let stored = ghost.events().get(&id);
+pub fn check_lookup(disk_log: &DiskLog, id: u128, found: Option<&SeenEvent>) -> CheckResult {
+    let stored = disk_log.events().get(&id);
     let equal = match (stored, found) {
         (None, None) => true,
         (Some(stored), Some(found)) => {
             let transaction_id = found.transaction_id;
-            Seen { transaction_id, ..stored.clone() } == *found
+            SeenEvent { transaction_id, ..stored.clone() } == *found
         }
         (Some(_), None) | (None, Some(_)) => false,
     };
@@ -29,8 +29,8 @@ pub fn event(ghost: &Ghost, id: u128, found: Option<&Seen>) -> Checked {
 ///
 /// # Errors
 /// Fails if `next` differs from the durable log.
-pub fn partition_end(ghost: &Ghost, partition: u16, next: u64) -> Checked {
-    let stored = ghost.progress().sequences().get(&partition).copied().unwrap_or(0);
+pub fn check_partition_end(disk_log: &DiskLog, partition: u16, next: u64) -> CheckResult {
+    let stored = disk_log.next_positions().sequences().get(&partition).copied().unwrap_or(0);
     require(stored == next, "index-scan", "partition", || {
         format!("partition {partition} ends before {stored} in the log, but a read says {next}")
     })
@@ -40,8 +40,8 @@ pub fn partition_end(ghost: &Ghost, partition: u16, next: u64) -> Checked {
 ///
 /// # Errors
 /// Fails if `next` differs from the durable log.
-pub fn stream_end(ghost: &Ghost, stream: &StreamKey, next: u64) -> Checked {
-    let stored = ghost.progress().versions().get(stream).copied().unwrap_or(0);
+pub fn check_stream_end(disk_log: &DiskLog, stream: &StreamKey, next: u64) -> CheckResult {
+    let stored = disk_log.next_positions().versions().get(stream).copied().unwrap_or(0);
     require(stored == next, "index-scan", "stream", || {
         format!("stream {stream:?} ends before {stored} in the log, but a read says {next}")
     })
@@ -51,7 +51,7 @@ pub fn stream_end(ghost: &Ghost, stream: &StreamKey, next: u64) -> Checked {
 ///
 /// # Errors
 /// Fails if the counts differ.
-pub fn scan_len(what: &str, stored: u64, returned: u64) -> Checked {
+pub fn check_scan_len(what: &str, stored: u64, returned: u64) -> CheckResult {
     require(stored == returned, "index-scan", "scan", || {
         format!("{what} has {stored} events in the log, the scan returned {returned}")
     })
@@ -61,7 +61,7 @@ pub fn scan_len(what: &str, stored: u64, returned: u64) -> Checked {
 ///
 /// # Errors
 /// Fails if the log has fewer events.
-pub fn start_claims(partition: u16, claimed: u64, stored: u64) -> Checked {
+pub fn check_recovered_len(partition: u16, claimed: u64, stored: u64) -> CheckResult {
     require(claimed <= stored, "index-scan", "beyond-log", || {
         format!("partition {partition} claims {claimed} events; the log has {stored}")
     })

@@ -9,8 +9,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::history::{Draft, Expected, Seen, StreamKey, Submission};
-use crate::violation::{Checked, require};
+use crate::history::{SeenEvent, StreamKey, Submission, SubmittedEvent, VersionCheck};
+use crate::violation::{CheckResult, require};
 
 /// The placeholder id of an event that is submitted without `EVENT_ID`. Such an event must have unique metadata.
 pub const GENERATED_ID: u128 = u128::MAX - 1;
@@ -20,7 +20,7 @@ pub type OpId = usize;
 
 /// The known outcome of a submission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum OpOutcome {
     /// An attempt is in flight.
     Pending,
     /// The submission was acknowledged or read, so it must stay stored.
@@ -33,11 +33,11 @@ pub enum Fate {
 
 /// A submitted transaction and everything known about its outcome.
 #[derive(Debug, Clone)]
-pub struct Op {
+pub struct AppendOp {
     /// The submitted transaction.
     pub submission: Rc<Submission>,
     /// The known outcome.
-    pub fate: Fate,
+    pub outcome: OpOutcome,
     /// Number of times that the transaction has been sent, including retries.
     pub attempts: u32,
     /// Number of attempts in flight.
@@ -48,9 +48,9 @@ pub struct Op {
     pub transaction_id: Option<u128>,
     /// The timestamp of each submitted event, once known.
     pub timestamps: Vec<Option<u64>>,
-    /// The logical submission time, from [`Ledger::now`].
+    /// The logical submission time, from [`Ledger::logical_time`].
     pub sent_at: u64,
-    /// The logical time, from [`Ledger::now`], at which a client first learned that the transaction is stored.
+    /// The logical time, from [`Ledger::logical_time`], at which a client first learned that the transaction is stored.
     pub acked_at: Option<u64>,
 }
 
@@ -72,7 +72,7 @@ pub struct EventPosition {
 /// The record of all submissions and client observations.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    ops: Vec<Op>,
+    ops: Vec<AppendOp>,
     /// Every submitted event id in order, including duplicates.
     ids: Vec<u128>,
     by_id: BTreeMap<u128, Vec<(OpId, usize)>>,
@@ -100,20 +100,20 @@ impl Ledger {
             self.ids.push(draft.id);
             self.by_id.entry(draft.id).or_default().push((op, nth));
         }
-        self.submit_in_vain(submission)
+        self.submit_conflicting(submission)
     }
 
     /// Records a submission that must be rejected because an earlier submission already stored its events. Observed
     /// events are never attributed to the new submission.
-    pub fn submit_in_vain(&mut self, submission: Submission) -> OpId {
+    pub fn submit_conflicting(&mut self, submission: Submission) -> OpId {
         let op = self.ops.len();
         let timestamps = submission.events.iter().map(|draft| draft.timestamp_ns).collect();
         self.ticks += 1;
-        self.ops.push(Op {
+        self.ops.push(AppendOp {
             sent_at: self.ticks,
             acked_at: None,
             submission: Rc::new(submission),
-            fate: Fate::Refused,
+            outcome: OpOutcome::Refused,
             attempts: 0,
             in_flight: 0,
             unknown_in_boot: None,
@@ -124,13 +124,13 @@ impl Ledger {
     }
 
     /// Returns the logical time. All later submissions and acknowledgements get a higher one.
-    pub fn now(&self) -> u64 {
+    pub fn logical_time(&self) -> u64 {
         self.ticks
     }
 
     /// Forgets every event that is missing from a restored or recovered log. Such an event may reappear only if a
     /// client submits it again.
-    pub fn keep_only(&mut self, is_kept: impl Fn(u128) -> bool) {
+    pub fn retain(&mut self, is_kept: impl Fn(u128) -> bool) {
         self.places.retain(|id, _| is_kept(*id));
         self.sequences.retain(|_, id| is_kept(*id));
         self.versions.retain(|_, id| is_kept(*id));
@@ -140,18 +140,18 @@ impl Ledger {
             let events = &op.submission.events;
             if !events.iter().any(|draft| is_kept(draft.id)) {
                 op.timestamps = events.iter().map(|draft| draft.timestamp_ns).collect();
-                (op.fate, op.acked_at, op.transaction_id) = (Fate::Refused, None, None);
+                (op.outcome, op.acked_at, op.transaction_id) = (OpOutcome::Refused, None, None);
             }
         }
     }
 
     /// Returns the submission and index of the event with this metadata, if its server-generated id is not known yet.
-    pub fn unnamed(&self, metadata: &[u8]) -> Option<(OpId, usize)> {
+    pub fn find_without_id(&self, metadata: &[u8]) -> Option<(OpId, usize)> {
         self.unnamed.get(metadata).copied()
     }
 
     /// Records the id that the server has generated for the event with this metadata. The first id is final.
-    pub fn name(&mut self, metadata: &[u8], id: u128) {
+    pub fn set_generated_id(&mut self, metadata: &[u8], id: u128) {
         let Some((op, nth)) = self.unnamed.remove(metadata) else { return };
         if let Some(draft) = Rc::make_mut(&mut self.op_mut(op).submission).events.get_mut(nth) {
             draft.id = id;
@@ -162,12 +162,12 @@ impl Ledger {
 
     /// Records an event that the server generated, such as an erasure notice, as if a client had submitted it before
     /// the simulation began.
-    pub fn adopt(&mut self, seen: &Seen) {
+    pub fn add_server_event(&mut self, seen: &SeenEvent) {
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        let draft = Draft {
+        let draft = SubmittedEvent {
             id: seen.id,
             stream: text(&seen.stream),
-            expected: Expected::Any,
+            expected: VersionCheck::Any,
             name: text(&seen.name),
             timestamp_ns: None,
             payload: seen.payload.clone(),
@@ -182,27 +182,27 @@ impl Ledger {
         let known = self.submissions_of(seen.id).first().map(|it| it.0);
         let op = known.unwrap_or_else(|| self.submit(submission));
         let op = self.op_mut(op);
-        if op.fate == Fate::Refused {
-            (op.fate, op.sent_at) = (Fate::Unknown, 0);
+        if op.outcome == OpOutcome::Refused {
+            (op.outcome, op.sent_at) = (OpOutcome::Unknown, 0);
         }
     }
 
     /// Records that a client is sending transaction `op`, for the first time or as a retry.
-    pub fn begin(&mut self, op: OpId) {
+    pub fn begin_attempt(&mut self, op: OpId) {
         let op = self.op_mut(op);
         op.attempts += 1;
         op.in_flight += 1;
-        if op.fate == Fate::Refused {
-            op.fate = Fate::Pending;
+        if op.outcome == OpOutcome::Refused {
+            op.outcome = OpOutcome::Pending;
         }
     }
 
     /// Records that an attempt ended with an unknown outcome.
-    pub fn unknown(&mut self, op: OpId, boot: u64) {
+    pub fn record_unknown(&mut self, op: OpId, boot: u64) {
         let op = self.op_mut(op);
         op.in_flight = op.in_flight.saturating_sub(1);
-        if op.fate != Fate::Stored {
-            op.fate = Fate::Unknown;
+        if op.outcome != OpOutcome::Stored {
+            op.outcome = OpOutcome::Unknown;
             op.unknown_in_boot = Some(boot);
         }
     }
@@ -210,31 +210,31 @@ impl Ledger {
     /// Records that an attempt to append `op` was rejected. If an earlier attempt got no reply, the outcome stays
     /// unknown, unless that attempt was made before the current `boot` and the store looked up the event ids before
     /// rejecting (`is_final`).
-    pub fn refused(&mut self, op: OpId, boot: u64, is_final: bool) {
+    pub fn record_rejection(&mut self, op: OpId, boot: u64, is_final: bool) {
         let op = self.op_mut(op);
         op.in_flight = op.in_flight.saturating_sub(1);
         if op.in_flight > 0 {
             return; // another attempt is still in flight
         }
         let earlier = op.unknown_in_boot;
-        if op.fate == Fate::Pending
-            || (op.fate == Fate::Unknown && is_final && earlier < Some(boot))
+        if op.outcome == OpOutcome::Pending
+            || (op.outcome == OpOutcome::Unknown && is_final && earlier < Some(boot))
         {
-            op.fate = Fate::Refused;
+            op.outcome = OpOutcome::Refused;
         }
     }
 
     /// Records that an attempt was acknowledged.
-    pub fn answered(&mut self, op: OpId) {
+    pub fn record_ack(&mut self, op: OpId) {
         let op = self.op_mut(op);
         op.in_flight = op.in_flight.saturating_sub(1);
     }
 
     /// Records a crash, which leaves the outcome of every in-flight attempt unknown.
-    pub fn crashed(&mut self, boot: u64) {
+    pub fn record_crash(&mut self, boot: u64) {
         for op in 0..self.ops.len() {
             if self.op(op).in_flight > 0 {
-                self.unknown(op, boot);
+                self.record_unknown(op, boot);
                 self.op_mut(op).in_flight = 0;
             }
         }
@@ -244,20 +244,20 @@ impl Ledger {
     ///
     /// # Panics
     /// Panics if `op` does not come from [`Ledger::submit`].
-    pub fn op(&self, op: OpId) -> &Op {
-        self.ops.get(op).expect("numbers of submissions come from `submit`")
+    pub fn op(&self, op: OpId) -> &AppendOp {
+        self.ops.get(op).expect("an `OpId` comes from `submit`")
     }
 
     /// Returns a submission for updating.
     ///
     /// # Panics
     /// Panics if `op` does not come from [`Ledger::submit`].
-    pub fn op_mut(&mut self, op: OpId) -> &mut Op {
-        self.ops.get_mut(op).expect("numbers of submissions come from `submit`")
+    pub fn op_mut(&mut self, op: OpId) -> &mut AppendOp {
+        self.ops.get_mut(op).expect("an `OpId` comes from `submit`")
     }
 
     /// Returns all submissions in the order in which they were made.
-    pub fn ops(&self) -> impl Iterator<Item = (OpId, &Op)> {
+    pub fn ops(&self) -> impl Iterator<Item = (OpId, &AppendOp)> {
         self.ops.iter().enumerate()
     }
 
@@ -267,11 +267,11 @@ impl Ledger {
     }
 
     /// Returns the first submission at or after `start`, wrapping around, whose outcome is in `fates`.
-    pub fn op_of_fate(&self, fates: &[Fate], start: usize) -> Option<OpId> {
+    pub fn find_by_outcome(&self, fates: &[OpOutcome], start: usize) -> Option<OpId> {
         let count = self.ops.len();
         let (late, early) = self.ops.split_at_checked(start)?;
         let in_turn = early.iter().chain(late);
-        let found = in_turn.enumerate().find(|(_, op)| fates.contains(&op.fate))?.0;
+        let found = in_turn.enumerate().find(|(_, op)| fates.contains(&op.outcome))?.0;
         Some((start + found) % count)
     }
 
@@ -286,17 +286,17 @@ impl Ledger {
     }
 
     /// Returns the position at which an event was read or acknowledged.
-    pub fn place(&self, id: u128) -> Option<&EventPosition> {
+    pub fn position(&self, id: u128) -> Option<&EventPosition> {
         self.places.get(&id)
     }
 
     /// Returns the id and position of every event that was read or acknowledged.
-    pub fn places(&self) -> impl Iterator<Item = (u128, &EventPosition)> {
+    pub fn positions(&self) -> impl Iterator<Item = (u128, &EventPosition)> {
         self.places.iter().map(|(id, place)| (*id, place))
     }
 
     /// Returns the id of the event that was read or acknowledged at `sequence` of `partition`.
-    pub fn at_sequence(&self, partition: u16, sequence: u64) -> Option<u128> {
+    pub fn id_at_sequence(&self, partition: u16, sequence: u64) -> Option<u128> {
         self.sequences.get(&(partition, sequence)).copied()
     }
 
@@ -336,7 +336,7 @@ impl Ledger {
     ///
     /// # Errors
     /// Fails if the event has moved, or another event was observed at this position.
-    pub fn pin(&mut self, id: u128, place: EventPosition) -> Checked {
+    pub fn record_position(&mut self, id: u128, place: EventPosition) -> CheckResult {
         if let Some(before) = self.places.get(&id) {
             return require(*before == place, "acked", "moved", || {
                 format!("event {id:032x} moved from {before:?} to {place:?}")
@@ -357,7 +357,7 @@ impl Ledger {
         self.raise_version(&stream, place.version + 1);
         self.ticks += 1;
         let (now, op) = (self.ticks, self.op_mut(place.op));
-        op.fate = Fate::Stored;
+        op.outcome = OpOutcome::Stored;
         op.acked_at.get_or_insert(now);
         self.places.insert(id, place);
         Ok(())

@@ -7,22 +7,22 @@ use std::sync::Arc;
 
 use sierradb_io::sim::SimHost;
 
-use super::quorum::{Bookmarks, Durable, find};
-use crate::reader::{Change, LogReader, frame_at, noted};
-use crate::violation::{Checked, Violation, require};
+use super::quorum::{DurableFiles, ReaderCache, find_event};
+use crate::reader::{LogReader, Membership, checksum_at, read_bucket_state};
+use crate::violation::{CheckResult, Violation, require};
 
 /// The membership history observed on the disks so far.
-pub struct Members {
+pub struct MemberHistory {
     dir: &'static str,
     /// The members that each bucket began with.
-    first: Vec<Arc<Change>>,
+    first: Vec<Arc<Membership>>,
     /// Read progress by machine and bucket.
-    disks: BTreeMap<(usize, u16), Disk>,
+    disks: BTreeMap<(usize, u16), ReplicaCursor>,
     /// All membership changes ever found on any disk, by bucket, index and term.
-    changes: BTreeMap<(u16, u64, u64), Arc<Change>>,
+    changes: BTreeMap<(u16, u64, u64), Arc<Membership>>,
     /// Replicas that were deleted from their disks.
     ended: BTreeSet<(u16, u64)>,
-    bookmarks: Bookmarks,
+    bookmarks: ReaderCache,
     /// For each bucket, the index of the last entry of a restored or recovered log. Membership changes up to that index
     /// belong to the previous cluster.
     pub inherited: Vec<u64>,
@@ -34,7 +34,7 @@ pub struct Members {
 }
 
 /// How far the files of one bucket on one machine were read.
-struct Disk {
+struct ReplicaCursor {
     reader: LogReader,
     /// Segment and offset of the last frame.
     last: Option<(u64, u64)>,
@@ -51,17 +51,17 @@ pub fn machine_of(replica: u64) -> usize {
     usize::try_from((replica & u64::from(u32::MAX)).saturating_sub(1)).unwrap_or(usize::MAX)
 }
 
-impl Members {
+impl MemberHistory {
     /// Creates an empty history for the data directory `dir`. `first` holds the initial voters of each bucket.
     pub fn new(dir: &'static str, first: Vec<Vec<u64>>) -> Self {
-        let change = |voters| Arc::new(Change { index: 1, voters, ..Change::default() });
+        let change = |voters| Arc::new(Membership { index: 1, voters, ..Membership::default() });
         Self {
             dir,
             first: first.into_iter().map(change).collect(),
             disks: BTreeMap::new(),
             changes: BTreeMap::new(),
             ended: BTreeSet::new(),
-            bookmarks: Bookmarks::new(),
+            bookmarks: ReaderCache::new(),
             inherited: Vec::new(),
             unsound: None,
             undisturbed: None,
@@ -73,31 +73,31 @@ impl Members {
     }
 
     /// Returns the membership in effect at the reader's position.
-    fn in_force(&self, bucket: u16, reader: &LogReader) -> Arc<Change> {
-        let own = reader.change().filter(|change| self.is_own(bucket, change));
+    fn membership_at(&self, bucket: u16, reader: &LogReader) -> Arc<Membership> {
+        let own = reader.membership().filter(|change| self.is_from_this_era(bucket, change));
         own.or(self.first.get(usize::from(bucket))).cloned().unwrap_or_default()
     }
 
-    fn is_own(&self, bucket: u16, change: &Change) -> bool {
+    fn is_from_this_era(&self, bucket: u16, change: &Membership) -> bool {
         self.inherited.get(usize::from(bucket)).is_none_or(|last| change.index > *last)
     }
 
     /// Returns the number of distinct membership changes found on the disks.
-    pub fn count(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         self.changes.len() as u64
     }
 
     /// Returns the latest membership of a bucket on any disk.
-    pub fn latest(&self, bucket: u16) -> Arc<Change> {
+    pub fn latest(&self, bucket: u16) -> Arc<Membership> {
         let all = self.changes.range((bucket, 0, 0)..=(bucket, u64::MAX, u64::MAX));
         let latest = all.map(|(_, change)| change).max_by_key(|it| (it.number, it.term));
         latest.or(self.first.get(usize::from(bucket))).cloned().unwrap_or_default()
     }
 
     /// Returns the latest membership of a bucket on one disk.
-    pub fn on(&self, machine: usize, bucket: u16) -> Option<Arc<Change>> {
+    pub fn latest_on(&self, machine: usize, bucket: u16) -> Option<Arc<Membership>> {
         let disk = self.disks.get(&(machine, bucket)).filter(|disk| disk.replica.is_some())?;
-        Some(self.in_force(bucket, &disk.reader))
+        Some(self.membership_at(bucket, &disk.reader))
     }
 
     /// Returns the machine with the most up-to-date log of `bucket`. Raft guarantees that this log has every committed
@@ -115,7 +115,8 @@ impl Members {
     pub fn is_redundant(&self) -> bool {
         let is_redundant = |bucket| {
             let latest = self.latest(bucket);
-            let knows = |id: &u64| self.on(machine_of(*id), bucket).is_some_and(|it| it == latest);
+            let knows =
+                |id: &u64| self.latest_on(machine_of(*id), bucket).is_some_and(|it| it == latest);
             latest.voters.len() >= 3 && latest.changed_voter == 0 && latest.voters.iter().all(knows)
         };
         self.buckets().all(is_redundant)
@@ -125,41 +126,41 @@ impl Members {
     ///
     /// # Errors
     /// Fails if a rule of membership changes is violated.
-    pub fn look(&mut self, machines: &[SimHost]) -> Checked {
-        self.look_at(machines, |_| true)
+    pub fn check_disks(&mut self, machines: &[SimHost]) -> CheckResult {
+        self.check_changed_disks(machines, |_| true)
     }
 
     /// Reads and checks the new data on the disks that may have changed.
     ///
     /// # Errors
     /// Fails if a rule of membership changes is violated.
-    pub fn look_at(
+    pub fn check_changed_disks(
         &mut self,
         machines: &[SimHost],
         has_changed: impl Fn(usize) -> bool,
-    ) -> Checked {
+    ) -> CheckResult {
         for bucket in self.buckets() {
             let (mut new, mut ended) = (Vec::new(), Vec::new());
             for (number, machine) in machines.iter().enumerate().filter(|it| has_changed(it.0)) {
-                let image = Durable::new(machine, self.dir, bucket);
-                new.extend(self.read_on((number, bucket), &image));
+                let image = DurableFiles::new(machine, self.dir, bucket);
+                new.extend(self.read_new_changes((number, bucket), &image));
                 ended.extend(self.read_state((number, bucket), &image)?);
             }
             new.iter()
                 .try_for_each(|(before, change)| self.check_change(bucket, before, change))?;
-            ended.into_iter().try_for_each(|replica| self.check_end(bucket, replica))?;
+            ended.into_iter().try_for_each(|replica| self.check_deletion(bucket, replica))?;
         }
         Ok(())
     }
 
     /// Reads the new frames of one replica's log. Returns each membership change not yet seen on any disk, paired with
     /// the membership before it.
-    fn read_on(
+    fn read_new_changes(
         &mut self,
         key: (usize, u16),
-        image: &Durable<'_>,
-    ) -> Vec<(Arc<Change>, Arc<Change>)> {
-        let fresh = || Disk {
+        image: &DurableFiles<'_>,
+    ) -> Vec<(Arc<Membership>, Arc<Membership>)> {
+        let fresh = || ReplicaCursor {
             reader: LogReader::new(key.1),
             last: None,
             reached: 0,
@@ -167,13 +168,18 @@ impl Members {
             given_index: 0,
         };
         let mut disk = self.disks.remove(&key).unwrap_or_else(fresh);
-        if disk.last.is_some_and(|it| frame_at(image, it.0, it.1) != Some(disk.reader.chain())) {
+        if disk
+            .last
+            .is_some_and(|it| checksum_at(image, it.0, it.1) != Some(disk.reader.chain_checksum()))
+        {
             (disk.reader, disk.last) = (LogReader::new(key.1), None); // log truncated or deleted
         }
-        let (mut new, mut before) = (Vec::new(), self.in_force(key.1, &disk.reader));
+        let (mut new, mut before) = (Vec::new(), self.membership_at(key.1, &disk.reader));
         while let Ok(frame) = disk.reader.next_frame(image) {
             disk.last = Some((frame.segment, frame.offset));
-            let Some(change) = frame.change.filter(|it| self.is_own(key.1, it)) else { continue };
+            let Some(change) = frame.change.filter(|it| self.is_from_this_era(key.1, it)) else {
+                continue;
+            };
             disk.reached = disk.reached.max(change.number);
             if self.changes.insert((key.1, change.index, change.term), change.clone()).is_none() {
                 new.push((before, change.clone()));
@@ -186,8 +192,12 @@ impl Members {
 
     /// Checks the state file. Returns the id of the replica that was deleted from this disk since the last read, if
     /// any.
-    fn read_state(&mut self, key: (usize, u16), image: &Durable<'_>) -> Checked<Option<u64>> {
-        let ((machine, bucket), state) = (key, noted(image));
+    fn read_state(
+        &mut self,
+        key: (usize, u16),
+        image: &DurableFiles<'_>,
+    ) -> CheckResult<Option<u64>> {
+        let ((machine, bucket), state) = (key, read_bucket_state(image));
         let Some(disk) = self.disks.get_mut(&key) else { return Ok(None) };
         let replica = state.map(|state| state.replica).filter(|id| *id != 0);
         let before = std::mem::replace(&mut disk.replica, replica);
@@ -198,7 +208,7 @@ impl Members {
         if self.unsound == Some(machine) {
             return Ok(None);
         }
-        let last = disk.reader.change().map_or(0, |change| change.index);
+        let last = disk.reader.membership().map_or(0, |change| change.index);
         require(state.is_none_or(|it| it.members_index >= last), "members", "not-noted", || {
             format!(
                 "machine {machine} has membership change {last} of bucket {bucket}, but its state file says {state:?}"
@@ -226,7 +236,7 @@ impl Members {
         self.unsound == Some(machine) || disk.is_some_and(|disk| disk.reached >= number)
     }
 
-    fn check_change(&self, bucket: u16, before: &Change, change: &Change) -> Checked {
+    fn check_change(&self, bucket: u16, before: &Membership, change: &Membership) -> CheckResult {
         let rule = |holds: bool, name: &'static str| {
             require(holds, "members", name, || {
                 format!("bucket {bucket}: invalid change from {before:x?} to {change:x?}")
@@ -247,17 +257,17 @@ impl Members {
 
     /// Checks that a replica was deleted only after a majority had stored a later membership change, which proves that
     /// the replica's removal was committed.
-    fn check_end(&mut self, bucket: u16, replica: u64) -> Checked {
+    fn check_deletion(&mut self, bucket: u16, replica: u64) -> CheckResult {
         self.ended.insert((bucket, replica));
         let all =
             || self.changes.range((bucket, 0, 0)..=(bucket, u64::MAX, u64::MAX)).map(|(_, it)| it);
-        let is_stored = |change: &Change, number| {
+        let is_stored = |change: &Membership, number| {
             // The quorum that commits a promotion does not include the promoted voter.
             let voters = || change.voters.iter().filter(|id| **id != change.changed_voter);
             let holders = voters().filter(|id| self.has_reached(**id, bucket, number));
             2 * holders.count() > voters().count()
         };
-        let is_without = |change: &&Arc<Change>| {
+        let is_without = |change: &&Arc<Membership>| {
             let mut named =
                 change.voters.iter().chain(&change.learners).chain([&change.changed_voter]);
             change.number > replica >> 32 && named.all(|id| *id != replica)
@@ -279,26 +289,26 @@ impl Members {
         place: (u16, u64),
         id: u128,
         lost: Option<usize>,
-    ) -> Checked {
+    ) -> CheckResult {
         let bucket = place.0 % self.buckets().end.max(1);
         let (mut holders, mut times) = (BTreeSet::from_iter(lost), Vec::new());
         for is_from_start in [false, true] {
             for (number, machine) in machines.iter().enumerate() {
-                let image = Durable::new(machine, self.dir, bucket);
+                let image = DurableFiles::new(machine, self.dir, bucket);
                 let mark =
                     self.bookmarks.get(&(number, bucket)).filter(|_| !is_from_start).cloned();
                 let start = mark.unwrap_or_else(|| LogReader::new(bucket));
-                let Some(mut reader) = find(&image, start, place, id) else { continue };
+                let Some(mut reader) = find_event(&image, start, place, id) else { continue };
                 self.bookmarks.insert((number, bucket), reader.clone());
                 holders.insert(number);
                 while reader
                     .next_frame(&image)
                     .is_ok_and(|it| it.events.iter().all(|it| it.id != id))
                 {}
-                times.push(self.in_force(bucket, &reader));
+                times.push(self.membership_at(bucket, &reader));
                 let rest = std::iter::from_fn(|| reader.next_frame(&image).ok());
                 times.extend(rest.filter_map(|frame| frame.change));
-                let has_majority = |members: &Arc<Change>| {
+                let has_majority = |members: &Arc<Membership>| {
                     let voters =
                         members.voters.iter().filter(|id| holders.contains(&machine_of(**id)));
                     2 * voters.count() > members.voters.len()

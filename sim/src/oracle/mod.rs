@@ -1,7 +1,7 @@
-//! The checkers, which decide whether a run kept the [promises](crate::promises). Most files check one promise.
+//! The checkers, which decide whether a run kept the [promises](crate::print_promises). Most files check one promise.
 //!
 //! They compare two sources. The [`ledger`] is the clients' view: everything that was submitted, acknowledged and read. The
-//! [`ghost`] is the disk's view: the events that the independent reader finds in the durable contents of the simulated disk.
+//! [`disk_log`] is the disk's view: the events that the independent reader finds in the durable contents of the simulated disk.
 //! [`quorum`] and [`members`] provide the disks' view for a cluster. A failed check returns a
 //! [`Violation`](crate::violation::Violation) with a signature such as `acked/lost`.
 //!
@@ -11,35 +11,35 @@
 //! - For every promise, a deliberate bug shows that one of its checkers can fail.
 
 pub mod acked;
+pub mod acl;
 pub mod atomic;
 pub mod conditions;
-pub mod damage;
+pub mod corruption;
+pub mod disk_log;
 pub mod erased;
 pub mod fallbacks;
 pub mod filter;
+pub mod full_disk;
 pub mod gapless;
-pub mod ghost;
 pub mod group;
 pub mod idempotent;
 pub mod index_scan;
-pub mod invention;
 pub mod ledger;
-pub mod mandates;
 pub mod members;
 pub mod notes;
 pub mod order;
 pub mod poison;
+pub mod provenance;
 pub mod quorum;
 pub mod recovery;
+pub mod removal_permits;
 pub mod removals;
 pub mod resources;
 pub mod retention;
-pub mod rights;
-pub mod sharing;
-pub mod space;
+pub mod shared_users;
 pub mod subscription;
 pub(crate) mod sync_reports;
 pub mod syncs;
 pub mod times;
 pub mod trimmed;
-pub mod version_lin;
+pub mod version_conflicts;

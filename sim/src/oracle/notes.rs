@@ -7,17 +7,17 @@ use serde::de::IgnoredAny;
 use sierradb_io::sim::SimHost;
 use sierradb_protocol::GroupName;
 
-use super::gapless::Progress;
-use super::quorum::Durable;
-use super::sharing::stored;
+use super::gapless::NextPositions;
+use super::quorum::DurableFiles;
+use super::shared_users::storage;
 use crate::disks::DIR;
-use crate::history::Seen;
-use crate::lane::everything::fleet::{Launch, Machine, Standing};
-use crate::reader::noted;
+use crate::history::SeenEvent;
+use crate::lane::everything::fleet::{Machine, MemberStatus, StartMode};
+use crate::reader::read_bucket_state;
 use crate::roles::Role;
 use crate::spec::RunSpec;
-use crate::violation::{Checked, require};
-use crate::workload::stage::Stage;
+use crate::violation::{CheckResult, require};
+use crate::workload::context::RunContext;
 
 /// The partition key of the internal log records of bucket 0. Other buckets put their number in the key's last two
 /// bytes.
@@ -32,8 +32,8 @@ pub type Flags = BTreeSet<String>;
 /// The internal log records (notes) found in the durable logs.
 #[derive(Debug, Default)]
 pub struct Notes {
-    by_id: BTreeMap<u128, Seen>,
-    progress: Progress,
+    by_id: BTreeMap<u128, SeenEvent>,
+    progress: NextPositions,
 }
 
 impl Notes {
@@ -41,7 +41,7 @@ impl Notes {
     ///
     /// # Errors
     /// Fails if the record is malformed or of an unknown kind, or skips a sequence or version.
-    pub fn add(&mut self, bucket: u16, note: &Seen) -> Checked {
+    pub fn add(&mut self, bucket: u16, note: &SeenEvent) -> CheckResult {
         let is_known = match (&*note.stream, &*note.name) {
             (b"ticks", b"tick" | b"barrier") => true,
             (
@@ -63,7 +63,7 @@ impl Notes {
             (b"retention", b"rules") => bucket == 0,
             _ => false,
         };
-        let is_removal = is_of_removals(note);
+        let is_removal = is_removal_note(note);
         let is_payload_right = match &*note.name {
             _ if is_removal => !note.payload.is_empty(),
             b"created" | b"updated" | b"progress" => {
@@ -71,7 +71,7 @@ impl Notes {
             }
             b"deleted" => GroupName::new(&note.payload).is_ok(),
             b"part" => !note.payload.is_empty(),
-            b"replaced" | b"changed" => stored::split(note).is_some(),
+            b"replaced" | b"changed" => storage::parse_note(note).is_some(),
             _ => note.payload.is_empty(),
         };
         let is_valid = is_known
@@ -80,43 +80,43 @@ impl Notes {
             && (note.metadata.is_empty() || is_removal);
         require(is_valid, "notes", "invalid", || format!("bucket {bucket} has {note:?}"))?;
         self.by_id.insert(note.id, note.clone());
-        self.progress.next(note)
+        self.progress.check_next(note)
     }
 
     /// Forgets the rolled-back event `id` if it is an internal log record. It must have been the last event of its log.
-    pub fn take_back(&mut self, id: u128) {
+    pub fn roll_back(&mut self, id: u128) {
         if let Some(note) = self.by_id.remove(&id) {
-            self.progress.take_back(&note);
+            self.progress.roll_back(&note);
         }
     }
 
     /// Returns all internal log records.
-    pub fn iter(&self) -> impl Iterator<Item = &Seen> {
+    pub fn iter(&self) -> impl Iterator<Item = &SeenEvent> {
         self.by_id.values()
     }
 }
 
 /// Returns whether an internal log record stores the definition or the progress of consumer groups.
-pub fn is_of_groups(note: &Seen) -> bool {
+pub fn is_group_note(note: &SeenEvent) -> bool {
     matches!(&*note.stream, b"groups" | b"progress")
 }
 
 /// Returns whether an internal log record erases, trims or restores events, or stores retention rules.
 #[must_use]
-pub fn is_of_removals(note: &Seen) -> bool {
+pub fn is_removal_note(note: &SeenEvent) -> bool {
     matches!(&*note.stream, b"removals" | b"retention")
 }
 
 /// Returns the feature flags that the manifest must require if the logs contain the internal records `notes`.
-pub fn needed_flags<'a>(notes: impl Iterator<Item = &'a Seen>) -> Flags {
-    let enabled = |note: &'a Seen| str::from_utf8(&note.name).ok()?.strip_prefix("enabled-");
+pub fn needed_flags<'a>(notes: impl Iterator<Item = &'a SeenEvent>) -> Flags {
+    let enabled = |note: &'a SeenEvent| str::from_utf8(&note.name).ok()?.strip_prefix("enabled-");
     let names: BTreeSet<&str> =
         notes.flat_map(|it| [Some("notes"), enabled(it)]).flatten().collect();
     names.into_iter().map(str::to_owned).collect()
 }
 
 /// Returns the feature flags that the durable manifest in `dir` requires.
-pub fn required_flags(host: &SimHost, dir: impl AsRef<std::path::Path>) -> Flags {
+pub fn manifest_flags(host: &SimHost, dir: impl AsRef<std::path::Path>) -> Flags {
     let manifest = host.durable_image(dir.as_ref().join("manifest")).unwrap_or_default();
     let manifest = String::from_utf8_lossy(&manifest);
     let names = manifest.lines().find_map(|line| line.strip_prefix("requires ="));
@@ -131,10 +131,10 @@ pub fn required_flags(host: &SimHost, dir: impl AsRef<std::path::Path>) -> Flags
 ///
 /// # Errors
 /// Fails if a manifest lacks a flag, or has a flag that nothing could have enabled.
-pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
-    let (fleet, world) = (&stage.fleet, &stage.world);
-    world.advance()?;
-    let needed = needed_flags(world.ghost.borrow().notes().iter());
+pub fn check_manifests(ctx: &RunContext, is_settled: bool) -> CheckResult {
+    let (fleet, world) = (&ctx.fleet, &ctx.world);
+    world.read_disks()?;
+    let needed = needed_flags(world.disk_log.borrow().notes().iter());
     let sends_ordered = |role: &Role| {
         matches!(
             role,
@@ -146,10 +146,10 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
                 | Role::Forget(_)
         )
     };
-    for machine in fleet.with_standing(Standing::Member).into_iter().map(|it| fleet.machine(it)) {
-        let (name, required) = (&machine.name, required_flags(&machine.host, DIR));
+    for machine in fleet.with_status(MemberStatus::Member).into_iter().map(|it| fleet.machine(it)) {
+        let (name, required) = (&machine.name, manifest_flags(&machine.host, DIR));
         let may_have_flags =
-            machine.launch.get() != Launch::Single && fleet.spec.roles.iter().any(sends_ordered);
+            machine.launch.get() != StartMode::Single && fleet.spec.roles.iter().any(sends_ordered);
         let may_share = may_share_users(&fleet.spec, machine);
         let is_needed = |flag: &String| match flag.as_str() {
             "single-key" => fleet.spec.has_single_key(),
@@ -179,7 +179,7 @@ pub fn check_manifests(stage: &Stage, is_settled: bool) -> Checked {
         require(required.iter().all(is_needed), "notes", "needless-flag", || {
             format!("the manifest of {name} requires {required:?}, which nothing has used")
         })?;
-        let is_exempt = || !is_settled && may_be_uninformed(machine, world.buckets);
+        let is_exempt = || !is_settled && may_lack_flags(machine, world.buckets);
         require(needed.is_subset(&required) || is_exempt(), "notes", "flag-missing", || {
             format!("the logs need {needed:?}, but the manifest of {name} requires {required:?}")
         })?;
@@ -196,19 +196,20 @@ fn may_share_users(spec: &RunSpec, machine: &Machine) -> bool {
 
 /// Returns whether the machine belongs to a new cluster, which enables feature flags at its first start.
 fn is_new_cluster(spec: &RunSpec, machine: &Machine) -> bool {
-    spec.settings.is_new_database && machine.launch.get() != Launch::Single
+    spec.settings.is_new_database && machine.launch.get() != StartMode::Single
 }
 
 /// Returns whether a member may not know the feature flags yet, because it is a joined or replacement node without a
 /// replica.
-fn may_be_uninformed(machine: &Machine, buckets: u16) -> bool {
+fn may_lack_flags(machine: &Machine, buckets: u16) -> bool {
     let is_new = match machine.launch.get() {
-        Launch::Single => false,
-        Launch::Join(_) => true,
-        Launch::Founder(_) | Launch::First(_) => machine.disk_changes.get() > 0,
+        StartMode::Single => false,
+        StartMode::Join(_) => true,
+        StartMode::Founder(_) | StartMode::First(_) => machine.disk_changes.get() > 0,
     };
     let has_replica = |bucket| {
-        noted(&Durable::new(&machine.host, DIR, bucket)).is_some_and(|state| state.replica != 0)
+        read_bucket_state(&DurableFiles::new(&machine.host, DIR, bucket))
+            .is_some_and(|state| state.replica != 0)
     };
     is_new && !(0..buckets).any(has_replica)
 }

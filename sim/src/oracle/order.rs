@@ -11,33 +11,33 @@ use std::collections::BTreeMap;
 use sierradb_protocol::reply::read_positioned;
 use sierradb_protocol::{PartitionId, Position, Value};
 
-use super::ghost::Ghost;
+use super::disk_log::DiskLog;
 use super::ledger::Ledger;
 use super::times::LEASE_NS;
-use crate::history::Seen;
-use crate::violation::{Checked, Violation, require};
+use crate::history::SeenEvent;
+use crate::violation::{CheckResult, Violation, require};
 
 /// An event's sort key in ordered reads: its append time, partition and sequence.
-type Key = (u64, u16, u64);
+type SortKey = (u64, u16, u64);
 
 /// The ordering constraints collected from `EALL ORDERED` replies since the last database restore or recovery.
 #[derive(Debug, Default)]
-pub struct Order {
+pub struct OrderModel {
     /// For each `(partition, sequence)` at which a reply's cursor pointed, the highest sort key already returned. The
     /// event at that position must have a higher key.
-    claims: BTreeMap<(u16, u64), Key>,
+    claims: BTreeMap<(u16, u64), SortKey>,
     /// Whether an ordered read has succeeded in a cluster.
     pub is_enabled: bool,
 }
 
 /// Returns the sort key of a durable event in ordered reads.
-pub(super) fn key(ghost: &Ghost, event: &Seen) -> Key {
-    (ghost.timeline().time_of(event.id).unwrap_or(0), event.partition, event.sequence)
+pub(super) fn sort_key(disk_log: &DiskLog, event: &SeenEvent) -> SortKey {
+    (disk_log.append_times().time_of(event.id).unwrap_or(0), event.partition, event.sequence)
 }
 
 /// Returns the position of a durable event.
-pub fn position(ghost: &Ghost, event: &Seen) -> Position {
-    let (time_ns, partition, sequence) = key(ghost, event);
+pub fn position(disk_log: &DiskLog, event: &SeenEvent) -> Position {
+    let (time_ns, partition, sequence) = sort_key(disk_log, event);
     Position { time_ns, partition: PartitionId::new(partition), sequence }
 }
 
@@ -45,9 +45,9 @@ pub fn position(ghost: &Ghost, event: &Seen) -> Position {
 ///
 /// # Errors
 /// Fails if the log gives the event another position.
-pub fn check_position(ghost: &Ghost, id: u128, reply: &Value) -> Checked<Position> {
+pub fn check_position(disk_log: &DiskLog, id: u128, reply: &Value) -> CheckResult<Position> {
     let (told, stored) =
-        (read_positioned(reply), ghost.events().get(&id).map(|it| position(ghost, it)));
+        (read_positioned(reply), disk_log.events().get(&id).map(|it| position(disk_log, it)));
     stored.filter(|_| told == Ok(stored)).ok_or_else(|| {
         Violation::new(
             "order",
@@ -57,14 +57,19 @@ pub fn check_position(ghost: &Ghost, id: u128, reply: &Value) -> Checked<Positio
     })
 }
 
-impl Order {
+impl OrderModel {
     /// Checks and records one `EALL ORDERED` reply. `next` is the reply's cursor, with one sequence per partition.
-    /// `ghost`, the copy of the durable log, must already contain `events`.
+    /// `disk_log`, the copy of the durable log, must already contain `events`.
     ///
     /// # Errors
     /// Fails if the events are not sorted.
-    pub fn add_page(&mut self, ghost: &Ghost, events: &[Seen], next: &[u64]) -> Checked {
-        let keys: Vec<Key> = events.iter().map(|event| key(ghost, event)).collect();
+    pub fn add_page(
+        &mut self,
+        disk_log: &DiskLog,
+        events: &[SeenEvent],
+        next: &[u64],
+    ) -> CheckResult {
+        let keys: Vec<SortKey> = events.iter().map(|event| sort_key(disk_log, event)).collect();
         let inverted = keys.windows(2).find(|pair| pair.first() >= pair.last());
         require(inverted.is_none(), "order", "unsorted", || {
             format!("a page has (time, partition, sequence) {inverted:?}")
@@ -82,13 +87,13 @@ impl Order {
     ///
     /// # Errors
     /// Fails if a reply skipped an event that sorts before an event that it returned.
-    pub fn check_claims(&mut self, ghost: &Ghost, ledger: &Ledger) -> Checked {
+    pub fn check_cursors(&mut self, disk_log: &DiskLog, ledger: &Ledger) -> CheckResult {
         let mut result = Ok(());
         self.claims.retain(|&(partition, sequence), returned| {
-            let sequence = ghost.removals.window().pass(partition, sequence, u64::MAX);
-let id = ledger.at_sequence(partition, sequence);
-            let Some(event) = id.and_then(|id| ghost.events().get(&id)) else { return true };
-            let found = key(ghost, event);
+            let sequence = disk_log.removals.window().skip_trimmed(partition, sequence, u64::MAX);
+let id = ledger.id_at_sequence(partition, sequence);
+            let Some(event) = id.and_then(|id| disk_log.events().get(&id)) else { return true };
+            let found = sort_key(disk_log, event);
             if result.is_ok() {
                 result = require(found > *returned, "order", "inserted", || {
                     format!(
@@ -108,10 +113,10 @@ let id = ledger.at_sequence(partition, sequence);
 ///
 /// # Errors
 /// Fails if the newest entry of a bucket is more than `LEASE_NS` older than the event.
-pub fn check_leases(ghost: &Ghost, buckets: u16, returned: &Seen) -> Checked {
-    let (time_ns, ..) = key(ghost, returned);
+pub fn check_leases(disk_log: &DiskLog, buckets: u16, returned: &SeenEvent) -> CheckResult {
+    let (time_ns, ..) = sort_key(disk_log, returned);
     (0..buckets).try_for_each(|bucket| {
-        let newest_ns = ghost.timeline().newest_ns(bucket);
+        let newest_ns = disk_log.append_times().newest_ns(bucket);
         require(time_ns <= newest_ns + LEASE_NS, "order", "no-tick", || {
             format!("an event of {time_ns} was returned, but bucket {bucket} ends at {newest_ns}")
         })

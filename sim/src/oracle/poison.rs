@@ -4,22 +4,22 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// The files that have had a failed write or sync during one boot.
 #[derive(Debug, Default)]
-pub struct Poison {
+pub struct PoisonedFiles {
     files: BTreeSet<PathBuf>,
 }
 
-impl Poison {
+impl PoisonedFiles {
     /// Records that a write or sync of `path` failed.
-    pub fn failed(&mut self, path: &Path) {
+    pub fn insert(&mut self, path: &Path) {
         self.files.insert(path.to_owned());
     }
 
     /// Records that `path` no longer exists, so a new file may use the name.
-    pub fn gone(&mut self, path: &Path) {
+    pub fn remove(&mut self, path: &Path) {
         self.files.remove(path);
     }
 
@@ -27,7 +27,7 @@ impl Poison {
     ///
     /// # Errors
     /// Fails if an earlier write or sync of the file failed.
-    pub fn touched(&self, path: &Path, op: &str) -> Checked {
+    pub fn check_writable(&self, path: &Path, op: &str) -> CheckResult {
         require(!self.files.contains(path), "poison", "touched-again", || {
             format!("{op} of {} after a write or sync of it failed", path.display())
         })
@@ -47,7 +47,7 @@ impl Poison {
 ///
 /// # Errors
 /// Fails if a write or sync of one of the bucket's segments had already failed when the append began (`was_poisoned`).
-pub fn stored(bucket: u16, was_poisoned: bool) -> Checked {
+pub fn check_append_allowed(bucket: u16, was_poisoned: bool) -> CheckResult {
     require(!was_poisoned, "poison", "acknowledged", || {
         format!("bucket {bucket} stored an append that began after its segment had failed")
     })

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use sierradb_io::sim::SimHost;
 
-use crate::reader::{End, Image, LogReader, StoredFrame};
-use crate::violation::{Checked, Violation, require};
+use crate::reader::{BucketFiles, LogReader, StopReason, StoredFrame};
+use crate::violation::{CheckResult, Violation, require};
 
 /// Event ids by partition and sequence.
-pub type Stored = BTreeMap<(u16, u64), u128>;
+pub type IdsByPosition = BTreeMap<(u16, u64), u128>;
 
 /// An event: segment and offset of its frame, its partition and sequence, and its id.
-type Placed = ((u64, u64), (u16, u64), u128);
+type LocatedEvent = ((u64, u64), (u16, u64), u128);
 
 /// A log search starts this many frames before the event that the previous search found, because acknowledgements do
 /// not arrive in log order.
@@ -20,10 +20,10 @@ const STEPS_BACK: usize = 8;
 
 /// For each machine and bucket, a log reader positioned shortly before the last event found. The next search can safely
 /// resume there, because each frame contains its predecessor's checksum.
-pub type Bookmarks = BTreeMap<(usize, u16), LogReader>;
+pub type ReaderCache = BTreeMap<(usize, u16), LogReader>;
 
 /// The logs of all machines.
-pub struct Logs<'a> {
+pub struct ReplicaLogs<'a> {
     machines: &'a [SimHost],
     dir: &'a str,
     /// The zero-based numbers of the machines that hold each bucket.
@@ -32,25 +32,25 @@ pub struct Logs<'a> {
 }
 
 /// The durable files of a bucket.
-pub struct Durable<'a> {
+pub struct DurableFiles<'a> {
     machine: &'a SimHost,
     dir: String,
 }
 
-impl<'a> Durable<'a> {
+impl<'a> DurableFiles<'a> {
     /// Creates a view of `bucket` in the data directory `dir` of `machine`.
     pub fn new(machine: &'a SimHost, dir: &str, bucket: u16) -> Self {
         Self { machine, dir: format!("{dir}/buckets/{bucket:05}") }
     }
 }
 
-impl Image for Durable<'_> {
+impl BucketFiles for DurableFiles<'_> {
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
         self.machine.read_durable(format!("{}/{file}", self.dir), offset, buf)
     }
 }
 
-impl<'a> Logs<'a> {
+impl<'a> ReplicaLogs<'a> {
     /// Creates a view of the logs in the data directory `dir` of each machine.
     pub fn new(machines: &'a [SimHost], dir: &'a str, holders: BTreeMap<u16, Vec<usize>>) -> Self {
         Self { machines, dir, holders, trusted: None }
@@ -58,39 +58,44 @@ impl<'a> Logs<'a> {
 
     /// Excludes a machine that has lost its disk.
     #[must_use]
-    pub fn without(mut self, machine: Option<usize>) -> Self {
+    pub fn without_machine(mut self, machine: Option<usize>) -> Self {
         self.holders.values_mut().for_each(|holders| holders.retain(|it| Some(*it) != machine));
         self
     }
 
     /// Assumes that `machine` holds every event, because it may have done so before it lost its disk.
     #[must_use]
-    pub fn trusting(self, machine: Option<usize>) -> Self {
+    pub fn assume_complete(self, machine: Option<usize>) -> Self {
         Self { trusted: machine, ..self }
     }
 
-    fn holders(&self, bucket: u16) -> impl Iterator<Item = &'a SimHost> {
-        self.numbered_holders(bucket).map(|(_, machine)| machine)
+    fn replica_hosts(&self, bucket: u16) -> impl Iterator<Item = &'a SimHost> {
+        self.numbered_hosts(bucket).map(|(_, machine)| machine)
     }
 
-    fn numbered_holders(&self, bucket: u16) -> impl Iterator<Item = (usize, &'a SimHost)> {
+    fn numbered_hosts(&self, bucket: u16) -> impl Iterator<Item = (usize, &'a SimHost)> {
         let machines = self.machines;
         let holders = self.holders.get(&bucket).into_iter().flatten();
         holders.filter_map(move |number| Some((*number, machines.get(*number)?)))
     }
 
-    fn image(&self, machine: &'a SimHost, bucket: u16) -> Durable<'a> {
-        Durable::new(machine, self.dir, bucket)
+    fn durable_files(&self, machine: &'a SimHost, bucket: u16) -> DurableFiles<'a> {
+        DurableFiles::new(machine, self.dir, bucket)
     }
 
     /// Checks that an acknowledged event is durable on a majority of its bucket's machines.
     ///
     /// # Errors
     /// Fails if too few disks have the event.
-    pub fn require_quorum(&self, marks: &mut Bookmarks, place: (u16, u64), id: u128) -> Checked {
+    pub fn require_quorum(
+        &self,
+        marks: &mut ReaderCache,
+        place: (u16, u64),
+        id: u128,
+    ) -> CheckResult {
         let buckets = u16::try_from(self.holders.len()).unwrap_or(u16::MAX).max(1);
         let bucket = place.0 % buckets;
-        let count = self.holders(bucket).count();
+        let count = self.replica_hosts(bucket).count();
         // Search from the saved reader positions first, which usually finds the event on a majority without rereading
         // whole logs.
         let mut holders = self.count_disks_with(place, id, bucket, marks);
@@ -101,7 +106,8 @@ impl<'a> Logs<'a> {
         if 2 * holders > count {
             return Ok(());
         }
-        let ends: Vec<String> = self.holders(bucket).map(|it| self.end_of(it, bucket)).collect();
+        let ends: Vec<String> =
+            self.replica_hosts(bucket).map(|it| self.describe_log_end(it, bucket)).collect();
         let detail = format!(
             "{id:x} at {place:?} was acknowledged, but only {holders} of {count} disks hold it; their logs end {}",
             ends.join(", ")
@@ -115,26 +121,26 @@ impl<'a> Logs<'a> {
         place: (u16, u64),
         id: u128,
         bucket: u16,
-        marks: &mut Bookmarks,
+        marks: &mut ReaderCache,
     ) -> usize {
-        let enough = self.holders(bucket).count() / 2 + 1;
+        let enough = self.replica_hosts(bucket).count() / 2 + 1;
         let mut has_it = |(number, machine): &(usize, &SimHost)| {
             if self.trusted == Some(*number) {
                 return true;
             }
             let mark = marks.get(&(*number, bucket)).cloned();
             let start = mark.unwrap_or_else(|| LogReader::new(bucket));
-            let found = find(&self.image(machine, bucket), start, place, id);
+            let found = find_event(&self.durable_files(machine, bucket), start, place, id);
             let is_found = found.is_some();
             marks.extend(found.map(|mark| ((*number, bucket), mark)));
             is_found
         };
-        self.numbered_holders(bucket).filter(|it| has_it(it)).take(enough).count()
+        self.numbered_hosts(bucket).filter(|it| has_it(it)).take(enough).count()
     }
 
     /// Describes where a machine's readable log ends, for a violation message.
-    fn end_of(&self, machine: &SimHost, bucket: u16) -> String {
-        let (image, mut reader) = (self.image(machine, bucket), LogReader::new(bucket));
+    fn describe_log_end(&self, machine: &SimHost, bucket: u16) -> String {
+        let (image, mut reader) = (self.durable_files(machine, bucket), LogReader::new(bucket));
         let mut events = 0;
         loop {
             match reader.next_frame(&image) {
@@ -153,12 +159,12 @@ impl<'a> Logs<'a> {
     ///
     /// # Errors
     /// Fails if two logs differ or one is invalid.
-    pub fn require_equal(&self) -> Checked<Stored> {
-        let mut stored = Stored::new();
+    pub fn require_equal(&self) -> CheckResult<IdsByPosition> {
+        let mut stored = IdsByPosition::new();
         for bucket in self.holders.keys().copied() {
-            let mut first: Option<Vec<Placed>> = None;
-            for (machine, number) in self.holders(bucket).zip(1..) {
-                let log = self.whole(machine, bucket)?;
+            let mut first: Option<Vec<LocatedEvent>> = None;
+            for (machine, number) in self.replica_hosts(bucket).zip(1..) {
+                let log = self.read_log(machine, bucket)?;
                 let known = first.get_or_insert_with(|| log.clone());
                 let differs = known.iter().zip(&log).position(|(a, b)| a != b);
                 let is_equal = differs.is_none() && known.len() == log.len();
@@ -176,15 +182,15 @@ impl<'a> Logs<'a> {
         Ok(stored)
     }
 
-    fn whole(&self, machine: &SimHost, bucket: u16) -> Checked<Vec<Placed>> {
-        let (image, mut reader) = (self.image(machine, bucket), LogReader::new(bucket));
+    fn read_log(&self, machine: &SimHost, bucket: u16) -> CheckResult<Vec<LocatedEvent>> {
+        let (image, mut reader) = (self.durable_files(machine, bucket), LogReader::new(bucket));
         let mut log = Vec::new();
         let mut next: BTreeMap<u16, u64> = BTreeMap::new();
         loop {
             let frame = match reader.next_frame(&image) {
                 Ok(frame) => frame,
-                Err(End::Nothing) => return Ok(log),
-                Err(End::Wrong(what) | End::Redaction(what)) => {
+                Err(StopReason::Nothing) => return Ok(log),
+                Err(StopReason::Wrong(what) | StopReason::Redaction(what)) => {
                     return Err(Violation::new("gapless", "disk", what));
                 }
             };
@@ -202,16 +208,16 @@ impl<'a> Logs<'a> {
 }
 
 /// Reads all durable frames from the bucket directory `dir` on `machine`.
-pub fn frames_of(machine: &SimHost, dir: &str) -> Vec<StoredFrame> {
+pub fn read_frames(machine: &SimHost, dir: &str) -> Vec<StoredFrame> {
     let number = dir.rsplit('/').next().and_then(|name| name.parse().ok());
     let mut reader = LogReader::new(number.unwrap_or(0));
-    let image = Durable { machine, dir: dir.to_owned() };
+    let image = DurableFiles { machine, dir: dir.to_owned() };
     std::iter::from_fn(|| reader.next_frame(&image).ok()).collect()
 }
 
 /// Searches for an event from the position of `reader`. Returns a reader positioned a few frames before the event.
-pub(super) fn find(
-    image: &Durable<'_>,
+pub(super) fn find_event(
+    image: &DurableFiles<'_>,
     mut reader: LogReader,
     place: (u16, u64),
     id: u128,

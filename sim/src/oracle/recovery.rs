@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// Checks that a startup without injected corruption or errors succeeded.
 ///
 /// # Errors
 /// Fails if `failure` is set.
-pub fn opened(failure: Option<&str>) -> Checked {
+pub fn check_opened(failure: Option<&str>) -> CheckResult {
     require(failure.is_none(), "recovery", "not-opened", || {
         format!("failed to open the directory: {}", failure.unwrap_or_default())
     })
@@ -18,7 +18,7 @@ pub fn opened(failure: Option<&str>) -> Checked {
 ///
 /// # Errors
 /// Fails if the bucket rejects appends.
-pub fn healthy(bucket: usize, refusing: Option<&str>) -> Checked {
+pub fn check_writable(bucket: usize, refusing: Option<&str>) -> CheckResult {
     require(refusing.is_none(), "recovery", "refusing", || {
         format!("bucket {bucket} refuses appends after a crash: {}", refusing.unwrap_or_default())
     })
@@ -28,7 +28,7 @@ pub fn healthy(bucket: usize, refusing: Option<&str>) -> Checked {
 ///
 /// # Errors
 /// Fails if the store opened.
-pub fn incomplete(is_open: bool, dir: &Path) -> Checked {
+pub fn check_open_refused(is_open: bool, dir: &Path) -> CheckResult {
     require(!is_open, "recovery", "incomplete", || {
         format!("the directory was opened without the files of {}", dir.display())
     })
@@ -38,7 +38,7 @@ pub fn incomplete(is_open: bool, dir: &Path) -> Checked {
 ///
 /// # Errors
 /// Fails if `read_bytes` exceeds `limit_bytes`.
-pub fn bounded(read_bytes: u64, limit_bytes: u64) -> Checked {
+pub fn check_bytes_read(read_bytes: u64, limit_bytes: u64) -> CheckResult {
     require(read_bytes <= limit_bytes, "recovery", "unbounded", || {
         format!("recovery read {read_bytes} bytes of segment files; the limit is {limit_bytes}")
     })

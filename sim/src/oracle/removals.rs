@@ -1,15 +1,15 @@
 //! The history of erasures and trims, built from the removal records (notes) in the durable logs.
 //!
 //! The state of an event depends only on how many removal records of its bucket are applied. A read must reflect at
-//! least the record counts that applied when it started ([`Floors`]), and may reflect any later durable records.
-//! [`super::mandates`] checks that a client requested every removal, so other checkers can accept exactly the gaps and
+//! least the record counts that applied when it started ([`RemovalCounts`]), and may reflect any later durable records.
+//! [`super::permits`] checks that a client requested every removal, so other checkers can accept exactly the gaps and
 //! the erased events that this history allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::Seen;
-use crate::reader::varint;
-use crate::violation::{Checked, Violation, require};
+use crate::history::SeenEvent;
+use crate::reader::read_varint;
+use crate::violation::{CheckResult, Violation, require};
 
 /// Only streams with this prefix are ever erased or trimmed. They share no transaction with other streams.
 pub const REMOVABLE: &str = "gone/";
@@ -21,7 +21,7 @@ pub const RETAINED: &str = "gone/aged/";
 pub type Position = (u16, u64);
 
 /// For each bucket, the minimum number of erasure and trim records that a read must reflect.
-pub type Floors = BTreeMap<u16, u64>;
+pub type RemovalCounts = BTreeMap<u16, u64>;
 
 /// The effect that a log record of the `removals` stream has on its target events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub enum Effect {
 
 /// A parsed internal log record of the `removals` stream, which records erasures and trims.
 #[derive(Debug, Clone)]
-pub struct Note {
+pub struct RemovalNote {
     /// The event id of this log record.
     pub id: u128,
     /// The record's effect on the events in `targets`.
@@ -52,7 +52,7 @@ pub struct Note {
     /// The affected events.
     pub targets: Vec<Position>,
     /// The stored record, unless it is blank.
-    pub stored: Option<Seen>,
+    pub stored: Option<SeenEvent>,
 }
 
 /// An event's erasure and trim state at one point in its bucket's log.
@@ -70,7 +70,7 @@ pub struct EventState {
 #[derive(Debug, Default)]
 pub struct Removals {
     buckets: u16,
-    notes: BTreeMap<u16, Vec<Note>>,
+    notes: BTreeMap<u16, Vec<RemovalNote>>,
     /// The successive states of each event, as `(n, state)`. The state takes effect once the bucket's first `n` removal
     /// records are applied.
     histories: BTreeMap<Position, Vec<(u64, EventState)>>,
@@ -78,17 +78,17 @@ pub struct Removals {
     /// the log records that removed them.
     pub inherited: BTreeSet<Position>,
     /// For each bucket, the number of erasure and trim records whose requests have been acknowledged.
-    pub acknowledged: Floors,
+    pub acknowledged: RemovalCounts,
     /// For each bucket, the number of removal records that a read must reflect if the read's start time is unknown.
     /// Raised once, before the final audit.
-    pub settled: Floors,
+    pub settled: RemovalCounts,
 }
 
 /// The range of erasure and trim states that a read may observe.
 #[derive(Debug, Clone, Copy)]
-pub struct Window<'a> {
+pub struct RemovalWindow<'a> {
     removals: &'a Removals,
-    floors: &'a Floors,
+    floors: &'a RemovalCounts,
 }
 
 impl Removals {
@@ -102,12 +102,12 @@ impl Removals {
     ///
     /// # Errors
     /// Fails if the record is malformed, or restores an event whose trim can no longer be undone.
-    pub fn add(&mut self, bucket: u16, stored: &Seen) -> Checked {
+    pub fn add(&mut self, bucket: u16, stored: &SeenEvent) -> CheckResult {
         let invalid =
             || Violation::new("notes", "invalid", format!("bucket {bucket} has {stored:?}"));
         let mut note = parse(stored).ok_or_else(invalid)?;
         if let Effect::Elapse { ms, grace_ms } = note.effect {
-            note.targets = self.expiring(bucket, ms, grace_ms);
+            note.targets = self.expiring_trims(bucket, ms, grace_ms);
         }
         for position in &note.targets {
             let mut state = self.state(*position, u64::MAX);
@@ -128,14 +128,14 @@ impl Removals {
     }
 
     /// Adds a removal record that affects no events. Only a log repair may write such a record.
-    pub fn add_blank(&mut self, bucket: u16, id: u128) {
-        let note = Note { id, effect: Effect::Restore, targets: Vec::new(), stored: None };
+    pub fn add_empty_note(&mut self, bucket: u16, id: u128) {
+        let note = RemovalNote { id, effect: Effect::Restore, targets: Vec::new(), stored: None };
         self.notes.entry(bucket).or_default().push(note);
     }
 
     /// Returns the events whose trims become irreversible with the next `elapsed` log record. A trim's grace period
     /// starts at the first `elapsed` record after the trim.
-    fn expiring(&self, bucket: u16, mut elapsed_ms: u64, grace_ms: u64) -> Vec<Position> {
+    fn expiring_trims(&self, bucket: u16, mut elapsed_ms: u64, grace_ms: u64) -> Vec<Position> {
         let (mut age_ms, mut found) = (0, Vec::new());
         for (version, note) in
             self.notes.get(&bucket).map_or(&[][..], Vec::as_slice).iter().enumerate().rev()
@@ -152,7 +152,7 @@ impl Removals {
     }
 
     /// Undoes the last removal record of `bucket` if its id is `id`. Called when that id is rolled back from the log.
-    pub fn take_back(&mut self, bucket: u16, id: u128) {
+    pub fn roll_back(&mut self, bucket: u16, id: u128) {
         let note = self.notes.entry(bucket).or_default().pop_if(|it| it.id == id);
         for position in note.into_iter().flat_map(|it| it.targets) {
             self.histories.entry(position).or_default().pop();
@@ -160,19 +160,19 @@ impl Removals {
     }
 
     /// Returns all erasure and trim records, in log order within each bucket.
-    pub fn notes(&self) -> impl Iterator<Item = &Note> {
+    pub fn notes(&self) -> impl Iterator<Item = &RemovalNote> {
         self.notes.values().flatten()
     }
 
     /// Returns the number of durable erasure and trim records in each bucket.
     #[must_use]
-    pub fn counts(&self) -> Floors {
+    pub fn counts(&self) -> RemovalCounts {
         self.notes.iter().map(|(bucket, notes)| (*bucket, notes.len() as u64)).collect()
     }
 
     /// Whether any event of a partition was ever erased or trimmed.
     #[must_use]
-    pub fn affects(&self, partition: u16) -> bool {
+    pub fn affects_partition(&self, partition: u16) -> bool {
         let all = (partition, 0)..(partition, u64::MAX);
         self.histories.range(all.clone()).next().is_some()
             || self.inherited.range(all).next().is_some()
@@ -188,14 +188,14 @@ impl Removals {
     /// Returns the erasure and trim states that a read may observe, given that it must reflect at least
     /// `floors[bucket]` removal records of each bucket.
     #[must_use]
-    pub fn since<'a>(&'a self, floors: &'a Floors) -> Window<'a> {
-        Window { removals: self, floors }
+    pub fn window_since<'a>(&'a self, floors: &'a RemovalCounts) -> RemovalWindow<'a> {
+        RemovalWindow { removals: self, floors }
     }
 
     /// Returns the removal states that a read may observe when its start time is unknown.
     #[must_use]
-    pub fn window(&self) -> Window<'_> {
-        self.since(&self.settled)
+    pub fn window(&self) -> RemovalWindow<'_> {
+        self.window_since(&self.settled)
     }
 }
 
@@ -207,7 +207,7 @@ impl EventState {
     }
 }
 
-impl Window<'_> {
+impl RemovalWindow<'_> {
     /// Returns whether `holds` is true for any state in which a read may observe the event at `position`.
     pub fn allows(self, position: Position, holds: impl Fn(EventState) -> bool) -> bool {
         let floor = self.floors.get(&(position.0 % self.removals.buckets)).copied().unwrap_or(0);
@@ -229,13 +229,13 @@ impl Window<'_> {
 
     /// Returns whether a read may return the event with its content erased.
     #[must_use]
-    pub fn may_blank(self, position: Position) -> bool {
+    pub fn may_be_erased(self, position: Position) -> bool {
         self.allows(position, |it| it.is_erased) || self.removals.inherited.contains(&position)
     }
 
     /// Returns the first sequence in `start..end` that a read must not skip as trimmed, or `end` if all may be skipped.
     #[must_use]
-    pub fn pass(self, partition: u16, start: u64, end: u64) -> u64 {
+    pub fn skip_trimmed(self, partition: u16, start: u64, end: u64) -> u64 {
         (start..end).find(|it| !self.may_hide((partition, *it))).unwrap_or(end.max(start))
     }
 
@@ -243,7 +243,7 @@ impl Window<'_> {
     ///
     /// # Errors
     /// Fails if the event should have been hidden or erased, or if it lacks content that was never erased.
-    pub fn check(self, event: &Seen) -> Checked {
+    pub fn check(self, event: &SeenEvent) -> CheckResult {
         let position = event.position();
         let detail = || {
             let history = self.removals.histories.get(&position);
@@ -254,7 +254,7 @@ impl Window<'_> {
         };
         require(self.may_show(position), "trimmed", "returned", detail)?;
         match event.is_erased {
-            true => require(self.may_blank(position), "erased", "unrequested", detail),
+            true => require(self.may_be_erased(position), "erased", "unrequested", detail),
             false => {
                 require(self.allows(position, |it| !it.is_erased), "erased", "returned", detail)
             }
@@ -264,13 +264,13 @@ impl Window<'_> {
 
 /// Parses an erasure or trim record. Returns `None` if `note` is malformed or not in the `removals` stream.
 #[must_use]
-pub fn parse(note: &Seen) -> Option<Note> {
+pub fn parse(note: &SeenEvent) -> Option<RemovalNote> {
     let mut rest = &*note.payload;
-    let numbers: Vec<u64> = std::iter::from_fn(|| varint(&mut rest)).collect();
+    let numbers: Vec<u64> = std::iter::from_fn(|| read_varint(&mut rest)).collect();
     let effect = match (&*note.name, numbers.as_slice()) {
         _ if note.stream != "removals" || !rest.is_empty() => return None,
         (b"elapsed", &[ms, grace_ms]) => {
-            return Some(Note {
+            return Some(RemovalNote {
                 id: note.id,
                 effect: Effect::Elapse { ms, grace_ms },
                 targets: Vec::new(),
@@ -290,5 +290,5 @@ pub fn parse(note: &Seen) -> Option<Note> {
         targets.push((partition, sequence));
     }
     let is_valid = !targets.is_empty() && targets.is_sorted_by(|one, other| one < other);
-    is_valid.then(|| Note { id: note.id, effect, targets, stored: Some(note.clone()) })
+    is_valid.then(|| RemovalNote { id: note.id, effect, targets, stored: Some(note.clone()) })
 }

@@ -2,13 +2,13 @@
 
 use sierradb_io::sim::SimHost;
 
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// Checks for leaks after a clean server shutdown.
 ///
 /// # Errors
 /// Fails if a task is still alive or a file is still open.
-pub fn ended(host: &SimHost) -> Checked {
+pub fn check_no_leaks(host: &SimHost) -> CheckResult {
     let tasks = host.task_counts();
     let left: Vec<String> = tasks
         .iter()

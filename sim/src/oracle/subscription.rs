@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Seen, StreamKey};
-use crate::violation::{Checked, Violation, require};
+use crate::history::{SeenEvent, StreamKey};
+use crate::violation::{CheckResult, Violation, require};
 
 /// A stream or partition that a subscription follows.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,7 +16,7 @@ pub enum Source {
 
 /// The range of valid start positions for a subscription that asks only for new events of a stream or partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Latest {
+pub struct StartRange {
     /// The source's end as clients had observed it when the subscription was requested. No earlier event may be
     /// delivered.
     pub floor: u64,
@@ -30,7 +30,7 @@ pub struct Subscription {
     /// The next expected position in each subscribed stream or partition, if known.
     next: BTreeMap<Source, u64>,
     /// The valid start ranges of the sources whose position is not known yet.
-    latest: BTreeMap<Source, Latest>,
+    latest: BTreeMap<Source, StartRange>,
     /// The cursor of the next frame, and the first unacknowledged cursor, on the current connection.
     cursor: u64,
     acked: u64,
@@ -46,18 +46,18 @@ impl Subscription {
     }
 
     /// Records that the subscription to `source` starts at `position`.
-    pub fn begins(&mut self, source: Source, position: u64) {
+    pub fn start_at(&mut self, source: Source, position: u64) {
         self.next.insert(source, position);
     }
 
     /// Records that the subscription to `source` asks only for new events, and must start within the bounds `latest`.
-    pub fn begins_latest(&mut self, source: Source, latest: Latest) {
+    pub fn start_latest(&mut self, source: Source, latest: StartRange) {
         self.latest.insert(source, latest);
     }
 
     /// Advances a source's expected position past trimmed events. `pass(n)` returns the first position at or after `n`
     /// that must not be skipped.
-    pub fn skip(&mut self, source: &Source, pass: impl Fn(u64) -> u64) {
+    pub fn skip_trimmed(&mut self, source: &Source, pass: impl Fn(u64) -> u64) {
         let ceiling = self.latest.get_mut(source).map(|it| &mut it.ceiling);
         if let Some(position) = self.next.get_mut(source).or(ceiling) {
             *position = pass(*position);
@@ -65,7 +65,7 @@ impl Subscription {
     }
 
     /// Position of the next event of a source; `None` if that is not known yet.
-    pub fn next(&self, source: &Source) -> Option<u64> {
+    pub fn next_position(&self, source: &Source) -> Option<u64> {
         self.next.get(source).copied()
     }
 
@@ -75,12 +75,12 @@ impl Subscription {
     }
 
     /// Records a resubscription, which restarts the cursors at 0.
-    pub fn is_renewed(&mut self) {
+    pub fn resubscribe(&mut self) {
         (self.cursor, self.acked) = (0, 0);
     }
 
     /// Records an acknowledgement of the events up to `cursor`. Returns false if they were already acknowledged.
-    pub fn acknowledges(&mut self, cursor: u64) -> bool {
+    pub fn acknowledge(&mut self, cursor: u64) -> bool {
         let is_new = cursor + 1 > self.acked;
         self.acked = self.acked.max(cursor + 1);
         is_new
@@ -95,7 +95,7 @@ impl Subscription {
     ///
     /// # Errors
     /// Fails if the event is not the next of a subscribed source, has the wrong cursor, or exceeds the window.
-    pub fn event(&mut self, source: &Source, cursor: u64, seen: &Seen) -> Checked {
+    pub fn check_event(&mut self, source: &Source, cursor: u64, seen: &SeenEvent) -> CheckResult {
         require(cursor == self.cursor, "subscription", "cursor", || {
             format!("{source:?}: got cursor {cursor}, expected {}", self.cursor)
         })?;
@@ -136,8 +136,8 @@ mod tests {
 
     use super::*;
 
-    fn at(sequence: u64) -> Seen {
-        Seen {
+    fn event_at(sequence: u64) -> SeenEvent {
+        SeenEvent {
             tags: Vec::new(),
             is_erased: false,
             id: u128::from(sequence),
@@ -154,27 +154,27 @@ mod tests {
         }
     }
 
-    fn follow(start: u64, positions: &[u64]) -> Checked {
+    fn follow(start: u64, positions: &[u64]) -> CheckResult {
         let mut subscription = Subscription::new(Some(3));
-        subscription.begins(Source::Partition(1), start);
+        subscription.start_at(Source::Partition(1), start);
         for (cursor, position) in (0..).zip(positions) {
-            subscription.event(&Source::Partition(1), cursor, &at(*position))?;
+            subscription.check_event(&Source::Partition(1), cursor, &event_at(*position))?;
         }
         Ok(())
     }
 
     #[test]
     fn gaps_duplicates_and_window_overruns_are_detected() {
-        let code = |result: Checked| result.unwrap_err().signature;
+        let code = |result: CheckResult| result.unwrap_err().signature;
         assert_eq!(follow(4, &[4, 5, 6]), Ok(()));
         assert_eq!(code(follow(4, &[4, 6])), "subscription/gap");
         assert_eq!(code(follow(4, &[4, 4])), "subscription/again");
         assert_eq!(code(follow(4, &[4, 5, 6, 7])), "subscription/window");
         let mut subscription = Subscription::new(None);
-        let foreign = subscription.event(&Source::Partition(2), 0, &at(0));
+        let foreign = subscription.check_event(&Source::Partition(2), 0, &event_at(0));
         assert_eq!(code(foreign), "subscription/foreign");
         assert_eq!(
-            code(subscription.event(&Source::Partition(2), 9, &at(0))),
+            code(subscription.check_event(&Source::Partition(2), 9, &event_at(0))),
             "subscription/cursor"
         );
     }
@@ -183,9 +183,9 @@ mod tests {
     fn from_latest_must_start_between_the_log_ends_at_request_and_at_confirmation() {
         for (position, is_right) in [(2, false), (3, true), (5, true), (6, false)] {
             let mut subscription = Subscription::new(None);
-            let latest = Latest { floor: 3, ceiling: 5 };
-            subscription.begins_latest(Source::Partition(1), latest);
-            let result = subscription.event(&Source::Partition(1), 0, &at(position));
+            let latest = StartRange { floor: 3, ceiling: 5 };
+            subscription.start_latest(Source::Partition(1), latest);
+            let result = subscription.check_event(&Source::Partition(1), 0, &event_at(position));
             assert_eq!(result.is_ok(), is_right, "{position}");
         }
     }

@@ -11,7 +11,7 @@ use sierradb_io::{Fut, Io, Probe, Site};
 
 use crate::disks::DIR;
 use crate::reader::segment_name;
-use crate::violation::{Checked, Violation};
+use crate::violation::{CheckResult, Violation};
 
 /// The number of bytes at the end of a batch that are compared. No frame is shorter.
 const TAIL_BYTES: usize = 64;
@@ -25,29 +25,29 @@ pub(crate) struct SyncReports(Arc<Mutex<Option<Violation>>>);
 
 impl SyncReports {
     /// Returns an `Io` that behaves like `io`, and whose reports are compared with the disk of `host`.
-    pub(crate) fn watch(&self, io: Io, host: SimHost) -> Io {
-        io.clone().with_probe(Arc::new(Watcher { io, host, reports: self.clone() }))
+    pub(crate) fn wrap_io(&self, io: Io, host: SimHost) -> Io {
+        io.clone().with_probe(Arc::new(SyncChecker { io, host, reports: self.clone() }))
     }
 
     /// Fails if any batch was reported before it was durable.
-    pub(crate) fn check(&self) -> Checked {
-        self.first().clone().map_or(Ok(()), Err)
+    pub(crate) fn check(&self) -> CheckResult {
+        self.first_violation().clone().map_or(Ok(()), Err)
     }
 
-    fn first(&self) -> MutexGuard<'_, Option<Violation>> {
+    fn first_violation(&self) -> MutexGuard<'_, Option<Violation>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-struct Watcher {
+struct SyncChecker {
     io: Io,
     host: SimHost,
     reports: SyncReports,
 }
 
-impl Watcher {
+impl SyncChecker {
     /// Checks the fields of a `bucket.synced` event.
-    fn check(&self, fields: &[(&'static str, u64)]) -> Checked {
+    fn check(&self, fields: &[(&'static str, u64)]) -> CheckResult {
         let &[("b", bucket), ("segment", segment), _, ("end", end)] = fields else {
             return Err(Violation::new("syncs", "unknown-report", format!("{fields:?}")));
         };
@@ -58,7 +58,7 @@ impl Watcher {
         self.host.read_current(&path, offset, &mut current);
         // Unwritten log space is zero. Any other difference can be an erasure that has already begun.
         let is_missing = durable == [0; TAIL_BYTES] && current != durable;
-        if is_missing && !self.host.faults_struck().keys().any(|it| LOSSY_FAULTS.contains(it)) {
+        if is_missing && !self.host.fault_counts().keys().any(|it| LOSSY_FAULTS.contains(it)) {
             let detail = format!("{path} was reported as synced up to byte {end}, but it is not");
             return Err(Violation::new("syncs", "reported-early", detail));
         }
@@ -66,12 +66,12 @@ impl Watcher {
     }
 }
 
-impl Probe for Watcher {
+impl Probe for SyncChecker {
     fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]) {
         if kind == "bucket.synced"
             && let Err(violation) = self.check(fields)
         {
-            self.reports.first().get_or_insert(violation);
+            self.reports.first_violation().get_or_insert(violation);
         }
         self.io.event(kind, fields);
     }
@@ -89,7 +89,7 @@ impl Probe for Watcher {
     }
 
     fn mutant(&self, name: &'static str) -> bool {
-        crate::mutants::is_on(&self.io, name)
+        crate::mutants::is_enabled(&self.io, name)
     }
 
     fn recomputes(&self) -> bool {
@@ -117,7 +117,7 @@ mod tests {
             let (reports, path) =
                 (SyncReports::default(), format!("{DIR}/buckets/00002/{}", segment_name(1)));
             host.put_file(&path, &[]);
-            let io = reports.watch(host.boot(), host.clone());
+            let io = reports.wrap_io(host.boot(), host.clone());
             let file = io.disk().open(path.as_ref(), OpenOptions::WRITE).await.unwrap();
             let report = |end| {
                 io.event("bucket.synced", &[("b", 2), ("segment", 1), ("index", 1), ("end", end)]);

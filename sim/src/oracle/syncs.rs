@@ -18,13 +18,13 @@ use sierradb_io::sim::DiskAction::{
 };
 use sierradb_io::sim::{DiskEvent, SimHost};
 
-use crate::violation::{Checked, Violation};
+use crate::violation::{CheckResult, Violation};
 
 /// Checks the disk operations of `host` since the last call. Call it only while no process is at work.
 ///
 /// # Errors
 /// Fails if a sync is missing or late.
-pub fn check(host: &SimHost) -> Checked {
+pub fn check(host: &SimHost) -> CheckResult {
     // A store whose disk stalls during a shutdown cancels its writers, and the next startup recovers as after a crash.
     if host.mark_hits("store.close_timed_out") > 0 {
         return check_unfinished(host);
@@ -36,17 +36,17 @@ pub fn check(host: &SimHost) -> Checked {
 ///
 /// # Errors
 /// Fails if a sync is missing or late.
-pub fn check_unfinished(host: &SimHost) -> Checked {
+pub fn check_unfinished(host: &SimHost) -> CheckResult {
     let mut history = host.take_history();
     history.retain(|it| it.action != Unlock);
     check_history(&history)
 }
 
-fn check_history(history: &[DiskEvent]) -> Checked {
+fn check_history(history: &[DiskEvent]) -> CheckResult {
     history.chunk_by(|one, next| one.boot == next.boot).try_for_each(check_boot)
 }
 
-fn check_boot(events: &[DiskEvent]) -> Checked {
+fn check_boot(events: &[DiskEvent]) -> CheckResult {
     let (mut unsynced, mut has_failed) = (Vec::<&DiskEvent>::new(), false);
     for (at, event) in events.iter().enumerate() {
         let forbid = |code, is_needed: &dyn Fn(&DiskEvent) -> bool| {
@@ -58,7 +58,7 @@ fn check_boot(events: &[DiskEvent]) -> Checked {
             forbid("renamed-early", &|it| writes_file(it) && is_temporary(&event.path))?;
             if let Some(next) = events.iter().skip(at + 1).find(|it| it.task == event.task)
                 && !matches!(next.action, Rename(_) | Fail)
-                && (next.action != SyncDir || !is_in(to, &next.path))
+                && (next.action != SyncDir || !is_in_dir(to, &next.path))
             {
                 return Err(violation("rename-not-synced", event, next));
             }
@@ -71,16 +71,17 @@ fn check_boot(events: &[DiskEvent]) -> Checked {
             Unlock => forbid("left", &|it| {
                 let is_excused =
                     may_be_lost(it) || it.task != event.task && is_left_by_recovery(it);
-                !has_failed && is_near(place(it), &event.path) && !is_excused
+                !has_failed && is_related_dir(resulting_path(it), &event.path) && !is_excused
             })?,
             Sync => unsynced.retain(|it| !writes_file(it)),
             SyncDir => unsynced.retain(|it| {
-                is_write(it) || it.task != event.task || !is_in(place(it), &event.path)
+                is_write(it) || it.task != event.task || !is_in_dir(resulting_path(it), &event.path)
             }),
             Write | Truncate
                 if unsynced.iter().any(|it| writes_file(it) && it.action == event.action) => {}
             Remove => {
-                unsynced.retain(|it| !writes_file(it) && !place(it).starts_with(&event.path));
+                unsynced
+                    .retain(|it| !writes_file(it) && !resulting_path(it).starts_with(&event.path));
                 unsynced.push(event);
             }
             Write | Truncate | Create | Rename(_) => unsynced.push(event),
@@ -91,11 +92,11 @@ fn check_boot(events: &[DiskEvent]) -> Checked {
 
 /// Returns whether `change` must be durable before `event`, which is a rename, a removal or a truncation.
 fn depends_on(event: &DiskEvent, change: &DiskEvent) -> bool {
-    let (path, changed) = (place(event), place(change));
-    if change.task != event.task || !is_near(changed, path) || changed == event.path {
+    let (path, changed) = (resulting_path(event), resulting_path(change));
+    if change.task != event.task || !is_related_dir(changed, path) || changed == event.path {
         return false;
     }
-    match (&event.action, kind(path)) {
+    match (&event.action, file_kind(path)) {
         // A restore clears the staging directory of an earlier attempt in any order.
         (Remove, _) if change.action == Remove && is_below(path, "restore.partial") => false,
         // These files declare that the rest of their directory is complete.
@@ -103,12 +104,12 @@ fn depends_on(event: &DiskEvent, change: &DiskEvent) -> bool {
         // These files mark a bucket whose other files are being replaced or deleted.
         (Rename(_) | Remove, "replacing") | (Remove, "removed") => true,
         // The journal protects the frames that are being overwritten.
-        (Remove, "redaction") => kind(changed) == "seg",
+        (Remove, "redaction") => file_kind(changed) == "seg",
         // A repair that resumes truncates its new segment to the recorded length again.
-        (Remove, "seg") if change.action == Truncate && kind(changed) == "new" => false,
+        (Remove, "seg") if change.action == Truncate && file_kind(changed) == "new" => false,
         // Log data is destroyed only after its copy or its replacement is durable.
         (Remove | Truncate, "seg") => {
-            change.action != Remove && (is_below(changed, "damaged") || kind(changed) == "new")
+            change.action != Remove && (is_below(changed, "damaged") || file_kind(changed) == "new")
         }
         _ => false,
     }
@@ -116,8 +117,8 @@ fn depends_on(event: &DiskEvent, change: &DiskEvent) -> bool {
 
 /// Returns whether a power loss may undo `change` without harm.
 fn may_be_lost(change: &DiskEvent) -> bool {
-    let path = place(change);
-    match kind(path) {
+    let path = resulting_path(change);
+    match file_kind(path) {
         // Locks and temporary files mean nothing after a restart, and the sync markers in checkpoints are optional.
         "LOCK" | "tmp" | "ckp" => true,
         // Obsolete files are deleted again if they come back.
@@ -132,7 +133,7 @@ fn may_be_lost(change: &DiskEvent) -> bool {
 /// Returns whether recovery may make such a change without a sync. It rewrites frames with the same bytes before it
 /// learns that they are durable, and it recreates a missing state file at every startup.
 fn is_left_by_recovery(change: &DiskEvent) -> bool {
-    matches!((&change.action, kind(&change.path)), (Write, "seg") | (Create, "state"))
+    matches!((&change.action, file_kind(&change.path)), (Write, "seg") | (Create, "state"))
 }
 
 fn violation(code: &str, change: &DiskEvent, event: &DiskEvent) -> Violation {
@@ -150,25 +151,25 @@ fn is_write(event: &DiskEvent) -> bool {
 }
 
 /// Returns the path of the file after the event.
-fn place(event: &DiskEvent) -> &Path {
+fn resulting_path(event: &DiskEvent) -> &Path {
     if let Rename(to) = &event.action { to } else { &event.path }
 }
 
 /// Returns the extension of a file, or its name if it has none.
-fn kind(path: &Path) -> &str {
+fn file_kind(path: &Path) -> &str {
     path.extension().or(path.file_name()).and_then(|it| it.to_str()).unwrap_or_default()
 }
 
 fn is_temporary(path: &Path) -> bool {
-    matches!(kind(path), "tmp" | "new")
+    matches!(file_kind(path), "tmp" | "new")
 }
 
-fn is_in(path: &Path, dir: &Path) -> bool {
+fn is_in_dir(path: &Path, dir: &Path) -> bool {
     path.parent() == Some(dir)
 }
 
 /// Returns whether `path` is the directory of `file`, or is above or below that directory.
-fn is_near(path: &Path, file: &Path) -> bool {
+fn is_related_dir(path: &Path, file: &Path) -> bool {
     file.parent().is_some_and(|dir| path.starts_with(dir) || dir.starts_with(path))
 }
 

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use super::ghost::Ghost;
-use crate::history::{Seen, StreamKey};
-use crate::lane::everything::fleet::Launch;
+use super::disk_log::DiskLog;
+use crate::history::{SeenEvent, StreamKey};
+use crate::lane::everything::fleet::StartMode;
 use crate::nemesis::act::Act;
 use crate::reader::StoredFrame;
-use crate::violation::{Checked, require};
-use crate::workload::stage::{Stage, now_ms};
+use crate::violation::{CheckResult, require};
+use crate::workload::context::{RunContext, now_ms};
 
 /// The length of a leader's time lease. For `EALL ORDERED`, a leader may promise that no new event will get an append
 /// time up to this far past its newest log entry.
@@ -19,14 +19,14 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The target of a search by time.
 #[derive(Debug, Clone)]
-pub enum Searched {
+pub enum SeekTarget {
     /// A stream. The search returns a stream version.
     Stream(StreamKey),
     /// A partition. The search returns a partition sequence.
     Partition(u16),
 }
 
-impl Searched {
+impl SeekTarget {
     /// Returns the partition that is searched.
     pub fn partition(&self) -> u16 {
         match self {
@@ -34,7 +34,7 @@ impl Searched {
         }
     }
 
-    fn position(&self, seen: &Seen) -> Option<u64> {
+    fn position(&self, seen: &SeenEvent) -> Option<u64> {
         match self {
             Self::Stream((partition, name)) => {
                 let is_it = seen.partition == *partition && seen.stream == name.as_bytes();
@@ -47,7 +47,7 @@ impl Searched {
 
 /// The term and append time of a transaction in a log.
 #[derive(Debug, Clone, Copy)]
-struct Stamp {
+struct TermAndTime {
     term: u64,
     time_ns: u64,
     /// Whether the transaction is a `tick` or `enabled-order` log record, which servers write only to support `EALL
@@ -57,18 +57,18 @@ struct Stamp {
 
 /// The append times of the durable transactions.
 #[derive(Debug, Default)]
-pub struct Timeline {
-    logs: BTreeMap<u16, Vec<Stamp>>,
+pub struct AppendTimes {
+    logs: BTreeMap<u16, Vec<TermAndTime>>,
     by_id: BTreeMap<u128, u64>,
 }
 
-impl Timeline {
+impl AppendTimes {
     /// Adds the next transaction in the log of `bucket`.
     ///
     /// # Errors
     /// Fails if the append time does not increase, or if ordered reads are enabled and a new leader uses a time within
     /// `LEASE_NS` of the previous leader's last transaction.
-    pub fn add(&mut self, bucket: u16, frame: &StoredFrame) -> Checked {
+    pub fn add(&mut self, bucket: u16, frame: &StoredFrame) -> CheckResult {
         let (log, time_ns) = (self.logs.entry(bucket).or_default(), frame.append_time_ns);
         if let Some(last) = log.last() {
             let detail = || {
@@ -86,13 +86,13 @@ impl Timeline {
         }
         let is_of_order = frame.is_note
             && frame.events.iter().all(|it| it.name == "tick" || it.name == "enabled-order");
-        log.push(Stamp { term: frame.term, time_ns, is_of_order });
+        log.push(TermAndTime { term: frame.term, time_ns, is_of_order });
         self.by_id.extend(frame.events.iter().map(|event| (event.id, time_ns)));
         Ok(())
     }
 
     /// Forgets the last transaction in the log of `bucket`.
-    pub fn take_back(&mut self, bucket: u16) {
+    pub fn roll_back(&mut self, bucket: u16) {
         self.logs.entry(bucket).or_default().pop();
     }
 
@@ -111,7 +111,7 @@ impl Timeline {
 ///
 /// # Errors
 /// Fails if the timestamp differs from the transaction's append time.
-pub fn given(append_time_ns: u64, seen: &Seen) -> Checked {
+pub fn check_timestamp(append_time_ns: u64, seen: &SeenEvent) -> CheckResult {
     require(seen.timestamp_ns == append_time_ns, "times", "not-append-time", || {
         format!(
             "event {:032x} has timestamp {}, but was appended at {append_time_ns}",
@@ -126,15 +126,15 @@ pub fn given(append_time_ns: u64, seen: &Seen) -> Checked {
 ///
 /// # Errors
 /// Fails if the injected clock faults cannot explain the time.
-pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
-    let (first, now_ms) = (stage.fleet.machine(0), now_ms());
+pub fn check_near_wall_clock(ctx: &RunContext, sent_ms: u64, time_ns: u64) -> CheckResult {
+    let (first, now_ms) = (ctx.fleet.machine(0), now_ms());
     let clock = &first.host.config().clock;
     let start_ms = i128::from(clock.epoch_ms) + i128::from(clock.offset_ms);
     // Allow for clock drift, which is below 0.1 %, and for the length of a simulation step.
-    let slack_ms = i128::from(now_ms / 1_000 + 2 * stage.fleet.spec.settings.tick_ms + 2);
+    let slack_ms = i128::from(now_ms / 1_000 + 2 * ctx.fleet.spec.settings.tick_ms + 2);
     let mut least = start_ms + i128::from(sent_ms) - slack_ms;
     let mut most = start_ms + i128::from(now_ms) + slack_ms;
-    for it in stage.fleet.spec.nemesis.iter().filter(|it| it.at_ms <= now_ms) {
+    for it in ctx.fleet.spec.nemesis.iter().filter(|it| it.at_ms <= now_ms) {
         match it.act {
             Act::ClockJump { by_ms, .. } if by_ms > 0 => most += i128::from(by_ms),
             Act::ClockJump { by_ms, .. } => least += i128::from(by_ms),
@@ -142,14 +142,14 @@ pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
             _ => {}
         }
     }
-    if first.launch.get() != Launch::Single {
+    if first.launch.get() != StartMode::Single {
         least = 0; // a batch of forwarded appends has the arrival time of its first one
-        most += i128::from(stage.world.ghost.borrow().terms() * (LEASE_NS / NANOS_PER_MILLI));
+        most += i128::from(ctx.world.disk_log.borrow().term_sum() * (LEASE_NS / NANOS_PER_MILLI));
     }
     // Skip the upper bound after a restore or recovery. The bound allows one `LEASE_NS` per Raft term, and a restored
     // log may not show all earlier terms.
     let time_ms = i128::from(time_ns / NANOS_PER_MILLI);
-    require(least <= time_ms && (time_ms <= most || stage.era() > 0), "times", "far-off", || {
+    require(least <= time_ms && (time_ms <= most || ctx.era() > 0), "times", "far-off", || {
         format!("an append has the time {time_ms} ms; the clocks explain {least} to {most}")
     })
 }
@@ -158,10 +158,10 @@ pub fn near_wall_clock(stage: &Stage, sent_ms: u64, time_ns: u64) -> Checked {
 ///
 /// # Errors
 /// Fails if that time is still ahead.
-pub fn is_due(stage: &Stage, time_ns: u64) -> Checked {
-    let (clock, now_ms) = (&stage.fleet.machine(0).host.config().clock, now_ms());
+pub fn check_not_in_future(ctx: &RunContext, time_ns: u64) -> CheckResult {
+    let (clock, now_ms) = (&ctx.fleet.machine(0).host.config().clock, now_ms());
     let most_ms =
-        clock.epoch_ms + now_ms + now_ms / 1_000 + 2 * stage.fleet.spec.settings.tick_ms + 2;
+        clock.epoch_ms + now_ms + now_ms / 1_000 + 2 * ctx.fleet.spec.settings.tick_ms + 2;
     let early_ms =
         i128::from(time_ns / NANOS_PER_MILLI) - i128::from(most_ms) - i128::from(clock.offset_ms);
     require(early_ms <= 0, "group", "early", || {
@@ -174,18 +174,18 @@ pub fn is_due(stage: &Stage, time_ns: u64) -> Checked {
 ///
 /// # Errors
 /// Fails if `answer` is not the first matching position.
-pub fn found(
-    ghost: &Ghost,
-    searched: &Searched,
+pub fn check_seek(
+    disk_log: &DiskLog,
+    searched: &SeekTarget,
     time_ms: u64,
     floor: u64,
     answer: Option<u64>,
     may_read: impl Fn(&[u8]) -> Option<bool>,
-) -> Checked {
-    let is_late = |seen: &&Seen| seen.timestamp_ns / NANOS_PER_MILLI >= time_ms;
-    let late = ghost.events().values().filter(is_late);
-    let window = ghost.removals.window();
-    let counts = |it: &&Seen| {
+) -> CheckResult {
+    let is_late = |seen: &&SeenEvent| seen.timestamp_ns / NANOS_PER_MILLI >= time_ms;
+    let late = disk_log.events().values().filter(is_late);
+    let window = disk_log.removals.window();
+    let counts = |it: &&SeenEvent| {
         let is_answer = answer.is_some() && searched.position(it) == answer;
         match may_read(&it.stream) {
             Some(true) => !window.may_hide(it.position()) || is_answer,
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn append_times_must_increase_and_skip_the_previous_leaders_lease() {
-        let mut timeline = Timeline::default();
+        let mut timeline = AppendTimes::default();
         let mut add = |term, append_time_ns, is_note| {
             let (segment, offset, len, events, change) = (1, 0, 0, Vec::new(), None);
             let frame =

@@ -4,18 +4,18 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::ghost::Ghost;
-use super::removals::{Floors, Position, Window};
-use crate::history::Seen;
-use crate::violation::{Checked, require};
+use super::disk_log::DiskLog;
+use super::removals::{Position, RemovalCounts, RemovalWindow};
+use crate::history::SeenEvent;
+use crate::violation::{CheckResult, require};
 
 /// A read of one partition, or of one stream in it. Its positions are sequences or versions.
 #[derive(Debug, Clone, Copy)]
-pub struct Read<'a> {
+pub struct ReadChecker<'a> {
     /// The durable log.
-    pub ghost: &'a Ghost,
+    pub disk_log: &'a DiskLog,
     /// For each bucket, the number of erasure and trim records that were acknowledged before the read began.
-    pub floors: &'a Floors,
+    pub floors: &'a RemovalCounts,
     /// The partition.
     pub partition: u16,
     /// The stream that is read, or `None` for a read of the whole partition.
@@ -24,7 +24,7 @@ pub struct Read<'a> {
 
 /// A scan and its reply, without the events.
 #[derive(Debug)]
-pub struct Scanned {
+pub struct ScanSummary {
     /// The requested positions.
     pub range: Range<u64>,
     /// Whether the scan ran backwards.
@@ -37,19 +37,21 @@ pub struct Scanned {
     pub trimmed: u64,
 }
 
-impl Read<'_> {
-    fn window(&self) -> Window<'_> {
-        self.ghost.removals.since(self.floors)
+impl ReadChecker<'_> {
+    fn window(&self) -> RemovalWindow<'_> {
+        self.disk_log.removals.window_since(self.floors)
     }
 
-    fn position_of(&self, event: &Seen) -> u64 {
+    fn position_of(&self, event: &SeenEvent) -> u64 {
         if self.stream.is_some() { event.version } else { event.sequence }
     }
 
     fn stored_at(&self, position: u64) -> Option<Position> {
-        let id =
-            self.ghost.ids_of(self.partition, self.stream).get(usize::try_from(position).ok()?)?;
-        self.ghost.events().get(id).map(Seen::position)
+        let id = self
+            .disk_log
+            .event_ids(self.partition, self.stream)
+            .get(usize::try_from(position).ok()?)?;
+        self.disk_log.events().get(id).map(SeenEvent::position)
     }
 
     /// Checks that the ascending `events` are exactly the visible events in `range`. Returns the number of skipped
@@ -60,8 +62,8 @@ impl Read<'_> {
     pub fn check_span<'e>(
         &self,
         range: Range<u64>,
-        events: impl Iterator<Item = &'e Seen>,
-    ) -> Checked<u64> {
+        events: impl Iterator<Item = &'e SeenEvent>,
+    ) -> CheckResult<u64> {
         let (mut events, mut passed) = (events.peekable(), 0);
         let detail = |at| {
             format!(
@@ -87,7 +89,7 @@ impl Read<'_> {
     ///
     /// # Errors
     /// Fails if the events, `trimmed` or `has_more` are wrong.
-    pub fn check_scan(&self, scan: &Scanned, events: &[Seen]) -> Checked {
+    pub fn check_scan(&self, scan: &ScanSummary, events: &[SeenEvent]) -> CheckResult {
         let found: Vec<u64> = events.iter().map(|it| self.position_of(it)).collect();
         let detail = || {
             format!("{scan:?} of {:?} in partition {} got {found:?}", self.stream, self.partition)

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::{
-    FRAME_HEADER_LEN, HEADER_LEN, Image, crc, le, le32, segment_name, size, unwrap_file, whole_file,
+    BucketFiles, FRAME_HEADER_LEN, HEADER_LEN, crc, le32, read_file, read_le, segment_name,
+    to_usize, verified_content,
 };
 
 /// The first bytes of a compacted segment.
@@ -13,33 +14,40 @@ pub const MAGIC: &[u8; 8] = b"SIERRCMP";
 const HEAD_LEN: usize = 100;
 
 /// Returns the decompressed bytes of a segment, or `None` if it is not compacted.
-pub fn read(image: &impl Image, segment: u64) -> Option<Bytes> {
+pub fn read(image: &impl BucketFiles, segment: u64) -> Option<Bytes> {
     let (name, mut magic) = (segment_name(segment), [0; 8]);
     image.read(&name, 0, &mut magic).filter(|_| magic == *MAGIC)?;
-    expand(&whole_file(image, &name)?).map(Bytes::from)
+    decompress(&read_file(image, &name)?).map(Bytes::from)
 }
 
 /// Decompresses a compacted segment file. Returns `None` unless the first header and at least one copy of the block
 /// table are valid. A corrupt block is replaced with zeros.
 #[must_use]
-pub fn expand(file: &[u8]) -> Option<Vec<u8>> {
-    unwrap_file(MAGIC, file.get(..HEAD_LEN)?).filter(|_| le32(file, 8) == 1)?;
-    let (first, len, page) =
-        (size(le::<8>(file, 16)), size(12 + 8 * le::<4>(file, 12)), size(HEADER_LEN));
+pub fn decompress(file: &[u8]) -> Option<Vec<u8>> {
+    verified_content(MAGIC, file.get(..HEAD_LEN)?).filter(|_| le32(file, 8) == 1)?;
+    let (first, len, page) = (
+        to_usize(read_le::<8>(file, 16)),
+        to_usize(12 + 8 * read_le::<4>(file, 12)),
+        to_usize(HEADER_LEN),
+    );
     let mut starts = [first, (first + len).next_multiple_of(page)].into_iter();
-    let table = starts.find_map(|start| unwrap_file(b"SIERRBLK", file.get(start..start + len)?))?;
+    let table =
+        starts.find_map(|start| verified_content(b"SIERRBLK", file.get(start..start + len)?))?;
     let (mut plain, mut blocks) = (file.get(32..96)?.to_vec(), file.get(page..)?);
     plain.resize(page, 0);
     for row in table.chunks(8) {
-        let (len, stored) = (size(le::<4>(row, 0)), blocks.split_off(..size(le::<4>(row, 4)))?);
-        plain.extend(block(stored, plain.len() as u64, len).unwrap_or_else(|| vec![0; len]));
+        let (len, stored) =
+            (to_usize(read_le::<4>(row, 0)), blocks.split_off(..to_usize(read_le::<4>(row, 4)))?);
+        plain.extend(
+            decompress_block(stored, plain.len() as u64, len).unwrap_or_else(|| vec![0; len]),
+        );
     }
     Some(plain)
 }
 
 /// Decompresses the block whose frames start at `offset`, and recomputes each frame's header checksum and link to the
 /// previous frame.
-fn block(stored: &[u8], offset: u64, len: usize) -> Option<Vec<u8>> {
+fn decompress_block(stored: &[u8], offset: u64, len: usize) -> Option<Vec<u8>> {
     let data = stored.get(4..)?;
     (crc32c::crc32c_append(crc32c::crc32c(&offset.to_le_bytes()), data) == le32(stored, 0))
         .then_some(())?;
@@ -49,7 +57,7 @@ fn block(stored: &[u8], offset: u64, len: usize) -> Option<Vec<u8>> {
         header.get_mut(16..20)?.copy_from_slice(&chain.to_le_bytes());
         chain = crc(header, 8, FRAME_HEADER_LEN);
         header.get_mut(4..8)?.copy_from_slice(&chain.to_le_bytes());
-        at += FRAME_HEADER_LEN + size(le::<4>(header, 12) + 1).next_multiple_of(8);
+        at += FRAME_HEADER_LEN + to_usize(read_le::<4>(header, 12) + 1).next_multiple_of(8);
     }
     Some(frames)
 }

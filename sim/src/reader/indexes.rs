@@ -9,11 +9,11 @@ use sierradb_io::sim::SimHost;
 use sierradb_protocol::id::default_partition_key;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
-use super::{Image, LogReader, StoredFrame, le, le32, size, varint, whole_file};
+use super::{BucketFiles, LogReader, StoredFrame, le32, read_file, read_le, read_varint, to_usize};
 use crate::disks::DIR;
-use crate::history::Seen;
-use crate::oracle::quorum::Durable;
-use crate::violation::{Checked, Violation};
+use crate::history::SeenEvent;
+use crate::oracle::quorum::DurableFiles;
+use crate::violation::{CheckResult, Violation};
 
 /// The tag of a section, and the length of its entries.
 type Section = (u64, usize);
@@ -39,21 +39,25 @@ const CHUNK_ROWS: u64 = 284;
 const SECOND_HASH: u64 = 0x6a09_e667_f3bc_c908;
 
 /// The error describes the first difference.
-type Compared = Result<(), String>;
+type CompareResult = Result<(), String>;
 
 /// Compares the index files on `host` with its logs, and calls `count` with the kind of each compared file.
 ///
 /// # Errors
 /// Fails if an intact and current file differs from its segments.
-pub fn check(host: &SimHost, count: &mut dyn FnMut(&'static str)) -> Checked {
+pub fn check(host: &SimHost, count: &mut dyn FnMut(&'static str)) -> CheckResult {
     let (mut buckets, prefix) = (BTreeMap::new(), format!("{DIR}/buckets/"));
     for (path, _) in host.files() {
         let path = path.to_string_lossy();
         let compared = path.strip_prefix(&prefix).and_then(|it| {
             let (bucket, name) = it.split_once('/')?;
             let bucket = bucket.parse().ok()?;
-            let image = Durable::new(host, DIR, bucket);
-            compare(&image, name, buckets.entry(bucket).or_insert_with(|| segments(&image, bucket)))
+            let image = DurableFiles::new(host, DIR, bucket);
+            compare(
+                &image,
+                name,
+                buckets.entry(bucket).or_insert_with(|| read_segments(&image, bucket)),
+            )
         });
         let Some((kind, compared)) = compared else { continue };
         count(kind);
@@ -69,10 +73,10 @@ pub fn check(host: &SimHost, count: &mut dyn FnMut(&'static str)) -> Checked {
 }
 
 fn compare(
-    image: &impl Image,
+    image: &impl BucketFiles,
     name: &str,
     all: &BTreeMap<u64, Segment>,
-) -> Option<(&'static str, Compared)> {
+) -> Option<(&'static str, CompareResult)> {
     let (span, extension) = name.split_once('.').filter(|it| matches!(it.1, "idx" | "sdx"))?;
     let (first, last) = span.split_once('-').unwrap_or((span, span));
     let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
@@ -80,27 +84,28 @@ fn compare(
     if let ("idx", [segment]) = (extension, segments.as_slice()) {
         return Some(("indexes: files", segment.compare()));
     }
-    let file = Pages::read(image, name, (segments.len() as u64) << 40 | first)?;
+    let file = PagedFile::read(image, name, (segments.len() as u64) << 40 | first)?;
     let (footer, footers) = (file.bytes(FOOTER), segments.iter().map(|it| &it.footer));
     if extension == "idx" {
         let origin = xxh3_64(&footers.flatten().copied().collect::<Vec<_>>());
-        return (le::<8>(&footer, 16) == origin).then(|| ("indexes: runs", run(&file, &segments)));
+        return (read_le::<8>(&footer, 16) == origin)
+            .then(|| ("indexes: runs", compare_run(&file, &segments)));
     }
     let identity = footers.flat_map(|it| {
-        let field = |at| le::<8>(it, at);
-        [field(24), field(40), field(72), le::<4>(it, 96), field(104), field(112)]
+        let field = |at| read_le::<8>(it, at);
+        [field(24), field(40), field(72), read_le::<4>(it, 96), field(104), field(112)]
     });
     let identity = xxh3_128(&identity.flat_map(u64::to_le_bytes).collect::<Vec<_>>());
     (footer.get(10..26)? == identity.to_le_bytes())
-        .then(|| ("indexes: secondary", secondary(&file, &segments)))
+        .then(|| ("indexes: secondary", compare_secondary(&file, &segments)))
 }
 
 /// A file whose pages all have valid checksums.
-struct Pages(Vec<u8>);
+struct PagedFile(Vec<u8>);
 
-impl Pages {
-    fn read(image: &impl Image, name: &str, owner: u64) -> Option<Self> {
-        let bytes = whole_file(image, name)?;
+impl PagedFile {
+    fn read(image: &impl BucketFiles, name: &str, owner: u64) -> Option<Self> {
+        let bytes = read_file(image, name)?;
         let is_intact = (0_u32..).zip(bytes.chunks(PAGE_LEN)).all(|(number, page)| {
             let parts = [
                 &owner.to_le_bytes(),
@@ -114,8 +119,8 @@ impl Pages {
 
     /// Returns the used part of each page of a section.
     fn pages(&self, (tag, len): Section) -> impl Iterator<Item = &[u8]> {
-        let pages = self.0.chunks(PAGE_LEN).filter(move |it| le::<1>(it, 4) == tag);
-        pages.filter_map(move |it| it.get(8..8 + len * size(le::<2>(it, 6))))
+        let pages = self.0.chunks(PAGE_LEN).filter(move |it| read_le::<1>(it, 4) == tag);
+        pages.filter_map(move |it| it.get(8..8 + len * to_usize(read_le::<2>(it, 6))))
     }
 
     fn entries(&self, section: Section) -> impl Iterator<Item = &[u8]> {
@@ -127,9 +132,18 @@ impl Pages {
     }
 
     /// Compares the fences with the first hash on each page of `sections`, followed by `rest`.
-    fn fences(&self, sections: [Section; 2], rest: impl Iterator<Item = u64>) -> Compared {
-        let firsts = sections.into_iter().flat_map(|it| self.pages(it)).map(|it| le::<4>(it, 4));
-        equal("fences", self.entries(FENCES).map(|it| le::<4>(it, 0)), firsts.chain(rest))
+    fn compare_fences(
+        &self,
+        sections: [Section; 2],
+        rest: impl Iterator<Item = u64>,
+    ) -> CompareResult {
+        let firsts =
+            sections.into_iter().flat_map(|it| self.pages(it)).map(|it| read_le::<4>(it, 4));
+        compare_items(
+            "fences",
+            self.entries(FENCES).map(|it| read_le::<4>(it, 0)),
+            firsts.chain(rest),
+        )
     }
 }
 
@@ -137,22 +151,22 @@ impl Pages {
 struct Segment {
     frames: Vec<StoredFrame>,
     last_index: u64,
-    index: Pages,
+    index: PagedFile,
     footer: Vec<u8>,
 }
 
 /// Reads the intact segments that have an intact index, which was built from intact frames.
-fn segments(image: &impl Image, bucket: u16) -> BTreeMap<u64, Segment> {
+fn read_segments(image: &impl BucketFiles, bucket: u16) -> BTreeMap<u64, Segment> {
     let (mut reader, mut read) = (LogReader::new(bucket), BTreeMap::<_, (Vec<_>, _)>::new());
     while let Ok(frame) = reader.next_frame(image) {
         let (frames, end) = read.entry(frame.segment).or_default();
-        *end = (reader.position().1, reader.chain());
+        *end = (reader.position().1, reader.chain_checksum());
         frames.push(frame);
     }
     let indexed = read.into_iter().filter_map(|(number, (frames, (last_index, chain)))| {
-        let index = Pages::read(image, &format!("{number:010}.idx"), number)?;
+        let index = PagedFile::read(image, &format!("{number:010}.idx"), number)?;
         let footer = index.bytes(FOOTER);
-        let is_current = le32(&footer, 96) == chain && le::<8>(&footer, 104) != 0;
+        let is_current = le32(&footer, 96) == chain && read_le::<8>(&footer, 104) != 0;
         is_current.then_some((number, Segment { frames, last_index, index, footer }))
     });
     indexed.collect()
@@ -160,12 +174,12 @@ fn segments(image: &impl Image, bucket: u16) -> BTreeMap<u64, Segment> {
 
 impl Segment {
     /// Returns each event with the offset of its frame, in units of 8 bytes.
-    fn events(&self) -> impl Iterator<Item = (u64, &Seen)> {
+    fn events(&self) -> impl Iterator<Item = (u64, &SeenEvent)> {
         self.frames.iter().flat_map(|it| std::iter::repeat(it.offset / 8).zip(&it.events))
     }
 
     fn seed(&self) -> u64 {
-        le::<8>(&self.footer, 24)
+        read_le::<8>(&self.footer, 24)
     }
 
     fn term_hash(&self, kind: u8, partition: u16, value: &[u8]) -> u64 {
@@ -180,18 +194,22 @@ impl Segment {
     }
 
     /// The id time ranges must hold the time of each version 7 id once, and must begin and end at such times.
-    fn compare_id_times(&self) -> Compared {
+    fn compare_id_times(&self) -> CompareResult {
         let ids = self.events().map(|(_, it)| it.id).filter(|id| (id >> 76) % 16 == 7);
         let times: BTreeSet<u64> = ids.filter_map(|id| u64::try_from(id >> 80).ok()).collect();
-        let ranges = (0..size(le::<4>(&self.footer, 304)))
-            .map(|nth| [308, 316].map(|at| le::<8>(&self.footer, at + 16 * nth)));
+        let ranges = (0..to_usize(read_le::<4>(&self.footer, 304)))
+            .map(|nth| [308, 316].map(|at| read_le::<8>(&self.footer, at + 16 * nth)));
         if !ranges.clone().all(|it| it.is_sorted() && it.iter().all(|end| times.contains(end))) {
             return Err(format!("the id time ranges {:?} end at no id", Vec::from_iter(ranges)));
         }
-        equal("id times", ranges.flat_map(|[first, last]| times.range(first..=last)), &times)
+        compare_items(
+            "id times",
+            ranges.flat_map(|[first, last]| times.range(first..=last)),
+            &times,
+        )
     }
 
-    fn compare(&self) -> Compared {
+    fn compare(&self) -> CompareResult {
         self.compare_id_times()?;
         let (index, first_index) = (&self.index, self.last_index + 1 - self.frames.len() as u64);
         let times =
@@ -200,10 +218,14 @@ impl Segment {
         let (term, len) = self.frames.last().map_or((0, 0), |it| (it.term, it.offset + it.len));
         let (events, frames) = (self.events().count() as u64, self.frames.len() as u64);
         let fields = [first_index, self.last_index, term, oldest, newest, len, events, frames];
-        equal("footer", (32..96).step_by(8).map(|at| le::<8>(&self.footer, at)), fields)?;
+        compare_items(
+            "footer",
+            (32..96).step_by(8).map(|at| read_le::<8>(&self.footer, at)),
+            fields,
+        )?;
 
-        let events: BTreeSet<_> = self.event_entries(le::<1>(&self.footer, 12)).collect();
-        equal("events", index.entries(EVENTS).map(|it| le::<8>(it, 0)), events)?;
+        let events: BTreeSet<_> = self.event_entries(read_le::<1>(&self.footer, 12)).collect();
+        compare_items("events", index.entries(EVENTS).map(|it| read_le::<8>(it, 0)), events)?;
 
         let (mut streams, mut partitions) = (BTreeMap::new(), BTreeMap::new());
         for (offset, event) in self.events() {
@@ -221,66 +243,83 @@ impl Segment {
         }
         let lists = index.bytes(STREAM_POSTINGS);
         let stream = |it| {
-            (le::<8>(it, 0), (le::<8>(it, 8), le::<4>(it, 28), offsets(&lists, it, [16, 20, 24])))
+            (
+                read_le::<8>(it, 0),
+                (
+                    read_le::<8>(it, 8),
+                    read_le::<4>(it, 28),
+                    decode_postings(&lists, it, [16, 20, 24]),
+                ),
+            )
         };
-        equal("streams", index.entries(STREAMS).map(stream), streams)?;
+        compare_items("streams", index.entries(STREAMS).map(stream), streams)?;
         let lists = index.bytes(PARTITION_POSTINGS);
-        let partition = |it| (le::<2>(it, 0), (le::<8>(it, 8), offsets(&lists, it, [4, 16, 20])));
-        equal("partitions", index.entries(PARTITIONS).map(partition), partitions)?;
+        let partition = |it| {
+            (read_le::<2>(it, 0), (read_le::<8>(it, 8), decode_postings(&lists, it, [4, 16, 20])))
+        };
+        compare_items("partitions", index.entries(PARTITIONS).map(partition), partitions)?;
 
         let mut term = 0;
         let sampled = (0..)
             .zip(&self.frames)
             .filter(|(nth, it)| std::mem::replace(&mut term, it.term) != it.term || nth % 64 == 0);
-        let positions = index.entries(POSITIONS).map(|it| [0, 8, 16].map(|at| le::<8>(it, at)));
-        equal(
+        let positions =
+            index.entries(POSITIONS).map(|it| [0, 8, 16].map(|at| read_le::<8>(it, at)));
+        compare_items(
             "log positions",
             positions,
             sampled.map(|(nth, it)| [first_index + nth, it.term, it.offset]),
         )?;
-        index.fences(
+        index.compare_fences(
             [EVENTS, STREAMS],
-            index.pages(POSITIONS).map(|it| le::<8>(it, 0) - first_index),
+            index.pages(POSITIONS).map(|it| read_le::<8>(it, 0) - first_index),
         )
     }
 }
 
 /// Decodes the postings of `entry`, whose count, start and first offset are at `fields`. Stops at a wrong skip entry.
-fn offsets(lists: &[u8], entry: &[u8], fields: [usize; 3]) -> Vec<u64> {
-    let [count, start, mut offset] = fields.map(|at| le::<4>(entry, at));
-    let deltas = lists.get(size(start + count.saturating_sub(1) / 128 * 8)..).unwrap_or_default();
+fn decode_postings(lists: &[u8], entry: &[u8], fields: [usize; 3]) -> Vec<u64> {
+    let [count, start, mut offset] = fields.map(|at| read_le::<4>(entry, at));
+    let deltas =
+        lists.get(to_usize(start + count.saturating_sub(1) / 128 * 8)..).unwrap_or_default();
     let (mut rest, first) = (deltas, offset);
     let later = (1..count).map_while(|nth| {
-        offset += varint(&mut rest)?;
+        offset += read_varint(&mut rest)?;
         let skip = offset | ((deltas.len() - rest.len()) as u64) << 32;
-        (nth % 128 != 0 || le::<8>(lists, size(start + nth / 128 * 8 - 8)) == skip)
+        (nth % 128 != 0 || read_le::<8>(lists, to_usize(start + nth / 128 * 8 - 8)) == skip)
             .then_some(offset)
     });
     std::iter::once(first).chain(later).collect()
 }
 
-fn run(file: &Pages, segments: &[&Segment]) -> Compared {
+fn compare_run(file: &PagedFile, segments: &[&Segment]) -> CompareResult {
     let (mut events, mut streams) = (BTreeSet::new(), BTreeSet::new());
-    let offset_bits = le::<1>(&file.bytes(FOOTER), 12);
+    let offset_bits = read_le::<1>(&file.bytes(FOOTER), 12);
     for (nth, segment) in (0..).zip(segments) {
         events.extend(segment.event_entries(offset_bits).map(|it| (it, nth)));
-        streams
-            .extend(segment.index.entries(STREAMS).map(|it| (le::<8>(it, 0), nth, it.get(8..32))));
+        streams.extend(
+            segment.index.entries(STREAMS).map(|it| (read_le::<8>(it, 0), nth, it.get(8..32))),
+        );
     }
-    equal("events", file.entries(RUN_EVENTS).map(|it| (le::<8>(it, 0), le::<2>(it, 8))), events)?;
-    let found =
-        file.entries(RUN_STREAMS).map(|it| (le::<8>(it, 0), le::<2>(it, 32), it.get(8..32)));
-    equal("streams", found, streams)?;
-    file.fences([RUN_EVENTS, RUN_STREAMS], std::iter::empty())
+    compare_items(
+        "events",
+        file.entries(RUN_EVENTS).map(|it| (read_le::<8>(it, 0), read_le::<2>(it, 8))),
+        events,
+    )?;
+    let found = file
+        .entries(RUN_STREAMS)
+        .map(|it| (read_le::<8>(it, 0), read_le::<2>(it, 32), it.get(8..32)));
+    compare_items("streams", found, streams)?;
+    file.compare_fences([RUN_EVENTS, RUN_STREAMS], std::iter::empty())
 }
 
-fn secondary(file: &Pages, segments: &[&Segment]) -> Compared {
+fn compare_secondary(file: &PagedFile, segments: &[&Segment]) -> CompareResult {
     let (mut terms, mut redacted, mut ranges) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
     for (segment, frame) in segments.iter().flat_map(|it| std::iter::repeat(it).zip(&it.frames)) {
         let is_default =
-            |it: &Seen| default_partition_key(&it.stream).as_u128() == it.partition_key;
+            |it: &SeenEvent| default_partition_key(&it.stream).as_u128() == it.partition_key;
         let has_key = !frame.events.iter().all(is_default);
-        for event @ &Seen { partition, sequence, .. } in &frame.events {
+        for event @ &SeenEvent { partition, sequence, .. } in &frame.events {
             let tags = event.tags.iter().map(|it| segment.term_hash(5, partition, it));
             let key = has_key
                 .then(|| segment.term_hash(6, partition, &event.partition_key.to_be_bytes()));
@@ -290,11 +329,11 @@ fn secondary(file: &Pages, segments: &[&Segment]) -> Compared {
         }
     }
     let postings = file.entries(POSTINGS).flat_map(|it| {
-        let [hash, last] = [0, 6].map(|at| le::<6>(it, at).swap_bytes() >> 16);
-        std::iter::repeat(hash).zip((last + 1).saturating_sub(le::<1>(it, 12))..=last)
+        let [hash, last] = [0, 6].map(|at| read_le::<6>(it, at).swap_bytes() >> 16);
+        std::iter::repeat(hash).zip((last + 1).saturating_sub(read_le::<1>(it, 12))..=last)
     });
     // The log no longer says which tags a redacted event had.
-    equal(
+    compare_items(
         "postings",
         postings.filter(|it| terms.contains(it) || !redacted.contains(&it.1)),
         terms.iter().copied(),
@@ -303,29 +342,34 @@ fn secondary(file: &Pages, segments: &[&Segment]) -> Compared {
     let directory = file.bytes(DIRECTORY);
     let mut rest = directory.as_slice();
     let [names, categories, partitions, fences] = [5, 5, 22, 12].map(|len| {
-        let list = rest.split_off(..4 + len * size(le::<4>(rest, 0)));
+        let list = rest.split_off(..4 + len * to_usize(read_le::<4>(rest, 0)));
         list.and_then(|it| it.get(4..)).unwrap_or_default().chunks(len)
     });
-    equal(
+    compare_items(
         "fences",
         fences,
         file.pages(POSTINGS).filter_map(|it| it.last_chunk::<13>()?.get(..12)),
     )?;
-    equal(
+    compare_items(
         "partitions",
-        partitions.clone().map(|it| (le::<2>(it, 0), le::<8>(it, 2)..le::<8>(it, 10))),
+        partitions
+            .clone()
+            .map(|it| (read_le::<2>(it, 0), read_le::<8>(it, 2)..read_le::<8>(it, 10))),
         ranges,
     )?;
 
     let [segment] = segments else { return Ok(()) };
     let chunks: Vec<_> = file.entries(ROWS).collect();
     let found = segment.events().map(|(_, event)| {
-        let covered = partitions.clone().find(|it| le::<2>(it, 0) == u64::from(event.partition))?;
-        let nth = event.sequence - le::<8>(covered, 2);
-        let (chunk, bit) =
-            (chunks.get(size(le::<4>(covered, 18) + nth / CHUNK_ROWS))?, nth % CHUNK_ROWS * 14);
-        let row = le::<4>(chunk, size(bit / 8)) >> (bit % 8);
-        (le::<8>(chunk, 497) >= event.timestamp_ns).then_some([row % 256, row / 256 % 64])
+        let covered =
+            partitions.clone().find(|it| read_le::<2>(it, 0) == u64::from(event.partition))?;
+        let nth = event.sequence - read_le::<8>(covered, 2);
+        let (chunk, bit) = (
+            chunks.get(to_usize(read_le::<4>(covered, 18) + nth / CHUNK_ROWS))?,
+            nth % CHUNK_ROWS * 14,
+        );
+        let row = read_le::<4>(chunk, to_usize(bit / 8)) >> (bit % 8);
+        (read_le::<8>(chunk, 497) >= event.timestamp_ns).then_some([row % 256, row / 256 % 64])
     });
     let expected = segment.events().map(|(_, event)| {
         let category = event
@@ -336,19 +380,19 @@ fn secondary(file: &Pages, segments: &[&Segment]) -> Compared {
                 let hash = segment.term_hash(kind, 0, value) >> 32;
                 codes
                     .clone()
-                    .find(|it| le::<4>(it, 0) == hash)
-                    .map_or(hash % count, |it| le::<1>(it, 4))
+                    .find(|it| read_le::<4>(it, 0) == hash)
+                    .map_or(hash % count, |it| read_le::<1>(it, 4))
             },
         ))
     });
-    equal("rows", found, expected)
+    compare_items("rows", found, expected)
 }
 
-fn equal<T: PartialEq + std::fmt::Debug>(
+fn compare_items<T: PartialEq + std::fmt::Debug>(
     what: &str,
     found: impl Iterator<Item = T>,
     expected: impl IntoIterator<Item = T>,
-) -> Compared {
+) -> CompareResult {
     let pairs = found.map(Some).chain([None]).zip(expected.into_iter().map(Some).chain([None]));
     pairs.enumerate().find(|(_, (found, expected))| found != expected).map_or(
         Ok(()),

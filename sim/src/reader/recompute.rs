@@ -5,7 +5,7 @@ use std::any::Any;
 use sierradb::LoggedEvent;
 use sierradb_io::sim::SimConfig;
 
-use super::{Image, LogReader};
+use super::{BucketFiles, LogReader};
 use crate::disks::DIR;
 use crate::mutants::DERIVED;
 
@@ -19,7 +19,7 @@ struct Files<'a> {
     dir: String,
 }
 
-impl Image for Files<'_> {
+impl BucketFiles for Files<'_> {
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
         (self.read)(&[&self.dir, file].concat(), offset, buf)
     }
@@ -33,8 +33,8 @@ pub fn enable(machine: &mut SimConfig) {
     }
 }
 
-fn read_log(read: ReadFile<'_>, bucket: u16, draw: u64) -> Option<Box<dyn Any>> {
-    if draw >= EFFORT {
+fn read_log(read: ReadFile<'_>, bucket: u16, rng: u64) -> Option<Box<dyn Any>> {
+    if rng >= EFFORT {
         return None;
     }
     let files = Files { read, dir: format!("{DIR}/buckets/{bucket:05}/") };

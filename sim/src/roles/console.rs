@@ -5,15 +5,15 @@ use std::sync::{Mutex, PoisonError};
 
 /// The stdout or stderr of a tool.
 #[derive(Debug, Default)]
-pub(super) struct Printed(Mutex<String>);
+pub(super) struct CapturedText(Mutex<String>);
 
-impl Printed {
+impl CapturedText {
     pub(super) fn into_text(self) -> String {
         self.0.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Write for &Printed {
+impl Write for &CapturedText {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) += &String::from_utf8_lossy(bytes);
         Ok(bytes.len())

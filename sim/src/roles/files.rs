@@ -5,24 +5,24 @@ use std::path::{Path, PathBuf};
 
 use sierradb_io::sim::SimHost;
 
-use crate::history::Seen;
-use crate::reader::{Image, LogReader, compacted, segment_name};
+use crate::history::SeenEvent;
+use crate::reader::{BucketFiles, LogReader, compacted, segment_name};
 
 /// A directory, either as processes see it or as it would survive a power loss.
 #[derive(Clone)]
-pub(super) struct View {
+pub(super) struct DirView {
     pub(super) host: SimHost,
     pub(super) dir: PathBuf,
     is_durable: bool,
 }
 
 /// The contents of all files below a directory, by relative path.
-pub(super) type Contents = BTreeMap<PathBuf, Vec<u8>>;
+pub(super) type DirContents = BTreeMap<PathBuf, Vec<u8>>;
 
 /// The values of a small text file such as a catalog or a manifest, by key.
-pub(super) type Fields = BTreeMap<String, String>;
+pub(super) type TextFields = BTreeMap<String, String>;
 
-impl View {
+impl DirView {
     /// Creates a view of the directory as running processes see it, including unsynced writes.
     pub(super) fn new(host: &SimHost, dir: impl Into<PathBuf>) -> Self {
         Self { host: host.clone(), dir: dir.into(), is_durable: false }
@@ -51,11 +51,11 @@ impl View {
     /// Reads segment `number` from this bucket directory, decompressing it if it is compacted.
     pub(super) fn segment(&self, number: u64) -> Option<Vec<u8>> {
         let file = self.file(segment_name(number))?;
-        Some(compacted::expand(&file).unwrap_or(file))
+        Some(compacted::decompress(&file).unwrap_or(file))
     }
 
     /// Returns the events and notes (internal log records) in a bucket's log, up to the first invalid frame.
-    pub(super) fn events(&self, bucket: u16) -> impl Iterator<Item = Seen> {
+    pub(super) fn events(&self, bucket: u16) -> impl Iterator<Item = SeenEvent> {
         let (files, mut reader) = (self.bucket(bucket), LogReader::new(bucket));
         std::iter::from_fn(move || reader.next_frame(&files).ok()).flat_map(|frame| frame.events)
     }
@@ -64,39 +64,39 @@ impl View {
         compacted::read(&self.bucket(bucket), segment).is_some()
     }
 
-    pub(super) fn has(&self, name: impl AsRef<Path>) -> bool {
+    pub(super) fn has_file(&self, name: impl AsRef<Path>) -> bool {
         self.read(&name.as_ref().to_string_lossy(), 0, &mut []).is_some()
     }
 
     /// Returns the relative paths of all files in the directory, including unsynced files.
-    pub(super) fn names(&self) -> Vec<PathBuf> {
+    pub(super) fn file_names(&self) -> Vec<PathBuf> {
         let relative = |(path, _): (PathBuf, u64)| Some(path.strip_prefix(&self.dir).ok()?.into());
         self.host.files().into_iter().filter_map(relative).collect()
     }
 
     /// Returns the contents of all files except `LOCK`, which is ignored because even a refused command may create it.
-    pub(super) fn contents(&self) -> Contents {
-        let names = self.names().into_iter().filter(|name| name != Path::new("LOCK"));
+    pub(super) fn contents(&self) -> DirContents {
+        let names = self.file_names().into_iter().filter(|name| name != Path::new("LOCK"));
         names.filter_map(|name| Some((name.clone(), self.file(name)?))).collect()
     }
 
-    pub(super) fn put(&self, name: impl AsRef<Path>, bytes: &[u8]) {
+    pub(super) fn write_file(&self, name: impl AsRef<Path>, bytes: &[u8]) {
         self.host.put_file(self.dir.join(name), bytes);
     }
 
     /// Copies all files into the directory of `other`.
     pub(super) fn copy_to(&self, other: &Self) {
-        self.contents().iter().for_each(|(name, bytes)| other.put(name, bytes));
+        self.contents().iter().for_each(|(name, bytes)| other.write_file(name, bytes));
     }
 
     pub(super) fn remove_files(&self) {
-        for name in self.names() {
+        for name in self.file_names() {
             self.host.remove_file(self.dir.join(name));
         }
     }
 }
 
-impl Image for View {
+impl BucketFiles for DirView {
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
         match self.is_durable {
             true => self.host.read_durable(self.dir.join(file), offset, buf),
@@ -107,7 +107,7 @@ impl Image for View {
 
 /// Parses lines of the form `key = value`. Returns `None` unless the last line is a valid checksum of the preceding
 /// lines.
-pub(super) fn decode(bytes: &[u8]) -> Option<Fields> {
+pub(super) fn decode(bytes: &[u8]) -> Option<TextFields> {
     let (body, checksum) = std::str::from_utf8(bytes).ok()?.rsplit_once("crc32c = ")?;
     (checksum == format!("{:08x}\n", crc32c::crc32c(body.as_bytes()))).then_some(())?;
     let pair = |(key, value): (&str, &str)| (key.trim().to_owned(), value.trim().to_owned());
@@ -115,22 +115,22 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Fields> {
 }
 
 /// Formats `fields` as `key = value` lines followed by a checksum line. The inverse of [`decode`].
-pub(super) fn encode(fields: &Fields) -> Vec<u8> {
+pub(super) fn encode(fields: &TextFields) -> Vec<u8> {
     let body: String = fields.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
     format!("{body}crc32c = {:08x}\n", crc32c::crc32c(body.as_bytes())).into_bytes()
 }
 
 /// Parses a value that is a list of numbers.
-pub(super) fn numbers(fields: &Fields, key: &str) -> Option<Vec<u64>> {
+pub(super) fn parse_numbers(fields: &TextFields, key: &str) -> Option<Vec<u64>> {
     fields.get(key)?.split(' ').map(|number| number.parse().ok()).collect()
 }
 
-/// Formats numbers as a space-separated list. The inverse of [`numbers`].
-pub(super) fn joined(numbers: &[u64]) -> String {
+/// Formats numbers as a space-separated list. The inverse of [`parse_numbers`].
+pub(super) fn join_numbers(numbers: &[u64]) -> String {
     numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the `len` bytes at `offset`, or `None` if the range is out of bounds.
-pub(super) fn range(bytes: &[u8], offset: u64, len: u64) -> Option<&[u8]> {
+pub(super) fn byte_range(bytes: &[u8], offset: u64, len: u64) -> Option<&[u8]> {
     bytes.get(usize::try_from(offset).ok()?..usize::try_from(offset + len).ok()?)
 }

@@ -2,69 +2,71 @@
 //!
 //! Its streams share partitions, segments and tags with the streams of all other clients. The [`writer`], the
 //! [`operator`] and the [`reader`] run concurrently, each as a [`client`] that picks its own nodes. The operator also
-//! sets retention [`rules`], and searches the [`files`] of all members for erased content. The [`finale`] checks that
-//! all background work finishes. On separate servers, [`corrupt`] tests retention with corrupt events, and [`full`]
-//! tests it with a full disk. [`grace`] gives one node too short a trim grace period. [`twins`] looks for data that
+//! sets retention [`rules`], and searches the [`files`] of all members for erased content. [`post_fault`] checks that
+//! all background work finishes. On separate servers, [`corrupt`] tests retention with corrupt events, and [`full_disk`]
+//! tests it with a full disk. [`grace_period`] gives one node too short a trim grace period. [`differential`] looks for data that
 //! is derived from erased content, such as hashes.
 
 mod client;
 mod corrupt;
+mod differential;
+mod erasure_queries;
 mod files;
-mod finale;
-mod full;
-mod grace;
-mod inquiry;
+mod full_disk;
+mod grace_period;
 mod operator;
+mod post_fault;
 mod reader;
 mod rules;
-mod twins;
 mod writer;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
-use self::client::{Application, Client};
-use super::{Role, RoleKind, Script, Seat, Seeded, Timed, pick, seeded};
-use crate::config::Trouble;
-use crate::mutants::{Mutant, server, servers};
-use crate::nemesis::act::{Act, Failing, Moment, Parted, REMOVAL_MARKS, Scheduled};
-use crate::spec::{GRACE, RunSpec};
-use crate::violation::{Checked, Violation};
-use crate::workload::draw::{clients, is_crowded};
+use self::client::{Client, RoleState};
+use super::{ActorEnv, Role, RoleKind, Script, SeededAction, TimedStep, pick, seeded_script};
+use crate::config::FaultClass;
+use crate::mutants::{Mutant, cluster_bug, server_bug};
+use crate::nemesis::act::{
+    Act, CrashTrigger, DiskFailure, PartitionKind, REMOVAL_MARKS, ScheduledAct,
+};
+use crate::spec::{RunSpec, TRIM_GRACE};
+use crate::violation::{CheckResult, Violation};
+use crate::workload::random_plan::{client_plans, has_huge_transactions};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    servers(1, "salt_compared", "a retry is compared with the salt of the stored event", 20),
-    servers(1, "overwrite_before_journal", "a frame is overwritten before the redaction journal is durable", 200),
-    servers(1, "redacted_before_sync", "an erasure counts as done before its segment is synced", 40),
-    servers(1, "erased_tag_stays_indexed", "a secondary index keeps the hash of an erased tag", 20),
-    servers(1, "purge_keeps_unsealed", "an erasure leaves the hashes of its tags in `unsealed.sdx`", 40),
-    servers(1, "cached_content_served", "a read returns erased content from the stream cache", 40),
-    servers(1, "recent_frames_kept", "a read returns erased content from the recent frames in memory", 100),
-    Mutant { beside: Some(RoleKind::Offline), ..servers(3, "mend_restores_content", "a repair from another replica writes erased content back", 400) },
-    Mutant { beside: Some(RoleKind::Members), ..servers(1, "mask_chosen_again", "a redacted frame gets another mask when it is replicated", 200) },
-    servers(3, "stale_replica_serves_erased", "a replica serves an event before it has applied its erasure", 100),
-    Mutant { beside: Some(RoleKind::Members), ..servers(3, "raft_keeps_erased", "a leader sends erased content from its memory to a new replica", 400) },
-    Mutant { beside: Some(RoleKind::Members), ..server("pending_counts_voters", "`pending` ignores learners and removed replicas", 400) },
-    Mutant { beside: Some(RoleKind::Backup), ..servers(1, "mirror_skips_old_segments", "a backup does not redact the older segments of its mirror", 60) },
-    Mutant { beside: Some(RoleKind::Backup), ..servers(1, "restore_ignores_tombstones", "a restore ignores the erasures that its mirror has not applied", 200) },
-    servers(1, "notice_suppressed", "a client that takes the id of a notice keeps it from being appended", 40),
-    servers(1, "find_skips_trimmed", "the search for an erasure leaves out trimmed events", 60),
-    servers(1, "has_more_ignores_trims", "`has_more` counts trimmed events", 40),
-    servers(1, "trimmed_not_reported", "a scan does not report the trimmed events that it has passed", 20),
-    servers(1, "undo_restores_final", "an undo restores events whose trim is final", 40),
-    servers(1, "stale_bitmap_used", "reads keep the bitmap from before an undo", 40),
-    servers(1, "trimmed_stream_restarts", "the versions of a fully trimmed stream begin again", 40),
-    servers(1, "undoable_compacted", "compaction drops events whose trim can still be undone", 100),
-    servers(1, "rename_before_sync", "a compacted segment replaces the original before it is synced", 100),
-    servers(1, "redaction_lost_in_compaction", "compaction brings back content that was erased meanwhile", 200),
-    servers(3, "retention_trusts_own_clock", "a leader measures the age of events by its own clock alone", 200),
-    servers(1, "retention_uses_timestamps", "a retention rule measures age by the clients' timestamps", 40),
-    servers(1, "retention_trims_unreadable", "a retention rule trims a corrupt event of a kept stream", 60),
-    servers(1, "log_uses_reserve", "a fast log grows through the reserve of its disk", 20),
-    servers(1, "full_disk_refuses_rules", "a full disk refuses the notes that would free space", 20),
-    servers(3, "grace_ignores_other_nodes", "a leader makes trims final by its own grace period alone", 100),
-    Mutant { beside: Some(RoleKind::Groups), ..servers(1, "retention_passes_group", "a retention rule trims events that a group has not processed", 100) },
+    cluster_bug(1, "salt_compared", "a retry is compared with the salt of the stored event", 20),
+    cluster_bug(1, "overwrite_before_journal", "a frame is overwritten before the redaction journal is durable", 200),
+    cluster_bug(1, "redacted_before_sync", "an erasure counts as done before its segment is synced", 40),
+    cluster_bug(1, "erased_tag_stays_indexed", "a secondary index keeps the hash of an erased tag", 20),
+    cluster_bug(1, "purge_keeps_unsealed", "an erasure leaves the hashes of its tags in `unsealed.sdx`", 40),
+    cluster_bug(1, "cached_content_served", "a read returns erased content from the stream cache", 40),
+    cluster_bug(1, "recent_frames_kept", "a read returns erased content from the recent frames in memory", 100),
+    Mutant { beside: Some(RoleKind::Offline), ..cluster_bug(3, "mend_restores_content", "a repair from another replica writes erased content back", 400) },
+    Mutant { beside: Some(RoleKind::Members), ..cluster_bug(1, "mask_chosen_again", "a redacted frame gets another mask when it is replicated", 200) },
+    cluster_bug(3, "stale_replica_serves_erased", "a replica serves an event before it has applied its erasure", 100),
+    Mutant { beside: Some(RoleKind::Members), ..cluster_bug(3, "raft_keeps_erased", "a leader sends erased content from its memory to a new replica", 400) },
+    Mutant { beside: Some(RoleKind::Members), ..server_bug("pending_counts_voters", "`pending` ignores learners and removed replicas", 400) },
+    Mutant { beside: Some(RoleKind::Backup), ..cluster_bug(1, "mirror_skips_old_segments", "a backup does not redact the older segments of its mirror", 60) },
+    Mutant { beside: Some(RoleKind::Backup), ..cluster_bug(1, "restore_ignores_tombstones", "a restore ignores the erasures that its mirror has not applied", 200) },
+    cluster_bug(1, "notice_suppressed", "a client that takes the id of a notice keeps it from being appended", 40),
+    cluster_bug(1, "find_skips_trimmed", "the search for an erasure leaves out trimmed events", 60),
+    cluster_bug(1, "has_more_ignores_trims", "`has_more` counts trimmed events", 40),
+    cluster_bug(1, "trimmed_not_reported", "a scan does not report the trimmed events that it has passed", 20),
+    cluster_bug(1, "undo_restores_final", "an undo restores events whose trim is final", 40),
+    cluster_bug(1, "stale_bitmap_used", "reads keep the bitmap from before an undo", 40),
+    cluster_bug(1, "trimmed_stream_restarts", "the versions of a fully trimmed stream begin again", 40),
+    cluster_bug(1, "undoable_compacted", "compaction drops events whose trim can still be undone", 100),
+    cluster_bug(1, "rename_before_sync", "a compacted segment replaces the original before it is synced", 100),
+    cluster_bug(1, "redaction_lost_in_compaction", "compaction brings back content that was erased meanwhile", 200),
+    cluster_bug(3, "retention_trusts_own_clock", "a leader measures the age of events by its own clock alone", 200),
+    cluster_bug(1, "retention_uses_timestamps", "a retention rule measures age by the clients' timestamps", 40),
+    cluster_bug(1, "retention_trims_unreadable", "a retention rule trims a corrupt event of a kept stream", 60),
+    cluster_bug(1, "log_uses_reserve", "a fast log grows through the reserve of its disk", 20),
+    cluster_bug(1, "full_disk_refuses_rules", "a full disk refuses the notes that would free space", 20),
+    cluster_bug(3, "grace_ignores_other_nodes", "a leader makes trims final by its own grace period alone", 100),
+    Mutant { beside: Some(RoleKind::Groups), ..cluster_bug(1, "retention_passes_group", "a retention rule trims events that a group has not processed", 100) },
 ];
 
 /// The number of steps that each client performs while faults are injected.
@@ -72,7 +74,7 @@ const STEPS: u64 = 14;
 
 const DAY_MS: u64 = 86_400_000;
 
-pub(super) type Step = Seeded<Action>;
+pub(super) type Step = SeededAction<Action>;
 
 /// The actions of this role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,65 +109,65 @@ pub enum Action {
     Twins,
 }
 
-pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let faults_ms = spec.settings.faults_ms;
-    let grace_ms = pick(draw, &[0, 300, 300, 1_000, 1_000, 3_000, DAY_MS]);
-    spec.settings.extra.insert(GRACE.to_owned(), grace_ms.to_string());
+    let grace_ms = pick(rng, &[0, 300, 300, 1_000, 1_000, 3_000, DAY_MS]);
+    spec.settings.extra.insert(TRIM_GRACE.to_owned(), grace_ms.to_string());
     let mut removals = vec![Action::Mistake];
     let kinds = [
         &[Action::Erase; 5][..],
         &[Action::Trim, Action::Trim, Action::Trim, Action::Undo],
         &[Action::Retain; 3],
     ];
-    let chosen = pick(draw, &[1, 2, 3, 3, 3, 5, 6, 7, 7]);
+    let chosen = pick(rng, &[1, 2, 3, 3, 3, 5, 6, 7, 7]);
     removals.extend((0..).zip(kinds).filter(|(bit, _)| chosen >> bit & 1 == 1).flat_map(|it| it.1));
-    let removals = super::focus(spec, "forget", &removals);
+    let removals = super::random_subset(spec, "forget", &removals);
     let mut timed = vec![(0, Action::Write)];
     for _ in 0..STEPS {
-        timed.push((draw.below(faults_ms), Action::Write));
-        timed.push((draw.between(faults_ms / 6, faults_ms), Action::Read));
-        timed.push((draw.between(faults_ms / 8, faults_ms), pick(draw, &removals)));
+        timed.push((rng.below(faults_ms), Action::Write));
+        timed.push((rng.between(faults_ms / 6, faults_ms), Action::Read));
+        timed.push((rng.between(faults_ms / 8, faults_ms), pick(rng, &removals)));
     }
     // Use small segments and large payloads, unless sockets read only 7 bytes at a time (large payloads would be too
-    // slow) or `is_crowded` selects a workload that needs large segments.
-    if spec.machine.chunk_bytes != 7 && !is_crowded(spec.seed) && draw.chance(3, 4) {
+    // slow) or `has_huge_transactions` selects a workload that needs large segments.
+    if spec.machine.chunk_bytes != 7 && !has_huge_transactions(spec.seed) && rng.chance(3, 4) {
         spec.settings.segment_size_bytes = 128 << 10;
         // Regenerate the client scripts, because their maximum payload size depends on the segment size.
-        spec.clients = clients(spec.seed, spec.clients.len() as u64, &spec.settings);
-        timed.extend((0..3).map(|_| (draw.below(faults_ms / 3 + 1), Action::Fill)));
-        timed.push((draw.between(faults_ms / 3, faults_ms * 2 / 3), Action::Compact));
+        spec.clients = client_plans(spec.seed, spec.clients.len() as u64, &spec.settings);
+        timed.extend((0..3).map(|_| (rng.below(faults_ms / 3 + 1), Action::Fill)));
+        timed.push((rng.between(faults_ms / 3, faults_ms * 2 / 3), Action::Compact));
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);
-    timed.extend((0..3).map(|_| (faults_ms, pick(draw, &removals))));
-    if draw.chance(1, 2) {
+    timed.extend((0..3).map(|_| (faults_ms, pick(rng, &removals))));
+    if rng.chance(1, 2) {
         delay_moves(spec);
     }
-    add_faults(draw, spec, removals.contains(&Action::Retain));
-    let mut script: Script<Step> = seeded(draw, timed);
+    add_faults(rng, spec, removals.contains(&Action::Retain));
+    let mut script: Script<Step> = seeded_script(rng, timed);
     for action in [Action::Corrupt, Action::ShortenGrace, Action::FullDisk, Action::Twins] {
-        if draw.chance(1, 3) {
-            let at_ms = draw.below(faults_ms / 2 + 1);
+        if rng.chance(1, 3) {
+            let at_ms = rng.below(faults_ms / 2 + 1);
             let place = script.partition_point(|it| it.at_ms <= at_ms);
-            script.insert(place, Timed { at_ms, step: Step { action, seed: draw.next_u64() } });
+            script.insert(place, TimedStep { at_ms, step: Step { action, seed: rng.next_u64() } });
         }
     }
-    if spec.settings.nodes > 2 && draw.chance(1, 3) {
-        isolate_during_removals(draw, spec, &script);
+    if spec.settings.nodes > 2 && rng.chance(1, 3) {
+        isolate_during_removals(rng, spec, &script);
     }
     vec![script]
 }
 
 /// Cuts one node off just before some removals, so that the reads after their replies can meet a stale replica.
-fn isolate_during_removals(draw: &mut Prng, spec: &mut RunSpec, script: &[Timed<Step>]) {
-    let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
+fn isolate_during_removals(rng: &mut Prng, spec: &mut RunSpec, script: &[TimedStep<Step>]) {
+    let node = u8::try_from(rng.below(spec.settings.nodes.into())).unwrap_or(0);
     let removals = script.iter().filter(|it| {
         it.at_ms < spec.settings.faults_ms
             && matches!(it.step.action, Action::Erase | Action::Trim | Action::Compact)
     });
-    for &Timed { at_ms, .. } in removals.skip(1).take(2) {
-        let part = |peer| Act::Part { node, peer, how: Parted::Both, for_ms: 2_000 };
+    for &TimedStep { at_ms, .. } in removals.skip(1).take(2) {
+        let part = |peer| Act::Part { node, peer, how: PartitionKind::Both, for_ms: 2_000 };
         spec.nemesis
-            .extend((0..spec.settings.nodes).map(|peer| Scheduled { at_ms, act: part(peer) }));
+            .extend((0..spec.settings.nodes).map(|peer| ScheduledAct { at_ms, act: part(peer) }));
     }
 }
 
@@ -181,46 +183,49 @@ fn delay_moves(spec: &mut RunSpec) {
     }
 }
 
-fn add_faults(draw: &mut Prng, spec: &mut RunSpec, has_rules: bool) {
+fn add_faults(rng: &mut Prng, spec: &mut RunSpec, has_rules: bool) {
     let (faults_ms, nodes) = (spec.settings.faults_ms, spec.settings.nodes);
-    let node = u8::try_from(draw.below(nodes.into())).unwrap_or(0);
+    let node = u8::try_from(rng.below(nodes.into())).unwrap_or(0);
     let mut acts = Vec::new();
-    for _ in 0..pick(draw, &[0, 0, 2, 4]) {
-        let group = pick(draw, &REMOVAL_MARKS).bytes().fold(0, u8::wrapping_sub);
-        let point = match draw.below(3) {
-            0 => Moment::AfterMark { group, nth: 1, operation: draw.between(1, 16) },
-            _ => Moment::Mark(pick(draw, &REMOVAL_MARKS).to_owned(), pick(draw, &[1, 1, 2, 3])),
+    for _ in 0..pick(rng, &[0, 0, 2, 4]) {
+        let group = pick(rng, &REMOVAL_MARKS).bytes().fold(0, u8::wrapping_sub);
+        let point = match rng.below(3) {
+            0 => CrashTrigger::AfterMark { group, nth: 1, operation: rng.between(1, 16) },
+            _ => CrashTrigger::Mark(pick(rng, &REMOVAL_MARKS).to_owned(), pick(rng, &[1, 1, 2, 3])),
         };
-        acts.push(Act::Crash { node, point, power: draw.chance(3, 4), down_ms: 50 });
+        acts.push(Act::Crash { node, point, power: rng.chance(3, 4), down_ms: 50 });
     }
     // Slow compactions down, so that an erasure can happen while one is in progress.
-    let slow = Act::Fail { node, how: Failing::SlowSync, suffix: ".seg.tmp".to_owned(), after: 0 };
+    let slow =
+        Act::Fail { node, how: DiskFailure::SlowSync, suffix: ".seg.tmp".to_owned(), after: 0 };
     spec.nemesis.extend(
-        (!spec.seed.is_multiple_of(3)).then_some(Scheduled { at_ms: faults_ms / 3, act: slow }),
+        (!spec.seed.is_multiple_of(3)).then_some(ScheduledAct { at_ms: faults_ms / 3, act: slow }),
     );
-    if has_rules && draw.chance(1, 2) {
+    if has_rules && rng.chance(1, 2) {
         acts.push(Act::ClockJump { node, by_ms: (30 * DAY_MS).cast_signed() });
     }
     // Add disk errors only in single-server simulations. In a cluster, at most one node may have disk errors, and the
     // main fault schedule chooses that node.
-    if nodes == 1 && spec.settings.spares == 0 && spec.settings.trouble == Trouble::Errors {
-        let how = pick(draw, &[Failing::Open, Failing::Write, Failing::Sync]);
-        acts.push(Act::Fail { node, how, suffix: ".tmp".to_owned(), after: draw.below(4) });
+    if nodes == 1 && spec.settings.spares == 0 && spec.settings.trouble == FaultClass::Errors {
+        let how = pick(rng, &[DiskFailure::Open, DiskFailure::Write, DiskFailure::Sync]);
+        acts.push(Act::Fail { node, how, suffix: ".tmp".to_owned(), after: rng.below(4) });
     }
     spec.nemesis.extend(
         acts.into_iter()
-            .map(|act| Scheduled { at_ms: draw.between(faults_ms / 6, faults_ms), act }),
+            .map(|act| ScheduledAct { at_ms: rng.between(faults_ms / 6, faults_ms), act }),
     );
 }
 
-pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
-    let (app, faults_ms) = (Application::new(seat), seat.spec().settings.faults_ms);
+pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResult {
+    let (app, faults_ms) = (RoleState::new(env), env.spec().settings.faults_ms);
     let during_faults = async |actions: &[Action]| {
         let mut client = Client::new(&app);
-        for Timed { at_ms, step } in script.iter().filter(|it| actions.contains(&it.step.action)) {
-            seat.at(*at_ms).await;
-            if *at_ms < faults_ms && !seat.stage.is_quiet() {
-                client.perform(step).await?;
+        for TimedStep { at_ms, step } in
+            script.iter().filter(|it| actions.contains(&it.step.action))
+        {
+            env.sleep_until(*at_ms).await;
+            if *at_ms < faults_ms && !env.ctx.faults_ended() {
+                client.run_step(step).await?;
             }
         }
         Ok::<_, Violation>(())
@@ -242,37 +247,37 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     };
     tokio::select! {
         biased; // the watch ends only with a violation
-        result = app.watch() => result,
+        result = app.monitor_removals() => result,
         result = work => result,
     }
 }
 
 impl Client<'_> {
-    async fn perform(&mut self, step: &Step) -> Checked {
-        let draw = &mut Prng::new(step.seed);
-        self.seat.does(format_args!("{:?}", step.action));
+    async fn run_step(&mut self, step: &Step) -> CheckResult {
+        let rng = &mut Prng::new(step.seed);
+        self.env.set_activity(format_args!("{:?}", step.action));
         if step.action == Action::Corrupt {
-            return Box::pin(corrupt::check(&self.seat.host, step.seed)).await;
+            return Box::pin(corrupt::check(&self.env.host, step.seed)).await;
         }
         if step.action == Action::FullDisk {
-            return Box::pin(full::check(&self.seat.host, step.seed)).await;
+            return Box::pin(full_disk::check(&self.env.host, step.seed)).await;
         }
         if step.action == Action::Twins {
-            return twins::check(self.seat, step.seed);
+            return differential::check(self.env, step.seed);
         }
-        if !self.connect(draw).await {
+        if !self.connect(rng).await {
             return Ok(());
         }
-        let stream = self.app.stream(draw);
+        let stream = self.app.random_stream(rng);
         match step.action {
-            Action::Write => self.write(draw).await,
-            Action::Fill => self.fill(draw).await,
-            Action::Read => self.read(stream, draw).await,
-            Action::Compact => Box::pin(self.race_compaction(draw)).await,
-            Action::Retain => self.change_rule(draw).await,
-            Action::Mistake => self.make_mistake(stream, draw).await,
+            Action::Write => self.write(rng).await,
+            Action::Fill => self.fill_segment(rng).await,
+            Action::Read => self.read(stream, rng).await,
+            Action::Compact => Box::pin(self.race_compaction(rng)).await,
+            Action::Retain => self.change_rule(rng).await,
+            Action::Mistake => self.send_invalid_removal(stream, rng).await,
             Action::ShortenGrace => self.shorten_grace().await,
-            action => Box::pin(self.remove_and_read(action, draw)).await,
+            action => Box::pin(self.remove_and_read(action, rng)).await,
         }
     }
 }

@@ -1,15 +1,15 @@
 //! An application whose workers share a consumer group, and its operator.
 //!
 //! Each actor has one [`group`]. Its [`worker`]s and its [`operator`] run concurrently, each as a [`client`] that picks
-//! its own nodes. After the faults, the [`finale`] processes the remaining events. [`crate::oracle::group`] checks all
+//! its own nodes. After the faults, [`post_fault`] processes the remaining events. [`crate::oracle::group`] checks all
 //! replies.
 
 mod changes;
 mod client;
-mod finale;
 mod group;
 mod idle;
 mod operator;
+mod post_fault;
 mod worker;
 
 use serde::{Deserialize, Serialize};
@@ -17,31 +17,31 @@ use sierradb_io::Prng;
 
 use self::client::Client;
 use self::group::Group;
-use super::{Script, Seat, Seeded, Timed, pick, seeded};
-use crate::lane::everything::fleet::Standing;
-use crate::mutants::{Mutant, servers};
-use crate::nemesis::act::{Act, Parted, Scheduled};
+use super::{ActorEnv, Script, SeededAction, TimedStep, pick, seeded_script};
+use crate::lane::everything::fleet::MemberStatus;
+use crate::mutants::{Mutant, cluster_bug};
+use crate::nemesis::act::{Act, PartitionKind, ScheduledAct};
 use crate::spec::RunSpec;
-use crate::violation::{Checked, Violation};
+use crate::violation::{CheckResult, Violation};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    servers(1, "old_delivery_accepted", "a group accepts the ACK of a delivery that it has replaced", 40),
-    servers(1, "new_leader_delivers_at_once", "after a crash, a group delivers before the old leases have expired", 60),
-    servers(3, "deposed_leader_delivers", "a leader delivers a batch without confirming that it still leads", 200),
-    servers(3, "group_starts_early", "a new group starts at the end of its leader's stalled log", 200),
-    servers(1, "handover_used_twice", "the note of a planned handover is used again after a crash", 200),
-    servers(1, "position_before_park", "a group saves its positions but not its parked streams", 40),
-    servers(1, "retry_skips_event", "the retry of a parked stream skips an event", 20),
-    servers(1, "parked_stream_delivered", "a group delivers the later events of a parked stream", 20),
-    servers(1, "repeated_fail_counts", "a repeated FAIL counts as another failure", 100),
-    servers(1, "claim_survives_close", "a leader keeps its right to deliver after it has closed an idle group", 60),
-    servers(1, "closed_reader_takes_batch", "a blocked READ takes a batch after its client has hung up", 60),
-    servers(1, "waits_for_shortened_lease", "after a crash, a group waits only for its shortened lease", 200),
-    servers(1, "seek_passes_parked", "SEEK FROM CURRENT drops the waiting events of parked streams", 100),
-    servers(1, "skip_drops_earlier_events", "SKIP also drops the waiting events before its own", 100),
-    servers(1, "wait_checks_one_lane", "WAIT looks only at the first lane", 100),
-    servers(1, "delay_tests_first_event", "DELAY holds back only the first event of a batch", 100),
+    cluster_bug(1, "old_delivery_accepted", "a group accepts the ACK of a delivery that it has replaced", 40),
+    cluster_bug(1, "new_leader_delivers_at_once", "after a crash, a group delivers before the old leases have expired", 60),
+    cluster_bug(3, "deposed_leader_delivers", "a leader delivers a batch without confirming that it still leads", 200),
+    cluster_bug(3, "group_starts_early", "a new group starts at the end of its leader's stalled log", 200),
+    cluster_bug(1, "handover_used_twice", "the note of a planned handover is used again after a crash", 200),
+    cluster_bug(1, "position_before_park", "a group saves its positions but not its parked streams", 40),
+    cluster_bug(1, "retry_skips_event", "the retry of a parked stream skips an event", 20),
+    cluster_bug(1, "parked_stream_delivered", "a group delivers the later events of a parked stream", 20),
+    cluster_bug(1, "repeated_fail_counts", "a repeated FAIL counts as another failure", 100),
+    cluster_bug(1, "claim_survives_close", "a leader keeps its right to deliver after it has closed an idle group", 60),
+    cluster_bug(1, "closed_reader_takes_batch", "a blocked READ takes a batch after its client has hung up", 60),
+    cluster_bug(1, "waits_for_shortened_lease", "after a crash, a group waits only for its shortened lease", 200),
+    cluster_bug(1, "seek_passes_parked", "SEEK FROM CURRENT drops the waiting events of parked streams", 100),
+    cluster_bug(1, "skip_drops_earlier_events", "SKIP also drops the waiting events before its own", 100),
+    cluster_bug(1, "wait_checks_one_lane", "WAIT looks only at the first lane", 100),
+    cluster_bug(1, "delay_tests_first_event", "DELAY holds back only the first event of a batch", 100),
 ];
 
 /// The number of workers. They are clients `0..WORKERS`, and client `WORKERS` is the operator.
@@ -53,7 +53,7 @@ const STEPS: u64 = 16;
 /// leases to expire.
 const PAUSE_MS: u64 = 5_000;
 
-pub(super) type Step = Seeded<Action>;
+pub(super) type Step = SeededAction<Action>;
 
 /// The actions of this role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,47 +80,47 @@ pub enum Action {
     Idle,
 }
 
-pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let faults_ms = spec.settings.faults_ms;
-    let mut visits = if draw.chance(1, 3) { hand_over(draw, spec) } else { Vec::new() };
-    let actors = if draw.chance(1, 5) { 2 } else { 1 };
-    if spec.settings.nodes > 2 && draw.chance(1, 4) {
-        visits.extend(depose(draw, spec));
+    let mut visits = if rng.chance(1, 3) { schedule_handover(rng, spec) } else { Vec::new() };
+    let actors = if rng.chance(1, 5) { 2 } else { 1 };
+    if spec.settings.nodes > 2 && rng.chance(1, 4) {
+        visits.extend(schedule_stale_leader(rng, spec));
     }
     let mut scripts: Vec<_> =
-        (0..actors).map(|_| script(draw, faults_ms, std::mem::take(&mut visits))).collect();
-    if spec.settings.nodes > 2 && spec.settings.buckets > 1 && draw.chance(2, 3) {
-        scripts.push(create_during_stall(draw, spec));
+        (0..actors).map(|_| build_script(rng, faults_ms, std::mem::take(&mut visits))).collect();
+    if spec.settings.nodes > 2 && spec.settings.buckets > 1 && rng.chance(2, 3) {
+        scripts.push(create_during_stall(rng, spec));
     }
     scripts
 }
 
 /// Makes one node lead the buckets, and then stalls their files. Returns a script that creates a group meanwhile.
 /// Bucket 0 keeps working, because it stores the definitions of groups.
-fn create_during_stall(draw: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
+fn create_during_stall(rng: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
     let nodes = spec.settings.nodes;
-    let node = u8::try_from(draw.below(nodes.into())).unwrap_or(0);
-    let at_ms = draw.between(4_000, 10_000);
+    let node = u8::try_from(rng.below(nodes.into())).unwrap_or(0);
+    let at_ms = rng.between(4_000, 10_000);
     for bucket in 1..spec.settings.buckets {
         spec.nemesis.extend([
-            Scheduled { at_ms: at_ms - 1_000, act: Act::HandOver { node, bucket } },
-            Scheduled { at_ms, act: Act::StallBucket { node, bucket, for_ms: 1_000 } },
+            ScheduledAct { at_ms: at_ms - 1_000, act: Act::HandOver { node, bucket } },
+            ScheduledAct { at_ms, act: Act::StallBucket { node, bucket, for_ms: 1_000 } },
         ]);
     }
     let create = (at_ms, Action::CreateLatest((node + 1) % nodes));
-    seeded(draw, vec![create, (spec.settings.faults_ms, Action::Drain)])
+    seeded_script(rng, vec![create, (spec.settings.faults_ms, Action::Drain)])
 }
 
 /// Stops a node cleanly so that it hands its groups over, and sometimes crashes it afterwards. Returns actions that
 /// take a lease just before each restart, and compete for its partition just after.
-fn hand_over(draw: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action)> {
+fn schedule_handover(rng: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action)> {
     let faults_ms = spec.settings.faults_ms;
-    let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
-    let stop_ms = draw.between(faults_ms / 6, faults_ms / 2);
-    spec.nemesis.push(Scheduled { at_ms: stop_ms, act: Act::Stop { node, down_ms: 50 } });
-    let crash_ms = stop_ms + draw.below(faults_ms / 3 + 1);
-    let crash = Scheduled { at_ms: crash_ms, act: Act::Kill { node, down_ms: 50 } };
-    spec.nemesis.extend(draw.chance(2, 3).then_some(crash));
+    let node = u8::try_from(rng.below(spec.settings.nodes.into())).unwrap_or(0);
+    let stop_ms = rng.between(faults_ms / 6, faults_ms / 2);
+    spec.nemesis.push(ScheduledAct { at_ms: stop_ms, act: Act::Stop { node, down_ms: 50 } });
+    let crash_ms = stop_ms + rng.below(faults_ms / 3 + 1);
+    let crash = ScheduledAct { at_ms: crash_ms, act: Act::Kill { node, down_ms: 50 } };
+    spec.nemesis.extend(rng.chance(2, 3).then_some(crash));
     let around = |at_ms: u64| {
         let rivals =
             (0..WORKERS).flat_map(move |it| [100, 200].map(|ms| (at_ms + ms, Action::Client(it))));
@@ -128,70 +128,70 @@ fn hand_over(draw: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action)> {
     };
     let shorten = (crash_ms.saturating_sub(100), Action::Shorten(node));
     let later_rivals = (0..WORKERS).map(|it| (crash_ms + 700, Action::Client(it)));
-    let shortening = draw.chance(1, 2).then(|| later_rivals.chain([shorten]));
+    let shortening = rng.chance(1, 2).then(|| later_rivals.chain([shorten]));
     around(stop_ms).chain(around(crash_ms)).chain(shortening.into_iter().flatten()).collect()
 }
 
 /// Schedules a node to be isolated and then paused, so that it resumes as a deposed leader. Returns `Visit` actions that
 /// read from the node just before and after the pause.
-fn depose(draw: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action)> {
-    let node = u8::try_from(draw.below(spec.settings.nodes.into())).unwrap_or(0);
-    let at_ms = draw.between(3_000, 6_000);
-    let part = |peer| Act::Part { node, peer, how: Parted::Both, for_ms: PAUSE_MS + 1_000 };
+fn schedule_stale_leader(rng: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action)> {
+    let node = u8::try_from(rng.below(spec.settings.nodes.into())).unwrap_or(0);
+    let at_ms = rng.between(3_000, 6_000);
+    let part = |peer| Act::Part { node, peer, how: PartitionKind::Both, for_ms: PAUSE_MS + 1_000 };
     let parts = (0..spec.settings.nodes).map(part);
-    spec.nemesis.extend(parts.map(|act| Scheduled { at_ms: at_ms - 200, act }));
-    spec.nemesis.push(Scheduled { at_ms, act: Act::Pause { node, for_ms: PAUSE_MS } });
-    [at_ms - pick(draw, &[500, 180]), at_ms + PAUSE_MS, at_ms + PAUSE_MS + 200]
+    spec.nemesis.extend(parts.map(|act| ScheduledAct { at_ms: at_ms - 200, act }));
+    spec.nemesis.push(ScheduledAct { at_ms, act: Act::Pause { node, for_ms: PAUSE_MS } });
+    [at_ms - pick(rng, &[500, 180]), at_ms + PAUSE_MS, at_ms + PAUSE_MS + 200]
         .map(|ms| (ms, Action::Visit(node)))
         .into()
 }
 
-fn script(draw: &mut Prng, faults_ms: u64, mut timed: Vec<(u64, Action)>) -> Script<Step> {
+fn build_script(rng: &mut Prng, faults_ms: u64, mut timed: Vec<(u64, Action)>) -> Script<Step> {
     timed.push((0, Action::Client(WORKERS)));
     for client in 0..=WORKERS {
-        timed.extend((0..STEPS).map(|_| (draw.below(faults_ms), Action::Client(client))));
+        timed.extend((0..STEPS).map(|_| (rng.below(faults_ms), Action::Client(client))));
     }
     timed.extend(
-        draw.chance(1, 4).then(|| (draw.between(faults_ms * 3 / 4, faults_ms), Action::Seek)),
+        rng.chance(1, 4).then(|| (rng.between(faults_ms * 3 / 4, faults_ms), Action::Seek)),
     );
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     for (action, one_in) in
         [(Action::Drain, 1), (Action::RetryAll, 2), (Action::Recreate, 4), (Action::Idle, 8)]
     {
-        timed.extend(draw.chance(1, one_in).then_some((faults_ms, action)));
+        timed.extend(rng.chance(1, one_in).then_some((faults_ms, action)));
     }
-    seeded(draw, timed)
+    seeded_script(rng, timed)
 }
 
-pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
-    let group = Group::new(seat);
+pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResult {
+    let group = Group::new(env);
     let during_faults = async |number: u8| {
         let mut client = Client::new(&group, 2 + 3 * usize::from(number));
-        let is_own = |it: &&Timed<Step>| match it.step.action {
+        let is_own = |it: &&TimedStep<Step>| match it.step.action {
             Action::Visit(_) | Action::CreateLatest(_) | Action::Shorten(_) => number > WORKERS,
             Action::Seek => number == WORKERS,
             action => action == Action::Client(number),
         };
-        for Timed { at_ms, step } in script.iter().filter(is_own) {
-            seat.at(*at_ms).await;
-            let draw = &mut Prng::new(step.seed);
+        for TimedStep { at_ms, step } in script.iter().filter(is_own) {
+            env.sleep_until(*at_ms).await;
+            let rng = &mut Prng::new(step.seed);
             if let Action::Visit(machine)
             | Action::CreateLatest(machine)
             | Action::Shorten(machine) = step.action
             {
                 let is_member =
-                    seat.fleet().machine(machine.into()).standing.get() == Standing::Member;
-                client.link = if is_member { seat.connect(machine.into()).await } else { None };
+                    env.fleet().machine(machine.into()).status.get() == MemberStatus::Member;
+                client.link = if is_member { env.connect(machine.into()).await } else { None };
             }
             match step.action {
-                _ if seat.stage.is_quiet() => break,
-                Action::CreateLatest(_) => client.create_latest(draw).await?,
-                _ if !client.prepare(draw).await? => {}
-                Action::Seek => client.seek(draw).await?,
+                _ if env.ctx.faults_ended() => break,
+                Action::CreateLatest(_) => client.create_latest(rng).await?,
+                _ if !client.ensure_group(rng).await? => {}
+                Action::Seek => client.seek(rng).await?,
                 Action::Shorten(_) => drop(client.update("LEASE 400").await?),
-                Action::Client(WORKERS) => client.operate(draw).await?,
-                Action::Client(_) => client.work(draw).await?,
-                _ => drop(client.read("").await?),
+                Action::Client(WORKERS) => client.run_operator_step(rng).await?,
+                Action::Client(_) => client.run_worker_step(rng).await?,
+                _ => drop(client.read_batch("").await?),
             }
         }
         Ok::<_, Violation>(())
@@ -199,16 +199,16 @@ pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
     futures_util::future::try_join_all((0..=WORKERS + 1).map(during_faults)).await?;
 
     let mut client = Client::new(&group, 200);
-    client.settle_seek().await;
-    for Timed { step, .. } in script {
-        let draw = &mut Prng::new(step.seed);
-        seat.does(format_args!("{:?}", step.action));
+    client.apply_seek_to_model().await;
+    for TimedStep { step, .. } in script {
+        let rng = &mut Prng::new(step.seed);
+        env.set_activity(format_args!("{:?}", step.action));
         match step.action {
             Action::Client(_) | Action::Visit(_) | Action::CreateLatest(_) => continue,
             Action::Shorten(_) | Action::Seek => continue,
-            Action::Idle => idle::check(seat, draw).await?,
-            Action::Recreate if !client.delete(draw).await? => break,
-            action => client.drain(action == Action::RetryAll, draw).await?,
+            Action::Idle => idle::check(env, rng).await?,
+            Action::Recreate if !client.delete(rng).await? => break,
+            action => client.drain(action == Action::RetryAll, rng).await?,
         }
     }
     Ok(())

@@ -5,16 +5,16 @@ use std::rc::Rc;
 use bytes::Bytes;
 use sierradb_protocol::Value;
 
-use super::table;
+use super::command_table;
 use crate::violation::Violation;
-use crate::workload::stage::{Stage, now_ms, now_us, within_ms};
-use crate::workload::wire::{Broken, Wire};
+use crate::workload::context::{RunContext, now_ms, now_us, timeout_after};
+use crate::workload::wire::{RespConnection, WireError};
 
-/// The reply timeout of [`Link::ask`] while faults are injected.
-const PATIENCE_MS: u64 = 2_000;
+/// The reply timeout of [`Link::request`] while faults are injected.
+const TIMEOUT_MS: u64 = 2_000;
 
 /// The timeout for a reply after the faults have ended.
-const CALM_PATIENCE_MS: u64 = 10_000;
+const HEALTHY_TIMEOUT_MS: u64 = 10_000;
 
 /// A connection to a server. It is treated as closed once a restore or recovery replaces the database.
 #[derive(Debug)]
@@ -23,25 +23,25 @@ pub struct Link {
     pub machine: usize,
     /// The time when the connection was opened.
     pub since_ms: u64,
-    stage: Rc<Stage>,
+    ctx: Rc<RunContext>,
     era: usize,
     /// `None` once the connection has ended.
-    wire: Option<Wire>,
+    wire: Option<RespConnection>,
 }
 
 /// Splits a request into its arguments at spaces.
-pub fn words(line: &str) -> Vec<Bytes> {
+pub fn split_args(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| word.to_owned().into()).collect()
 }
 
 impl Link {
-    pub(super) fn new(stage: Rc<Stage>, machine: usize, wire: Wire) -> Self {
-        Self { machine, since_ms: now_ms(), era: stage.era(), stage, wire: Some(wire) }
+    pub(super) fn new(ctx: Rc<RunContext>, machine: usize, wire: RespConnection) -> Self {
+        Self { machine, since_ms: now_ms(), era: ctx.era(), ctx, wire: Some(wire) }
     }
 
     /// Returns whether the connection may still deliver replies.
     pub fn is_open(&self) -> bool {
-        self.wire.is_some() && self.era == self.stage.era()
+        self.wire.is_some() && self.era == self.ctx.era()
     }
 
     /// Closes the connection without reading the outstanding replies.
@@ -52,7 +52,9 @@ impl Link {
     /// Sends requests in one write. If that fails, the link is closed.
     pub async fn send(&mut self, requests: &[Vec<Bytes>]) {
         tracing::debug!("to n{}: {:.1000}", self.machine + 1, format!("{requests:?}"));
-        requests.iter().for_each(|it| table::record(&mut self.stage.sent.borrow_mut(), it));
+        requests
+            .iter()
+            .for_each(|it| command_table::record_coverage(&mut self.ctx.sent.borrow_mut(), it));
         if let Some(wire) = &mut self.wire
             && wire.send(requests).await.is_err()
         {
@@ -73,24 +75,24 @@ impl Link {
     /// Returns the next reply or push message, or `None` if the link is closed or nothing arrives within `ms`. Invalid
     /// RESP is reported as a violation.
     pub async fn next(&mut self, ms: u64) -> Option<Value> {
-        match within_ms(ms, self.wire.as_mut()?.next()).await? {
+        match timeout_after(ms, self.wire.as_mut()?.next()).await? {
             Ok(value) if self.is_open() => {
                 tracing::debug!("from n{}: {:.1000}", self.machine + 1, format!("{value:?}"));
                 return Some(value);
             }
-            Err(Broken::Malformed(text)) => {
-                self.stage.report(Violation::new("wire", "malformed", text), now_us());
+            Err(WireError::Malformed(text)) => {
+                self.ctx.report_violation(Violation::new("wire", "malformed", text), now_us());
             }
-            Ok(_) | Err(Broken::Ended(_)) => {}
+            Ok(_) | Err(WireError::Ended(_)) => {}
         }
         self.close();
         None
     }
 
     /// Sends one request and returns the next value. If none arrives in time, the link is closed.
-    pub async fn ask(&mut self, request: Vec<Bytes>) -> Option<Value> {
+    pub async fn request(&mut self, request: Vec<Bytes>) -> Option<Value> {
         self.send(&[request]).await;
-        let ms = if self.stage.is_quiet() { CALM_PATIENCE_MS } else { PATIENCE_MS };
+        let ms = if self.ctx.faults_ended() { HEALTHY_TIMEOUT_MS } else { TIMEOUT_MS };
         self.reply(ms).await
     }
 
@@ -103,14 +105,14 @@ impl Link {
         reply
     }
 
-    /// Splits `line` into [`words`], sends them as one request, and waits at most `ms` for the reply.
-    pub async fn ask_within(&mut self, line: &str, ms: u64) -> Option<Value> {
-        self.send(&[words(line)]).await;
+    /// Splits `line` into [`split_args`], sends them as one request, and waits at most `ms` for the reply.
+    pub async fn request_within(&mut self, line: &str, ms: u64) -> Option<Value> {
+        self.send(&[split_args(line)]).await;
         self.reply(ms).await
     }
 
-    /// Calls [`Link::ask`] with the [`words`] of `line`.
-    pub async fn ask_line(&mut self, line: &str) -> Option<Value> {
-        self.ask(words(line)).await
+    /// Calls [`Link::request`] with the [`split_args`] of `line`.
+    pub async fn request_line(&mut self, line: &str) -> Option<Value> {
+        self.request(split_args(line)).await
     }
 }

@@ -2,47 +2,47 @@
 //!
 //! The [`operator`] records the node states requested by its acknowledged `ECLUSTER` commands (orders). After the
 //! faults, the cluster must [`settle`] in exactly those states. Unsafe or invalid commands must be rejected, and safe
-//! commands accepted. [`losses`] destroys disks and machines, and [`copies`] starts servers on directories that the
+//! commands accepted. [`losses`] destroys disks and machines, and [`directory_copies`] starts servers on directories that the
 //! cluster must refuse. [`era`] rebuilds the cluster after a restore or a recovery. [`zones`] changes and
 //! cuts off zones.
 
-mod copies;
+mod commands;
+mod convergence;
+mod directory_copies;
 mod era;
 mod joins;
 mod losses;
 mod operator;
-mod orders;
-mod settle;
-mod view;
+mod replies;
 mod zones;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
-pub(super) use self::era::{Memory, rebuild};
+pub(super) use self::era::{OldClientState, rebuild_cluster};
 use self::operator::Operator;
-use super::{Script, Seat, Timed, pick};
-use crate::mutants::{Mutant, server, servers};
+use super::{ActorEnv, Script, TimedStep, pick};
+use crate::mutants::{Mutant, cluster_bug, server_bug};
 use crate::spec::{LARGE_NODES, RunSpec};
-use crate::violation::Checked;
+use crate::violation::CheckResult;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    server("unsafe_drain_acknowledged", "an order that would leave too few nodes is acknowledged", 100),
-    server("keep_ignored", "ECLUSTER KEEP is acknowledged but has no effect", 200),
-    server("pause_ignored", "replicas move although moves are paused", 200),
-    server("transfer_not_awaited", "ECLUSTER TRANSFER is acknowledged before the leader has changed", 200),
-    server("all_buckets_claimed", "HELLO LAYOUT lists buckets that another node leads", 200),
-    server("other_name_joins", "a node joins a cluster that has another name", 200),
-    server("empty_disk_joins_anew", "a member that lost its disk joins as a new node", 300),
-    server("empty_first_node_serves", "a first node that lost its disk serves an empty database", 400),
-    server("copy_keeps_running", "a copy of a running node is not stopped", 300),
-    server("divergence_ignored", "a replica with a different history is accepted", 300),
-    servers(LARGE_NODES, "lost_zone_recreated", "the replicas of a lost zone are recreated in the other two", 20),
-    servers(LARGE_NODES, "greeting_drops_zones", "a greeting carries the node table without its zones", 10),
-    server("zones_without_flag", "zones are recorded although their feature flag is not enabled", 100),
-    server("zone_change_ignored", "a node that restarts in another zone keeps its old one", 200),
-    Mutant { beside: Some(super::RoleKind::Backup), ..server("late_cursor_accepted", "a cursor that has seen discarded events is accepted after a restore", 200) },
+    server_bug("unsafe_drain_acknowledged", "an order that would leave too few nodes is acknowledged", 100),
+    server_bug("keep_ignored", "ECLUSTER KEEP is acknowledged but has no effect", 200),
+    server_bug("pause_ignored", "replicas move although moves are paused", 200),
+    server_bug("transfer_not_awaited", "ECLUSTER TRANSFER is acknowledged before the leader has changed", 200),
+    server_bug("all_buckets_claimed", "HELLO LAYOUT lists buckets that another node leads", 200),
+    server_bug("other_name_joins", "a node joins a cluster that has another name", 200),
+    server_bug("empty_disk_joins_anew", "a member that lost its disk joins as a new node", 300),
+    server_bug("empty_first_node_serves", "a first node that lost its disk serves an empty database", 400),
+    server_bug("copy_keeps_running", "a copy of a running node is not stopped", 300),
+    server_bug("divergence_ignored", "a replica with a different history is accepted", 300),
+    cluster_bug(LARGE_NODES, "lost_zone_recreated", "the replicas of a lost zone are recreated in the other two", 20),
+    cluster_bug(LARGE_NODES, "greeting_drops_zones", "a greeting carries the node table without its zones", 10),
+    server_bug("zones_without_flag", "zones are recorded although their feature flag is not enabled", 100),
+    server_bug("zone_change_ignored", "a node that restarts in another zone keeps its old one", 200),
+    Mutant { beside: Some(super::RoleKind::Backup), ..server_bug("late_cursor_accepted", "a cursor that has seen discarded events is accepted after a restore", 200) },
 ];
 
 /// One action of the operator. `node` and `via` are indexes into the current members, modulo their count.
@@ -57,11 +57,11 @@ pub enum Step {
     /// Starts a node that has the wrong cluster name.
     JoinOtherCluster { via: u8 },
     /// Sends one membership command, or two concurrently as two operators would.
-    Orders { orders: Vec<Order> },
+    Orders { orders: Vec<NodeCommand> },
     /// Sends invalid `ECLUSTER` commands.
     Nonsense { via: u8 },
     /// Pauses replica moves, sends the membership command `order`, and resumes moves after `for_ms`.
-    Pause { order: Order, for_ms: u64 },
+    Pause { order: NodeCommand, for_ms: u64 },
     /// Makes `node` the leader of `bucket`.
     Transfer { via: u8, bucket: u16, node: u8 },
     /// Wipes the disk of `node`, restarts it with the same command line, and replaces it.
@@ -86,9 +86,9 @@ pub enum Step {
 /// An `ECLUSTER KEEP`, `DRAIN` or `REMOVE` command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Order {
+pub struct NodeCommand {
     /// The subcommand.
-    pub verb: Verb,
+    pub verb: TargetState,
     /// The member that the command applies to.
     pub node: u8,
     /// The member that receives the command.
@@ -98,7 +98,7 @@ pub struct Order {
 /// The requested state of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verb {
+pub enum TargetState {
     /// The node holds its share of the replicas.
     #[default]
     Keep,
@@ -108,27 +108,29 @@ pub enum Verb {
     Remove,
 }
 
-fn small(draw: &mut Prng) -> u8 {
-    u8::try_from(draw.below(60)).unwrap_or(0)
+fn random_index(rng: &mut Prng) -> u8 {
+    u8::try_from(rng.below(60)).unwrap_or(0)
 }
 
-fn order(draw: &mut Prng, node: u8) -> Order {
-    let verb = draw.pick(&[Verb::Drain, Verb::Drain, Verb::Keep, Verb::Remove]).copied();
-    Order { verb: verb.unwrap_or_default(), node, via: small(draw) }
+fn random_command(rng: &mut Prng, node: u8) -> NodeCommand {
+    let verb = rng
+        .pick(&[TargetState::Drain, TargetState::Drain, TargetState::Keep, TargetState::Remove])
+        .copied();
+    NodeCommand { verb: verb.unwrap_or_default(), node, via: random_index(rng) }
 }
 
-pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     if spec.settings.nodes == LARGE_NODES {
-        return vec![zones::draw_loss(draw, spec)];
+        return vec![zones::generate_outage(rng, spec)];
     }
-    let mut script = draw_changes(draw, spec);
-    zones::add_to(&mut script, spec);
+    let mut script = random_changes(rng, spec);
+    zones::assign_zones(&mut script, spec);
     vec![script]
 }
 
-fn draw_changes(draw: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
+fn random_changes(rng: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
     let (is_single, settings) = (spec.settings.nodes == 1, &mut spec.settings);
-    let joiners = if is_single { draw.pick(&[1, 2, 2, 2, 3, 3]) } else { draw.pick(&[0, 1, 1, 2]) };
+    let joiners = if is_single { rng.pick(&[1, 2, 2, 2, 3, 3]) } else { rng.pick(&[0, 1, 1, 2]) };
     let joiners = joiners.copied().unwrap_or(1).min(6 - settings.nodes);
     settings.spares = joiners + 1;
     let optional = [
@@ -137,108 +139,116 @@ fn draw_changes(draw: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
         ("cluster.name", "'orders'", 3),
     ];
     for (key, value, one_in) in optional {
-        if draw.chance(1, one_in) {
+        if rng.chance(1, one_in) {
             settings.extra.insert(key.to_owned(), value.to_owned());
         }
     }
-    let (faults_ms, mut script, mut at_ms) = (settings.faults_ms, Vec::new(), draw.below(3_000));
-    let factor = pick(draw, &[3, 3, 3, 3, 3, 1, 2, 5]);
-    let at_once = if draw.chance(1, 2) { joiners.max(1) } else { 1 };
+    let (faults_ms, mut script, mut at_ms) = (settings.faults_ms, Vec::new(), rng.below(3_000));
+    let factor = pick(rng, &[3, 3, 3, 3, 3, 1, 2, 5]);
+    let at_once = if rng.chance(1, 2) { joiners.max(1) } else { 1 };
     for _ in 0..joiners / at_once {
-        script.push(Timed { at_ms, step: Step::Join { via: small(draw), count: at_once, factor } });
-        at_ms += draw.below(2_000);
+        script.push(TimedStep {
+            at_ms,
+            step: Step::Join { via: random_index(rng), count: at_once, factor },
+        });
+        at_ms += rng.below(2_000);
     }
-    let (kinds, favourite) = (draw.next_u64(), small(draw));
-    for _ in 0..draw.between(2, 8) {
-        at_ms += draw.below(2_500);
-        script.extend(disturbance(draw, kinds, favourite).map(|step| Timed { at_ms, step }));
+    let (kinds, favourite) = (rng.next_u64(), random_index(rng));
+    for _ in 0..rng.between(2, 8) {
+        at_ms += rng.below(2_500);
+        script.extend(random_step(rng, kinds, favourite).map(|step| TimedStep { at_ms, step }));
     }
-    let (node, key) = (small(draw), small(draw).into());
-    let last = match draw.below(8) {
-        0 | 1 => Step::StartCopy { node, is_older: draw.chance(1, 2) },
+    let (node, key) = (random_index(rng), random_index(rng).into());
+    let last = match rng.below(8) {
+        0 | 1 => Step::StartCopy { node, is_older: rng.chance(1, 2) },
         2 | 3 => Step::Diverge { node, key },
-        4 => Step::LoseDisk { node: 0, via: small(draw), old_disk_returns: false },
-        5 => Step::Pause { order: order(draw, node), for_ms: 3_000 },
-        6 => Step::Transfer { via: small(draw), bucket: small(draw).into(), node },
+        4 => Step::LoseDisk { node: 0, via: random_index(rng), old_disk_returns: false },
+        5 => Step::Pause { order: random_command(rng, node), for_ms: 3_000 },
+        6 => Step::Transfer { via: random_index(rng), bucket: random_index(rng).into(), node },
         _ => return script,
     };
-    script.push(Timed { at_ms: at_ms.max(faults_ms), step: last });
+    script.push(TimedStep { at_ms: at_ms.max(faults_ms), step: last });
     script
 }
 
 /// Generates a random step of a kind enabled in the bit mask `kinds`. Most steps target the node `favourite`, so that
 /// later commands often undo earlier commands.
-fn disturbance(draw: &mut Prng, kinds: u64, favourite: u8) -> Option<Step> {
-    let kind = (0..8).map(|_| draw.below(14)).find(|kind| kinds & (1 << kind) != 0)?;
-    let (via, node) = (small(draw), if draw.chance(2, 3) { favourite } else { small(draw) });
-    let (first, bucket) = (order(draw, node), small(draw).into());
+fn random_step(rng: &mut Prng, kinds: u64, favourite: u8) -> Option<Step> {
+    let kind = (0..8).map(|_| rng.below(14)).find(|kind| kinds & (1 << kind) != 0)?;
+    let (via, node) =
+        (random_index(rng), if rng.chance(2, 3) { favourite } else { random_index(rng) });
+    let (first, bucket) = (random_command(rng, node), random_index(rng).into());
     Some(match kind {
         0..=3 => Step::Orders { orders: vec![first] },
-        4 => Step::Orders { orders: vec![first, Order { via, ..first }] },
-        5 => Step::Orders { orders: vec![first, order(draw, node + 1)] },
+        4 => Step::Orders { orders: vec![first, NodeCommand { via, ..first }] },
+        5 => Step::Orders { orders: vec![first, random_command(rng, node + 1)] },
         6 => Step::Nonsense { via },
-        7 => Step::Pause { order: first, for_ms: draw.between(200, 3_000) },
+        7 => Step::Pause { order: first, for_ms: rng.between(200, 3_000) },
         8 => Step::Transfer { via, bucket, node },
-        9 => Step::LoseDisk { node, via, old_disk_returns: draw.chance(1, 2) },
-        10 => Step::LoseReplica { node, bucket, is_whole: draw.chance(1, 2) },
+        9 => Step::LoseDisk { node, via, old_disk_returns: rng.chance(1, 2) },
+        10 => Step::LoseReplica { node, bucket, is_whole: rng.chance(1, 2) },
         11 => Step::LoseMachine { node, via },
         12 => Step::JoinOtherCluster { via },
-        _ => Step::AbandonJoin { via, after_ms: draw.below(600) },
+        _ => Step::AbandonJoin { via, after_ms: rng.below(600) },
     })
 }
 
-pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
-    let mut operator = Operator::new(seat);
-    if (seat.replaces_soon() || seat.spec().has_zones()) && operator.is_cluster() {
+pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResult {
+    let mut operator = Operator::new(env);
+    if (env.has_fast_replacement() || env.spec().has_zones()) && operator.is_cluster() {
         operator.begin_changes().await?; // the cluster may change by itself
     }
-    for Timed { at_ms, step } in script {
-        seat.at(*at_ms).await;
-        seat.does(format_args!("{step:?}"));
+    for TimedStep { at_ms, step } in script {
+        env.sleep_until(*at_ms).await;
+        env.set_activity(format_args!("{step:?}"));
         if let Step::Diverge { node, key } = step {
             operator.finish().await?;
-            seat.alone().await;
-            return copies::diverge(&mut operator, *node, *key).await;
+            env.wait_for_exclusive().await;
+            return directory_copies::test_divergence(&mut operator, *node, *key).await;
         }
         if let Step::LoseZone { node } = step {
             operator.finish().await?;
-            seat.alone().await;
-            return zones::lose(&mut operator, *node).await;
+            env.wait_for_exclusive().await;
+            return zones::test_outage(&mut operator, *node).await;
         }
-        let has_spare_voter = seat.fleet().factor.get() > 2 && operator.dead.is_none();
+        let has_spare_voter = env.fleet().factor.get() > 2 && operator.dead.is_none();
         if matches!(step, Step::StartCopy { is_older: true, .. }) && !has_spare_voter {
             // This step stops the original node, which leaves buckets without a majority. Wait for the other clients to
             // finish first, because they expect replies once the faults have ended.
             operator.finish().await?;
-            seat.alone().await;
+            env.wait_for_exclusive().await;
         }
-        let _turn = operator.take_turn().await?;
-        if *at_ms >= seat.spec().settings.faults_ms {
-            operator.settle().await?;
+        let _turn = operator.lock_servers().await?;
+        if *at_ms >= env.spec().settings.faults_ms {
+            operator.await_convergence().await?;
         }
-        carry_out(&mut operator, step).await?;
+        run_step(&mut operator, step).await?;
     }
     operator.finish().await
 }
 
-async fn carry_out(operator: &mut Operator<'_>, step: &Step) -> Checked {
+async fn run_step(operator: &mut Operator<'_>, step: &Step) -> CheckResult {
     match *step {
         Step::Join { via, count, factor } => joins::join(operator, via, count, factor).await,
-        Step::AbandonJoin { via, after_ms } => joins::abandon(operator, via, after_ms).await,
-        Step::JoinOtherCluster { via } => joins::with_other_name(operator, via).await,
-        Step::Orders { ref orders } => orders::give(operator, orders).await,
-        Step::Nonsense { via } => orders::nonsense(operator, via).await,
-        Step::Pause { order, for_ms } => orders::pause(operator, order, for_ms).await,
-        Step::Transfer { via, bucket, node } => orders::transfer(operator, via, bucket, node).await,
+        Step::AbandonJoin { via, after_ms } => joins::abort_join(operator, via, after_ms).await,
+        Step::JoinOtherCluster { via } => joins::join_with_wrong_name(operator, via).await,
+        Step::Orders { ref orders } => commands::issue(operator, orders).await,
+        Step::Nonsense { via } => commands::send_invalid(operator, via).await,
+        Step::Pause { order, for_ms } => commands::test_paused_moves(operator, order, for_ms).await,
+        Step::Transfer { via, bucket, node } => {
+            commands::transfer_leadership(operator, via, bucket, node).await
+        }
         Step::LoseDisk { node, via, old_disk_returns } => {
-            losses::disk(operator, node, via, old_disk_returns).await
+            losses::destroy_disk(operator, node, via, old_disk_returns).await
         }
         Step::LoseReplica { node, bucket, is_whole } => {
-            losses::replica(operator, node, bucket, is_whole).await
+            losses::destroy_replica(operator, node, bucket, is_whole).await
         }
-        Step::LoseMachine { node, via } => losses::machine(operator, node, via).await,
-        Step::StartCopy { node, is_older } => copies::start(operator, node, is_older).await,
-        Step::ChangeZone { node, zone } => zones::change(operator, node, zone).await,
+        Step::LoseMachine { node, via } => losses::destroy_machine(operator, node, via).await,
+        Step::StartCopy { node, is_older } => {
+            directory_copies::start_on_copy(operator, node, is_older).await
+        }
+        Step::ChangeZone { node, zone } => zones::change_zone(operator, node, zone).await,
         Step::Diverge { .. } | Step::LoseZone { .. } => Ok(()),
     }
 }

@@ -1,40 +1,40 @@
 //! A monitoring system that compares what the servers report with the model. Corruption, lag and unreadiness must be reported
 //! where a fault has caused them, and nowhere else.
 //!
-//! One actor [polls](watch) the servers of the run during the faults, and [inspects](inspection) them exactly at the end.
+//! One actor [polls](poller) the servers of the run during the faults, and [inspects](inspection) them exactly at the end.
 //! A second actor runs a private server in a [sandbox], where it can predict the exact effects of disk faults, restarts and
 //! scrubs. Reports that do not depend on faults are tested by the scripts in `sim/tests/scripts`.
 
 mod compare;
-mod figures;
-mod holdings;
+mod disk_contents;
 mod http;
 mod inspection;
 mod layout;
+mod poller;
 mod sandbox;
+mod stats;
 mod tools;
-mod watch;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 use self::compare::pick;
+use self::poller::Poller;
 pub use self::sandbox::run_script;
 use self::sandbox::{ACTIONS, Action, Sandbox};
-use self::watch::Watch;
-use super::{Script, Seat, Timed, table, words};
-use crate::mutants::{Mutant, server};
+use super::{ActorEnv, Script, TimedStep, command_table, split_args};
+use crate::mutants::{Mutant, server_bug};
 use crate::spec::RunSpec;
-use crate::violation::Checked;
+use crate::violation::CheckResult;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    server("streams_counted_per_segment", "DBSIZE counts a stream once for each segment that has its events", 40),
-    server("dead_leader_counts", "a node that cannot reach a leader still reports it, and is ready", 200),
-    server("wait_ignores_down_node", "`cluster wait` succeeds although a node is down", 80),
-    server("scrub_forgets_position", "a periodic scrub starts again from the first segment after a restart", 250),
-    server("request_log_drops_errors", "the request log leaves out requests that were rejected", 30),
-    server("accept_ignored", "a scrape is answered in OpenMetrics whatever the client accepts", 20),
+    server_bug("streams_counted_per_segment", "DBSIZE counts a stream once for each segment that has its events", 40),
+    server_bug("dead_leader_counts", "a node that cannot reach a leader still reports it, and is ready", 200),
+    server_bug("wait_ignores_down_node", "`cluster wait` succeeds although a node is down", 80),
+    server_bug("scrub_forgets_position", "a periodic scrub starts again from the first segment after a restart", 250),
+    server_bug("request_log_drops_errors", "the request log leaves out requests that were rejected", 30),
+    server_bug("accept_ignored", "a scrape is answered in OpenMetrics whatever the client accepts", 20),
 ];
 
 /// One step of the `monitor` role. The first `u64` of each variant seeds the step's random choices.
@@ -52,63 +52,67 @@ pub enum Step {
     Sandbox(Action, u64),
 }
 
-pub(super) fn draw(draw: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
+pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
     let extra = &mut spec.settings.extra;
     extra.insert("http.address".to_owned(), format!("'0.0.0.0:{}'", http::HTTP_PORT));
-    if draw.chance(1, 8) {
+    if rng.chance(1, 8) {
         extra.insert("debug.op_log_bytes".to_owned(), (1 << 20).to_string());
     }
     let faults_ms = spec.settings.faults_ms;
-    let poll = |_| Timed { at_ms: draw.below(faults_ms.max(1)), step: Step::Poll(draw.next_u64()) };
+    let poll =
+        |_| TimedStep { at_ms: rng.below(faults_ms.max(1)), step: Step::Poll(rng.next_u64()) };
     let mut watcher: Script<Step> = (0..12).map(poll).collect();
     watcher.sort_by_key(|it| it.at_ms);
-    watcher.push(Timed {
+    watcher.push(TimedStep {
         at_ms: faults_ms,
-        step: Step::Inspect(draw.next_u64(), pick(draw, &[0, 0, 0, 0, 1, 1, 2, 4])),
+        step: Step::Inspect(rng.next_u64(), pick(rng, &[0, 0, 0, 0, 1, 1, 2, 4])),
     });
 
     let enabled =
-        ACTIONS.iter().filter(|(action, _)| *action == Action::Append || draw.chance(2, 3));
+        ACTIONS.iter().filter(|(action, _)| *action == Action::Append || rng.chance(2, 3));
     let actions: Vec<Action> =
         enabled.flat_map(|(action, weight)| vec![*action; *weight]).collect();
-    let mut actions = super::focus(spec, "monitor", &actions);
+    let mut actions = super::random_subset(spec, "monitor", &actions);
     if !actions.contains(&Action::Append) {
         actions.push(Action::Append);
     }
-    let mut steps = vec![Step::StartSandbox(draw.next_u64())];
+    let mut steps = vec![Step::StartSandbox(rng.next_u64())];
     steps.extend(
-        (0..draw.between(15, 50)).map(|_| Step::Sandbox(pick(draw, &actions), draw.next_u64())),
+        (0..rng.between(15, 50)).map(|_| Step::Sandbox(pick(rng, &actions), rng.next_u64())),
     );
-    vec![watcher, steps.into_iter().map(|step| Timed { at_ms: 0, step }).collect()]
+    vec![watcher, steps.into_iter().map(|step| TimedStep { at_ms: 0, step }).collect()]
 }
 
-pub(super) async fn play(seat: &Seat, script: &[Timed<Step>]) -> Checked {
-    let (mut watch, mut sandbox) = (Watch::default(), None);
-    for Timed { at_ms, step } in script {
-        seat.at(*at_ms).await;
-        seat.does(format_args!("{step:?}"));
+pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResult {
+    let (mut watch, mut sandbox) = (Poller::default(), None);
+    for TimedStep { at_ms, step } in script {
+        env.sleep_until(*at_ms).await;
+        env.set_activity(format_args!("{step:?}"));
         match (step, &mut sandbox) {
-            (Step::Poll(seed), _) => watch.poll(seat, &mut Prng::new(*seed)).await?,
-            (Step::Inspect(seed, stops), _) => return inspection::run(seat, *seed, *stops).await,
+            (Step::Poll(seed), _) => watch.poll(env, &mut Prng::new(*seed)).await?,
+            (Step::Inspect(seed, stops), _) => return inspection::run(env, *seed, *stops).await,
             (Step::StartSandbox(seed), _) => {
-                sandbox = Some(Sandbox::start(&seat.host, *seed).await?)
+                sandbox = Some(Sandbox::start(&env.host, *seed).await?)
             }
             (Step::Sandbox(action, seed), Some(sandbox)) => {
                 let result = sandbox.step(*action, &mut Prng::new(*seed)).await;
-                seat.note(
+                env.trace_event(
                     "monitor.sandbox",
                     &[("action", *action as u64), ("requests", sandbox.sent.len() as u64)],
                 );
                 for line in sandbox.sent.drain(..) {
-                    table::record(&mut seat.stage.sent.borrow_mut(), &words(&line));
+                    command_table::record_coverage(
+                        &mut env.ctx.sent.borrow_mut(),
+                        &split_args(&line),
+                    );
                 }
-                result.map_err(|it| it.during(format!("in the sandbox step {action:?}")))?;
+                result.map_err(|it| it.with_context(format!("in the sandbox step {action:?}")))?;
             }
             (Step::Sandbox(..), None) => {}
         }
     }
     match sandbox {
-        Some(sandbox) => sandbox.end(&mut Prng::new(seat.spec().seed)).await,
+        Some(sandbox) => sandbox.shut_down(&mut Prng::new(env.spec().seed)).await,
         None => Ok(()),
     }
 }

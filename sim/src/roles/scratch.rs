@@ -7,42 +7,42 @@ use sierradb_io::sim::{Knobs, SimConfig, SimHost, run_with};
 use sierradb_io::{Io, Stream};
 use sierradb_protocol::Value;
 use sierradb_server::Server;
-use sierradb_server::config::{self, Config, ConfigFile, Machine, Sources};
+use sierradb_server::config::{self, Config, ConfigFile, MachineInfo, Sources};
 
 use crate::disks::DIR;
-use crate::roles::words;
-use crate::violation::{Checked, Violation, require};
-use crate::workload::wire::Wire;
+use crate::roles::split_args;
+use crate::violation::{CheckResult, Violation, require};
+use crate::workload::wire::RespConnection;
 
 const SETTINGS: &str = "[bucket]\ncount = 1\n[partition]\ncount = 1\n[cache]\ncapacity_bytes = 0\n\
                         [segment]\nsize_bytes = 131072\npreallocate = 'reserve'\n[trim]\ngrace_ms = 100\n";
 
 /// The timeout for waiting on the server's background work. `POLL_MS` is the polling interval.
-pub(super) const PATIENCE_MS: u64 = 20_000;
+pub(super) const TIMEOUT_MS: u64 = 20_000;
 pub(super) const POLL_MS: u64 = 100;
 
 /// A scratch server and a connection to it. Dropping this value kills the server's machine.
-pub(super) struct Scratch {
+pub(super) struct ScratchServer {
     pub(super) host: SimHost,
     io: Io,
     pub(super) client: Client,
     _server: Server,
 }
 
-pub(super) fn broken(error: impl std::fmt::Display) -> Violation {
+pub(super) fn scratch_violation(error: impl std::fmt::Display) -> Violation {
     Violation::new("liveness", "scratch-server", error.to_string())
 }
 
 /// Runs `body` on a new machine with its own runtime and clock, so that it takes none of the simulation's time. Returns
 /// the message of a panic as an error.
 #[expect(clippy::disallowed_methods, reason = "runtimes cannot nest; the caller waits meanwhile")]
-pub(super) fn run_apart<T: Send, F: Future<Output = T>>(
+pub(super) fn run_isolated<T: Send, F: Future<Output = T>>(
     seed: u64,
     config: SimConfig,
     body: impl FnOnce(SimHost) -> F + Send,
 ) -> Result<T, String> {
     let knobs = Knobs::current();
-    let run = || knobs.during(|| run_with(seed, config, body));
+    let run = || knobs.apply_during(|| run_with(seed, config, body));
     let joined = std::thread::scope(|scope| scope.spawn(run).join());
     joined.map_err(|payload| crate::campaign::panic_text(payload.as_ref()))
 }
@@ -51,50 +51,53 @@ pub(super) fn run_apart<T: Send, F: Future<Output = T>>(
 pub(super) const PORT: u16 = 9_090;
 
 /// Loads the configuration of a scratch server, with these further lines of TOML.
-pub(super) fn configure(settings: &str) -> Checked<Config> {
+pub(super) fn load_config(settings: &str) -> CheckResult<Config> {
     let text = format!("dir = '{DIR}'\nnetwork.client_address = '127.0.0.1:{PORT}'\n{settings}");
     let file = Some(ConfigFile { name: "scratch.toml".to_owned(), text });
-    let machine = Machine { cores: 2, process_id: 1, ..Machine::default() };
+    let machine = MachineInfo { cores: 2, process_id: 1, ..MachineInfo::default() };
     let loaded = config::load(&Sources { file, ..Sources::default() });
-    loaded.and_then(|it| config::check(it, &machine)).map_err(broken)
+    loaded.and_then(|it| config::check(it, &machine)).map_err(scratch_violation)
 }
 
 /// A connection to a scratch server. Any connection error is a violation.
-pub(super) struct Client(Wire<Box<dyn Stream>>);
+pub(super) struct Client(RespConnection<Box<dyn Stream>>);
 
 impl Client {
-    pub(super) async fn connect(io: &Io) -> Checked<Self> {
-        Ok(Self(Wire::new(io.net().connect("127.0.0.1", PORT).await.map_err(broken)?)))
+    pub(super) async fn connect(io: &Io) -> CheckResult<Self> {
+        Ok(Self(RespConnection::new(
+            io.net().connect("127.0.0.1", PORT).await.map_err(scratch_violation)?,
+        )))
     }
 
     /// Sends a request and returns its reply, which may be an error.
-    pub(super) async fn ask(&mut self, line: &str) -> Checked<Value> {
-        self.0.send(&[words(line)]).await.map_err(broken)?;
-        self.0.next().await.map_err(broken)
+    pub(super) async fn ask(&mut self, line: &str) -> CheckResult<Value> {
+        self.0.send(&[split_args(line)]).await.map_err(scratch_violation)?;
+        self.0.next().await.map_err(scratch_violation)
     }
 }
 
-impl Scratch {
+impl ScratchServer {
     /// Starts a server with `reserve_bytes` as `storage.min_free_bytes`, on a new machine with the same deliberate bugs
     /// enabled as the host `like`.
-    pub(super) async fn start(like: &SimHost, seed: u64, reserve_bytes: u64) -> Checked<Self> {
+    pub(super) async fn start(like: &SimHost, seed: u64, reserve_bytes: u64) -> CheckResult<Self> {
         let mutants = like.config().mutants.clone();
         let host = SimHost::new(seed, SimConfig { host: 201, mutants, ..SimConfig::default() });
         host.make_dir(DIR);
         let io = host.boot();
-        let config = configure(&format!("{SETTINGS}[storage]\nmin_free_bytes = {reserve_bytes}"))?;
-        let _server = Server::start(io.clone(), config).await.map_err(broken)?;
+        let config =
+            load_config(&format!("{SETTINGS}[storage]\nmin_free_bytes = {reserve_bytes}"))?;
+        let _server = Server::start(io.clone(), config).await.map_err(scratch_violation)?;
         let mut scratch = Self { client: Client::connect(&io).await?, host, io, _server };
         scratch.ask("HELLO 3").await?;
         Ok(scratch)
     }
 
-    pub(super) async fn free_bytes(&self) -> Checked<u64> {
-        Ok(self.io.disk().space(Path::new(DIR)).await.map_err(broken)?.free_bytes)
+    pub(super) async fn free_bytes(&self) -> CheckResult<u64> {
+        Ok(self.io.disk().space(Path::new(DIR)).await.map_err(scratch_violation)?.free_bytes)
     }
 
     /// Sends a request that must succeed.
-    pub(super) async fn ask(&mut self, line: &str) -> Checked<Value> {
+    pub(super) async fn ask(&mut self, line: &str) -> CheckResult<Value> {
         match self.client.ask(line).await? {
             Value::Error { code, text } => {
                 let detail = format!("{line:.80} got {code} {text}");
@@ -105,14 +108,14 @@ impl Scratch {
     }
 
     /// Returns `result`, unless the server has panicked.
-    pub(super) fn finish(&self, result: Checked) -> Checked {
+    pub(super) fn finish(&self, result: CheckResult) -> CheckResult {
         let panics = self.host.panics();
         require(panics.is_empty(), "liveness", "scratch-panic", || panics.join("; "))?;
         result
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchServer {
     fn drop(&mut self) {
         self.host.kill();
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use sierradb_io::sim::{DeadTasks, SimConfig, SimHost, run};
+use sierradb_io::sim::{SimConfig, SimHost, TaskCleanup, run};
 use sierradb_io::{Io, Net, Stream};
 use sierradb_protocol::Value;
 use sierradb_server::Server;
@@ -15,8 +15,8 @@ use uuid::Uuid;
 use super::net::DelayedNet;
 use crate::disks::DIR;
 use crate::roles::reply::{field, items};
-use crate::violation::{Checked, Violation, require};
-use crate::workload::wire::Wire;
+use crate::violation::{CheckResult, Violation, require};
+use crate::workload::wire::RespConnection;
 
 const FIRST_CLIENT_PORT: u16 = 10_000;
 const FIRST_CLUSTER_PORT: u16 = 20_000;
@@ -48,7 +48,7 @@ pub(super) enum Role {
 /// A client's connection, which has no delay.
 pub(super) struct Client {
     io: Io,
-    wire: Wire<Box<dyn Stream>>,
+    wire: RespConnection<Box<dyn Stream>>,
 }
 
 impl Cluster {
@@ -56,12 +56,12 @@ impl Cluster {
     pub(super) fn run<T>(
         seed: u64,
         nodes: u8,
-        body: impl AsyncFnOnce(&Self) -> Checked<T>,
-    ) -> Checked<T> {
+        body: impl AsyncFnOnce(&Self) -> CheckResult<T>,
+    ) -> CheckResult<T> {
         run(seed, async |world| {
             let nodes = u16::from(nodes);
             // The sockets of a machine without power must stay open.
-            let machine = SimConfig { dead_tasks: DeadTasks::Hold, ..SimConfig::default() };
+            let machine = SimConfig { dead_tasks: TaskCleanup::Hold, ..SimConfig::default() };
             let host = |host| SimHost::new(seed, SimConfig { host, ..machine.clone() });
             let hosts = (1..=u64::from(nodes)).map(host).collect();
             let net =
@@ -70,9 +70,11 @@ impl Cluster {
             let result = Box::pin(async {
                 let starts = (0..).zip(&cluster.hosts).map(|(node, it)| cluster.start(node, it));
                 let started = cluster.net.io.timeout(WAIT_MAX, try_join_all(starts)).await;
-                let _servers = started.ok_or_else(|| failed("the cluster did not start"))??;
+                let _servers =
+                    started.ok_or_else(|| scale_violation("the cluster did not start"))??;
                 cluster.sleep(SETTLE).await;
-                try_join_all((0..cluster.partitions()).map(|it| cluster.fill(it))).await?;
+                try_join_all((0..cluster.partitions()).map(|it| cluster.fill_partition(it)))
+                    .await?;
                 cluster.sleep(SETTLE).await;
                 body(&cluster).await
             })
@@ -84,7 +86,7 @@ impl Cluster {
         })
     }
 
-    async fn start(&self, node: u16, host: &SimHost) -> Checked<Server> {
+    async fn start(&self, node: u16, host: &SimHost) -> CheckResult<Server> {
         let text = format!(
             "dir = '{DIR}'
              node = {{ count = {}, index = {node} }}
@@ -101,21 +103,23 @@ impl Cluster {
             FIRST_CLUSTER_PORT + node,
         );
         let file = Some(ConfigFile { name: "sim.toml".to_owned(), text });
-        let loaded = config::load(&Sources { file, ..Sources::default() }).map_err(failed)?;
-        let machine = config::Machine { cores: 2, process_id: 1, ..config::Machine::default() };
-        let mut config = config::check(loaded, &machine).map_err(failed)?;
+        let loaded =
+            config::load(&Sources { file, ..Sources::default() }).map_err(scale_violation)?;
+        let machine =
+            config::MachineInfo { cores: 2, process_id: 1, ..config::MachineInfo::default() };
+        let mut config = config::check(loaded, &machine).map_err(scale_violation)?;
         if let Some(cluster) = &mut config.cluster {
             (cluster.transport, cluster.call_wait) = (config::Transport::Tcp, Duration::ZERO);
         }
         host.make_dir(DIR);
         let io = host.boot().with_net(Arc::<DelayedNet>::clone(&self.net));
-        Server::start(io, config).await.map_err(failed)
+        Server::start(io, config).await.map_err(scale_violation)
     }
 
-    async fn fill(&self, partition: u16) -> Checked {
+    async fn fill_partition(&self, partition: u16) -> CheckResult {
         let mut client = self.connect(partition % self.nodes).await?;
         for _ in 0..EVENTS {
-            client.ask(&append(partition)).await?;
+            client.request(&append_request(partition)).await?;
         }
         Ok(())
     }
@@ -125,30 +129,32 @@ impl Cluster {
     }
 
     pub(super) fn now(&self) -> Duration {
-        self.world.world_time()
+        self.world.sim_time()
     }
 
     pub(super) async fn sleep(&self, duration: Duration) {
         self.net.io.sleep(duration).await;
     }
 
-    pub(super) async fn connect(&self, node: u16) -> Checked<Client> {
+    pub(super) async fn connect(&self, node: u16) -> CheckResult<Client> {
         let stream = self.net.direct.connect("127.0.0.1", FIRST_CLIENT_PORT + node).await;
-        let mut client =
-            Client { io: self.net.io.clone(), wire: Wire::new(stream.map_err(failed)?) };
-        client.ask("HELLO 3").await?;
+        let mut client = Client {
+            io: self.net.io.clone(),
+            wire: RespConnection::new(stream.map_err(scale_violation)?),
+        };
+        client.request("HELLO 3").await?;
         Ok(client)
     }
 
     /// Returns the first partition of a bucket in which `node` has `role`, if there is one.
-    pub(super) async fn partition(&self, node: u16, role: Role) -> Checked<Option<u16>> {
+    pub(super) async fn find_partition(&self, node: u16, role: Role) -> CheckResult<Option<u16>> {
         let mut client = self.connect(node).await?;
-        let layout = client.ask("HELLO 3 LAYOUT").await?;
+        let layout = client.request("HELLO 3 LAYOUT").await?;
         let has = |map: &Value, key, item: u16| {
             items(field(map, key)).contains(&Value::Integer(item.into()))
         };
         for bucket in (0..self.buckets).map(|it| (it + node) % self.buckets) {
-            let place = client.ask(&format!("ECLUSTER WHERE {bucket}")).await?;
+            let place = client.request(&format!("ECLUSTER WHERE {bucket}")).await?;
             let found = match (has(&layout, "leads", bucket), has(&place, "replicas", node)) {
                 (true, _) => Role::Leader,
                 (false, true) => Role::Follower,
@@ -164,30 +170,32 @@ impl Cluster {
 
 impl Client {
     /// Sends a request whose arguments are separated by spaces. An error reply is a violation.
-    pub(super) async fn ask(&mut self, line: &str) -> Checked<Value> {
+    pub(super) async fn request(&mut self, line: &str) -> CheckResult<Value> {
         let words = line.split(' ').map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
-        self.wire.send(&[words]).await.map_err(failed)?;
+        self.wire.send(&[words]).await.map_err(scale_violation)?;
         match self.io.timeout(WAIT_MAX, self.wire.next()).await {
-            None => Err(failed(format!("`{line}` got no reply"))),
-            Some(Ok(Value::Error { text, .. })) => Err(failed(format!("`{line}` failed: {text}"))),
-            Some(reply) => reply.map_err(failed),
+            None => Err(scale_violation(format!("`{line}` got no reply"))),
+            Some(Ok(Value::Error { text, .. })) => {
+                Err(scale_violation(format!("`{line}` failed: {text}")))
+            }
+            Some(reply) => reply.map_err(scale_violation),
         }
     }
 }
 
 /// Returns a UUID whose hash selects `partition`.
-pub(super) fn key(partition: u16) -> Uuid {
+pub(super) fn partition_key(partition: u16) -> Uuid {
     Uuid::from_u128((u128::from(partition) << 46) | 1)
 }
 
-pub(super) fn append(partition: u16) -> String {
-    format!("EAPPEND s{partition} Happened PARTITION_KEY {}", key(partition))
+pub(super) fn append_request(partition: u16) -> String {
+    format!("EAPPEND s{partition} Happened PARTITION_KEY {}", partition_key(partition))
 }
 
-pub(super) fn scan(partition: u16) -> String {
-    format!("ESCAN s{partition} - + PARTITION_KEY {} COUNT {EVENTS}", key(partition))
+pub(super) fn scan_request(partition: u16) -> String {
+    format!("ESCAN s{partition} - + PARTITION_KEY {} COUNT {EVENTS}", partition_key(partition))
 }
 
-pub(super) fn failed(cause: impl ToString) -> Violation {
+pub(super) fn scale_violation(cause: impl ToString) -> Violation {
     Violation::new("scale", "failed", cause.to_string())
 }

@@ -6,14 +6,16 @@ use futures_util::future::try_join_all;
 use sierradb_protocol::Value;
 use sierradb_protocol::id::uuid_v7_with_partition_hash_from;
 
-use super::cluster::{Client, Cluster, EVENTS, Role, SETTLE, append, failed, scan};
+use super::cluster::{
+    Client, Cluster, EVENTS, Role, SETTLE, append_request, scale_violation, scan_request,
+};
 use super::net::ROUND_TRIP;
-use super::report::Figure;
+use super::report::Measurement;
 use crate::roles::reply::{field, items, text};
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// Each command's name, and the most round trips that it may take on nine nodes without faults.
-const PROMISED: [(&str, u8, Probe); 13] = [
+const ROUND_TRIP_LIMITS: [(&str, u8, Probe); 13] = [
     // This comes first, because an append would be new.
     ("EGROUP READ with nothing new", 5, Probe::Plain { line: "EGROUP READ new worker", events: 0 }),
     ("EAPPEND", 3, Probe::Append),
@@ -32,7 +34,7 @@ const PROMISED: [(&str, u8, Probe); 13] = [
 
 /// Commands go through one node at a time. In a larger cluster, they go through this many evenly spaced nodes.
 const ENTRY_NODES_MAX: u16 = 9;
-const CROWD: u64 = 32;
+const CONCURRENT_CLIENTS: u64 = 32;
 
 /// How a command is prepared and sent.
 #[derive(Clone, Copy)]
@@ -55,36 +57,36 @@ enum Probe {
 ///
 /// # Errors
 /// Fails if the cluster does not start, or a server panics.
-pub fn round_trips(seed: u64, nodes: u8) -> Checked<Vec<(Figure, u8)>> {
+pub fn round_trips(seed: u64, nodes: u8) -> CheckResult<Vec<(Measurement, u8)>> {
     Cluster::run(seed, nodes, measure)
 }
 
-pub(super) async fn measure(cluster: &Cluster) -> Checked<Vec<(Figure, u8)>> {
+pub(super) async fn measure(cluster: &Cluster) -> CheckResult<Vec<(Measurement, u8)>> {
     let mut client = cluster.connect(0).await?;
-    client.ask("EGROUP CREATE all FROM 0").await?;
-    client.ask("EGROUP CREATE new FROM LATEST").await?;
+    client.request("EGROUP CREATE all FROM 0").await?;
+    client.request("EGROUP CREATE new FROM LATEST").await?;
     cluster.sleep(SETTLE).await;
     let mut figures = Vec::new();
-    for (name, limit, probe) in PROMISED {
-        let value = probe.slowest(cluster).await.map(|it| it.div_duration_f64(ROUND_TRIP));
-        figures.push((Figure { name, value }, limit));
+    for (name, limit, probe) in ROUND_TRIP_LIMITS {
+        let value = probe.max_duration(cluster).await.map(|it| it.div_duration_f64(ROUND_TRIP));
+        figures.push((Measurement { name, value }, limit));
     }
     Ok(figures)
 }
 
 impl Probe {
-    async fn slowest(self, cluster: &Cluster) -> Checked<Duration> {
+    async fn max_duration(self, cluster: &Cluster) -> CheckResult<Duration> {
         let (count, mut slowest) = (cluster.nodes.min(ENTRY_NODES_MAX), None);
         for node in (0..count).map(|nth| nth * cluster.nodes / count) {
             let mut partitions = Vec::new();
             match self {
                 Self::Append | Self::Scan | Self::Get => {
                     for role in [Role::Leader, Role::Follower, Role::NoReplica] {
-                        partitions.extend(cluster.partition(node, role).await?);
+                        partitions.extend(cluster.find_partition(node, role).await?);
                     }
                 }
                 Self::CrowdedScan | Self::LocalScan => {
-                    partitions.extend(cluster.partition(node, Role::Follower).await?);
+                    partitions.extend(cluster.find_partition(node, Role::Follower).await?);
                 }
                 Self::GetUnknown | Self::Poll | Self::Plain { .. } => partitions.push(node),
             }
@@ -92,16 +94,16 @@ impl Probe {
                 slowest = slowest.max(Some(self.send(cluster, node, partition).await?));
             }
         }
-        slowest.ok_or_else(|| failed("no node is a follower"))
+        slowest.ok_or_else(|| scale_violation("no node is a follower"))
     }
 
-    async fn send(self, cluster: &Cluster, node: u16, partition: u16) -> Checked<Duration> {
+    async fn send(self, cluster: &Cluster, node: u16, partition: u16) -> CheckResult<Duration> {
         let mut client = cluster.connect(node).await?;
         let (line, events) = match self {
-            Self::Append => (append(partition), 1),
-            Self::Scan => (scan(partition), EVENTS),
+            Self::Append => (append_request(partition), 1),
+            Self::Scan => (scan_request(partition), EVENTS),
             Self::Get => {
-                let page = client.ask(&scan(partition)).await?;
+                let page = client.request(&scan_request(partition)).await?;
                 let event = items(field(&page, "events")).first().unwrap_or(&Value::Null);
                 (format!("EGET {}", text(field(event, "event_id"))), 1)
             }
@@ -112,34 +114,40 @@ impl Probe {
                 // The reads start a millisecond apart, so that each finds others in flight.
                 let read = async |nth| {
                     cluster.sleep(Duration::from_millis(nth)).await;
-                    time(cluster, cluster.connect(node).await?, &scan(partition), EVENTS).await
+                    time_request(
+                        cluster,
+                        cluster.connect(node).await?,
+                        &scan_request(partition),
+                        EVENTS,
+                    )
+                    .await
                 };
-                let times = try_join_all((0..CROWD).map(read)).await?;
+                let times = try_join_all((0..CONCURRENT_CLIENTS).map(read)).await?;
                 return Ok(times.into_iter().max().unwrap_or_default());
             }
             Self::LocalScan => {
-                client.ask("READONLY").await?;
-                (scan(partition), EVENTS)
+                client.request("READONLY").await?;
+                (scan_request(partition), EVENTS)
             }
             Self::Poll => {
-                let page = client.ask("EALL LATEST").await?;
+                let page = client.request("EALL LATEST").await?;
                 (format!("EALL {}", text(field(&page, "cursor"))), 0)
             }
             Self::Plain { line, events } => (line.replace('#', &node.to_string()), events),
         };
-        time(cluster, client, &line, events).await
+        time_request(cluster, client, &line, events).await
     }
 }
 
 /// Returns the duration of a request, whose reply must describe this many events.
-async fn time(
+async fn time_request(
     cluster: &Cluster,
     mut client: Client,
     line: &str,
     events: usize,
-) -> Checked<Duration> {
+) -> CheckResult<Duration> {
     let start = cluster.now();
-    let reply = client.ask(line).await?;
+    let reply = client.request(line).await?;
     let is_event = *field(&reply, "event_id") != Value::Null;
     let found = items(field(&reply, "events")).len() + usize::from(is_event);
     require(found == events, "scale", "events", || {

@@ -10,6 +10,6 @@ mod commands;
 mod net;
 mod report;
 
-pub use appends::{FAILOVER_MAX, failover};
+pub use appends::{FAILOVER_MAX, measure_failover};
 pub use commands::round_trips;
-pub use report::{Figure, Report};
+pub use report::{Measurement, Report};

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
-use sierradb_io::sim::{MemNet, Pieces};
+use sierradb_io::sim::{ChunkedStream, MemNet};
 use sierradb_io::{ClusterLink, Io, Listener, Net, NetFut, Prng, Stream, TaskName};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
 use tokio::sync::mpsc;
 
-use crate::link::filter::Filtered;
+use crate::link::filter::FilteredLink;
 
 /// The time of a round trip between two nodes.
 pub(super) const ROUND_TRIP: Duration = Duration::from_millis(10);
@@ -40,7 +40,7 @@ impl Net for DelayedNet {
         Box::pin(async move {
             let far = self.direct.connect(host, port).await?;
             let (own, near) = duplex(CHUNK_BYTES);
-            let own = Pieces::new(own, 0, Prng::new(0), far.local_addr(), far.peer_addr());
+            let own = ChunkedStream::new(own, 0, Prng::new(0), far.local_addr(), far.peer_addr());
             let name = TaskName { role: "relay", key: far.local_addr().port().into() };
             let ((from_near, to_near), (from_far, to_far)) = (split(near), split(far));
             let io = self.io.clone();
@@ -62,7 +62,7 @@ impl Net for DelayedNet {
             messages.fetch_add(1, Ordering::Relaxed);
             Some(body)
         };
-        Arc::new(Filtered { link, filter })
+        Arc::new(FilteredLink { link, filter })
     }
 }
 

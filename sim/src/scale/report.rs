@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::cluster::Cluster;
 use super::{appends, commands};
-use crate::violation::{Checked, Violation};
+use crate::violation::{CheckResult, Violation};
 
 /// The size with which the largest cluster is compared. In smaller ones, most nodes hold most buckets.
 const BASE_NODES: u8 = 9;
@@ -16,28 +16,28 @@ const IDLE: &str = "idle messages per node and second";
 
 /// A number of messages or round trips.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Figure {
+pub struct Measurement {
     /// The name of the measurement.
     pub name: &'static str,
     /// The number, or the reason why the command failed.
-    pub value: Checked<f64>,
+    pub value: CheckResult<f64>,
 }
 
 /// The figures for each number of nodes.
 #[derive(Debug, Default)]
-pub struct Report(BTreeMap<u8, Vec<Figure>>);
+pub struct Report(BTreeMap<u8, Vec<Measurement>>);
 
 impl Report {
     /// Measures a cluster of this size.
     ///
     /// # Errors
     /// Fails if the cluster does not start, an append fails, or a server panics.
-    pub fn measure(&mut self, seed: u64, nodes: u8) -> Checked {
+    pub fn measure(&mut self, seed: u64, nodes: u8) -> CheckResult {
         Cluster::run(seed, nodes, async |cluster| {
-            let messages = appends::messages(cluster).await?;
+            let messages = appends::measure_messages(cluster).await?;
             let mut figures = vec![
-                Figure { name: IDLE, value: Ok(messages.idle_per_node_and_second) },
-                Figure { name: "messages per append", value: Ok(messages.per_append) },
+                Measurement { name: IDLE, value: Ok(messages.idle_per_node_and_second) },
+                Measurement { name: "messages per append", value: Ok(messages.per_append) },
             ];
             figures.extend(commands::measure(cluster).await?.into_iter().map(|(it, _)| it));
             self.0.insert(nodes, figures);
@@ -53,7 +53,7 @@ impl Report {
         else {
             return found;
         };
-        for (Figure { name, value }, large) in base.iter().zip(largest) {
+        for (Measurement { name, value }, large) in base.iter().zip(largest) {
             if let (Ok(from), Ok(to)) = (value, &large.value)
                 && *name != IDLE
                 && *to > from * GROWTH_MAX
@@ -71,8 +71,9 @@ impl Report {
         let names = self.0.values().take(1).flatten().map(|it| it.name);
         let mut lines =
             Vec::from_iter(["nodes"].into_iter().chain(names).map(|it| format!("{it:34}")));
-        let cell =
-            |it: &Figure| it.value.as_ref().map_or("failed".to_owned(), |it| format!("{it:.1}"));
+        let cell = |it: &Measurement| {
+            it.value.as_ref().map_or("failed".to_owned(), |it| format!("{it:.1}"))
+        };
         for (nodes, figures) in &self.0 {
             let cells = [nodes.to_string()].into_iter().chain(figures.iter().map(cell));
             lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &format!("{cell:>8}"));
@@ -98,7 +99,7 @@ mod tests {
     #[test]
     fn only_the_idle_rate_may_grow_by_more_than_half_from_nine_nodes() {
         let violations = |name, largest| {
-            let column = |(nodes, value)| (nodes, vec![Figure { name, value: Ok(value) }]);
+            let column = |(nodes, value)| (nodes, vec![Measurement { name, value: Ok(value) }]);
             Report([(3, 1.0), (9, 2.0), (99, largest)].map(column).into()).violations().len()
         };
         assert_eq!(

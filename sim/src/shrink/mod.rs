@@ -4,4 +4,4 @@ mod minimise;
 mod run;
 
 pub use minimise::minimise;
-pub use run::{Limits, Shrunk, shrink};
+pub use run::{Limits, ShrinkResult, shrink};

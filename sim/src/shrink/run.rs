@@ -21,7 +21,7 @@ impl Default for Limits {
 
 /// The smallest failing run that the shrinker found.
 #[derive(Debug, Clone)]
-pub struct Shrunk {
+pub struct ShrinkResult {
     /// The specification of the shrunk run.
     pub spec: RunSpec,
     /// The outcome of the shrunk run.
@@ -39,29 +39,29 @@ struct Shrinker<'a> {
 }
 
 /// Shrinks `spec` to the smallest run found that still fails with `signature`.
-pub fn shrink(spec: &RunSpec, signature: &str, options: &Options, limits: Limits) -> Shrunk {
+pub fn shrink(spec: &RunSpec, signature: &str, options: &Options, limits: Limits) -> ShrinkResult {
     let mut shrinker = Shrinker { best: spec.clone(), signature, options, runs: 0, limits };
-    shrinker.cut_rest();
+    shrinker.truncate_fault_phase();
     for _ in 0..2 {
         let before = shrinker.best.clone();
-        shrinker.acts();
-        shrinker.roles();
-        shrinker.clients();
-        shrinker.steps();
-        shrinker.requests();
-        shrinker.settings();
-        shrinker.machine();
-        shrinker.times();
+        shrinker.shrink_acts();
+        shrinker.shrink_roles();
+        shrinker.shrink_clients();
+        shrinker.shrink_steps();
+        shrinker.shrink_requests();
+        shrinker.shrink_settings();
+        shrinker.shrink_machine();
+        shrinker.shrink_times();
         if shrinker.best == before {
             break;
         }
     }
     let outcome = everything::run(&shrinker.best, options);
-    Shrunk { spec: shrinker.best, outcome, runs: shrinker.runs + 1 }
+    ShrinkResult { spec: shrinker.best, outcome, runs: shrinker.runs + 1 }
 }
 
 impl Shrinker<'_> {
-    fn fails(&mut self, candidate: &RunSpec) -> bool {
+    fn still_fails(&mut self, candidate: &RunSpec) -> bool {
         if self.runs >= self.limits.runs {
             return false;
         }
@@ -71,10 +71,10 @@ impl Shrinker<'_> {
     }
 
     /// Applies `change` and keeps it if the run still fails. Returns whether it was kept.
-    fn attempt(&mut self, change: impl FnOnce(&mut RunSpec)) -> bool {
+    fn try_change(&mut self, change: impl FnOnce(&mut RunSpec)) -> bool {
         let mut candidate = self.best.clone();
         change(&mut candidate);
-        let is_better = candidate != self.best && self.fails(&candidate);
+        let is_better = candidate != self.best && self.still_fails(&candidate);
         if is_better {
             self.best = candidate;
         }
@@ -82,62 +82,62 @@ impl Shrinker<'_> {
     }
 
     /// Tries to end the fault phase at the time of the violation.
-    fn cut_rest(&mut self) {
+    fn truncate_fault_phase(&mut self) {
         let outcome = everything::run(&self.best, self.options);
         self.runs += 1;
         let Some((_, t_us)) = outcome.violation else { return };
         let end_ms = (t_us / 1_000 + 1).min(self.best.settings.faults_ms);
-        self.attempt(|spec| {
+        self.try_change(|spec| {
             spec.settings.faults_ms = end_ms;
             spec.nemesis.retain(|act| act.at_ms < end_ms);
         });
     }
 
     /// Minimises one list in the `RunSpec`, such as the fault schedule. `put` writes a candidate list into a `RunSpec`.
-    fn list<T: Clone>(&mut self, items: Vec<T>, put: impl Fn(&mut RunSpec, &[T])) {
+    fn shrink_list<T: Clone>(&mut self, items: Vec<T>, put: impl Fn(&mut RunSpec, &[T])) {
         let base = self.best.clone();
         let with = |items: &[T]| {
             let mut candidate = base.clone();
             put(&mut candidate, items);
             candidate
         };
-        let left = minimise(items, |items| self.fails(&with(items)));
+        let left = minimise(items, |items| self.still_fails(&with(items)));
         self.best = with(&left);
     }
 
-    fn acts(&mut self) {
-        self.list(self.best.nemesis.clone(), |spec, acts| spec.nemesis = acts.to_vec());
+    fn shrink_acts(&mut self) {
+        self.shrink_list(self.best.nemesis.clone(), |spec, acts| spec.nemesis = acts.to_vec());
     }
 
     /// Minimises each role's script. Only trailing roles are removed, because scheduled faults refer to roles by
     /// number.
-    fn roles(&mut self) {
+    fn shrink_roles(&mut self) {
         for (at, role) in self.best.roles.clone().into_iter().enumerate() {
-            self.list((0..role.step_count()).collect(), |spec, kept: &[usize]| {
+            self.shrink_list((0..role.step_count()).collect(), |spec, kept: &[usize]| {
                 spec.roles.get_mut(at).into_iter().for_each(|it| *it = role.with_steps(kept));
             });
         }
-        while !self.best.roles.is_empty() && self.attempt(|spec| drop(spec.roles.pop())) {}
+        while !self.best.roles.is_empty() && self.try_change(|spec| drop(spec.roles.pop())) {}
     }
 
     /// Tries to clear each client's plan. Only trailing clients are removed entirely, because scheduled faults refer to
     /// clients by index.
-    fn clients(&mut self) {
+    fn shrink_clients(&mut self) {
         for at in 0..self.best.clients.len() {
-            self.attempt(|spec| {
+            self.try_change(|spec| {
                 if let Some(client) = spec.clients.get_mut(at) {
                     *client = ClientPlan::default();
                 }
             });
-            self.attempt(|spec| {
+            self.try_change(|spec| {
                 spec.clients.get_mut(at).into_iter().for_each(|client| client.follows.clear());
             });
         }
-        while self.best.clients.len() > 1 && self.attempt(|spec| drop(spec.clients.pop())) {}
+        while self.best.clients.len() > 1 && self.try_change(|spec| drop(spec.clients.pop())) {}
     }
 
     /// Removes client steps. A removed step's wait is added to the next, so the remaining steps keep their timing.
-    fn steps(&mut self) {
+    fn shrink_steps(&mut self) {
         for at in 0..self.best.clients.len() {
             let steps = self.best.clients.get(at).map(|client| client.steps.clone());
             let mut begin_ms = 0;
@@ -145,7 +145,7 @@ impl Shrinker<'_> {
                 begin_ms += step.wait_ms;
                 (begin_ms, step)
             });
-            self.list(timed.collect(), |spec, steps| {
+            self.shrink_list(timed.collect(), |spec, steps| {
                 let Some(client) = spec.clients.get_mut(at) else { return };
                 let mut now_ms = 0;
                 let keep = steps.iter().map(|(begin_ms, step)| {
@@ -159,7 +159,7 @@ impl Shrinker<'_> {
     }
 
     /// Removes individual requests from pipelines.
-    fn requests(&mut self) {
+    fn shrink_requests(&mut self) {
         for client in 0..self.best.clients.len() {
             let steps = self.best.clients.get(client).map_or(0, |client| client.steps.len());
             for at in 0..steps {
@@ -167,7 +167,7 @@ impl Shrinker<'_> {
                 let Some(old) = step(&self.best).filter(|step| step.requests.len() > 1) else {
                     continue;
                 };
-                self.list(old.requests, |spec, requests| {
+                self.shrink_list(old.requests, |spec, requests| {
                     let step = spec.clients.get_mut(client).and_then(|it| it.steps.get_mut(at));
                     step.into_iter().for_each(|step| step.requests = requests.to_vec());
                 });
@@ -175,7 +175,7 @@ impl Shrinker<'_> {
         }
     }
 
-    fn settings(&mut self) {
+    fn shrink_settings(&mut self) {
         let changes: [fn(&mut RunSpec); 9] = [
             |spec| spec.settings.tick_ms = 10,
             |spec| (spec.settings.latency_min_ms, spec.settings.latency_max_ms) = (1, 1),
@@ -188,14 +188,14 @@ impl Shrinker<'_> {
             |spec| spec.settings.write_threads = 1,
         ];
         for change in changes {
-            self.attempt(change);
+            self.try_change(change);
         }
-        self.attempt(|spec| spec.settings.listens_at_first = false);
-        self.attempt(|spec| spec.settings.zones = 0);
+        self.try_change(|spec| spec.settings.listens_at_first = false);
+        self.try_change(|spec| spec.settings.zones = 0);
     }
 
-    fn machine(&mut self) {
-        if self.attempt(|spec| spec.machine = Machine::default()) {
+    fn shrink_machine(&mut self) {
+        if self.try_change(|spec| spec.machine = Machine::default()) {
             return;
         }
         let plain = Machine::default;
@@ -215,14 +215,14 @@ impl Shrinker<'_> {
             |it, _| it.survival_permille = Some(0),
         ];
         for change in changes {
-            self.attempt(|spec| change(&mut spec.machine, plain()));
+            self.try_change(|spec| change(&mut spec.machine, plain()));
         }
     }
 
     /// Repeatedly halves the waits and fault times while the run still fails.
-    fn times(&mut self) {
+    fn shrink_times(&mut self) {
         for _ in 0..4 {
-            let is_shorter = self.attempt(|spec| {
+            let is_shorter = self.try_change(|spec| {
                 spec.settings.faults_ms = spec.settings.faults_ms.div_ceil(2);
                 spec.nemesis.iter_mut().for_each(|act| act.at_ms /= 2);
                 let steps = spec.clients.iter_mut().flat_map(|client| &mut client.steps);

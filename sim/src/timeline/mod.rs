@@ -3,6 +3,6 @@
 mod page;
 mod text;
 
-pub use page::page;
-pub use text::columns;
+pub use page::render_html;
 pub(crate) use text::field;
+pub use text::render_text;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::explain::sentence;
+use crate::explain::describe_event;
 use crate::repro::Repro;
 use crate::trace::Event;
 
@@ -10,14 +10,14 @@ use crate::trace::Event;
 const TEMPLATE: &str = include_str!("page.html");
 
 /// The event count above which disk syncs are left out of the timeline.
-const MOST_EVENTS: usize = 20_000;
+const MAX_EVENTS: usize = 20_000;
 
 /// Network messages are drawn only for this period before the violation.
 const MESSAGES_US: u64 = 200_000;
 
 /// Returns the HTML timeline of a run.
-pub fn page(repro: &Repro, events: &[Event]) -> String {
-    let is_crowded = events.len() > MOST_EVENTS;
+pub fn render_html(repro: &Repro, events: &[Event]) -> String {
+    let is_crowded = events.len() > MAX_EVENTS;
     let broken_us = repro.violation.t_us;
     let is_drawn = |event: &&Event| match event.kind.as_str() {
         "net.message" => event.t_us + MESSAGES_US >= broken_us && event.t_us <= broken_us,
@@ -28,7 +28,14 @@ pub fn page(repro: &Repro, events: &[Event]) -> String {
         .iter()
         .filter(is_drawn)
         .map(|event| {
-            json!([event.id, event.t_us, event.who, event.kind, event.fields, sentence(event)])
+            json!([
+                event.id,
+                event.t_us,
+                event.who,
+                event.kind,
+                event.fields,
+                describe_event(event)
+            ])
         })
         .collect();
     let data = json!({

@@ -6,7 +6,7 @@ use crate::repro::Repro;
 use crate::trace::Event;
 
 /// Maximum number of node state changes shown in the timeline.
-const MOST_ROWS: usize = 24;
+const MAX_ROWS: usize = 24;
 
 /// Number of events printed in full after the state rows.
 const LAST_EVENTS: usize = 15;
@@ -37,7 +37,7 @@ pub(crate) fn field<'a>(event: &'a Event, name: &str) -> Option<&'a str> {
 }
 
 /// Renders the timeline as at most 40 lines of text.
-pub fn columns(repro: &Repro, events: &[Event]) -> Vec<String> {
+pub fn render_text(repro: &Repro, events: &[Event]) -> Vec<String> {
     let mut nodes: BTreeMap<String, NodeDisplay> = BTreeMap::new();
     let mut rows: Vec<String> = Vec::new();
     for event in events.iter().filter(|event| event.t_us <= repro.violation.t_us) {
@@ -65,29 +65,29 @@ pub fn columns(repro: &Repro, events: &[Event]) -> Vec<String> {
         if *state != before && (state.life != before.life || event.kind.starts_with("fault.")) {
             let cells: Vec<String> = nodes.values().map(NodeDisplay::cell).collect();
             let what = format!("{} {}", event.kind, event.fields);
-            rows.push(row(event.t_us, &cells.join(" | "), &what));
+            rows.push(format_row(event.t_us, &cells.join(" | "), &what));
         }
     }
-    let skipped = rows.len().saturating_sub(MOST_ROWS);
-    let mut lines = vec![row_head(nodes.keys())];
+    let skipped = rows.len().saturating_sub(MAX_ROWS);
+    let mut lines = vec![header_row(nodes.keys())];
     lines.extend(rows.into_iter().skip(skipped));
     let told = events
         .iter()
         .filter(|event| !event.kind.starts_with("disk.") && event.kind != "net.message");
     let told: Vec<&Event> = told.collect();
     let first = told.len().saturating_sub(LAST_EVENTS);
-    lines.extend(told.iter().skip(first).map(|event| clip(&event.to_string())));
+    lines.extend(told.iter().skip(first).map(|event| truncate_line(&event.to_string())));
     lines
 }
 
-fn row_head<'a>(names: impl Iterator<Item = &'a String>) -> String {
+fn header_row<'a>(names: impl Iterator<Item = &'a String>) -> String {
     format!("{:>9} | {} | event", "time", names.cloned().collect::<Vec<_>>().join(" | "))
 }
 
-fn row(t_us: u64, cells: &str, what: &str) -> String {
-    clip(&format!("{:>8.3}s | {cells} | {what}", crate::cli::seconds(t_us)))
+fn format_row(t_us: u64, cells: &str, what: &str) -> String {
+    truncate_line(&format!("{:>8.3}s | {cells} | {what}", crate::cli::seconds(t_us)))
 }
 
-fn clip(line: &str) -> String {
+fn truncate_line(line: &str) -> String {
     line.chars().take(WIDTH).collect()
 }

@@ -6,46 +6,49 @@ use sierradb::{Database, PartitionId};
 use sierradb_io::Prng;
 use uuid::Uuid;
 
-use super::convert::{answer, ascending, failure, kind, range, seen, stream_id, transaction};
-use super::judge::{Scan, World};
-use crate::config::Trouble;
-use crate::history::{Failure, Seen, StreamKey};
-use crate::oracle::ledger::{Fate, OpId};
+use super::checks::{Oracle, Scan};
+use super::convert::{
+    ascending_events, failure_code, read_range, stream_id, to_ack, to_failure, to_seen_event,
+    to_transaction,
+};
+use crate::config::FaultClass;
+use crate::disk_observer::DiskObserver;
+use crate::history::{AppendFailure, SeenEvent, StreamKey};
+use crate::oracle::ledger::{OpId, OpOutcome};
 use crate::oracle::poison;
-use crate::violation::{Checked, Violation};
-use crate::watch::Watch;
+use crate::violation::{CheckResult, Violation};
 
 /// A client that lives for one boot of the store.
 #[derive(Debug)]
 pub struct Client<'a> {
-    world: &'a World,
+    world: &'a Oracle,
     db: &'a Database,
-    watch: &'a Watch,
+    watch: &'a DiskObserver,
     boot: u64,
-    draw: Prng,
+    rng: Prng,
 }
 
 impl<'a> Client<'a> {
-    /// Creates a client that takes its random choices from `draw`.
-    pub fn new(world: &'a World, db: &'a Database, watch: &'a Watch, draw: Prng) -> Self {
-        Self { world, db, watch, boot: world.host.boots(), draw }
+    /// Creates a client that takes its random choices from `rng`.
+    pub fn new(world: &'a Oracle, db: &'a Database, watch: &'a DiskObserver, rng: Prng) -> Self {
+        Self { world, db, watch, boot: world.host.boot_count(), rng }
     }
 
     /// Runs `count` random operations.
     ///
     /// # Errors
     /// Returns the first violation.
-    pub async fn work(&mut self, count: u32) -> Checked {
+    pub async fn run(&mut self, count: u32) -> CheckResult {
         for _ in 0..count {
-            match self.draw.below(20) {
+            match self.rng.below(20) {
                 0..9 => self.append_new().await?,
-                9 => self.burst().await?,
-                10 => self.repeat().await?,
-                11 => self.conflict().await?,
-                12..14 => self.read_some_event().await?,
-                14 | 15 => self.read_some_partition().await?,
-                16 | 17 => self.read_some_stream().await?,
-                18 => self.heads().await?,
+                9 => self.append_burst().await?,
+                10 => self.retry_append().await?,
+                11 => self.append_conflicting().await?,
+                12..14 => self.read_random_event().await?,
+                14 | 15 => self.read_random_partition().await?,
+                16 | 17 => self.read_random_stream().await?,
+                18 => self.check_heads().await?,
                 _ => self.pause().await,
             }
             self.watch.check()?;
@@ -54,22 +57,22 @@ impl<'a> Client<'a> {
     }
 
     async fn pause(&mut self) {
-        let ms = self.draw.below(8);
+        let ms = self.rng.below(8);
         for _ in 0..ms {
             tokio::task::yield_now().await;
         }
     }
 
-    async fn append_new(&mut self) -> Checked {
+    async fn append_new(&mut self) -> CheckResult {
         let op = self.new_submission();
         self.append(op).await
     }
 
     /// Runs several appends concurrently, sometimes including a duplicate.
-    async fn burst(&mut self) -> Checked {
-        let count = self.draw.between(2, 6);
+    async fn append_burst(&mut self) -> CheckResult {
+        let count = self.rng.between(2, 6);
         let mut ops: Vec<OpId> = (0..count).map(|_| self.new_submission()).collect();
-        if self.draw.chance(1, 4) {
+        if self.rng.chance(1, 4) {
             ops.extend(ops.first().copied());
         }
         let this = &*self;
@@ -78,22 +81,25 @@ impl<'a> Client<'a> {
     }
 
     /// Retries a submission that was stored or has an unknown outcome.
-    async fn repeat(&mut self) -> Checked {
-        let fates = [Fate::Unknown, Fate::Stored];
-        match self.some_op(&fates) {
+    async fn retry_append(&mut self) -> CheckResult {
+        let fates = [OpOutcome::Unknown, OpOutcome::Stored];
+        match self.random_op(&fates) {
             Some(op) => self.append(op).await,
             None => Ok(()),
         }
     }
 
     /// Sends a conflicting append, which reuses an earlier append's event ids with different payloads.
-    async fn conflict(&mut self) -> Checked {
-        let Some(original) = self.some_op(&[Fate::Stored, Fate::Unknown]) else { return Ok(()) };
+    async fn append_conflicting(&mut self) -> CheckResult {
+        let Some(original) = self.random_op(&[OpOutcome::Stored, OpOutcome::Unknown]) else {
+            return Ok(());
+        };
         let op = {
             let mut ledger = self.world.ledger.borrow_mut();
             let number = ledger.op_count() as u64;
             let original = ledger.op(original).submission.clone();
-            let submission = self.world.places.conflict(&mut self.draw, &original, number);
+            let submission =
+                self.world.keyspace.conflicting_submission(&mut self.rng, &original, number);
             ledger.submit(submission)
         };
         self.append(op).await
@@ -102,55 +108,58 @@ impl<'a> Client<'a> {
     fn new_submission(&mut self) -> OpId {
         let mut ledger = self.world.ledger.borrow_mut();
         let number = ledger.op_count() as u64;
-        let submission = self.world.places.submission(&mut self.draw, &ledger, number);
+        let submission = self.world.keyspace.random_submission(&mut self.rng, &ledger, number);
         ledger.submit(submission)
     }
 
-    fn some_op(&mut self, fates: &[Fate]) -> Option<OpId> {
+    fn random_op(&mut self, fates: &[OpOutcome]) -> Option<OpId> {
         let ledger = self.world.ledger.borrow();
-        let start = self.draw.below(ledger.op_count().max(1) as u64);
-        ledger.op_of_fate(fates, usize::try_from(start).unwrap_or(0))
+        let start = self.rng.below(ledger.op_count().max(1) as u64);
+        ledger.find_by_outcome(fates, usize::try_from(start).unwrap_or(0))
     }
 
     /// Makes one attempt to append a submission.
     ///
     /// # Errors
     /// Fails if the result violates a guarantee.
-    pub async fn append(&self, op: OpId) -> Checked {
+    pub async fn append(&self, op: OpId) -> CheckResult {
         let submission = Rc::clone(&self.world.ledger.borrow().op(op).submission);
         let bucket = submission.partition % self.world.buckets;
-        let attempt = self.world.begin(op, self.boot);
+        let attempt = self.world.begin_append(op, self.boot);
         let was_poisoned = self.watch.is_poisoned(bucket);
-        self.world.host.note("op.append", &[("op", op as u64), ("boot", self.boot)]);
-        match self.db.append_events(transaction(&submission)?).await {
+        self.world.host.trace_event("op.append", &[("op", op as u64), ("boot", self.boot)]);
+        match self.db.append_events(to_transaction(&submission)?).await {
             Ok(result) => {
-                let answer = answer(&result);
+                let answer = to_ack(&result);
                 let first = answer.sequences.start;
-                self.world.host.note("op.acked", &[("op", op as u64), ("sequence", first)]);
+                self.world.host.trace_event("op.acked", &[("op", op as u64), ("sequence", first)]);
                 if !answer.is_duplicate {
-                    poison::stored(bucket, was_poisoned)?;
+                    poison::check_append_allowed(bucket, was_poisoned)?;
                 }
-                self.world.appended(attempt, submission.partition, &answer)
+                self.world.check_ack(attempt, submission.partition, &answer)
             }
             Err(error) => {
-                let failure = failure(&error);
-                self.world.host.note("op.failed", &[("op", op as u64), ("kind", kind(&failure))]);
+                let failure = to_failure(&error);
+                self.world.host.trace_event(
+                    "op.failed",
+                    &[("op", op as u64), ("kind", failure_code(&failure))],
+                );
                 let text = error.to_string();
-                if failure == Failure::Unknown
-                    && matches!(self.world.trouble, Trouble::Crashes | Trouble::Derived)
+                if failure == AppendFailure::Unknown
+                    && matches!(self.world.trouble, FaultClass::Crashes | FaultClass::Derived)
                 {
                     let detail = format!("submission {op}: {text}");
                     return Err(Violation::new("liveness", "unanswered", detail));
                 }
-                self.world.refused(attempt, &failure, &text)
+                self.world.check_failure(attempt, &failure, &text)
             }
         }
     }
 
-    async fn read_some_event(&mut self) -> Checked {
+    async fn read_random_event(&mut self) -> CheckResult {
         let id = {
             let ledger = self.world.ledger.borrow();
-            self.draw.pick(ledger.ids()).copied().unwrap_or(5)
+            self.rng.pick(ledger.ids()).copied().unwrap_or(5)
         };
         self.read_event(id).await.map(|_| ())
     }
@@ -159,28 +168,28 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// Fails if the result violates a guarantee.
-    pub async fn read_event(&self, id: u128) -> Checked<Option<Option<Seen>>> {
-        let pinned = self.world.ledger.borrow().place(id).map(|place| place.partition);
+    pub async fn read_event(&self, id: u128) -> CheckResult<Option<Option<SeenEvent>>> {
+        let pinned = self.world.ledger.borrow().position(id).map(|place| place.partition);
         match self.db.read_event(Uuid::from_u128(id)).await {
             Ok(found) => {
-                let found = found.map(|record| seen(&record));
-                self.world.looked_up(id, pinned.is_some(), found.as_ref())?;
+                let found = found.map(|record| to_seen_event(&record));
+                self.world.check_lookup(id, pinned.is_some(), found.as_ref())?;
                 Ok(Some(found))
             }
             Err(error) => {
                 let bucket = pinned.map(|partition| partition % self.world.buckets);
-                self.world.read_failed(bucket, &error.to_string())?;
+                self.world.check_read_error(bucket, &error.to_string())?;
                 Ok(None)
             }
         }
     }
 
-    async fn read_some_partition(&mut self) -> Checked {
-        let (partition, _) = self.world.places.stream(&mut self.draw);
+    async fn read_random_partition(&mut self) -> CheckResult {
+        let (partition, _) = self.world.keyspace.random_stream(&mut self.rng);
         let floor = self.world.ledger.borrow().sequence_floor(partition);
-        let start = if self.draw.chance(1, 2) { 0 } else { self.draw.below(floor + 2) };
-        let backward = self.draw.chance(1, 3);
-        let count = usize::try_from(self.draw.between(1, 40)).unwrap_or(1);
+        let start = if self.rng.chance(1, 2) { 0 } else { self.rng.below(floor + 2) };
+        let backward = self.rng.chance(1, 3);
+        let count = usize::try_from(self.rng.between(1, 40)).unwrap_or(1);
         self.scan_partition(partition, start, count, backward).await.map(|_| ())
     }
 
@@ -195,29 +204,30 @@ impl<'a> Client<'a> {
         start: u64,
         count: usize,
         is_backward: bool,
-    ) -> Checked<Option<(u64, bool)>> {
+    ) -> CheckResult<Option<(u64, bool)>> {
         let floor = self.world.ledger.borrow().sequence_floor(partition);
-        let range = range(start, count, is_backward);
+        let range = read_range(start, count, is_backward);
         let batch = match self.db.read_partition(PartitionId(partition), range).await {
             Ok(batch) => batch,
             Err(error) => {
-                self.world.read_failed(Some(partition % self.world.buckets), &error.to_string())?;
+                self.world
+                    .check_read_error(Some(partition % self.world.buckets), &error.to_string())?;
                 return Ok(None);
             }
         };
-        let events = ascending(&batch.events, is_backward);
+        let events = ascending_events(&batch.events, is_backward);
         let what = format!("partition {partition}");
         let scan = Scan { what, partition, start, floor, is_backward, last: None };
-        let end = self.world.partition_scanned(&scan, &events, batch.has_more)?;
+        let end = self.world.check_partition_scan(&scan, &events, batch.has_more)?;
         Ok(Some((end, batch.has_more)))
     }
 
-    async fn read_some_stream(&mut self) -> Checked {
-        let stream = self.world.places.stream(&mut self.draw);
+    async fn read_random_stream(&mut self) -> CheckResult {
+        let stream = self.world.keyspace.random_stream(&mut self.rng);
         let floor = self.world.ledger.borrow().version_floor(&stream);
-        let start = if self.draw.chance(1, 2) { 0 } else { self.draw.below(floor + 2) };
-        let backward = self.draw.chance(1, 3);
-        let count = usize::try_from(self.draw.between(1, 40)).unwrap_or(1);
+        let start = if self.rng.chance(1, 2) { 0 } else { self.rng.below(floor + 2) };
+        let backward = self.rng.chance(1, 3);
+        let count = usize::try_from(self.rng.between(1, 40)).unwrap_or(1);
         self.scan_stream(&stream, start, count, backward).await.map(|_| ())
     }
 
@@ -232,27 +242,28 @@ impl<'a> Client<'a> {
         start: u64,
         count: usize,
         is_backward: bool,
-    ) -> Checked<Option<(u64, bool)>> {
+    ) -> CheckResult<Option<(u64, bool)>> {
         let floor = self.world.ledger.borrow().version_floor(stream);
-        let range = range(start, count, is_backward);
+        let range = read_range(start, count, is_backward);
         let id = stream_id(&stream.1)?;
         let batch = match self.db.read_stream(PartitionId(stream.0), &id, range).await {
             Ok(batch) => batch,
             Err(error) => {
-                self.world.read_failed(Some(stream.0 % self.world.buckets), &error.to_string())?;
+                self.world
+                    .check_read_error(Some(stream.0 % self.world.buckets), &error.to_string())?;
                 return Ok(None);
             }
         };
-        let events = ascending(&batch.events, is_backward);
+        let events = ascending_events(&batch.events, is_backward);
         let what = format!("stream {stream:?}");
         let scan = Scan { what, partition: stream.0, start, floor, is_backward, last: None };
-        let end = self.world.stream_scanned(&scan, &events, batch.has_more)?;
+        let end = self.world.check_stream_scan(&scan, &events, batch.has_more)?;
         Ok(Some((end, batch.has_more)))
     }
 
     /// Checks the latest version of a random stream and the latest sequence of its partition.
-    async fn heads(&mut self) -> Checked {
-        let stream = self.world.places.stream(&mut self.draw);
+    async fn check_heads(&mut self) -> CheckResult {
+        let stream = self.world.keyspace.random_stream(&mut self.rng);
         self.stream_end(&stream).await?;
         self.partition_end(stream.0).map(|_| ())
     }
@@ -261,17 +272,18 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// Fails if the result violates a guarantee.
-    pub async fn stream_end(&self, stream: &StreamKey) -> Checked<Option<u64>> {
+    pub async fn stream_end(&self, stream: &StreamKey) -> CheckResult<Option<u64>> {
         let floor = self.world.ledger.borrow().version_floor(stream);
         let id = stream_id(&stream.1)?;
         match self.db.stream_version(PartitionId(stream.0), &id).await {
             Ok(last) => {
                 let next = last.map_or(0, |last| last + 1);
-                self.world.stream_ends(stream, next, floor)?;
+                self.world.check_stream_end(stream, next, floor)?;
                 Ok(Some(next))
             }
             Err(error) => {
-                self.world.read_failed(Some(stream.0 % self.world.buckets), &error.to_string())?;
+                self.world
+                    .check_read_error(Some(stream.0 % self.world.buckets), &error.to_string())?;
                 Ok(None)
             }
         }
@@ -281,16 +293,17 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// Fails if the result violates a guarantee.
-    pub fn partition_end(&self, partition: u16) -> Checked<Option<u64>> {
+    pub fn partition_end(&self, partition: u16) -> CheckResult<Option<u64>> {
         let floor = self.world.ledger.borrow().sequence_floor(partition);
         match self.db.partition_sequence(PartitionId(partition)) {
             Ok(last) => {
                 let next = last.map_or(0, |last| last + 1);
-                self.world.partition_ends(partition, next, floor)?;
+                self.world.check_partition_end(partition, next, floor)?;
                 Ok(Some(next))
             }
             Err(error) => {
-                self.world.read_failed(Some(partition % self.world.buckets), &error.to_string())?;
+                self.world
+                    .check_read_error(Some(partition % self.world.buckets), &error.to_string())?;
                 Ok(None)
             }
         }

@@ -7,34 +7,36 @@ use sierradb::{
 };
 use uuid::Uuid;
 
-use crate::history::{Acked, Draft, Expected, Failure, Seen, Submission};
-use crate::violation::{Checked, Violation};
+use crate::history::{
+    AppendAck, AppendFailure, SeenEvent, Submission, SubmittedEvent, VersionCheck,
+};
+use crate::violation::{CheckResult, Violation};
 
-pub(super) fn ascending(events: &[EventRecord], is_backward: bool) -> Vec<Seen> {
-    let mut events: Vec<Seen> = events.iter().map(seen).collect();
+pub(super) fn ascending_events(events: &[EventRecord], is_backward: bool) -> Vec<SeenEvent> {
+    let mut events: Vec<SeenEvent> = events.iter().map(to_seen_event).collect();
     if is_backward {
         events.reverse();
     }
     events
 }
 
-pub(super) fn range(start: u64, count: usize, is_backward: bool) -> ReadRange {
+pub(super) fn read_range(start: u64, count: usize, is_backward: bool) -> ReadRange {
     let direction = if is_backward { Direction::Backward } else { Direction::Forward };
     ReadRange { direction, ..ReadRange::from(start, count) }
 }
 
-pub(super) fn stream_id(name: &str) -> Checked<StreamId> {
+pub(super) fn stream_id(name: &str) -> CheckResult<StreamId> {
     StreamId::new(name).map_err(|error| Violation::new("workload", "stream-id", error.to_string()))
 }
 
-pub(super) fn transaction(submission: &Submission) -> Checked<Transaction> {
-    let drafts = submission.events.iter().map(draft).collect::<Result<Vec<_>, _>>()?;
+pub(super) fn to_transaction(submission: &Submission) -> CheckResult<Transaction> {
+    let drafts = submission.events.iter().map(to_event_draft).collect::<Result<Vec<_>, _>>()?;
     let key = Uuid::from_u128(submission.partition_key);
     Transaction::from_drafts(key, PartitionId(submission.partition), drafts)
         .map_err(|error| Violation::new("workload", "transaction", error.to_string()))
 }
 
-pub(super) fn draft(draft: &Draft) -> Checked<EventDraft> {
+pub(super) fn to_event_draft(draft: &SubmittedEvent) -> CheckResult<EventDraft> {
     let event_name = EventName::new(draft.name.as_str())
         .map_err(|error| Violation::new("workload", "event-name", error.to_string()))?;
     Ok(EventDraft {
@@ -42,10 +44,10 @@ pub(super) fn draft(draft: &Draft) -> Checked<EventDraft> {
         id_origin: IdOrigin::Given,
         stream_id: stream_id(&draft.stream)?,
         expected: match draft.expected {
-            Expected::Any => ExpectedVersion::Any,
-            Expected::Exists => ExpectedVersion::Exists,
-            Expected::Empty => ExpectedVersion::Empty,
-            Expected::Exact(version) => ExpectedVersion::Exact(version),
+            VersionCheck::Any => ExpectedVersion::Any,
+            VersionCheck::Exists => ExpectedVersion::Exists,
+            VersionCheck::Empty => ExpectedVersion::Empty,
+            VersionCheck::Exact(version) => ExpectedVersion::Exact(version),
         },
         event_name,
         timestamp_ns: draft.timestamp_ns,
@@ -55,8 +57,8 @@ pub(super) fn draft(draft: &Draft) -> Checked<EventDraft> {
     })
 }
 
-pub(super) fn answer(result: &AppendResult) -> Acked {
-    Acked {
+pub(super) fn to_ack(result: &AppendResult) -> AppendAck {
+    AppendAck {
         sequences: result.first_partition_sequence..result.last_partition_sequence + 1,
         events: result
             .events
@@ -67,46 +69,46 @@ pub(super) fn answer(result: &AppendResult) -> Acked {
     }
 }
 
-pub(super) fn failure(error: &AppendError) -> Failure {
+pub(super) fn to_failure(error: &AppendError) -> AppendFailure {
     match error {
-        AppendError::WrongVersion { current, stream_id, .. } => Failure::WrongVersion {
+        AppendError::WrongVersion { current, stream_id, .. } => AppendFailure::WrongVersion {
             stream: stream_id.as_str().to_owned(),
             next: match current {
                 CurrentVersion::Empty => 0,
                 CurrentVersion::Current(last) => last + 1,
             },
         },
-        AppendError::Duplicate { .. } => Failure::Duplicate,
-        AppendError::KeyMismatch { .. } => Failure::KeyMismatch,
-        AppendError::TooLarge { .. } => Failure::TooLarge,
+        AppendError::Duplicate { .. } => AppendFailure::Duplicate,
+        AppendError::KeyMismatch { .. } => AppendFailure::KeyMismatch,
+        AppendError::TooLarge { .. } => AppendFailure::TooLarge,
         AppendError::Busy { .. } | AppendError::SlowConditions { .. } | AppendError::Closing => {
-            Failure::Busy
+            AppendFailure::Busy
         }
         AppendError::DiskFull { .. } | AppendError::FileLimit | AppendError::ReadOnly { .. } => {
-            Failure::Unavailable
+            AppendFailure::Unavailable
         }
-        AppendError::Read(_) => Failure::Unreadable,
+        AppendError::Read(_) => AppendFailure::Unreadable,
         // This also covers future error variants, and invalid transactions, which the workload never generates.
-        _ => Failure::Unknown,
+        _ => AppendFailure::Unknown,
     }
 }
 
 /// Returns the numeric code of a failure for the trace.
-pub(super) fn kind(failure: &Failure) -> u64 {
+pub(super) fn failure_code(failure: &AppendFailure) -> u64 {
     match failure {
-        Failure::WrongVersion { .. } => 1,
-        Failure::Duplicate => 2,
-        Failure::KeyMismatch => 3,
-        Failure::Unavailable => 4,
-        Failure::TooLarge => 5,
-        Failure::Unreadable => 6,
-        Failure::Unknown => 7,
-        Failure::Busy => 8,
+        AppendFailure::WrongVersion { .. } => 1,
+        AppendFailure::Duplicate => 2,
+        AppendFailure::KeyMismatch => 3,
+        AppendFailure::Unavailable => 4,
+        AppendFailure::TooLarge => 5,
+        AppendFailure::Unreadable => 6,
+        AppendFailure::Unknown => 7,
+        AppendFailure::Busy => 8,
     }
 }
 
-pub(crate) fn seen(record: &EventRecord) -> Seen {
-    Seen {
+pub(crate) fn to_seen_event(record: &EventRecord) -> SeenEvent {
+    SeenEvent {
         id: record.event_id.as_u128(),
         partition: record.partition_id.get(),
         sequence: record.partition_sequence,

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use serde_json::Value;
 use uuid::Uuid;
 
-use crate::history::Seen;
-use crate::violation::{Checked, Violation};
+use crate::history::SeenEvent;
+use crate::violation::{CheckResult, Violation};
 
 /// A parsed pub/sub message.
 pub(crate) enum Message {
     /// An event.
-    Event(Box<Seen>),
+    Event(Box<SeenEvent>),
     /// The error that ended the subscription.
     Error(String),
 }
@@ -23,17 +23,17 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 ///
 /// # Errors
 /// Fails if the message is neither an event nor an error.
-pub(crate) fn read(text: &[u8]) -> Checked<Message> {
+pub(crate) fn parse(text: &[u8]) -> CheckResult<Message> {
     let shown = || String::from_utf8_lossy(text).chars().take(300).collect::<String>();
     let broken = || Violation::new("wire", "message", shown());
     let fields: Value = serde_json::from_slice(text).map_err(|_| broken())?;
     if let Some(why) = fields.get("error").and_then(Value::as_str) {
         return Ok(Message::Error(why.to_owned()));
     }
-    event(&fields).map(|seen| Message::Event(Box::new(seen))).ok_or_else(broken)
+    parse_event(&fields).map(|seen| Message::Event(Box::new(seen))).ok_or_else(broken)
 }
 
-fn event(fields: &Value) -> Option<Seen> {
+fn parse_event(fields: &Value) -> Option<SeenEvent> {
     let id = |name| Some(fields.get(name)?.as_str()?.parse::<Uuid>().ok()?.as_u128());
     let number = |name| fields.get(name)?.as_u64();
     let text = |name| Some(Bytes::from(fields.get(name)?.as_str()?.to_owned()));
@@ -42,7 +42,7 @@ fn event(fields: &Value) -> Option<Seen> {
         text(name).or_else(encoded)
     };
     let tag = |it: &Value| Some(Bytes::from(it.as_str()?.to_owned()));
-    Some(Seen {
+    Some(SeenEvent {
         id: id("event_id")?,
         partition: u16::try_from(number("partition_id")?).ok()?,
         sequence: number("partition_sequence")?,

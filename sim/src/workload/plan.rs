@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct ClientPlan {
     /// Subscriptions, which share the connection with the requests and require RESP3.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub follows: Vec<Follow>,
+    pub follows: Vec<SubscriptionPlan>,
     /// Whether the client uses RESP2.
     #[serde(default)]
     pub is_resp2: bool,
@@ -149,8 +149,8 @@ pub struct EventPlan {
     /// Index into the partition key's list of streams.
     pub stream: u32,
     /// The expected stream version.
-    #[serde(default, skip_serializing_if = "Expect::is_any")]
-    pub expect: Expect,
+    #[serde(default, skip_serializing_if = "RelativeVersion::is_any")]
+    pub expect: RelativeVersion,
     /// Payload size in bytes.
     pub len: usize,
 }
@@ -158,7 +158,7 @@ pub struct EventPlan {
 /// An expected stream version, relative to the version known when the request is sent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Expect {
+pub enum RelativeVersion {
     /// Any version.
     #[default]
     Any,
@@ -168,7 +168,7 @@ pub enum Expect {
     Last(i64),
 }
 
-impl Expect {
+impl RelativeVersion {
     /// Returns whether any version is accepted.
     pub fn is_any(&self) -> bool {
         *self == Self::Any
@@ -178,9 +178,9 @@ impl Expect {
 /// A planned subscription. It resumes from its last position on each new connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Follow {
+pub struct SubscriptionPlan {
     /// The target of the subscription.
-    pub what: Followed,
+    pub what: SubscriptionTarget,
     /// Whether to start at the first event instead of after the last.
     pub from_start: bool,
     /// Maximum number of unacknowledged events; unlimited if `None`.
@@ -199,7 +199,7 @@ pub struct Follow {
 /// The target of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Followed {
+pub enum SubscriptionTarget {
     /// `ESUB` to one stream, given by its key index and stream index.
     Stream(u32, u32),
     /// `EPSUB` to the partitions of the keys with these indexes.

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use sierradb_protocol::{ErrorCode, Value};
 
 /// Maximum nesting depth of arrays and maps. The server's replies have at most four levels.
-const MOST_DEPTH: u32 = 16;
+const MAX_DEPTH: u32 = 16;
 
 /// The reason why no value could be decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Unread {
+pub(crate) enum DecodeError {
     /// The input is incomplete, and needs at least this many bytes in total.
     Short(usize),
     /// The input is not a valid reply.
@@ -21,10 +21,10 @@ pub(crate) enum Unread {
 /// Decodes the value at the start of `bytes`, and returns it with its encoded length.
 ///
 /// # Errors
-/// Fails with [`Unread`] if the input is incomplete or malformed.
-pub(crate) fn value(bytes: &[u8]) -> Result<(Value, usize), Unread> {
+/// Fails with [`DecodeError`] if the input is incomplete or malformed.
+pub(crate) fn decode(bytes: &[u8]) -> Result<(Value, usize), DecodeError> {
     let mut reader = Reader { bytes, at: 0 };
-    let value = reader.value(0)?;
+    let value = reader.read_value(0)?;
     Ok((value, reader.at))
 }
 
@@ -34,24 +34,24 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn value(&mut self, depth: u32) -> Result<Value, Unread> {
-        let line = self.line()?;
+    fn read_value(&mut self, depth: u32) -> Result<Value, DecodeError> {
+        let line = self.read_line()?;
         let (kind, rest) = line.split_at_checked(1).ok_or_else(|| malformed(line))?;
         let number = || rest.parse::<i64>().map_err(|_| malformed(line));
         Ok(match kind {
             "+" => Value::Simple(rest.to_owned()),
-            "-" => return error(rest),
+            "-" => return parse_error_reply(rest),
             ":" => Value::Integer(number()?),
             "#" => Value::Boolean(rest == "t"),
             "_" => Value::Null,
             "$" | "*" if rest == "-1" => Value::Null,
-            "$" => Value::Bulk(self.bulk(length(number()?, line)?)?),
-            "*" => Value::Array(self.values(length(number()?, line)?, depth)?),
-            ">" => Value::Push(self.values(length(number()?, line)?, depth)?),
+            "$" => Value::Bulk(self.read_bulk(to_length(number()?, line)?)?),
+            "*" => Value::Array(self.read_values(to_length(number()?, line)?, depth)?),
+            ">" => Value::Push(self.read_values(to_length(number()?, line)?, depth)?),
             "%" => {
                 let mut entries = Vec::new();
-                for _ in 0..length(number()?, line)? {
-                    entries.push((self.inner(depth)?, self.inner(depth)?));
+                for _ in 0..to_length(number()?, line)? {
+                    entries.push((self.read_nested(depth)?, self.read_nested(depth)?));
                 }
                 Value::Map(entries)
             }
@@ -59,43 +59,45 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn values(&mut self, count: usize, depth: u32) -> Result<Vec<Value>, Unread> {
+    fn read_values(&mut self, count: usize, depth: u32) -> Result<Vec<Value>, DecodeError> {
         // Cap the preallocation, because the announced elements may never arrive.
         let mut values = Vec::with_capacity(count.min(16));
         for _ in 0..count {
-            values.push(self.inner(depth)?);
+            values.push(self.read_nested(depth)?);
         }
         Ok(values)
     }
 
-    fn inner(&mut self, depth: u32) -> Result<Value, Unread> {
-        if depth == MOST_DEPTH {
-            return Err(Unread::Malformed(format!("more than {MOST_DEPTH} levels")));
+    fn read_nested(&mut self, depth: u32) -> Result<Value, DecodeError> {
+        if depth == MAX_DEPTH {
+            return Err(DecodeError::Malformed(format!("more than {MAX_DEPTH} levels")));
         }
-        self.value(depth + 1)
+        self.read_value(depth + 1)
     }
 
-    fn line(&mut self) -> Result<&'a str, Unread> {
+    fn read_line(&mut self) -> Result<&'a str, DecodeError> {
         let rest = self.bytes.get(self.at..).unwrap_or_default();
         let Some(len) = rest.iter().position(|byte| *byte == b'\r') else {
-            return Err(Unread::Short(self.bytes.len() + 1));
+            return Err(DecodeError::Short(self.bytes.len() + 1));
         };
         let (line, end) = rest.split_at(len);
         match end.get(1) {
             Some(b'\n') => self.at += len + 2,
-            Some(_) => return Err(Unread::Malformed("a line that ends with \\r alone".to_owned())),
-            None => return Err(Unread::Short(self.bytes.len() + 1)),
+            Some(_) => {
+                return Err(DecodeError::Malformed("a line that ends with \\r alone".to_owned()));
+            }
+            None => return Err(DecodeError::Short(self.bytes.len() + 1)),
         }
-        std::str::from_utf8(line).map_err(|error| Unread::Malformed(error.to_string()))
+        std::str::from_utf8(line).map_err(|error| DecodeError::Malformed(error.to_string()))
     }
 
-    fn bulk(&mut self, len: usize) -> Result<Bytes, Unread> {
+    fn read_bulk(&mut self, len: usize) -> Result<Bytes, DecodeError> {
         let end = self.at.saturating_add(len);
         let Some(behind) = self.bytes.get(end..end.saturating_add(2)) else {
-            return Err(Unread::Short(end.saturating_add(2)));
+            return Err(DecodeError::Short(end.saturating_add(2)));
         };
         if behind != b"\r\n" {
-            return Err(Unread::Malformed(format!("no CRLF after {len} bytes")));
+            return Err(DecodeError::Malformed(format!("no CRLF after {len} bytes")));
         }
         let bytes = self.bytes.get(self.at..end).unwrap_or_default();
         self.at = end + 2;
@@ -103,18 +105,18 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn malformed(line: &str) -> Unread {
-    Unread::Malformed(format!("{line:?}"))
+fn malformed(line: &str) -> DecodeError {
+    DecodeError::Malformed(format!("{line:?}"))
 }
 
-fn length(number: i64, line: &str) -> Result<usize, Unread> {
+fn to_length(number: i64, line: &str) -> Result<usize, DecodeError> {
     usize::try_from(number).map_err(|_| malformed(line))
 }
 
-fn error(line: &str) -> Result<Value, Unread> {
+fn parse_error_reply(line: &str) -> Result<Value, DecodeError> {
     let (word, text) = line.split_once(' ').unwrap_or((line, ""));
     let code = ErrorCode::from_word(word)
-        .ok_or_else(|| Unread::Malformed(format!("unknown error code: {line}")))?;
+        .ok_or_else(|| DecodeError::Malformed(format!("unknown error code: {line}")))?;
     Ok(Value::Error { code, text: text.to_owned() })
 }
 
@@ -132,10 +134,10 @@ mod tests {
             (Value::Bulk("events".into()), events),
         ]);
         let behind = [REPLY, b"+OK"].concat();
-        assert_eq!(value(&behind), Ok((map, REPLY.len())));
+        assert_eq!(decode(&behind), Ok((map, REPLY.len())));
         for cut in 0..REPLY.len() {
-            let part = value(&REPLY[..cut]);
-            assert!(matches!(part, Err(Unread::Short(len)) if len > cut), "{cut}: {part:?}");
+            let part = decode(&REPLY[..cut]);
+            assert!(matches!(part, Err(DecodeError::Short(len)) if len > cut), "{cut}: {part:?}");
         }
     }
 
@@ -144,9 +146,12 @@ mod tests {
         for bytes in
             ["hello\r\n", ":1x\r\n", "$1\r\nab\r\n", "-NOSUCHCODE x\r\n", "*-2\r\n", "+a\rb"]
         {
-            assert!(matches!(value(bytes.as_bytes()), Err(Unread::Malformed(_))), "{bytes:?}");
+            assert!(
+                matches!(decode(bytes.as_bytes()), Err(DecodeError::Malformed(_))),
+                "{bytes:?}"
+            );
         }
         let deep = "*1\r\n".repeat(40);
-        assert!(matches!(value(deep.as_bytes()), Err(Unread::Malformed(_))));
+        assert!(matches!(decode(deep.as_bytes()), Err(DecodeError::Malformed(_))));
     }
 }

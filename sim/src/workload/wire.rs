@@ -8,12 +8,12 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use sierradb_protocol::Value;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-use super::resp::{self, Unread};
-use crate::net::WorldStream;
+use super::resp::{self, DecodeError};
+use crate::net::TurmoilStream;
 
 /// The reason why a connection became unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Broken {
+pub enum WireError {
     /// The peer or the network closed the connection.
     #[error("the connection ended: {0}")]
     Ended(String),
@@ -24,7 +24,7 @@ pub enum Broken {
 
 /// A client's RESP connection.
 #[derive(Debug)]
-pub struct Wire<S = WorldStream> {
+pub struct RespConnection<S = TurmoilStream> {
     stream: S,
     input: BytesMut,
     /// The input length required before decoding is attempted again.
@@ -36,7 +36,7 @@ pub struct Wire<S = WorldStream> {
 /// Maximum size of one socket read.
 const READ_BYTES: usize = 16 << 10;
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
     /// Wraps a connected stream.
     pub fn new(stream: S) -> Self {
         Self { stream, input: BytesMut::new(), needed: 0, last_len: 0, buffer: vec![0; READ_BYTES] }
@@ -46,7 +46,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     ///
     /// # Errors
     /// Fails if the connection is closed.
-    pub async fn send(&mut self, requests: &[Vec<Bytes>]) -> Result<(), Broken> {
+    pub async fn send(&mut self, requests: &[Vec<Bytes>]) -> Result<(), WireError> {
         let mut bytes = BytesMut::new();
         requests.iter().for_each(|request| encode(request, &mut bytes));
         self.send_bytes(&bytes).await
@@ -56,15 +56,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     ///
     /// # Errors
     /// Fails if the connection is closed.
-    pub async fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), Broken> {
-        self.stream.write_all(bytes).await.map_err(|error| Broken::Ended(error.to_string()))
+    pub async fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), WireError> {
+        self.stream.write_all(bytes).await.map_err(|error| WireError::Ended(error.to_string()))
     }
 
     /// Returns the next reply or push. This method is cancel-safe.
     ///
     /// # Errors
     /// Fails if the connection ended or the input is malformed.
-    pub async fn next(&mut self) -> Result<Value, Broken> {
+    pub async fn next(&mut self) -> Result<Value, WireError> {
         loop {
             if let Some(value) = self.decode()? {
                 return Ok(value);
@@ -78,26 +78,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         self.last_len
     }
 
-    fn decode(&mut self) -> Result<Option<Value>, Broken> {
+    fn decode(&mut self) -> Result<Option<Value>, WireError> {
         if self.input.len() < self.needed {
             return Ok(None);
         }
-        match resp::value(&self.input) {
+        match resp::decode(&self.input) {
             Ok((value, len)) => {
                 self.input.advance(len);
                 (self.needed, self.last_len) = (0, len);
                 Ok(Some(value))
             }
-            Err(Unread::Short(needed)) => {
+            Err(DecodeError::Short(needed)) => {
                 self.needed = needed;
                 Ok(None)
             }
-            Err(Unread::Malformed(what)) => Err(Broken::Malformed(what)),
+            Err(DecodeError::Malformed(what)) => Err(WireError::Malformed(what)),
         }
     }
 
     /// Waits for at least one byte, and reads all available input.
-    async fn receive(&mut self) -> Result<(), Broken> {
+    async fn receive(&mut self) -> Result<(), WireError> {
         let Self { stream, input, buffer, .. } = self;
         let mut received = 0;
         poll_fn(|context| {
@@ -113,10 +113,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
                     Poll::Pending | Poll::Ready(_) if received > 0 => return Poll::Ready(Ok(())),
                     Poll::Pending => return Poll::Pending,
                     Poll::Ready(Ok(())) => {
-                        return Poll::Ready(Err(Broken::Ended("end of stream".to_owned())));
+                        return Poll::Ready(Err(WireError::Ended("end of stream".to_owned())));
                     }
                     Poll::Ready(Err(error)) => {
-                        return Poll::Ready(Err(Broken::Ended(error.to_string())));
+                        return Poll::Ready(Err(WireError::Ended(error.to_string())));
                     }
                 }
             }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use sierradb::DatabaseOptions;
 use sierradb_cluster::Node;
 use sierradb_io::NodeId;
-use sim::lane::replica::{ReplicaSpec, Seat, run};
-use sim::nemesis::act::{Act, Parted, Scheduled};
+use sim::lane::replica::{NodeEnv, ReplicaSpec, run};
+use sim::nemesis::act::{Act, PartitionKind, ScheduledAct};
 
 use crate::fixtures::{node_options, spec};
 
@@ -19,41 +19,41 @@ const VICTIM: NodeId = NodeId(1);
 /// The history of how many buckets the `VICTIM` node leads, as (time in seconds, new count) pairs.
 type Leads = Vec<(u64, usize)>;
 
-async fn watch(seat: Seat, leads: &RefCell<Leads>) {
+async fn watch(env: NodeEnv, leads: &RefCell<Leads>) {
     let database = DatabaseOptions {
         partition_count: BUCKETS,
         bucket_count: BUCKETS,
         ..DatabaseOptions::default()
     };
-    let options = node_options(&seat, database);
-    let node = Node::start(seat.io.clone(), seat.link.clone(), options).await.expect("it starts");
+    let options = node_options(&env, database);
+    let node = Node::start(env.io.clone(), env.link.clone(), options).await.expect("it starts");
     loop {
         if node.id() != VICTIM {
             let leaders = (0..BUCKETS).filter_map(|bucket| node.leader(bucket));
             let led = leaders.filter(|(leader, _)| *leader == VICTIM).count();
-            let victim = seat.machines.first().expect("machines run");
+            let victim = env.machines.first().expect("machines run");
             // Count a node that is down as leading no buckets, because its peers notice the outage only one bucket at a
             // time.
             let led = if victim.is_up() { led } else { 0 };
-            let now = victim.world_time().as_secs();
+            let now = victim.sim_time().as_secs();
             let mut leads = leads.borrow_mut();
             if node.id() == NodeId(2) && leads.last().map(|(_, before)| *before) != Some(led) {
                 leads.push((now, led));
             }
         }
-        seat.io.sleep(Duration::from_millis(100)).await;
+        env.io.sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Runs a cluster with these faults, and returns the history of the victim's leaderships.
 fn leads_of_a_life(nemesis: &[(u64, Act)], seconds: u64) -> Leads {
-    let scheduled = |(at_ms, act): &(u64, Act)| Scheduled { at_ms: *at_ms, act: act.clone() };
+    let scheduled = |(at_ms, act): &(u64, Act)| ScheduledAct { at_ms: *at_ms, act: act.clone() };
     let quiet_ms = 10_000;
     let (faults_ms, nemesis) =
         (seconds * 1_000 - quiet_ms, nemesis.iter().map(scheduled).collect());
     let spec = ReplicaSpec { nodes: NODES, faults_ms, quiet_ms, nemesis, ..spec(1) };
     let leads = RefCell::default();
-    let outcome = run(&spec, &(), |seat| watch(seat, &leads), |_| Ok(()));
+    let outcome = run(&spec, &(), |env| watch(env, &leads), |_| Ok(()));
     assert_eq!(outcome.result, Ok(()));
     leads.into_inner()
 }
@@ -75,7 +75,7 @@ fn a_restarted_node_regains_its_share_of_leaderships_after_a_minute() {
 
 #[test]
 fn second_outage_of_a_node_doubles_the_delay_before_it_regains_leaderships() {
-    let cut = |peer| Act::Part { node: 0, peer, how: Parted::Both, for_ms: 5_000 };
+    let cut = |peer| Act::Part { node: 0, peer, how: PartitionKind::Both, for_ms: 5_000 };
     let cuts = [20, 120].map(|second| [1, 2].map(|peer| (second * 1_000, cut(peer))));
     let leads = leads_of_a_life(cuts.as_flattened(), 300);
     let spells = idle_spells(&leads);
@@ -84,7 +84,7 @@ fn second_outage_of_a_node_doubles_the_delay_before_it_regains_leaderships() {
 
 #[test]
 fn rebalancing_moves_no_leadership_to_a_node_that_cannot_reach_all_peers() {
-    let apart = Act::Part { node: 0, peer: 2, how: Parted::Both, for_ms: 100_000 };
+    let apart = Act::Part { node: 0, peer: 2, how: PartitionKind::Both, for_ms: 100_000 };
     let away = Act::Kill { node: 0, down_ms: 5_000 };
     let leads = leads_of_a_life(&[(8_000, away), (9_000, apart)], 250);
     let spells = idle_spells(&leads);

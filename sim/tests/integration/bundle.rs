@@ -8,7 +8,7 @@ use sierradb_io::sim::{SimHost, run};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_server::bundle::{BundleArgs, BundleData, Redaction, run_debug_bundle};
 use sim::bundle::load::Bundle;
-use sim::bundle::record::Op;
+use sim::bundle::record::RecordedRequest;
 use uuid::Uuid;
 
 use crate::fixtures::{new_event, small};
@@ -66,11 +66,11 @@ fn debug_bundle_check_detects_an_acknowledged_event_missing_from_the_log() {
         (pack(&host, Redaction::Payloads).await, ops)
     });
     let bundle = Bundle::read(&packed).expect("its hashes hold");
-    let ops: Vec<Op> =
+    let ops: Vec<RecordedRequest> =
         ops.into_iter().map(|op| serde_json::from_value(op).expect("it is one")).collect();
-    let mut log = bundle.log();
-    assert_eq!(log.check(&ops), Ok(APPENDS.try_into().expect("they are few")));
-    assert!(bundle.recover().expect("a crash in a start changes nothing") > 20);
+    let mut log = bundle.read_log();
+    assert_eq!(log.check_acks(&ops), Ok(APPENDS.try_into().expect("they are few")));
+    assert!(bundle.check_recovery().expect("a crash in a start changes nothing") > 20);
     log.events.remove(&17);
-    assert_eq!(log.check(&ops).expect_err("an event is gone").signature, "acked/lost");
+    assert_eq!(log.check_acks(&ops).expect_err("an event is gone").signature, "acked/lost");
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use sierradb_io::sim::{DiskAction, Latency, SimConfig, run_with};
 use sierradb_server::Server;
-use sierradb_server::config::{self, Config, ConfigFile, Machine, Sources};
-use sim::workload::stage::sleep_ms;
+use sierradb_server::config::{self, Config, ConfigFile, MachineInfo, Sources};
+use sim::workload::context::sleep_ms;
 
 fn config(extra: &str) -> Config {
     let text = format!(
@@ -16,7 +16,7 @@ fn config(extra: &str) -> Config {
     );
     let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
     let loaded = config::load(&Sources { file, ..Sources::default() }).expect("it is valid");
-    let machine = Machine { cores: 2, ..Machine::default() };
+    let machine = MachineInfo { cores: 2, ..MachineInfo::default() };
     let mut config = config::check(loaded, &machine).expect("it is valid");
     if let Some(cluster) = &mut config.cluster {
         (cluster.transport, cluster.call_wait) = (config::Transport::Tcp, Duration::ZERO);

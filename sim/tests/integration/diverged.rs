@@ -6,8 +6,8 @@ use std::time::Duration;
 use sierradb_cluster::Node;
 use sierradb_io::NodeId;
 use sierradb_io::sim::SimHost;
-use sim::lane::replica::{ReplicaSpec, Seat};
-use sim::nemesis::act::{Act, Parted, Scheduled};
+use sim::lane::replica::{NodeEnv, ReplicaSpec};
+use sim::nemesis::act::{Act, PartitionKind, ScheduledAct};
 
 use crate::fixtures::{options, run_to, spec};
 use crate::full::{PARTITION, append};
@@ -33,31 +33,31 @@ fn forge_last_frame(machine: &SimHost) {
 /// Forges the log of one node, and scrubs while the two followers cannot reach each other. Returns how many replicas the
 /// scrubbing node has set aside before and after they reach each other again.
 fn replicas_set_aside(forged: NodeId) -> [u64; 2] {
-    let act = Act::Part { node: 1, peer: 2, how: Parted::Both, for_ms: 30_000 };
-    let nemesis = vec![Scheduled { at_ms: 8_000, act }];
+    let act = Act::Part { node: 1, peer: 2, how: PartitionKind::Both, for_ms: 30_000 };
+    let nemesis = vec![ScheduledAct { at_ms: 8_000, act }];
     let spec = ReplicaSpec { faults_ms: 30_000, nemesis, ..spec(1) };
     let counts = Cell::new([0; 2]);
-    run_to(&spec, 1, async |seat: Seat, done| {
-        let io = &seat.io;
-        let node = Node::start(io.clone(), seat.link.clone(), options(&seat, 0)).await;
+    run_to(&spec, 1, async |env: NodeEnv, done| {
+        let io = &env.io;
+        let node = Node::start(io.clone(), env.link.clone(), options(&env, 0)).await;
         let node = node.expect("it starts");
         io.sleep(Duration::from_secs(4)).await;
         if node.id() == LEADER {
-            assert!(node.transfer(0, LEADER).await, "it leads");
+            assert!(node.transfer_leadership(0, LEADER).await, "it leads");
             append(&node, io, 0, 100).await.expect("the cluster is healthy");
         }
         if node.id() == SCRUBBER {
             io.sleep(Duration::from_secs(6)).await;
-            forge_last_frame(seat.machines.get(forged.0 as usize - 1).expect("its machine"));
+            forge_last_frame(env.machines.get(forged.0 as usize - 1).expect("its machine"));
             node.database().scrub_now();
-            seat.calm.cancelled().await;
-            let before = node.replicas_set_aside();
+            env.calm.cancelled().await;
+            let before = node.diverged_count();
             assert!(before > 0 || !node.may_serve_locally(PARTITION).await, "it is disputed");
             io.sleep(Duration::from_secs(15)).await;
-            counts.set([before, node.replicas_set_aside()]);
+            counts.set([before, node.diverged_count()]);
             done.set(1);
         }
-        seat.stop.cancelled().await;
+        env.stop.cancelled().await;
     });
     counts.get()
 }

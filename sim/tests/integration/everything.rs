@@ -7,11 +7,11 @@ use std::path::Path;
 use sierradb_io::sim::search_size;
 use sim::files;
 use sim::lane::everything::{self, Options};
-use sim::lane::replica::{self, ReplicaSpec, Seat};
-use sim::nemesis::recipe::{ALWAYS, NARROW, Scene};
+use sim::lane::replica::{self, NodeEnv, ReplicaSpec};
+use sim::nemesis::recipe::{GENERAL_RECIPES, RecipeParams, TARGETED_RECIPES};
 use sim::repro::Repro;
 use sim::spec::RunSpec;
-use sim::swarm::Choices;
+use sim::swarm::Overrides;
 use sim::violation::Violation;
 
 /// For each fault recipe, a trace event that it causes, and the minimum count of that event over all seeds.
@@ -42,20 +42,22 @@ fn loud() -> Options {
 
 #[test]
 fn every_fault_recipe_injects_its_fault_and_the_server_passes_all_checks() {
-    for (recipe, (name, kind, least)) in ALWAYS.iter().chain(&NARROW).zip(EVIDENCE) {
+    for (recipe, (name, kind, least)) in
+        GENERAL_RECIPES.iter().chain(&TARGETED_RECIPES).zip(EVIDENCE)
+    {
         assert_eq!(recipe.name, name);
-        let nodes = if NARROW.iter().any(|it| it.name == name) { 3 } else { 1 };
+        let nodes = if TARGETED_RECIPES.iter().any(|it| it.name == name) { 3 } else { 1 };
         let mut found = 0;
         let seeds = search_size(1, SEEDS);
         for seed in 0..seeds {
-            let mut spec = RunSpec::draw_with(
+            let mut spec = RunSpec::generate_with(
                 seed,
-                &Choices { nodes: Some(nodes), ..Choices::single_server() },
+                &Overrides { nodes: Some(nodes), ..Overrides::single_server() },
             );
-            spec.settings.trouble = sim::config::Trouble::Crashes;
+            spec.settings.trouble = sim::config::FaultClass::Crashes;
             let clients = u8::try_from(spec.clients.len()).unwrap();
-            let scene = Scene { faults_ms: spec.settings.faults_ms, nodes, clients };
-            spec.nemesis = recipe.acts(seed, &scene);
+            let scene = RecipeParams { faults_ms: spec.settings.faults_ms, nodes, clients };
+            spec.nemesis = recipe.generate(seed, &scene);
             let outcome = everything::run(&spec, &loud());
             assert_eq!(outcome.violation, None, "{name}, seed {seed}");
             found += outcome.events.iter().filter(|event| event.kind == kind).count();
@@ -69,17 +71,17 @@ fn every_fault_recipe_injects_its_fault_and_the_server_passes_all_checks() {
 /// Runs the same simulation twice, recording the values that `leak` returns in the trace. Returns whether the two trace
 /// hashes differ.
 fn differs(leak: impl Fn() -> u64) -> bool {
-    let program = |seat: Seat| {
+    let program = |env: NodeEnv| {
         let leak = &leak;
         async move {
             for _ in 0..20 {
-                seat.io.event("leak", &[("value", leak())]);
-                seat.io.sleep(std::time::Duration::from_millis(100)).await;
+                env.io.event("leak", &[("value", leak())]);
+                env.io.sleep(std::time::Duration::from_millis(100)).await;
             }
-            seat.stop.cancelled().await;
+            env.stop.cancelled().await;
         }
     };
-    let run = || replica::run(&ReplicaSpec::draw(1), &(), program, |_| Ok(())).trace_hash;
+    let run = || replica::run(&ReplicaSpec::generate(1), &(), program, |_| Ok(())).trace_hash;
     run() != run()
 }
 
@@ -103,13 +105,13 @@ fn trace_hash_detects_nondeterminism_from_real_clocks_and_hash_map_order() {
 
 #[test]
 fn serialised_repro_file_replays_the_simulation_with_the_same_trace_hash() {
-    let run = RunSpec::draw(3);
+    let run = RunSpec::generate(3);
     let mut outcome = everything::run(&run, &Options::default());
     assert_eq!(Repro::new(run.clone(), &outcome, Vec::new()), None, "nothing is broken");
     let hash = outcome.trace_hash;
     outcome.violation = Some((Violation::new("acked", "lost", "made up"), 5));
     let repro = Repro::new(run, &outcome, Vec::new()).expect("a violation makes a repro");
-    let read = Repro::read(repro.text().as_bytes()).expect("it is understood");
+    let read = Repro::parse(repro.to_json().as_bytes()).expect("it is understood");
     assert_eq!(read, repro);
     let replayed = read.replay(false);
     assert_eq!(replayed.trace_hash, hash);
@@ -119,14 +121,14 @@ fn serialised_repro_file_replays_the_simulation_with_the_same_trace_hash() {
 #[test]
 fn every_repro_file_in_the_regression_corpus_replays_with_its_expected_result() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
-    let files = files::repros(&dir).expect("the corpus can be listed");
+    let files = files::list_repros(&dir).expect("the corpus can be listed");
     assert!(files.len() >= 10, "{} files", files.len());
     let failed = Cell::new(0);
     for path in files {
         let text = files::read(&path, sim::repro::MAX_BYTES).expect("it can be read");
         let repro =
-            Repro::read(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        if let Some(wrong) = repro.wrong() {
+            Repro::parse(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        if let Some(wrong) = repro.check_regression() {
             println!("{}: {wrong}", path.display());
             failed.set(failed.get() + 1);
         }

@@ -3,9 +3,9 @@
 use std::cell::Cell;
 
 use sierradb::{DatabaseOptions, ExpectedVersion, NewEvent, StreamId};
-use sierradb_cluster::{Beginning, NodeOptions};
-use sim::lane::replica::{Outcome, ReplicaSpec, Seat, run};
-use sim::link::queue::Weather;
+use sierradb_cluster::{BootstrapMode, NodeOptions};
+use sim::lane::replica::{NodeEnv, Outcome, ReplicaSpec, run};
+use sim::link::queue::NetConditions;
 use uuid::Uuid;
 
 pub(crate) fn new_event(event_id: Uuid, stream: &str, len: usize) -> NewEvent {
@@ -20,14 +20,14 @@ pub(crate) fn new_event(event_id: Uuid, stream: &str, len: usize) -> NewEvent {
     }
 }
 
-pub(crate) fn options(seat: &Seat, min_free_bytes: u64) -> NodeOptions {
+pub(crate) fn options(env: &NodeEnv, min_free_bytes: u64) -> NodeOptions {
     let database = DatabaseOptions { segment_size_bytes: 256 << 10, min_free_bytes, ..small(1) };
-    node_options(seat, database)
+    node_options(env, database)
 }
 
-pub(crate) fn node_options(seat: &Seat, database: DatabaseOptions) -> NodeOptions {
-    let nodes = u16::try_from(seat.nodes.len()).expect("there are few");
-    let beginning = Beginning::Together { nodes, factor: 3, cluster: 1 << 64 };
+pub(crate) fn node_options(env: &NodeEnv, database: DatabaseOptions) -> NodeOptions {
+    let nodes = u16::try_from(env.nodes.len()).expect("there are few");
+    let beginning = BootstrapMode::Together { nodes, factor: 3, cluster: 1 << 64 };
     NodeOptions::new("/data".into(), database, beginning)
 }
 
@@ -36,9 +36,9 @@ pub(crate) fn spec(seed: u64) -> ReplicaSpec {
         nodes: 3,
         faults_ms: 1_000,
         quiet_ms: 20_000,
-        weather: Weather::default(),
+        network: NetConditions::default(),
         nemesis: Vec::new(),
-        ..ReplicaSpec::draw(seed)
+        ..ReplicaSpec::generate(seed)
     }
 }
 
@@ -56,10 +56,10 @@ pub(crate) fn small(buckets: u16) -> DatabaseOptions {
 pub(crate) fn run_to(
     spec: &ReplicaSpec,
     goal: u64,
-    program: impl AsyncFn(Seat, &Cell<u64>),
+    program: impl AsyncFn(NodeEnv, &Cell<u64>),
 ) -> Outcome {
     let progress = Cell::new(0);
-    let outcome = run(spec, &(), |seat| program(seat, &progress), |_| Ok(()));
+    let outcome = run(spec, &(), |env| program(env, &progress), |_| Ok(()));
     assert_eq!((&outcome.result, progress.get()), (&Ok(()), goal), "seed {}", spec.seed);
     outcome
 }

@@ -7,7 +7,7 @@ use sierradb::{AppendError, AppendResult, Arrival, PartitionId, ReadRange, Trans
 use sierradb_cluster::Node;
 use sierradb_io::sim::Fault;
 use sierradb_io::{Io, NodeId};
-use sim::lane::replica::{ReplicaSpec, Seat};
+use sim::lane::replica::{NodeEnv, ReplicaSpec};
 use uuid::Uuid;
 
 use crate::fixtures::{new_event, options, run_to, spec};
@@ -46,10 +46,10 @@ async fn count(node: &Node, io: &Io) -> (u64, Duration) {
 }
 
 /// Fills the disk of node 1 while node 2 appends, and reads all events through node 1.
-async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<u64>) {
-    let (io, own) = (seat.io.clone(), seat.link.local().0);
+async fn course(env: NodeEnv, appended: &Cell<u64>, done: &Cell<u64>) {
+    let (io, own) = (env.io.clone(), env.link.local().0);
     let node =
-        Node::start(io.clone(), seat.link.clone(), options(&seat, 0)).await.expect("it starts");
+        Node::start(io.clone(), env.link.clone(), options(&env, 0)).await.expect("it starts");
     if own == 2 {
         for number in 0..EVENTS {
             append(&node, &io, number, 10_000).await.expect("the others have room");
@@ -58,11 +58,11 @@ async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<u64>) {
         }
     }
     if own != 1 {
-        return seat.stop.cancelled().await;
+        return env.stop.cancelled().await;
     }
-    let machine = seat.machines.first().expect("its machine");
+    let machine = env.machines.first().expect("its machine");
     let feed = node.database().watch_all();
-    let _remote = node.watch(std::iter::once(PARTITION));
+    let _remote = node.watch_partitions(std::iter::once(PARTITION));
     feed.until(|feed| feed.watermark(PARTITION) >= EVENTS / 10).await;
     machine.inject(Fault::Fill { free_bytes: 0 });
     while machine.mark_hits("replica.behind") == 0 {
@@ -85,29 +85,29 @@ async fn course(seat: Seat, appended: &Cell<u64>, done: &Cell<u64>) {
 
     machine.inject(Fault::Free);
     let node =
-        Node::start(io.clone(), seat.link.clone(), options(&seat, 0)).await.expect("it starts");
+        Node::start(io.clone(), env.link.clone(), options(&env, 0)).await.expect("it starts");
     while !node.database().is_level(PARTITION) || count(&node, &io).await.0 < EVENTS {
         io.sleep(Duration::from_millis(10)).await;
     }
     done.set(1);
-    seat.stop.cancelled().await;
+    env.stop.cancelled().await;
 }
 
 /// Appends through node 2 while the leader, node 1, has a nearly full disk and the last node is paused.
-async fn succession(seat: Seat, stage: &Cell<u64>) {
-    let (io, own) = (seat.io.clone(), seat.link.local().0);
-    let node = Node::start(io.clone(), seat.link.clone(), options(&seat, 1 << 20)).await;
+async fn succession(env: NodeEnv, ctx: &Cell<u64>) {
+    let (io, own) = (env.io.clone(), env.link.local().0);
+    let node = Node::start(io.clone(), env.link.clone(), options(&env, 1 << 20)).await;
     let node = node.expect("it starts");
     if own == 1 {
-        assert!(node.transfer(0, NodeId(1)).await, "it leads");
-        seat.machines.last().expect("its machine").pause();
-        let own_machine = seat.machines.first().expect("its machine");
+        assert!(node.transfer_leadership(0, NodeId(1)).await, "it leads");
+        env.machines.last().expect("its machine").pause();
+        let own_machine = env.machines.first().expect("its machine");
         own_machine.inject(Fault::Fill { free_bytes: 1 << 19 });
         io.sleep(Duration::from_secs(1)).await;
-        stage.set(1);
+        ctx.set(1);
     }
     if own == 2 {
-        while stage.get() == 0 {
+        while ctx.get() == 0 {
             io.sleep(Duration::from_millis(10)).await;
         }
         let begun = io.clock().now();
@@ -116,9 +116,9 @@ async fn succession(seat: Seat, stage: &Cell<u64>) {
             assert!(waited < Duration::from_secs(5), "{error} after {waited:?}");
             io.sleep(Duration::from_millis(10)).await;
         }
-        stage.set(2);
+        ctx.set(2);
     }
-    seat.stop.cancelled().await;
+    env.stop.cancelled().await;
 }
 
 #[test]
@@ -132,6 +132,6 @@ fn leader_with_a_full_disk_transfers_leadership_to_a_reachable_node() {
 fn a_node_with_a_full_disk_reads_from_peers_and_shuts_down_promptly() {
     for seed in 0..5 {
         let appended = Cell::new(0);
-        run_to(&spec(seed), 1, async |seat, done| course(seat, &appended, done).await);
+        run_to(&spec(seed), 1, async |env, done| course(env, &appended, done).await);
     }
 }

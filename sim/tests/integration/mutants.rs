@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use sim::marks::MUST_HIT;
+use sim::marks::REQUIRED_MARKS;
 #[cfg(feature = "mutants")]
-use sim::mutants::HARD_TO_SEE;
+use sim::mutants::HARD_TO_DETECT;
 use sim::mutants::all as mutants;
 use sim::promises::PROMISES;
 use sim::results::Results;
@@ -66,7 +66,7 @@ fn the_list_of_deliberate_bugs_matches_the_source() {
 fn every_required_coverage_mark_exists_in_the_source() {
     let sites = all("site!(\"", "\"");
     let lost: Vec<&str> =
-        MUST_HIT.iter().map(|mark| mark.name).filter(|name| !sites.contains(*name)).collect();
+        REQUIRED_MARKS.iter().map(|mark| mark.name).filter(|name| !sites.contains(*name)).collect();
     assert!(lost.is_empty(), "no such site: {lost:?}");
 }
 
@@ -77,7 +77,7 @@ fn every_guarantee_has_a_checker_that_caught_at_least_one_deliberate_bug() {
     let judged: BTreeSet<&str> = results.mutants.iter().map(|it| it.name.as_str()).collect();
     assert_eq!(judged, names.collect(), "run `cargo ci mutants --write`");
     for promise in PROMISES {
-        let noticed: usize = promise.checkers.iter().map(|it| results.noticed_by(it)).sum();
+        let noticed: usize = promise.checkers.iter().map(|it| results.count_caught_by(it)).sum();
         assert!(noticed > 0, "nothing shows that {} is watched: {}", promise.id, promise.text);
     }
 }
@@ -85,8 +85,8 @@ fn every_guarantee_has_a_checker_that_caught_at_least_one_deliberate_bug() {
 #[cfg(feature = "mutants")]
 #[test]
 fn every_deliberate_bug_is_caught_within_its_seed_budget() {
-    let verdicts: Vec<_> = sim::mutants::score(&[], 0, 2).collect();
-    let is_known = |name: &str| HARD_TO_SEE.iter().any(|(hard, _)| *hard == name);
+    let verdicts: Vec<_> = sim::mutants::test_mutants(&[], 0, 2).collect();
+    let is_known = |name: &str| HARD_TO_DETECT.iter().any(|(hard, _)| *hard == name);
     let survivors = verdicts.iter().filter(|it| it.killed.is_none()).map(|it| it.mutant.name);
     let surprising: Vec<&str> = survivors.filter(|name| !is_known(name)).collect();
     assert!(surprising.is_empty(), "nothing noticed {surprising:?}");

@@ -8,11 +8,11 @@ use std::time::Duration;
 use sierradb::backup::Fork;
 use sierradb::replica::{Members, Membership};
 use sierradb::{Database, DatabaseOptions, PartitionId, ReadRange, Transaction};
-use sierradb_cluster::{Beginning, Integrity, Node, NodeOptions, Recovery};
+use sierradb_cluster::{BootstrapMode, IntegrityReport, Node, NodeOptions, QuorumRecovery};
 use sierradb_io::Io;
 use sierradb_io::sim::{CrashKind, CrashPoint, SimHost};
-use sim::lane::replica::{ReplicaSpec, Seat, run};
-use sim::nemesis::act::{Act, Parted, Scheduled};
+use sim::lane::replica::{NodeEnv, ReplicaSpec, run};
+use sim::nemesis::act::{Act, PartitionKind, ScheduledAct};
 use uuid::Uuid;
 
 use crate::fixtures::{new_event, small, spec};
@@ -34,26 +34,26 @@ fn event(event_id: Uuid, partition: u16) -> Transaction {
     Transaction::new(event_id, PartitionId::new(partition), [event]).expect("a valid transaction")
 }
 
-async fn append(seat: Seat, answered: &RefCell<Events>) {
-    let beginning = Beginning::Together { nodes: 5, factor: 5, cluster: 1 };
+async fn append(env: NodeEnv, answered: &RefCell<Events>) {
+    let beginning = BootstrapMode::Together { nodes: 5, factor: 5, cluster: 1 };
     let options = NodeOptions::new("/data".into(), options(), beginning);
-    let node = Node::start(seat.io.clone(), seat.link.clone(), options).await.expect("it starts");
+    let node = Node::start(env.io.clone(), env.link.clone(), options).await.expect("it starts");
     for number in 0_u16.. {
         let event_id = Uuid::from_u64_pair(node.id().0.into(), number.into());
         if let Ok(result) = node.append_events(event(event_id, number % BUCKETS)).await {
             let place = (result.partition_id.get(), result.first_partition_sequence);
             answered.borrow_mut().insert(place, event_id);
         }
-        seat.io.sleep(Duration::from_millis(100)).await;
+        env.io.sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Runs a five-node cluster whose first node is partitioned for the second half of the simulation. Returns the
 /// acknowledged events and the files of the first three nodes.
 fn cluster(seed: u64) -> (Events, Vec<Files>) {
-    let part = |peer| Scheduled {
+    let part = |peer| ScheduledAct {
         at_ms: 4_000,
-        act: Act::Part { node: 0, peer, how: Parted::Both, for_ms: 9_000 },
+        act: Act::Part { node: 0, peer, how: PartitionKind::Both, for_ms: 9_000 },
     };
     let nemesis = (1..5).map(part).collect();
     let spec = ReplicaSpec { nodes: 5, faults_ms: 8_000, quiet_ms: 0, nemesis, ..spec(seed) };
@@ -65,7 +65,7 @@ fn cluster(seed: u64) -> (Events, Vec<Files>) {
     let outcome = run(
         &spec,
         &(),
-        |seat| append(seat, &answered),
+        |env| append(env, &answered),
         |machines| {
             disks.extend(machines.iter().take(3).map(files));
             Ok(())
@@ -85,10 +85,10 @@ fn put_directories(host: &SimHost, disks: &[Files]) {
 
 async fn recover(io: Io) {
     let others = ["/1", "/2"].map(PathBuf::from);
-    let recovery = Recovery::open(&io, Path::new("/0"), &others).await.expect("they open");
+    let recovery = QuorumRecovery::open(&io, Path::new("/0"), &others).await.expect("they open");
     let integrity = recovery.verify(&mut |_| {}).await.expect("it is read");
-    assert_eq!(integrity, Integrity::default());
-    recovery.carry_out(&integrity, &mut |_| {}).await.expect("it is recovered");
+    assert_eq!(integrity, IntegrityReport::default());
+    recovery.run(&integrity, &mut |_| {}).await.expect("it is recovered");
 }
 
 async fn read_all(database: &Database) -> Events {
@@ -123,15 +123,15 @@ fn recovery_from_a_majority_keeps_all_acknowledged_events_despite_crashes() {
                 let io = host.boot();
                 host.crash_at(CrashPoint::Completion(operation + 1), CrashKind::Power);
                 host.until_crash(recover(io)).await;
-                host.heal();
+                host.clear_faults();
                 host.power_loss();
                 let (io, dir) = (host.boot(), Path::new("/0"));
-                let known = Node::belonging(&io, dir).await;
+                let known = Node::stored_membership(&io, dir).await;
                 if !matches!(known, Ok(None)) {
                     recover(io.clone()).await;
                 }
                 assert!(
-                    matches!(Node::belonging(&io, dir).await, Ok(None)),
+                    matches!(Node::stored_membership(&io, dir).await, Ok(None)),
                     "it has left its cluster"
                 );
                 let fork = Fork::load(&io, dir).await.expect("it has a history");
@@ -167,8 +167,8 @@ fn recovery_reports_a_partly_copied_replica_as_incomplete() {
             Membership { index: 900, number: 3, learners: vec![id], ..Membership::first(voters) };
         database.add_replica(1, id, invited).await.unwrap();
         database.close().await;
-        let salvage = Recovery::open(&io, dir, &[]).await.unwrap().salvage();
-        let told: Vec<_> = salvage.iter().map(|it| (it.reached, it.is_bystander)).collect();
+        let salvage = QuorumRecovery::open(&io, dir, &[]).await.unwrap().plan();
+        let told: Vec<_> = salvage.iter().map(|it| (it.reached, it.is_non_voter)).collect();
         assert_eq!(told, [(None, false), (Some(900), true)]);
     });
 }
@@ -180,13 +180,13 @@ fn a_bucket_accepts_appends_after_a_shorter_copy_has_replaced_its_corrupt_log() 
         put_directories(&host, &disks);
         let (io, dir) = (host.boot(), Path::new("/1"));
         // A clean shutdown records how far the log went.
-        Recovery::open(&io, dir, &[]).await.unwrap().close().await;
+        QuorumRecovery::open(&io, dir, &[]).await.unwrap().close().await;
         host.put_file("/1/buckets/00000/0000000001.seg", &[7; 8_192]);
-        let recovery = Recovery::open(&io, dir, &["/0".into()]).await.unwrap();
-        let salvage = recovery.salvage().remove(0);
+        let recovery = QuorumRecovery::open(&io, dir, &["/0".into()]).await.unwrap();
+        let salvage = recovery.plan().remove(0);
         assert_eq!((salvage.source, salvage.reached.is_some()), (Some("/0".into()), true));
         let integrity = recovery.verify(&mut |_| {}).await.unwrap();
-        recovery.carry_out(&integrity, &mut |_| {}).await.unwrap();
+        recovery.run(&integrity, &mut |_| {}).await.unwrap();
         let database = Database::open_with(io, dir, options()).await.unwrap();
         database.append_events(event(Uuid::from_u64_pair(9, 0), 0)).await.unwrap();
     });
@@ -198,7 +198,7 @@ fn a_truncated_log_that_no_copy_replaces_still_refuses_appends() {
     sierradb_io::sim::run(0, |host| async move {
         put_directories(&host, &disks);
         let (io, dir) = (host.boot(), Path::new("/1"));
-        Recovery::open(&io, dir, &[]).await.unwrap().close().await;
+        QuorumRecovery::open(&io, dir, &[]).await.unwrap().close().await;
         let is_segment = |path: &PathBuf| {
             path.starts_with("/1/buckets/00000") && path.extension().is_some_and(|it| it == "seg")
         };
@@ -210,10 +210,10 @@ fn a_truncated_log_that_no_copy_replaces_still_refuses_appends() {
         bytes[4_096..].fill(0);
         host.put_file(&last, &bytes);
         host.put_file(last.with_extension("ckp"), &[]);
-        let recovery = Recovery::open(&io, dir, &[]).await.unwrap();
-        assert!(recovery.salvage()[0].ends_in_corruption);
+        let recovery = QuorumRecovery::open(&io, dir, &[]).await.unwrap();
+        assert!(recovery.plan()[0].ends_in_corruption);
         let integrity = recovery.verify(&mut |_| {}).await.unwrap();
-        recovery.carry_out(&integrity, &mut |_| {}).await.unwrap();
+        recovery.run(&integrity, &mut |_| {}).await.unwrap();
         let database = Database::open_with(io, dir, options()).await.unwrap();
         database.append_events(event(Uuid::from_u64_pair(9, 0), 0)).await.unwrap_err();
     });

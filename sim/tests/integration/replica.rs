@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use sierradb_io::sim::SimHost;
 use sierradb_io::{Class, File, LinkEvent, OpenOptions};
-use sim::lane::replica::{Outcome, ReplicaSpec, Seat, run};
-use sim::violation::{Checked, require};
+use sim::lane::replica::{NodeEnv, Outcome, ReplicaSpec, run};
+use sim::violation::{CheckResult, require};
 
 const PATH: &str = "/notes";
 /// How many notes (gossiped numbers) each node creates, across all its restarts.
@@ -40,8 +40,8 @@ struct Notebook {
 }
 
 impl Notebook {
-    async fn open(seat: &Seat) -> Self {
-        let disk = seat.io.disk();
+    async fn open(env: &NodeEnv) -> Self {
+        let disk = env.io.disk();
         let file =
             disk.open(PATH.as_ref(), OpenOptions::OPEN_OR_CREATE).await.expect("the file opens");
         disk.sync_dir("/".as_ref()).await.expect("its name is durable");
@@ -86,21 +86,21 @@ fn as_frame<'a>(notes: impl IntoIterator<Item = &'a u64>) -> Bytes {
 
 /// Runs one node of the gossip protocol: periodically creates a number and broadcasts all known numbers, and stores
 /// numbers received from peers. `counted` collects the acknowledged numbers.
-async fn keep_notes(seat: Seat, bug: Bug, counted: &RefCell<Notes>) {
-    let me = seat.link.local();
-    let peers: Vec<_> = seat.nodes.iter().filter(|it| **it != me).collect();
+async fn keep_notes(env: NodeEnv, bug: Bug, counted: &RefCell<Notes>) {
+    let me = env.link.local();
+    let peers: Vec<_> = env.nodes.iter().filter(|it| **it != me).collect();
     let addresses: Vec<_> = peers.iter().map(|it| (**it, String::new())).collect();
-    seat.link.set_peers(&addresses);
-    let mut book = Notebook::open(&seat).await;
-    let turn = || Box::pin(seat.io.sleep(Duration::from_millis(100)));
+    env.link.set_peers(&addresses);
+    let mut observed = Notebook::open(&env).await;
+    let turn = || Box::pin(env.io.sleep(Duration::from_millis(100)));
     let mut next_turn = turn();
     loop {
         tokio::select! {
             biased; // shutdown takes priority
-            () = seat.stop.cancelled() => return,
-            event = seat.link.recv() => {
+            () = env.stop.cancelled() => return,
+            event = env.link.recv() => {
                 if let LinkEvent::Frame { body, .. } = event {
-                    book.add(body.chunks_exact(8).map(number)).await;
+                    observed.add(body.chunks_exact(8).map(number)).await;
                 }
                 if bug == Bug::WaitsAnew {
                     next_turn = turn();
@@ -108,30 +108,30 @@ async fn keep_notes(seat: Seat, bug: Bug, counted: &RefCell<Notes>) {
             }
             () = &mut next_turn => {
                 next_turn = turn();
-                let own = book.notes.iter().filter(|it| **it >> 32 == u64::from(me.0)).count();
-                let new = (u64::from(me.0) << 32) | (seat.io.clock().wall().0 & 0xffff_ffff);
+                let own = observed.notes.iter().filter(|it| **it >> 32 == u64::from(me.0)).count();
+                let new = (u64::from(me.0) << 32) | (env.io.clock().wall().0 & 0xffff_ffff);
                 let is_new = (own as u64) < OWN_NOTES;
                 if is_new && bug == Bug::CountsEarly {
                     counted.borrow_mut().insert(new);
                 }
                 if is_new {
-                    book.add([new]).await;
+                    observed.add([new]).await;
                     counted.borrow_mut().insert(new);
                 }
                 let frame = match bug {
                     Bug::SendsOnce => as_frame(is_new.then_some(&new)),
-                    Bug::None | Bug::CountsEarly | Bug::WaitsAnew => as_frame(&book.notes),
+                    Bug::None | Bug::CountsEarly | Bug::WaitsAnew => as_frame(&observed.notes),
                 };
                 for peer in &peers {
                     // Ignore send failures, because the next broadcast resends everything.
-                    seat.link.try_send(**peer, Class::Rpc, frame.clone()).unwrap_or_default();
+                    env.link.try_send(**peer, Class::Rpc, frame.clone()).unwrap_or_default();
                 }
             }
         }
     }
 }
 
-fn all_have(hosts: &[SimHost], counted: &Notes) -> Checked {
+fn all_have(hosts: &[SimHost], counted: &Notes) -> CheckResult {
     for (host, number) in hosts.iter().zip(1..) {
         let notes = notes_of(&host.durable_image(PATH).unwrap_or_default());
         let missing: Vec<&u64> = counted.difference(&notes).collect();
@@ -145,9 +145,9 @@ fn all_have(hosts: &[SimHost], counted: &Notes) -> Checked {
 fn outcome(seed: u64, bug: Bug) -> Outcome {
     let counted = RefCell::default();
     run(
-        &ReplicaSpec::draw(seed),
+        &ReplicaSpec::generate(seed),
         &(),
-        |seat| keep_notes(seat, bug, &counted),
+        |env| keep_notes(env, bug, &counted),
         |hosts| all_have(hosts, &counted.borrow()),
     )
 }

@@ -10,15 +10,15 @@ use sierradb_protocol::reply::{Fields, GroupBatch};
 use sierradb_protocol::{AnyCommand, KeyRule, Value};
 use sierradb_server::Server;
 use sierradb_server::bundle::Redaction;
-use sierradb_server::config::{self, ConfigFile, Machine, Sources};
+use sierradb_server::config::{self, ConfigFile, MachineInfo, Sources};
 use sim::bundle::load::Bundle;
-use sim::bundle::record::{Record, Word};
+use sim::bundle::record::{RecordedArg, Recording};
 use sim::bundle::replay;
 use sim::bundle::report::Report;
-use sim::roles::table::{self, Entry, Values};
-use sim::roles::words;
-use sim::workload::stage::{sleep_ms, within_ms};
-use sim::workload::wire::Wire;
+use sim::roles::command_table::{self, ArgSource, CommandEntry};
+use sim::roles::split_args;
+use sim::workload::context::{sleep_ms, timeout_after};
+use sim::workload::wire::RespConnection;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::bundle::{DIR, pack};
@@ -38,24 +38,26 @@ const NOT_REPLAYED: [&str; 8] = [
     "CLIENT REPLY",
 ];
 
-struct Client(Wire<Box<dyn Stream>>);
+struct Client(RespConnection<Box<dyn Stream>>);
 
 impl Client {
     async fn connect(io: &Io) -> Self {
-        Self(Wire::new(io.net().connect("127.0.0.1", 9_090).await.expect("the server listens")))
+        Self(RespConnection::new(
+            io.net().connect("127.0.0.1", 9_090).await.expect("the server listens"),
+        ))
     }
 
     async fn send(&mut self, request: Vec<Bytes>) -> Value {
         sleep_ms(3).await;
         self.0.send(&[request]).await.expect("the connection is open");
-        within_ms(500, self.0.next()).await.map_or(Value::Null, Result::unwrap)
+        timeout_after(500, self.0.next()).await.map_or(Value::Null, Result::unwrap)
     }
 
     /// Sends requests that are separated by semicolons, and returns the last reply.
     async fn ask(&mut self, lines: &str) -> Value {
         let mut reply = Value::Null;
         for line in lines.split("; ") {
-            reply = self.send(words(line)).await;
+            reply = self.send(split_args(line)).await;
         }
         reply
     }
@@ -70,7 +72,7 @@ async fn serve(host: &SimHost, op_log_bytes: u64, work: impl AsyncFnOnce(&Io)) {
     let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
     let loaded =
         config::load(&Sources { file, ..Sources::default() }).expect("the settings are valid");
-    let config = config::check(loaded, &Machine { cores: 2, ..Machine::default() })
+    let config = config::check(loaded, &MachineInfo { cores: 2, ..MachineInfo::default() })
         .expect("the settings are valid");
     let io = host.boot();
     let server = Server::start(io.clone(), config).await.expect("the disk is healthy");
@@ -90,8 +92,8 @@ fn bundle(redact: Redaction, earlier: &str, work: impl AsyncFnOnce(&Io)) -> Bund
 }
 
 /// Replays `record`, which must cause no difference and no violation.
-fn replayed(bundle: &Bundle, record: &Record) -> Report {
-    let report = replay::run(bundle, record, &bundle.log(), &BTreeSet::new());
+fn replayed(bundle: &Bundle, record: &Recording) -> Report {
+    let report = replay::run(bundle, record, &bundle.read_log(), &BTreeSet::new());
     assert!(report.differences.is_empty() && report.violations.is_empty(), "{report:#?}");
     report
 }
@@ -100,14 +102,14 @@ fn replayed(bundle: &Bundle, record: &Record) -> Report {
 fn reveals(bundle: &Bundle, text: &str) -> bool {
     let hash = format!("{:016x}", xxh3_64(text.as_bytes()));
     let mut members =
-        bundle.about.parts.iter().map(|it| bundle.text(&it.path).expect("it is listed"));
+        bundle.about.parts.iter().map(|it| bundle.member_text(&it.path).expect("it is listed"));
     members.any(|it| it.contains(text) || it.contains(&hash))
 }
 
 struct Samples;
 
-impl Values for Samples {
-    fn value(&mut self, draw: &mut Prng, entry: Entry, argument: &Argument) -> Bytes {
+impl ArgSource for Samples {
+    fn value(&mut self, rng: &mut Prng, entry: CommandEntry, argument: &Argument) -> Bytes {
         Bytes::from(match argument.name {
             // A successful erasure would clear the request log.
             "stream_id" if entry.command.name == "EERASE" => "none",
@@ -115,7 +117,7 @@ impl Values for Samples {
             "password" | "rule" | "arg" => SECRET,
             "milliseconds" if argument.token == Some("REVISIT") => "1000",
             "milliseconds" | "value" => "100",
-            "write_id" if draw.chance(1, 2) => "*",
+            "write_id" if rng.chance(1, 2) => "*",
             "protover" => "3",
             "offset" => "4096",
             "log_index" => "2",
@@ -140,10 +142,10 @@ impl Values for Samples {
 
 /// Returns valid requests that together have every keyword of every command.
 fn requests() -> Vec<Vec<Bytes>> {
-    let (mut draw, mut sent, mut requests) = (Prng::new(1), BTreeSet::new(), Vec::new());
-    for entry in table::entries() {
+    let (mut rng, mut sent, mut requests) = (Prng::new(1), BTreeSet::new(), Vec::new());
+    for entry in command_table::entries() {
         for _ in 0..2_000 {
-            let (request, before) = (entry.draw(&mut draw, &mut Samples), sent.len());
+            let (request, before) = (entry.random_request(&mut rng, &mut Samples), sent.len());
             // `EREAD STREAMS` has no filter, and would take the keywords of one for stream ids.
             let has = |word| request.contains(&Bytes::from(word));
             if has("STREAMS")
@@ -153,15 +155,17 @@ fn requests() -> Vec<Vec<Bytes>> {
             {
                 continue;
             }
-            table::record(&mut sent, &request);
+            command_table::record_coverage(&mut sent, &request);
             requests.extend((sent.len() > before).then_some(request));
             if entry.forms().all(|it| sent.contains(&it)) {
                 break;
             }
         }
     }
-    let missing: Vec<_> =
-        table::entries().flat_map(Entry::forms).filter(|it| !sent.contains(it)).collect();
+    let missing: Vec<_> = command_table::entries()
+        .flat_map(CommandEntry::forms)
+        .filter(|it| !sent.contains(it))
+        .collect();
     assert_eq!(missing, [], "these need valid values in `Samples`");
     requests
 }
@@ -169,14 +173,14 @@ fn requests() -> Vec<Vec<Bytes>> {
 #[test]
 fn every_entry_of_the_command_table_is_recorded_without_private_values_and_replayed() {
     let mut requests = requests();
-    requests.push(words("HELLO 3"));
+    requests.push(split_args("HELLO 3"));
     let bundle = bundle(Redaction::Payloads, "PING", async |io| {
         for request in &requests {
             Client::connect(io).await.send(request.clone()).await;
         }
     });
     assert!(!reveals(&bundle, PRIVATE) && !reveals(&bundle, SECRET));
-    let record = Record::of(&bundle);
+    let record = Recording::from_bundle(&bundle);
     assert_eq!(record.ops.len(), requests.len());
     let mut expected = 0;
     for (op, request) in record.ops.iter().zip(&requests) {
@@ -186,17 +190,17 @@ fn every_entry_of_the_command_table_is_recorded_without_private_values_and_repla
         let mut sent = AnyCommand::from_args(request).unwrap().to_args();
         if let Some(at) = sent.iter().position(|it| it == "KEY") {
             let key = KeyRule::Braces.key_of(&sent[at + 1]);
-            sent.splice(at..at + 2, words(&format!("PARTITION_KEY {key}")));
+            sent.splice(at..at + 2, split_args(&format!("PARTITION_KEY {key}")));
         }
         let args = op.args.iter().flatten().map(|it| match it {
-            Word::Text(text) => text.as_str(),
-            Word::Hashed { .. } => PRIVATE,
+            RecordedArg::Text(text) => text.as_str(),
+            RecordedArg::Hashed { .. } => PRIVATE,
         });
         assert_eq!(sent, op.name().split(' ').chain(args).collect::<Vec<_>>(), "{op:?}");
         expected += 1;
     }
     let report = replayed(&bundle, &record);
-    assert_eq!(report.replayed(), expected, "{report:#?}");
+    assert_eq!(report.replayed_count(), expected, "{report:#?}");
 }
 
 #[test]
@@ -236,8 +240,8 @@ fn requests_agree_with_older_data_and_with_the_values_that_the_server_chose() {
             client.ask(&format!("EUNSUB {subscription}")).await;
         });
         assert_eq!(reveals(&bundle, PRIVATE), redact == Redaction::None);
-        let report = replayed(&bundle, &Record::of(&bundle));
-        assert_eq!((report.replayed(), report.restored), (report.recorded, 2), "{report:#?}");
+        let report = replayed(&bundle, &Recording::from_bundle(&bundle));
+        assert_eq!((report.replayed_count(), report.restored), (report.recorded, 2), "{report:#?}");
     }
 }
 
@@ -246,7 +250,7 @@ fn reads_of_a_group_from_before_the_record_are_checked_on_a_substitute() {
     let bundle = bundle(Redaction::Payloads, "EAPPEND s E; EGROUP CREATE g FROM 0", async |io| {
         Client::connect(io).await.ask("EGROUP READ g w").await;
     });
-    let lines = replayed(&bundle, &Record::of(&bundle)).lines().join("\n");
+    let lines = replayed(&bundle, &Recording::from_bundle(&bundle)).lines().join("\n");
     assert!(lines.contains("was replaced") && lines.contains("checked  1 of 1"), "{lines}");
 }
 
@@ -263,8 +267,8 @@ fn secrets_are_never_recorded_and_what_is_left_out_is_reported() {
         client.ask("MULTI; EAPPEND s E; EAPPEND; EXEC; ESVER s").await;
     });
     assert!(!reveals(&bundle, SECRET));
-    let ops = bundle.text("ops.jsonl").unwrap() + "{\"dropped\":4}\n{\"t_us\":\n";
-    let lines = replayed(&bundle, &Record::read(&ops, "")).lines().join("\n");
+    let ops = bundle.member_text("ops.jsonl").unwrap() + "{\"dropped\":4}\n{\"t_us\":\n";
+    let lines = replayed(&bundle, &Recording::parse(&ops, "")).lines().join("\n");
     for expected in [
         "replay   3 of 11 requests",
         "(users and secrets are not recorded): 1 ACL SETUSER, 1 AUTH, 1 CONFIG SET, 1 HELLO",
@@ -277,9 +281,9 @@ fn secrets_are_never_recorded_and_what_is_left_out_is_reported() {
     ] {
         assert!(lines.contains(expected), "{expected} is not in:\n{lines}");
     }
-    let altered = Record::read(&ops.replace("\"position\":null", "\"position\":5"), "");
+    let altered = Recording::parse(&ops.replace("\"position\":null", "\"position\":5"), "");
     assert_eq!(
-        replay::run(&bundle, &altered, &bundle.log(), &BTreeSet::new()).differences.len(),
+        replay::run(&bundle, &altered, &bundle.read_log(), &BTreeSet::new()).differences.len(),
         1
     );
 }
@@ -287,8 +291,9 @@ fn secrets_are_never_recorded_and_what_is_left_out_is_reported() {
 #[test]
 fn a_request_log_of_0_6_0_is_replayed_as_far_as_it_has_the_arguments() {
     let bundle = bundle(Redaction::Payloads, "PING", async |_| ());
-    let report = replayed(&bundle, &Record::read(include_str!("reproduce/ops-0.6.0.jsonl"), ""));
+    let report =
+        replayed(&bundle, &Recording::parse(include_str!("reproduce/ops-0.6.0.jsonl"), ""));
     let skipped: Vec<_> = report.skipped.values().flat_map(|it| it.keys()).collect();
     assert_eq!(skipped, ["EALL", "EAPPEND", "EWRITE", "MULTI"]);
-    assert_eq!(report.replayed(), 9);
+    assert_eq!(report.replayed_count(), 9);
 }

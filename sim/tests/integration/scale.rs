@@ -1,7 +1,7 @@
 //! Tests the round trips and the failover time of nine nodes with a fixed delay between them.
 
 use sierradb_io::sim::{SimHost, search_size};
-use sim::scale::{FAILOVER_MAX, failover, round_trips};
+use sim::scale::{FAILOVER_MAX, measure_failover, round_trips};
 
 const NODES: u8 = 9;
 
@@ -16,7 +16,7 @@ fn each_command_ends_within_its_promised_round_trips() {
 
 fn assert_failover(first_seed: u64, fault: fn(&SimHost)) {
     for seed in (first_seed..).take(search_size(1, 8)) {
-        let pause = failover(seed, NODES, fault);
+        let pause = measure_failover(seed, NODES, fault);
         assert!(pause.as_ref().is_ok_and(|it| *it <= FAILOVER_MAX), "seed {seed}: {pause:?}");
     }
 }

@@ -12,7 +12,7 @@ use std::ops::Range;
 use sierradb_io::sim::search_size;
 use sim::campaign::{Campaign, Lane, Outcome, Summary, repro_line, run};
 use sim::cli::parse_seed;
-use sim::roles::table::{self, Entry};
+use sim::roles::command_table::{self, CommandEntry};
 
 /// The number of seeds for the embedded-store simulation (`Lane::Disk`) in the long test mode. The short mode runs
 /// three seeds of each lane. `cargo ci sim` runs more seeds, in a release build.
@@ -114,7 +114,7 @@ fn run_in_both_orders(campaign: &Campaign, seeds: Range<u64>) -> Vec<(u64, Outco
 /// summary only if at least `long` seeds have run.
 fn search(lane: Lane, long: u64) -> Option<Summary> {
     let (first_seed, next_seed) = seeds(long);
-    let campaign = Campaign::of(lane, first_seed, next_seed);
+    let campaign = Campaign::new(lane, first_seed, next_seed);
     let mut summary = Summary::default();
     std::thread::scope(|scope| {
         let (campaign, middle) = (&campaign, first_seed.midpoint(next_seed));
@@ -139,7 +139,7 @@ fn regression_seeds_pass() {
     let of_members = FIXED_MEMBERS.map(|(seed, bug)| (Lane::Members, seed, bug));
     let of_servers = FIXED_SERVERS.map(|(seed, bug)| (Lane::Everything, seed, bug));
     for (lane, seed, bug) in [&of_disks[..], &of_replicas, &of_members, &of_servers].concat() {
-        let campaign = Campaign::of(lane, seed, seed + 1);
+        let campaign = Campaign::new(lane, seed, seed + 1);
         let lines = failures(&campaign, &run(&campaign, &|| true));
         assert!(lines.is_empty(), "{bug}: {}", lines.join("\n"));
     }
@@ -176,7 +176,7 @@ fn full_server_simulation_violates_no_guarantee_under_injected_faults() {
 const NEVER_SENT: [(&str, &str); 0] = [];
 
 fn assert_every_form_is_sent(summary: &Summary) {
-    let forms = table::entries().flat_map(Entry::forms);
+    let forms = command_table::entries().flat_map(CommandEntry::forms);
     let unsent = forms.filter(|form| !summary.sent.contains(form)).map(|form| form.to_string());
     let excused = NEVER_SENT.map(|(form, _)| form);
     assert_eq!(

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
-use sierradb_server::config::{self, Config, ConfigFile, Machine, Sources};
+use sierradb_server::config::{self, Config, ConfigFile, MachineInfo, Sources};
 
 use crate::reports::script;
 
@@ -108,12 +108,12 @@ fn rearranged(mut sources: Sources) -> Sources {
 
 fn load(sources: &Sources, chosen: &Values<'_>) -> Result<Config, String> {
     let number = |name| chosen.get(name).and_then(|it| it.parse().ok());
-    let machine = Machine {
+    let machine = MachineInfo {
         default_dir: Some("/default".into()),
         home: Some("/home/ann".into()),
         cores: number("cores").unwrap_or(0),
         memory_bytes: number("memory"),
-        ..Machine::default()
+        ..MachineInfo::default()
     };
     config::load(sources).and_then(|it| config::check(it, &machine)).map_err(|error| error.0)
 }

@@ -9,7 +9,7 @@ use sierradb::{AppendError, Arrival, ExpectedVersion, Feature};
 use sierradb_cluster::Node;
 use sierradb_io::sim::{Fault, search_size};
 use sierradb_io::{Io, NodeId};
-use sim::lane::replica::{ReplicaSpec, Seat};
+use sim::lane::replica::{NodeEnv, ReplicaSpec};
 
 use crate::fixtures::{options, run_to, spec};
 use crate::full::{PARTITION, append};
@@ -24,13 +24,13 @@ const EVENTS: u64 = 400;
 const POLL: Duration = Duration::from_millis(100);
 
 /// Starts a node. The first `small` nodes get small disks.
-async fn start(seat: &Seat, small: u32) -> Node {
-    let own = seat.link.local().0;
-    let node = Node::start(seat.io.clone(), seat.link.clone(), options(seat, RESERVE_BYTES)).await;
+async fn start(env: &NodeEnv, small: u32) -> Node {
+    let own = env.link.local().0;
+    let node = Node::start(env.io.clone(), env.link.clone(), options(env, RESERVE_BYTES)).await;
     // Shrink the disk only after the fault phase, because the end of that phase restores the free space of all disks.
-    seat.calm.cancelled().await;
+    env.calm.cancelled().await;
     if own <= small {
-        let machine = seat.machines.get(own as usize - 1).expect("each node has a machine");
+        let machine = env.machines.get(own as usize - 1).expect("each node has a machine");
         machine.inject(Fault::Fill { free_bytes: DISK_BYTES });
     }
     node.expect("it starts")
@@ -38,7 +38,7 @@ async fn start(seat: &Seat, small: u32) -> Node {
 
 /// Appends until there are [`EVENTS`] events or the disks are full, and returns their number.
 async fn fill(node: &Node, io: &Io) -> u64 {
-    while node.enable(Feature::Trim).await.is_err() {
+    while node.enable_feature(Feature::Trim).await.is_err() {
         io.sleep(POLL).await;
     }
     let mut stored = 0;
@@ -70,44 +70,44 @@ async fn until_caught_up(node: &Node, io: &Io) {
     }
 }
 
-async fn one_small_disk(seat: Seat, stage: &Cell<u64>) {
-    let (node, io) = (start(&seat, 1).await, &seat.io);
-    if seat.link.local().0 == 2 {
+async fn one_small_disk(env: NodeEnv, ctx: &Cell<u64>) {
+    let (node, io) = (start(&env, 1).await, &env.io);
+    if env.link.local().0 == 2 {
         assert_eq!(fill(&node, io).await, EVENTS, "two nodes have room");
-        stage.set(1);
+        ctx.set(1);
         while node.stuck_buckets(NodeId(1)) != [0] {
             io.sleep(POLL).await;
         }
-        let machine = seat.machines.first().expect("each node has a machine");
+        let machine = env.machines.first().expect("each node has a machine");
         assert_eq!(machine.mark_hits("space.reserve_used"), 0, "the bucket does not need it");
-        stage.set(2);
+        ctx.set(2);
         expire(&node, io, EVENTS).await;
         until_caught_up(&node, io).await;
-        stage.set(DONE);
+        ctx.set(DONE);
     }
-    seat.stop.cancelled().await;
+    env.stop.cancelled().await;
 }
 
-async fn no_majority_with_room(seat: Seat, small: u32, stage: &Cell<u64>) {
-    let (node, io) = (start(&seat, small).await, &seat.io);
-    if seat.link.local().0 == 3 {
+async fn no_majority_with_room(env: NodeEnv, small: u32, ctx: &Cell<u64>) {
+    let (node, io) = (start(&env, small).await, &env.io);
+    if env.link.local().0 == 3 {
         let stored = fill(&node, io).await;
         assert!(stored < EVENTS, "the disks are too small");
-        stage.set(1);
+        ctx.set(1);
         expire(&node, io, stored).await;
-        stage.set(2);
+        ctx.set(2);
         while append(&node, io, EVENTS, PAYLOAD_BYTES).await.is_err() {
             io.sleep(POLL).await;
         }
         until_caught_up(&node, io).await;
-        stage.set(DONE);
+        ctx.set(DONE);
     }
-    seat.stop.cancelled().await;
+    env.stop.cancelled().await;
 }
 
 const DONE: u64 = 3;
 
-fn check(scenario: impl AsyncFn(Seat, &Cell<u64>)) {
+fn check(scenario: impl AsyncFn(NodeEnv, &Cell<u64>)) {
     for seed in 0..search_size(1, 5) {
         run_to(&ReplicaSpec { quiet_ms: 60_000, ..spec(seed) }, DONE, &scenario);
     }
@@ -121,6 +121,6 @@ fn replica_low_on_disk_space_pauses_replication_and_catches_up_after_a_trim() {
 #[test]
 fn appends_resume_after_a_trim_when_most_or_all_cluster_disks_are_full() {
     for small in [2, 3] {
-        check(async |seat, stage| no_majority_with_room(seat, small, stage).await);
+        check(async |env, ctx| no_majority_with_room(env, small, ctx).await);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sierradb::{Arrival, DatabaseOptions, PendingAppend, Transaction};
 use sierradb_cluster::Node;
-use sim::lane::replica::{ReplicaSpec, Seat};
+use sim::lane::replica::{NodeEnv, ReplicaSpec};
 use uuid::Uuid;
 
 use crate::fixtures::{new_event, node_options, run_to, small, spec};
@@ -14,24 +14,24 @@ use crate::fixtures::{new_event, node_options, run_to, small, spec};
 /// ready and others just after.
 const APPENDS: u64 = 2_500;
 
-fn append(node: &Node, seat: &Seat, number: u64) -> PendingAppend {
-    let id = Uuid::from_u64_pair(seat.link.local().0.into(), number + 1);
+fn append(node: &Node, env: &NodeEnv, number: u64) -> PendingAppend {
+    let id = Uuid::from_u64_pair(env.link.local().0.into(), number + 1);
     let event = new_event(id, "orders", 0);
     let key = Uuid::from_u128(1);
     let transaction = Transaction::new(key, key, vec![event]).expect("a valid transaction");
-    let clock = seat.io.clock();
+    let clock = env.io.clock();
     node.begin_append(transaction, Arrival { now: clock.now(), wall_ns: clock.wall_ns() })
 }
 
 /// Starts a node, appends immediately, and counts the acknowledgements.
-async fn append_from_the_start(seat: Seat, appended: &Cell<u64>) {
+async fn append_from_the_start(env: NodeEnv, appended: &Cell<u64>) {
     let database = DatabaseOptions { append_timeout: Duration::from_secs(20), ..small(1) };
-    let options = node_options(&seat, database);
-    let node = Node::start(seat.io.clone(), seat.link.clone(), options).await.expect("it starts");
+    let options = node_options(&env, database);
+    let node = Node::start(env.io.clone(), env.link.clone(), options).await.expect("it starts");
     let mut pending = Vec::new();
     for number in 0..APPENDS {
-        pending.push(append(&node, &seat, number));
-        seat.io.sleep(Duration::from_millis(1)).await;
+        pending.push(append(&node, &env, number));
+        env.io.sleep(Duration::from_millis(1)).await;
     }
     let mut last = None;
     for answer in pending {
@@ -41,7 +41,7 @@ async fn append_from_the_start(seat: Seat, appended: &Cell<u64>) {
         last = sequence;
         appended.set(appended.get() + 1);
     }
-    seat.stop.cancelled().await;
+    env.stop.cancelled().await;
 }
 
 #[test]

@@ -7,11 +7,11 @@
 
 use super::worker::{self, Worker};
 use crate::bench::histogram::Histogram;
-use crate::bench::load::{self, Load, Source, Until};
-use crate::bench::process::rest;
-use crate::bench::request::{Kind, Question};
-use crate::bench::rounds::{Compared, Results, Round, Sample};
-use crate::bench::rows::{Group, LOAD, LOAD_EVENTS, Row, TURN_TIME};
+use crate::bench::load::{self, Load, Source, StopCondition};
+use crate::bench::process::wait_after_appends;
+use crate::bench::request::{Kind, Operation};
+use crate::bench::rounds::{Comparison, Results, Round, Sample};
+use crate::bench::rows::{DEFAULT_ROUND_TIME, Group, LOAD, LOAD_EVENTS, Row};
 use crate::bench::server::Server;
 use crate::bench::sides::Bench;
 use crate::bench::streams::mix;
@@ -28,14 +28,14 @@ pub(super) const ROWS: [Row; 2] = [
     Row { name: "group backlog, 4 workers, COUNT 100", rate_min: None, ..DRAIN },
     Row {
         name: "group backlog, FIELDS, 4 workers, COUNT 100",
-        question: Question::LoadFields,
+        question: Operation::LoadFields,
         rate_min: Some(1.0),
         ..DRAIN
     },
 ];
 
 /// Generates the append requests that create the backlog.
-struct Fill {
+struct FillRequests {
     kind: Kind,
     streams: u64,
     bytes: Vec<u8>,
@@ -49,29 +49,34 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
     for (nth, side) in bench.pair()?.into_iter().enumerate() {
         let server = side.start(&bench.dir.join(nth.to_string()), &bench.options.set)?;
         println!("filling {} with {stored} events", side.name);
-        let load = Load { clients: 16, pipeline: 64, until: Until::Requests(stored) };
-        let mut fill = Fill { kind: side.kind, streams, bytes: Vec::new() };
+        let load = Load { clients: 16, pipeline: 64, until: StopCondition::Requests(stored) };
+        let mut fill = FillRequests { kind: side.kind, streams, bytes: Vec::new() };
         load::run(&[server.address], load, &mut fill)?;
         servers.push((side.name, server));
     }
-    rest(&Vec::from_iter(servers.iter().map(|(_, server)| &server.process)))?;
-    let time = bench.options.round_time(TURN_TIME);
+    wait_after_appends(&Vec::from_iter(servers.iter().map(|(_, server)| &server.process)))?;
+    let time = bench.options.round_time(DEFAULT_ROUND_TIME);
     let rounds = bench.options.round_count(Group::Groups.default_rounds());
     for row in ROWS.iter().filter(|row| bench.options.selects(row)) {
         // Warm up with an untimed drain, so that the first round does not run on cold caches.
         for (_, server) in &servers {
-            turn(server, row, stored, Duration::ZERO)?;
+            measure_round(server, row, stored, Duration::ZERO)?;
         }
         let sides = servers.iter().map(|(name, server)| (name.clone(), server));
-        results.compared.push(Compared::in_turns(row, rounds, sides, |server, _| {
-            Round::measure(&server.process, || turn(server, row, stored, time))
+        results.compared.push(Comparison::measure_alternately(row, rounds, sides, |server, _| {
+            Round::measure(&server.process, || measure_round(server, row, stored, time))
         })?);
     }
     Ok(())
 }
 
 /// Measures how fast a new consumer group reads all `stored` events. Repeats until the total read time reaches `time`.
-fn turn(server: &Server, row: &Row, stored: u64, time: Duration) -> Result<Sample, Failure> {
+fn measure_round(
+    server: &Server,
+    row: &Row,
+    stored: u64,
+    time: Duration,
+) -> Result<Sample, Failure> {
     let (mut elapsed, mut latency, mut requests) = (Duration::ZERO, Histogram::new(), 0);
     while requests == 0 || elapsed < time {
         worker::create_group(server, GROUP)?;
@@ -86,7 +91,7 @@ fn turn(server: &Server, row: &Row, stored: u64, time: Duration) -> Result<Sampl
 
 /// Runs each worker in a thread of its own, and returns the time until the last one has finished.
 fn drain(server: &Server, row: &Row, stored: u64, latency: &mut Histogram) -> io::Result<Duration> {
-    let has_fields = server.kind == Kind::SierraDb && row.question == Question::LoadFields;
+    let has_fields = server.kind == Kind::SierraDb && row.question == Operation::LoadFields;
     let options = format!("COUNT {} {}", row.events, if has_fields { FIELDS } else { "" });
     let workers = (0..row.clients).map(|number| Worker::connect(server, GROUP, number, &options));
     let mut workers = workers.collect::<io::Result<Vec<_>>>()?;
@@ -128,7 +133,7 @@ fn require_each_once(mut received: Vec<u64>, stored: u64) -> io::Result<()> {
     )))
 }
 
-impl Source for Fill {
+impl Source for FillRequests {
     fn request(&mut self, sent: u64, _: usize) -> &[u8] {
         let stream = format!("order-{}", mix(sent) % self.streams);
         self.bytes = worker::append(self.kind, &stream, sent);

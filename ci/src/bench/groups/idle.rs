@@ -4,13 +4,13 @@
 //! nothing to disk for 10 seconds.
 
 use super::worker::{self, Worker};
-use crate::bench::load::{self, Load, Until};
+use crate::bench::load::{self, Load, StopCondition};
 use crate::bench::options::Setting;
-use crate::bench::page::Mark;
-use crate::bench::process::rest;
+use crate::bench::page::Threshold;
+use crate::bench::process::wait_after_appends;
 use crate::bench::request::{APPEND, Kind};
-use crate::bench::rounds::{Compared, Limited, Results, Round, Sample};
-use crate::bench::rows::{FEW_STREAMS, Group, MANY_APPENDS, Row, TURN_TIME};
+use crate::bench::rounds::{Comparison, Results, Round, Sample, TargetMetric};
+use crate::bench::rows::{DEFAULT_ROUND_TIME, FEW_STREAMS, Group, MANY_APPENDS, Row};
 use crate::bench::server::Server;
 use crate::bench::sides::Bench;
 use crate::bench::streams::{Order, Requests};
@@ -40,17 +40,17 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
             .map_err(|source| Failure::Load { addresses: vec![grouped.address], source })?;
     }
     thread::sleep(SAVE_INTERVAL);
-    rest(&[&grouped.process, &plain.process])?;
+    wait_after_appends(&[&grouped.process, &plain.process])?;
     results.limited.push(idle_writes(&grouped)?);
-    let until = Until::after(bench.options.round_time(TURN_TIME));
+    let until = StopCondition::after(bench.options.round_time(DEFAULT_ROUND_TIME));
     let load = Load { clients: ROW.clients, pipeline: ROW.pipeline, until };
     let rounds = bench.options.round_count(Group::Groups.default_rounds());
     let sides = [("idle groups".to_owned(), grouped), ("no groups".to_owned(), plain)];
-    results.compared.push(Compared::in_turns(&ROW, rounds, sides, |server, seed| {
+    results.compared.push(Comparison::measure_alternately(&ROW, rounds, sides, |server, seed| {
         Round::measure(&server.process, || {
             let measured =
                 load::run(&[server.address], load, &mut appends(Order::Random { seed }))?;
-            rest(&[&server.process]).map(|()| Sample::from(measured))
+            wait_after_appends(&[&server.process]).map(|()| Sample::from(measured))
         })
     })?);
     Ok(())
@@ -75,15 +75,15 @@ fn read_once(server: &Server, group: &str) -> io::Result<()> {
 }
 
 /// Measures the bytes that the idle server writes to disk during two save intervals. The target is zero.
-fn idle_writes(server: &Server) -> Result<Limited, Failure> {
-    let (written, time) = (|| server.process.figure("io", "write_bytes"), 2 * SAVE_INTERVAL);
+fn idle_writes(server: &Server) -> Result<TargetMetric, Failure> {
+    let (written, time) = (|| server.process.proc_field("io", "write_bytes"), 2 * SAVE_INTERVAL);
     let before = written()?;
     thread::sleep(time);
     let bytes = written()? - before;
-    Ok(Limited {
+    Ok(TargetMetric {
         name: format!("written to disk in {time:?} with {GROUPS} idle groups"),
         text: format!("{bytes} B"),
         value: bytes as f64,
-        mark: Mark::AtMost(0.0),
+        mark: Threshold::AtMost(0.0),
     })
 }

@@ -3,10 +3,10 @@
 use super::worker::{self, Worker};
 use crate::bench::connection::Connection;
 use crate::bench::histogram::Histogram;
-use crate::bench::page::Mark;
+use crate::bench::page::Threshold;
 use crate::bench::request::{Kind, command};
-use crate::bench::rounds::{Compared, Limited, Results, Round, Sample};
-use crate::bench::rows::{Group, LOAD, Row, TURN_TIME};
+use crate::bench::rounds::{Comparison, Results, Round, Sample, TargetMetric};
+use crate::bench::rows::{DEFAULT_ROUND_TIME, Group, LOAD, Row};
 use crate::bench::server::Server;
 use crate::bench::sides::Bench;
 use crate::error::Failure;
@@ -41,24 +41,24 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
     let subscriber = Reader::subscriber(&plain).map_err(|source| failed(&plain, source))?;
     let sides =
         [("EGROUP READ".to_owned(), (&grouped, worker)), ("ESUB".to_owned(), (&plain, subscriber))];
-    let time = bench.options.round_time(TURN_TIME);
+    let time = bench.options.round_time(DEFAULT_ROUND_TIME);
     let rounds = bench.options.round_count(Group::Groups.default_rounds());
-    let compared = Compared::in_turns(&ROW, rounds, sides, |(server, reader), _| {
+    let compared = Comparison::measure_alternately(&ROW, rounds, sides, |(server, reader), _| {
         Round::measure(&server.process, || {
-            turn(server, reader, time).map_err(|source| failed(server, source))
+            measure_round(server, reader, time).map_err(|source| failed(server, source))
         })
     })?;
     let [ours, peer] = [&compared.ours, &compared.best].map(|it| it.latency(|sample| sample.p50));
     let (name, value) =
         (format!("{}: p50 relative to ESUB", ROW.name), ours.div_duration_f64(peer));
     let text = format!("{value:.2}");
-    results.limited.push(Limited { name, text, value, mark: Mark::AtMost(P50_MAX) });
+    results.limited.push(TargetMetric { name, text, value, mark: Threshold::AtMost(P50_MAX) });
     results.compared.push(compared);
     Ok(())
 }
 
 /// Appends one event at a time and measures its delivery latency. The rate excludes the pauses between appends.
-fn turn(server: &Server, reader: &mut Reader, time: Duration) -> io::Result<Sample> {
+fn measure_round(server: &Server, reader: &mut Reader, time: Duration) -> io::Result<Sample> {
     let mut writer = Connection::open(server.address)?;
     let (since, mut latency) = (Instant::now(), Histogram::new());
     let (mut waited, mut requests) = (Duration::ZERO, 0);

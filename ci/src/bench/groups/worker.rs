@@ -44,13 +44,13 @@ pub(super) fn create_group(server: &Server, group: &str) -> Result<(), Failure> 
         Kind::SierraDb => ["EGROUP", "CREATE", group, "FROM", "0"],
         Kind::Redis => ["XGROUP", "CREATE", REDIS_STREAM, group, "0"],
     };
-    server.ask(&request).map(drop)
+    server.send_command(&request).map(drop)
 }
 
 pub(super) fn delete_group(server: &Server, group: &str) -> Result<(), Failure> {
     match server.kind {
-        Kind::SierraDb => server.ask(&["EGROUP", "DELETE", group]).map(drop),
-        Kind::Redis => server.ask(&["XGROUP", "DESTROY", REDIS_STREAM, group]).map(drop),
+        Kind::SierraDb => server.send_command(&["EGROUP", "DELETE", group]).map(drop),
+        Kind::Redis => server.send_command(&["XGROUP", "DESTROY", REDIS_STREAM, group]).map(drop),
     }
 }
 

@@ -17,5 +17,5 @@ mod run;
 mod secondary_index;
 mod sources;
 
-pub(super) use options::Growth;
+pub(super) use options::GrownOptions;
 pub(super) use run::Run;

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// The options of the `--grown` benchmark: database size, servers to compare with, and data directory.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "With --grown")]
-pub(crate) struct Growth {
+pub(crate) struct GrownOptions {
     /// Size of the two databases
     #[arg(long, value_enum, default_value_t = Scale::Small, requires = "grown")]
     pub(crate) scale: Scale,

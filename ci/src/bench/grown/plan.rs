@@ -20,7 +20,7 @@ const STEP: u64 = CYCLE * 100 / HUNDRED_SHARE;
 /// databases have fewer such events.
 const RARE_EVENTS: u64 = 1_000;
 
-// All events of a `Set::Adjacent` stream must be sent in the same pipeline, so that they end up together in the log.
+// All events of a `StreamSet::Adjacent` stream must be sent in the same pipeline, so that they end up together in the log.
 const _: () = assert!(CYCLE.is_multiple_of(PIPELINE as u64));
 const _: () = assert!(ADJACENT_SHARE <= PIPELINE as u64);
 
@@ -33,7 +33,7 @@ pub(super) struct Plan {
 
 /// A category of benchmark streams, defined by their length and by how their events are spread over the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Set {
+pub(super) enum StreamSet {
     /// Streams of ten events that are appended consecutively.
     Adjacent,
     /// Streams of ten events, with one event in each tenth of the log.
@@ -46,7 +46,7 @@ pub(super) enum Set {
 
 /// The attribute, event name or tag, that marks the few events which the search benchmark looks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rare {
+pub(super) enum RareAttribute {
     Name,
     Tag,
 }
@@ -54,7 +54,7 @@ pub(super) enum Rare {
 /// A stream, identified by its set and its zero-based number in that set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Stream {
-    pub(super) set: Set,
+    pub(super) set: StreamSet,
     pub(super) number: u64,
 }
 
@@ -64,12 +64,12 @@ impl Plan {
         Self { events: events.max(1).next_multiple_of(STEP), random_streams }
     }
 
-    pub(super) fn stream_count(self, set: Set) -> u64 {
+    pub(super) fn stream_count(self, set: StreamSet) -> u64 {
         let cycles = self.events / CYCLE;
         match set {
-            Set::Adjacent | Set::Scattered => cycles,
-            Set::Hundred => cycles * HUNDRED_SHARE / 100,
-            Set::Random => self.random_streams,
+            StreamSet::Adjacent | StreamSet::Scattered => cycles,
+            StreamSet::Hundred => cycles * HUNDRED_SHARE / 100,
+            StreamSet::Random => self.random_streams,
         }
     }
 
@@ -77,14 +77,14 @@ impl Plan {
     pub(super) fn stream(self, sent: u64) -> Stream {
         let (cycle, place) = (sent / CYCLE, sent % CYCLE);
         let Some(place) = place.checked_sub(ADJACENT_SHARE) else {
-            return Stream { set: Set::Adjacent, number: cycle };
+            return Stream { set: StreamSet::Adjacent, number: cycle };
         };
         match place.checked_sub(SCATTERED_SHARE) {
-            None => self.in_passes(Set::Scattered, cycle * SCATTERED_SHARE + place),
+            None => self.round_robin_stream(StreamSet::Scattered, cycle * SCATTERED_SHARE + place),
             Some(place @ ..HUNDRED_SHARE) => {
-                self.in_passes(Set::Hundred, cycle * HUNDRED_SHARE + place)
+                self.round_robin_stream(StreamSet::Hundred, cycle * HUNDRED_SHARE + place)
             }
-            Some(_) => self.any(Set::Random, sent),
+            Some(_) => self.random_stream(StreamSet::Random, sent),
         }
     }
 
@@ -95,29 +95,29 @@ impl Plan {
 
     /// Returns whether the event with index `sent` gets the rare name, the rare tag or neither. Rare events are spread
     /// evenly over the log, so that no two are in the same block.
-    pub(super) fn rare(self, sent: u64) -> Option<Rare> {
+    pub(super) fn rare(self, sent: u64) -> Option<RareAttribute> {
         let step = self.events / self.rare_count();
         match sent % step {
             _ if sent / step >= self.rare_count() => None,
-            0 => Some(Rare::Name),
-            place => (place == step / 2).then_some(Rare::Tag),
+            0 => Some(RareAttribute::Name),
+            place => (place == step / 2).then_some(RareAttribute::Tag),
         }
     }
 
     /// Returns a stream of `set`, chosen pseudorandomly with `draw` as the seed.
-    pub(super) fn any(self, set: Set, draw: u64) -> Stream {
+    pub(super) fn random_stream(self, set: StreamSet, draw: u64) -> Stream {
         Stream { set, number: mix(draw) % self.stream_count(set) }
     }
 
     /// Returns the stream that receives the `nth` event of `set`. Events are assigned round-robin, and each pass over
     /// the streams starts at a pseudorandom stream.
-    fn in_passes(self, set: Set, nth: u64) -> Stream {
+    fn round_robin_stream(self, set: StreamSet, nth: u64) -> Stream {
         let count = self.stream_count(set);
         Stream { set, number: (nth + mix(nth / count) % count) % count }
     }
 }
 
-impl Set {
+impl StreamSet {
     /// Returns the number of events per stream, or `None` if it varies.
     pub(super) fn events(self) -> Option<usize> {
         match self {
@@ -133,10 +133,10 @@ impl Stream {
     /// encoded request.
     pub(super) fn name(self) -> [u8; 12] {
         let mut name = *match self.set {
-            Set::Adjacent => b"adja-0000000",
-            Set::Scattered => b"scat-0000000",
-            Set::Hundred => b"hund-0000000",
-            Set::Random => b"rand-0000000",
+            StreamSet::Adjacent => b"adja-0000000",
+            StreamSet::Scattered => b"scat-0000000",
+            StreamSet::Hundred => b"hund-0000000",
+            StreamSet::Random => b"rand-0000000",
         };
         let mut rest = self.number;
         for digit in name.iter_mut().rev().take_while(|byte| **byte == b'0') {
@@ -154,7 +154,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     /// Returns, for each stream of `set`, the indexes of its events in the plan.
-    fn places(plan: Plan, set: Set) -> Vec<Vec<u64>> {
+    fn places(plan: Plan, set: StreamSet) -> Vec<Vec<u64>> {
         let mut places = BTreeMap::<Stream, Vec<u64>>::new();
         (0..plan.events).for_each(|sent| places.entry(plan.stream(sent)).or_default().push(sent));
         (0..plan.stream_count(set)).map(|number| places[&Stream { set, number }].clone()).collect()
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn scattered_streams_are_spread_evenly_over_the_log() {
         for plan in [0, 5_000, 12_000].map(|events| Plan::new(events, 1_000)) {
-            for set in [Set::Scattered, Set::Hundred] {
+            for set in [StreamSet::Scattered, StreamSet::Hundred] {
                 let events = set.events().unwrap() as u64;
                 let part = plan.events / events;
                 for places in places(plan, set) {
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn rare_count_matches_the_planned_rare_events() {
         for plan in [0, 5_000, 12_000].map(|events| Plan::new(events, 1_000)) {
-            for kind in [Rare::Name, Rare::Tag] {
+            for kind in [RareAttribute::Name, RareAttribute::Tag] {
                 let found = (0..plan.events).filter(|sent| plan.rare(*sent) == Some(kind));
                 assert_eq!(found.count() as u64, plan.rare_count());
             }
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn plan_assigns_ten_consecutive_events_to_each_adjacent_stream() {
-        for places in places(Plan::new(5_000, 1_000), Set::Adjacent) {
+        for places in places(Plan::new(5_000, 1_000), StreamSet::Adjacent) {
             assert_eq!(places, Vec::from_iter(places[0]..places[0] + 10));
         }
     }

@@ -1,19 +1,19 @@
 //! Formats the results of the `--grown` benchmark and their performance targets as Markdown.
 
 use super::options::Scale;
-use super::rows::{Row, Work};
-use crate::bench::page::{Mark, Page};
+use super::rows::{Row, Workload};
+use crate::bench::page::{Page, Threshold};
 use crate::bench::report::{machine, mib};
 use crate::bench::rounds::median;
 use std::time::Duration;
 
-const BESIDE_CACHE_MIB: Mark = Mark::AtMost(600.0);
-const WRITTEN_PER_LOG_BYTE: Mark = Mark::AtMost(1.3);
-const START_SECONDS: Mark = Mark::AtMost(1.0);
+const BESIDE_CACHE_MIB: Threshold = Threshold::AtMost(600.0);
+const WRITTEN_PER_LOG_BYTE: Threshold = Threshold::AtMost(1.3);
+const START_SECONDS: Threshold = Threshold::AtMost(1.0);
 /// The largest share of the log that a search may read. This limit and the index size limit below apply only to
 /// `Scale::Full`, because in a small log the searched events are too large a share of all events.
-const SEARCHED_SHARE: Mark = Mark::AtMost(0.05);
-const INDEX_BYTES_PER_EVENT: Mark = Mark::AtMost(2.0);
+const SEARCHED_SHARE: Threshold = Threshold::AtMost(0.05);
+const INDEX_BYTES_PER_EVENT: Threshold = Threshold::AtMost(2.0);
 
 /// The results of a `--grown` run.
 pub(super) struct Results {
@@ -21,8 +21,8 @@ pub(super) struct Results {
     pub(super) method: String,
     /// The measurements after filling each server: the small database first, then the large database, then peers such
     /// as Redis.
-    pub(super) sides: Vec<Filled>,
-    pub(super) compared: Vec<Compared>,
+    pub(super) sides: Vec<FillStats>,
+    pub(super) compared: Vec<Comparison>,
     pub(super) footprint: Footprint,
     pub(super) searches: Searches,
     /// The time from starting the large database's server to its first reply, after a clean shutdown.
@@ -32,7 +32,7 @@ pub(super) struct Results {
 
 /// The measurements taken right after a server was filled.
 #[derive(Clone)]
-pub(super) struct Filled {
+pub(super) struct FillStats {
     pub(super) name: String,
     pub(super) events: u64,
     pub(super) rate: f64,
@@ -48,7 +48,7 @@ pub(super) struct Log {
 }
 
 /// The results of one workload: the repeated measurements of each server.
-pub(super) struct Compared {
+pub(super) struct Comparison {
     pub(super) row: Row,
     pub(super) rounds: Vec<Vec<Round>>,
 }
@@ -116,14 +116,14 @@ pub(super) fn markdown(results: &Results) -> (String, usize) {
     (page.text, page.missed)
 }
 
-impl Compared {
+impl Comparison {
     fn medians(&self, of: fn(&Round) -> f64) -> Vec<f64> {
         self.rounds.iter().map(|rounds| median(rounds, of, f64::total_cmp)).collect()
     }
 }
 
 impl Page {
-    fn fills(&mut self, sides: &[Filled]) {
+    fn fills(&mut self, sides: &[FillStats]) {
         self.head(
             "After the fill",
             ["events", "fill rate", "memory", "segments", "log"].map(String::from),
@@ -136,16 +136,16 @@ impl Page {
         }
     }
 
-    fn ratios(&mut self, compared: &Compared, scale: Scale) {
+    fn ratios(&mut self, compared: &Comparison, scale: Scale) {
         let (work, medians) = (compared.row.work, compared.medians(|round| round.figure));
         let [young, grown, peers @ ..] = medians.as_slice() else { return };
-        let peers = peers.iter().map(|peer| (peer, work.peer_mark(scale)));
+        let peers = peers.iter().map(|peer| (peer, work.peer_target(scale)));
         let mut cells = Vec::new();
-        for (other, mark) in [(young, work.young_mark())].into_iter().chain(peers) {
+        for (other, mark) in [(young, work.small_db_target())].into_iter().chain(peers) {
             let (more, ratio) = (grown - other, grown / other.max(1e-9));
             cells.push(match work {
-                Work::AppendAlone => format!("{more:+.0} µs{}", self.judge(more, mark)),
-                _ => format!("{ratio:.2}{}", self.judge(ratio, mark)),
+                Workload::AppendAlone => format!("{more:+.0} µs{}", self.check_target(more, mark)),
+                _ => format!("{ratio:.2}{}", self.check_target(ratio, mark)),
             });
         }
         self.line(compared.row.name, cells);
@@ -158,7 +158,7 @@ impl Page {
         self.head("The secondary index", ["(limit)", "total"].map(String::from));
         for (kind, bytes) in [("name", name_bytes), ("tag", tag_bytes)] {
             let share = bytes as f64 / results.footprint.log_bytes.max(1) as f64;
-            let cell = format!("{share:.4}{}", self.judge(share, limit(SEARCHED_SHARE)));
+            let cell = format!("{share:.4}{}", self.check_target(share, limit(SEARCHED_SHARE)));
             let name = format!(
                 "share of the log that is read for {rare_events} events of one {kind} (`rchar`)"
             );
@@ -167,7 +167,7 @@ impl Page {
         // If there are no index files, use NaN so that the size target is reported as missed.
         let each =
             if index_bytes == 0 { f64::NAN } else { index_bytes as f64 / sealed_events as f64 };
-        let cell = format!("{each:.2}{}", self.judge(each, limit(INDEX_BYTES_PER_EVENT)));
+        let cell = format!("{each:.2}{}", self.check_target(each, limit(INDEX_BYTES_PER_EVENT)));
         self.line("bytes of `.sdx` files per event in sealed segments", [cell, mib(index_bytes)]);
     }
 
@@ -194,7 +194,7 @@ impl Page {
             ("startup after a clean shutdown, s", stop, 3, Some(START_SECONDS)),
             ("startup after kill -9, s", kill, 3, Some(START_SECONDS)),
         ] {
-            let cell = format!("{value:.digits$}{}", self.judge(value, mark));
+            let cell = format!("{value:.digits$}{}", self.check_target(value, mark));
             self.line(name, [cell]);
         }
         if let Some(limit) = used.limit_bytes.map(in_mib) {
@@ -211,9 +211,9 @@ impl Page {
 }
 
 /// Formats a measured latency or throughput with its unit.
-pub(super) fn figure(work: Work, value: f64) -> String {
+pub(super) fn figure(work: Workload, value: f64) -> String {
     match work {
-        Work::AppendAlone => format!("p50 {value:.0} µs"),
+        Workload::AppendAlone => format!("p50 {value:.0} µs"),
         _ => format!("{value:.0}/s"),
     }
 }
@@ -222,18 +222,18 @@ pub(super) fn figure(work: Work, value: f64) -> String {
 mod tests {
     use super::*;
 
-    fn judged(work: Work, scale: Scale, figures: [f64; 3]) -> Page {
+    fn judged(work: Workload, scale: Scale, figures: [f64; 3]) -> Page {
         let rounds = figures.map(|figure| vec![Round { figure, processor_micros: 0.0 }]).to_vec();
         let mut page = Page { columns: 2, ..Page::default() };
-        page.ratios(&Compared { row: Row { name: "r", work }, rounds }, scale);
+        page.ratios(&Comparison { row: Row { name: "r", work }, rounds }, scale);
         page
     }
 
     #[test]
     fn append_throughput_target_against_peers_applies_only_at_full_scale() {
         let figures = [100.0, 90.0, 75.0];
-        assert_eq!(judged(Work::AppendMany, Scale::Small, figures).missed, 0);
-        let page = judged(Work::AppendMany, Scale::Full, figures);
+        assert_eq!(judged(Workload::AppendMany, Scale::Small, figures).missed, 0);
+        let page = judged(Workload::AppendMany, Scale::Full, figures);
         assert_eq!(
             (&*page.text, page.missed),
             ("| r | 0.90 (≥ 0.8) | 1.20 (≥ 1.5, missed) |\n", 1)
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn append_latency_target_limits_the_absolute_increase_instead_of_a_ratio() {
-        let page = judged(Work::AppendAlone, Scale::Small, [100.0, 131.0, 140.0]);
+        let page = judged(Workload::AppendAlone, Scale::Small, [100.0, 131.0, 140.0]);
         assert_eq!(page.text, "| r | +31 µs (≤ 30, missed) | -9 µs |\n");
     }
 }

@@ -1,14 +1,14 @@
 //! Runs the benchmark: fills the databases, then measures each workload.
 
-use super::options::{Growth, Scale};
-use super::plan::{PIPELINE, Plan, Rare, Set};
-use super::report::{self, Compared, Filled, Footprint, Log, Results, Round, Searches};
-use super::rows::{ROWS, Row, Work};
+use super::options::{GrownOptions, Scale};
+use super::plan::{PIPELINE, Plan, RareAttribute, StreamSet};
+use super::report::{self, Comparison, FillStats, Footprint, Log, Results, Round, Searches};
+use super::rows::{ROWS, Row, Workload};
 use super::secondary_index;
-use super::sources::{EventId, Fill, LookUps, ToStreams};
-use crate::bench::load::{self, Load, Until};
+use super::sources::{EventId, FillRequests, LookUps, StreamRequests};
+use crate::bench::load::{self, Load, StopCondition};
 use crate::bench::options::Setting;
-use crate::bench::process::{End, rest, settle, system_figure};
+use crate::bench::process::{StopKind, read_proc_field, wait_after_appends, wait_until_idle};
 use crate::bench::request::Kind;
 use crate::bench::server::{STREAM_CACHE_KEY, Server};
 use crate::bench::sides::{self, Bench};
@@ -43,7 +43,7 @@ const FULL_PEER_NODE_BYTES: u64 = 1_024;
 /// The configuration of a `--grown` run.
 pub(crate) struct Run<'a> {
     bench: &'a Bench<'a>,
-    growth: &'a Growth,
+    growth: &'a GrownOptions,
     ours: sides::Side,
     rounds: usize,
     round_time: Duration,
@@ -54,7 +54,7 @@ struct Side {
     server: Server,
     plan: Plan,
     ids: Vec<EventId>,
-    filled: Filled,
+    filled: FillStats,
     /// The number of events appended since the server was filled.
     gained: u64,
 }
@@ -75,20 +75,20 @@ impl<'a> Run<'a> {
         // files from the page cache.
         let mut peers = self.peers(plan)?;
         let mut grown = self.fill("grown", self.start(&grown_dir)?, plan)?;
-        let written_bytes = grown.server.process.figure("io", "wchar")?;
-        let dirtied_bytes = grown.server.process.figure("io", "write_bytes")?;
-        let live_events = grown.server.info_figure("segments", "live_events")?;
+        let written_bytes = grown.server.process.proc_field("io", "wchar")?;
+        let dirtied_bytes = grown.server.process.proc_field("io", "write_bytes")?;
+        let live_events = grown.server.info_number("segments", "live_events")?;
         let index_bytes = secondary_index::index_bytes(&grown_dir)?;
         let mut young = self.fill_anew("young", young_plan)?;
         let many_events = young_plan.events * MANY_PER_CENT / 100;
         let (mut compared, mut seed) = (Vec::new(), 0);
         let only = self.bench.options.only.as_deref().unwrap_or_default();
         for row in ROWS.into_iter().filter(|row| row.name.contains(only)) {
-            let side_count = 2 + if row.work == Work::LookUp { 0 } else { peers.len() };
+            let side_count = 2 + if row.work == Workload::LookUp { 0 } else { peers.len() };
             let mut rounds = vec![Vec::new(); side_count];
             for round in 0..self.rounds {
                 if young.gained * 100 > young_plan.events * YOUNG_GAIN_MAX_PER_CENT {
-                    young.server.stop(End::Kill)?;
+                    young.server.stop(StopKind::Kill)?;
                     young = self.fill_anew("young", young_plan)?;
                 }
                 seed += 1;
@@ -99,7 +99,7 @@ impl<'a> Run<'a> {
                     rounds.push(self.round(side, row, many_events, seed)?);
                 }
             }
-            compared.push(Compared { row, rounds });
+            compared.push(Comparison { row, rounds });
         }
         if compared.is_empty() {
             return Err(Failure::NoRows);
@@ -113,23 +113,24 @@ impl<'a> Run<'a> {
             log_bytes: grown.filled.log.map_or(0, |log| log.bytes),
             resident_bytes: grown.server.process.resident_bytes()?,
             peak_bytes: grown.server.process.peak_resident_bytes()?,
-            cache_bytes: grown.server.info_figure("cache", "max_bytes")?
+            cache_bytes: grown.server.info_number("cache", "max_bytes")?
                 + grown.server.setting(STREAM_CACHE_KEY)?.unwrap_or(0),
             limit_bytes: grown.server.setting("memory.limit_bytes")?,
         };
-        let (server, after_stop) = self.restart(grown.server, End::Polite, &grown_dir, plan)?;
-        let mut appends = ToStreams::appends(server.kind, plan, 0);
-        load::run(&[server.address], many(KILL_EVENTS), &mut appends)?;
-        let (server, after_kill) = self.restart(server, End::Kill, &grown_dir, plan)?;
-        server.stop(End::Polite)?;
+        let (server, after_stop) =
+            self.restart(grown.server, StopKind::Polite, &grown_dir, plan)?;
+        let mut appends = StreamRequests::appends(server.kind, plan, 0);
+        load::run(&[server.address], multi_client_load(KILL_EVENTS), &mut appends)?;
+        let (server, after_kill) = self.restart(server, StopKind::Kill, &grown_dir, plan)?;
+        server.stop(StopKind::Polite)?;
         let searches = Searches {
             index_bytes,
             sealed_events: plan.events.saturating_sub(live_events),
             rare_events: plan.rare_count(),
-            name_bytes: self.search(&grown_dir, plan, Rare::Name)?,
-            tag_bytes: self.search(&grown_dir, plan, Rare::Tag)?,
+            name_bytes: self.search(&grown_dir, plan, RareAttribute::Name)?,
+            tag_bytes: self.search(&grown_dir, plan, RareAttribute::Tag)?,
         };
-        let method = self.method(many_events);
+        let method = self.describe_method(many_events);
         let scale = self.growth.scale;
         Ok(report::markdown(&Results {
             scale,
@@ -184,7 +185,7 @@ impl<'a> Run<'a> {
 
     fn peers(&self, plan: Plan) -> Result<Vec<Side>, Failure> {
         let peers = if self.growth.no_peers { Vec::new() } else { self.bench.peers()? };
-        let free_bytes = system_figure("/proc/meminfo", "MemAvailable")? * 1024;
+        let free_bytes = read_proc_field("/proc/meminfo", "MemAvailable")? * 1024;
         let mut servers = Vec::new();
         for (nth, peer) in peers.iter().enumerate() {
             let server = peer.start(&self.bench.dir.join(format!("peer-{nth}")), &[])?;
@@ -192,7 +193,7 @@ impl<'a> Run<'a> {
             for setting in
                 [Setting::new("maxmemory", max_bytes)].iter().chain(&self.peer_settings())
             {
-                server.ask(&["CONFIG", "SET", &setting.key, &setting.value])?;
+                server.send_command(&["CONFIG", "SET", &setting.key, &setting.value])?;
             }
             servers.push((&peer.name, server));
         }
@@ -209,19 +210,19 @@ impl<'a> Run<'a> {
 
     fn fill(&self, name: &str, server: Server, plan: Plan) -> Result<Side, Failure> {
         println!("filling {name} with {} events", plan.events);
-        let mut fill = Fill::new(server.kind, plan);
-        let rate = load::run(&[server.address], many(plan.events), &mut fill)?.rate();
-        settle(&[&server.process], self.growth.scale.quiet_time())?;
+        let mut fill = FillRequests::new(server.kind, plan);
+        let rate = load::run(&[server.address], multi_client_load(plan.events), &mut fill)?.rate();
+        wait_until_idle(&[&server.process], self.growth.scale.quiet_time())?;
         let log = match server.kind {
             Kind::SierraDb => Some(Log {
-                segments: server.info_figure("segments", "count")?,
-                bytes: server.info_figure("segments", "bytes")?,
+                segments: server.info_number("segments", "count")?,
+                bytes: server.info_number("segments", "bytes")?,
             }),
             Kind::Redis => None,
         };
         let resident_bytes = server.process.resident_bytes()?;
         let filled =
-            Filled { name: name.to_owned(), events: plan.events, rate, resident_bytes, log };
+            FillStats { name: name.to_owned(), events: plan.events, rate, resident_bytes, log };
         Ok(Side { server, plan, ids: fill.ids, filled, gained: 0 })
     }
 
@@ -235,26 +236,26 @@ impl<'a> Run<'a> {
     ) -> Result<Round, Failure> {
         let (server, plan) = (&side.server, side.plan);
         let (address, kind) = (&[server.address], server.kind);
-        let until = Until::Time { warm_up: self.round_time / 4, measured: self.round_time };
+        let until = StopCondition::Time { warm_up: self.round_time / 4, measured: self.round_time };
         let reads = Load { clients: READ_CLIENTS, pipeline: 1, until };
         let mut append = |load| {
-            let measured = load::run(address, load, &mut ToStreams::appends(kind, plan, seed));
+            let measured = load::run(address, load, &mut StreamRequests::appends(kind, plan, seed));
             measured.inspect(|measured| side.gained += measured.replies)
         };
         let before = server.process.cpu_time()?;
         let measured = match row.work {
-            Work::Load(set) => {
-                load::run(address, reads, &mut ToStreams::loads(kind, plan, set, seed))
+            Workload::Load(set) => {
+                load::run(address, reads, &mut StreamRequests::loads(kind, plan, set, seed))
             }
-            Work::LookUp => load::run(address, reads, &mut LookUps::new(&side.ids, seed)),
-            Work::AppendAlone => append(alone(ALONE_EVENTS)),
-            Work::AppendMany => append(many(many_events)),
+            Workload::LookUp => load::run(address, reads, &mut LookUps::new(&side.ids, seed)),
+            Workload::AppendAlone => append(single_client_load(ALONE_EVENTS)),
+            Workload::AppendMany => append(multi_client_load(many_events)),
         }?;
-        settle(&[&server.process], self.growth.scale.quiet_time())?;
+        wait_until_idle(&[&server.process], self.growth.scale.quiet_time())?;
         let used = server.process.cpu_time()?.saturating_sub(before);
         let processor_micros = used.as_secs_f64() * 1e6 / measured.all_replies.max(1) as f64;
         let figure = match row.work {
-            Work::AppendAlone => measured.latency.p50().as_secs_f64() * 1e6,
+            Workload::AppendAlone => measured.latency.p50().as_secs_f64() * 1e6,
             _ => measured.rate(),
         };
         let (name, shown) = (&side.filled.name, report::figure(row.work, figure));
@@ -266,30 +267,30 @@ impl<'a> Run<'a> {
     fn restart(
         &self,
         server: Server,
-        end: End,
+        end: StopKind,
         dir: &Path,
         plan: Plan,
     ) -> Result<(Server, Duration), Failure> {
         server.stop(end)?;
         let since = Instant::now();
         let server = self.start(dir)?;
-        let mut loads = ToStreams::loads(server.kind, plan, Set::Scattered, 0);
-        load::run(&[server.address], alone(1), &mut loads)?;
+        let mut loads = StreamRequests::loads(server.kind, plan, StreamSet::Scattered, 0);
+        load::run(&[server.address], single_client_load(1), &mut loads)?;
         Ok((server, since.elapsed()))
     }
 
     /// Starts a server and returns the number of bytes that it reads to find all events with the rare name or tag.
-    fn search(&self, dir: &Path, plan: Plan, rare: Rare) -> Result<u64, Failure> {
+    fn search(&self, dir: &Path, plan: Plan, rare: RareAttribute) -> Result<u64, Failure> {
         // Disable scrubbing, whose disk reads would inflate the measurement.
         let mut settings = self.settings();
         settings.push(Setting::new("scrub.interval_hours", 0));
         let server = self.ours.start(dir, &settings)?;
-        rest(&[&server.process])?;
+        wait_after_appends(&[&server.process])?;
         let bytes = secondary_index::bytes_read(&server, rare, plan.rare_count())?;
-        server.stop(End::Polite).map(|()| bytes)
+        server.stop(StopKind::Polite).map(|()| bytes)
     }
 
-    fn method(&self, many_events: u64) -> String {
+    fn describe_method(&self, many_events: u64) -> String {
         format!(
             "Medians of {} alternating rounds: {:?} of reads by {READ_CLIENTS} clients, {ALONE_EVENTS} appends by one client or \
              {many_events} by many clients, to random streams out of {}. SierraDB: defaults{}. Peers: AOF, `appendfsync always`{}.",
@@ -302,10 +303,10 @@ impl<'a> Run<'a> {
     }
 }
 
-fn alone(requests: u64) -> Load {
-    Load { clients: 1, pipeline: 1, until: Until::Requests(requests) }
+fn single_client_load(requests: u64) -> Load {
+    Load { clients: 1, pipeline: 1, until: StopCondition::Requests(requests) }
 }
 
-fn many(requests: u64) -> Load {
-    Load { clients: APPEND_CLIENTS, pipeline: PIPELINE, until: Until::Requests(requests) }
+fn multi_client_load(requests: u64) -> Load {
+    Load { clients: APPEND_CLIENTS, pipeline: PIPELINE, until: StopCondition::Requests(requests) }
 }

@@ -1,7 +1,7 @@
 //! Measures the size of the secondary index, and the bytes that the server reads to find events with a rare name or
 //! tag.
 
-use super::plan::Rare;
+use super::plan::RareAttribute;
 use super::sources::{RARE_NAME, RARE_TAG};
 use crate::bench::histogram::Histogram;
 use crate::bench::pages::Pages;
@@ -14,16 +14,20 @@ use std::path::Path;
 ///
 /// The server's own caches must be empty. The page cache may be warm, because the kernel's `rchar` counter includes
 /// reads served from it.
-pub(super) fn bytes_read(server: &Server, rare: Rare, expected: u64) -> Result<u64, Failure> {
+pub(super) fn bytes_read(
+    server: &Server,
+    rare: RareAttribute,
+    expected: u64,
+) -> Result<u64, Failure> {
     let filter = match rare {
-        Rare::Name => format!("NAME {RARE_NAME}"),
-        Rare::Tag => format!("TAG {RARE_TAG}"),
+        RareAttribute::Name => format!("NAME {RARE_NAME}"),
+        RareAttribute::Tag => format!("TAG {RARE_TAG}"),
     };
-    let before = server.process.figure("io", "rchar")?;
+    let before = server.process.proc_field("io", "rchar")?;
     Pages::connect(server.address, filter)
         .and_then(|mut pages| pages.read_all(expected, &mut Histogram::new()))
         .map_err(|source| Failure::Load { addresses: vec![server.address], source })?;
-    Ok(server.process.figure("io", "rchar")?.saturating_sub(before))
+    Ok(server.process.proc_field("io", "rchar")?.saturating_sub(before))
 }
 
 /// Returns the total size of the secondary index files of sealed segments in and below `dir`.

@@ -1,16 +1,16 @@
 //! Request generators for `--grown`. There are too many streams to encode all requests in advance, so the stream name
 //! is patched into a template.
 
-use super::plan::{Plan, Rare, Set};
+use super::plan::{Plan, RareAttribute, StreamSet};
 use crate::bench::load::Source;
 use crate::bench::request::{
-    APPEND, EVENT_NAME, Kind, PAYLOAD_BYTES, Question, Template, command, encode,
+    APPEND, EVENT_NAME, Kind, Operation, PAYLOAD_BYTES, Template, command, encode,
 };
 use crate::bench::streams::mix;
 
 /// The request that reads a whole stream. It asks for more events than any stream should have, so that unexpected extra
 /// events are detected.
-const LOAD: Question = Question::Scan { count: 1_000 };
+const LOAD: Operation = Operation::Scan { count: 1_000 };
 /// The bytes that precede the event id in an append reply.
 const BEFORE_ID: &[u8] = b"+event_id\r\n+";
 /// One in every `ID_STEP` event ids is kept for the lookup benchmark. The sample covers every page of the log, and uses
@@ -23,7 +23,7 @@ pub(super) const RARE_TAG: &str = "customer:7";
 pub(super) type EventId = [u8; 36];
 
 /// Generates the appends that fill a database according to a `Plan`.
-pub(super) struct Fill {
+pub(super) struct FillRequests {
     template: Template<12>,
     /// Request templates for events with the rare name and the rare tag. `None` for Redis, which gets only ordinary
     /// events.
@@ -34,7 +34,7 @@ pub(super) struct Fill {
     pub(super) ids: Vec<EventId>,
 }
 
-impl Fill {
+impl FillRequests {
     pub(super) fn new(kind: Kind, plan: Plan) -> Self {
         let template = Template::new(|name| encode(kind, APPEND, name));
         let payload = "x".repeat(PAYLOAD_BYTES);
@@ -50,18 +50,18 @@ impl Fill {
     }
 }
 
-impl Source for Fill {
+impl Source for FillRequests {
     fn request(&mut self, sent: u64, _: usize) -> &[u8] {
         let template = match (self.plan.rare(sent), &mut self.rare) {
-            (Some(Rare::Name), Some([named, _])) => named,
-            (Some(Rare::Tag), Some([_, tagged])) => tagged,
+            (Some(RareAttribute::Name), Some([named, _])) => named,
+            (Some(RareAttribute::Tag), Some([_, tagged])) => tagged,
             _ => &mut self.template,
         };
         template.with(&self.plan.stream(sent).name())
     }
 
     /// Samples event ids from the replies. Skipping an id that is split across two reads is harmless.
-    fn hear(&mut self, bytes: &[u8]) {
+    fn observe_bytes(&mut self, bytes: &[u8]) {
         let windows = bytes.windows(BEFORE_ID.len() + size_of::<EventId>());
         for id in windows.filter_map(|window| window.strip_prefix(BEFORE_ID)?.first_chunk()) {
             if self.ids_seen.is_multiple_of(ID_STEP) {
@@ -72,28 +72,28 @@ impl Source for Fill {
     }
 }
 
-/// Generates appends or reads for randomly chosen streams of one `Set`.
-pub(super) struct ToStreams {
+/// Generates appends or reads for randomly chosen streams of one `StreamSet`.
+pub(super) struct StreamRequests {
     template: Template<12>,
     plan: Plan,
-    set: Set,
+    set: StreamSet,
     seed: u64,
 }
 
-impl ToStreams {
+impl StreamRequests {
     pub(super) fn appends(kind: Kind, plan: Plan, seed: u64) -> Self {
         let template = Template::new(|name| encode(kind, APPEND, name));
-        Self { template, plan, set: Set::Random, seed }
+        Self { template, plan, set: StreamSet::Random, seed }
     }
 
-    pub(super) fn loads(kind: Kind, plan: Plan, set: Set, seed: u64) -> Self {
+    pub(super) fn loads(kind: Kind, plan: Plan, set: StreamSet, seed: u64) -> Self {
         Self { template: Template::new(|name| encode(kind, LOAD, name)), plan, set, seed }
     }
 }
 
-impl Source for ToStreams {
+impl Source for StreamRequests {
     fn request(&mut self, sent: u64, _: usize) -> &[u8] {
-        self.template.with(&self.plan.any(self.set, mix(self.seed) ^ sent).name())
+        self.template.with(&self.plan.random_stream(self.set, mix(self.seed) ^ sent).name())
     }
 
     fn events_per_reply(&self) -> Option<usize> {
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn each_fill_request_uses_its_own_stream_name() {
         for kind in [Kind::SierraDb, Kind::Redis] {
-            let mut fill = Fill::new(kind, Plan::new(10_000, 1));
+            let mut fill = FillRequests::new(kind, Plan::new(10_000, 1));
             assert_eq!(fill.request(48 * 102 + 1, 0), encode(kind, APPEND, "adja-0000102"));
             assert_eq!(fill.request(47, 0), encode(kind, APPEND, "rand-0000000"));
         }
@@ -145,10 +145,10 @@ mod tests {
     fn event_id_sampling_skips_ids_split_across_socket_reads() {
         let id = "01929f2d-5040-71a2-bb95-4a1b2c3d4e5f";
         let reply = format!("*2\r\n+event_id\r\n+{id}\r\n");
-        let mut fill = Fill::new(Kind::SierraDb, Plan::new(1, 1));
-        reply.as_bytes().chunks(30).for_each(|bytes| fill.hear(bytes));
+        let mut fill = FillRequests::new(Kind::SierraDb, Plan::new(1, 1));
+        reply.as_bytes().chunks(30).for_each(|bytes| fill.observe_bytes(bytes));
         assert!(fill.ids.is_empty());
-        fill.hear(reply.repeat(10).as_bytes());
+        fill.observe_bytes(reply.repeat(10).as_bytes());
         assert_eq!(fill.ids.len(), 2);
         assert_eq!(LookUps::new(&fill.ids, 1).request(0, 0), command(&["EGET", id]));
     }
@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn append_generators_with_different_seeds_choose_different_streams() {
         let [first, second] = [1, 2].map(|seed| {
-            let mut appends = ToStreams::appends(Kind::SierraDb, Plan::new(1, 1_000_000), seed);
+            let mut appends =
+                StreamRequests::appends(Kind::SierraDb, Plan::new(1, 1_000_000), seed);
             Vec::from_iter((0..100).map(|sent| appends.request(sent, 0).to_vec()))
         });
         assert!(first.iter().all(|request| !second.contains(request)));

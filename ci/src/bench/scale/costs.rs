@@ -1,8 +1,8 @@
 //! Measures what one request costs: round trips, TCP segments and CPU time.
 
 use super::nodes::{Client, Nodes, PARTITIONS, SETTLE, append, invalid, key, scan};
-use super::run::{Run, highest, in_turns};
-use crate::bench::page::Mark;
+use super::run::{Run, highest, measure_alternately};
+use crate::bench::page::Threshold;
 use crate::bench::server::Server;
 use crate::error::Failure;
 use crate::shell;
@@ -20,15 +20,17 @@ const COMMANDS: [(&str, Option<f64>, usize, Prepare); 8] = [
     ("EAPPEND", None, 0, |_, partition| Ok(append(partition))),
     ("ESCAN", None, 1, |_, partition| Ok(scan(partition))),
     ("EGET", Some(3.0), 1, |client, partition| {
-        Ok(format!("EGET {}", client.ask(&scan(partition))?.text("event_id")))
+        Ok(format!("EGET {}", client.send_command(&scan(partition))?.text("event_id")))
     }),
     ("EGET of an unknown id", Some(3.0), 0, |_, partition| Ok(format!("EGET {}", key(partition)))),
     ("EALL with nothing new", Some(5.0), 0, |client, _| {
-        Ok(format!("EALL {}", client.ask("EALL LATEST")?.text("cursor")))
+        Ok(format!("EALL {}", client.send_command("EALL LATEST")?.text("cursor")))
     }),
     ("EPSUB FROM LATEST", Some(5.0), 0, |_, _| Ok("EPSUB * FROM LATEST".to_owned())),
     ("EALL ORDERED COUNT 100", Some(8.0), 100, |_, _| Ok("EALL 0 ORDERED COUNT 100".to_owned())),
-    (LOCAL_SCAN, Some(0.0), 1, |client, partition| client.ask("READONLY").map(|_| scan(partition))),
+    (LOCAL_SCAN, Some(0.0), 1, |client, partition| {
+        client.send_command("READONLY").map(|_| scan(partition))
+    }),
 ];
 
 /// Commands are timed through this many evenly spaced nodes.
@@ -46,7 +48,7 @@ pub(super) fn round_trips(run: &mut Run<'_>) -> Result<(), Failure> {
             let [followed, absent] = Client::open(server)?.followed_and_absent(index)?;
             let partition = absent.last().filter(|_| name != LOCAL_SCAN).or(followed.last());
             let Some(partition) = partition else { return Ok(None) };
-            let [with, without] = in_turns(rounds, &[delay_ms, 0], |delay_ms, _| {
+            let [with, without] = measure_alternately(rounds, &[delay_ms, 0], |delay_ms, _| {
                 nodes.delay(0);
                 let mut client = Client::open(server)?;
                 let line = prepare(&mut client, *partition)?;
@@ -67,7 +69,7 @@ pub(super) fn round_trips(run: &mut Run<'_>) -> Result<(), Failure> {
                 run.fail(name, &invalid("no chosen node is a follower"))
             }
             Ok(trips) => {
-                run.judge(name, highest(&trips).round(), limit.map(Mark::AtMost));
+                run.check_target(name, highest(&trips).round(), limit.map(Threshold::AtMost));
                 run.plot(name, highest(&trips).round());
             }
             Err(failure) => run.fail(name, &failure),
@@ -88,7 +90,7 @@ pub(super) fn segments(run: &mut Run<'_>) -> Result<(), Failure> {
     let (second, mut appends) = (Usage::read(&nodes)?, 0);
     while second.at.elapsed() < time {
         for client in &mut clients {
-            client.ask(&append(appends as usize % PARTITIONS))?;
+            client.send_command(&append(appends as usize % PARTITIONS))?;
             appends += 1;
             thread::sleep((APPEND_INTERVAL * appends).saturating_sub(second.at.elapsed()));
         }
@@ -98,10 +100,10 @@ pub(super) fn segments(run: &mut Run<'_>) -> Result<(), Failure> {
     let (idle, busy) = (second.rates_since(&first), third.rates_since(&second));
     let extra = Vec::from_iter(busy.iter().zip(&idle).map(|(busy, idle)| (busy - idle) / rate));
     if let ([all, with_data, cpu @ ..], [idle, ..]) = (extra.as_slice(), idle.as_slice()) {
-        run.judge(
+        run.check_target(
             "TCP segments per append, above the idle rate",
             *all,
-            Some(Mark::AtMost(SEGMENTS_MAX)),
+            Some(Threshold::AtMost(SEGMENTS_MAX)),
         );
         run.list("those that carry data", &[*with_data]);
         run.plot("messages per append", *with_data);

@@ -1,10 +1,10 @@
 //! Measures a cluster with a frozen node, a slow node, or an overloaded link.
 
-use super::nodes::{Client, Lists, Nodes, SETTLE, append, encode, invalid, scan};
-use super::run::{Run, highest, in_turns, middle};
-use crate::bench::load::{self, Load, Until};
-use crate::bench::page::Mark;
-use crate::bench::server::{ANSWER_MAX, Server};
+use super::nodes::{Client, Nodes, RequestLists, SETTLE, append, encode, invalid, scan};
+use super::run::{Run, highest, measure_alternately, median_value};
+use crate::bench::load::{self, Load, StopCondition};
+use crate::bench::page::Threshold;
+use crate::bench::server::{REQUEST_TIMEOUT, Server};
 use crate::error::Failure;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
@@ -44,8 +44,8 @@ pub(super) fn freeze(run: &mut Run<'_>) -> Result<(), Failure> {
         pauses.push(highest(&longest));
         thread::sleep(SETTLE);
     }
-    let mark = Some(Mark::AtMost(PAUSE_MAX_SECONDS));
-    run.judge("longest pause of appends through any node, s", highest(&pauses), mark);
+    let mark = Some(Threshold::AtMost(PAUSE_MAX_SECONDS));
+    run.check_target("longest pause of appends through any node, s", highest(&pauses), mark);
     run.list("in each round", &pauses);
     Ok(())
 }
@@ -55,9 +55,9 @@ fn longest_pause(server: &Server, partition: usize, end: Instant) -> Result<f64,
     let (mut client, mut last, mut longest) =
         (Client::open(server)?, Instant::now(), Duration::ZERO);
     while last < end {
-        match client.ask(&append(partition)) {
+        match client.send_command(&append(partition)) {
             Ok(_) => (longest, last) = (longest.max(last.elapsed()), Instant::now()),
-            Err(failure) if last.elapsed() > ANSWER_MAX => return Err(failure),
+            Err(failure) if last.elapsed() > REQUEST_TIMEOUT => return Err(failure),
             Err(_) => {} // the retry is part of the pause
         }
         thread::sleep(APPEND_INTERVAL);
@@ -71,35 +71,36 @@ pub(super) fn slow_node(run: &mut Run<'_>) -> Result<(), Failure> {
     let nodes = Nodes::start(run.bench, run.count, Some(options.delay_ms))?;
     nodes.fill(1)?;
     let mut longest = Vec::new();
-    let [healthy, slow] = in_turns(options.round_count(3), &[false, true], |&is_slow, round| {
-        let leaders = nodes.leaders()?;
-        let victim = leaders.iter().cycle().nth(round).expect("a cluster has buckets");
-        let group = format!("{round}-{is_slow}");
-        victim.ask(&["EGROUP", "CREATE", &group, "FROM", "0"])?;
-        thread::sleep(SETTLE);
-        let read = |(nth, server)| {
-            // Without a pause, most reads would fall into the time in which the slow node runs.
-            thread::sleep(SLOW_RUNNING);
-            time_to_batch(server, &format!("EGROUP READ {group} worker-{nth}"))
-        };
-        let others = nodes.servers.iter().filter(|it| it.address != victim.address).cycle();
-        let times: Vec<f64> = thread::scope(|scope| {
-            let reader =
-                scope.spawn(|| (0..GROUP_READS).zip(others).map(read).collect::<Result<_, _>>());
-            while is_slow && !reader.is_finished() {
-                victim.pause(SLOW_STOPPED)?;
+    let [healthy, slow] =
+        measure_alternately(options.round_count(3), &[false, true], |&is_slow, round| {
+            let leaders = nodes.leaders()?;
+            let victim = leaders.iter().cycle().nth(round).expect("a cluster has buckets");
+            let group = format!("{round}-{is_slow}");
+            victim.send_command(&["EGROUP", "CREATE", &group, "FROM", "0"])?;
+            thread::sleep(SETTLE);
+            let read = |(nth, server)| {
+                // Without a pause, most reads would fall into the time in which the slow node runs.
                 thread::sleep(SLOW_RUNNING);
-            }
-            join(reader)
+                time_to_batch(server, &format!("EGROUP READ {group} worker-{nth}"))
+            };
+            let others = nodes.servers.iter().filter(|it| it.address != victim.address).cycle();
+            let times: Vec<f64> = thread::scope(|scope| {
+                let reader = scope
+                    .spawn(|| (0..GROUP_READS).zip(others).map(read).collect::<Result<_, _>>());
+                while is_slow && !reader.is_finished() {
+                    victim.pause(SLOW_STOPPED)?;
+                    thread::sleep(SLOW_RUNNING);
+                }
+                join(reader)
+            })?;
+            longest.extend(is_slow.then(|| highest(&times)));
+            nodes.check_proxies().map(|()| median_value(&times))
         })?;
-        longest.extend(is_slow.then(|| highest(&times)));
-        nodes.check_proxies().map(|()| middle(&times))
-    })?;
-    let ratio = middle(&slow) / middle(&healthy);
-    run.judge(
+    let ratio = median_value(&slow) / median_value(&healthy);
+    run.check_target(
         "`EGROUP READ` beside a slow node, against none",
         ratio,
-        Some(Mark::AtMost(SLOWDOWN_MAX)),
+        Some(Threshold::AtMost(SLOWDOWN_MAX)),
     );
     run.list("p50 in each round without a slow node, ms", &healthy);
     run.list("p50 with a slow node, ms", &slow);
@@ -110,8 +111,8 @@ pub(super) fn slow_node(run: &mut Run<'_>) -> Result<(), Failure> {
 /// Returns the milliseconds until `read` gets a batch. A read that has searched for a second may return none.
 fn time_to_batch(server: &Server, read: &str) -> Result<f64, Failure> {
     let (mut client, start) = (Client::open(server)?, Instant::now());
-    while client.ask(read)?.text("delivery").is_empty() {
-        if start.elapsed() > ANSWER_MAX {
+    while client.send_command(read)?.text("delivery").is_empty() {
+        if start.elapsed() > REQUEST_TIMEOUT {
             return Err(invalid(format!("`{read}` returns no batch")));
         }
     }
@@ -119,16 +120,20 @@ fn time_to_batch(server: &Server, read: &str) -> Result<f64, Failure> {
 }
 
 /// Reads one stream with many pipelining clients, through a node that has no replica of it.
-pub(super) fn dropped(run: &mut Run<'_>) -> Result<(), Failure> {
+pub(super) fn overload_link(run: &mut Run<'_>) -> Result<(), Failure> {
     let nodes = Nodes::start(run.bench, run.count, None)?;
     nodes.fill(1)?;
     let server = nodes.servers.first().expect("a cluster has nodes");
     let [_, absent] = Client::open(server)?.followed_and_absent(0)?;
     let partition =
         absent.last().ok_or_else(|| invalid("the node holds every bucket; raise --nodes"))?;
-    let until = Until::after(run.bench.options.round_time(Duration::from_secs(5)));
+    let until = StopCondition::after(run.bench.options.round_time(Duration::from_secs(5)));
     let load = Load { clients: READERS, pipeline: 16, until };
-    match load::run(&[server.address], load, &mut Lists(vec![vec![encode(&scan(*partition))]])) {
+    match load::run(
+        &[server.address],
+        load,
+        &mut RequestLists(vec![vec![encode(&scan(*partition))]]),
+    ) {
         Ok(measured) => {
             run.list("reads/s", &[measured.rate()]);
             run.list("p99, ms", &[measured.latency.p99().as_secs_f64() * 1e3]);
@@ -138,7 +143,7 @@ pub(super) fn dropped(run: &mut Run<'_>) -> Result<(), Failure> {
     let field = "total_dropped_replies";
     let count =
         nodes.total(field).ok_or_else(|| invalid(format!("a node does not report {field}")))?;
-    run.judge("dropped replies", count as f64, Some(Mark::AtMost(0.0)));
+    run.check_target("dropped replies", count as f64, Some(Threshold::AtMost(0.0)));
     Ok(())
 }
 

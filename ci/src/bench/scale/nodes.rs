@@ -7,9 +7,9 @@
 
 use super::proxy::Proxy;
 use crate::bench::connection::Connection;
-use crate::bench::load::{self, Load, Measured, Source, Until};
+use crate::bench::load::{self, Load, LoadResult, Source, StopCondition};
 use crate::bench::request::{EVENT_NAME, PAYLOAD_BYTES, command};
-use crate::bench::server::{ANSWER_MAX, Server, Starting, free_address};
+use crate::bench::server::{REQUEST_TIMEOUT, Server, StartingServer, free_address};
 use crate::bench::sides::Bench;
 use crate::error::Failure;
 use std::io;
@@ -43,7 +43,7 @@ pub(super) struct Client {
 pub(super) struct Reply(Vec<String>);
 
 /// A list of requests for each client, which it sends in turn. Lists are reused if there are more clients.
-pub(super) struct Lists(pub(super) Vec<Vec<Vec<u8>>>);
+pub(super) struct RequestLists(pub(super) Vec<Vec<Vec<u8>>>);
 
 impl Nodes {
     /// Starts `count` nodes. They connect through proxies if a round-trip time is given.
@@ -70,7 +70,13 @@ impl Nodes {
             ];
             let dir = bench.dir.join(format!("{count}-{index}-{}", address.port()));
             let flags = [common.as_slice(), &own].concat();
-            starting.push(Starting::with(&bench.ours()?.binary, &dir, 0, &flags, &settings)?);
+            starting.push(StartingServer::spawn(
+                &bench.ours()?.binary,
+                &dir,
+                0,
+                &flags,
+                &settings,
+            )?);
             retry(|| TcpStream::connect(address).map_err(failed(address)))?;
             nodes.ports.push(address.port());
             if round_trip_ms.is_some() {
@@ -81,7 +87,8 @@ impl Nodes {
             }
             common.push(format!("--seed=/ip4/127.0.0.1/tcp/{}", address.port()));
         }
-        nodes.servers = starting.into_iter().map(Starting::ready).collect::<Result<_, _>>()?;
+        nodes.servers =
+            starting.into_iter().map(StartingServer::wait_ready).collect::<Result<_, _>>()?;
         nodes.delay(round_trip_ms.unwrap_or(0));
         thread::sleep(SETTLE);
         retry(|| nodes.check_proxies())?;
@@ -107,7 +114,7 @@ impl Nodes {
         retry(|| {
             let mut leaders = Vec::new();
             for server in &self.servers {
-                let leads = Client::open(server)?.ask("HELLO 3 LAYOUT")?.numbers("leads");
+                let leads = Client::open(server)?.send_command("HELLO 3 LAYOUT")?.numbers("leads");
                 leaders.extend(leads.into_iter().map(|bucket| (bucket, server)));
             }
             leaders.sort_by_key(|(bucket, _)| *bucket);
@@ -120,25 +127,25 @@ impl Nodes {
 
     /// Appends with one pipelining client per bucket. Each connects to its bucket's leader, and writes to all
     /// partitions that this node leads.
-    pub(super) fn append_to_leaders(&self, until: Until) -> Result<Measured, Failure> {
+    pub(super) fn append_to_leaders(&self, until: StopCondition) -> Result<LoadResult, Failure> {
         let leaders = Vec::from_iter(self.leaders()?.iter().map(|it| it.address));
         let list = |leader| {
             let led = (0..PARTITIONS).filter(|it| leaders.get(it % BUCKETS) == Some(leader));
             led.map(|it| encode(&append(it))).collect()
         };
         let load = Load { clients: BUCKETS, pipeline: PIPELINE, until };
-        load::run(&leaders, load, &mut Lists(leaders.iter().map(list).collect()))
+        load::run(&leaders, load, &mut RequestLists(leaders.iter().map(list).collect()))
     }
 
     /// Appends this many events to each partition, in turn.
     pub(super) fn fill(&self, events: u64) -> Result<(), Failure> {
         let addresses = Vec::from_iter(self.servers.iter().map(|it| it.address));
-        let until = Until::Requests(events * PARTITIONS as u64);
+        let until = StopCondition::Requests(events * PARTITIONS as u64);
         let list = (0..PARTITIONS).map(|it| encode(&append(it))).collect();
         load::run(
             &addresses,
             Load { clients: 16, pipeline: PIPELINE, until },
-            &mut Lists(vec![list]),
+            &mut RequestLists(vec![list]),
         )
         .map(drop)
     }
@@ -149,7 +156,7 @@ impl Nodes {
 
     /// Returns the sum of a field of `INFO stats`, or `None` if a node does not report it.
     pub(super) fn total(&self, field: &str) -> Option<u64> {
-        self.servers.iter().map(|it| it.info_figure("stats", field).ok()).sum()
+        self.servers.iter().map(|it| it.info_number("stats", field).ok()).sum()
     }
 }
 
@@ -158,12 +165,12 @@ impl Client {
         let address = server.address;
         let mut client =
             Self { connection: Connection::open(address).map_err(failed(address))?, address };
-        client.ask("HELLO 3")?;
+        client.send_command("HELLO 3")?;
         Ok(client)
     }
 
     /// Sends a request whose arguments are separated by spaces. Fails on an error reply.
-    pub(super) fn ask(&mut self, line: &str) -> Result<Reply, Failure> {
+    pub(super) fn send_command(&mut self, line: &str) -> Result<Reply, Failure> {
         let mut values = Vec::new();
         self.connection.send(&encode(line)).map_err(failed(self.address))?;
         let received =
@@ -174,7 +181,7 @@ impl Client {
     /// Returns the milliseconds that a request takes. Its reply must contain this many events.
     pub(super) fn time(&mut self, line: &str, events: usize) -> Result<f64, Failure> {
         let start = Instant::now();
-        match self.ask(line)?.0.iter().filter(|it| *it == EVENT_NAME).count() {
+        match self.send_command(line)?.0.iter().filter(|it| *it == EVENT_NAME).count() {
             found if found == events => Ok(start.elapsed().as_secs_f64() * 1e3),
             found => Err(invalid(format!("`{line}` returned {found} events instead of {events}"))),
         }
@@ -184,7 +191,7 @@ impl Client {
     pub(super) fn followed_and_absent(&mut self, node: usize) -> Result<[Vec<usize>; 2], Failure> {
         let (mut followed, mut absent) = (Vec::new(), Vec::new());
         for bucket in 0..BUCKETS {
-            let place = self.ask(&format!("ECLUSTER WHERE {bucket}"))?;
+            let place = self.send_command(&format!("ECLUSTER WHERE {bucket}"))?;
             if !place.numbers("replicas").contains(&node) {
                 absent.push(bucket);
             } else if place.numbers("leader") != [node] {
@@ -206,7 +213,7 @@ impl Reply {
     }
 }
 
-impl Source for Lists {
+impl Source for RequestLists {
     fn request(&mut self, sent: u64, client: usize) -> &[u8] {
         let list = self.0.get(client % self.0.len());
         let request = list.and_then(|it| it.get(usize::try_from(sent).ok()? % it.len()));
@@ -245,7 +252,7 @@ fn retry<T>(attempt: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
     let start = Instant::now();
     loop {
         match attempt() {
-            Err(_) if start.elapsed() < ANSWER_MAX / 3 => thread::sleep(POLL),
+            Err(_) if start.elapsed() < REQUEST_TIMEOUT / 3 => thread::sleep(POLL),
             result => return result,
         }
     }

@@ -1,9 +1,9 @@
 //! Compares a cluster with one of three nodes that has the same buckets and partitions.
 
 use super::nodes::{Client, Nodes, PARTITIONS, failed};
-use super::run::{Run, highest, in_turns, middle};
-use crate::bench::load::Until;
-use crate::bench::page::Mark;
+use super::run::{Run, highest, measure_alternately, median_value};
+use crate::bench::load::StopCondition;
+use crate::bench::page::Threshold;
 use crate::bench::request::PAYLOAD_BYTES;
 use crate::error::Failure;
 use std::time::{Duration, Instant};
@@ -21,10 +21,10 @@ pub(super) fn replay(run: &mut Run<'_>) -> Result<(), Failure> {
         nodes.fill(per_partition)?;
         nodes.delay(options.delay_ms);
     }
-    let [many, three] = in_turns(options.round_count(5), &sides, |nodes, round| {
+    let [many, three] = measure_alternately(options.round_count(5), &sides, |nodes, round| {
         let server = nodes.servers.iter().cycle().nth(round).expect("a cluster has nodes");
         let (mut client, start, mut events) = (Client::open(server)?, Instant::now(), 0);
-        client.ask("EPSUB * FROM 0")?;
+        client.send_command("EPSUB * FROM 0")?;
         while events < per_partition * PARTITIONS as u64 {
             let pushed =
                 client.connection.receive(|it| events += u64::from(it.len() == PAYLOAD_BYTES));
@@ -33,8 +33,12 @@ pub(super) fn replay(run: &mut Run<'_>) -> Result<(), Failure> {
         nodes.check_proxies()?;
         Ok(events as f64 / start.elapsed().as_secs_f64())
     })?;
-    let ratio = middle(&many) / middle(&three);
-    run.judge("rate of `EPSUB *`, against three nodes", ratio, Some(Mark::AtLeast(REPLAY_MIN)));
+    let ratio = median_value(&many) / median_value(&three);
+    run.check_target(
+        "rate of `EPSUB *`, against three nodes",
+        ratio,
+        Some(Threshold::AtLeast(REPLAY_MIN)),
+    );
     run.list("events/s in each round", &many);
     run.list("the same on three nodes", &three);
     Ok(())
@@ -43,9 +47,9 @@ pub(super) fn replay(run: &mut Run<'_>) -> Result<(), Failure> {
 /// With a machine for each node, the node with the most CPU time per append would limit the cluster.
 pub(super) fn capacity(run: &mut Run<'_>) -> Result<(), Failure> {
     let options = run.bench.options;
-    let until = Until::after(options.round_time(Duration::from_secs(2)));
+    let until = StopCondition::after(options.round_time(Duration::from_secs(2)));
     let sides = start(run, None)?;
-    let [many, three] = in_turns(options.round_count(5), &sides, |nodes, _| {
+    let [many, three] = measure_alternately(options.round_count(5), &sides, |nodes, _| {
         let before = nodes.cpu_micros()?;
         let appends = nodes.append_to_leaders(until)?.all_replies as f64;
         let used = nodes.cpu_micros()?.into_iter().zip(before);
@@ -53,16 +57,16 @@ pub(super) fn capacity(run: &mut Run<'_>) -> Result<(), Failure> {
         run.list(&format!("CPU time per append of each of {} nodes, µs", used.len()), &used);
         Ok(highest(&used))
     })?;
-    let mark = (run.count == 9).then_some(Mark::AtLeast(CAPACITY_MIN));
-    run.judge(
+    let mark = (run.count == 9).then_some(Threshold::AtLeast(CAPACITY_MIN));
+    run.check_target(
         "capacity by the busiest node, against three nodes",
-        middle(&three) / middle(&many),
+        median_value(&three) / median_value(&many),
         mark,
     );
     if let Some(count) =
         sides.iter().map(|it| it.total("total_forwarded_requests")).sum::<Option<u64>>()
     {
-        run.judge("appends that missed the leader", count as f64, None);
+        run.check_target("appends that missed the leader", count as f64, None);
     }
     Ok(())
 }

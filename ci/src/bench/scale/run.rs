@@ -3,7 +3,7 @@
 use super::nodes::{BUCKETS, PARTITIONS, invalid};
 use super::{costs, faults, ratios};
 use crate::bench::chart::{self, Point};
-use crate::bench::page::{Mark, Page};
+use crate::bench::page::{Page, Threshold};
 use crate::bench::report::machine;
 use crate::bench::rounds::median;
 use crate::bench::run::write;
@@ -21,7 +21,7 @@ const FOR_FIRST_COUNT: [(&str, Measure); 5] = [
     ("capacity", ratios::capacity),
     ("freeze", faults::freeze),
     ("slow-node", faults::slow_node),
-    ("dropped", faults::dropped),
+    ("dropped", faults::overload_link),
 ];
 
 /// The measurements in progress.
@@ -70,9 +70,12 @@ pub(in crate::bench) fn measure(bench: &Bench<'_>) -> Result<(String, usize), Fa
 }
 
 impl Run<'_> {
-    pub(super) fn judge(&mut self, name: &str, value: f64, mark: Option<Mark>) {
-        let cell =
-            format!("**{}**{}", (value * 100.0).round() / 100.0, self.page.judge(value, mark));
+    pub(super) fn check_target(&mut self, name: &str, value: f64, mark: Option<Threshold>) {
+        let cell = format!(
+            "**{}**{}",
+            (value * 100.0).round() / 100.0,
+            self.page.check_target(value, mark)
+        );
         self.page.line(name, [cell]);
     }
 
@@ -93,7 +96,7 @@ impl Run<'_> {
 }
 
 /// Measures both sides `rounds` times, and changes which goes first. Returns the results of each side.
-pub(super) fn in_turns<S>(
+pub(super) fn measure_alternately<S>(
     rounds: usize,
     sides: &[S; 2],
     mut turn: impl FnMut(&S, usize) -> Result<f64, Failure>,
@@ -109,7 +112,7 @@ pub(super) fn in_turns<S>(
     Ok(results)
 }
 
-pub(super) fn middle(values: &[f64]) -> f64 {
+pub(super) fn median_value(values: &[f64]) -> f64 {
     median(values, |it| *it, f64::total_cmp)
 }
 

@@ -3,7 +3,7 @@
 use super::database::Database;
 use super::packages::{Package, Program};
 use super::scenario::Scenario;
-use super::session::{Session, play};
+use super::session::{Session, run_scenario};
 use crate::error::Failure;
 use crate::shell;
 use std::path::Path;
@@ -84,7 +84,7 @@ const EDITS: &[Edit] = &[
         bug: NEW_ID,
         package: Package::Rust,
         file: "sierradb/client/src/store/session.rs",
-        old: "self.attempt(words, how, node, attempts.left())",
+        old: "self.attempt(words, how, node, attempts.time_left())",
         new: "self.attempt(&{
             let mut new = Cmd::new();
             for word in words.args_iter() {
@@ -95,7 +95,7 @@ const EDITS: &[Edit] = &[
                 };
             }
             new
-        }, how, node, attempts.left())",
+        }, how, node, attempts.time_left())",
     },
     Edit {
         bug: NO_CHECK,
@@ -184,7 +184,7 @@ pub(super) fn run(
         let command = command.ok_or_else(|| edit.failure("the copy has no driver"))?;
         let mut database = Database::start(binary, dir, 1, scenario.key_rule)?;
         let mut session = Session::start(&Program { command, ..*program }, &database)?;
-        play(scenario, 0, std::slice::from_mut(&mut session), &mut database)?;
+        run_scenario(scenario, 0, std::slice::from_mut(&mut session), &mut database)?;
         match session.failure {
             Some((step @ 1.., Failure::Mismatch(why))) => {
                 println!("{}: caught {} at step {step}: {why}", program.name, edit.bug.name)

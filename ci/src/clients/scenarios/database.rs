@@ -1,7 +1,7 @@
 //! One server or a cluster, and the faults of its nodes.
 
-use super::driver::PATIENCE;
-use crate::bench::End;
+use super::driver::STEP_TIMEOUT;
+use crate::bench::StopKind;
 use crate::clients::host::{Fault, Host};
 use crate::error::Failure;
 use crate::shell;
@@ -34,14 +34,14 @@ impl Database {
         ];
         let database = Self { nodes: Host::start_nodes(binary, &dir, node_count, &settings)?, dir };
         // This read succeeds once every bucket has a leader.
-        eventually(|| database.ask(&["EALL", "0"]))?;
+        eventually(|| database.send_command(&["EALL", "0"]))?;
         Ok(database)
     }
 
     /// Sends a command to a node that is up.
-    pub(super) fn ask(&self, words: &[&str]) -> Result<Value, Failure> {
+    pub(super) fn send_command(&self, words: &[&str]) -> Result<Value, Failure> {
         let node = self.nodes.iter().find(|it| it.server().is_some());
-        node.ok_or_else(|| Failure::Scenario("all nodes are down".to_owned()))?.ask(words)
+        node.ok_or_else(|| Failure::Scenario("all nodes are down".to_owned()))?.send_command(words)
     }
 
     /// Returns the sum of `total_forwarded_requests` of the nodes that are up.
@@ -58,30 +58,30 @@ impl Database {
     }
 
     /// Starts the nodes that are down.
-    pub(super) fn revive(&mut self) -> Result<(), Failure> {
-        self.nodes.iter_mut().try_for_each(Host::revive)
+    pub(super) fn start_stopped_nodes(&mut self) -> Result<(), Failure> {
+        self.nodes.iter_mut().try_for_each(Host::ensure_running)
     }
 
     /// Injects a fault. A single server is restarted at once, but a cluster has to do without its node.
-    pub(super) fn strike(&mut self, fault: &str, node: usize) -> Result<(), Failure> {
-        self.revive()?;
+    pub(super) fn inject_fault(&mut self, fault: &str, node: usize) -> Result<(), Failure> {
+        self.start_stopped_nodes()?;
         let count = self.nodes.len();
         let (index, is_alone) = (node % count, count == 1);
         let host = self.nodes.get_mut(index).expect("the index is below the length");
         match fault {
-            "cut" => host.strike(Fault::Cut),
-            "pause" => host.server().expect("the node was revived").pause(PAUSE),
-            "stop" if is_alone => host.strike(Fault::Stop),
-            "kill" if is_alone => host.strike(Fault::Kill),
-            "stop" => host.stop(End::Polite),
-            "kill" => host.stop(End::Kill),
+            "cut" => host.inject_fault(Fault::Cut),
+            "pause" => host.server().expect("the node is running").pause(PAUSE),
+            "stop" if is_alone => host.inject_fault(Fault::Stop),
+            "kill" if is_alone => host.inject_fault(Fault::Kill),
+            "stop" => host.stop(StopKind::Polite),
+            "kill" => host.stop(StopKind::Kill),
             "transfer" | "spread" if is_alone => Ok(()),
             "transfer" | "spread" => {
-                let leaders = host.ask(&["ECLUSTER", "LEADERS"])?;
+                let leaders = host.send_command(&["ECLUSTER", "LEADERS"])?;
                 for (offset, leader) in leaders.as_array().into_iter().flatten().enumerate() {
                     let index = if fault == "spread" { (index + offset) % count } else { index };
                     let (bucket, node) = (leader["bucket"].to_string(), index.to_string());
-                    eventually(|| host.ask(&["ECLUSTER", "TRANSFER", &bucket, &node]))?;
+                    eventually(|| host.send_command(&["ECLUSTER", "TRANSFER", &bucket, &node]))?;
                 }
                 Ok(())
             }
@@ -95,12 +95,14 @@ impl Database {
     }
 }
 
-/// Repeats `attempt` while it gets an unexpected reply, for at most `PATIENCE`.
+/// Repeats `attempt` while it gets an unexpected reply, for at most `STEP_TIMEOUT`.
 pub(super) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     let started = Instant::now();
     loop {
         match attempt() {
-            Err(Failure::Mismatch(_) | Failure::Output { .. }) if started.elapsed() < PATIENCE => {
+            Err(Failure::Mismatch(_) | Failure::Output { .. })
+                if started.elapsed() < STEP_TIMEOUT =>
+            {
                 thread::sleep(POLL)
             }
             outcome => return outcome,

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 /// A step fails after this time, which exceeds the default timeout of a store.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// A driver that prints further lines has to wait.
 const UNREAD_REPLIES_MAX: usize = 1;
 
@@ -49,7 +49,7 @@ impl Driver {
         };
         let input = self.process.child.stdin.as_mut().expect("stdin is piped");
         input.write_all(format!("{call}\n").as_bytes()).map_err(|it| broken(it.to_string()))?;
-        let line = self.replies.recv_timeout(PATIENCE).map_err(|it| broken(it.to_string()))?;
+        let line = self.replies.recv_timeout(STEP_TIMEOUT).map_err(|it| broken(it.to_string()))?;
         serde_json::from_str(&line).ok().filter(Value::is_object).ok_or_else(|| broken(line))
     }
 }

@@ -100,5 +100,5 @@ fn python(package: &Path, work: &Path) -> Result<String, Failure> {
 }
 
 fn succeeds(dir: &Path, program: &str, arguments: &[&str]) -> bool {
-    shell::plain(dir, program, arguments).output().is_ok_and(|it| it.status.success())
+    shell::clean_command(dir, program, arguments).output().is_ok_and(|it| it.status.success())
 }

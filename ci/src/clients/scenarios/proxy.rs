@@ -2,7 +2,7 @@
 //!
 //! It does not parse replies, so a fault assumes that its connection has no earlier request in flight.
 
-use crate::clients::host::ask;
+use crate::clients::host::send_command;
 use crate::error::Failure;
 use serde_json::Value;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -75,7 +75,7 @@ impl Proxy {
     pub(super) fn inject(&self, step: &Value) -> Result<(), Failure> {
         let text = |name: &str| step[name].as_str().unwrap_or_default().to_owned();
         let action = match text("fault").as_str() {
-            "heal" => return self.heal(),
+            "heal" => return self.clear_faults(),
             "drop_request" => Action::DropRequest,
             "ignore_request" => Action::IgnoreRequest,
             "drop_reply" => Action::DropReply,
@@ -101,7 +101,7 @@ impl Proxy {
     }
 
     /// Removes all faults, and fails if one of them has not occurred.
-    pub(super) fn heal(&self) -> Result<(), Failure> {
+    pub(super) fn clear_faults(&self) -> Result<(), Failure> {
         let mut traffic = lock(&self.traffic);
         let unused = traffic.rules.drain(..).find(|it| !it.has_occurred);
         let unused = unused
@@ -189,7 +189,9 @@ fn relay_requests(
             }
             Some(Action::Interleave(text)) => {
                 let words: Vec<_> = text.split(' ').collect();
-                if let Err(failure) = ask(Path::new("."), server.peer_addr()?.port(), &words) {
+                if let Err(failure) =
+                    send_command(Path::new("."), server.peer_addr()?.port(), &words)
+                {
                     lock(traffic).failure = Some(failure);
                 }
             }

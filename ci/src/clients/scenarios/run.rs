@@ -3,7 +3,7 @@
 use super::database::Database;
 use super::packages::{DRIVERS, Program};
 use super::scenario::{KEY_RULES, Scenario};
-use super::session::{Session, play};
+use super::session::{Session, run_scenario};
 use super::{bugs, transfers};
 use crate::clients::Options;
 use crate::error::Failure;
@@ -66,7 +66,7 @@ impl Suite<'_> {
         let own = own.filter(|it| self.node_count > 1 || !it.needs_cluster);
         for scenario in own.filter(|it| is_selected(self.options, &it.name)) {
             let (mut sessions, mut database) = shared.map_or_else(|| self.start(count), Ok)?;
-            play(scenario, count, &mut sessions, &mut database)?;
+            run_scenario(scenario, count, &mut sessions, &mut database)?;
             for session in &mut sessions {
                 let Some((index, failure)) = &session.failure else { continue };
                 let step = scenario.steps.get(*index).expect("the failed step exists");

@@ -100,10 +100,10 @@ impl Session {
             return reply;
         }
         let returns = match (&step["raw"], &step["sent"]) {
-            (Value::String(text), _) => database.ask(&Vec::from_iter(text.split(' ')))?,
+            (Value::String(text), _) => database.send_command(&Vec::from_iter(text.split(' ')))?,
             (Value::Array(words), _) => {
                 let words = Vec::from_iter(words.iter().map(plain));
-                database.ask(&Vec::from_iter(words.iter().map(String::as_str)))?
+                database.send_command(&Vec::from_iter(words.iter().map(String::as_str)))?
             }
             (_, Value::String(words)) => self.proxy.count(words).into(),
             _ => self.proxy.inject(step)?.into(),
@@ -113,13 +113,13 @@ impl Session {
 }
 
 /// Runs a scenario in all sessions at once, and sets the `failure` of each. `number` makes its names unique.
-pub(super) fn play(
+pub(super) fn run_scenario(
     scenario: &Scenario,
     number: usize,
     sessions: &mut [Session],
     database: &mut Database,
 ) -> Result<(), Failure> {
-    database.revive()?;
+    database.start_stopped_nodes()?;
     for (index, session) in sessions.iter_mut().enumerate() {
         let saved = Map::from_iter([
             ("proxies".to_owned(), session.addresses(usize::MAX)),
@@ -141,7 +141,7 @@ pub(super) fn play(
         });
         if let Some((_, step)) = part.last().filter(|(_, step)| is_server_fault(step)) {
             let node = step["node"].as_u64().and_then(|it| it.try_into().ok());
-            database.strike(&plain(&step["server"]), node.unwrap_or(0))?;
+            database.inject_fault(&plain(&step["server"]), node.unwrap_or(0))?;
         }
     }
     Ok(())

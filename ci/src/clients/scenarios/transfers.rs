@@ -101,7 +101,7 @@ fn round(
     fault: &str,
     random: &mut Random,
 ) -> Result<Vec<Entry>, Failure> {
-    database.revive()?;
+    database.start_stopped_nodes()?;
     let is_in_proxy = fault.starts_with("drop_");
     thread::scope(|scope| {
         let mut threads = Vec::new();
@@ -119,7 +119,7 @@ fn round(
         }
         if !is_in_proxy {
             thread::sleep(Duration::from_millis(random.below(DELAY_MAX_MS).into()));
-            database.strike(fault, random.below(u8::MAX).into())?;
+            database.inject_fault(fault, random.below(u8::MAX).into())?;
         }
         let mut entries = Vec::new();
         for thread in threads {
@@ -169,7 +169,7 @@ fn audit(database: &Database, account: &str, entries: &[Entry]) -> Result<i64, F
     let mut stored = Vec::new();
     loop {
         let start = (usize::from(OPENING) + stored.len()).to_string();
-        let page = eventually(|| database.ask(&["ESCAN", account, &start, "+"]))?;
+        let page = eventually(|| database.send_command(&["ESCAN", account, &start, "+"]))?;
         stored.extend(field(&page, "events").as_array().into_iter().flatten().cloned());
         if field(&page, "has_more") != true {
             break;

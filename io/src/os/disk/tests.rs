@@ -132,7 +132,7 @@ fn a_lock_is_released_only_after_in_flight_writes_finish() {
     let disk = OsDisk::new();
     let file = wait(disk.open(&dir.path().join("f"), OpenOptions::CREATE_NEW)).unwrap();
     let lock = wait(disk.lock(&dir.path().join("lock"))).unwrap();
-    let writes = Arc::clone(&disk.helpers.writes);
+    let writes = Arc::clone(&disk.pools.writes);
     let under_way = writes.begin();
     let (tell, told) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
@@ -167,7 +167,7 @@ fn a_lock_is_released_although_a_child_process_shares_its_descriptor() {
     let (path, disk) = (dir.path().join("LOCK"), OsDisk::new());
     let file = lock(&path).unwrap();
     let _inherited = file.try_clone().unwrap();
-    drop(Held { file: Some(file), writes: Arc::clone(&disk.helpers.writes), _hold: None });
+    drop(LockGuard { file: Some(file), writes: Arc::clone(&disk.pools.writes), _hold: None });
     assert!(wait(disk.lock(&path)).is_ok());
 }
 
@@ -222,7 +222,8 @@ fn path_operations_fail_after_a_locked_directory_is_moved_or_replaced() {
 fn new_files_are_chowned_to_the_directory_owner_only_when_running_as_root() {
     let dir = tempfile::tempdir().unwrap();
     if !rustix::process::geteuid().is_root() {
-        hand_over(&dir.path().join("f"), |_, _| panic!("only root may change owners")).unwrap();
+        inherit_dir_owner(&dir.path().join("f"), |_, _| panic!("only root may change owners"))
+            .unwrap();
         // Write to stderr directly, because the test runner hides the `eprintln!` output of passing tests.
         let notice = b"LEFT OUT: the half of an ownership test that needs root\n";
         return io::Write::write_all(&mut io::stderr(), notice).unwrap();

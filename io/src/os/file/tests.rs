@@ -9,7 +9,7 @@ use super::*;
 use crate::os::{OsDisk, wait};
 use crate::{Disk, OpenMode, OpenOptions, limits};
 
-fn fresh() -> (TempDir, OsDisk, Arc<dyn File>) {
+fn new_file() -> (TempDir, OsDisk, Arc<dyn File>) {
     let dir = tempfile::tempdir().unwrap();
     let disk = OsDisk::new();
     let file = wait(disk.open(&dir.path().join("f"), OpenOptions::CREATE_NEW)).unwrap();
@@ -33,7 +33,7 @@ async fn content_of(file: &dyn File) -> Vec<u8> {
 
 #[test]
 fn more_slices_than_one_pwritev_accepts_are_written_in_order() {
-    let (_dir, _disk, file) = fresh();
+    let (_dir, _disk, file) = new_file();
     let bufs: Vec<Bytes> = (0..SLICES_PER_CALL * 3 + 5)
         .map(|n| Bytes::from(vec![u8::try_from(n).unwrap(); n % 7]))
         .collect();
@@ -45,7 +45,7 @@ fn more_slices_than_one_pwritev_accepts_are_written_in_order() {
 
 #[test]
 fn zero_length_writes_and_allocations_do_not_extend_the_file() {
-    let (_dir, _disk, file) = fresh();
+    let (_dir, _disk, file) = new_file();
     wait(file.write_all_at(vec![], 9)).unwrap();
     wait(file.write_all_at(vec![Bytes::new(), Bytes::new()], 9)).unwrap();
     wait(file.zero_range(9, 0)).unwrap();
@@ -55,7 +55,7 @@ fn zero_length_writes_and_allocations_do_not_extend_the_file() {
 
 #[test]
 fn read_at_and_try_read_at_return_short_reads_at_the_end_of_the_file() {
-    let (_dir, _disk, file) = fresh();
+    let (_dir, _disk, file) = new_file();
     wait(file.write_all_at(vec![Bytes::from_static(b"abcdef")], 0)).unwrap();
     let (bytes, read) = wait(file.read_at(BytesMut::zeroed(10), 4));
     assert_eq!((&bytes[..], read), (&b"ef"[..], Ok(2)));
@@ -69,7 +69,7 @@ fn read_at_and_try_read_at_return_short_reads_at_the_end_of_the_file() {
 
 #[tokio::test]
 async fn read_at_works_on_a_runtime_thread_that_must_not_block() {
-    let (_dir, _disk, file) = fresh();
+    let (_dir, _disk, file) = new_file();
     wait(file.write_all_at(vec![Bytes::from_static(b"abcdef")], 0)).unwrap();
     let (bytes, read) = file.read_at(BytesMut::zeroed(3), 1).await;
     assert_eq!((&bytes[..], read), (&b"bcd"[..], Ok(3)));
@@ -80,8 +80,8 @@ fn try_read_at_returns_cached_data_if_the_file_system_supports_it() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");
     let file = fs::OpenOptions::new().read(true).write(true).create_new(true).open(&path).unwrap();
-    let opened = Opened { file, path, id: (0, 0), can_write: true, is_direct: false };
-    let file = OsFile::new(opened, Arc::default(), Arc::new(Helpers::new(1)));
+    let opened = OpenedFile { file, path, id: (0, 0), can_write: true, is_direct: false };
+    let file = OsFile::new(opened, Arc::default(), Arc::new(ThreadPools::new(1)));
     wait(file.write_all_at(vec![Bytes::from(vec![7; 20_000])], 0)).unwrap();
     let mut buf = vec![0; 20_000];
     match file.try_read_at(&mut buf, 0).unwrap() {
@@ -99,12 +99,12 @@ fn an_empty_read_before_the_end_of_the_file_is_a_cache_miss() {
     let path = dir.path().join("f");
     fs::write(&path, [7; 100]).unwrap();
     let file = fs::File::open(&path).unwrap();
-    let opened = Opened { file, path, id: (0, 0), can_write: false, is_direct: false };
-    let file = OsFile::new(opened, Arc::default(), Arc::new(Helpers::new(1)));
+    let opened = OpenedFile { file, path, id: (0, 0), can_write: false, is_direct: false };
+    let file = OsFile::new(opened, Arc::default(), Arc::new(ThreadPools::new(1)));
     // Imitate Linux 5.9 and 5.10: the first reads return data, and the next returns 0 before the end of the file.
     let read = |offset, wanted, calls| {
         let calls = std::cell::Cell::new(calls);
-        let found = file.inner.read_cached_by(&mut vec![0; wanted], offset, |_, rest, at| {
+        let found = file.inner.read_cached_with(&mut vec![0; wanted], offset, |_, rest, at| {
             let is_over = calls.replace(calls.get() - 1) == 0 || at >= 100;
             Ok(if is_over { 0 } else { rest.len().min(10) })
         });
@@ -117,7 +117,7 @@ fn an_empty_read_before_the_end_of_the_file_is_a_cache_miss() {
 
 #[test]
 fn try_read_at_reports_a_cache_miss_for_a_file_opened_to_bypass_the_page_cache() {
-    let (dir, disk, file) = fresh();
+    let (dir, disk, file) = new_file();
     wait(file.write_all_at(vec![Bytes::from_static(b"abcdef")], 0)).unwrap();
     wait(file.sync_data()).unwrap();
     let options = OpenOptions { direct: true, ..OpenOptions::READ };
@@ -129,7 +129,7 @@ fn try_read_at_reports_a_cache_miss_for_a_file_opened_to_bypass_the_page_cache()
 #[test]
 fn zeroed_ranges_read_as_zeros_and_extend_the_file() {
     for len in [1, 65_536, 3 << 20] {
-        let (_dir, _disk, file) = fresh();
+        let (_dir, _disk, file) = new_file();
         wait(file.write_all_at(vec![Bytes::from(vec![1; 100_000])], 0)).unwrap();
         wait(file.zero_range(99_000, len)).unwrap();
         let bytes = content(&*file);
@@ -144,7 +144,7 @@ fn zeroed_ranges_read_as_zeros_and_extend_the_file() {
 #[test]
 fn allocating_reserves_blocks_and_never_shrinks() {
     use std::os::unix::fs::MetadataExt;
-    let (dir, _disk, file) = fresh();
+    let (dir, _disk, file) = new_file();
     wait(file.write_all_at(vec![Bytes::from_static(b"abc")], 0)).unwrap();
     wait(file.allocate(1 << 20)).unwrap();
     assert_eq!(wait(file.len()), Ok(1 << 20));
@@ -159,7 +159,7 @@ fn allocating_reserves_blocks_and_never_shrinks() {
 
 #[test]
 fn a_read_only_handle_rejects_writes() {
-    let (dir, disk, _file) = fresh();
+    let (dir, disk, _file) = new_file();
     let reader = wait(disk.open(&dir.path().join("f"), OpenOptions::READ)).unwrap();
     let error = wait(reader.write_all_at(vec![Bytes::from_static(b"x")], 0)).unwrap_err();
     assert_eq!((error.kind, error.op), (DiskErrorKind::ReadOnly, DiskOp::Write));
@@ -217,7 +217,7 @@ fn eio_in_a_write_poisons_the_file() {
 
 #[test]
 fn new_file_that_reuses_the_inode_of_a_poisoned_file_is_not_poisoned() {
-    let (dir, disk, file) = fresh();
+    let (dir, disk, file) = new_file();
     let path = dir.path().join("f");
     let inode = |path: &Path| {
         use std::os::unix::fs::MetadataExt;
@@ -243,7 +243,7 @@ fn new_file_that_reuses_the_inode_of_a_poisoned_file_is_not_poisoned() {
 
 #[test]
 fn buffers_split_across_system_calls_are_written_in_order() {
-    let (_dir, _disk, file) = fresh();
+    let (_dir, _disk, file) = new_file();
     let lens = [1, BYTES_PER_CALL - 1, BYTES_PER_CALL, 0, 3 * BYTES_PER_CALL + 7, 100];
     let buf = |(number, len): (u8, usize)| {
         Bytes::from((0..len).map(|at| number.wrapping_add(at.to_le_bytes()[0])).collect::<Vec<_>>())
@@ -255,7 +255,7 @@ fn buffers_split_across_system_calls_are_written_in_order() {
 
 #[tokio::test]
 async fn begin_durable_write_is_allowed_on_a_shared_runtime_thread() {
-    let (_dir, _disk, file) = fresh();
+    let (_dir, _disk, file) = new_file();
     let bufs = || Box::new(|| vec![Bytes::from_static(b"be"), Bytes::from_static(b"gun")]);
     let begun = [file.begin_durable_write(bufs(), 0), file.begin_durable_write(bufs(), 5)];
     for begun in begun {
@@ -265,9 +265,9 @@ async fn begin_durable_write_is_allowed_on_a_shared_runtime_thread() {
 }
 
 /// A write that records whether `stored` was called.
-struct Noted(Arc<AtomicBool>);
+struct RecordingWrite(Arc<AtomicBool>);
 
-impl DurableWrite for Noted {
+impl DurableWrite for RecordingWrite {
     fn make(&mut self) -> Vec<Bytes> {
         vec![Bytes::from_static(b"noted")]
     }
@@ -284,10 +284,11 @@ fn durable_write_skips_the_stored_callback_if_the_sync_fails() {
     let sound = tempfile::tempfile().unwrap();
     for (file, expected) in [(sound, true), (null, false)] {
         let opened =
-            Opened { file, path: "f".into(), id: (1, 1), can_write: true, is_direct: false };
-        let file = OsFile::new(opened, Arc::default(), Arc::new(Helpers::new(1)));
+            OpenedFile { file, path: "f".into(), id: (1, 1), can_write: true, is_direct: false };
+        let file = OsFile::new(opened, Arc::default(), Arc::new(ThreadPools::new(1)));
         let told = Arc::new(AtomicBool::new(false));
-        let written = wait(file.begin_durable_write(Box::new(Noted(Arc::clone(&told))), 0));
+        let written =
+            wait(file.begin_durable_write(Box::new(RecordingWrite(Arc::clone(&told))), 0));
         assert_eq!((written.is_ok(), told.load(Ordering::Relaxed)), (expected, expected));
     }
 }
@@ -295,8 +296,9 @@ fn durable_write_skips_the_stored_callback_if_the_sync_fails() {
 #[test]
 fn sync_fails_if_a_concurrent_sync_of_the_same_file_fails() {
     let file = tempfile::tempfile().unwrap();
-    let opened = Opened { file, path: "f".into(), id: (1, 1), can_write: true, is_direct: false };
-    let file = OsFile::new(opened, Arc::default(), Arc::new(Helpers::new(1)));
+    let opened =
+        OpenedFile { file, path: "f".into(), id: (1, 1), can_write: true, is_direct: false };
+    let file = OsFile::new(opened, Arc::default(), Arc::new(ThreadPools::new(1)));
     let both_begun = std::sync::Barrier::new(2);
     let sync = |millis, outcome| {
         let call = |_: &fs::File| {
@@ -304,7 +306,7 @@ fn sync_fails_if_a_concurrent_sync_of_the_same_file_fails() {
             std::thread::sleep(std::time::Duration::from_millis(millis));
             outcome
         };
-        wait(async { file.inner.sync_by(call) }).map_err(|error| error.kind)
+        wait(async { file.inner.sync_with(call) }).map_err(|error| error.kind)
     };
     std::thread::scope(|scope| {
         scope.spawn(|| assert_eq!(sync(50, Err(Errno::IO)), Err(DiskErrorKind::Io)));
@@ -313,12 +315,15 @@ fn sync_fails_if_a_concurrent_sync_of_the_same_file_fails() {
 }
 
 /// Fills the sync threads and their queue with jobs that block until `lock` is released.
-fn jam(helpers: &Helpers, lock: &Arc<std::sync::Mutex<()>>) -> Vec<impl Sized + use<>> {
+fn block_sync_threads(
+    helpers: &ThreadPools,
+    lock: &Arc<std::sync::Mutex<()>>,
+) -> Vec<impl Sized + use<>> {
     let mut waiting = Vec::new(); // jobs whose receivers are dropped would be skipped
     while waiting.len() < limits::SYNC_THREADS + limits::SYNC_QUEUE {
         let lock = Arc::clone(lock);
-        match helpers.syncers.try_place() {
-            Some(place) => waiting.push(helpers.syncers.begin(place, move || drop(lock.lock()))),
+        match helpers.syncers.try_reserve() {
+            Some(place) => waiting.push(helpers.syncers.submit(place, move || drop(lock.lock()))),
             None => std::thread::yield_now(), // a thread has yet to take its first job
         }
     }
@@ -329,11 +334,12 @@ fn jam(helpers: &Helpers, lock: &Arc<std::sync::Mutex<()>>) -> Vec<impl Sized + 
 fn a_durable_write_runs_inline_if_the_sync_queue_is_full() {
     let lock = Arc::default();
     let held = std::sync::Mutex::lock(&lock).unwrap();
-    let helpers = Arc::new(Helpers::new(1));
-    let _waiting = jam(&helpers, &lock);
+    let helpers = Arc::new(ThreadPools::new(1));
+    let _waiting = block_sync_threads(&helpers, &lock);
     let writes = Arc::clone(&helpers.writes);
     let file = tempfile::tempfile().unwrap();
-    let opened = Opened { file, path: "f".into(), id: (1, 1), can_write: true, is_direct: false };
+    let opened =
+        OpenedFile { file, path: "f".into(), id: (1, 1), can_write: true, is_direct: false };
     let poison = Arc::new(PoisonSet::default());
     let file = OsFile::new(opened, Arc::clone(&poison), helpers);
     let write = || {
@@ -355,22 +361,22 @@ fn a_durable_write_runs_inline_if_the_sync_queue_is_full() {
 #[tokio::test]
 #[should_panic(expected = "would stall a shared runtime thread")]
 async fn writing_from_a_shared_runtime_thread_panics() {
-    let (_dir, _disk, file) = fresh();
+    let (_dir, _disk, file) = new_file();
     drop(file.write_all_at(vec![Bytes::from_static(b"x")], 0).await);
 }
 
 #[tokio::test]
 #[should_panic(expected = "would stall a shared runtime thread")]
 async fn syncing_from_a_shared_runtime_thread_panics() {
-    let (_dir, _disk, file) = fresh();
+    let (_dir, _disk, file) = new_file();
     drop(file.sync_data().await);
 }
 
 #[test]
 fn large_writes_are_split_at_block_boundaries() {
     for offset in [0, 1, 4_095, 4_096, u64::MAX - 4_095] {
-        let bytes = wide(bytes_for_call(offset));
+        let bytes = to_u64(max_write_len(offset));
         assert_eq!((offset % BLOCK_BYTES + bytes) % BLOCK_BYTES, 0, "from {offset}");
-        assert!(bytes > wide(BYTES_PER_CALL) - BLOCK_BYTES, "from {offset}");
+        assert!(bytes > to_u64(BYTES_PER_CALL) - BLOCK_BYTES, "from {offset}");
     }
 }

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::*;
-use crate::sim::{Latency, SimHost, Yields, run_with};
+use crate::sim::{Latency, SimHost, YieldRate, run_with};
 use crate::{File, OpenOptions};
 
 const LOG: &str = "/log";
 
 fn config(permille: u32) -> SimConfig {
     SimConfig {
-        survival: Survival::Permille(permille),
-        yields: Yields::Never,
+        survival: SurvivalRate::Permille(permille),
+        yields: YieldRate::Never,
         ..SimConfig::default()
     }
 }
@@ -180,7 +180,7 @@ fn power_loss_during_a_sync_leaves_the_data_partially_written() {
                 host.put_file(LOG, &[0; 4_096]);
                 let file = open(&host).await;
                 write(&file, 1, 0, 4_096).await;
-                let in_flight = host.world_time() + Duration::from_millis(5);
+                let in_flight = host.sim_time() + Duration::from_millis(5);
                 host.crash_at(CrashPoint::Time(in_flight), CrashKind::Power);
                 assert!(host.until_crash(file.sync_data()).await.is_none());
                 host.durable_image(LOG).unwrap()
@@ -225,7 +225,7 @@ fn a_never_polled_write_has_no_effect() {
 
 /// Creates `a`, `b` and `c` in this order and cuts the power, for many seeds. Returns the distinct sets of surviving
 /// names.
-fn names_left(metadata: Metadata) -> BTreeSet<Vec<String>> {
+fn names_left(metadata: MetadataOrder) -> BTreeSet<Vec<String>> {
     let one = |seed| {
         let config = SimConfig { metadata, ..config(500) };
         run_with(seed, config, |host| async move {
@@ -245,8 +245,8 @@ fn names_left(metadata: Metadata) -> BTreeSet<Vec<String>> {
 fn power_loss_keeps_a_prefix_of_new_files_with_a_journal_and_any_subset_without() {
     let list = |text: &str| text.chars().map(|name| format!("/{name}")).collect::<Vec<_>>();
     let prefixes = ["", "a", "ab", "abc"].map(list);
-    assert_eq!(names_left(Metadata::Journal), BTreeSet::from(prefixes));
-    let loose = names_left(Metadata::Loose);
+    assert_eq!(names_left(MetadataOrder::Journal), BTreeSet::from(prefixes));
+    let loose = names_left(MetadataOrder::Loose);
     assert!(loose.len() == 8, "{loose:?}");
 }
 

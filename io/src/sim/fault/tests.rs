@@ -3,15 +3,15 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::*;
-use crate::sim::{SimConfig, SimHost, Survival, Yields, run_with};
+use crate::sim::{SimConfig, SimHost, SurvivalRate, YieldRate, run_with};
 use crate::{DiskError, DiskErrorKind, File, Io, OpenOptions};
 
 const LOG: &str = "/log";
 
 fn config() -> SimConfig {
     SimConfig {
-        survival: Survival::Permille(0),
-        yields: Yields::Never,
+        survival: SurvivalRate::Permille(0),
+        yields: YieldRate::Never,
         cache_miss_permille: 0,
         ..SimConfig::default()
     }
@@ -323,7 +323,7 @@ fn open_list_and_rename_fail_with_the_injected_errno() {
         host.inject(any(DiskOp::Rename));
         io.disk().rename(Path::new(LOG), Path::new("/other")).await.unwrap_err();
         assert_eq!(io.disk().list(root).await.unwrap().len(), 1, "each struck once");
-        assert_eq!(host.faults_struck()["errno"], 3);
+        assert_eq!(host.fault_counts()["errno"], 3);
     });
 }
 
@@ -358,7 +358,7 @@ fn random_faults_follow_their_rates_and_are_deterministic() {
                 read(&file, 0, 10).await.ok();
                 file.sync_data().await.ok();
             }
-            host.faults_struck()
+            host.fault_counts()
         })
     };
     let first = struck(1);
@@ -373,7 +373,7 @@ fn random_faults_follow_their_rates_and_are_deterministic() {
 fn random_fault_rates_enable_about_half_of_the_fault_kinds_and_never_skip_syncs() {
     let mut on = 0;
     for seed in 0..100 {
-        let rates = FaultRates::drawn(seed);
+        let rates = FaultRates::random(seed);
         assert_eq!(rates.lying_flush, 0);
         on += u32::from(rates.sync_eio > 0) + u32::from(rates.stall > 0);
     }
@@ -387,9 +387,9 @@ fn a_stalled_directory_delays_only_its_own_files() {
         host.put_file("/slow/log", &[1]);
         host.inject(Fault::StallDir { dir: "/slow".into(), duration });
         write(&file, 2, 0..512).await.unwrap();
-        assert!(host.world_time() < duration);
+        assert!(host.sim_time() < duration);
         io.disk().open(Path::new("/slow/log"), OpenOptions::WRITE).await.unwrap();
-        assert!(host.world_time() >= duration);
+        assert!(host.sim_time() >= duration);
     });
 }
 

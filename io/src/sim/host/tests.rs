@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use super::*;
 use crate::Net;
 use crate::sim::TaskCount;
-use crate::sim::{Survival, TraceLevel, Yields, run, run_with};
+use crate::sim::{SurvivalRate, TraceLevel, YieldRate, run, run_with};
 use crate::{File, OpenOptions};
 
 const DIR: &str = "/data";
@@ -16,7 +16,7 @@ fn name(role: &'static str) -> TaskName {
 }
 
 fn config(survival: u32) -> SimConfig {
-    SimConfig { survival: Survival::Permille(survival), ..SimConfig::default() }
+    SimConfig { survival: SurvivalRate::Permille(survival), ..SimConfig::default() }
 }
 
 async fn create(io: &Io) -> Arc<dyn File> {
@@ -78,7 +78,7 @@ fn operations_on_a_handle_from_before_a_crash_never_complete() {
 
 #[test]
 fn tasks_are_never_polled_after_a_crash() {
-    for dead_tasks in [DeadTasks::Abort, DeadTasks::Hold] {
+    for dead_tasks in [TaskCleanup::Abort, TaskCleanup::Hold] {
         let config = SimConfig { dead_tasks, ..SimConfig::default() };
         let polls = Arc::new(AtomicU64::new(0));
         let seen = Arc::clone(&polls);
@@ -100,7 +100,7 @@ fn tasks_are_never_polled_after_a_crash() {
             assert!(before > 0);
             host.boot().sleep(Duration::from_millis(50)).await;
             assert_eq!(polls.load(Ordering::Relaxed), before);
-            let live = u64::from(dead_tasks == DeadTasks::Hold);
+            let live = u64::from(dead_tasks == TaskCleanup::Hold);
             assert_eq!(host.task_counts()["ticker"], TaskCount { live, started: 1 });
         });
     }
@@ -144,7 +144,7 @@ fn a_crash_can_be_scheduled_at_every_disk_operation() {
     };
     let total = run(5, |host| async move {
         work(host.boot()).await;
-        host.completions()
+        host.disk_op_count()
     });
     assert_eq!(total, 7);
     for n in 1..=total {
@@ -152,7 +152,7 @@ fn a_crash_can_be_scheduled_at_every_disk_operation() {
             let io = host.boot();
             host.crash_at(CrashPoint::Completion(n), CrashKind::Power);
             assert!(host.until_crash(work(io)).await.is_none(), "crash {n}");
-            assert_eq!(host.completions(), n);
+            assert_eq!(host.disk_op_count(), n);
             let io = host.boot();
             assert!(host.until_crash(io.disk().list(Path::new("/"))).await.is_some());
         });
@@ -162,7 +162,7 @@ fn a_crash_can_be_scheduled_at_every_disk_operation() {
 #[test]
 fn a_crash_can_be_scheduled_during_a_multi_sector_sync() {
     let lives = |bytes: &'static [u8], at: u64| async move {
-        let config = SimConfig { survival: Survival::Permille(0), ..SimConfig::default() };
+        let config = SimConfig { survival: SurvivalRate::Permille(0), ..SimConfig::default() };
         let host = SimHost::new(1, config);
         let io = host.boot();
         host.crash_at(CrashPoint::Unsynced("log", 2), CrashKind::Power);
@@ -192,7 +192,7 @@ fn crash_can_be_triggered_by_elapsed_time_a_sync_or_reaching_a_named_code_locati
         host.crash_at(CrashPoint::Time(Duration::from_secs(3)), CrashKind::Kill);
         host.crash_at(CrashPoint::Mark("roll", 2), CrashKind::Kill);
         assert!(host.until_crash(io.sleep(Duration::from_secs(60))).await.is_none());
-        assert_eq!(host.world_time(), Duration::from_secs(3));
+        assert_eq!(host.sim_time(), Duration::from_secs(3));
 
         let io = host.boot();
         host.crash_at(CrashPoint::Mark("roll", 2), CrashKind::Power);
@@ -214,7 +214,7 @@ fn crash_can_be_triggered_by_elapsed_time_a_sync_or_reaching_a_named_code_locati
     });
 }
 
-async fn busy_life(host: SimHost) -> u128 {
+async fn run_busy_workload(host: SimHost) -> u128 {
     for _ in 0..3 {
         let io = host.boot();
         let mut tasks = Vec::new();
@@ -242,7 +242,7 @@ async fn busy_life(host: SimHost) -> u128 {
     }
     for (path, _) in host.files() {
         let content = host.durable_image(path).unwrap();
-        host.note("file", &[("hash", xxhash_rust::xxh3::xxh3_64(&content))]);
+        host.trace_event("file", &[("hash", xxhash_rust::xxh3::xxh3_64(&content))]);
     }
     host.trace_hash()
 }
@@ -252,8 +252,8 @@ fn the_same_seed_gives_the_same_trace() {
     let mut hashes = std::collections::BTreeSet::new();
     for seed in 0..20 {
         let config = SimConfig { trace: TraceLevel::Disk, ..SimConfig::swarm(seed) };
-        let first = run_with(seed, config.clone(), busy_life);
-        assert_eq!(run_with(seed, config, busy_life), first, "seed {seed}");
+        let first = run_with(seed, config.clone(), run_busy_workload);
+        assert_eq!(run_with(seed, config, run_busy_workload), first, "seed {seed}");
         hashes.insert(first);
     }
     assert_eq!(hashes.len(), 20);
@@ -278,9 +278,9 @@ fn injected_yields_make_task_order_depend_on_the_seed() {
             order.lock().unwrap().clone()
         })
     };
-    assert_eq!(order(1, Yields::Never), (0..8).collect::<Vec<_>>());
+    assert_eq!(order(1, YieldRate::Never), (0..8).collect::<Vec<_>>());
     let orders: std::collections::BTreeSet<_> =
-        (0..10).map(|seed| order(seed, Yields::OneIn(2))).collect();
+        (0..10).map(|seed| order(seed, YieldRate::OneIn(2))).collect();
     assert!(orders.len() > 5, "{orders:?}");
 }
 
@@ -316,17 +316,17 @@ fn simulated_clock_reflects_injected_drift_jumps_and_freezes() {
         io.sleep(Duration::from_secs(1)).await;
         assert_eq!(io.clock().wall().0, wall.0 - 18_000);
         host.clock_drift(500);
-        let (now, world) = (io.clock().now(), host.world_time());
+        let (now, world) = (io.clock().now(), host.sim_time());
         io.sleep(Duration::from_secs(2_000)).await;
         assert!(io.clock().now().since(now) >= Duration::from_secs(2_000));
-        assert_eq!((host.world_time() - world).as_secs(), 1_999);
+        assert_eq!((host.sim_time() - world).as_secs(), 1_999);
     });
 }
 
 #[test]
 fn probe_keeps_randomized_limits_in_range_and_enables_only_the_configured_bugs() {
     let mutants = std::collections::BTreeSet::from(["skip_sync".to_owned()]);
-    let config = SimConfig { knobs: crate::sim::Seeded::On, mutants, ..SimConfig::default() };
+    let config = SimConfig { knobs: crate::sim::Perturbation::On, mutants, ..SimConfig::default() };
     let mut odd = 0;
     for seed in 0..64 {
         let host = SimHost::new(seed, config.clone());
@@ -399,7 +399,7 @@ fn dedicated_task_is_delayed_only_if_stall_injection_is_enabled() {
                 }
             };
             io.spawner().dedicated(name("writer"), Box::pin(body)).finished().await;
-            host.world_time()
+            host.sim_time()
         })
     };
     assert_eq!(took(0), Duration::ZERO);

@@ -2,7 +2,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::sim::crash::HalfLands;
+use crate::sim::crash::FailedSyncSurvivors;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -45,20 +45,20 @@ proptest! {
             match step {
                 Step::Write(at, len) => {
                     let byte = u8::try_from(seq % 250 + 1).unwrap();
-                    file.write(seq, at, Bytes::from(vec![byte; len]), Reach::Device);
+                    file.write(seq, at, Bytes::from(vec![byte; len]), WriteDestination::Device);
                 }
                 Step::Zero(at, len) => file.zero(seq, at, len),
                 Step::SetLen(len) => file.set_len(seq, len),
                 Step::Allocate(len) => file.allocate(seq, len),
-                Step::SettleOlderThan(age) => file.settle(seq.saturating_sub(age)),
-                Step::FailSync => file.fail_sync(seq, 512, &mut HalfLands { key: seq }),
+                Step::SettleOlderThan(age) => file.make_durable(seq.saturating_sub(age)),
+                Step::FailSync => file.fail_sync(seq, 512, &mut FailedSyncSurvivors { key: seq }),
                 Step::Evict => file.evict(0, 100_000),
             }
             prop_assert!(is_zero_beyond(file.current()));
             prop_assert!(is_zero_beyond(file.durable()));
         }
         file.evict(0, u64::MAX);
-        file.settle(u64::MAX);
+        file.make_durable(u64::MAX);
         prop_assert!(file.is_clean());
         prop_assert_eq!(file.durable().to_vec(), file.current().to_vec());
     }

@@ -136,10 +136,10 @@ fn the_total_size_of_a_request_is_limited() {
 fn stricter_limits_apply_before_authentication() {
     let refused = |bytes: &[u8]| {
         let mut decoder = Decoder::new(LIMIT);
-        decoder.set_access(Access::BeforeAuth);
+        decoder.set_auth_state(AuthState::BeforeAuth);
         decoder.input().extend_from_slice(bytes);
         let error = decoder.next().err().map(|error| error.to_string());
-        decoder.set_access(Access::Granted);
+        decoder.set_auth_state(AuthState::Granted);
         (error, decoder.next().is_ok())
     };
     let count = Some("Protocol error: unauthenticated multibulk length".to_owned());
@@ -157,10 +157,10 @@ fn stricter_limits_apply_before_authentication() {
 #[test]
 fn authenticating_lifts_the_pre_auth_limits_for_already_buffered_requests() {
     let mut decoder = Decoder::new(LIMIT);
-    decoder.set_access(Access::BeforeAuth);
+    decoder.set_auth_state(AuthState::BeforeAuth);
     decoder.input().extend_from_slice(b"AUTH pw\r\n*11\r\n");
     assert_eq!(decoder.next().unwrap().unwrap().len(), 2);
-    decoder.set_access(Access::Granted);
+    decoder.set_auth_state(AuthState::Granted);
     assert_eq!(decoder.next(), Ok(None));
 }
 
@@ -169,7 +169,7 @@ fn logging_out_applies_the_pre_auth_limits_to_already_buffered_requests() {
     let mut decoder = Decoder::new(LIMIT);
     decoder.receive(b"*1\r\n$5\r\nRESET\r\n*11\r\n");
     assert_eq!(decoder.next().unwrap().unwrap().len(), 1);
-    decoder.set_access(Access::BeforeAuth);
+    decoder.set_auth_state(AuthState::BeforeAuth);
     assert_eq!(decoder.next(), Err(ProtocolError::CountBeforeAuth));
 }
 
@@ -182,7 +182,7 @@ fn pipelined_requests_are_slices_of_one_input_buffer() {
     while let Some(request) = decoder.next().unwrap() {
         kept.push(request.words().nth(1).unwrap().to_bytes());
     }
-    assert_eq!((kept.len(), decoder.buffered()), (100, 0));
+    assert_eq!((kept.len(), decoder.buffered_bytes()), (100, 0));
     assert!(decoder.frame.is_empty(), "nothing holds them beside those who keep them");
     let distances =
         kept.windows(2).map(|pair| pair[1].as_ptr() as usize - pair[0].as_ptr() as usize);
@@ -195,18 +195,18 @@ fn new_input_is_decoded_after_already_buffered_requests() {
     decoder.receive(b"PING\r\nPING\r\nEC");
     assert_eq!(decoder.next().unwrap().unwrap().len(), 1);
     decoder.receive(b"HO a b\r\nPI");
-    assert_eq!(decoder.buffered(), "PING\r\nECHO a b\r\nPI".len());
+    assert_eq!(decoder.buffered_bytes(), "PING\r\nECHO a b\r\nPI".len());
     let mut lens = Vec::new();
     while let Some(request) = decoder.next().unwrap() {
         lens.push(request.len());
     }
-    assert_eq!((lens, decoder.buffered()), (vec![1, 3], 2));
+    assert_eq!((lens, decoder.buffered_bytes()), (vec![1, 3], 2));
 }
 
 #[test]
 fn a_long_partial_request_is_not_copied() {
     let mut decoder = Decoder::new(LIMIT);
-    let input = decoder.input_with_room(200_000);
+    let input = decoder.reserve_input(200_000);
     input.extend_from_slice(b"PING\r\n*2\r\n$4\r\nECHO\r\n$100000\r\n");
     input.extend_from_slice(&[b'x'; 90_000]);
     let received = decoder.input().as_ptr_range();
@@ -231,10 +231,10 @@ fn large_arguments_are_slices_of_the_input_buffer() {
     let mut decoder = Decoder::new(LIMIT);
     decoder.input().extend_from_slice(b"*2\r\n$1\r\na\r\n$500000\r\n");
     assert_eq!(decoder.next(), Ok(None));
-    assert_eq!(decoder.missing(), 500_002);
+    assert_eq!(decoder.missing_bytes(), 500_002);
     decoder.input().extend_from_slice(&[b'x'; 500_000]);
     assert_eq!(decoder.next(), Ok(None));
-    assert_eq!(decoder.missing(), 2);
+    assert_eq!(decoder.missing_bytes(), 2);
     let received = decoder.input().as_ptr_range();
     decoder.input().reserve(2); // reallocate, if at all, before the address is taken
     let received = if decoder.input().as_ptr_range().contains(&received.start) {
@@ -255,7 +255,7 @@ fn decoder_does_not_preallocate_for_lengths_declared_in_request_headers() {
     decoder.input().extend_from_slice(b"*1048576\r\n$60000000\r\n");
     assert_eq!(decoder.next(), Ok(None));
     assert!(decoder.buffer.capacity() < 1_000, "{} bytes", decoder.buffer.capacity());
-    assert_eq!(decoder.guard.spans().len(), 0);
+    assert_eq!(decoder.scanner.spans().len(), 0);
 }
 
 /// Generates valid requests, as lists of arguments.
@@ -299,7 +299,7 @@ fn decoder_keeps_filling_its_input_buffer_while_earlier_requests_still_reference
     let mut in_work = Vec::new();
     let mut buffers = std::collections::BTreeSet::new();
     for _ in 0..100 {
-        let input = decoder.input_with_room(4096);
+        let input = decoder.reserve_input(4096);
         assert!(input.capacity() >= 1024);
         input.extend_from_slice(b"*2\r\n$4\r\nECHO\r\n$5\r\nhello\r\n");
         let kept = decoder.next().unwrap().unwrap().words().nth(1).unwrap().to_bytes();
@@ -313,10 +313,10 @@ fn decoder_keeps_filling_its_input_buffer_while_earlier_requests_still_reference
 #[test]
 fn input_buffer_grows_to_fit_all_missing_bytes_of_a_partly_received_request() {
     let mut decoder = Decoder::new(LIMIT);
-    decoder.input_with_room(4096).extend_from_slice(b"*2\r\n$4\r\nECHO\r\n$6000\r\n");
+    decoder.reserve_input(4096).extend_from_slice(b"*2\r\n$4\r\nECHO\r\n$6000\r\n");
     assert_eq!(decoder.next(), Ok(None));
-    let room = decoder.missing();
-    let input = decoder.input_with_room(room);
+    let room = decoder.missing_bytes();
+    let input = decoder.reserve_input(room);
     assert!(input.capacity() - input.len() >= room);
 }
 
@@ -355,8 +355,8 @@ proptest! {
         let mut decoder = Decoder::new(LIMIT);
         decoder.input().extend_from_slice(&bytes);
         while let Ok(Some(_)) = decoder.next() {}
-        prop_assert!(decoder.guard.spans().len() * 3 <= bytes.len());
-        prop_assert!(decoder.buffered() <= bytes.len());
-        prop_assert!(decoder.missing() <= LIMIT);
+        prop_assert!(decoder.scanner.spans().len() * 3 <= bytes.len());
+        prop_assert!(decoder.buffered_bytes() <= bytes.len());
+        prop_assert!(decoder.missing_bytes() <= LIMIT);
     }
 }

@@ -10,7 +10,7 @@ use sierradb_protocol::reply::EventFields;
 use sierradb_protocol::{EventField, FieldList, Sink};
 use uuid::Uuid;
 
-use super::{Encoder, STAGE_BYTES, UUID_LINE, count, uuid_line};
+use super::{Encoder, STAGE_BYTES, UUID_LINE, format_uuid_line, to_u64};
 use crate::resp::decimal;
 
 /// The maximum length of an encoded integer: 19 digits plus CRLF.
@@ -21,12 +21,12 @@ const MAP_START_MAX_BYTES: usize = 130 + 3 * UUID_LINE.len() + 4 * DIGITS_MAX_BY
 
 /// A partition key and its encoding.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct KeyLine {
+pub(super) struct EncodedKey {
     key: Uuid,
     line: [u8; UUID_LINE.len()],
 }
 
-impl KeyLine {
+impl EncodedKey {
     pub(super) const NIL: Self = Self { key: Uuid::nil(), line: UUID_LINE };
 
     /// Caches the encoding of `key`, unless it is already cached.
@@ -34,7 +34,7 @@ impl KeyLine {
     fn set(&mut self, key: Uuid) {
         if self.key != key {
             self.key = key;
-            uuid_line(key, &mut self.line);
+            format_uuid_line(key, &mut self.line);
         }
     }
 }
@@ -51,21 +51,21 @@ impl Encoder<'_> {
         if self.staged_len + MAP_START_MAX_BYTES > STAGE_BYTES {
             self.flush();
         }
-        let mut room = Room(self.staged.get_mut(self.staged_len..).unwrap_or_default());
+        let mut room = WriteCursor(self.staged.get_mut(self.staged_len..).unwrap_or_default());
         room.put(start);
-        room.uuid(event.event_id);
+        room.put_uuid(event.event_id);
         room.put(b"+partition_key\r\n");
         room.put(&self.last_key.line);
         room.put(b"+partition_id\r\n:");
-        room.digits(u64::from(event.partition_id.get()));
+        room.put_digits(u64::from(event.partition_id.get()));
         room.put(b"+transaction_id\r\n");
-        room.uuid(event.transaction_id);
+        room.put_uuid(event.transaction_id);
         room.put(b"+partition_sequence\r\n:");
-        room.digits(event.partition_sequence);
+        room.put_digits(event.partition_sequence);
         room.put(b"+stream_version\r\n:");
-        room.digits(event.stream_version);
+        room.put_digits(event.stream_version);
         room.put(b"+timestamp\r\n:");
-        room.digits(event.timestamp_ms);
+        room.put_digits(event.timestamp_ms);
         room.put(b"+stream_id\r\n");
         self.staged_len = STAGE_BYTES - room.0.len();
 
@@ -108,16 +108,16 @@ impl Encoder<'_> {
     /// next, such as the next map key.
     #[inline(always)]
     fn put_bulk(&mut self, bytes: &[u8], end: &[u8]) {
-        self.number_line(b'$', count(bytes.len()));
+        self.put_number(b'$', to_u64(bytes.len()));
         self.put(bytes);
         self.put(end);
     }
 }
 
 /// A write cursor over the free part of the staging buffer. The caller must ensure that everything written fits.
-struct Room<'a>(&'a mut [u8]);
+struct WriteCursor<'a>(&'a mut [u8]);
 
-impl<'a> Room<'a> {
+impl<'a> WriteCursor<'a> {
     /// Advances the cursor by `len` bytes, and returns those bytes for the caller to fill.
     #[inline(always)]
     fn advance(&mut self, len: usize) -> &'a mut [u8] {
@@ -132,18 +132,18 @@ impl<'a> Room<'a> {
     }
 
     #[inline(always)]
-    fn uuid(&mut self, id: Uuid) {
+    fn put_uuid(&mut self, id: Uuid) {
         let line = self.advance(UUID_LINE.len()).first_chunk_mut();
-        uuid_line(id, line.expect("the slice has the length of the line"));
+        format_uuid_line(id, line.expect("the slice has the length of the line"));
     }
 
     /// Writes the digits of an integer, CR and LF.
     #[inline(always)]
-    fn digits(&mut self, value: u64) {
+    fn put_digits(&mut self, value: u64) {
         let place = self.0.first_chunk_mut::<{ decimal::LINE_BYTES }>();
         let len = match place.and_then(|place| decimal::write_line(value, place)) {
             Some(len) => len,
-            None => many_digits(value, self.0),
+            None => write_long_integer(value, self.0),
         };
         self.advance(len);
     }
@@ -151,11 +151,11 @@ impl<'a> Room<'a> {
 
 /// Writes an integer that is too long for [`decimal::write_line`], and returns the number of bytes.
 #[cold]
-fn many_digits(value: u64, place: &mut [u8]) -> usize {
+fn write_long_integer(value: u64, place: &mut [u8]) -> usize {
     assert!(i64::try_from(value).is_ok(), "{value} is beyond what a reply can carry");
     let mut buffer = itoa::Buffer::new();
     let digits = buffer.format(value).as_bytes();
-    let mut room = Room(place);
+    let mut room = WriteCursor(place);
     room.put(digits);
     room.put(b"\r\n");
     digits.len() + 2

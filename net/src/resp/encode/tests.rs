@@ -230,9 +230,9 @@ fn an_event_field_above_i64_max_panics() {
 fn header_encoded_after_the_body_appears_before_it_in_the_output() {
     for items in [0, 1, 1_000] {
         let written = bytes(Dialect::Resp3, |e| {
-            e.reserve_head(16);
+            e.reserve_header(16);
             (0..items).for_each(|_| e.word("item"));
-            e.put_head(16, |head| head.array(items));
+            e.put_header(16, |head| head.array(items));
         });
         assert_eq!(written, format!(r"*{items}\r\n{}", r"+item\r\n".repeat(items)));
     }

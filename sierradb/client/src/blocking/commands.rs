@@ -26,7 +26,7 @@ macro_rules! blocking_methods {
             /// Fails if an argument is invalid, the server rejects the request, or the connection fails. After a write,
             /// check [`ClientError::is_outcome_unknown`] before you assume that nothing was stored.
             pub fn $name(&self $(, $argument: $type)*) -> Result<$reply, ClientError> {
-                self.wait(self.client.$name($($argument),*))
+                self.block_on(self.client.$name($($argument),*))
             }
         )*}
     };

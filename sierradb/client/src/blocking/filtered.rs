@@ -24,7 +24,7 @@ impl SierraClient {
         request: EPSub,
         filter: impl Into<Filter>,
     ) -> Result<Events, ClientError> {
-        let messages = self.follow(async {
+        let messages = self.open_subscription(async {
             self.client.subscription_manager().await?.epsub_filtered(request, filter).await
         });
         messages.map(Events)

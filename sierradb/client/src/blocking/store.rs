@@ -11,9 +11,9 @@ use sierradb_protocol::Value;
 use sierradb_protocol::reply::{GroupInfo, ParkedStream};
 use uuid::Uuid;
 
-use super::OwnRuntime;
-use crate::store::transact::{Outcome, Transacting};
-use crate::store::worker::on_thread;
+use super::OwnedRuntime;
+use crate::store::transact::{Outcome, TransactCall};
+use crate::store::worker::wrap_blocking;
 use crate::store::{
     self, Codec, Error, Event, ExpectedVersion, Filter, GroupOptions, GroupUpdate, HandlerError,
     Loaded, Model, NewEvent, Options, ReadAllOptions, ReadOptions, Receipt, Start, WorkerOptions,
@@ -27,7 +27,7 @@ use crate::store::{
 #[derive(Debug)]
 pub struct Store<E> {
     inner: store::Store<E>,
-    runtime: Arc<OwnRuntime>,
+    runtime: Arc<OwnedRuntime>,
 }
 
 impl<E> Store<E> {
@@ -42,7 +42,7 @@ impl<E> Store<E> {
 
     /// Connects, and starts a thread that drives the connections. See [`store::Store::connect_with`].
     pub fn connect_with(options: Options, codec: impl Codec<E> + 'static) -> Result<Self, Error> {
-        let runtime = OwnRuntime::start().map_err(Error::before_sending)?;
+        let runtime = OwnedRuntime::start().map_err(Error::from_connect_error)?;
         Ok(Self { inner: runtime.block_on(store::Store::connect_with(options, codec))?, runtime })
     }
 
@@ -77,7 +77,7 @@ impl<E> Store<E> {
         id: Option<&str>,
         mut decide: impl FnMut(&Transaction<E>) -> Result<(), X>,
     ) -> Result<Receipt, X> {
-        let mut call = Transacting::new(&self.inner.scope, id)?;
+        let mut call = TransactCall::new(&self.inner.scope, id)?;
         loop {
             let decided = decide(&Transaction {
                 inner: call.begin(&self.inner),
@@ -150,7 +150,7 @@ impl<E> Clone for Store<E> {
 #[derive(Debug)]
 pub struct Transaction<E> {
     inner: store::Transaction<E>,
-    runtime: Arc<OwnRuntime>,
+    runtime: Arc<OwnedRuntime>,
 }
 
 impl<E> Transaction<E> {
@@ -186,7 +186,7 @@ impl<E> Transaction<E> {
 #[derive(Debug)]
 pub struct Reader<E> {
     inner: store::Reader<E>,
-    runtime: Arc<OwnRuntime>,
+    runtime: Arc<OwnedRuntime>,
 }
 
 impl<E> Reader<E> {
@@ -208,7 +208,7 @@ impl<E> Iterator for Reader<E> {
 #[derive(Debug)]
 pub struct Group<E> {
     inner: store::Group<E>,
-    runtime: Arc<OwnRuntime>,
+    runtime: Arc<OwnedRuntime>,
 }
 
 impl<E> Group<E> {
@@ -222,7 +222,7 @@ impl<E> Group<E> {
         E: Send + 'static,
     {
         Ok(Worker {
-            inner: self.inner.start(options, on_thread(handler))?,
+            inner: self.inner.start(options, wrap_blocking(handler))?,
             runtime: Arc::clone(&self.runtime),
         })
     }
@@ -237,7 +237,7 @@ impl<E> Group<E> {
         E: Send + 'static,
     {
         Ok(Worker {
-            inner: self.inner.start_batches(options, on_thread(handler))?,
+            inner: self.inner.start_batches(options, wrap_blocking(handler))?,
             runtime: Arc::clone(&self.runtime),
         })
     }
@@ -283,7 +283,7 @@ impl<E> Clone for Group<E> {
 #[derive(Debug, Clone)]
 pub struct Worker {
     inner: store::Worker,
-    runtime: Arc<OwnRuntime>,
+    runtime: Arc<OwnedRuntime>,
 }
 
 impl Worker {
@@ -302,5 +302,5 @@ impl Worker {
 #[derive(Debug, Clone)]
 pub struct Admin {
     pub(crate) inner: store::Admin,
-    pub(crate) runtime: Arc<OwnRuntime>,
+    pub(crate) runtime: Arc<OwnedRuntime>,
 }

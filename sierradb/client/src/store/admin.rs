@@ -10,30 +10,30 @@ use uuid::Uuid;
 
 use super::erase;
 use super::error::Error;
-use super::session::{Channel, Scope, Sending, words};
+use super::session::{ConnectionKind, KeyedSession, SendOptions, words};
 use crate::convert;
-use crate::repeat::blocks_for;
+use crate::retry::blocking_time;
 
 /// The commands for erasure, retention and the cluster, which need the permission `@admin`.
 ///
 /// Erasures and trims use the key of a [keyed](super::Store::keyed) store. All calls are retried, and a change may have
 /// been applied despite [`Error::Unavailable`].
 #[derive(Debug, Clone)]
-pub struct Admin(pub(super) Scope);
+pub struct Admin(pub(super) KeyedSession);
 
 impl Admin {
     async fn run(&self, command: AnyCommand) -> Result<Value, Error> {
-        let block = blocks_for(&command).unwrap_or_default();
+        let block = blocking_time(&command).unwrap_or_default();
         self.0
             .session
             .send(
-                convert::pack(&command),
-                Sending { channel: Channel::Dedicated, block, ..Sending::default() },
+                convert::encode_command(&command),
+                SendOptions { channel: ConnectionKind::Dedicated, block, ..SendOptions::default() },
             )
             .await
     }
 
-    async fn cluster(&self, command: ECluster) -> Result<Value, Error> {
+    async fn run_cluster_command(&self, command: ECluster) -> Result<Value, Error> {
         self.run(Command::ECluster(command).into()).await
     }
 }
@@ -84,13 +84,13 @@ commands! {
 
     /// Trims the events before a version, and returns the stream's first version.
     fn trim(&self, stream: &str, before: u64) -> u64 {
-        let words = words!["ETRIM", stream, "BEFORE", before, self.0.key_words()];
+        let words = words!["ETRIM", stream, "BEFORE", before, self.0.key_arguments()];
         Ok(self.0.request(words, stream).await?.number()?)
     }
 
     /// Restores the trimmed events whose grace period has not ended, and returns the stream's first version.
     fn undo_trim(&self, stream: &str) -> u64 {
-        let words = words!["ETRIM", stream, "UNDO", self.0.key_words()];
+        let words = words!["ETRIM", stream, "UNDO", self.0.key_arguments()];
         Ok(self.0.request(words, stream).await?.number()?)
     }
 
@@ -121,26 +121,26 @@ commands! {
 
     /// Returns the health of the cluster, as the node in use sees it.
     fn cluster_status(&self) -> ClusterStatus {
-        Ok(ClusterStatus::read(&self.cluster(ECluster::Status).await?)?)
+        Ok(ClusterStatus::read(&self.run_cluster_command(ECluster::Status).await?)?)
     }
 
     /// Returns the nodes of the cluster.
     fn nodes(&self) -> Vec<ClusterNode> {
-        Ok(read_each(&self.cluster(ECluster::Nodes).await?, ClusterNode::read)?)
+        Ok(read_each(&self.run_cluster_command(ECluster::Nodes).await?, ClusterNode::read)?)
     }
 
     /// Returns the leader of each bucket.
     fn leaders(&self) -> Vec<BucketLeader> {
-        Ok(read_each(&self.cluster(ECluster::Leaders).await?, BucketLeader::read)?)
+        Ok(read_each(&self.run_cluster_command(ECluster::Leaders).await?, BucketLeader::read)?)
     }
 
     /// Returns the replicas of each bucket.
     fn buckets(&self) -> Vec<BucketState> {
-        Ok(read_each(&self.cluster(ECluster::Partitions(None)).await?, BucketState::read)?)
+        Ok(read_each(&self.run_cluster_command(ECluster::Partitions(None)).await?, BucketState::read)?)
     }
 
     /// Makes a node the leader of a bucket, and waits until it leads.
     fn transfer_leader(&self, bucket: u16, node: u16) -> () {
-        self.cluster(ECluster::Transfer { bucket, node }).await.map(drop)
+        self.run_cluster_command(ECluster::Transfer { bucket, node }).await.map(drop)
     }
 }

@@ -19,7 +19,7 @@ pub trait Codec<E>: Send + Sync {
     fn decode(&self, event_type: &str, payload: &[u8]) -> Result<Option<E>, BoxError>;
 }
 
-pub(super) fn undecodable(stream: &str, version: u64, error: &BoxError) -> Error {
+pub(super) fn decode_error(stream: &str, version: u64, error: &BoxError) -> Error {
     Error::invalid(format!(
         "failed to decode version {version} of stream {stream:?} ({error}): change the enum of events, or upgrade the event in a codec"
     ))

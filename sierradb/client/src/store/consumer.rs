@@ -20,27 +20,27 @@ use tracing::{Instrument, Span};
 
 use super::error::Error;
 use super::event::{Event, RawEvent};
-use super::limits::{FAIL_DELAY_MAX, FAIL_DELAY_MIN, TICK, WORKER_BLOCK};
+use super::limits::{ACK_INTERVAL, FAIL_DELAY_MAX, FAIL_DELAY_MIN, WORKER_BLOCK_TIME};
 use super::router::Target;
-use super::session::{Channel, Sending, Session, lock, words};
-use super::worker::{Handler, HandlerError, Portion, Worker};
-use crate::ambient::{self, Stopwatch};
+use super::session::{ConnectionKind, SendOptions, Session, lock, words};
+use super::worker::{Handler, HandlerError, HandlerInput, Worker};
 use crate::group::milliseconds;
+use crate::system::{self, Stopwatch};
 
 /// What the consumers of one worker share.
-pub(super) struct Job {
+pub(super) struct WorkerContext {
     pub(super) session: Arc<Session>,
     pub(super) worker: Worker,
     pub(super) group: String,
-    pub(super) portion: Portion,
+    pub(super) portion: HandlerInput,
     pub(super) handler: Handler,
     pub(super) handler_timeout: Duration,
 }
 
 /// Runs a consumer until its worker stops.
-pub(super) async fn run(job: Arc<Job>) {
-    let (name, mut lease) = (ambient::random_name(), None);
-    while !job.worker.stopping().is_set() {
+pub(super) async fn run(job: Arc<WorkerContext>) {
+    let (name, mut lease) = (system::random_name(), None);
+    while !job.worker.stop_signal().is_set() {
         match job.next_batch(&name, &mut lease).await {
             Ok(()) => {}
             Err(error @ Error::Unavailable { .. }) => {
@@ -52,7 +52,7 @@ pub(super) async fn run(job: Arc<Job>) {
     }
 }
 
-impl Job {
+impl WorkerContext {
     async fn next_batch(
         self: &Arc<Self>,
         consumer: &str,
@@ -66,21 +66,21 @@ impl Job {
         let mut words = words!["EGROUP", "READ", &self.group, consumer, "WITHPOSITION"];
         words.arg((
             "BLOCK",
-            milliseconds(WORKER_BLOCK),
-            (self.portion == Portion::Batch).then_some("WHOLE"),
+            milliseconds(WORKER_BLOCK_TIME),
+            (self.portion == HandlerInput::Batch).then_some("WHOLE"),
         ));
         let renewed = Stopwatch::start();
-        let Some(batch) = GroupBatch::read(&self.send(words, WORKER_BLOCK).await?)? else {
+        let Some(batch) = GroupBatch::read(&self.send(words, WORKER_BLOCK_TIME).await?)? else {
             return Ok(());
         };
-        self.session.observe(batch.position);
+        self.session.observe_position(batch.position);
         let next = batch.events.first().map_or(batch.next, |it| it.partition_sequence);
-        let progress = Progress {
+        let progress = LeaseProgress {
             next,
             acknowledged: next,
             renewed,
             handler_started: Stopwatch::start(),
-            phase: Phase::Held,
+            phase: LeasePhase::Held,
         };
         let lease = Arc::new(Lease {
             job: Arc::clone(self),
@@ -88,16 +88,17 @@ impl Job {
             duration,
             progress: Mutex::new(progress),
         });
-        ambient::runtime().spawn(keep(Arc::downgrade(&lease), TICK.min(duration / 6)));
+        system::runtime()
+            .spawn(keep_lease_alive(Arc::downgrade(&lease), ACK_INTERVAL.min(duration / 6)));
         lease.process(batch).await;
-        if lease.progress().phase == Phase::Lost {
+        if lease.progress().phase == LeasePhase::Lost {
             // An update may have shortened it.
             *known_lease = None;
         }
         Ok(())
     }
 
-    async fn handle(&self, events: Vec<RawEvent>) -> Result<(), HandlerError> {
+    async fn run_handler(&self, events: Vec<RawEvent>) -> Result<(), HandlerError> {
         let mut handled = pin!(async {
             let span = self
                 .session
@@ -116,8 +117,8 @@ impl Job {
     }
 
     async fn send(&self, words: Cmd, block: Duration) -> Result<Value, Error> {
-        let channel = Channel::Worker(self.worker.stopping());
-        self.session.send(words, Sending { channel, block, ..Sending::default() }).await
+        let channel = ConnectionKind::Worker(self.worker.stop_signal());
+        self.session.send(words, SendOptions { channel, block, ..SendOptions::default() }).await
     }
 
     fn stop_with(&self, error: Error) {
@@ -128,25 +129,25 @@ impl Job {
 
 /// The delivery of one batch.
 struct Lease {
-    job: Arc<Job>,
+    job: Arc<WorkerContext>,
     delivery: Delivery,
     duration: Duration,
-    progress: Mutex<Progress>,
+    progress: Mutex<LeaseProgress>,
 }
 
 #[derive(Clone, Copy)]
-struct Progress {
+struct LeaseProgress {
     /// The sequence of the first unfinished event.
     next: u64,
     acknowledged: u64,
     /// It starts when the request is sent, because the lease starts no earlier.
     renewed: Stopwatch,
     handler_started: Stopwatch,
-    phase: Phase,
+    phase: LeasePhase,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Phase {
+enum LeasePhase {
     Held,
     Ended,
     Lost,
@@ -155,9 +156,9 @@ enum Phase {
 impl Lease {
     async fn process(&self, batch: GroupBatch) {
         let (job, first) = (&self.job, self.progress().next);
-        let is_single = job.portion == Portion::Event;
+        let is_single = job.portion == HandlerInput::Event;
         let delivery = Some(self.delivery.number);
-        let events = batch.events.into_iter().filter_map(RawEvent::unless_snapshot);
+        let events = batch.events.into_iter().filter_map(RawEvent::from_non_snapshot);
         let mut events = events.map(|event| Event { delivery, ..event }).peekable();
         while let Some(event) = events.peek() {
             let (stream, version) = (event.stream.clone(), event.version);
@@ -165,11 +166,11 @@ impl Lease {
             if !self.advance(next).await {
                 return;
             }
-            if job.worker.stopping().is_set() {
-                return self.end(self.words("RELEASE", next)).await;
+            if job.worker.stop_signal().is_set() {
+                return self.end(self.build_command("RELEASE", next)).await;
             }
             let portion = events.by_ref().take(if is_single { 1 } else { usize::MAX }).collect();
-            let Err(HandlerError { error, reason, parks }) = job.handle(portion).await else {
+            let Err(HandlerError { error, reason, parks }) = job.run_handler(portion).await else {
                 continue;
             };
             tracing::error!(
@@ -180,49 +181,51 @@ impl Lease {
                 "failed to handle an event"
             );
             if parks && is_single {
-                return self.end(self.words("PARK", (next, error.to_string()))).await;
+                return self.end(self.build_command("PARK", (next, error.to_string()))).await;
             }
             // The batch counts the tries of its first event only.
             let failures = if next == first { batch.tries.saturating_sub(1) } else { 0 };
             let delay =
                 FAIL_DELAY_MIN.saturating_mul(2_u32.saturating_pow(failures)).min(FAIL_DELAY_MAX);
             let failed = if is_single { next.to_string() } else { "*".to_owned() };
-            return self.end(self.words("FAIL", (failed, milliseconds(delay), reason))).await;
+            return self
+                .end(self.build_command("FAIL", (failed, milliseconds(delay), reason)))
+                .await;
         }
-        self.end(self.words("ACK", batch.next)).await;
+        self.end(self.build_command("ACK", batch.next)).await;
     }
 
     /// Marks the events before `next` as finished. Returns false if no further handler may start.
     async fn advance(&self, next: u64) -> bool {
-        let Progress { phase, renewed, .. } = {
+        let LeaseProgress { phase, renewed, .. } = {
             let mut progress = lock(&self.progress);
             (progress.next, progress.handler_started) = (next, Stopwatch::start());
             *progress
         };
         // After a pause or an outage, another worker may already have these events.
-        if phase == Phase::Held && renewed.elapsed() > self.duration * 2 / 3 {
+        if phase == LeasePhase::Held && renewed.elapsed() > self.duration * 2 / 3 {
             self.renew().await;
         }
-        self.progress().phase == Phase::Held
+        self.progress().phase == LeasePhase::Held
     }
 
     async fn renew(&self) {
         let (next, sent) = (self.progress().next, Stopwatch::start());
-        match self.send(self.words("ACK", next)).await {
+        match self.send(self.build_command("ACK", next)).await {
             Ok(_) => {
                 let mut progress = lock(&self.progress);
                 (progress.acknowledged, progress.renewed) = (next, sent);
             }
             // A stopping worker does not retry requests, but its handler still needs the lease. The next tick tries again.
             Err(Error::Closed { .. }) => {}
-            Err(error) if self.progress().phase == Phase::Held => self.abandon(error),
+            Err(error) if self.progress().phase == LeasePhase::Held => self.abandon(error),
             // The delivery has ended in the meantime.
             Err(_) => {}
         }
     }
 
     async fn end(&self, words: Cmd) {
-        lock(&self.progress).phase = Phase::Ended;
+        lock(&self.progress).phase = LeasePhase::Ended;
         if let Err(error) = self.send(words).await {
             self.abandon(error);
         }
@@ -230,12 +233,15 @@ impl Lease {
 
     async fn send(&self, words: Cmd) -> Result<Value, Error> {
         let target = Target::Partition(self.delivery.partition);
-        let channel = Channel::Worker(self.job.worker.stopping());
-        self.job.session.send(words, Sending { target, channel, ..Sending::default() }).await
+        let channel = ConnectionKind::Worker(self.job.worker.stop_signal());
+        self.job
+            .session
+            .send(words, SendOptions { target, channel, ..SendOptions::default() })
+            .await
     }
 
     fn abandon(&self, error: Error) {
-        lock(&self.progress).phase = Phase::Lost;
+        lock(&self.progress).phase = LeasePhase::Lost;
         if matches!(
             error,
             Error::NotFound { .. } | Error::Unavailable { .. } | Error::Closed { .. }
@@ -246,22 +252,22 @@ impl Lease {
         }
     }
 
-    fn words(&self, subcommand: &str, arguments: impl ToRedisArgs) -> Cmd {
+    fn build_command(&self, subcommand: &str, arguments: impl ToRedisArgs) -> Cmd {
         let Delivery { partition, number } = self.delivery;
         words!["EGROUP", subcommand, &self.job.group, partition.get(), number, arguments]
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> LeaseProgress {
         *lock(&self.progress)
     }
 }
 
 /// Acknowledges progress and renews a lease while it is held.
-async fn keep(lease: Weak<Lease>, tick: Duration) {
+async fn keep_lease_alive(lease: Weak<Lease>, tick: Duration) {
     loop {
-        ambient::sleep(tick).await;
+        system::sleep(tick).await;
         let Some(lease) = lease.upgrade() else { return };
-        let Progress { next, acknowledged, renewed, handler_started, phase: Phase::Held } =
+        let LeaseProgress { next, acknowledged, renewed, handler_started, phase: LeasePhase::Held } =
             lease.progress()
         else {
             return;

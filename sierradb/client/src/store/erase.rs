@@ -6,26 +6,30 @@ use sierradb_protocol::limits::STREAM_ID_MAX_BYTES;
 use sierradb_protocol::reply::Erased;
 
 use super::error::Error;
-use super::limits::POLL;
+use super::limits::POLL_INTERVAL;
 use super::router::Target;
-use super::session::{Channel, Scope, Sending, words};
-use crate::ambient::{self, Attempts};
+use super::session::{ConnectionKind, KeyedSession, SendOptions, words};
 use crate::limits::REMOVAL_TIMEOUT;
 use crate::snapshot::snapshot_stream;
+use crate::system::{self, Backoff};
 
-pub(super) async fn stream(scope: &Scope, stream: &str, reason: Option<&str>) -> Result<(), Error> {
-    let mut attempts = Attempts::new(scope.session.timeout);
+pub(super) async fn erase_stream(
+    scope: &KeyedSession,
+    stream: &str,
+    reason: Option<&str>,
+) -> Result<(), Error> {
+    let mut attempts = Backoff::new(scope.session.timeout);
     loop {
         // The events go first, so that later loads cannot save another snapshot of them.
         let events = send(scope, words!["EERASE", "STREAM", stream], Some(stream), reason).await?;
-        let replies = [events, snapshots(scope, stream, reason).await?];
+        let replies = [events, erase_snapshots(scope, stream, reason).await?];
         if replies.iter().any(|it| it.unreadable > 0) {
             let message = format!(
                 "failed to erase corrupt events of stream {stream:?}: repair the data, and repeat the call"
             );
             return Err(Error::Unavailable { message, code: Some(ErrorCode::ReadErr) });
         }
-        let is_late = attempts.left().is_zero();
+        let is_late = attempts.time_left().is_zero();
         // Each command looks for streams of the same name again, so a retry can finish that check.
         if replies.iter().all(|it| it.pending == 0 && (it.unchecked_partitions == 0 || is_late)) {
             for reply in replies {
@@ -44,11 +48,15 @@ pub(super) async fn stream(scope: &Scope, stream: &str, reason: Option<&str>) ->
                 "stream {stream:?} reads as erased, but the files of a node may still hold its content: check that all nodes are up, and repeat the call"
             )));
         }
-        ambient::sleep(POLL).await;
+        system::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn snapshots(scope: &Scope, stream: &str, reason: Option<&str>) -> Result<Erased, Error> {
+async fn erase_snapshots(
+    scope: &KeyedSession,
+    stream: &str,
+    reason: Option<&str>,
+) -> Result<Erased, Error> {
     let snapshots = snapshot_stream(stream);
     if snapshots.len() > STREAM_ID_MAX_BYTES {
         return Ok(Erased::default());
@@ -67,18 +75,18 @@ async fn snapshots(scope: &Scope, stream: &str, reason: Option<&str>) -> Result<
 
 /// Adds the key and the reason to an `EERASE`, and sends it.
 pub(super) async fn send(
-    scope: &Scope,
+    scope: &KeyedSession,
     mut words: Cmd,
     stream: Option<&str>,
     reason: Option<&str>,
 ) -> Result<Erased, Error> {
-    words.arg(scope.key_words()).arg(reason.map(|it| ("REASON", it)));
+    words.arg(scope.key_arguments()).arg(reason.map(|it| ("REASON", it)));
     let target = scope.key.as_deref().or(stream).map_or(Target::Database, Target::Name);
-    let how = Sending {
+    let how = SendOptions {
         target,
-        channel: Channel::Dedicated,
+        channel: ConnectionKind::Dedicated,
         block: REMOVAL_TIMEOUT,
-        ..Sending::default()
+        ..SendOptions::default()
     };
     Ok(Erased::read(&scope.session.send(words, how).await?)?)
 }

@@ -105,7 +105,7 @@ impl Error {
         Self::Conflict { message, stream, expected, actual, sequence: None, already_exists: false }
     }
 
-    pub(super) fn broken_condition(message: String, sequence: Option<u64>) -> Self {
+    pub(super) fn failed_condition(message: String, sequence: Option<u64>) -> Self {
         Self::Conflict {
             message,
             stream: None,
@@ -137,7 +137,7 @@ impl Error {
     }
 
     /// Translates a failure to connect.
-    pub(crate) fn before_sending(error: ClientError) -> Self {
+    pub(crate) fn from_connect_error(error: ClientError) -> Self {
         match error {
             // The `redis` crate reports a failed TLS handshake as an I/O error.
             ClientError::Connection(error)
@@ -147,7 +147,7 @@ impl Error {
                     format!("the server is not trusted ({error}): check the CA and the host name");
                 Self::Denied { message, code: None }
             }
-            ClientError::Connection(error) if refuses_certificate(&error.to_string()) => {
+            ClientError::Connection(error) if is_certificate_alert(&error.to_string()) => {
                 let message = format!(
                     "the server does not trust this client ({error}): check its certificate"
                 );
@@ -161,7 +161,7 @@ impl Error {
             {
                 Self::Unavailable { message: text, code: Some(ErrorCode::Err) }
             }
-            ClientError::Refused { code, text } => Self::refused(code, text),
+            ClientError::Refused { code, text } => Self::from_error_reply(code, text),
             ClientError::OtherDatabase { .. } => {
                 Self::DatabaseChanged { message: error.to_string() }
             }
@@ -170,23 +170,23 @@ impl Error {
     }
 
     /// Translates the failure of a request that may have reached the server.
-    pub(super) fn after_sending(error: ClientError) -> Self {
+    pub(super) fn from_request_error(error: ClientError) -> Self {
         let message = match error {
             ClientError::Connection(error) => format!("the server did not reply: {error}"),
             ClientError::Reply(error) => Self::from(error).to_string(),
-            other => return Self::before_sending(other),
+            other => return Self::from_connect_error(other),
         };
         Self::OutcomeUnknown { message, code: None, id: None }
     }
 
-    fn refused(word: ErrorCode, message: String) -> Self {
+    fn from_error_reply(word: ErrorCode, message: String) -> Self {
         let code = Some(word);
         match word {
             ErrorCode::WrongVer => parse_wrong_version(&message).unwrap_or_else(|| {
                 let sequence = message
                     .strip_prefix("event ")
                     .and_then(|it| it.split(' ').next()?.parse().ok());
-                Self::broken_condition(message, sequence)
+                Self::failed_condition(message, sequence)
             }),
             ErrorCode::DupEvent => Self::DuplicateId { message },
             ErrorCode::NotFound => Self::NotFound { message },
@@ -216,7 +216,7 @@ impl Error {
     ///
     /// The server checks ids before conditions, so a conflict rules out a stored attempt. A delayed attempt can still
     /// succeed if the stream has yet to reach the expected version.
-    pub(super) fn refuses_every_attempt(&self) -> bool {
+    pub(super) fn proves_not_stored(&self) -> bool {
         if let Self::Conflict {
             expected: Some(expected),
             actual: Some(CurrentVersion::Current(actual)),
@@ -249,7 +249,7 @@ fn parse_wrong_version(text: &str) -> Option<Error> {
 }
 
 /// Returns whether an error is a TLS alert about the client's certificate.
-fn refuses_certificate(error: &str) -> bool {
+fn is_certificate_alert(error: &str) -> bool {
     error.split_once("received fatal alert: ").is_some_and(|(_, alert)| {
         ["Certificate", "UnknownCA", "DecryptError"].iter().any(|it| alert.contains(it))
     })

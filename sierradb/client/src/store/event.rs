@@ -11,7 +11,7 @@ use sierradb_protocol::reply::TaggedEvent;
 use sierradb_protocol::{PartitionId, Position};
 use uuid::Uuid;
 
-use super::codec::{Codec, undecodable};
+use super::codec::{Codec, decode_error};
 use super::error::Error;
 use crate::snapshot;
 
@@ -77,7 +77,7 @@ impl RawEvent {
         }
     }
 
-    pub(super) fn unless_snapshot(stored: TaggedEvent) -> Option<Self> {
+    pub(super) fn from_non_snapshot(stored: TaggedEvent) -> Option<Self> {
         let is_snapshot = stored.event_name == snapshot::EVENT_NAME
             && stored.stream_id.starts_with(snapshot::STREAM_PREFIX.as_bytes());
         (!is_snapshot).then(|| Self::new(stored))
@@ -101,7 +101,7 @@ pub(super) fn decode<E>(
     for raw in events {
         let data = raw.data.map_or(Ok(None), |payload| codec.decode(&raw.event_type, &payload));
         decoded.push(Event {
-            data: data.map_err(|error| undecodable(&raw.stream, raw.version, &error))?,
+            data: data.map_err(|error| decode_error(&raw.stream, raw.version, &error))?,
             event_type: raw.event_type,
             tags: raw.tags,
             id: raw.id,
@@ -161,14 +161,14 @@ impl Metadata {
         Vec::new()
     }
 
-    pub(super) fn is_same(left: &[u8], right: &[u8]) -> bool {
+    pub(super) fn is_same_event(left: &[u8], right: &[u8]) -> bool {
         left == right
     }
 }
 
 /// A new event as it is sent.
 #[derive(Debug, Clone)]
-pub(super) struct Encoded {
+pub(super) struct EncodedEvent {
     pub(super) stream: String,
     pub(super) event_type: String,
     pub(super) payload: Vec<u8>,
@@ -181,7 +181,7 @@ pub(super) fn encode<E>(
     stream: &str,
     events: impl IntoIterator<Item: Into<NewEvent<E>>>,
     call: &Metadata,
-) -> Result<Vec<Encoded>, Error> {
+) -> Result<Vec<EncodedEvent>, Error> {
     let mut encoded = Vec::new();
     for event in events {
         let NewEvent { data, tags, metadata } = event.into();
@@ -189,7 +189,13 @@ pub(super) fn encode<E>(
             .encode(&data)
             .map_err(|error| Error::invalid(format!("failed to encode an event: {error}")))?;
         let metadata = metadata.encode(call);
-        encoded.push(Encoded { stream: stream.to_owned(), event_type, payload, metadata, tags });
+        encoded.push(EncodedEvent {
+            stream: stream.to_owned(),
+            event_type,
+            payload,
+            metadata,
+            tags,
+        });
     }
     Ok(encoded)
 }

@@ -7,13 +7,13 @@ use super::error::Error;
 pub(super) type Arguments = Vec<Vec<u8>>;
 
 /// Returns the arguments for a read or a group.
-pub(super) fn arguments(filter: &Filter) -> Result<Arguments, Error> {
+pub(super) fn to_arguments(filter: &Filter) -> Result<Arguments, Error> {
     if filter.omits_payload {
         return Err(Error::invalid(
             "a store decodes payloads: remove without_payload from the filter",
         ));
     }
-    let mut words = alternatives(filter).join(&b"OR".to_vec());
+    let mut words = encode_alternatives(filter).join(&b"OR".to_vec());
     if let Some(since_ms) = filter.since_ms {
         words.extend(["SINCE".into(), since_ms.to_string().into()]);
     }
@@ -21,17 +21,17 @@ pub(super) fn arguments(filter: &Filter) -> Result<Arguments, Error> {
 }
 
 /// Returns the arguments of one `CHECK` for each alternative.
-pub(super) fn conditions(filter: &Filter) -> Result<Vec<Arguments>, Error> {
+pub(super) fn to_conditions(filter: &Filter) -> Result<Vec<Arguments>, Error> {
     if filter.omits_payload || filter.since_ms.is_some() {
         return Err(Error::invalid(
             "a condition cannot have since or without_payload: remove it from the filter",
         ));
     }
-    Ok(alternatives(filter))
+    Ok(encode_alternatives(filter))
 }
 
 /// A filter that matches everything has one alternative without arguments.
-fn alternatives(filter: &Filter) -> Vec<Arguments> {
+fn encode_alternatives(filter: &Filter) -> Vec<Arguments> {
     if filter.alternatives.is_empty() || filter.alternatives.iter().any(Selector::is_empty) {
         return vec![Vec::new()];
     }

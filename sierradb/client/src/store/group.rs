@@ -16,13 +16,13 @@ use super::Store;
 use super::error::Error;
 use super::event::{self, Event};
 use super::filter;
-use super::limits::{BLOCK, TICK};
+use super::limits::{ACK_INTERVAL, READ_BLOCK_TIME};
 use super::router::Target;
-use super::session::{Boxed, Sending, words};
-use super::worker::{Handler, HandlerError, Portion, Worker, WorkerOptions};
+use super::session::{BoxFuture, SendOptions, words};
+use super::worker::{Handler, HandlerError, HandlerInput, Worker, WorkerOptions};
 use super::write::Receipt;
-use crate::ambient::{self, Stopwatch};
 use crate::group::milliseconds;
+use crate::system::{self, Stopwatch};
 
 /// A consumer group, which delivers each event at least once to one of its workers.
 ///
@@ -47,9 +47,9 @@ impl<E> Group<E> {
                 info => return info.map(|_| group),
             }
         }
-        let filter = filter::arguments(&filter.unwrap_or_default())?;
+        let filter = filter::to_arguments(&filter.unwrap_or_default())?;
         match group
-            .send("CREATE", (start.unwrap_or(Start::Earliest).words(), settings.0, filter))
+            .send("CREATE", (start.unwrap_or(Start::Earliest).to_arguments(), settings.0, filter))
             .await
         {
             Err(Error::Denied { message, code }) => Err(Error::Denied {
@@ -85,7 +85,7 @@ impl<E> Group<E> {
         E: 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        self.spawn(options, Portion::Event, move |mut events| handler(events.remove(0)))
+        self.spawn(options, HandlerInput::Event, move |mut events| handler(events.remove(0)))
     }
 
     /// Starts a worker that passes lists of events, which end at transaction boundaries. A failure repeats the whole list.
@@ -102,13 +102,13 @@ impl<E> Group<E> {
         E: 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        self.spawn(options, Portion::Batch, handler)
+        self.spawn(options, HandlerInput::Batch, handler)
     }
 
     fn spawn<F>(
         &self,
         options: WorkerOptions,
-        portion: Portion,
+        portion: HandlerInput,
         handler: impl Fn(Vec<Event<E>>) -> F + Send + Sync + 'static,
     ) -> Result<Worker, Error>
     where
@@ -132,10 +132,10 @@ impl<E> Group<E> {
         for (stream, &sequence) in &receipt.sequences {
             loop {
                 let left = timeout.saturating_sub(started.elapsed());
-                let how = Sending {
+                let how = SendOptions {
                     target: Target::Partition(partition),
                     timeout: Some(left),
-                    ..Sending::waiting(left.min(BLOCK))
+                    ..SendOptions::blocking(left.min(READ_BLOCK_TIME))
                 };
                 let words = words![
                     "EGROUP",
@@ -168,7 +168,7 @@ impl<E> Group<E> {
                     );
                     return Err(Error::WaitTimeout { message, stream: stream.clone() });
                 }
-                ambient::sleep(TICK).await;
+                system::sleep(ACK_INTERVAL).await;
             }
         }
         Ok(())
@@ -203,9 +203,11 @@ impl<E> Group<E> {
         filter: Option<Filter>,
         lanes: Option<u32>,
     ) -> Result<(), Error> {
-        let filter = filter.as_ref().map(filter::arguments).transpose()?;
+        let filter = filter.as_ref().map(filter::to_arguments).transpose()?;
         let all = filter.as_ref().is_some_and(Vec::is_empty).then_some("ALL");
-        self.send("SEEK", (to.words(), lanes.map(|it| ("LANES", it)), all, filter)).await.map(drop)
+        self.send("SEEK", (to.to_arguments(), lanes.map(|it| ("LANES", it)), all, filter))
+            .await
+            .map(drop)
     }
 
     /// Lists up to 10,000 parked streams.
@@ -252,7 +254,7 @@ impl<E> Group<E> {
         &self,
         subcommand: &str,
         arguments: impl ToRedisArgs,
-    ) -> Boxed<'_, Result<Value, Error>> {
+    ) -> BoxFuture<'_, Result<Value, Error>> {
         let words = words!["EGROUP", subcommand, &self.name, arguments];
         self.store.scope.session.request(words, Target::Database)
     }
@@ -283,7 +285,7 @@ pub enum Start {
 }
 
 impl Start {
-    fn words(self) -> (&'static str, &'static str, Vec<String>) {
+    fn to_arguments(self) -> (&'static str, &'static str, Vec<String>) {
         match self {
             Self::Earliest => ("FROM", "0", Vec::new()),
             Self::Latest => ("FROM", "LATEST", Vec::new()),

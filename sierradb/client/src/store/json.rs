@@ -23,7 +23,7 @@ pub struct Json;
 
 impl<E: Serialize + DeserializeOwned> Codec<E> for Json {
     fn encode(&self, data: &E) -> Result<(String, Vec<u8>), BoxError> {
-        let (event_type, payload) = split(&serde_json::to_vec(data)?).ok_or(NOT_AN_ENUM)?;
+        let (event_type, payload) = split_variant(&serde_json::to_vec(data)?).ok_or(NOT_AN_ENUM)?;
         // An unreadable event would fail every later load of its stream.
         Codec::<E>::decode(self, &event_type, &payload)?
             .ok_or("its variant cannot be deserialized")?;
@@ -32,7 +32,7 @@ impl<E: Serialize + DeserializeOwned> Codec<E> for Json {
 
     fn decode(&self, event_type: &str, payload: &[u8]) -> Result<Option<E>, BoxError> {
         let payload = if payload.is_empty() { b"{}" } else { payload };
-        let mut variant = Variant { event_type, payload, is_unknown: false };
+        let mut variant = VariantDeserializer { event_type, payload, is_unknown: false };
         match E::deserialize(&mut variant) {
             Err(_) if variant.is_unknown => Ok(None),
             data => Ok(Some(data?)),
@@ -41,7 +41,7 @@ impl<E: Serialize + DeserializeOwned> Codec<E> for Json {
 }
 
 /// Splits `{"Name":content}` or `"Name"`. A `serde_json::Value` would reorder the fields and refuse 128-bit numbers.
-fn split(json: &[u8]) -> Option<(String, Vec<u8>)> {
+fn split_variant(json: &[u8]) -> Option<(String, Vec<u8>)> {
     let Some(entry) = json.strip_prefix(b"{") else {
         return Some((serde_json::from_slice(json).ok()?, b"{}".to_vec()));
     };
@@ -68,14 +68,14 @@ pub(super) fn decode_state<S: DeserializeOwned>(payload: &[u8]) -> Result<S, Box
 }
 
 /// Presents a stored event to serde as the variant of an enum.
-struct Variant<'de> {
+struct VariantDeserializer<'de> {
     event_type: &'de str,
     payload: &'de [u8],
     is_unknown: bool,
 }
 
-impl<'de> Variant<'de> {
-    fn content<T>(
+impl<'de> VariantDeserializer<'de> {
+    fn parse_content<T>(
         &self,
         read: impl FnOnce(&mut serde_json::Deserializer<SliceRead<'de>>) -> Result<T, Error>,
     ) -> Result<T, Error> {
@@ -85,7 +85,7 @@ impl<'de> Variant<'de> {
     }
 }
 
-impl<'de> Deserializer<'de> for &mut Variant<'de> {
+impl<'de> Deserializer<'de> for &mut VariantDeserializer<'de> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
@@ -107,7 +107,7 @@ impl<'de> Deserializer<'de> for &mut Variant<'de> {
     }
 }
 
-impl<'de> EnumAccess<'de> for &mut Variant<'de> {
+impl<'de> EnumAccess<'de> for &mut VariantDeserializer<'de> {
     type Error = Error;
     type Variant = Self;
 
@@ -118,7 +118,7 @@ impl<'de> EnumAccess<'de> for &mut Variant<'de> {
     }
 }
 
-impl<'de> VariantAccess<'de> for &mut Variant<'de> {
+impl<'de> VariantAccess<'de> for &mut VariantDeserializer<'de> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {
@@ -126,15 +126,15 @@ impl<'de> VariantAccess<'de> for &mut Variant<'de> {
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Error> {
-        self.content(|json| seed.deserialize(json))
+        self.parse_content(|json| seed.deserialize(json))
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
-        self.content(|json| json.deserialize_seq(visitor))
+        self.parse_content(|json| json.deserialize_seq(visitor))
     }
 
     fn struct_variant<V: Visitor<'de>>(self, _: &[&str], visitor: V) -> Result<V::Value, Error> {
-        self.content(|json| json.deserialize_map(visitor))
+        self.parse_content(|json| json.deserialize_map(visitor))
     }
 }
 

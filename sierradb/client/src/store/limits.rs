@@ -19,7 +19,7 @@ pub(super) const SHARED_WRITE_MAX_BYTES: usize = 256 << 10;
 /// Each node is asked for its buckets this often. A leader that fails is avoided for as long.
 pub(super) const LAYOUT_INTERVAL: Duration = Duration::from_secs(5);
 /// Requests look for due polls at most this often, which limits the polls after errors.
-pub(super) const LAYOUT_CHECK: Duration = Duration::from_millis(500);
+pub(super) const LAYOUT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A node that takes longer to answer counts as down until it does.
 pub(super) const LAYOUT_OVERDUE: Duration = Duration::from_secs(1);
 /// After an idle period, requests wait this long to learn their leader, and are then forwarded.
@@ -27,13 +27,13 @@ pub(super) const LAYOUT_WAIT: Duration = Duration::from_millis(100);
 pub(super) const LAYOUT_WAIT_STEP: Duration = Duration::from_millis(1);
 
 /// A blocking read is sent again after this time, which shows that the server is alive.
-pub(super) const BLOCK: Duration = Duration::from_secs(2);
+pub(super) const READ_BLOCK_TIME: Duration = Duration::from_secs(2);
 /// The same for a worker. An idle worker stops within this time.
-pub(super) const WORKER_BLOCK: Duration = Duration::from_millis(250);
+pub(super) const WORKER_BLOCK_TIME: Duration = Duration::from_millis(250);
 /// The interval for reads that the server cannot block on.
-pub(super) const POLL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval in which a worker acknowledges its progress.
-pub(super) const TICK: Duration = Duration::from_millis(50);
+pub(super) const ACK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) const PAGE_EVENTS: u64 = 500;
 pub(super) const SNAPSHOT_INTERVAL: u64 = 100;

@@ -8,8 +8,8 @@ use tracing::Span;
 use super::event::{Event, Metadata, NewEvent, RawEvent};
 use super::options::Options;
 
-const PARENT: &str = "traceparent";
-const STATE: &str = "tracestate";
+const TRACE_PARENT: &str = "traceparent";
+const TRACE_STATE: &str = "tracestate";
 
 /// The W3C trace context of a write.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,10 +27,10 @@ impl TraceContext {
         Self { traceparent: traceparent.into(), tracestate }
     }
 
-    fn of(event: &RawEvent) -> Option<Self> {
+    fn from_event(event: &RawEvent) -> Option<Self> {
         let metadata = event.metadata();
         let text = |key| Some(metadata.get(key)?.as_str()?.to_owned());
-        Some(Self::new(text(PARENT)?, text(STATE)))
+        Some(Self::new(text(TRACE_PARENT)?, text(TRACE_STATE)))
     }
 }
 
@@ -45,8 +45,8 @@ impl Options {
         self.hooks.metadata = Some(Arc::new(move || {
             let mut entries = Map::new();
             if let Some(TraceContext { traceparent, tracestate }) = current() {
-                entries.insert(PARENT.into(), traceparent.into());
-                entries.extend(tracestate.map(|it| (STATE.into(), it.into())));
+                entries.insert(TRACE_PARENT.into(), traceparent.into());
+                entries.extend(tracestate.map(|it| (TRACE_STATE.into(), it.into())));
             }
             Metadata { entries }
         }));
@@ -61,7 +61,7 @@ impl Options {
         create: impl Fn(&str, &[TraceContext]) -> Span + Send + Sync + 'static,
     ) -> Self {
         self.hooks.span = Some(Arc::new(move |group, events| {
-            let mut writers: Vec<_> = events.iter().filter_map(TraceContext::of).collect();
+            let mut writers: Vec<_> = events.iter().filter_map(TraceContext::from_event).collect();
             writers.sort();
             writers.dedup();
             create(group, &writers)
@@ -89,7 +89,7 @@ impl<E> Event<E> {
 impl Metadata {
     /// Adds the trace context of the call, unless the event has its own.
     pub(super) fn encode(mut self, call: &Self) -> Vec<u8> {
-        if !self.entries.contains_key(PARENT) {
+        if !self.entries.contains_key(TRACE_PARENT) {
             self.entries.extend(call.entries.clone());
         }
         if self.entries.is_empty() {
@@ -103,7 +103,7 @@ impl Metadata {
     pub(super) fn is_same(left: &[u8], right: &[u8]) -> bool {
         let [left, right] = [left, right].map(|bytes| {
             let mut entries = parse(bytes);
-            entries.retain(|key, _| key != PARENT && key != STATE);
+            entries.retain(|key, _| key != TRACE_PARENT && key != TRACE_STATE);
             entries
         });
         left == right

@@ -10,17 +10,18 @@ use sierradb_protocol::limits::{POSITION_MAX, STREAM_ID_MAX_BYTES};
 use sierradb_protocol::reply::{RowBatch, TaggedBatch};
 
 use super::Store;
-use super::codec::{Codec, undecodable};
+use super::codec::{Codec, decode_error};
 use super::error::{BoxError, Error};
-use super::event::Encoded;
+use super::event::EncodedEvent;
 use super::limits::{PAGE_EVENTS, SNAPSHOT_INTERVAL};
-use super::session::{Scope, words};
-use super::write::{expecting, stream_check, write};
-use crate::ambient;
+use super::session::{KeyedSession, words};
+use super::write::{expected_version, stream_check, write};
 use crate::load::LoadedEvent;
 use crate::snapshot::{
-    EVENT_NAME, FIELDS, LastEvent, read_snapshot, snapshot_metadata, snapshot_stream, with_ids,
+    EVENT_NAME, FIELDS, LastEvent, events_with_ids, read_snapshot, snapshot_metadata,
+    snapshot_stream,
 };
+use crate::system;
 
 /// Computes a state `S` from the data of a stream's events. A model can be a `const`.
 #[derive(Debug)]
@@ -102,13 +103,13 @@ impl<S, E> Model<S, E> {
             let event_type = String::from_utf8_lossy(&event.event_name);
             state = self
                 .apply(&*store.codec, state, &event_type, &event.payload)
-                .map_err(|error| undecodable(stream, event.stream_version, &error))?;
+                .map_err(|error| decode_error(stream, event.stream_version, &error))?;
         }
         if let Some(format) = &self.format
             && replay.applied >= SNAPSHOT_INTERVAL
         {
             let payload = (format.encode)(&state);
-            replay.save(format.schema, payload).await;
+            replay.save_snapshot(format.schema, payload).await;
         }
         Ok((state, replay.last.map(|it| it.stream_version)))
     }
@@ -129,7 +130,7 @@ impl<S, E> Model<S, E> {
 
 /// The part of a load that does not depend on the application's types.
 struct Replay<'a> {
-    scope: &'a Scope,
+    scope: &'a KeyedSession,
     stream: &'a str,
     page: std::vec::IntoIter<(LastEvent, LoadedEvent)>,
     has_more: bool,
@@ -140,7 +141,7 @@ struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    fn new(scope: &'a Scope, stream: &'a str) -> Self {
+    fn new(scope: &'a KeyedSession, stream: &'a str) -> Self {
         Self {
             scope,
             stream,
@@ -157,7 +158,7 @@ impl<'a> Replay<'a> {
         if snapshots.len() > STREAM_ID_MAX_BYTES {
             return Ok(None);
         }
-        let words = words!["ESCAN", &snapshots, "+", "-", self.scope.key_words(), "COUNT", "1"];
+        let words = words!["ESCAN", &snapshots, "+", "-", self.scope.key_arguments(), "COUNT", "1"];
         let mut page = match self.scope.request(words, &snapshots).await {
             Err(error @ Error::Denied { .. }) => {
                 tracing::debug!(%error, "loading without a snapshot");
@@ -166,7 +167,7 @@ impl<'a> Replay<'a> {
             reply => TaggedBatch::read(&reply?)?,
         };
         let newest = page.events.pop();
-        self.snapshots = Some(expecting(
+        self.snapshots = Some(expected_version(
             newest.as_ref().map(|it| it.stream_version).or(page.trimmed.checked_sub(1)),
         ));
         Ok(newest
@@ -178,7 +179,7 @@ impl<'a> Replay<'a> {
     async fn skip_through(&mut self, last: LastEvent) -> Result<bool, Error> {
         let page = self.scan(last.stream_version, 1).await?;
         let (has_more, is_trimmed) = (page.has_more, page.trimmed > 0);
-        let mut page = with_ids(page)?.into_iter();
+        let mut page = events_with_ids(page)?.into_iter();
         let belongs = is_trimmed
             || page.next().is_some_and(|(found, event)| found == last && !event.is_erased);
         if belongs {
@@ -190,12 +191,12 @@ impl<'a> Replay<'a> {
     async fn next(&mut self) -> Result<Option<LoadedEvent>, Error> {
         while self.page.len() == 0 && self.has_more {
             let page = self.scan(self.last.map_or(0, |it| it.stream_version + 1), 0).await?;
-            (self.has_more, self.page) = (page.has_more, with_ids(page)?.into_iter());
+            (self.has_more, self.page) = (page.has_more, events_with_ids(page)?.into_iter());
         }
         let Some((last, event)) = self.page.next() else { return Ok(None) };
         if event.is_erased {
             return Err(
-                self.removed(&format!("an erased event at version {}", last.stream_version))
+                self.removed_error(&format!("an erased event at version {}", last.stream_version))
             );
         }
         (self.last, self.applied) = (Some(last), self.applied + 1);
@@ -204,16 +205,16 @@ impl<'a> Replay<'a> {
 
     async fn scan(&self, first: u64, trimmed_max: u64) -> Result<RowBatch, Error> {
         let fields: Vec<_> = FIELDS.as_slice().iter().map(|it| it.name()).collect();
-        let mut words = words!["ESCAN", self.stream, first, "+", self.scope.key_words()];
+        let mut words = words!["ESCAN", self.stream, first, "+", self.scope.key_arguments()];
         words.arg(("COUNT", PAGE_EVENTS, "FIELDS", fields.len(), fields));
         let page = RowBatch::read(&self.scope.request(words, self.stream).await?, FIELDS)?;
         if page.trimmed > trimmed_max {
-            return Err(self.removed("trimmed events that no usable snapshot covers"));
+            return Err(self.removed_error("trimmed events that no usable snapshot covers"));
         }
         Ok(page)
     }
 
-    fn removed(&self, what: &str) -> Error {
+    fn removed_error(&self, what: &str) -> Error {
         Error::Removed {
             message: format!(
                 "stream {:?} has {what}: match Removed and treat the entity as deleted, or use read to get the remaining events",
@@ -223,10 +224,10 @@ impl<'a> Replay<'a> {
         }
     }
 
-    async fn save(&self, schema: &str, payload: Result<Vec<u8>, BoxError>) {
+    async fn save_snapshot(&self, schema: &str, payload: Result<Vec<u8>, BoxError>) {
         let (Some(last), Some(expected)) = (self.last, self.snapshots) else { return };
         let saved = async {
-            let event = Encoded {
+            let event = EncodedEvent {
                 stream: snapshot_stream(self.stream),
                 event_type: EVENT_NAME.to_owned(),
                 payload: payload.map_err(|error| Error::invalid(error.to_string()))?,
@@ -234,7 +235,7 @@ impl<'a> Replay<'a> {
                 tags: Vec::new(),
             };
             let check = stream_check(&event.stream, expected);
-            write(self.scope, &ambient::random_name(), check, &[event], Some(Duration::ZERO)).await
+            write(self.scope, &system::random_name(), check, &[event], Some(Duration::ZERO)).await
         };
         match saved.await {
             Ok(_) => {}

@@ -10,7 +10,7 @@ use super::error::Error;
 use super::event::{Metadata, RawEvent};
 use super::limits::{ATTEMPTS_PER_TIMEOUT, IDLE_CONNECTIONS_MAX, SERVER_VERSION_MIN};
 use crate::client::{ClientOptions, SierraClient};
-use crate::connection::Policy;
+use crate::connection::ConnectionPolicy;
 use crate::limits::RETRY_FOR;
 
 const DEFAULT_PORT: u16 = 9090;
@@ -98,7 +98,7 @@ impl Options {
         self
     }
 
-    pub(super) fn client(&self) -> Result<SierraClient, Error> {
+    pub(super) fn build_client(&self) -> Result<SierraClient, Error> {
         if self.timeout.is_zero() {
             return Err(Error::invalid("the timeout must be more than zero"));
         }
@@ -113,7 +113,7 @@ impl Options {
         }
         #[cfg(feature = "tls")]
         options.tls.clone_from(&self.tls);
-        let policy = Policy {
+        let policy = ConnectionPolicy {
             connect_timeout: self.timeout / ATTEMPTS_PER_TIMEOUT,
             reply_timeout: self.timeout / ATTEMPTS_PER_TIMEOUT,
             idle_max: IDLE_CONNECTIONS_MAX,
@@ -139,7 +139,7 @@ impl Options {
             "rediss" if !cfg!(feature = "tls") => {
                 "a rediss:// address needs the Cargo feature tls of sierradb-client"
             }
-            "redis" | "rediss" => match self.complete(&format!("{scheme}://{rest}")) {
+            "redis" | "rediss" => match self.complete_url(&format!("{scheme}://{rest}")) {
                 Some(url) => return Ok(url),
                 None => BAD_ADDRESS,
             },
@@ -149,7 +149,7 @@ impl Options {
     }
 
     /// Adds the default port and the login.
-    fn complete(&self, url: &str) -> Option<String> {
+    fn complete_url(&self, url: &str) -> Option<String> {
         let mut url = redis::parse_redis_url(url).filter(|_| !url.contains(['?', '#']))?;
         url.set_port(url.port().or(Some(DEFAULT_PORT))).ok()?;
         if let Some(login) = &self.login {
@@ -209,7 +209,7 @@ mod tests {
             "rediss://:hunter2@db/#insecure",
         ] {
             let options = Options::new([address]).login("ada", "hunter2");
-            let text = format!("{options:?} {:?}", options.client().unwrap_err());
+            let text = format!("{options:?} {:?}", options.build_client().unwrap_err());
             assert!(text.contains("Invalid") && !text.contains("hunter2"), "{text}");
         }
     }

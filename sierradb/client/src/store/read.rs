@@ -12,10 +12,10 @@ use super::Store;
 use super::error::Error;
 use super::event::{self, Event, RawEvent};
 use super::filter;
-use super::limits::{BLOCK, PAGE_EVENTS, POLL};
-use super::session::{Boxed, Scope, Sending, words};
-use crate::ambient;
+use super::limits::{PAGE_EVENTS, POLL_INTERVAL, READ_BLOCK_TIME};
+use super::session::{BoxFuture, KeyedSession, SendOptions, words};
 use crate::group::milliseconds;
+use crate::system;
 
 /// `EREAD` takes these words for options instead of streams.
 const EREAD_KEYWORDS: [&str; 5] = ["FROM", "COUNT", "BYTES", "BLOCK", "PARTITION_KEY"];
@@ -32,15 +32,15 @@ pub struct Reader<E> {
 }
 
 impl<E> Reader<E> {
-    pub(super) fn of_stream(store: &Store<E>, stream: &str, options: ReadOptions) -> Self {
+    pub(super) fn for_stream(store: &Store<E>, stream: &str, options: ReadOptions) -> Self {
         Self::new(store, Source::Stream(stream.to_owned()), options.0)
     }
 
-    pub(super) fn of_all(store: &Store<E>, options: ReadAllOptions) -> Self {
+    pub(super) fn for_all(store: &Store<E>, options: ReadAllOptions) -> Self {
         Self::new(store, Source::All(options.filter), options.progress)
     }
 
-    fn new(store: &Store<E>, source: Source, progress: Progress) -> Self {
+    fn new(store: &Store<E>, source: Source, progress: ReadCursor) -> Self {
         Self { store: store.clone(), pager: Pager { source, progress }, events: VecDeque::new() }
     }
 
@@ -50,7 +50,7 @@ impl<E> Reader<E> {
     ///
     /// Fails like [`next_page`](Self::next_page).
     pub async fn next(&mut self) -> Result<Option<Event<E>>, Error> {
-        self.fill().await?;
+        self.fill_buffer().await?;
         Ok(self.events.pop_front())
     }
 
@@ -62,11 +62,11 @@ impl<E> Reader<E> {
     /// Fails if the options are invalid, the request fails, or an event of the page cannot be decoded.
     /// A reader that follows new events waits through outages, but reports corruption.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Event<E>>>, Error> {
-        self.fill().await?;
+        self.fill_buffer().await?;
         Ok((!self.events.is_empty()).then(|| std::mem::take(&mut self.events).into()))
     }
 
-    async fn fill(&mut self) -> Result<(), Error> {
+    async fn fill_buffer(&mut self) -> Result<(), Error> {
         while self.events.is_empty()
             && (self.pager.progress.follows || !self.pager.progress.is_at_end)
         {
@@ -75,7 +75,7 @@ impl<E> Reader<E> {
                     if self.pager.progress.follows && code != Some(ErrorCode::ReadErr) =>
                 {
                     tracing::warn!(%error, "failed to follow events, retrying");
-                    ambient::sleep(POLL).await;
+                    system::sleep(POLL_INTERVAL).await;
                     continue;
                 }
                 page => page?,
@@ -90,7 +90,7 @@ impl<E> Reader<E> {
 /// The options of [`Store::read`].
 #[derive(Debug, Clone, Default)]
 #[must_use]
-pub struct ReadOptions(Progress);
+pub struct ReadOptions(ReadCursor);
 
 impl ReadOptions {
     /// Reads from the first event to the last.
@@ -100,17 +100,17 @@ impl ReadOptions {
 
     /// Starts at this version, inclusive.
     pub fn start(self, version: u64) -> Self {
-        Self(Progress { cursor: Some(version.to_string()), ..self.0 })
+        Self(ReadCursor { cursor: Some(version.to_string()), ..self.0 })
     }
 
     /// Reads towards the first event, by default from the last.
     pub fn backward(self) -> Self {
-        Self(Progress { is_backward: true, ..self.0 })
+        Self(ReadCursor { is_backward: true, ..self.0 })
     }
 
     /// Waits for new events. The read cannot be backward, or start beyond the stream's next version.
     pub fn follow(self) -> Self {
-        Self(Progress { follows: true, ..self.0 })
+        Self(ReadCursor { follows: true, ..self.0 })
     }
 }
 
@@ -119,7 +119,7 @@ impl ReadOptions {
 #[must_use]
 pub struct ReadAllOptions {
     filter: Filter,
-    progress: Progress,
+    progress: ReadCursor,
 }
 
 impl ReadAllOptions {
@@ -161,7 +161,7 @@ impl ReadAllOptions {
 #[derive(Debug)]
 struct Pager {
     source: Source,
-    progress: Progress,
+    progress: ReadCursor,
 }
 
 #[derive(Debug)]
@@ -174,8 +174,8 @@ impl Pager {
     /// Returns the next page, which can be empty, and the progress after it.
     fn fetch<'a>(
         &'a self,
-        scope: &'a Scope,
-    ) -> Boxed<'a, Result<(Vec<RawEvent>, Progress), Error>> {
+        scope: &'a KeyedSession,
+    ) -> BoxFuture<'a, Result<(Vec<RawEvent>, ReadCursor), Error>> {
         Box::pin(async move {
             let mut progress = self.progress.clone();
             if progress.is_backward && progress.follows {
@@ -193,7 +193,7 @@ impl Pager {
 }
 
 #[derive(Debug, Clone, Default)]
-struct Progress {
+struct ReadCursor {
     /// The argument with which the next request starts.
     cursor: Option<String>,
     is_backward: bool,
@@ -203,8 +203,12 @@ struct Progress {
     partition_key: Option<Uuid>,
 }
 
-impl Progress {
-    async fn read_stream(&mut self, scope: &Scope, stream: &str) -> Result<Vec<RawEvent>, Error> {
+impl ReadCursor {
+    async fn read_stream(
+        &mut self,
+        scope: &KeyedSession,
+        stream: &str,
+    ) -> Result<Vec<RawEvent>, Error> {
         if self.is_at_end {
             self.wait_for_stream(scope, stream).await?;
         }
@@ -214,7 +218,7 @@ impl Progress {
         };
         let reply = scope
             .request(
-                words!["ESCAN", stream, range, scope.key_words(), "COUNT", PAGE_EVENTS],
+                words!["ESCAN", stream, range, scope.key_arguments(), "COUNT", PAGE_EVENTS],
                 stream,
             )
             .await?;
@@ -236,45 +240,50 @@ impl Progress {
         Ok(page.events.into_iter().map(RawEvent::new).collect())
     }
 
-    async fn wait_for_stream(&mut self, scope: &Scope, stream: &str) -> Result<(), Error> {
+    async fn wait_for_stream(&mut self, scope: &KeyedSession, stream: &str) -> Result<(), Error> {
         let mut can_block = !EREAD_KEYWORDS.iter().any(|it| it.eq_ignore_ascii_case(stream));
         if scope.key.is_some() && self.partition_key.is_none() {
-            match scope.request(words!["ESINFO", stream, scope.key_words()], stream).await? {
+            match scope.request(words!["ESINFO", stream, scope.key_arguments()], stream).await? {
                 Value::Null => can_block = false,
                 info => self.partition_key = Some(Fields::of(&info)?.get("partition_key")?.uuid()?),
             }
         }
         if !can_block {
-            ambient::sleep(POLL).await;
+            system::sleep(POLL_INTERVAL).await;
             return Ok(());
         }
         let key = self.partition_key.map(|it| ("PARTITION_KEY", it.to_string()));
         let mut words =
             words!["EREAD", "STREAMS", stream, key, "FROM", self.cursor.as_deref().unwrap_or("0")];
-        words.arg(("COUNT", "1", "BLOCK", milliseconds(BLOCK)));
-        let how = Sending { target: scope.target(stream), ..Sending::waiting(BLOCK) };
+        words.arg(("COUNT", "1", "BLOCK", milliseconds(READ_BLOCK_TIME)));
+        let how =
+            SendOptions { target: scope.target(stream), ..SendOptions::blocking(READ_BLOCK_TIME) };
         scope.session.send(words, how).await.map(drop)
     }
 
-    async fn read_all(&mut self, scope: &Scope, filter: &Filter) -> Result<Vec<RawEvent>, Error> {
+    async fn read_all(
+        &mut self,
+        scope: &KeyedSession,
+        filter: &Filter,
+    ) -> Result<Vec<RawEvent>, Error> {
         let (start, order) = if self.is_backward { ("LATEST", "REV") } else { ("0", "WHOLE") };
         let cursor = self.cursor.as_deref().unwrap_or(start);
         let mut words = words!["EALL", cursor, "ORDERED", "WITHPOSITION", order];
-        words.arg((filter::arguments(filter)?, "COUNT", PAGE_EVENTS));
-        let mut how = Sending::default();
+        words.arg((filter::to_arguments(filter)?, "COUNT", PAGE_EVENTS));
+        let mut how = SendOptions::default();
         // The first request never blocks, because its retry would give `LATEST` another meaning.
         if self.is_at_end {
-            words.arg(("BLOCK", milliseconds(BLOCK)));
-            how = Sending::waiting(BLOCK);
+            words.arg(("BLOCK", milliseconds(READ_BLOCK_TIME)));
+            how = SendOptions::blocking(READ_BLOCK_TIME);
         }
         let reply = scope.session.send(words, how).await?;
         let (page, mut events) = (Fields::of(&reply)?, Vec::new());
         for map in page.get("events")?.items()? {
-            if let Some(event) = RawEvent::unless_snapshot(TaggedEvent::read(map)?) {
+            if let Some(event) = RawEvent::from_non_snapshot(TaggedEvent::read(map)?) {
                 events.push(Event { position: read_positioned(map)?, ..event });
             }
         }
-        scope.session.observe(events.iter().filter_map(|it| it.position).max());
+        scope.session.observe_position(events.iter().filter_map(|it| it.position).max());
         self.cursor = Some(page.get("cursor")?.text()?.to_owned());
         self.is_at_end = !page.get("has_more")?.boolean()?;
         Ok(events)

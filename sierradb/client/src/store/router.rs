@@ -10,11 +10,13 @@ use sierradb_protocol::{KeyRule, PartitionId, Value};
 use tokio::task::AbortHandle;
 
 use super::error::Error;
-use super::limits::{LAYOUT_CHECK, LAYOUT_INTERVAL, LAYOUT_OVERDUE, LAYOUT_WAIT, LAYOUT_WAIT_STEP};
+use super::limits::{
+    LAYOUT_CHECK_INTERVAL, LAYOUT_INTERVAL, LAYOUT_OVERDUE, LAYOUT_WAIT, LAYOUT_WAIT_STEP,
+};
 use super::session::{lock, words};
-use crate::ambient::{self, Stopwatch};
 use crate::client::SierraClient;
 use crate::error::ClientError;
+use crate::system::{self, Stopwatch};
 
 /// What a request addresses.
 #[derive(Clone, Copy, Default)]
@@ -66,13 +68,13 @@ pub(super) struct Router {
     client: SierraClient,
     layout: Layout,
     reply_timeout: Duration,
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<LeaderTable>>,
 }
 
 impl Router {
     pub(super) fn new(client: SierraClient, layout: Layout, reply_timeout: Duration) -> Self {
         let nodes = (0..client.node_count()).map(|_| Node::default()).collect();
-        let table = Arc::new(Mutex::new(Table { nodes, ..Table::default() }));
+        let table = Arc::new(Mutex::new(LeaderTable { nodes, ..LeaderTable::default() }));
         Self { client, layout, reply_timeout, table }
     }
 
@@ -93,22 +95,22 @@ impl Router {
                     let failed = table.nodes.get(leader)?.failed;
                     return (age(failed) >= LAYOUT_INTERVAL).then_some(leader);
                 }
-                if age(table.woke) > LAYOUT_WAIT || !table.nodes.iter().any(Node::is_asking) {
+                if age(table.woke) > LAYOUT_WAIT || !table.nodes.iter().any(Node::is_polling) {
                     return None;
                 }
             }
-            ambient::sleep(LAYOUT_WAIT_STEP).await;
+            system::sleep(LAYOUT_WAIT_STEP).await;
         }
     }
 
     /// Returns the node for any other attempt.
-    pub(super) fn fallback(&self) -> usize {
+    pub(super) fn fallback_node(&self) -> usize {
         let mut table = lock(&self.table);
         self.refresh(&mut table);
         for _ in &table.nodes {
             let current = self.client.current_node();
             if table.nodes.get(current).is_some_and(|it| it.is_down) {
-                self.client.leave(current);
+                self.client.fail_over(current);
             }
         }
         self.client.current_node()
@@ -120,20 +122,20 @@ impl Router {
         if let Some(node) = leader.and_then(|it| table.nodes.get_mut(it)) {
             node.failed = Some(Stopwatch::start());
         }
-        self.client.leave(failed);
+        self.client.fail_over(failed);
     }
 
     /// Gives up a node that fails the handshake. Returns whether another can take over.
-    pub(super) fn skip(&self, node: usize) -> bool {
+    pub(super) fn skip_node(&self, node: usize) -> bool {
         let mut table = lock(&self.table);
         table.record(node, None);
         table.nodes.iter().any(|it| !it.is_down)
     }
 
     /// Starts the polls that are due.
-    fn refresh(&self, table: &mut Table) {
+    fn refresh(&self, table: &mut LeaderTable) {
         let elapsed = age(table.checked);
-        if elapsed < LAYOUT_CHECK {
+        if elapsed < LAYOUT_CHECK_INTERVAL {
             return;
         }
         let now = Some(Stopwatch::start());
@@ -143,12 +145,12 @@ impl Router {
         }
         for index in 0..table.nodes.len() {
             let node = table.nodes.get_mut(index).expect("the index is below the length");
-            if node.is_asking() {
-                if age(node.asked) > LAYOUT_OVERDUE {
+            if node.is_polling() {
+                if age(node.last_poll) > LAYOUT_OVERDUE {
                     table.record(index, None);
                 }
-            } else if table.had_error || age(node.asked) >= LAYOUT_INTERVAL {
-                (node.asked, node.poll) = (now, Some(self.poll(index)));
+            } else if table.had_error || age(node.last_poll) >= LAYOUT_INTERVAL {
+                (node.last_poll, node.poll) = (now, Some(self.poll(index)));
             }
         }
         (table.checked, table.had_error) = (now, false);
@@ -156,8 +158,8 @@ impl Router {
 
     fn poll(&self, node: usize) -> AbortHandle {
         let table = Arc::clone(&self.table);
-        let leads = ask(self.client.clone(), node, self.reply_timeout);
-        let task = ambient::runtime().spawn(async move {
+        let leads = fetch_led_buckets(self.client.clone(), node, self.reply_timeout);
+        let task = system::runtime().spawn(async move {
             let leads = leads.await.inspect_err(|error| {
                 tracing::debug!(node, %error, "failed to ask a node for its buckets");
             });
@@ -174,7 +176,7 @@ impl Drop for Router {
 }
 
 #[derive(Default)]
-struct Table {
+struct LeaderTable {
     /// It is empty once the store is closed.
     nodes: Vec<Node>,
     /// The nodes that claim to lead each bucket, with the newest claim last.
@@ -185,7 +187,7 @@ struct Table {
     had_error: bool,
 }
 
-impl Table {
+impl LeaderTable {
     fn leader(&self, bucket: u16) -> Option<usize> {
         self.claims.get(&bucket)?.last().copied()
     }
@@ -208,20 +210,20 @@ impl Table {
 
 #[derive(Default)]
 struct Node {
-    asked: Option<Stopwatch>,
+    last_poll: Option<Stopwatch>,
     failed: Option<Stopwatch>,
     poll: Option<AbortHandle>,
     is_down: bool,
 }
 
 impl Node {
-    fn is_asking(&self) -> bool {
+    fn is_polling(&self) -> bool {
         self.poll.as_ref().is_some_and(|it| !it.is_finished())
     }
 }
 
 /// Returns the buckets that a node leads. On the shared connection, a slow write would delay the reply.
-async fn ask(
+async fn fetch_led_buckets(
     client: SierraClient,
     node: usize,
     timeout: Duration,
@@ -229,7 +231,7 @@ async fn ask(
     let mut connection = client.dedicated_connection(Some(node)).await?;
     let hello = connection.send(&words!["HELLO", "3", "LAYOUT"], timeout).await;
     match hello {
-        Ok(_) => client.keep(connection).await,
+        Ok(_) => client.return_connection(connection).await,
         // A firewall may have dropped them too.
         Err(_) => client.close_idle().await,
     }
@@ -251,7 +253,8 @@ mod tests {
 
     #[test]
     fn a_deposed_leader_does_not_win_by_repeating_its_claim() {
-        let mut table = Table { nodes: vec![Node::default(), Node::default()], ..Table::default() };
+        let mut table =
+            LeaderTable { nodes: vec![Node::default(), Node::default()], ..LeaderTable::default() };
         for node in [0, 1, 0] {
             table.record(node, Some([7].into()));
         }

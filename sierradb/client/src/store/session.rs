@@ -21,12 +21,12 @@ use super::limits::{ATTEMPTS_PER_TIMEOUT, DEDICATED_CONNECTIONS_MAX, RETRY_PAUSE
 use super::options::{Hooks, Options};
 use super::router::{Layout, Router, Target};
 use super::worker::Workers;
-use crate::ambient::{Attempts, within};
 use crate::client::SierraClient;
 use crate::error::ClientError;
+use crate::system::{Backoff, with_timeout};
 
 /// The commands that would change a connection for later requests.
-const STATEFUL: [&str; 12] = [
+const STATEFUL_COMMANDS: [&str; 12] = [
     "AUTH",
     "HELLO",
     "RESET",
@@ -53,7 +53,7 @@ macro_rules! words {
 pub(super) use words;
 
 /// A boxed future is compiled once in this crate, instead of in each crate that awaits it.
-pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The state that a store shares with its clones, readers, groups and workers.
 pub(super) struct Session {
@@ -73,9 +73,9 @@ pub(super) struct Session {
 
 /// How a request is sent. By default, it is retried on the shared connection for the store's timeout.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Sending<'a> {
+pub(super) struct SendOptions<'a> {
     pub(super) target: Target<'a>,
-    pub(super) channel: Channel<'a>,
+    pub(super) channel: ConnectionKind<'a>,
     /// How much longer than usual the reply may take.
     pub(super) block: Duration,
     pub(super) timeout: Option<Duration>,
@@ -85,7 +85,7 @@ pub(super) struct Sending<'a> {
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) enum Channel<'a> {
+pub(super) enum ConnectionKind<'a> {
     #[default]
     Shared,
     Dedicated,
@@ -96,16 +96,16 @@ pub(super) enum Channel<'a> {
     Worker(&'a Signal),
 }
 
-impl Sending<'_> {
-    pub(super) fn waiting(block: Duration) -> Self {
-        Self { channel: Channel::Waiting, block, ..Self::default() }
+impl SendOptions<'_> {
+    pub(super) fn blocking(block: Duration) -> Self {
+        Self { channel: ConnectionKind::Waiting, block, ..Self::default() }
     }
 }
 
 impl Session {
     pub(super) async fn open(options: Options) -> Result<Arc<Self>, Error> {
         let mut session = Self {
-            client: options.client()?,
+            client: options.build_client()?,
             timeout: options.timeout,
             database_id: Uuid::nil(),
             hooks: options.hooks,
@@ -148,7 +148,7 @@ impl Session {
         *lock(&self.position)
     }
 
-    pub(super) fn observe(&self, position: Option<Position>) {
+    pub(super) fn observe_position(&self, position: Option<Position>) {
         let mut highest = lock(&self.position);
         *highest = position.max(*highest);
     }
@@ -169,14 +169,18 @@ impl Session {
                 words.get(at).is_some_and(|it| it.eq_ignore_ascii_case(part.as_bytes()))
             })
         };
-        if let Some(name) = STATEFUL.into_iter().find(is_sent) {
+        if let Some(name) = STATEFUL_COMMANDS.into_iter().find(is_sent) {
             return Err(Error::invalid(format!(
                 "{name} would change a shared connection: use the redis crate for it"
             )));
         }
         self.send(
             words![words],
-            Sending { channel: Channel::Dedicated, is_once: true, ..Sending::default() },
+            SendOptions {
+                channel: ConnectionKind::Dedicated,
+                is_once: true,
+                ..SendOptions::default()
+            },
         )
         .await
     }
@@ -185,48 +189,48 @@ impl Session {
         &'a self,
         words: Cmd,
         target: Target<'a>,
-    ) -> Boxed<'a, Result<Value, Error>> {
-        self.send(words, Sending { target, ..Sending::default() })
+    ) -> BoxFuture<'a, Result<Value, Error>> {
+        self.send(words, SendOptions { target, ..SendOptions::default() })
     }
 
     /// Sends a request until it gets a final reply.
     pub(super) fn send<'a>(
         &'a self,
         words: Cmd,
-        how: Sending<'a>,
-    ) -> Boxed<'a, Result<Value, Error>> {
+        how: SendOptions<'a>,
+    ) -> BoxFuture<'a, Result<Value, Error>> {
         Box::pin(async move {
             let mut may_be_stored = false;
-            let retried = self.retry(&words, how, &mut may_be_stored);
+            let retried = self.send_with_retries(&words, how, &mut may_be_stored);
             let reply = match how.channel {
-                Channel::Waiting => self.closed.interrupt(retried).await.flatten(),
-                Channel::Shared | Channel::Dedicated | Channel::Worker(_) => retried.await,
+                ConnectionKind::Waiting => self.closed.run_until_set(retried).await.flatten(),
+                ConnectionKind::Shared | ConnectionKind::Dedicated | ConnectionKind::Worker(_) => {
+                    retried.await
+                }
             };
             if self.closed.is_set() {
                 self.client.disconnect().await;
             }
             reply.map_err(|error| match how.write_id {
-                Some(id) if may_be_stored && !error.refuses_every_attempt() => {
-                    error.into_unknown(id)
-                }
+                Some(id) if may_be_stored && !error.proves_not_stored() => error.into_unknown(id),
                 _ => error,
             })
         })
     }
 
-    async fn retry(
+    async fn send_with_retries(
         &self,
         words: &Cmd,
-        how: Sending<'_>,
+        how: SendOptions<'_>,
         may_be_stored: &mut bool,
     ) -> Result<Value, Error> {
         let timeout = how.timeout.unwrap_or(self.timeout);
-        let mut attempts = Attempts::starting_now(timeout, RETRY_PAUSE_MIN);
+        let mut attempts = Backoff::starting_now(timeout, RETRY_PAUSE_MIN);
         let (stop, _permit) = match how.channel {
-            Channel::Shared => (&self.closed, None),
-            Channel::Worker(stopping) => (stopping, None),
-            Channel::Dedicated | Channel::Waiting => {
-                match within(timeout, self.dedicated.acquire()).await {
+            ConnectionKind::Shared => (&self.closed, None),
+            ConnectionKind::Worker(stopping) => (stopping, None),
+            ConnectionKind::Dedicated | ConnectionKind::Waiting => {
+                match with_timeout(timeout, self.dedicated.acquire()).await {
                     Ok(permit) => (&self.closed, Some(permit)),
                     Err(_) => {
                         return Err(Error::unavailable(
@@ -242,12 +246,13 @@ impl Session {
         };
         loop {
             let routed =
-                self.router.as_ref().map(|it| (it, leader.unwrap_or_else(|| it.fallback())));
+                self.router.as_ref().map(|it| (it, leader.unwrap_or_else(|| it.fallback_node())));
             let node = routed.map(|(_, node)| node);
-            let (error, was_sent) = match self.attempt(words, how, node, attempts.left()).await {
+            let (error, was_sent) = match self.attempt(words, how, node, attempts.time_left()).await
+            {
                 Ok(Err(error)) if error.is_temporary() => (error, true),
                 Err(error) if error.is_temporary() => (error, false),
-                Err(error) if routed.is_some_and(|(router, node)| router.skip(node)) => {
+                Err(error) if routed.is_some_and(|(router, node)| router.skip_node(node)) => {
                     (error, false)
                 }
                 reply => return reply.flatten(),
@@ -259,7 +264,7 @@ impl Session {
                 return Err(error);
             }
             *may_be_stored |= matches!(error, Error::OutcomeUnknown { .. });
-            if !stop.interrupt(attempts.next()).await? {
+            if !stop.run_until_set(attempts.wait_for_retry()).await? {
                 let message = format!("the request failed for {timeout:?}: {error}");
                 return Err(Error::Unavailable { message, code: error.code() });
             }
@@ -271,12 +276,12 @@ impl Session {
     async fn attempt(
         &self,
         words: &Cmd,
-        how: Sending<'_>,
+        how: SendOptions<'_>,
         node: Option<usize>,
         left: Duration,
     ) -> Result<Result<Value, Error>, Error> {
         let client = &self.client;
-        let is_shared = matches!(how.channel, Channel::Shared);
+        let is_shared = matches!(how.channel, ConnectionKind::Shared);
         let patience = self.timeout / ATTEMPTS_PER_TIMEOUT;
         let connect = async {
             if is_shared {
@@ -293,11 +298,13 @@ impl Session {
         let mut connect = std::pin::pin!(connect);
         let connected = match poll_fn(|context| Poll::Ready(connect.as_mut().poll(context))).await {
             Poll::Ready(connected) => Ok(connected),
-            Poll::Pending => Box::pin(self.closed.interrupt(within(limit, connect))).await?,
+            Poll::Pending => {
+                Box::pin(self.closed.run_until_set(with_timeout(limit, connect))).await?
+            }
         };
         let mut connection = connected
             .map_err(|error| Error::unavailable(format!("failed to connect: {error}")))?
-            .map_err(Error::before_sending)?;
+            .map_err(Error::from_connect_error)?;
         let reply = connection.send(words, patience.saturating_add(how.block)).await;
         match reply {
             Err(ClientError::Connection(_)) => {
@@ -309,12 +316,12 @@ impl Session {
             Err(ClientError::Refused { code: ErrorCode::Err, .. }) => connection.retire(),
             _ => {}
         }
-        let reply = reply.map_err(Error::after_sending);
+        let reply = reply.map_err(Error::from_request_error);
         if reply.as_ref().is_err_and(Error::is_temporary) {
-            client.leave(connection.node);
+            client.fail_over(connection.node);
         }
         if !is_shared && !connection.is_retired() {
-            client.keep(connection).await;
+            client.return_connection(connection).await;
         }
         Ok(reply)
     }
@@ -328,12 +335,12 @@ impl fmt::Debug for Session {
 
 /// A session, and the key of a keyed store.
 #[derive(Debug, Clone)]
-pub(crate) struct Scope {
+pub(crate) struct KeyedSession {
     pub(super) session: Arc<Session>,
     pub(super) key: Option<Arc<str>>,
 }
 
-impl Scope {
+impl KeyedSession {
     pub(super) fn target<'a>(&'a self, stream: &'a str) -> Target<'a> {
         Target::Name(self.key.as_deref().unwrap_or(stream))
     }
@@ -343,11 +350,11 @@ impl Scope {
         &'a self,
         words: Cmd,
         stream: &'a str,
-    ) -> Boxed<'a, Result<Value, Error>> {
+    ) -> BoxFuture<'a, Result<Value, Error>> {
         self.session.request(words, self.target(stream))
     }
 
-    pub(super) fn key_words(&self) -> Option<(&str, &str)> {
+    pub(super) fn key_arguments(&self) -> Option<(&str, &str)> {
         self.key.as_deref().map(|key| ("KEY", key))
     }
 }
@@ -367,7 +374,7 @@ impl Signal {
     }
 
     /// Runs `work`, but drops it and fails with [`Error::Closed`] once the flag is set.
-    async fn interrupt<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+    async fn run_until_set<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
         tokio::select! {
             biased; // no work begins after the flag is set
             () = self.0.wait() => Err(Error::closed()),

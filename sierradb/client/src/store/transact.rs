@@ -12,13 +12,13 @@ use sierradb_protocol::{ErrorCode, Filter};
 
 use super::Store;
 use super::error::Error;
-use super::event::{self, Encoded, Event, Metadata, NewEvent, RawEvent};
+use super::event::{self, EncodedEvent, Event, Metadata, NewEvent, RawEvent};
 use super::filter::{self, Arguments};
 use super::limits::{CONFLICT_RETRIES_MAX, PAGE_EVENTS};
 use super::model::Model;
-use super::session::{Boxed, Scope, lock, words};
-use super::write::{Receipt, expecting, stream_check, write, write_id, written};
-use crate::ambient::Attempts;
+use super::session::{BoxFuture, KeyedSession, lock, words};
+use super::write::{Receipt, expected_version, find_receipt, stream_check, write, write_id};
+use crate::system::Backoff;
 
 /// One run of the `decide` of [`Store::transact`]. Its calls fail with [`Error::Invalid`] once `decide` has returned.
 ///
@@ -38,10 +38,10 @@ impl<E> Transaction<E> {
     ///
     /// Fails like [`Store::load`].
     pub async fn load<S>(&self, model: &Model<S, E>, stream: &str) -> Result<S, Error> {
-        self.record(|it| it.name(stream))?;
+        self.record(|it| it.record_stream(stream))?;
         let (mut state, version) =
-            model.load(&self.store, stream).await.inspect_err(|error| self.note(error))?;
-        for event in self.record(|it| it.loaded(stream, version))? {
+            model.load(&self.store, stream).await.inspect_err(|error| self.record_outage(error))?;
+        for event in self.record(|it| it.record_load(stream, version))? {
             state = model
                 .apply(&*self.store.codec, state, &event.event_type, &event.payload)
                 .map_err(|error| {
@@ -59,10 +59,12 @@ impl<E> Transaction<E> {
     /// Fails unless the store is [keyed](Store::keyed) or the key rule is `single`.
     pub async fn query(&self, filter: impl Into<Filter>) -> Result<Vec<Event<E>>, Error> {
         let filter = filter.into();
-        let (conditions, arguments) = (filter::conditions(&filter)?, filter::arguments(&filter)?);
-        let (events, end) =
-            search(&self.store.scope, &arguments, 0).await.inspect_err(|error| self.note(error))?;
-        self.record(|it| it.queried(conditions, end))?;
+        let (conditions, arguments) =
+            (filter::to_conditions(&filter)?, filter::to_arguments(&filter)?);
+        let (events, end) = search(&self.store.scope, &arguments, 0)
+            .await
+            .inspect_err(|error| self.record_outage(error))?;
+        self.record(|it| it.record_query(conditions, end))?;
         event::decode(&*self.store.codec, events)
     }
 
@@ -72,7 +74,7 @@ impl<E> Transaction<E> {
     ///
     /// Fails if the filter matches everything, or has more than selectors.
     pub fn require_none(&self, filter: impl Into<Filter>) -> Result<(), Error> {
-        let conditions = filter::conditions(&filter.into())?;
+        let conditions = filter::to_conditions(&filter.into())?;
         if conditions.iter().any(Vec::is_empty) {
             return Err(Error::invalid("require_none needs a filter, such as a tag"));
         }
@@ -89,7 +91,7 @@ impl<E> Transaction<E> {
         stream: &str,
         events: impl IntoIterator<Item: Into<NewEvent<E>>>,
     ) -> Result<(), Error> {
-        self.record(|it| it.name(stream))?;
+        self.record(|it| it.record_stream(stream))?;
         let events = event::encode(&*self.store.codec, stream, events, &self.metadata)?;
         self.record(|it| it.events.extend(events))
     }
@@ -100,7 +102,7 @@ impl<E> Transaction<E> {
     }
 
     /// Remembers an outage, which cannot be recognised in the application's error type.
-    fn note(&self, error: &Error) {
+    fn record_outage(&self, error: &Error) {
         if let Some(decision) = &mut *lock(&self.decision) {
             decision.had_outage |= matches!(
                 error,
@@ -117,19 +119,19 @@ struct Decision {
     /// The sequence at which the read of each selector ended.
     queries: BTreeMap<Arguments, u64>,
     forbidden: Vec<Arguments>,
-    events: Vec<Encoded>,
+    events: Vec<EncodedEvent>,
     first_stream: Option<String>,
     read_count: usize,
     had_outage: bool,
 }
 
 impl Decision {
-    fn name(&mut self, stream: &str) {
+    fn record_stream(&mut self, stream: &str) {
         self.first_stream.get_or_insert_with(|| stream.to_owned());
     }
 
     /// Returns the events that were appended to the stream.
-    fn loaded(&mut self, stream: &str, version: Option<u64>) -> Vec<Encoded> {
+    fn record_load(&mut self, stream: &str, version: Option<u64>) -> Vec<EncodedEvent> {
         self.read_count += 1;
         // If two loads disagree, the older version makes the decision run again.
         let known = self.versions.entry(stream.to_owned()).or_insert(version);
@@ -137,7 +139,7 @@ impl Decision {
         self.events.iter().filter(|it| it.stream == stream).cloned().collect()
     }
 
-    fn queried(&mut self, selectors: Vec<Arguments>, end: u64) {
+    fn record_query(&mut self, selectors: Vec<Arguments>, end: u64) {
         self.read_count += 1;
         for selector in selectors {
             let known = self.queries.entry(selector).or_insert(end);
@@ -148,7 +150,7 @@ impl Decision {
     fn checks(&self) -> Result<Arguments, Error> {
         let mut checks = Vec::new();
         for (stream, version) in &self.versions {
-            checks.extend(stream_check(stream, expecting(*version)));
+            checks.extend(stream_check(stream, expected_version(*version)));
         }
         let mut selectors = self.queries.clone();
         selectors.extend(self.forbidden.iter().map(|it| (it.clone(), 0)));
@@ -167,17 +169,17 @@ impl Decision {
     }
 
     /// Reads again, and returns a conflict for the first change. Without one, all reads were true at the time of the last.
-    async fn find_change(&self, scope: &Scope) -> Result<Option<Error>, Error> {
+    async fn find_change(&self, scope: &KeyedSession) -> Result<Option<Error>, Error> {
         for (stream, version) in &self.versions {
             let actual = read_position(
-                &scope.request(words!["ESVER", stream, scope.key_words()], stream).await?,
+                &scope.request(words!["ESVER", stream, scope.key_arguments()], stream).await?,
             )?;
             if actual != *version {
                 let message = format!("stream {stream:?} has changed during the decision");
                 return Ok(Some(Error::wrong_version(
                     message,
                     stream,
-                    expecting(*version),
+                    expected_version(*version),
                     actual.into(),
                 )));
             }
@@ -185,7 +187,7 @@ impl Decision {
         for (selector, start) in &self.queries {
             if let Some(event) = search(scope, selector, *start).await?.0.first() {
                 let message = "the result of a query has changed during the decision".to_owned();
-                return Ok(Some(Error::broken_condition(message, Some(event.sequence))));
+                return Ok(Some(Error::failed_condition(message, Some(event.sequence))));
             }
         }
         Ok(None)
@@ -194,8 +196,8 @@ impl Decision {
 
 /// One call of `transact`. The caller runs `decide` between `begin` and `finish`, so that a blocking `decide` runs outside
 /// the runtime.
-pub(crate) struct Transacting<'a> {
-    scope: &'a Scope,
+pub(crate) struct TransactCall<'a> {
+    scope: &'a KeyedSession,
     id: String,
     is_id_given: bool,
     /// All streams of a write have the same key, so any of them finds its id.
@@ -203,7 +205,7 @@ pub(crate) struct Transacting<'a> {
     metadata: Metadata,
     decision: Arc<Mutex<Option<Decision>>>,
     conflicts: u32,
-    backoff: Attempts,
+    backoff: Backoff,
 }
 
 pub(crate) enum Outcome {
@@ -213,8 +215,8 @@ pub(crate) enum Outcome {
     RunAgain,
 }
 
-impl<'a> Transacting<'a> {
-    pub(crate) fn new(scope: &'a Scope, id: Option<&str>) -> Result<Self, Error> {
+impl<'a> TransactCall<'a> {
+    pub(crate) fn new(scope: &'a KeyedSession, id: Option<&str>) -> Result<Self, Error> {
         scope.session.check_open()?;
         Ok(Self {
             scope,
@@ -224,7 +226,7 @@ impl<'a> Transacting<'a> {
             metadata: scope.session.call_metadata(),
             decision: Arc::default(),
             conflicts: 0,
-            backoff: Attempts::new(Duration::MAX),
+            backoff: Backoff::new(Duration::MAX),
         })
     }
 
@@ -237,7 +239,7 @@ impl<'a> Transacting<'a> {
         }
     }
 
-    pub(crate) fn finish(&mut self, has_succeeded: bool) -> Boxed<'_, Result<Outcome, Error>> {
+    pub(crate) fn finish(&mut self, has_succeeded: bool) -> BoxFuture<'_, Result<Outcome, Error>> {
         let mut decision = lock(&self.decision).take().expect("each finish follows a begin");
         self.stream = decision.first_stream.take().or(self.stream.take());
         Box::pin(async move {
@@ -262,11 +264,11 @@ impl<'a> Transacting<'a> {
     async fn commit(&mut self, decision: &Decision) -> Result<Outcome, Error> {
         let (scope, forbids) = (self.scope, !decision.forbidden.is_empty());
         if forbids {
-            search_key(scope)?;
+            key_for_search(scope)?;
         }
         match write(scope, &self.id, decision.checks()?, &decision.events, None).await {
             Err(error @ Error::DuplicateId { .. }) => {
-                written(scope, &self.id, self.stream.as_deref())
+                find_receipt(scope, &self.id, self.stream.as_deref())
                     .await?
                     .map(Outcome::Stored)
                     .ok_or(error)
@@ -286,7 +288,7 @@ impl<'a> Transacting<'a> {
         if !self.is_id_given {
             return Ok(None);
         }
-        match written(self.scope, &self.id, self.stream.as_deref()).await {
+        match find_receipt(self.scope, &self.id, self.stream.as_deref()).await {
             // The decision named no stream or an invalid one, so there is no key to search. It must still report its own
             // error.
             Err(error)
@@ -303,22 +305,22 @@ impl<'a> Transacting<'a> {
         if self.conflicts > CONFLICT_RETRIES_MAX {
             return Err(conflict);
         }
-        self.backoff.next().await;
+        self.backoff.wait_for_retry().await;
         self.scope.session.check_open().map(|()| Outcome::RunAgain)
     }
 }
 
 /// Returns the key's matching events from the sequence `next` on, and the sequence at which the read ended.
 async fn search(
-    scope: &Scope,
+    scope: &KeyedSession,
     filter: &Arguments,
     mut next: u64,
 ) -> Result<(Vec<RawEvent>, u64), Error> {
-    let (key, mut events) = (search_key(scope)?, Vec::new());
+    let (key, mut events) = (key_for_search(scope)?, Vec::new());
     loop {
         let words = words!["EREAD", "KEY", key, "FROM", next, filter, "COUNT", PAGE_EVENTS];
         let page = FoundEvents::read(&scope.request(words, key).await?)?;
-        events.extend(page.events.into_iter().filter_map(RawEvent::unless_snapshot));
+        events.extend(page.events.into_iter().filter_map(RawEvent::from_non_snapshot));
         next = page.next.first().ok_or(ReplyError::Missing { name: "next" })?.1;
         if !page.has_more {
             return Ok((events, next));
@@ -326,7 +328,7 @@ async fn search(
     }
 }
 
-fn search_key(scope: &Scope) -> Result<&str, Error> {
+fn key_for_search(scope: &KeyedSession) -> Result<&str, Error> {
     if scope.key.is_none() && !scope.session.is_single {
         return Err(Error::invalid(
             "query and require_none search one key: use a database created with --key-rule single, or store.keyed(name) for new streams. Existing streams keep their key, and load as empty under another one",

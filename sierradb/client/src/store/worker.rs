@@ -8,25 +8,25 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::Span;
 
-use super::consumer::{self, Job};
+use super::consumer::{self, WorkerContext};
 use super::error::{BoxError, Error};
 use super::event::RawEvent;
 use super::limits::{CONCURRENCY_MAX, HANDLER_TIMEOUT};
-use super::session::{Boxed, Session, Signal, lock};
-use crate::ambient;
+use super::session::{BoxFuture, Session, Signal, lock};
+use crate::system;
 
 tokio::task_local! {
     /// The worker whose handler is running, which must not wait for itself.
-    static CURRENT: Worker;
+    static CURRENT_WORKER: Worker;
 }
 
-type Handling = Boxed<'static, Result<(), HandlerError>>;
+type HandlerFuture = BoxFuture<'static, Result<(), HandlerError>>;
 /// Decodes events, and passes them to the application's handler.
-pub(super) type Handler = Box<dyn Fn(Vec<RawEvent>) -> Result<Handling, Error> + Send + Sync>;
+pub(super) type Handler = Box<dyn Fn(Vec<RawEvent>) -> Result<HandlerFuture, Error> + Send + Sync>;
 
 /// What one call of a handler gets.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Portion {
+pub(super) enum HandlerInput {
     Event,
     Batch,
 }
@@ -35,10 +35,10 @@ pub(super) enum Portion {
 ///
 /// A worker retries for as long as the database is unavailable. Any other error, such as a deleted group, stops it.
 #[derive(Debug, Clone)]
-pub struct Worker(Arc<Control>);
+pub struct Worker(Arc<WorkerState>);
 
 #[derive(Debug, Default)]
-struct Control {
+struct WorkerState {
     stopping: Signal,
     /// Each running consumer holds a receiver.
     running: watch::Sender<()>,
@@ -51,7 +51,7 @@ impl Worker {
         session: &Arc<Session>,
         group: &str,
         options: WorkerOptions,
-        portion: Portion,
+        portion: HandlerInput,
         handler: Handler,
     ) -> Result<Self, Error> {
         let WorkerOptions { concurrency, handler_timeout } = options;
@@ -63,7 +63,7 @@ impl Worker {
         let worker = Self(Arc::default());
         let running = worker.0.running.subscribe();
         session.workers.add(&worker)?;
-        let job = Arc::new(Job {
+        let job = Arc::new(WorkerContext {
             session: Arc::clone(session),
             worker: worker.clone(),
             group: group.to_owned(),
@@ -72,9 +72,11 @@ impl Worker {
             handler_timeout,
         });
         for _ in 0..concurrency {
-            let (job, running) =
-                (Arc::clone(&job), Running { worker: worker.clone(), _receiver: running.clone() });
-            session.workers.runtime.spawn(CURRENT.scope(worker.clone(), async move {
+            let (job, running) = (
+                Arc::clone(&job),
+                ConsumerGuard { worker: worker.clone(), _receiver: running.clone() },
+            );
+            session.workers.runtime.spawn(CURRENT_WORKER.scope(worker.clone(), async move {
                 consumer::run(job).await;
                 drop(running);
             }));
@@ -108,7 +110,7 @@ impl Worker {
         lock(&self.0.error).clone().map_or(Ok(()), Err)
     }
 
-    pub(super) fn stopping(&self) -> &Signal {
+    pub(super) fn stop_signal(&self) -> &Signal {
         &self.0.stopping
     }
 
@@ -118,19 +120,19 @@ impl Worker {
     }
 
     fn is_current(&self) -> bool {
-        CURRENT.try_with(|it| Arc::ptr_eq(&it.0, &self.0)).unwrap_or(false)
+        CURRENT_WORKER.try_with(|it| Arc::ptr_eq(&it.0, &self.0)).unwrap_or(false)
     }
 }
 
 /// Keeps `join` waiting, and makes it fail if a consumer's task ends without a request to stop.
-struct Running {
+struct ConsumerGuard {
     worker: Worker,
     _receiver: watch::Receiver<()>,
 }
 
-impl Drop for Running {
+impl Drop for ConsumerGuard {
     fn drop(&mut self) {
-        if !self.worker.stopping().is_set() {
+        if !self.worker.stop_signal().is_set() {
             self.worker.fail(Error::Closed {
                 message: "the worker's task has ended: keep its runtime alive".into(),
             });
@@ -147,7 +149,7 @@ pub(super) struct Workers {
 
 impl Workers {
     pub(super) fn new() -> Self {
-        Self { runtime: ambient::runtime(), started: Mutex::default(), closing: Signal::default() }
+        Self { runtime: system::runtime(), started: Mutex::default(), closing: Signal::default() }
     }
 
     fn add(&self, worker: &Worker) -> Result<(), Error> {
@@ -165,7 +167,7 @@ impl Workers {
         self.closing.set();
         let mut workers = lock(&self.started).clone();
         workers.retain(|it| !it.0.reported.is_set());
-        workers.iter().for_each(|it| it.stopping().set());
+        workers.iter().for_each(|it| it.stop_signal().set());
         let mut stopped = Ok(());
         for worker in workers {
             stopped = stopped.and(worker.stop().await);
@@ -237,9 +239,9 @@ impl<X: Into<BoxError>> From<X> for HandlerError {
 }
 
 /// Adapts a blocking handler, which runs on another thread with the consumer's span and worker.
-pub(crate) fn on_thread<T: Send + 'static>(
+pub(crate) fn wrap_blocking<T: Send + 'static>(
     handler: impl Fn(T) -> Result<(), HandlerError> + Send + Sync + 'static,
-) -> impl Fn(T) -> Handling + Send + Sync {
+) -> impl Fn(T) -> HandlerFuture + Send + Sync {
     let handler = Arc::new(handler);
     move |events| {
         let handler = Arc::clone(&handler);
@@ -247,9 +249,9 @@ pub(crate) fn on_thread<T: Send + 'static>(
     }
 }
 
-fn spawn_blocking(work: Box<dyn FnOnce() -> Result<(), HandlerError> + Send>) -> Handling {
-    let (worker, span) = (CURRENT.get(), Span::current());
-    let thread = ambient::runtime()
-        .spawn_blocking(move || CURRENT.sync_scope(worker, || span.in_scope(work)));
+fn spawn_blocking(work: Box<dyn FnOnce() -> Result<(), HandlerError> + Send>) -> HandlerFuture {
+    let (worker, span) = (CURRENT_WORKER.get(), Span::current());
+    let thread = system::runtime()
+        .spawn_blocking(move || CURRENT_WORKER.sync_scope(worker, || span.in_scope(work)));
     Box::pin(async { thread.await.unwrap_or_else(|_| Err(HandlerError::panicked())) })
 }

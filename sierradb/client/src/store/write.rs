@@ -8,12 +8,12 @@ use sierradb_protocol::reply::{TaggedBatch, Written, read_positioned};
 use sierradb_protocol::{ExpectedVersion, PartitionId, Position, Value};
 
 use super::error::Error;
-use super::event::{Encoded, Metadata, RawEvent};
+use super::event::{EncodedEvent, Metadata, RawEvent};
 use super::filter::Arguments;
 use super::limits::SHARED_WRITE_MAX_BYTES;
 use super::router::Target;
-use super::session::{Channel, Scope, Sending, words};
-use crate::ambient;
+use super::session::{ConnectionKind, KeyedSession, SendOptions, words};
+use crate::system;
 
 /// Describes a write. If a transaction appended nothing, it has only an `id`, which stays unused.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,14 +38,14 @@ type IsSameData<'a> = dyn Fn(&str, &[u8], &[u8]) -> bool + Sync + 'a;
 
 pub(super) fn write_id(given: Option<&str>) -> Result<String, Error> {
     match given {
-        None => Ok(ambient::random_name()),
+        None => Ok(system::random_name()),
         // The server takes `*` for a write without an id, which a retry would store twice.
         Some(id) if id != "*" && (1..=WRITE_ID_MAX_BYTES).contains(&id.len()) => Ok(id.to_owned()),
         Some(_) => Err(Error::invalid("a write id must have 1 to 255 bytes, and cannot be *")),
     }
 }
 
-pub(super) fn expecting(version: Option<u64>) -> ExpectedVersion {
+pub(super) fn expected_version(version: Option<u64>) -> ExpectedVersion {
     version.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
 }
 
@@ -54,17 +54,17 @@ pub(super) fn stream_check(stream: &str, expected: ExpectedVersion) -> Arguments
 }
 
 pub(super) async fn write(
-    scope: &Scope,
+    scope: &KeyedSession,
     id: &str,
     checks: Arguments,
-    events: &[Encoded],
+    events: &[EncodedEvent],
     timeout: Option<Duration>,
 ) -> Result<Receipt, Error> {
     let after = scope.session.position().map(|it| ("AFTER", it.to_string()));
     let mut words =
-        words!["EWRITE", id, "STRICT", "WITHPOSITION", after, scope.key_words(), checks];
+        words!["EWRITE", id, "STRICT", "WITHPOSITION", after, scope.key_arguments(), checks];
     let mut bytes = 0;
-    for Encoded { stream, event_type, payload, metadata, tags } in events {
+    for EncodedEvent { stream, event_type, payload, metadata, tags } in events {
         words.arg(("EVENT", stream, event_type, "PAYLOAD", payload));
         words.arg((!metadata.is_empty()).then_some(("METADATA", metadata)));
         for tag in tags {
@@ -72,17 +72,22 @@ pub(super) async fn write(
         }
         bytes += stream.len() + event_type.len() + payload.len() + metadata.len();
     }
-    let channel = if bytes > SHARED_WRITE_MAX_BYTES { Channel::Dedicated } else { Channel::Shared };
+    let channel = if bytes > SHARED_WRITE_MAX_BYTES {
+        ConnectionKind::Dedicated
+    } else {
+        ConnectionKind::Shared
+    };
     let target = events.first().map_or(Target::Database, |it| scope.target(&it.stream));
-    let how = Sending { target, channel, timeout, write_id: Some(id), ..Sending::default() };
+    let how =
+        SendOptions { target, channel, timeout, write_id: Some(id), ..SendOptions::default() };
     let reply = scope.session.send(words, how).await?;
-    receipt(scope, id, &reply).map_err(|error| error.into_unknown(id))
+    parse_receipt(scope, id, &reply).map_err(|error| error.into_unknown(id))
 }
 
 pub(super) async fn append(
-    scope: &Scope,
+    scope: &KeyedSession,
     stream: &str,
-    events: &[Encoded],
+    events: &[EncodedEvent],
     expect: ExpectedVersion,
     id: Option<&str>,
     is_same_data: &IsSameData<'_>,
@@ -98,7 +103,7 @@ pub(super) async fn append(
         outcome => return outcome,
     };
     // A repeated call usually has another trace context, which the server takes for content.
-    match find_same(scope, stream, events, &id, is_same_data).await {
+    match find_identical_write(scope, stream, events, &id, is_same_data).await {
         Ok(Some(receipt)) => return Ok(receipt),
         Ok(None) => {}
         Err(Error::Denied { .. }) => {
@@ -109,19 +114,23 @@ pub(super) async fn append(
     Err(Error::DuplicateId { message })
 }
 
-pub(super) async fn written(
-    scope: &Scope,
+pub(super) async fn find_receipt(
+    scope: &KeyedSession,
     id: &str,
     stream: Option<&str>,
 ) -> Result<Option<Receipt>, Error> {
-    find(scope, &write_id(Some(id))?, stream)
+    find_write(scope, &write_id(Some(id))?, stream)
         .await?
-        .map(|reply| receipt(scope, id, &reply))
+        .map(|reply| parse_receipt(scope, id, &reply))
         .transpose()
 }
 
-async fn find(scope: &Scope, id: &str, stream: Option<&str>) -> Result<Option<Value>, Error> {
-    let key = scope.key_words().or(stream.map(|it| ("KEY", it)));
+async fn find_write(
+    scope: &KeyedSession,
+    id: &str,
+    stream: Option<&str>,
+) -> Result<Option<Value>, Error> {
+    let key = scope.key_arguments().or(stream.map(|it| ("KEY", it)));
     let target = key.map_or(Target::Database, |(_, name)| Target::Name(name));
     match scope.session.request(words!["EWRITTEN", id, key, "WITHPOSITION"], target).await {
         Ok(Value::Null) => Ok(None),
@@ -134,37 +143,42 @@ async fn find(scope: &Scope, id: &str, stream: Option<&str>) -> Result<Option<Va
 }
 
 /// Returns the receipt of the write `id` if it has stored these events.
-async fn find_same(
-    scope: &Scope,
+async fn find_identical_write(
+    scope: &KeyedSession,
     stream: &str,
-    events: &[Encoded],
+    events: &[EncodedEvent],
     id: &str,
     is_same_data: &IsSameData<'_>,
 ) -> Result<Option<Receipt>, Error> {
-    let Some(reply) = find(scope, id, Some(stream)).await? else { return Ok(None) };
+    let Some(reply) = find_write(scope, id, Some(stream)).await? else { return Ok(None) };
     let stored = Written::read(&reply)?.appended.events;
     if stored.len() != events.len() || stored.iter().any(|it| it.stream_id.as_str() != stream) {
         return Ok(None);
     }
     let mut compared = 0;
     while let (Some(next), Some(last)) = (stored.get(compared), stored.last()) {
-        let words =
-            words!["ESCAN", stream, next.stream_version, last.stream_version, scope.key_words()];
+        let words = words![
+            "ESCAN",
+            stream,
+            next.stream_version,
+            last.stream_version,
+            scope.key_arguments()
+        ];
         let page = TaggedBatch::read(&scope.request(words, stream).await?)?;
         if page.trimmed > 0 || (page.events.is_empty() && !page.has_more) {
             return Ok(None);
         }
         for (found, event) in page.events.into_iter().zip(events.iter().skip(compared)) {
-            if !is_same(&RawEvent::new(found), event, is_same_data) {
+            if !is_same_event(&RawEvent::new(found), event, is_same_data) {
                 return Ok(None);
             }
             compared += 1;
         }
     }
-    receipt(scope, id, &reply).map(Some)
+    parse_receipt(scope, id, &reply).map(Some)
 }
 
-fn is_same(stored: &RawEvent, event: &Encoded, is_same_data: &IsSameData<'_>) -> bool {
+fn is_same_event(stored: &RawEvent, event: &EncodedEvent, is_same_data: &IsSameData<'_>) -> bool {
     // The server does not compare erased content either.
     stored.event_type == event.event_type
         && stored.data.as_ref().is_none_or(|payload| {
@@ -175,9 +189,9 @@ fn is_same(stored: &RawEvent, event: &Encoded, is_same_data: &IsSameData<'_>) ->
         })
 }
 
-fn receipt(scope: &Scope, id: &str, reply: &Value) -> Result<Receipt, Error> {
+fn parse_receipt(scope: &KeyedSession, id: &str, reply: &Value) -> Result<Receipt, Error> {
     let (written, position) = (Written::read(reply)?, read_positioned(reply)?);
-    scope.session.observe(position);
+    scope.session.observe_position(position);
     let (mut versions, mut sequences) = (BTreeMap::new(), BTreeMap::new());
     for (event, sequence) in written.events.iter().zip(written.first_partition_sequence..) {
         versions.insert(event.stream_id.as_str().to_owned(), event.stream_version);

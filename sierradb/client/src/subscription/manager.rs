@@ -8,22 +8,23 @@ use sierradb_protocol::reply::PulledEvents;
 use sierradb_protocol::{Filter, PartitionId, PartitionSelector, PartitionSet, StreamId};
 use tokio::sync::Mutex;
 
-use super::{Hub, Subscription, SubscriptionManager};
-use crate::ambient::{Attempts, runtime};
+use super::{Subscription, SubscriptionHub, SubscriptionManager};
 use crate::any_command::SierraAnyCommandExt;
 use crate::client::SierraClient;
 use crate::error::ClientError;
 use crate::limits::{CONNECT_TIMEOUT, SUBSCRIPTION_WINDOW};
 use crate::positions::Positions;
+use crate::system::{Backoff, runtime};
 
 impl SubscriptionManager {
     pub(crate) async fn open(client: SierraClient) -> Result<Self, ClientError> {
-        let hub = Arc::new(Hub { client, runtime: runtime(), lane: Mutex::default() });
-        let mut attempts = Attempts::new(hub.client.retry_for().min(CONNECT_TIMEOUT));
+        let hub =
+            Arc::new(SubscriptionHub { client, runtime: runtime(), connection: Mutex::default() });
+        let mut attempts = Backoff::new(hub.client.retry_period().min(CONNECT_TIMEOUT));
         loop {
-            match hub.lane().await {
+            match hub.connection().await {
                 Ok(_) => return Ok(Self { hub }),
-                Err(error) if error.passes_by_itself() && attempts.next().await => {}
+                Err(error) if error.is_transient() && attempts.wait_for_retry().await => {}
                 Err(error) => return Err(error),
             }
         }
@@ -114,9 +115,9 @@ impl SubscriptionManager {
     /// Returns [`ClientError::TwoKeys`] if a stream id is listed with two partition keys. Also fails if the server
     /// rejects the request or the connection fails.
     pub async fn esub(&mut self, request: ESub) -> Result<Subscription, ClientError> {
-        let window = bounded(request.window);
+        let window = clamp_window(request.window);
         let request = ESub { window: Some(window), ..request };
-        self.subscribe(Positions::of_streams(request)?, window).await
+        self.subscribe(Positions::for_streams(request)?, window).await
     }
 
     /// Subscribes to partitions with a full `EPSUB` request. `push` and `window` are treated as in
@@ -144,9 +145,9 @@ impl SubscriptionManager {
     ) -> Result<Subscription, ClientError> {
         let filter = filter.into();
         filter.check()?;
-        let window = bounded(request.window);
+        let window = clamp_window(request.window);
         let request = EPSub { window: Some(window), ..request };
-        self.subscribe(Positions::of_partitions(request, filter), window).await
+        self.subscribe(Positions::for_partitions(request, filter), window).await
     }
 
     async fn subscribe(
@@ -155,15 +156,23 @@ impl SubscriptionManager {
         window: NonZeroU32,
     ) -> Result<Subscription, ClientError> {
         let hub = Arc::clone(&self.hub);
-        if let Some(question) = positions.question() {
+        if let Some(question) = positions.start_request() {
             let answer = hub.client.run_any(question).await?;
-            positions.answer(&PulledEvents::read(&answer)?);
+            positions.apply_start_reply(&PulledEvents::read(&answer)?);
         }
-        let feed = Some(hub.feed(positions.command()).await?);
-        Ok(Subscription { hub, window, positions, feed, coming: None, handed_out: 0, trimmed: 0 })
+        let feed = Some(hub.subscribe(positions.subscribe_command()).await?);
+        Ok(Subscription {
+            hub,
+            window,
+            positions,
+            feed,
+            subscribing: None,
+            delivered: 0,
+            trimmed: 0,
+        })
     }
 }
 
-fn bounded(window: Option<NonZeroU32>) -> NonZeroU32 {
+fn clamp_window(window: Option<NonZeroU32>) -> NonZeroU32 {
     window.unwrap_or(SUBSCRIPTION_WINDOW).min(SUBSCRIPTION_WINDOW)
 }

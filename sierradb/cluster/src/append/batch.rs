@@ -12,9 +12,9 @@ use sierradb::{AppendError, AppendResult, Arrival, PartitionId, Transaction};
 
 use crate::base::knobs::{PARCEL_APPENDS, PARCEL_BYTES};
 use crate::base::lock;
-use crate::message::{Mark, conditions_bytes};
+use crate::message::{AppendId, conditions_bytes};
 
-pub(crate) type Answer = Result<AppendResult, AppendError>;
+pub(crate) type AppendReply = Result<AppendResult, AppendError>;
 
 /// Appends of one bucket, in order.
 pub(crate) struct AppendBatch {
@@ -22,17 +22,17 @@ pub(crate) struct AppendBatch {
     pub(crate) arrival: Arrival,
     pub(crate) transactions: Vec<Transaction>,
     /// The partition and first event id of each transaction.
-    pub(crate) marks: Vec<Mark>,
-    pub(crate) answers: Answers,
+    pub(crate) marks: Vec<AppendId>,
+    pub(crate) answers: ReplySender,
     bytes: u64,
 }
 
 impl AppendBatch {
     /// Creates an empty batch with an initial capacity of `usual` appends.
     pub(crate) fn new(arrival: Arrival, usual: usize) -> Self {
-        let slots = Slots { slots: Vec::with_capacity(usual), is_closed: false };
+        let slots = ReplySlots { slots: Vec::with_capacity(usual), is_closed: false };
         let (transactions, marks) = (Vec::with_capacity(usual), Vec::with_capacity(usual));
-        let answers = Answers(Arc::new(Mutex::new(slots)));
+        let answers = ReplySender(Arc::new(Mutex::new(slots)));
         Self { arrival, transactions, marks, answers, bytes: 0 }
     }
 
@@ -43,14 +43,14 @@ impl AppendBatch {
     }
 
     /// Adds a transaction for `partition`, and returns a future for its result.
-    pub(crate) fn put(&mut self, partition: PartitionId, transaction: Transaction) -> Claim {
+    pub(crate) fn push(&mut self, partition: PartitionId, transaction: Transaction) -> ReplyFuture {
         self.bytes = self.bytes.saturating_add(size_bytes(&transaction));
         let number = self.transactions.len();
         let first = transaction.events().first().map(|first| first.event_id);
         self.marks.push((partition.get(), first.unwrap_or_default()));
         self.transactions.push(transaction);
-        lock(&self.answers.0).slots.push(Slot::default());
-        Claim { answers: Arc::clone(&self.answers.0), number }
+        lock(&self.answers.0).slots.push(ReplySlot::default());
+        ReplyFuture { answers: Arc::clone(&self.answers.0), number }
     }
 }
 
@@ -59,25 +59,25 @@ fn size_bytes(transaction: &Transaction) -> u64 {
     transaction.size_bytes().saturating_add(conditions_bytes(transaction))
 }
 
-/// Stores the results of a batch's appends until each append's `Claim` future collects its result.
-struct Slots {
-    slots: Vec<Slot>,
+/// Stores the results of a batch's appends until each append's `ReplyFuture` future collects its result.
+struct ReplySlots {
+    slots: Vec<ReplySlot>,
     /// Whether the sender was dropped, so that no more results will arrive.
     is_closed: bool,
 }
 
 #[derive(Default)]
-struct Slot {
-    answer: Option<Answer>,
+struct ReplySlot {
+    answer: Option<AppendReply>,
     waker: Option<Waker>,
 }
 
 /// The sender of a batch's results. When it is dropped, unanswered appends fail with [`AppendError::Closing`].
-pub(crate) struct Answers(Arc<Mutex<Slots>>);
+pub(crate) struct ReplySender(Arc<Mutex<ReplySlots>>);
 
-impl Answers {
+impl ReplySender {
     /// Stores the result of the append at position `number` in the batch, and wakes the task that waits for it.
-    pub(crate) fn give(&self, number: usize, answer: Answer) {
+    pub(crate) fn send(&self, number: usize, answer: AppendReply) {
         let waker = {
             let mut answers = lock(&self.0);
             let Some(slot) = answers.slots.get_mut(number) else { return };
@@ -90,12 +90,12 @@ impl Answers {
     }
 
     /// Returns true if any caller is still waiting for the result of an append in this batch.
-    pub(crate) fn are_awaited(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
 }
 
-impl Drop for Answers {
+impl Drop for ReplySender {
     fn drop(&mut self) {
         let wakers: Vec<Waker> = {
             let mut answers = lock(&self.0);
@@ -107,15 +107,15 @@ impl Drop for Answers {
 }
 
 /// A future for the result of one append in a batch.
-pub(crate) struct Claim {
-    answers: Arc<Mutex<Slots>>,
+pub(crate) struct ReplyFuture {
+    answers: Arc<Mutex<ReplySlots>>,
     number: usize,
 }
 
-impl Future for Claim {
-    type Output = Answer;
+impl Future for ReplyFuture {
+    type Output = AppendReply;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<AppendReply> {
         let mut answers = lock(&self.answers);
         let is_closed = answers.is_closed;
         let Some(slot) = answers.slots.get_mut(self.number) else { return Poll::Pending };
@@ -163,16 +163,16 @@ pub(super) mod tests {
         AppendBatch::new(Arrival { now: Mono(0), wall_ns: 0 }, 0)
     }
 
-    fn poll(claim: &mut Claim) -> Poll<Answer> {
+    fn poll(claim: &mut ReplyFuture) -> Poll<AppendReply> {
         pin!(claim).poll(&mut Context::from_waker(Waker::noop()))
     }
 
     #[test]
     fn each_append_gets_its_own_result_or_a_closing_error_if_the_batch_is_dropped() {
         let mut batch = batch();
-        let [mut first, mut second] = [(); 2].map(|()| batch.put(PARTITION, transaction(10)));
+        let [mut first, mut second] = [(); 2].map(|()| batch.push(PARTITION, transaction(10)));
         assert!(poll(&mut second).is_pending());
-        batch.answers.give(1, Err(AppendError::NotLeader { bucket_id: 3 }));
+        batch.answers.send(1, Err(AppendError::NotLeader { bucket_id: 3 }));
         assert!(poll(&mut first).is_pending());
         assert_eq!(poll(&mut second), Poll::Ready(Err(AppendError::NotLeader { bucket_id: 3 })));
         drop(batch);
@@ -182,12 +182,12 @@ pub(super) mod tests {
     #[test]
     fn a_batch_has_waiters_until_its_last_result_future_is_dropped() {
         let mut batch = batch();
-        let claims = [(); 2].map(|()| batch.put(PARTITION, transaction(10)));
+        let claims = [(); 2].map(|()| batch.push(PARTITION, transaction(10)));
         let [first, second] = claims;
         drop(first);
-        assert!(batch.answers.are_awaited());
+        assert!(batch.answers.has_waiters());
         drop(second);
-        assert!(!batch.answers.are_awaited());
+        assert!(!batch.answers.has_waiters());
     }
 
     #[test]
@@ -195,7 +195,7 @@ pub(super) mod tests {
         let mut batch = batch();
         let limit = usize::try_from(PARCEL_BYTES.get()).unwrap();
         assert!(!batch.has_room(&transaction(limit)));
-        drop(batch.put(PARTITION, transaction(limit)));
+        drop(batch.push(PARTITION, transaction(limit)));
         assert!(!batch.has_room(&transaction(10)));
     }
 }

@@ -1,7 +1,7 @@
 //! Sends a batch of appends to the leader of its bucket, and retries until each has a definite result or times out.
 //!
 //! One task handles each [batch](crate::append::batch). If this node is the leader, an attempt plans the appends
-//! locally; otherwise it is a request to the leader, which [`answer`] handles. An attempt can end with an unknown
+//! locally; otherwise it is a request to the leader, which [`reply`] handles. An attempt can end with an unknown
 //! outcome, because the leader was deposed or cannot be reached. The task then [asks the current
 //! leader](crate::append::retry_check) what is stored, and retries with the same event ids. That leader either has the
 //! append in its log and returns the original result, or the earlier attempt can never be stored.
@@ -23,35 +23,35 @@ use sierradb::{AppendError, AppendResult, Arrival, PendingAppend, Transaction};
 use sierradb_io::{Fut, Mono, NodeId, TaskName, mutant, site};
 use tokio::sync::oneshot;
 
-use super::batch::{Answer, Answers, AppendBatch};
-use super::pause::Gate;
+use super::batch::{AppendBatch, AppendReply, ReplySender};
+use super::pause::AppendPause;
 use super::queue::{AppendQueue, QueueSlot};
 use crate::base::NodeContext;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::leadership::Leaders;
-use crate::message::transactions::{self, DraftError};
-use crate::message::{Appended, Content, Refused};
+use crate::message::transactions::{self, DecodeError};
+use crate::message::{Rpc, WireAppendError, WireAppendResult};
 use crate::peers::{CallId, Peers};
 use crate::replication::{ReplicaHandle, Replicas};
 
 /// A batch that is being forwarded, with its retry state.
-pub(crate) struct ForwardedAppend {
+pub(crate) struct ForwardedBatch {
     pub(crate) bucket_id: u16,
     arrival: Arrival,
     deadline: Mono,
     pub(crate) place: QueueSlot,
-    answers: Answers,
+    answers: ReplySender,
     /// The unanswered appends, in order.
-    left: Vec<Open>,
+    left: Vec<UnansweredAppend>,
     /// Whether an attempt was made, so that some appends may be stored.
     was_sent: bool,
     /// The node id and term of the leader that has told this node which of the appends are stored. Each new attempt
     /// resets this to `None`.
-    looked_back: Option<(NodeId, u64)>,
+    checked_with: Option<(NodeId, u64)>,
 }
 
 /// An append whose caller has not received a result yet.
-struct Open {
+struct UnansweredAppend {
     /// The append's position in the batch.
     number: usize,
     transaction: Transaction,
@@ -61,7 +61,7 @@ struct Open {
 }
 
 /// One in-flight attempt to store the unanswered appends.
-struct Attempt {
+struct AppendAttempt {
     /// The leader that the attempt went to, and its term.
     leader: (NodeId, u64),
     /// One outcome per unanswered append. Appends without an outcome stay unanswered.
@@ -71,17 +71,17 @@ struct Attempt {
 /// The outcome of an attempt for one append.
 enum Outcome {
     /// A definite result.
-    Final(Answer),
+    Final(AppendReply),
     /// The append was not stored, and a retry may succeed.
     NotStored(AppendError),
     /// The append may or may not be stored.
-    Open(AppendError),
+    Unknown(AppendError),
 }
 
-impl ForwardedAppend {
+impl ForwardedBatch {
     fn new(bucket_id: u16, (place, batch): (QueueSlot, AppendBatch), timeout: Duration) -> Self {
         let AppendBatch { arrival, transactions, answers, .. } = batch;
-        let open = |(number, transaction)| Open {
+        let open = |(number, transaction)| UnansweredAppend {
             number,
             transaction,
             unresolved: None,
@@ -89,47 +89,49 @@ impl ForwardedAppend {
         };
         let left = transactions.into_iter().enumerate().map(open).collect();
         let deadline = arrival.now + timeout;
-        let (was_sent, looked_back) = (false, None);
-        Self { bucket_id, arrival, deadline, place, answers, left, was_sent, looked_back }
+        let (was_sent, checked_with) = (false, None);
+        Self { bucket_id, arrival, deadline, place, answers, left, was_sent, checked_with }
     }
 
     /// Returns the batch positions of the unanswered appends.
-    pub(crate) fn open(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn unanswered(&self) -> impl Iterator<Item = usize> {
         self.left.iter().map(|open| open.number)
     }
 
     /// Fails appends that were not stored and cannot be retried, because a later append is already stored. `outrun`
     /// gives the batch position and the partition of each.
-    pub(crate) fn end_outrun(&mut self, outrun: &[(usize, u16)]) {
+    pub(crate) fn fail_overtaken(&mut self, outrun: &[(usize, u16)]) {
         for (number, partition_id) in outrun.iter().copied() {
             self.left.retain(|open| open.number != number);
             // Report `Outrun` even if the last attempt hit corruption. Corruption is reported only at the append's
             // deadline, to allow time for a repair. This append ends earlier, so the client's retry may succeed.
-            self.answers.give(number, Err(AppendError::Outrun { partition_id }));
+            self.answers.send(number, Err(AppendError::Outrun { partition_id }));
         }
     }
 
     /// Answers the appends whose outcome is definite, and keeps the others for a retry.
-    fn settle(&mut self, outcomes: Vec<Outcome>, partition_of: impl Fn(&Transaction) -> u16) {
+    fn apply_outcomes(
+        &mut self,
+        outcomes: Vec<Outcome>,
+        partition_of: impl Fn(&Transaction) -> u16,
+    ) {
         let mut left = std::mem::take(&mut self.left).into_iter();
         let is_stored = |(outcome, _): &(&Outcome, _)| matches!(outcome, Outcome::Final(Ok(_)));
         let stored = outcomes.iter().zip(left.as_slice()).filter(is_stored);
-        self.place.note_stored(stored.map(|(_, open)| partition_of(&open.transaction)));
+        self.place.record_stored(stored.map(|(_, open)| partition_of(&open.transaction)));
         for outcome in outcomes {
             let Some(mut open) = left.next() else { return };
             match outcome {
                 // This attempt failed, but an earlier one may still be stored.
-                Outcome::Final(Err(error))
-                    if open.unresolved.is_some() && !rests_on_log(&error) =>
-                {
+                Outcome::Final(Err(error)) if open.unresolved.is_some() && !is_conflict(&error) => {
                     open.last_refusal = Some(error);
                 }
                 Outcome::Final(answer) => {
-                    self.answers.give(open.number, answer);
+                    self.answers.send(open.number, answer);
                     continue;
                 }
                 Outcome::NotStored(error) => open.last_refusal = Some(error),
-                Outcome::Open(error) => open.unresolved = Some(error),
+                Outcome::Unknown(error) => open.unresolved = Some(error),
             }
             self.left.push(open);
         }
@@ -141,22 +143,22 @@ impl ForwardedAppend {
     }
 
     /// Fails the appends with conditions, because the leader runs an older release.
-    fn end_conditional(&mut self, now: Mono) {
+    fn fail_conditional(&mut self, now: Mono) {
         let (bucket_id, waited) = (self.bucket_id, now.since(self.arrival.now));
         for open in self.left.extract_if(.., |open| !open.transaction.conditions().is_empty()) {
             let refusal = Some(AppendError::OldLeader { bucket_id });
-            let error = too_late(bucket_id, waited, open.unresolved, refusal);
-            self.answers.give(open.number, Err(error));
+            let error = final_error(bucket_id, waited, open.unresolved, refusal);
+            self.answers.send(open.number, Err(error));
         }
     }
 
     /// Fails all unanswered appends, at the deadline or at shutdown.
-    fn give_up(&mut self, now: Mono, is_stopped: bool) {
+    fn fail_remaining(&mut self, now: Mono, is_stopped: bool) {
         let waited = now.since(self.arrival.now);
         for open in self.left.drain(..) {
             let refusal = if is_stopped { Some(AppendError::Closing) } else { open.last_refusal };
-            let error = too_late(self.bucket_id, waited, open.unresolved, refusal);
-            self.answers.give(open.number, Err(error));
+            let error = final_error(self.bucket_id, waited, open.unresolved, refusal);
+            self.answers.send(open.number, Err(error));
         }
     }
 }
@@ -168,9 +170,9 @@ pub(crate) struct AppendRouter {
     pub(super) replicas: Arc<Replicas>,
     pub(super) leaders: Arc<Leaders>,
     /// The queue of unanswered appends for each bucket.
-    lines: Vec<Arc<AppendQueue>>,
+    queues: Vec<Arc<AppendQueue>>,
     /// Pauses new appends while a backup takes its snapshot.
-    pub(crate) gate: Gate,
+    pub(crate) gate: AppendPause,
 }
 
 impl AppendRouter {
@@ -180,8 +182,8 @@ impl AppendRouter {
         replicas: Arc<Replicas>,
         leaders: Arc<Leaders>,
     ) -> Arc<Self> {
-        let lines = (0..cx.database.bucket_count()).map(|_| Arc::default()).collect();
-        Arc::new(Self { cx, peers, replicas, leaders, lines, gate: Gate::default() })
+        let queues = (0..cx.database.bucket_count()).map(|_| Arc::default()).collect();
+        Arc::new(Self { cx, peers, replicas, leaders, queues, gate: AppendPause::default() })
     }
 
     pub(crate) async fn append_events(
@@ -199,22 +201,22 @@ impl AppendRouter {
         arrival: Arrival,
     ) -> PendingAppend {
         let bucket_id = self.bucket_of(&transaction);
-        let Some(line) = self.lines.get(usize::from(bucket_id)) else {
+        let Some(line) = self.queues.get(usize::from(bucket_id)) else {
             return PendingAppend::elsewhere(Box::pin(async { Err(AppendError::Closing) }));
         };
         let partition = transaction.partition_among(self.cx.database.partition_count());
-        let (claim, is_new) = line.put(partition, transaction, arrival);
+        let (claim, is_new) = line.push(partition, transaction, arrival);
         if is_new {
             let (this, line) = (Arc::clone(self), Arc::clone(line));
             let name = TaskName { role: "forwarded", key: bucket_id.into() };
             let body = async move {
-                this.gate.pass(&this.cx.io).await;
-                let Some(batch) = line.take() else { return };
-                let mut forwarded = ForwardedAppend::new(bucket_id, batch, this.cx.append_timeout);
+                this.gate.wait_until_resumed(&this.cx.io).await;
+                let Some(batch) = line.take_batch() else { return };
+                let mut forwarded = ForwardedBatch::new(bucket_id, batch, this.cx.append_timeout);
                 if mutant!(this.cx.io, parcel_reversed) {
                     forwarded.left.reverse();
                 }
-                this.see_through(forwarded).await;
+                this.forward_with_retries(forwarded).await;
             };
             self.cx.io.spawner().spawn(name, Box::pin(body));
         }
@@ -231,50 +233,51 @@ impl AppendRouter {
 
     /// Sends the batch to the bucket's leader, and retries until every append has a definite result or the deadline
     /// passes. The steps of a retry are boxed, because each batch allocates this future.
-    async fn see_through(self: &Arc<Self>, mut forwarded: ForwardedAppend) {
+    async fn forward_with_retries(self: &Arc<Self>, mut forwarded: ForwardedBatch) {
         let io = &self.cx.io;
-        let leader = self.leaders.who_plans(forwarded.bucket_id);
-        let mut attempt = leader.and_then(|leader| self.attempt(&mut forwarded, leader));
+        let leader = self.leaders.active_leader(forwarded.bucket_id);
+        let mut attempt = leader.and_then(|leader| self.try_attempt(&mut forwarded, leader));
         while !forwarded.left.is_empty() {
             let mut failed = None;
-            if let Some(Attempt { leader, outcomes }) = attempt.take() {
+            if let Some(AppendAttempt { leader, outcomes }) = attempt.take() {
                 failed = Some(leader);
-                forwarded.settle(outcomes.await, |it| self.partition_of(it));
+                forwarded.apply_outcomes(outcomes.await, |it| self.partition_of(it));
                 if forwarded.left.is_empty() {
                     return;
                 }
-                forwarded.place.come_back();
+                forwarded.place.mark_for_retry();
                 io.mark(site!("append.tried_again"));
             }
             let (is_stopped, now) = (self.cx.stop.is_cancelled(), io.clock().now());
             if is_stopped || now >= forwarded.deadline {
-                return forwarded.give_up(now, is_stopped);
+                return forwarded.fail_remaining(now, is_stopped);
             }
-            if !forwarded.answers.are_awaited() {
+            if !forwarded.answers.has_waiters() {
                 return;
             }
             // Skip the wait if the leader has already changed.
             if failed.is_none() || failed == self.replicas.leader(forwarded.bucket_id) {
-                Box::pin(self.wait_for_change(&forwarded)).await;
+                Box::pin(self.wait_to_retry(&forwarded)).await;
             }
-            let Some(leader @ (node, term)) = self.leaders.who_plans(forwarded.bucket_id) else {
+            let Some(leader @ (node, term)) = self.leaders.active_leader(forwarded.bucket_id)
+            else {
                 continue;
             };
-            if forwarded.was_sent && forwarded.looked_back != Some(leader) {
-                if !Box::pin(self.look_back(&mut forwarded, node, term)).await {
+            if forwarded.was_sent && forwarded.checked_with != Some(leader) {
+                if !Box::pin(self.check_before_retry(&mut forwarded, node, term)).await {
                     continue;
                 }
-                forwarded.looked_back = Some(leader);
+                forwarded.checked_with = Some(leader);
             }
             if forwarded.left.is_empty() {
                 return;
             }
-            attempt = self.attempt(&mut forwarded, leader);
+            attempt = self.try_attempt(&mut forwarded, leader);
         }
     }
 
     /// Waits until a retry may succeed. Without a local replica, the first batch in the queue also asks for the leader.
-    async fn wait_for_change(&self, forwarded: &ForwardedAppend) {
+    async fn wait_to_retry(&self, forwarded: &ForwardedBatch) {
         let (bucket_id, clock) = (forwarded.bucket_id, self.cx.io.clock());
         let until = (clock.now() + LEADER_WAIT).min(forwarded.deadline);
         let changed = async {
@@ -282,35 +285,35 @@ impl AppendRouter {
                 Some(handle) => handle.changed.notified().await,
                 None => {
                     let term = self.replicas.leader(bucket_id).map_or(0, |(_, term)| term);
-                    self.replicas.hinted_after(bucket_id, term).await;
+                    self.replicas.wait_for_newer_hint(bucket_id, term).await;
                 }
             }
         };
         let pause_and_ask = async {
             clock.sleep_until(until).await;
             if forwarded.place.is_first() {
-                self.leaders.leader_for_sure(bucket_id).await;
+                self.leaders.discover_leader(bucket_id).await;
             }
         };
         tokio::select! {
             biased; // the order does not matter: the caller checks again
             () = changed => {}
-            () = forwarded.place.woken() => {}
+            () = forwarded.place.wait_for_earlier() => {}
             () = pause_and_ask => {}
         }
     }
 
     /// Starts an attempt to store the batch's unanswered appends through `leader`. Returns `None` if earlier batches
     /// must be sent first, if it is not yet known whether the leader supports conditions, or if no append is left.
-    fn attempt(
+    fn try_attempt(
         self: &Arc<Self>,
-        forwarded: &mut ForwardedAppend,
+        forwarded: &mut ForwardedBatch,
         leader: (NodeId, u64),
-    ) -> Option<Attempt> {
+    ) -> Option<AppendAttempt> {
         let (node, _) = leader;
-        if node != self.cx.id && forwarded.has_conditions() && !self.peers.knows_filters(node)? {
+        if node != self.cx.id && forwarded.has_conditions() && !self.peers.supports_filters(node)? {
             self.cx.io.mark(site!("append.old_leader"));
-            forwarded.end_conditional(self.cx.io.clock().now());
+            forwarded.fail_conditional(self.cx.io.clock().now());
             if forwarded.left.is_empty() {
                 return None;
             }
@@ -318,15 +321,15 @@ impl AppendRouter {
         let begun = self.begin_attempt(forwarded, leader)?;
         #[cfg(feature = "recompute")]
         self.cx.io.recompute(|_| forwarded.place.recompute());
-        (forwarded.was_sent, forwarded.looked_back) = (true, None);
+        (forwarded.was_sent, forwarded.checked_with) = (true, None);
         Some(begun)
     }
 
     fn begin_attempt(
         self: &Arc<Self>,
-        forwarded: &ForwardedAppend,
+        forwarded: &ForwardedBatch,
         leader: (NodeId, u64),
-    ) -> Option<Attempt> {
+    ) -> Option<AppendAttempt> {
         let (bucket_id, (node, term)) = (forwarded.bucket_id, leader);
         let is_again = forwarded.was_sent && !mutant!(self.cx.io, retry_unchecked);
         let transactions = forwarded.left.iter().map(|open| &open.transaction);
@@ -334,42 +337,42 @@ impl AppendRouter {
             let handle = self.replicas.handle(bucket_id)?;
             let copy = |it: &Transaction| if is_again { it.again() } else { it.clone() };
             let begin =
-                |_| Some((0, self.begin_here(term, transactions.map(copy), forwarded.arrival)));
-            let pending = forwarded.place.set_out(leader, begin)?;
+                |_| Some((0, self.begin_local(term, transactions.map(copy), forwarded.arrival)));
+            let pending = forwarded.place.send_in_order(leader, begin)?;
             let this = Arc::clone(self);
-            let in_work = self.peers.calls.begin_work(node, bucket_id);
-            let is_alone = self.replicas.others(bucket_id).is_empty();
+            let in_work = self.peers.calls.track_batch(node, bucket_id);
+            let is_alone = self.replicas.other_voters(bucket_id).is_empty();
             let outcomes = async move {
-                let answers = this.answers_here(&handle, term, pending).await;
+                let answers = this.local_results(&handle, term, pending).await;
                 drop(in_work);
                 let outcome = |answer| match answer {
                     Err(AppendError::Read(_)) if is_alone => Outcome::Final(answer),
-                    answer => Outcome::of(answer),
+                    answer => Outcome::classify(answer),
                 };
                 answers.into_iter().map(outcome).collect()
             };
-            return Some(Attempt { leader, outcomes: Box::pin(outcomes) });
+            return Some(AppendAttempt { leader, outcomes: Box::pin(outcomes) });
         }
         let begin = |after| {
-            let request = match transactions::request(term, after, transactions, is_again) {
-                Content::AppendIf { transactions, .. }
+            let request = match transactions::append_request(term, after, transactions, is_again) {
+                Rpc::AppendIf { transactions, .. }
                     if mutant!(self.cx.io, forwarded_conditions_dropped) =>
                 {
-                    Content::Append { term, after, transactions }
+                    Rpc::Append { term, after, transactions }
                 }
                 request => request,
             };
-            self.peers.calls.ask_numbered(node, request).ok()
+            self.peers.calls.request_numbered(node, request).ok()
         };
-        let told = forwarded.place.set_out(leader, begin)?;
+        let told = forwarded.place.send_in_order(leader, begin)?;
         self.cx.io.mark(site!("append.passed_on"));
         let outcomes =
-            Arc::clone(self).outcomes_elsewhere(bucket_id, term, forwarded.left.len(), told);
-        Some(Attempt { leader, outcomes: Box::pin(outcomes) })
+            Arc::clone(self).remote_outcomes(bucket_id, term, forwarded.left.len(), told);
+        Some(AppendAttempt { leader, outcomes: Box::pin(outcomes) })
     }
 
     /// Starts the appends, in order, in the local database as the leader of `term`.
-    fn begin_here(
+    fn begin_local(
         &self,
         term: u64,
         transactions: impl Iterator<Item = Transaction>,
@@ -381,22 +384,22 @@ impl AppendRouter {
 
     /// Awaits the results of appends planned on this node. A refusal that depends on stored events is returned only
     /// after a quorum has confirmed that this node still leads in `term`.
-    async fn answers_here(
+    async fn local_results(
         &self,
         handle: &ReplicaHandle,
         term: u64,
         pending: Vec<PendingAppend>,
-    ) -> Vec<Answer> {
+    ) -> Vec<AppendReply> {
         let mut answers = Vec::with_capacity(pending.len());
         for pending in pending {
             answers.push(pending.await);
         }
-        let is_refused = |answer: &Answer| answer.as_ref().is_err_and(rests_on_log);
+        let is_refused = |answer: &AppendReply| answer.as_ref().is_err_and(is_conflict);
         if !answers.iter().any(is_refused) || mutant!(self.cx.io, refusal_not_confirmed) {
             return answers;
         }
         self.cx.io.chaos(site!("append.refused")).await;
-        let is_confirmed = self.cx.io.timeout(self.cx.append_timeout, handle.committed()).await;
+        let is_confirmed = self.cx.io.timeout(self.cx.append_timeout, handle.catch_up()).await;
         if is_confirmed == Some(true) && handle.status().planning == Some(term) {
             return answers;
         }
@@ -409,28 +412,28 @@ impl AppendRouter {
     }
 
     /// Awaits the outcomes of an attempt that was sent to another node.
-    async fn outcomes_elsewhere(
+    async fn remote_outcomes(
         self: Arc<Self>,
         bucket_id: u16,
         term: u64,
         count: usize,
-        told: oneshot::Receiver<Content>,
+        told: oneshot::Receiver<Rpc>,
     ) -> Vec<Outcome> {
         let unknown = |cause: &str| {
             let (cause, waited) = (cause.to_owned(), CALL_TIMEOUT);
-            Outcome::Open(AppendError::OutcomeUnknown { bucket_id, waited, cause })
+            Outcome::Unknown(AppendError::OutcomeUnknown { bucket_id, waited, cause })
         };
         let told = tokio::select! {
             biased; // prefer a reply that has already arrived
             told = self.cx.io.timeout(CALL_TIMEOUT, told) => told,
-            () = self.leaders.led_anew(bucket_id, term) => None,
+            () = self.leaders.wait_for_new_leader(bucket_id, term) => None,
         };
         let cause = match told {
-            Some(Ok(Content::Appended(answers))) if answers.len() == count => {
-                let outcome = |answer: Result<Appended, Refused>| match answer {
+            Some(Ok(Rpc::Appended(answers))) if answers.len() == count => {
+                let outcome = |answer: Result<WireAppendResult, WireAppendError>| match answer {
                     Ok(appended) => Outcome::Final(Ok(appended.into())),
                     Err(refused) => match refused.into_error() {
-                        Some(error) => Outcome::of(Err(error)),
+                        Some(error) => Outcome::classify(Err(error)),
                         None => unknown("the leader sent an invalid reply"),
                     },
                 };
@@ -449,7 +452,7 @@ impl AppendRouter {
         id: CallId,
         term: u64,
         after: u64,
-        transactions: Result<Vec<Transaction>, DraftError>,
+        transactions: Result<Vec<Transaction>, DecodeError>,
     ) {
         let clock = self.cx.io.clock();
         let arrival = Arrival { now: clock.now(), wall_ns: clock.wall_ns() };
@@ -463,9 +466,9 @@ impl AppendRouter {
         let Some(bucket_id) = transactions.first().map(|first| self.bucket_of(first)) else {
             return;
         };
-        let refuse = |error: Refused| {
+        let refuse = |error: WireAppendError| {
             let answers = transactions.iter().map(|_| Err(error.clone())).collect();
-            self.peers.calls.answer(id, Content::Appended(answers));
+            self.peers.calls.reply(id, Rpc::Appended(answers));
         };
         let handle = self.replicas.handle(bucket_id);
         let Some((leads_in, handle)) = handle.and_then(|it| Some((it.status().planning?, it)))
@@ -473,26 +476,27 @@ impl AppendRouter {
             // Refuse without recording the request as received. The peer's next batch names this request as its
             // predecessor, so that batch is refused too, even if this node has become leader by then.
             self.cx.io.mark(site!("append.before_lead"));
-            return refuse(Refused::NotLeader { bucket_id });
+            return refuse(WireAppendError::NotLeader { bucket_id });
         };
-        if !self.peers.calls.is_in_line(id, bucket_id, after) {
+        if !self.peers.calls.accept_if_in_order(id, bucket_id, after) {
             self.cx.io.mark(site!("append.out_of_line"));
-            return refuse(Refused::NotLeader { bucket_id });
+            return refuse(WireAppendError::NotLeader { bucket_id });
         }
         if leads_in != term {
             self.cx.io.mark(site!("append.of_earlier_term"));
         }
         // Start the appends before spawning the task, so that batches enter the log in arrival order.
-        let pending = self.begin_here(term, transactions.into_iter(), arrival);
-        let in_work = self.peers.calls.begin_work(id.peer, bucket_id);
+        let pending = self.begin_local(term, transactions.into_iter(), arrival);
+        let in_work = self.peers.calls.track_batch(id.peer, bucket_id);
         let this = Arc::clone(self);
         let name = TaskName { role: "forwarded", key: id.peer.0.into() };
         let body = async move {
-            let answers = this.answers_here(&handle, term, pending).await.into_iter();
-            let refused =
-                |it| Refused::new(it, bucket_id).for_protocol(this.peers.protocol_of(id.peer));
-            let answer = |it: Answer| it.map(Appended::from).map_err(refused);
-            this.peers.calls.answer(id, Content::Appended(answers.map(answer).collect()));
+            let answers = this.local_results(&handle, term, pending).await.into_iter();
+            let refused = |it| {
+                WireAppendError::new(it, bucket_id).for_protocol(this.peers.protocol_of(id.peer))
+            };
+            let answer = |it: AppendReply| it.map(WireAppendResult::from).map_err(refused);
+            this.peers.calls.reply(id, Rpc::Appended(answers.map(answer).collect()));
             drop(in_work);
         };
         self.cx.io.spawner().spawn(name, Box::pin(body));
@@ -500,7 +504,7 @@ impl AppendRouter {
 }
 
 /// Returns true if the append was refused because of the events stored in the log, as with a version conflict.
-fn rests_on_log(error: &AppendError) -> bool {
+fn is_conflict(error: &AppendError) -> bool {
     matches!(
         error,
         AppendError::WrongVersion { .. }
@@ -512,7 +516,7 @@ fn rests_on_log(error: &AppendError) -> bool {
 }
 
 /// Returns the error for an append that will not be retried again.
-fn too_late(
+fn final_error(
     bucket_id: u16,
     waited: Duration,
     unresolved: Option<AppendError>,
@@ -529,7 +533,7 @@ fn too_late(
 }
 
 impl Outcome {
-    fn of(answer: Answer) -> Self {
+    fn classify(answer: AppendReply) -> Self {
         match answer {
             Err(
                 error @ (AppendError::NotLeader { .. }
@@ -538,7 +542,7 @@ impl Outcome {
                 | AppendError::Read(_) // the entry will soon be repaired from another node
                 | AppendError::Closing),
             ) => Self::NotStored(error),
-            Err(error @ AppendError::OutcomeUnknown { .. }) => Self::Open(error),
+            Err(error @ AppendError::OutcomeUnknown { .. }) => Self::Unknown(error),
             other => Self::Final(other),
         }
     }
@@ -561,10 +565,10 @@ mod tests {
         let (queue, arrival) =
             (Arc::new(AppendQueue::default()), Arrival { now: Mono(0), wall_ns: 0 });
         let claims = [checked.clone(), checked, transaction(0)]
-            .map(|it| queue.put(PartitionId::new(3), it, arrival).0);
-        let mut forwarded = ForwardedAppend::new(0, queue.take().unwrap(), CALL_TIMEOUT);
-        forwarded.settle(vec![Outcome::Open(AppendError::Closing)], |_| 3);
-        forwarded.end_conditional(Mono(0));
+            .map(|it| queue.push(PartitionId::new(3), it, arrival).0);
+        let mut forwarded = ForwardedBatch::new(0, queue.take_batch().unwrap(), CALL_TIMEOUT);
+        forwarded.apply_outcomes(vec![Outcome::Unknown(AppendError::Closing)], |_| 3);
+        forwarded.fail_conditional(Mono(0));
         let [open, unsent, plain] =
             claims.map(|claim| pin!(claim).poll(&mut Context::from_waker(Waker::noop())));
         assert!(matches!(open, Poll::Ready(Err(AppendError::OutcomeUnknown { .. }))), "{open:?}");
@@ -573,25 +577,26 @@ mod tests {
     }
 
     /// Simulates an append attempt that fails on corrupt data, calls `end` on the batch, and polls the append's result.
-    fn after_damage(end: impl FnOnce(&mut ForwardedAppend)) -> Poll<Answer> {
+    fn after_corruption(end: impl FnOnce(&mut ForwardedBatch)) -> Poll<AppendReply> {
         let partition = PartitionId::new(3);
         let append = transaction(0);
         let queue = Arc::new(AppendQueue::default());
-        let (claim, _) = queue.put(partition, append, Arrival { now: Mono(0), wall_ns: 0 });
-        let mut forwarded = ForwardedAppend::new(0, queue.take().unwrap(), CALL_TIMEOUT);
-        let damage =
+        let (claim, _) = queue.push(partition, append, Arrival { now: Mono(0), wall_ns: 0 });
+        let mut forwarded = ForwardedBatch::new(0, queue.take_batch().unwrap(), CALL_TIMEOUT);
+        let corruption =
             ReadError::Damaged { bucket_id: 0, segment: 1, offset: 0, cause: String::new() };
-        forwarded.settle(vec![Outcome::of(Err(AppendError::Read(damage)))], |_| 3);
+        forwarded
+            .apply_outcomes(vec![Outcome::classify(Err(AppendError::Read(corruption)))], |_| 3);
         end(&mut forwarded);
         pin!(claim).poll(&mut Context::from_waker(Waker::noop()))
     }
 
     #[test]
     fn an_append_that_hits_corruption_returns_the_read_error_only_at_its_deadline() {
-        assert_eq!(after_damage(|_| {}), Poll::Pending);
-        let outrun = after_damage(|it| it.end_outrun(&[(0, 3)]));
+        assert_eq!(after_corruption(|_| {}), Poll::Pending);
+        let outrun = after_corruption(|it| it.fail_overtaken(&[(0, 3)]));
         assert_eq!(outrun, Poll::Ready(Err(AppendError::Outrun { partition_id: 3 })));
-        let late = after_damage(|it| it.give_up(it.deadline, false));
+        let late = after_corruption(|it| it.fail_remaining(it.deadline, false));
         assert!(matches!(late, Poll::Ready(Err(AppendError::Read(_)))), "{late:?}");
     }
 }

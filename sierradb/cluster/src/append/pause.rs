@@ -1,6 +1,6 @@
 //! Holds new appends briefly, so that a [backup](crate::backup) can take a consistent snapshot of all logs.
 //!
-//! Correctness does not depend on the gate; it only helps the backup to get its snapshot sooner. It reopens after a
+//! Correctness does not depend on the pause; it only helps the backup to get its snapshot sooner. It ends after a
 //! timeout.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,28 +8,28 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use sierradb_io::{Io, Mono, site};
 use tokio::sync::Notify;
 
-use crate::base::limits::HOLD_TIMEOUT;
+use crate::base::limits::PAUSE_TIMEOUT;
 
-/// Pauses new appends while it is closed. It is open by default.
+/// Pauses new appends for a limited time.
 #[derive(Default)]
-pub(crate) struct Gate {
-    /// The monotonic time in ns at which the gate reopens; 0 if it is open.
+pub(crate) struct AppendPause {
+    /// The monotonic time in ns at which appends resume; 0 if they are not paused.
     until: AtomicU64,
     opened: Notify,
 }
 
-impl Gate {
-    /// Closes the gate for `HOLD_TIMEOUT`, or opens it.
-    pub(crate) fn set(&self, io: &Io, is_closed: bool) {
-        let until = if is_closed { (io.clock().now() + HOLD_TIMEOUT).0 } else { 0 };
+impl AppendPause {
+    /// Pauses appends for `PAUSE_TIMEOUT`, or resumes them.
+    pub(crate) fn set_paused(&self, io: &Io, is_closed: bool) {
+        let until = if is_closed { (io.clock().now() + PAUSE_TIMEOUT).0 } else { 0 };
         self.until.store(until, Ordering::SeqCst);
         if !is_closed {
             self.opened.notify_waiters();
         }
     }
 
-    /// Waits until the gate opens, for at most `HOLD_TIMEOUT`.
-    pub(crate) async fn pass(&self, io: &Io) {
+    /// Waits until appends resume, for at most `PAUSE_TIMEOUT`.
+    pub(crate) async fn wait_until_resumed(&self, io: &Io) {
         if self.until.load(Ordering::Relaxed) == 0 {
             return;
         }

@@ -21,10 +21,10 @@ use sierradb::{Arrival, PartitionId, Transaction};
 use sierradb_io::NodeId;
 use tokio::sync::Notify;
 
-use super::batch::{AppendBatch, Claim};
-use crate::base::limits::MARKS_BEHIND;
+use super::batch::{AppendBatch, ReplyFuture};
+use crate::base::limits::LATER_APPENDS_CHECKED;
 use crate::base::lock;
-use crate::message::Mark;
+use crate::message::AppendId;
 
 /// The ordered queue of one bucket's append batches that are still waiting for results.
 #[derive(Default)]
@@ -33,9 +33,9 @@ pub(crate) struct AppendQueue(Mutex<QueueState>);
 #[derive(Default)]
 struct QueueState {
     next_number: u64,
-    places: BTreeMap<u64, Standing>,
+    places: BTreeMap<u64, QueuedBatch>,
     /// Batches whose attempt ended without a result, and that have not been resent.
-    back: BTreeSet<u64>,
+    awaiting_retry: BTreeSet<u64>,
     /// Batches that no task has taken yet, with their queue numbers. New appends go into the last one.
     open: VecDeque<(u64, AppendBatch)>,
     /// The size of the last batch that was taken, used as the capacity of the next.
@@ -45,18 +45,18 @@ struct QueueState {
 }
 
 /// The state of a queued batch.
-struct Standing {
-    way: Option<Way>,
+struct QueuedBatch {
+    destination: Option<Destination>,
     /// Notified when the earlier batches are in flight or finished.
     wake: Arc<Notify>,
     /// The partition and first event id of every append in the batch, answered or not. Empty until the forwarding task
     /// takes the batch.
-    marks: Vec<Mark>,
+    marks: Vec<AppendId>,
 }
 
 /// The destination of a batch in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Way {
+pub(crate) struct Destination {
     /// The leader and its term.
     pub(crate) leader: (NodeId, u64),
     /// The number of the request that carries the batch to the leader, or 0 if this node is the leader.
@@ -65,7 +65,7 @@ pub(crate) struct Way {
 
 /// A batch's position in the queue. Dropping it removes the batch.
 pub(crate) struct QueueSlot {
-    line: Arc<AppendQueue>,
+    queue: Arc<AppendQueue>,
     number: u64,
     wake: Arc<Notify>,
 }
@@ -73,25 +73,25 @@ pub(crate) struct QueueSlot {
 impl AppendQueue {
     /// Adds an append to the last batch. The returned flag is true if that started a new batch, which the caller must
     /// then `take`.
-    pub(crate) fn put(
+    pub(crate) fn push(
         &self,
         partition: PartitionId,
         append: Transaction,
         arrival: Arrival,
-    ) -> (Claim, bool) {
+    ) -> (ReplyFuture, bool) {
         let mut state = lock(&self.0);
         let is_new = !state.open.back().is_some_and(|(_, last)| last.has_room(&append));
         if is_new {
-            let number = state.join();
+            let number = state.add_batch();
             let batch = AppendBatch::new(arrival, state.usual);
             state.open.push_back((number, batch));
         }
-        let (_, batch) = state.open.back_mut().expect("there is one now");
-        (batch.put(partition, append), is_new)
+        let (_, batch) = state.open.back_mut().expect("a batch was added above");
+        (batch.push(partition, append), is_new)
     }
 
     /// Takes the oldest batch that no forwarding task has taken yet, and returns it with its queue position.
-    pub(crate) fn take(self: &Arc<Self>) -> Option<(QueueSlot, AppendBatch)> {
+    pub(crate) fn take_batch(self: &Arc<Self>) -> Option<(QueueSlot, AppendBatch)> {
         let (number, batch) = {
             let mut state = lock(&self.0);
             let (number, mut batch) = state.open.pop_front()?;
@@ -101,34 +101,35 @@ impl AppendQueue {
             }
             (number, batch)
         };
-        Some((self.place(number), batch))
+        Some((self.slot(number), batch))
     }
 
-    fn place(self: &Arc<Self>, number: u64) -> QueueSlot {
-        let line = Arc::clone(self);
+    fn slot(self: &Arc<Self>, number: u64) -> QueueSlot {
+        let queue = Arc::clone(self);
         let wake = lock(&self.0).places.get(&number).map(|it| Arc::clone(&it.wake));
-        QueueSlot { line, number, wake: wake.unwrap_or_default() }
+        QueueSlot { queue, number, wake: wake.unwrap_or_default() }
     }
 }
 
 impl QueueState {
     /// Adds an entry at the end of the queue and returns its number.
-    fn join(&mut self) -> u64 {
+    fn add_batch(&mut self) -> u64 {
         let number = self.next_number;
         self.next_number += 1;
-        let standing = Standing { way: None, wake: Arc::default(), marks: Vec::new() };
+        let standing = QueuedBatch { destination: None, wake: Arc::default(), marks: Vec::new() };
         self.places.insert(number, standing);
         number
     }
 
     /// Wakes the next unsent batch after batch `number` was sent or removed.
-    fn wake_behind(&mut self, number: u64) {
-        let was_back = self.back.remove(&number);
+    fn wake_next(&mut self, number: u64) {
+        let was_back = self.awaiting_retry.remove(&number);
         let mut behind = self.places.range(number + 1..).map(|(_, standing)| standing);
         // If this batch was waiting for a retry, later batches may still be in flight. Skip them to find the first
         // unsent batch.
-        let next = if was_back { behind.find(|it| it.way.is_none()) } else { behind.next() };
-        if let Some(next) = next.filter(|it| it.way.is_none()) {
+        let next =
+            if was_back { behind.find(|it| it.destination.is_none()) } else { behind.next() };
+        if let Some(next) = next.filter(|it| it.destination.is_none()) {
             next.wake.notify_one();
         }
     }
@@ -137,52 +138,52 @@ impl QueueState {
 impl QueueSlot {
     /// Sends the batch by calling `begin`, if all earlier batches are in flight to `leader`. `begin` receives the
     /// predecessor's request number (0 for none), and returns its own request number and a result. It must not block.
-    pub(crate) fn set_out<T>(
+    pub(crate) fn send_in_order<T>(
         &self,
         leader: (NodeId, u64),
         begin: impl FnOnce(u64) -> Option<(u64, T)>,
     ) -> Option<T> {
-        let mut state = lock(&self.line.0);
-        if state.back.first().is_some_and(|first| *first < self.number) {
+        let mut state = lock(&self.queue.0);
+        if state.awaiting_retry.first().is_some_and(|first| *first < self.number) {
             return None;
         }
         let before = state.places.range(..self.number).next_back();
-        let after = match before.map(|(_, standing)| standing.way) {
+        let after = match before.map(|(_, standing)| standing.destination) {
             None => 0,
             Some(Some(way)) if way.leader == leader => way.call,
             Some(_) => return None,
         };
         let (call, begun) = begin(after)?;
         if let Some(standing) = state.places.get_mut(&self.number) {
-            standing.way = Some(Way { leader, call });
+            standing.destination = Some(Destination { leader, call });
         }
-        state.wake_behind(self.number);
+        state.wake_next(self.number);
         Some(begun)
     }
 
     /// Records that an attempt ended without a result. Later unsent batches must wait for the retry.
-    pub(crate) fn come_back(&self) {
-        let mut state = lock(&self.line.0);
+    pub(crate) fn mark_for_retry(&self) {
+        let mut state = lock(&self.queue.0);
         if let Some(standing) = state.places.get_mut(&self.number) {
-            standing.way = None;
-            state.back.insert(self.number);
+            standing.destination = None;
+            state.awaiting_retry.insert(self.number);
         }
     }
 
-    /// Returns the partition and first event id of each append in this batch, and of the next `MARKS_BEHIND` queued
+    /// Returns the partition and first event id of each append in this batch, and of the next `LATER_APPENDS_CHECKED` queued
     /// appends. That is enough to detect whether any later append was stored: appends are stored in order, so the first
     /// later append that was not refused would be stored too.
-    pub(crate) fn marks(&self) -> Vec<Mark> {
-        let state = lock(&self.line.0);
+    pub(crate) fn append_ids(&self) -> Vec<AppendId> {
+        let state = lock(&self.queue.0);
         let mut standing = state.places.range(self.number..).map(|(_, standing)| &standing.marks);
         let mut marks = standing.next().cloned().unwrap_or_default();
-        marks.extend(standing.flatten().take(MARKS_BEHIND));
+        marks.extend(standing.flatten().take(LATER_APPENDS_CHECKED));
         marks
     }
 
     /// Records that appends of this batch were stored in `partitions`.
-    pub(crate) fn note_stored(&self, partitions: impl Iterator<Item = u16>) {
-        let mut state = lock(&self.line.0);
+    pub(crate) fn record_stored(&self, partitions: impl Iterator<Item = u16>) {
+        let mut state = lock(&self.queue.0);
         if state.places.range(..self.number).next().is_some() {
             for partition in partitions {
                 let last = state.stored.entry(partition).or_default();
@@ -192,27 +193,27 @@ impl QueueSlot {
     }
 
     /// Whether a later batch has stored an append in `partition`.
-    pub(crate) fn is_outrun(&self, partition: u16) -> bool {
-        let state = lock(&self.line.0);
+    pub(crate) fn is_overtaken(&self, partition: u16) -> bool {
+        let state = lock(&self.queue.0);
         state.stored.get(&partition).is_some_and(|number| *number > self.number)
     }
 
     /// Whether this batch is the first in the queue.
     pub(crate) fn is_first(&self) -> bool {
-        lock(&self.line.0).places.range(..self.number).next().is_none()
+        lock(&self.queue.0).places.range(..self.number).next().is_none()
     }
 
     /// Waits until the earlier batches are in flight or finished.
-    pub(crate) async fn woken(&self) {
+    pub(crate) async fn wait_for_earlier(&self) {
         self.wake.notified().await;
     }
 }
 
 impl Drop for QueueSlot {
     fn drop(&mut self) {
-        let mut state = lock(&self.line.0);
+        let mut state = lock(&self.queue.0);
         state.places.remove(&self.number);
-        state.wake_behind(self.number);
+        state.wake_next(self.number);
     }
 }
 
@@ -226,53 +227,53 @@ mod tests {
     const OLD: (NodeId, u64) = (NodeId(1), 2);
     const NEW: (NodeId, u64) = (NodeId(2), 3);
 
-    fn goes(place: &QueueSlot, to: (NodeId, u64), call: u64) -> Option<u64> {
-        place.set_out(to, |after| Some((call, after)))
+    fn send(place: &QueueSlot, to: (NodeId, u64), call: u64) -> Option<u64> {
+        place.send_in_order(to, |after| Some((call, after)))
     }
 
     fn is_woken(place: &QueueSlot) -> bool {
-        pin!(place.woken()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        pin!(place.wait_for_earlier()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
-    fn three() -> [QueueSlot; 3] {
+    fn three_slots() -> [QueueSlot; 3] {
         let line = Arc::new(AppendQueue::default());
         [(); 3].map(|()| {
-            let number = lock(&line.0).join();
-            line.place(number)
+            let number = lock(&line.0).add_batch();
+            line.slot(number)
         })
     }
 
     #[test]
     fn no_batch_overtakes_one_that_awaits_a_retry() {
-        let places = three();
-        assert_eq!(goes(&places[0], OLD, 7), Some(0));
-        assert_eq!(goes(&places[1], OLD, 8), Some(7));
-        places[0].come_back();
-        assert_eq!(goes(&places[2], NEW, 9), None, "the one before it went elsewhere");
-        places[1].come_back();
-        assert_eq!(goes(&places[1], NEW, 9), None, "the first has to go first");
-        assert_eq!(goes(&places[0], NEW, 10), Some(0));
-        assert_eq!(goes(&places[1], NEW, 11), Some(10));
+        let places = three_slots();
+        assert_eq!(send(&places[0], OLD, 7), Some(0));
+        assert_eq!(send(&places[1], OLD, 8), Some(7));
+        places[0].mark_for_retry();
+        assert_eq!(send(&places[2], NEW, 9), None, "the one before it went elsewhere");
+        places[1].mark_for_retry();
+        assert_eq!(send(&places[1], NEW, 9), None, "the first has to go first");
+        assert_eq!(send(&places[0], NEW, 10), Some(0));
+        assert_eq!(send(&places[1], NEW, 11), Some(10));
         let [first, second, third] = places;
         drop(first);
         drop(second);
         assert!(third.is_first());
-        assert_eq!(goes(&third, NEW, 12), Some(0));
+        assert_eq!(send(&third, NEW, 12), Some(0));
     }
 
     #[test]
     fn a_batch_waits_for_an_earlier_retry_even_if_its_predecessor_is_in_flight() {
-        let [first, second, third] = three();
-        assert_eq!(goes(&first, OLD, 7), Some(0));
-        assert_eq!(goes(&second, OLD, 8), Some(7));
+        let [first, second, third] = three_slots();
+        assert_eq!(send(&first, OLD, 7), Some(0));
+        assert_eq!(send(&second, OLD, 8), Some(7));
         while is_woken(&third) {}
-        first.come_back();
-        assert_eq!(goes(&third, OLD, 9), None, "the first could only be behind it");
-        assert_eq!(goes(&first, OLD, 10), Some(0));
+        first.mark_for_retry();
+        assert_eq!(send(&third, OLD, 9), None, "the first could only be behind it");
+        assert_eq!(send(&first, OLD, 10), Some(0));
         assert!(is_woken(&third), "nobody else would wake it");
-        first.come_back();
+        first.mark_for_retry();
         drop(first);
         assert!(is_woken(&third), "the same for one that left");
-        assert_eq!(goes(&third, OLD, 11), Some(8));
+        assert_eq!(send(&third, OLD, 11), Some(8));
     }
 }

@@ -14,24 +14,25 @@ use std::sync::Arc;
 use sierradb::PartitionId;
 use sierradb_io::{NodeId, mutant, site};
 
-use super::forward::{AppendRouter, ForwardedAppend};
+use super::forward::{AppendRouter, ForwardedBatch};
 use crate::base::limits::CALL_TIMEOUT;
-use crate::message::{Content, Mark};
+use crate::message::{AppendId, Rpc};
 
 impl AppendRouter {
     /// Asks `leader` which appends are stored, and fails each unstored append of `forwarded` that a later append has
     /// overtaken. Returns `false` if `leader` cannot answer for `term`.
-    pub(super) async fn look_back(
+    pub(super) async fn check_before_retry(
         self: &Arc<Self>,
-        forwarded: &mut ForwardedAppend,
+        forwarded: &mut ForwardedBatch,
         leader: NodeId,
         term: u64,
     ) -> bool {
         if mutant!(self.cx.io, retry_outruns) {
             return true;
         }
-        let marks = forwarded.place.marks();
-        let Some(stored) = self.ask_stored(leader, term, forwarded.bucket_id, marks.clone()).await
+        let marks = forwarded.place.append_ids();
+        let Some(stored) =
+            self.query_stored(leader, term, forwarded.bucket_id, marks.clone()).await
         else {
             return false;
         };
@@ -40,39 +41,41 @@ impl AppendRouter {
             let mut behind = marks.iter().zip(&stored).skip(number);
             let is_lost = behind.next().is_some_and(|(_, is_stored)| !is_stored);
             let is_late = is_lost
-                && (forwarded.place.is_outrun(partition)
+                && (forwarded.place.is_overtaken(partition)
                     || behind.any(|((other, _), is_stored)| *other == partition && *is_stored));
             is_late.then_some(partition)
         };
-        let outrun: Vec<(usize, u16)> =
-            forwarded.open().filter_map(|number| Some((number, is_outrun(number)?))).collect();
+        let outrun: Vec<(usize, u16)> = forwarded
+            .unanswered()
+            .filter_map(|number| Some((number, is_outrun(number)?)))
+            .collect();
         if !outrun.is_empty() {
             self.cx.io.mark(site!("append.outrun"));
-            forwarded.end_outrun(&outrun);
+            forwarded.fail_overtaken(&outrun);
         }
         true
     }
 
-    async fn ask_stored(
+    async fn query_stored(
         self: &Arc<Self>,
         node: NodeId,
         term: u64,
         bucket_id: u16,
-        marks: Vec<Mark>,
+        marks: Vec<AppendId>,
     ) -> Option<Vec<bool>> {
         let count = marks.len();
         let stored = if node == self.cx.id {
             self.find_stored(node, bucket_id, term, marks).await?
         } else {
             let told =
-                self.peers.calls.ask(node, Content::Stored { bucket_id, term, marks }).ok()?;
+                self.peers.calls.request(node, Rpc::Stored { bucket_id, term, marks }).ok()?;
             let told = tokio::select! {
                 biased; // prefer a reply that has already arrived
                 told = self.cx.io.timeout(CALL_TIMEOUT, told) => told,
-                () = self.leaders.led_anew(bucket_id, term) => None,
+                () = self.leaders.wait_for_new_leader(bucket_id, term) => None,
             };
             match told {
-                Some(Ok(Content::StoredAre(stored))) => stored?,
+                Some(Ok(Rpc::StoredAre(stored))) => stored?,
                 _ => return None,
             }
         };
@@ -86,14 +89,14 @@ impl AppendRouter {
         node: NodeId,
         bucket_id: u16,
         term: u64,
-        marks: Vec<Mark>,
+        marks: Vec<AppendId>,
     ) -> Option<Vec<bool>> {
         let handle = self.replicas.handle(bucket_id)?;
         let leads = || handle.status().planning == Some(term);
         if !leads() {
             return None;
         }
-        self.peers.calls.worked_off(node, bucket_id).await;
+        self.peers.calls.wait_for_batches(node, bucket_id).await;
         // Wait for all pending log entries, because an append that has already failed with a timeout may still commit.
         if !mutant!(self.cx.io, unsettled_forgotten) {
             self.cx.io.timeout(self.cx.append_timeout, handle.log.settled()).await?;
@@ -102,7 +105,7 @@ impl AppendRouter {
             return None;
         }
         // The answer is valid only if a quorum confirms that this node still leads.
-        if self.cx.io.timeout(self.cx.append_timeout, handle.committed()).await != Some(true) {
+        if self.cx.io.timeout(self.cx.append_timeout, handle.catch_up()).await != Some(true) {
             return None;
         }
         // Check in reverse: once an append is found, every earlier one that was stored is visible too.

@@ -2,8 +2,8 @@
 //!
 //! # Invariant
 //!
-//! Shutdown runs in order: `closing` (request no more leadership, and transfer what is led here), `dismissed` (stop all
-//! replicas), `stop` (end the other tasks). `dismissed` also fires alone, when the cluster refuses this node.
+//! Shutdown runs in order: `closing` (request no more leadership, and transfer what is led here), `stop_replicas` (stop all
+//! replicas), `stop` (end the other tasks). `stop_replicas` also fires alone, when the cluster refuses this node.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::limits::CALL_TIMEOUT;
 pub(crate) struct NodeContext {
     pub(crate) id: NodeId,
     /// A random id of this startup.
-    pub(crate) life: u64,
+    pub(crate) boot_id: u64,
     pub(crate) io: Io,
     /// The internal database handle, which can also read notes (internal log records).
     pub(crate) database: Database,
@@ -24,12 +24,12 @@ pub(crate) struct NodeContext {
     /// Fires when shutdown begins. The node then requests no more leaderships.
     pub(crate) closing: Shutdown,
     /// Stops all replicas, at shutdown or when the cluster refuses this node.
-    pub(crate) dismissed: Shutdown,
+    pub(crate) stop_replicas: Shutdown,
 }
 
 impl NodeContext {
     /// Spawns a task that handles a peer's request, and cancels it after `CALL_TIMEOUT`.
-    pub(crate) fn serve(
+    pub(crate) fn spawn_handler(
         &self,
         role: &'static str,
         peer: NodeId,
@@ -42,11 +42,11 @@ impl NodeContext {
                 io.mark(site!("cluster.answer_too_late"));
             }
         };
-        self.mind(role, peer.0.into(), body);
+        self.spawn_until_shutdown(role, peer.0.into(), body);
     }
 
     /// Spawns a task that is cancelled when the node stops.
-    pub(crate) fn mind(
+    pub(crate) fn spawn_until_shutdown(
         &self,
         role: &'static str,
         key: u64,
@@ -66,7 +66,7 @@ impl NodeContext {
 
 impl Drop for NodeContext {
     fn drop(&mut self) {
-        self.dismissed.cancel();
+        self.stop_replicas.cancel();
         self.stop.cancel();
     }
 }

@@ -13,7 +13,7 @@ pub(crate) fn replica_id(number: u32, node: NodeId) -> u64 {
 
 /// Returns the id of the node that hosts a replica.
 pub(crate) fn node_of(replica: u64) -> NodeId {
-    NodeId(u32::try_from(replica & u64::from(u32::MAX)).expect("the upper half is gone"))
+    NodeId(u32::try_from(replica & u64::from(u32::MAX)).expect("the value is masked to 32 bits"))
 }
 
 /// Whether a replica has been removed as of `members`. False for a replica that a later change added.
@@ -23,12 +23,12 @@ pub(crate) fn is_removed(replica: u64, members: &Membership) -> bool {
 }
 
 /// Returns true if `node` hosts a replica in `members`, or a voter whose removal is not confirmed yet.
-pub(crate) fn has_part(node: NodeId, members: &Membership) -> bool {
+pub(crate) fn hosts_replica(node: NodeId, members: &Membership) -> bool {
     members.replicas().chain([members.changed_voter]).any(|id| node_of(id) == node)
 }
 
 /// Returns the zero-based node index that operators see.
-pub(crate) fn index_of(node: NodeId) -> u32 {
+pub(crate) fn node_index(node: NodeId) -> u32 {
     node.0.saturating_sub(1)
 }
 

@@ -63,7 +63,7 @@ sierradb_io::knobs! {
     OPEN_READS_PER_BUCKET: usize = 128, least 8;
 
     /// Number of events in the first chunk of a read that this node serves for a peer. The chunk size doubles after
-    /// each chunk that is read within `PIECE_QUICK`.
+    /// each chunk that is read within `FAST_CHUNK_TIME`.
     PIECE_EVENTS: usize = 32, least 1;
 
     /// The most events that are read at a time from a node of an older release, to be filtered on this node.

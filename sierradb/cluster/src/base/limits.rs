@@ -34,25 +34,25 @@ pub(crate) const FEW_ENTRIES_IF_BUSY: u64 = 2;
 
 /// After replicating a batch of `n` entries, with `n` above [`FEW_ENTRIES`], the leader delays the next batch until
 /// that batch has at least `n - n / COMPANY_LESS` entries.
-pub const COMPANY_LESS: usize = 8;
+pub const BATCH_SLACK_DIVISOR: usize = 8;
 
 /// Maximum time that a leader waits for more entries before it replicates a batch. This is the only timer in the append
 /// path. Without the wait, 64 clients without pipelining lose 20 % of their throughput and see higher latency. With
 /// half the value they lose 10 %, and with twice the value 16 pipelining clients lose 10 %.
-pub const GATHER_TIME: Duration = Duration::from_millis(4);
+pub const BATCH_WAIT: Duration = Duration::from_millis(4);
 
 /// A leader stops holding or awaiting a turn to store its round after this many ticks.
-pub(crate) const TURN_TICKS: u32 = 2;
+pub(crate) const PERMIT_TICKS: u32 = 2;
 
 /// Maximum time for which a leader defers sending entries to a follower.
-pub const OWED_TIME: Duration = Duration::from_millis(20);
+pub const MAX_DEFERRAL: Duration = Duration::from_millis(20);
 
 /// Maximum length of the `context` field of a Raft message.
 pub const MAX_CONTEXT_BYTES: usize = 32;
 
 /// A leader whose disk has been slow, full or unreadable for this many ticks transfers leadership. A replica counts as
 /// lagging once no pending write has completed for this long, or a reader has waited this long for an entry.
-pub const UNFIT_TICKS: u32 = 10;
+pub const SLOW_DISK_TICKS: u32 = 10;
 
 /// A replica is reported as stuck once no write has completed for this many ticks. This is longer than a compaction
 /// takes.
@@ -62,7 +62,7 @@ pub const STUCK_TICKS: u32 = 100;
 pub const PREVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Ticks after which an unanswered read index request is retried.
-pub const READ_AGAIN_TICKS: u32 = 4;
+pub const READ_RETRY_TICKS: u32 = 4;
 
 /// A read after `READONLY` reuses a read index that was requested less than this long ago.
 pub const LOCAL_READ_AGE: Duration = Duration::from_secs(1);
@@ -89,49 +89,49 @@ pub const WAITING_REPLY_OVERHEAD_BYTES: usize = 4 << 10;
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time after which a read that this node serves for a peer stops and returns a partial result.
-pub const READ_WITHIN: Duration = Duration::from_secs(1);
+pub const PEER_READ_TIME: Duration = Duration::from_secs(1);
 
 /// When serving a peer's read, a node doubles the chunk size after each chunk that it reads within this time.
-pub const PIECE_QUICK: Duration = Duration::from_millis(100);
+pub const FAST_CHUNK_TIME: Duration = Duration::from_millis(100);
 
-/// If a search that this node serves for a peer takes longer than [`READ_WITHIN`], the node searches only this many
+/// If a search that this node serves for a peer takes longer than [`PEER_READ_TIME`], the node searches only this many
 /// sequences instead of the whole range.
 pub const SLOW_SEARCH_EVENTS: u64 = 32;
 
 /// Before retrying a batch, a node asks the leader whether the batch's appends, and up to this many appends queued
 /// after them, are stored.
-pub const MARKS_BEHIND: usize = 256;
+pub const LATER_APPENDS_CHECKED: usize = 256;
 
 /// How long an append waits for a leader before it checks again, unless it is woken earlier.
 pub const LEADER_WAIT: Duration = Duration::from_millis(100);
 
 /// Number of recent startup ids that a node keeps in its `cluster` file. A peer that has seen none of these ids cannot
 /// distinguish an older copy of the node's data directory from the original.
-pub const REMEMBERED_LIVES: usize = 100;
+pub const MAX_BOOT_IDS: usize = 100;
 
 /// Interval at which a node resends its greeting (handshake message) while a new cluster waits for all of its nodes.
-pub const GREET_AGAIN: Duration = Duration::from_millis(500);
+pub const GREETING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval between log messages that say what a starting node is waiting for.
-pub const WAITING_TOLD: Duration = Duration::from_secs(5);
+pub const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Retry delay after the file `cluster` could not be saved.
-pub const NOTE_AGAIN: Duration = Duration::from_secs(1);
+pub const SAVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Timeout of one long poll for the watermarks of a bucket on another node.
 pub const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Retry delay when a corrupt replica finds no leader to repair its log from.
-pub const REFILL_AGAIN: Duration = Duration::from_millis(250);
+pub const TAIL_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Retry delay for fetching an intact copy of a corrupt entry.
-pub const MEND_AGAIN: Duration = Duration::from_secs(1);
+pub const REPAIR_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Number of disk errors after which the repair of a corrupt segment gives up.
-pub const MEND_ATTEMPTS: u32 = 10;
+pub const REPAIR_ATTEMPTS: u32 = 10;
 
 /// The timeouts of a replica's successive attempts to fetch log entry fingerprints from another node.
-pub const COMPARE_ANSWER_WAITS: [Duration; 4] =
+pub const SAMPLE_TIMEOUTS: [Duration; 4] =
     [TICK, Duration::from_millis(200), Duration::from_millis(500), CALL_TIMEOUT];
 
 /// If a replica cannot compare its log with a new leader's log within this time, it follows the leader without the
@@ -142,10 +142,10 @@ pub const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
 pub const UNVERIFIED_WAIT: Duration = Duration::from_secs(5);
 
 /// How often a replica whose log differs from its leader's checks whether a majority has the leader's history.
-pub const DISPUTE_AGAIN: Duration = Duration::from_millis(250);
+pub const DISPUTE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often a node that lacks the file `history` checks for peers that it has not yet asked for their copy.
-pub const HISTORY_AGAIN: Duration = Duration::from_secs(1);
+pub const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A leader counts as blocked for this many ticks after it failed to read entries for another replica.
 pub const BLOCKED_TICKS: u32 = 20;
@@ -161,7 +161,7 @@ pub const BALANCE_AFTER: Duration = Duration::from_secs(60);
 pub const BALANCE_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
 /// Interval between checks of the leader balance, and so the minimum time between two transfers.
-pub const BALANCE_LOOK: Duration = Duration::from_secs(1);
+pub const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a node that shuts down waits for its leaderships to be transferred.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -174,13 +174,13 @@ pub const MAX_NODE: u32 = 65_535;
 
 /// How often a leader compares its bucket's members with the target placement. This is also the minimum time between
 /// two steps of moving a replica to another node.
-pub const RECONCILE_LOOK: Duration = Duration::from_millis(200);
+pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Interval at which a node resends its replica status report if nothing has changed.
-pub const REPORT_AGAIN: Duration = Duration::from_secs(1);
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Age after which a node's replica status report is ignored.
-pub const REPORT_STALE: Duration = Duration::from_secs(4);
+pub const REPORT_MAX_AGE: Duration = Duration::from_secs(4);
 
 /// A replica that has sent its leader nothing for this many ticks does not count as caught up.
 pub const SILENT_TICKS: u32 = 10;
@@ -192,7 +192,7 @@ pub const MAX_ZONE_BYTES: usize = 63;
 pub const MAX_COPIES: usize = 4;
 
 /// A copy (a Raft learner) that has applied no entry for this many ticks no longer counts toward [`MAX_COPIES`].
-pub const FORSAKEN_TICKS: u32 = 50;
+pub const IDLE_TICKS: u32 = 50;
 
 /// Default rate at which a leader reads its log for the learners of a bucket.
 pub const DEFAULT_COPY_BYTES_PER_SECOND: u64 = 64 << 20;
@@ -201,30 +201,30 @@ pub const DEFAULT_COPY_BYTES_PER_SECOND: u64 = 64 << 20;
 pub const DEFAULT_REPLACE_AFTER: Duration = Duration::from_secs(15 * 60);
 
 /// An admitted node that does not connect within this time is removed from the node table.
-pub const JOIN_PATIENCE: Duration = Duration::from_secs(10 * 60);
+pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Timeout for a change of the node table.
-pub const AMEND_TIMEOUT: Duration = Duration::from_secs(10);
+pub const TABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a request to drain or remove a node waits for a joining node to become active. After that, the request is
 /// refused.
-pub const ARRIVAL_WAIT: Duration = Duration::from_secs(5);
+pub const ACTIVATION_WAIT: Duration = Duration::from_secs(5);
 
 /// Polling interval while waiting for a change of the node table.
-pub const AMEND_AGAIN: Duration = Duration::from_millis(20);
+pub const TABLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A replica that could not be opened or deleted is tried again after this long.
-pub const HOST_AGAIN: Duration = Duration::from_secs(1);
+pub const HOST_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum time for which new appends are paused while a backup takes its snapshot.
-pub const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
+pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many times a backup may pause appends for one snapshot, and the interval between pauses. If no pause yields a
 /// snapshot, the backup fails and can be retried.
-pub const HOLDS: (u32, Duration) = (3, Duration::from_secs(1));
+pub const PAUSE_ATTEMPTS: (u32, Duration) = (3, Duration::from_secs(1));
 
-const _: () = assert!(READ_WITHIN.as_millis() * 2 <= CALL_TIMEOUT.as_millis());
-const _: () = assert!(OWED_TIME.as_millis() < TICK.as_millis());
+const _: () = assert!(PEER_READ_TIME.as_millis() * 2 <= CALL_TIMEOUT.as_millis());
+const _: () = assert!(MAX_DEFERRAL.as_millis() < TICK.as_millis());
 const _: () = assert!(WATCH_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());
 const _: () = assert!(ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS <= 20);
 const _: () = assert!(PLACEMENT_LOAD_PERCENT >= 100);

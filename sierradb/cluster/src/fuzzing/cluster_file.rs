@@ -3,9 +3,9 @@
 use sierradb_io::NodeId;
 use uuid::Uuid;
 
-use crate::message::Welcome;
-use crate::peers::Record;
-use crate::topology::{Amendment, NodeState, Table};
+use crate::message::JoinInfo;
+use crate::peers::ClusterFile;
+use crate::topology::{NodeState, NodeTable, TableChange};
 
 /// Replica placement is checked only for node tables with at most this many founding nodes and this many buckets,
 /// because computing it takes time proportional to nodes times buckets.
@@ -18,16 +18,16 @@ const MAX_PLACED: u16 = 16;
 /// Panics if an accepted record encodes to far more bytes than the input, does not round-trip, or is still accepted
 /// with a corrupt byte, or if its table fails the checks of [`decode_table`].
 pub fn decode_record(bytes: &[u8]) -> bool {
-    drop(Record::decode(bytes));
+    drop(ClusterFile::decode(bytes));
     let line = format!("\n# crc32c {:08x}\n", crc32c::crc32c(bytes));
-    let Ok(record) = Record::decode(&[bytes, line.as_bytes()].concat()) else { return false };
+    let Ok(record) = ClusterFile::decode(&[bytes, line.as_bytes()].concat()) else { return false };
     let mut file = record.encode().to_vec();
     assert!(file.len() <= 16 * bytes.len(), "{} bytes became {}", bytes.len(), file.len());
-    assert_eq!(Record::decode(&file).as_ref(), Ok(&record));
+    assert_eq!(ClusterFile::decode(&file).as_ref(), Ok(&record));
 
     let at = bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>() % (file.len() - 1);
     file.get_mut(at).into_iter().for_each(|byte| *byte ^= 1);
-    assert!(Record::decode(&file).is_err(), "byte {at} is corrupt");
+    assert!(ClusterFile::decode(&file).is_err(), "byte {at} is corrupt");
 
     assert!(record.peers().iter().all(|(node, _)| node.0 != record.node), "{record:?}");
     record.table.iter().for_each(check_table);
@@ -38,9 +38,9 @@ pub fn decode_record(bytes: &[u8]) -> bool {
 ///
 /// # Panics
 /// Panics if a valid table encodes to more bytes than the input, does not round-trip through the log or the `cluster`
-/// file, places a bucket on a node that is not active, or changes again when an amendment is repeated.
+/// file, places a bucket on a node that is not active, or changes again when a change is repeated.
 pub fn decode_table(bytes: &[u8]) -> bool {
-    let Some(table) = Table::decode(1, bytes) else { return false };
+    let Some(table) = NodeTable::decode(1, bytes) else { return false };
     assert!(table.encode().len() <= bytes.len(), "{table:?}");
     check_table(&table);
     true
@@ -52,45 +52,45 @@ pub fn decode_table(bytes: &[u8]) -> bool {
 /// Panics if a valid message grows when encoded, does not round-trip, or has a table that fails the checks of
 /// [`decode_table`].
 pub fn decode_welcome(bytes: &[u8]) -> bool {
-    let Some(welcome) = Welcome::decode(bytes) else { return false };
+    let Some(welcome) = JoinInfo::decode(bytes) else { return false };
     let encoded = welcome.encode();
     // The input may omit the last field, in which case the encoding is one byte longer.
     assert!(encoded.len() <= bytes.len() + 1, "{welcome:?}");
-    assert_eq!(Welcome::decode(&encoded).as_ref(), Some(&welcome));
+    assert_eq!(JoinInfo::decode(&encoded).as_ref(), Some(&welcome));
     let mut named = welcome.member_at(&welcome.address).into_iter().chain([welcome.node()]);
     assert!(named.all(|node| welcome.table.row(node).is_some()), "{welcome:?}");
     check_table(&welcome.table);
     true
 }
 
-fn check_table(table: &Table) {
-    assert_eq!(Table::decode(table.version, &table.encode()).as_ref(), Some(table));
-    let mut record = Record::fresh(NodeId(1), Uuid::nil());
+fn check_table(table: &NodeTable) {
+    assert_eq!(NodeTable::decode(table.version, &table.encode()).as_ref(), Some(table));
+    let mut record = ClusterFile::new(NodeId(1), Uuid::nil());
     record.set_table(table.clone());
-    assert_eq!(Record::decode(&record.encode()), Ok(record));
+    assert_eq!(ClusterFile::decode(&record.encode()), Ok(record));
     if table.charter.founders.max(table.charter.bucket_count) > MAX_PLACED {
         return;
     }
-    let (wish, active) = (table.wish(), table.active());
+    let (wish, active) = (table.target_placement(), table.active_nodes());
     assert_eq!(wish.len(), usize::from(table.charter.bucket_count));
     assert!(wish.iter().flatten().all(|node| active.contains(node)), "{wish:?} of {table:?}");
-    for amendment in amendments(table) {
-        if let Ok(Some(next)) = table.amended(amendment) {
-            assert_eq!(next.amended(amendment), Ok(None), "{amendment:?} of {table:?}");
+    for amendment in sample_changes(table) {
+        if let Ok(Some(next)) = table.with_change(amendment) {
+            assert_eq!(next.with_change(amendment), Ok(None), "{amendment:?} of {table:?}");
         }
     }
 }
 
 /// Returns one table change of each kind, aimed at the last node in `table`.
-fn amendments(table: &Table) -> [Amendment; 6] {
+fn sample_changes(table: &NodeTable) -> [TableChange; 6] {
     let last = table.rows.last().map(|row| (row.node().0, row.state));
     let ((node, from), incarnation) = (last.unwrap_or((1, NodeState::Active)), Uuid::max());
     [
-        Amendment::Admit { incarnation },
-        Amendment::Replace { node, incarnation },
-        Amendment::Set { node, state: NodeState::Draining },
-        Amendment::Advance { node, from, to: Some(NodeState::Active) },
-        Amendment::Advance { node, from, to: None },
-        Amendment::Pause(true),
+        TableChange::Admit { incarnation },
+        TableChange::Replace { node, incarnation },
+        TableChange::Set { node, state: NodeState::Draining },
+        TableChange::Advance { node, from, to: Some(NodeState::Active) },
+        TableChange::Advance { node, from, to: None },
+        TableChange::Pause(true),
     ]
 }

@@ -15,11 +15,11 @@ use std::time::Duration;
 use sierradb_io::{Mono, NodeId, site};
 
 use super::Leaders;
-use crate::base::limits::{BALANCE_AFTER, BALANCE_AFTER_MAX, BALANCE_LOOK, CALL_TIMEOUT};
+use crate::base::limits::{BALANCE_AFTER, BALANCE_AFTER_MAX, BALANCE_INTERVAL, CALL_TIMEOUT};
 use crate::replication::ReplicaHandle;
 
 /// The backoff between a node's requests for leadership.
-struct Patience {
+struct BalanceBackoff {
     usual: Duration,
     now: Duration,
     /// The time since which another node has led at least two more buckets than this node.
@@ -31,7 +31,7 @@ struct Patience {
     last_setback: Mono,
 }
 
-impl Patience {
+impl BalanceBackoff {
     fn new(usual: Duration) -> Self {
         let (short_since, last_setback) = (None, Mono(0));
         Self { usual, now: usual, short_since, has_taken: 0, setbacks: 0, last_setback }
@@ -39,14 +39,14 @@ impl Patience {
 
     /// Returns true if the backoff has elapsed, so that this node may request a leadership. Called while this node
     /// leads `own` buckets and another node leads at least two more.
-    fn is_over(&mut self, now: Mono, own: usize) -> bool {
+    fn has_elapsed(&mut self, now: Mono, own: usize) -> bool {
         if own < self.has_taken {
-            self.set_back(now);
+            self.record_failure(now);
         }
         now.since(*self.short_since.get_or_insert(now)) >= self.now
     }
 
-    fn set_back(&mut self, now: Mono) {
+    fn record_failure(&mut self, now: Mono) {
         // Reset the delay if no request has failed and no leadership was lost for `BALANCE_AFTER_MAX`, not counting the
         // time spent in the backoff.
         let did_well = now.since(self.last_setback) > self.now + BALANCE_AFTER_MAX;
@@ -64,24 +64,24 @@ impl Leaders {
     pub(crate) async fn balance(self: Arc<Self>) {
         let usual = u64::try_from(BALANCE_AFTER.as_millis()).unwrap_or(u64::MAX);
         let usual = self.cx.io.knob(site!("balance.after"), usual, 500);
-        let mut patience = Patience::new(Duration::from_millis(usual));
+        let mut patience = BalanceBackoff::new(Duration::from_millis(usual));
         loop {
-            self.cx.io.sleep(BALANCE_LOOK).await;
+            self.cx.io.sleep(BALANCE_INTERVAL).await;
             if self.cx.closing.is_cancelled() {
                 return;
             }
             let now = self.cx.io.clock().now();
-            let own = self.replicas.all().iter().filter(|handle| handle.leads()).count();
-            let Some((leader, handle)) = self.due_lead(own, patience.setbacks) else {
+            let own = self.replicas.all().iter().filter(|handle| handle.is_leader()).count();
+            let Some((leader, handle)) = self.pick_bucket_to_lead(own, patience.setbacks) else {
                 patience.short_since = None;
                 continue;
             };
-            if !patience.is_over(now, own) {
+            if !patience.has_elapsed(now, own) {
                 continue;
             }
-            match self.take_over(leader, &handle).await {
+            match self.request_leadership(leader, &handle).await {
                 Some(true) => patience.has_taken = own + 1,
-                Some(false) => patience.set_back(now),
+                Some(false) => patience.record_failure(now),
                 None => patience.short_since = None,
             }
         }
@@ -89,23 +89,27 @@ impl Leaders {
 
     /// Asks `leader` to transfer a bucket to this node, and returns whether it did. Returns `None` if no request was
     /// sent.
-    async fn take_over(&self, leader: NodeId, handle: &ReplicaHandle) -> Option<bool> {
+    async fn request_leadership(&self, leader: NodeId, handle: &ReplicaHandle) -> Option<bool> {
         // The bucket accepts no appends during a transfer, so catch up before requesting it.
-        let is_level = self.cx.io.timeout(BALANCE_LOOK, handle.committed()).await == Some(true);
+        let is_level = self.cx.io.timeout(BALANCE_INTERVAL, handle.catch_up()).await == Some(true);
         if !is_level || self.cx.closing.is_cancelled() {
             return None;
         }
         let bucket = handle.log.bucket_id();
         self.cx.io.mark(site!("balance.asked"));
         tracing::info!(bucket, from = leader.0.saturating_sub(1), "requesting leadership");
-        self.ask_to_hand_over(bucket, leader, self.cx.id);
-        let led = handle.until(|status| status.leadership.leader == handle.id);
+        self.request_transfer(bucket, leader, self.cx.id);
+        let led = handle.wait_until(|status| status.leadership.leader == handle.id);
         Some(self.cx.io.timeout(CALL_TIMEOUT, led).await.is_some())
     }
 
     /// Picks a bucket for this node to take over, and returns it with its leader. Returns `None` if no node leads at
     /// least `own + 2` buckets, or if this node is unfit to lead.
-    fn due_lead(&self, own: usize, setbacks: usize) -> Option<(NodeId, Arc<ReplicaHandle>)> {
+    fn pick_bucket_to_lead(
+        &self,
+        own: usize,
+        setbacks: usize,
+    ) -> Option<(NodeId, Arc<ReplicaHandle>)> {
         if self.is_starved.load(Ordering::Relaxed) {
             return None;
         }
@@ -124,9 +128,11 @@ impl Leaders {
             .collect();
         let total = |node: NodeId| leaders.iter().filter(|(leader, _)| *leader == node).count();
         // Take over only buckets whose other voters are all reachable from this node.
-        buckets.retain(|(_, handle)| self.reaches_all(handle.log.bucket_id()));
-        let layout = self.peers.layout();
-        buckets.retain(|(_, handle)| layout.wish(handle.log.bucket_id()).contains(&self.cx.id));
+        buckets.retain(|(_, handle)| self.are_voters_up(handle.log.bucket_id()));
+        let layout = self.peers.topology();
+        buckets.retain(|(_, handle)| {
+            layout.target_nodes(handle.log.bucket_id()).contains(&self.cx.id)
+        });
         let most =
             buckets.iter().map(|(leader, _)| total(*leader)).max().filter(|it| *it >= own + 2)?;
         buckets.retain(|(leader, _)| total(*leader) == most);
@@ -136,10 +142,10 @@ impl Leaders {
         buckets.get(turn % buckets.len().max(1)).cloned()
     }
 
-    fn reaches_all(&self, bucket_id: u16) -> bool {
-        let peers = self.peers.views();
+    fn are_voters_up(&self, bucket_id: u16) -> bool {
+        let peers = self.peers.node_views();
         self.replicas
-            .others(bucket_id)
+            .other_voters(bucket_id)
             .iter()
             .all(|node| peers.get(node).is_some_and(|peer| peer.is_up))
     }
@@ -157,34 +163,34 @@ mod tests {
 
     /// Returns the first second, at or after `from`, at which a node that leads `own` buckets may request another
     /// leadership.
-    fn asks(patience: &mut Patience, from: u64, own: usize) -> u64 {
-        (from..).find(|second| patience.is_over(at(*second), own)).unwrap()
+    fn next_request_time(patience: &mut BalanceBackoff, from: u64, own: usize) -> u64 {
+        (from..).find(|second| patience.has_elapsed(at(*second), own)).unwrap()
     }
 
     #[test]
     fn the_balancing_delay_doubles_only_after_losing_a_requested_leadership() {
-        let mut patience = Patience::new(USUAL);
-        assert_eq!(asks(&mut patience, 10, 0), 70);
+        let mut patience = BalanceBackoff::new(USUAL);
+        assert_eq!(next_request_time(&mut patience, 10, 0), 70);
         patience.has_taken = 1;
-        assert_eq!(asks(&mut patience, 71, 1), 71, "one after the other");
+        assert_eq!(next_request_time(&mut patience, 71, 1), 71, "one after the other");
         patience.has_taken = 2;
         patience.short_since = None;
-        assert_eq!(asks(&mut patience, 100, 2), 160, "another one got more");
-        assert_eq!(asks(&mut patience, 200, 1), 320, "it lost one");
-        assert_eq!(asks(&mut patience, 321, 0), 321, "it has taken none since");
+        assert_eq!(next_request_time(&mut patience, 100, 2), 160, "another one got more");
+        assert_eq!(next_request_time(&mut patience, 200, 1), 320, "it lost one");
+        assert_eq!(next_request_time(&mut patience, 321, 0), 321, "it has taken none since");
     }
 
     #[test]
     fn the_balancing_delay_is_capped_at_an_hour_and_resets_after_a_stable_hour() {
-        let mut patience = Patience::new(USUAL);
-        (0..70).for_each(|minute| patience.set_back(at(minute * 60)));
+        let mut patience = BalanceBackoff::new(USUAL);
+        (0..70).for_each(|minute| patience.record_failure(at(minute * 60)));
         assert_eq!(patience.now, BALANCE_AFTER_MAX);
-        patience.set_back(at(69 * 60 + 7_200));
+        patience.record_failure(at(69 * 60 + 7_200));
         assert_eq!(
             patience.now, BALANCE_AFTER_MAX,
             "it waited for an hour, and did well for another"
         );
-        patience.set_back(at(69 * 60 + 7_200 + 7_201));
+        patience.record_failure(at(69 * 60 + 7_200 + 7_201));
         assert_eq!(patience.now, 2 * USUAL);
     }
 }

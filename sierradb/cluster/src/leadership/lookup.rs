@@ -13,7 +13,7 @@ use sierradb_io::NodeId;
 use super::Coordinator;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_POLL_INTERVAL, LEADER_WAIT};
 use crate::base::{NodeContext, node_of};
-use crate::message::Content;
+use crate::message::Rpc;
 use crate::peers::Peers;
 use crate::replication::Replicas;
 
@@ -38,13 +38,13 @@ impl Leaders {
     }
 
     /// Returns the leader of a bucket, asking other nodes if there is no active local replica.
-    pub(crate) async fn leader_for_sure(&self, bucket_id: u16) -> Option<NodeId> {
+    pub(crate) async fn discover_leader(&self, bucket_id: u16) -> Option<NodeId> {
         if self.replicas.active(bucket_id).is_some() {
             return self.replicas.leader(bucket_id).map(|(leader, _)| leader);
         }
-        let others = self.replicas.others(bucket_id);
+        let others = self.replicas.other_voters(bucket_id);
         let mut replies: FuturesUnordered<_> =
-            others.iter().map(|node| self.ask_who_leads(*node, bucket_id)).collect();
+            others.iter().map(|node| self.query_leader(*node, bucket_id)).collect();
         let mut leaders = Vec::new();
         while 2 * leaders.len() <= others.len()
             && let Some(leader) = replies.next().await
@@ -59,26 +59,26 @@ impl Leaders {
     }
 
     /// Asks one node for the leader of a bucket and its term, and records the answer.
-    async fn ask_who_leads(&self, node: NodeId, bucket_id: u16) -> Option<(NodeId, u64)> {
-        let asked = self.peers.calls.ask(node, Content::WhoLeads { bucket_id }).ok()?;
+    async fn query_leader(&self, node: NodeId, bucket_id: u16) -> Option<(NodeId, u64)> {
+        let asked = self.peers.calls.request(node, Rpc::WhoLeads { bucket_id }).ok()?;
         let leader = match self.cx.io.timeout(CALL_TIMEOUT, asked).await {
-            Some(Ok(Content::Leads { leader, term })) if leader != 0 => {
-                Some((node_of(leader), term))
-            }
+            Some(Ok(Rpc::Leads { leader, term })) if leader != 0 => Some((node_of(leader), term)),
             _ => None,
         };
         let claim = leader.filter(|(leader, _)| *leader == node).map(|(_, term)| term);
-        self.replicas.record_claim(bucket_id, node, claim);
-        leader.inspect(|leader| self.replicas.hint(bucket_id, *leader))
+        self.replicas.record_leader_claim(bucket_id, node, claim);
+        leader.inspect(|leader| self.replicas.set_leader_hint(bucket_id, *leader))
     }
 
     /// Waits until the bucket has a leader in a term other than `term`.
-    pub(crate) async fn led_anew(&self, bucket_id: u16, term: u64) {
+    pub(crate) async fn wait_for_new_leader(&self, bucket_id: u16, term: u64) {
         match self.replicas.active(bucket_id) {
             Some(handle) => {
-                handle.until(|it| it.leadership.leader != 0 && it.leadership.term != term).await;
+                handle
+                    .wait_until(|it| it.leadership.leader != 0 && it.leadership.term != term)
+                    .await;
             }
-            None => self.replicas.hinted_after(bucket_id, term).await,
+            None => self.replicas.wait_for_newer_hint(bucket_id, term).await,
         }
     }
 
@@ -88,20 +88,23 @@ impl Leaders {
             self.cx.io.sleep(LEADER_POLL_INTERVAL).await;
             let reports = self.peers.reports();
             let mut silent = self.peers.connected();
-            silent.retain(|node| reports.of(*node).is_none());
+            silent.retain(|node| reports.get(*node).is_none());
             if silent.is_empty() {
                 continue;
             }
             for bucket_id in (0..self.cx.database.bucket_count())
                 .filter(|it| self.replicas.active(*it).is_none())
             {
-                for node in
-                    self.replicas.others(bucket_id).into_iter().filter(|it| silent.contains(it))
+                for node in self
+                    .replicas
+                    .other_voters(bucket_id)
+                    .into_iter()
+                    .filter(|it| silent.contains(it))
                 {
                     // Each request has its own task, so that a frozen peer does not delay the next round.
                     let this = Arc::clone(&self);
-                    self.cx.mind("leaders", node.0.into(), async move {
-                        this.ask_who_leads(node, bucket_id).await;
+                    self.cx.spawn_until_shutdown("leaders", node.0.into(), async move {
+                        this.query_leader(node, bucket_id).await;
                     });
                 }
             }
@@ -109,7 +112,7 @@ impl Leaders {
     }
 
     /// Returns the leader that accepts appends for a bucket, as far as this node knows, and its term.
-    pub(crate) fn who_plans(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
+    pub(crate) fn active_leader(&self, bucket_id: u16) -> Option<(NodeId, u64)> {
         let planning = self.replicas.handle(bucket_id).and_then(|handle| handle.status().planning);
         match planning {
             Some(term) => Some((self.cx.id, term)),

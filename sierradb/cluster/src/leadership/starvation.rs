@@ -15,16 +15,16 @@ use crate::base::limits::{BALANCE_AFTER_MAX, HANDOVER_TIMEOUT, STALL_MIN, STARVE
 
 /// The recent stalls of this process.
 #[derive(Default)]
-struct Stalls {
+struct StallTracker {
     /// The time lost in stalls, less half of the time for which the process has run since.
     lost: Duration,
     last_transfer: Option<Mono>,
     pause: Duration,
 }
 
-impl Stalls {
+impl StallTracker {
     /// Records that a tick came `late`, and returns whether the process is starved. That takes at least three stalls.
-    fn add(&mut self, late: Duration) -> bool {
+    fn record_tick(&mut self, late: Duration) -> bool {
         self.lost = match late >= STALL_MIN {
             true => (self.lost + late.min(STARVED_AFTER * 2 / 5)).min(2 * STARVED_AFTER),
             false => self.lost.saturating_sub(TICK / 2),
@@ -49,18 +49,18 @@ impl Stalls {
 impl Leaders {
     /// Watches for stalls of this process. Never returns.
     pub(crate) async fn watch_for_starvation(self: Arc<Self>) {
-        let (clock, mut stalls) = (self.cx.io.clock(), Stalls::default());
+        let (clock, mut stalls) = (self.cx.io.clock(), StallTracker::default());
         loop {
             let due = clock.now() + TICK;
             clock.sleep_until(due).await;
-            let is_starved = stalls.add(clock.now().since(due));
+            let is_starved = stalls.record_tick(clock.now().since(due));
             self.is_starved.store(is_starved, Ordering::Relaxed);
-            if is_starved && !self.heirs().is_empty() && stalls.may_transfer(clock.now()) {
+            if is_starved && !self.successors().is_empty() && stalls.may_transfer(clock.now()) {
                 self.cx.io.mark(site!("node.starved"));
                 tracing::warn!(
                     "transferring all leaderships, because this process keeps stalling; check its CPU limit, swapping and the load of the machine"
                 );
-                self.hand_over_all().await;
+                self.transfer_all().await;
             }
         }
     }
@@ -71,8 +71,8 @@ mod tests {
     use super::*;
 
     fn is_starved_after(late_ms: &[u64]) -> bool {
-        let mut stalls = Stalls::default();
-        late_ms.iter().fold(false, |_, ms| stalls.add(Duration::from_millis(*ms)))
+        let mut stalls = StallTracker::default();
+        late_ms.iter().fold(false, |_, ms| stalls.record_tick(Duration::from_millis(*ms)))
     }
 
     #[test]
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn the_pause_between_transfers_doubles_until_two_quiet_hours_have_passed() {
-        let mut stalls = Stalls::default();
+        let mut stalls = StallTracker::default();
         let mut seconds: Vec<u64> = (0..20).chain(8_000..8_004).collect();
         seconds.retain(|it| stalls.may_transfer(Mono(it * 1_000_000_000)));
         assert_eq!(seconds, [0, 2, 6, 14, 8_000, 8_002]);

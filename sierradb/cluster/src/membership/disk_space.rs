@@ -14,14 +14,14 @@ use super::{Reconciler, ReplicaHost};
 use crate::base::knobs::PREVIEW_NOTES;
 use crate::base::limits::PREVIEW_INTERVAL;
 use crate::base::node_of;
-use crate::message::DiskTrouble;
+use crate::message::DiskProblems;
 use crate::peers::Reports;
 use crate::read::ReadMode;
 use crate::replication::ReplicaHandle;
 
 impl Reconciler {
     /// Returns this node's disk problems, for the report that it sends to its peers.
-    pub(super) fn disk_trouble(&self) -> DiskTrouble {
+    pub(super) fn disk_problems(&self) -> DiskProblems {
         let handles = self.replicas.all();
         let buckets = |is_it: fn(&ReplicaHandle) -> bool| {
             handles.iter().filter(|it| is_it(it)).map(|it| it.log.bucket_id()).collect()
@@ -31,7 +31,7 @@ impl Reconciler {
             let is_refusing = status.leadership.leader == it.id && it.log.has_quorum_refusal();
             is_refusing.then_some((it.log.bucket_id(), status.last_index))
         };
-        DiskTrouble {
+        DiskProblems {
             shortage: self.cx.database.disk_shortage(),
             out_of_space: buckets(|it| it.log.is_out_of_space()),
             stuck: buckets(|it| it.status().is_stuck),
@@ -41,11 +41,11 @@ impl Reconciler {
 
     /// Tells a replica which voters are low on disk space and which entries may use the reserve. Makes it refuse appends
     /// if full disks leave the bucket without a majority.
-    pub(super) fn share_space(&self, handle: &ReplicaHandle, reports: &Reports) {
+    pub(super) fn apply_disk_reports(&self, handle: &ReplicaHandle, reports: &Reports) {
         let (bucket_id, voters) = (handle.log.bucket_id(), handle.members().voters);
-        let disk_of = |id: &u64| reports.of(node_of(*id)).map(|it| &it.disk);
+        let disk_of = |id: &u64| reports.get(node_of(*id)).map(|it| &it.disk);
         let is_short = |id: &&u64| disk_of(id).is_some_and(|it| it.shortage.is_some());
-        handle.set_short_voters(voters.iter().filter(is_short).copied().collect());
+        handle.set_low_space_voters(voters.iter().filter(is_short).copied().collect());
         let grants = voters.iter().filter_map(|id| disk_of(id)?.reserve_grants.get(&bucket_id));
         handle.log.grant_reserve(grants.max().copied().unwrap_or(0));
         let up = || voters.iter().filter(|id| self.peers.is_up(node_of(**id)));
@@ -66,13 +66,14 @@ impl Reconciler {
 impl ReplicaHost {
     /// For each local replica that is out of disk space, periodically fetches the log records of trims and erasures
     /// from other nodes, so that the replica can compact its log. Runs until the node stops.
-    pub(crate) async fn keep_previewing(self: Arc<Self>) {
+    pub(crate) async fn poll_removals(self: Arc<Self>) {
         loop {
             self.cx.io.sleep(PREVIEW_INTERVAL).await;
             let mut handles = self.replicas.all();
             handles.retain(|it| it.log.is_out_of_space());
             for handle in &handles {
-                let previewed = handle.retired.run_until_cancelled(self.preview(handle)).await;
+                let previewed =
+                    handle.retired.run_until_cancelled(self.prefetch_removals(handle)).await;
                 if let Some(Err(error)) = previewed {
                     tracing::debug!(bucket = handle.log.bucket_id(), %error, "failed to read the trims that this replica lacks; retrying");
                 }
@@ -80,9 +81,9 @@ impl ReplicaHost {
         }
     }
 
-    async fn preview(&self, handle: &Arc<ReplicaHandle>) -> Result<(), ReadError> {
+    async fn prefetch_removals(&self, handle: &Arc<ReplicaHandle>) -> Result<(), ReadError> {
         let hidden = self.cx.database.hidden_partition(handle.log.bucket_id());
-        while let Some(hidden) = hidden.filter(|_| self.reads.checks_removals()) {
+        while let Some(hidden) = hidden.filter(|_| self.reads.is_removal_enabled()) {
             let range = ReadRange::from(handle.log.previewed_notes(), PREVIEW_NOTES.get());
             let notes = Box::pin(self.reads.read_stream(
                 ReadMode::Linearizable,

@@ -21,11 +21,11 @@ use sierradb_io::{NodeId, mutant, site};
 
 use crate::append::AppendRouter;
 use crate::base::limits::{CALL_TIMEOUT, ENABLE_ATTEMPTS};
-use crate::base::{NodeContext, index_of, lock};
-use crate::message::{Content, Greeting};
-use crate::peers::{FEATURE_UNSUPPORTED, NOT_NOTED, Peers};
+use crate::base::{NodeContext, lock, node_index};
+use crate::message::{Greeting, Rpc};
+use crate::peers::{FEATURE_UNSUPPORTED, NOT_SAVED, Peers};
 use crate::read::{ReadMode, ReadRouter};
-use crate::topology::Row;
+use crate::topology::NodeRow;
 
 /// Why a feature could not be enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -109,14 +109,14 @@ impl FeatureFlags {
     }
 
     async fn enable_everywhere(&self, feature: Feature) -> Result<(), EnableError> {
-        let layout = self.peers.layout();
-        let nodes = || layout.table.rows.iter().map(Row::node);
+        let layout = self.peers.topology();
+        let nodes = || layout.table.rows.iter().map(NodeRow::node);
         for node in nodes().filter(|node| *node != self.cx.id) {
             match self.peers.greetings().get(&node).map(|it| it.supports(feature.into())) {
                 Some(true) => {}
                 _ if mutant!(self.cx.io, flag_before_confirmation) => {}
-                Some(false) => return Err(EnableError::Unsupported(index_of(node))),
-                None => return Err(EnableError::Unconfirmed(index_of(node))),
+                Some(false) => return Err(EnableError::Unsupported(node_index(node))),
+                None => return Err(EnableError::Unconfirmed(node_index(node))),
             }
         }
         self.cx.io.mark(site!("feature.enabling"));
@@ -125,33 +125,33 @@ impl FeatureFlags {
         let confirm = |node| {
             let wanted = layout.table.version;
             async move {
-                let is_confirmed = self.enable_on(node, feature).await == Some(wanted)
+                let is_confirmed = self.enable_on_node(node, feature).await == Some(wanted)
                     || mutant!(self.cx.io, flag_before_confirmation);
-                is_confirmed.then_some(()).ok_or(EnableError::Unconfirmed(index_of(node)))
+                is_confirmed.then_some(()).ok_or(EnableError::Unconfirmed(node_index(node)))
             }
         };
         try_join_all(nodes().map(confirm)).await.map(drop)
     }
 
     /// Enables `feature` on `node`, and returns the version of the node table that `node` then has.
-    pub(crate) async fn enable_on(&self, node: NodeId, feature: Feature) -> Option<u64> {
+    pub(crate) async fn enable_on_node(&self, node: NodeId, feature: Feature) -> Option<u64> {
         if node == self.cx.id {
             let stored =
                 self.cx.io.timeout(CALL_TIMEOUT, self.store_features(feature.into())).await;
-            return stored?.then(|| self.peers.layout().table.version);
+            return stored?.then(|| self.peers.topology().table.version);
         }
         let feature = feature.name().to_owned();
-        match self.peers.calls.call(node, Content::Enable { feature }).await? {
-            Content::Enabled(version) => version,
+        match self.peers.calls.call(node, Rpc::Enable { feature }).await? {
+            Rpc::Enabled(version) => version,
             _ => None,
         }
     }
 
     /// Turns on the salting of new events once all nodes support redaction, and turns it off if any node does not. A
     /// leader on an older release would mistake the retry of a salted append for a different append.
-    pub(crate) fn decide_on_salts(&self) {
-        let layout = self.peers.layout();
-        let others = layout.table.rows.iter().map(Row::node).filter(|node| *node != self.cx.id);
+    pub(crate) fn update_salting(&self) {
+        let layout = self.peers.topology();
+        let others = layout.table.rows.iter().map(NodeRow::node).filter(|node| *node != self.cx.id);
         let known: Vec<_> = others
             .map(|node| {
                 self.peers.greetings().get(&node).map(|it| it.supports(Feature::Redaction.into()))
@@ -173,15 +173,18 @@ impl FeatureFlags {
     ///
     /// # Errors
     /// Fails with the reason why this node cannot work with the peer.
-    pub(crate) async fn share_features(&self, greeting: &Greeting) -> Result<(), &'static str> {
+    pub(crate) async fn adopt_peer_features(
+        &self,
+        greeting: &Greeting,
+    ) -> Result<(), &'static str> {
         // Skip key rules, because a node's partition key rule never changes while it runs.
         let names = greeting
-            .enabled()
+            .enabled_features()
             .filter(|name| !Feature::named(name).is_some_and(Feature::is_key_rule));
         let features = Features::named(names).ok();
         let features = features.filter(|_| self.is_supported_by(greeting));
         let is_stored = self.store_features(features.ok_or(FEATURE_UNSUPPORTED)?).await;
-        is_stored.then_some(()).ok_or(NOT_NOTED)
+        is_stored.then_some(()).ok_or(NOT_SAVED)
     }
 
     async fn store_features(&self, features: Features) -> bool {

@@ -22,4 +22,4 @@ pub use features::EnableError;
 pub(crate) use features::FeatureFlags;
 pub(crate) use reconcile::Reconciler;
 pub(crate) use replica_host::ReplicaHost;
-pub(crate) use table_manager::Registry;
+pub(crate) use table_manager::TableManager;

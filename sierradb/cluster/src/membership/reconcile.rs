@@ -9,18 +9,18 @@ use futures_util::stream::FuturesUnordered;
 use sierradb::replica::Membership;
 use sierradb_io::{LinkEpoch, Mono, NodeId, mutant, mutant_flag, site};
 
-use crate::base::limits::{RECONCILE_LOOK, REPORT_AGAIN};
-use crate::base::{NodeContext, index_of, node_of};
+use crate::base::limits::{RECONCILE_INTERVAL, REPORT_INTERVAL};
+use crate::base::{NodeContext, node_index, node_of};
 use crate::leadership::Leaders;
-use crate::message::{Content, Held, Lead, Movement, Report, Stage};
+use crate::message::{LeaderReport, MoveProgress, MoveStage, NodeReport, ReplicaReport, Rpc};
 use crate::peers::{CallId, Peers, Reports};
-use crate::replica::{Progress, Proposal};
+use crate::replica::{ChangeProposal, Progress};
 use crate::replication::{ReplicaHandle, Replicas};
-use crate::topology::{Bugs, Layout, NodeState, Situation, Step, Verdict};
+use crate::topology::{Decision, DeliberateBugs, MovePlanner, NodeState, Step, Topology};
 
 /// The state of a bucket that this node leads, for one term.
 #[derive(Default)]
-struct Leading {
+struct LeaderState {
     term: u64,
     /// The learners that this leader has proposed in this term, but that their nodes have not created yet. Maps each
     /// replica id to the startup id of its node's process. A restarted process has a new id, and must not create the
@@ -29,13 +29,13 @@ struct Leading {
     /// The last sample of copy progress: total bytes read for learners, sample time, and bytes per second.
     copied: (u64, Option<Mono>, u64),
     /// The stage of the bucket's move that was logged last, and the node that it concerned.
-    told: Option<(Stage, u32)>,
+    logged_stage: Option<(MoveStage, u32)>,
 }
 
 /// The inputs of one reconciliation pass.
-struct Look {
+struct PassInput {
     now: Mono,
-    layout: Arc<Layout>,
+    layout: Arc<Topology>,
     reports: Reports,
     /// Nodes whose reports are fresh.
     reachable: Vec<NodeId>,
@@ -51,9 +51,9 @@ pub(crate) struct Reconciler {
     leaders: Arc<Leaders>,
     copy_bytes_per_second: u64,
     /// The state of each bucket that this node leads.
-    leads: BTreeMap<u16, Leading>,
+    leads: BTreeMap<u16, LeaderState>,
     /// The last report, the time of the last periodic send, and the number of reports sent.
-    sent: (Report, Mono, u64),
+    sent: (NodeReport, Mono, u64),
 }
 
 impl Reconciler {
@@ -64,23 +64,25 @@ impl Reconciler {
         leaders: Arc<Leaders>,
         copy_bytes_per_second: u64,
     ) -> Self {
-        let (leads, sent) = (BTreeMap::new(), (Report::default(), Mono(0), 0));
+        let (leads, sent) = (BTreeMap::new(), (NodeReport::default(), Mono(0), 0));
         Self { cx, peers, replicas, leaders, copy_bytes_per_second, leads, sent }
     }
 
     /// Runs a reconciliation pass several times a second and after each won election, until shutdown.
-    pub(crate) async fn reconcile(mut self) {
-        while !self.cx.dismissed.is_cancelled() {
-            self.cx.io.timeout(RECONCILE_LOOK, self.elected()).await;
-            self.look();
+    pub(crate) async fn run(mut self) {
+        while !self.cx.stop_replicas.is_cancelled() {
+            self.cx.io.timeout(RECONCILE_INTERVAL, self.wait_until_elected()).await;
+            self.run_pass();
         }
     }
 
     /// Waits until a local replica accepts appends in a term that has not been reported yet.
-    async fn elected(&self) {
+    async fn wait_until_elected(&self) {
         let wait = |handle: Arc<ReplicaHandle>| async move {
             let reported = self.leads.get(&handle.log.bucket_id()).map(|it| it.term);
-            handle.until(|it| it.planning > reported && it.leadership.leader == handle.id).await;
+            handle
+                .wait_until(|it| it.planning > reported && it.leadership.leader == handle.id)
+                .await;
         };
         let mut waits: FuturesUnordered<_> = self.replicas.all().into_iter().map(wait).collect();
         if waits.next().await.is_none() {
@@ -88,50 +90,54 @@ impl Reconciler {
         }
     }
 
-    fn look(&mut self) {
-        let (now, layout) = (self.cx.io.clock().now(), self.peers.layout());
-        let reports = self.peers.gossip.fresh(now);
+    fn run_pass(&mut self) {
+        let (now, layout) = (self.cx.io.clock().now(), self.peers.topology());
+        let reports = self.peers.gossip.fresh_reports(now);
         let nodes = layout.table.rows.iter().map(|row| row.node());
-        let reachable = nodes.filter(|node| reports.of(*node).is_some()).collect();
-        let look = Look { now, reports, reachable, outdated: self.peers.outdated_peer(), layout };
+        let reachable = nodes.filter(|node| reports.get(*node).is_some()).collect();
+        let look =
+            PassInput { now, reports, reachable, outdated: self.peers.outdated_peer(), layout };
         let mut before = std::mem::take(&mut self.leads);
         let (mut replicas, mut log_bytes) = (Vec::new(), BTreeMap::new());
         for handle in self.replicas.all().into_iter().filter(|handle| handle.id != 0) {
             let (bucket_id, status) = (handle.log.bucket_id(), handle.status());
             let (term, members) = (status.leadership.term, handle.members());
-            self.replicas.learn(bucket_id, &members);
-            self.share_space(&handle, &look.reports);
+            self.replicas.record_members(bucket_id, &members);
+            self.apply_disk_reports(&handle, &look.reports);
             let lead = (status.leadership.leader == handle.id).then(|| {
                 let leading = before.remove(&bucket_id).filter(|it| it.term == term);
-                let mut leading = leading.unwrap_or(Leading { term, ..Leading::default() });
-                let lead = leading.lead(self, &look, &handle, &members);
+                let mut leading = leading.unwrap_or(LeaderState { term, ..LeaderState::default() });
+                let lead = leading.reconcile_bucket(self, &look, &handle, &members);
                 self.leads.insert(bucket_id, leading);
                 lead
             });
             if !status.is_voter || !members.learners.is_empty() {
                 log_bytes.extend(self.cx.database.log_bytes(bucket_id).map(|it| (bucket_id, it)));
             }
-            replicas.push(Held { bucket_id, id: handle.id, members, lead });
+            replicas.push(ReplicaReport { bucket_id, id: handle.id, members, lead });
         }
-        let (table_version, disk) = (look.layout.table.version, self.disk_trouble());
-        self.send(now, Report { life: self.cx.life, table_version, replicas, log_bytes, disk });
+        let (table_version, disk) = (look.layout.table.version, self.disk_problems());
+        self.send_report(
+            now,
+            NodeReport { life: self.cx.boot_id, table_version, replicas, log_bytes, disk },
+        );
     }
 
     /// Sends the report if it has changed, and also periodically, because reports can be lost.
-    fn send(&mut self, now: Mono, report: Report) {
+    fn send_report(&mut self, now: Mono, report: NodeReport) {
         let (last, at, count) = &mut self.sent;
-        let is_due = now.since(*at) >= REPORT_AGAIN;
+        let is_due = now.since(*at) >= REPORT_INTERVAL;
         if *last == report && !is_due {
             return;
         }
         *count += 1;
-        let peers: Vec<_> = self.peers.views().values().cloned().collect();
+        let peers: Vec<_> = self.peers.node_views().values().cloned().collect();
         for peer in peers.into_iter().filter(|peer| peer.node != self.cx.id) {
             match peer.is_up {
                 true if peer.is_outdated => {}
                 true => self.peers.calls.notify(
                     CallId { peer: peer.node, number: *count },
-                    Content::Report(report.clone()),
+                    Rpc::Report(report.clone()),
                 ),
                 // Greet again, because the peer's greeting may have been rejected before this node learned that the
                 // peer is a member.
@@ -139,78 +145,78 @@ impl Reconciler {
                 false => {}
             }
         }
-        self.peers.gossip.hear(self.cx.id, (LinkEpoch(0), *count), now, report.clone());
+        self.peers.gossip.insert(self.cx.id, (LinkEpoch(0), *count), now, report.clone());
         (*last, *at) = (report, if is_due { now } else { *at });
     }
 }
 
-impl Leading {
+impl LeaderState {
     /// Proposes the next membership change of a bucket that this node leads, if one is due. Returns the leader's part
     /// of the report.
-    fn lead(
+    fn reconcile_bucket(
         &mut self,
         reconciler: &Reconciler,
-        look: &Look,
+        look: &PassInput,
         handle: &ReplicaHandle,
         members: &Membership,
-    ) -> Lead {
+    ) -> LeaderReport {
         let (io, table, bucket_id) =
             (&reconciler.cx.io, &look.layout.table, handle.log.bucket_id());
         self.invited.retain(|id, life| {
-            let report = look.reports.of(node_of(*id));
-            report.is_none_or(|it| it.life == *life && !it.holds(bucket_id, *id))
+            let report = look.reports.get(node_of(*id));
+            report.is_none_or(|it| it.life == *life && !it.has_replica(bucket_id, *id))
         });
-        let (wish, progress) = (look.layout.wish(bucket_id), handle.progress());
-        let is_level = |it: &&Progress| it.is_level || mutant!(io, learner_votes_empty);
-        let is_lost = |it: &&Progress| it.is_silent && self.is_given_up(look, bucket_id, it.id);
-        let situation = Situation {
+        let (target, progress) = (look.layout.target_nodes(bucket_id), handle.progress());
+        let is_level = |it: &&Progress| it.is_caught_up || mutant!(io, learner_votes_empty);
+        let is_lost = |it: &&Progress| it.is_silent && self.is_replica_lost(look, bucket_id, it.id);
+        let situation = MovePlanner {
             members,
             own: handle.id,
-            wish,
-            voter_count: table.charter.voter_count(wish.len()),
-            level: progress.iter().filter(is_level).map(|it| it.id).collect(),
+            target,
+            voter_count: table.charter.voter_count(target.len()),
+            caught_up: progress.iter().filter(is_level).map(|it| it.id).collect(),
             lost: progress.iter().filter(is_lost).map(|it| it.id).collect(),
             reachable: &look.reachable,
             zones: table.zones.as_ref(),
-            bugs: Bugs {
+            bugs: DeliberateBugs {
                 leaves_two_voters: mutant_flag!(io, second_node_votes),
                 removes_first: mutant_flag!(io, working_voter_leaves_first),
                 reuses_ids: mutant_flag!(io, replica_id_reused),
             },
         };
-        let (verdict, is_planning) = (situation.verdict(), handle.status().planning.is_some());
+        let (verdict, is_planning) = (situation.decide(), handle.status().planning.is_some());
         #[cfg(feature = "recompute")]
-        io.recompute(|_| situation.check(verdict));
-        let stage = self.stage(look, members, verdict);
+        io.recompute(|_| situation.check_decision(verdict));
+        let stage = self.move_stage(look, members, verdict);
         let is_paused = table.is_paused && !mutant!(io, pause_ignored);
         let is_held_up = is_paused || look.outdated.is_some();
-        if let Verdict::Take(step) = verdict
+        if let Decision::Take(step) = verdict
             && is_planning
             && !is_held_up
         {
-            self.take(reconciler, look, handle, members, step);
+            self.propose_step(reconciler, look, handle, members, step);
         }
-        handle.pace_learners(if table.is_paused { 0 } else { reconciler.copy_bytes_per_second });
-        self.tell(bucket_id, stage);
+        handle.set_copy_rate(if table.is_paused { 0 } else { reconciler.copy_bytes_per_second });
+        self.log_stage(bucket_id, stage);
         let is_member = |(id, _): &(u64, u64)| members.learners.contains(id);
         let invitations = self.invited.iter().map(|(id, life)| (*id, *life)).filter(is_member);
         let invitations = invitations.collect();
-        let movement = stage.map(|stage| self.movement(stage, look.now, handle, members));
-        Lead { term: self.term, is_planning, invitations, movement }
+        let movement = stage.map(|stage| self.move_progress(stage, look.now, handle, members));
+        LeaderReport { term: self.term, is_planning, invitations, movement }
     }
 
     /// Returns true if the node of replica `id` is not active, or reports that it does not hold the replica.
-    fn is_given_up(&self, look: &Look, bucket_id: u16, id: u64) -> bool {
+    fn is_replica_lost(&self, look: &PassInput, bucket_id: u16, id: u64) -> bool {
         let node = node_of(id);
         let is_active = look.layout.table.row(node).is_some_and(|it| it.state == NodeState::Active);
-        let is_disowned = look.reports.of(node).is_some_and(|it| !it.holds(bucket_id, id));
+        let is_disowned = look.reports.get(node).is_some_and(|it| !it.has_replica(bucket_id, id));
         !is_active || (is_disowned && !self.invited.contains_key(&id))
     }
 
-    fn take(
+    fn propose_step(
         &mut self,
         reconciler: &Reconciler,
-        look: &Look,
+        look: &PassInput,
         handle: &ReplicaHandle,
         members: &Membership,
         mut step: Step,
@@ -222,72 +228,81 @@ impl Leading {
                 step = Step::Remove(handle.id);
             }
             Step::HandOver(heir) => {
-                return reconciler.leaders.transfer_to(handle.log.bucket_id(), heir);
+                return reconciler.leaders.transfer_to_replica(handle.log.bucket_id(), heir);
             }
             Step::AddLearner(id) => {
-                let Some(report) = look.reports.of(node_of(id)) else { return };
+                let Some(report) = look.reports.get(node_of(id)) else { return };
                 self.invited.retain(|id, _| members.learners.contains(id));
                 self.invited.insert(id, report.life);
             }
             Step::Promote(_) | Step::Remove(_) | Step::Confirm(_) => {}
         }
         let next = step.applied_to(members);
-        handle.put(|inbox| inbox.proposal = Some(Proposal { term: self.term, next, table: None }));
+        handle.with_inbox(|inbox| {
+            inbox.proposal = Some(ChangeProposal { term: self.term, next, table: None })
+        });
     }
 
     /// Returns the stage of the move to show to operators, and the node that it concerns.
-    fn stage(&self, look: &Look, members: &Membership, verdict: Verdict) -> Option<(Stage, u32)> {
+    fn move_stage(
+        &self,
+        look: &PassInput,
+        members: &Membership,
+        verdict: Decision,
+    ) -> Option<(MoveStage, u32)> {
         let (stage, node) = match verdict {
-            Verdict::Rest => return None,
-            Verdict::Learning(id) => (Stage::Learning, node_of(id)),
-            _ if look.layout.table.is_paused => (Stage::Paused, NodeId(0)),
-            _ if let Some(node) = look.outdated => (Stage::AwaitsUpgrade, node),
-            Verdict::Take(step) => {
+            Decision::Done => return None,
+            Decision::Learning(id) => (MoveStage::Learning, node_of(id)),
+            _ if look.layout.table.is_paused => (MoveStage::Paused, NodeId(0)),
+            _ if let Some(node) = look.outdated => (MoveStage::AwaitsUpgrade, node),
+            Decision::Take(step) => {
                 let stage = match step {
-                    Step::AddLearner(_) => Stage::Adding,
-                    Step::Promote(_) => Stage::Promoting,
-                    Step::Confirm(id) if members.voters.contains(&id) => Stage::Promoting,
-                    Step::HandOver(_) => Stage::HandingOver,
-                    Step::Remove(_) | Step::Confirm(_) => Stage::Removing,
+                    Step::AddLearner(_) => MoveStage::Adding,
+                    Step::Promote(_) => MoveStage::Promoting,
+                    Step::Confirm(id) if members.voters.contains(&id) => MoveStage::Promoting,
+                    Step::HandOver(_) => MoveStage::HandingOver,
+                    Step::Remove(_) | Step::Confirm(_) => MoveStage::Removing,
                 };
                 (stage, node_of(step.replica()))
             }
-            Verdict::Copying(id) if !look.reachable.contains(&node_of(id)) => {
-                (Stage::AwaitsNode, node_of(id))
+            Decision::Copying(id) if !look.reachable.contains(&node_of(id)) => {
+                (MoveStage::AwaitsNode, node_of(id))
             }
-            Verdict::Copying(id) if self.invited.contains_key(&id) => (Stage::Queued, node_of(id)),
-            Verdict::Copying(id) => (Stage::Copying, node_of(id)),
-            Verdict::AwaitsNode(node) => (Stage::AwaitsNode, node),
-            Verdict::AwaitsMajority(step) => (Stage::AwaitsMajority, node_of(step.replica())),
+            Decision::Copying(id) if self.invited.contains_key(&id) => {
+                (MoveStage::Queued, node_of(id))
+            }
+            Decision::Copying(id) => (MoveStage::Copying, node_of(id)),
+            Decision::AwaitsNode(node) => (MoveStage::AwaitsNode, node),
+            Decision::AwaitsMajority(step) => (MoveStage::AwaitsMajority, node_of(step.replica())),
         };
         Some((stage, node.0))
     }
 
     /// Logs the stage of a move when it changes.
-    fn tell(&mut self, bucket: u16, stage: Option<(Stage, u32)>) {
-        if std::mem::replace(&mut self.told, stage) == stage {
+    fn log_stage(&mut self, bucket: u16, stage: Option<(MoveStage, u32)>) {
+        if std::mem::replace(&mut self.logged_stage, stage) == stage {
             return;
         }
         match stage {
             Some((stage, node)) => {
                 let ((step, reason), node) =
-                    (stage.told(), (node > 0).then(|| index_of(NodeId(node))));
+                    (stage.describe(), (node > 0).then(|| node_index(NodeId(node))));
                 tracing::info!(bucket, step, node, "moving bucket: {reason}");
             }
             None => tracing::info!(bucket, "finished moving bucket"),
         }
     }
 
-    fn movement(
+    fn move_progress(
         &mut self,
-        (stage, node): (Stage, u32),
+        (stage, node): (MoveStage, u32),
         now: Mono,
         handle: &ReplicaHandle,
         members: &Membership,
-    ) -> Movement {
+    ) -> MoveProgress {
         let (bytes, (before, since, rate)) = (handle.copied_bytes(), &mut self.copied);
         match since.map(|since| now.since(since)) {
-            Some(passed) if passed < REPORT_AGAIN => {}
+            Some(passed) if passed < REPORT_INTERVAL => {}
             passed => {
                 let millis = passed.and_then(|it| u64::try_from(it.as_millis()).ok());
                 *rate = millis.map_or(0, |millis| (bytes - *before).saturating_mul(1_000) / millis);
@@ -296,8 +311,9 @@ impl Leading {
         }
         let (entries, progress) = (handle.status().applied, handle.progress());
         let learners = progress.iter().filter(|it| members.learners.contains(&it.id));
-        let left = learners.filter(|it| !it.is_level).map(|it| entries.saturating_sub(it.matched));
-        Movement {
+        let left =
+            learners.filter(|it| !it.is_caught_up).map(|it| entries.saturating_sub(it.matched));
+        MoveProgress {
             stage,
             node,
             entries,

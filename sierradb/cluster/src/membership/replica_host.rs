@@ -11,23 +11,23 @@ use std::sync::Arc;
 use sierradb::replica::{LogStart, Membership, ReplicaLog, Standing};
 use sierradb_io::{NodeId, TaskName, mutant, site};
 
-use crate::base::limits::{HOST_AGAIN, MAX_COPIES};
-use crate::base::{NodeContext, has_part, is_removed, node_of};
-use crate::peers::{Leader, Peers};
+use crate::base::limits::{HOST_RETRY_DELAY, MAX_COPIES};
+use crate::base::{NodeContext, hosts_replica, is_removed, node_of};
+use crate::peers::{Peers, ReportedLeader};
 use crate::read::ReadRouter;
-use crate::repair::Repairs;
-use crate::replication::{Driver, NodeLoad, ReplicaHandle, Replicas, Turn};
-use crate::topology::{Holders, NodeState};
+use crate::repair::Repairer;
+use crate::replication::{Driver, NodeLoad, ReplicaHandle, Replicas, WritePermit};
+use crate::topology::{NodeState, Placement};
 
 /// Creates, starts and deletes the local replicas.
 pub(crate) struct ReplicaHost {
     pub(super) cx: Arc<NodeContext>,
     peers: Arc<Peers>,
     pub(super) replicas: Arc<Replicas>,
-    repairs: Arc<Repairs>,
+    repairs: Arc<Repairer>,
     pub(super) reads: Arc<ReadRouter>,
     /// The nodes that held each bucket when the cluster was created.
-    first_holders: Holders,
+    first_holders: Placement,
     /// The load that the local replicas share, by which leaders pace their rounds.
     load: Arc<NodeLoad>,
 }
@@ -37,35 +37,36 @@ impl ReplicaHost {
         cx: Arc<NodeContext>,
         peers: Arc<Peers>,
         replicas: Arc<Replicas>,
-        repairs: Arc<Repairs>,
+        repairs: Arc<Repairer>,
         reads: Arc<ReadRouter>,
     ) -> Arc<Self> {
-        let first_holders = peers.layout().table.charter.first_holders();
+        let first_holders = peers.topology().table.charter.initial_placement();
         Arc::new(Self { cx, peers, replicas, repairs, reads, first_holders, load: Arc::default() })
     }
 
     /// Creates and deletes local replicas whenever a report arrives, until shutdown.
-    pub(crate) async fn host(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         // Buckets whose leftover files are still to be deleted.
         let mut litter = BTreeSet::new();
         loop {
-            self.peers.gossip.came.notified().await;
-            if self.cx.closing.is_cancelled() || self.cx.dismissed.is_cancelled() {
+            self.peers.gossip.received.notified().await;
+            if self.cx.closing.is_cancelled() || self.cx.stop_replicas.is_cancelled() {
                 return;
             }
             self.repairs.set_diverged_replicas_aside().await;
-            let handles = self.replicas.all().into_iter().filter(|it| self.is_needless(it));
+            let handles = self.replicas.all().into_iter().filter(|it| self.can_delete(it));
             let needless: Vec<u16> = handles.map(|handle| handle.log.bucket_id()).collect();
             let mut has_failed = false;
-            if let Some((bucket, id, members)) = self.invitation() {
+            if let Some((bucket, id, members)) = self.next_replica_to_create() {
                 litter.remove(&bucket);
-                has_failed = !self.take_replica(bucket, id, members).await;
+                has_failed = !self.create_replica(bucket, id, members).await;
                 litter.extend(has_failed.then_some(bucket));
             } else {
                 litter.extend(needless);
             }
-            let is_kept =
-                |bucket: &u16| self.is_wished(*bucket) && self.replicas.handle(*bucket).is_none();
+            let is_kept = |bucket: &u16| {
+                self.is_assigned_here(*bucket) && self.replicas.handle(*bucket).is_none()
+            };
             for bucket in litter.clone().into_iter().filter(|bucket| !is_kept(bucket)) {
                 match self.delete_replica(bucket).await {
                     true => drop(litter.remove(&bucket)),
@@ -73,33 +74,33 @@ impl ReplicaHost {
                 }
             }
             if has_failed {
-                self.cx.io.sleep(HOST_AGAIN).await;
+                self.cx.io.sleep(HOST_RETRY_DELAY).await;
             }
         }
     }
 
-    fn is_wished(&self, bucket_id: u16) -> bool {
-        self.peers.layout().wish(bucket_id).contains(&self.cx.id)
+    fn is_assigned_here(&self, bucket_id: u16) -> bool {
+        self.peers.topology().target_nodes(bucket_id).contains(&self.cx.id)
     }
 
     /// Returns true if a local replica can be deleted: it was removed from its bucket's membership, and a majority has
     /// durably recorded the removal as committed. Returns false while the target placement includes this node, so that
     /// the node's next replica can reuse the log.
-    fn is_needless(&self, handle: &ReplicaHandle) -> bool {
+    fn can_delete(&self, handle: &ReplicaHandle) -> bool {
         let bucket_id = handle.log.bucket_id();
         let members = self.replicas.members(bucket_id);
         let is_awaited =
             members.changed_voter == handle.id && !mutant!(self.cx.io, removed_goes_at_once);
         let is_out = match handle.id {
-            0 => members.number > 0 && !has_part(self.cx.id, &members),
+            0 => members.number > 0 && !hosts_replica(self.cx.id, &members),
             id => is_removed(id, &members) && !is_awaited,
         };
-        is_out && !self.is_wished(bucket_id)
+        is_out && !self.is_assigned_here(bucket_id)
     }
 
     /// Returns the bucket, replica id and membership of the next replica that a leader has asked this node to create.
-    fn invitation(&self) -> Option<(u16, u64, Membership)> {
-        let state = self.peers.layout().table.row(self.cx.id)?.state;
+    fn next_replica_to_create(&self) -> Option<(u16, u64, Membership)> {
+        let state = self.peers.topology().table.row(self.cx.id)?.state;
         let copies = self.replicas.all().iter().filter(|handle| self.is_copying(handle)).count();
         // Each copy needs disk space until it is compacted, so a nearly full disk gets one at a time.
         let most = if self.cx.database.is_near_reserve() { 1 } else { MAX_COPIES };
@@ -107,9 +108,9 @@ impl ReplicaHost {
             return None;
         }
         let reports = self.peers.reports();
-        reports.leaders().into_iter().find_map(|(bucket_id, Leader { held, lead, .. })| {
+        reports.leaders().into_iter().find_map(|(bucket_id, ReportedLeader { held, lead, .. })| {
             let is_own =
-                |(id, life): &&(u64, u64)| node_of(*id) == self.cx.id && *life == self.cx.life;
+                |(id, life): &&(u64, u64)| node_of(*id) == self.cx.id && *life == self.cx.boot_id;
             let (id, _) = *lead.invitations.iter().find(is_own)?;
             let members = self.replicas.members(bucket_id);
             let here = self.replicas.handle(bucket_id).map(|handle| handle.id);
@@ -123,18 +124,18 @@ impl ReplicaHost {
     /// it.
     fn is_copying(&self, handle: &ReplicaHandle) -> bool {
         let (status, members) = (handle.status(), self.replicas.members(handle.log.bucket_id()));
-        let is_fed = status.takes_part && !status.is_behind && !handle.is_forsaken();
+        let is_fed = status.is_running && !status.is_behind && !handle.is_idle();
         is_fed && members.learners.contains(&handle.id) && status.applied < handle.members().index
     }
 
-    async fn take_replica(self: &Arc<Self>, bucket: u16, id: u64, members: Membership) -> bool {
+    async fn create_replica(self: &Arc<Self>, bucket: u16, id: u64, members: Membership) -> bool {
         self.replicas.retire(bucket);
         self.cx.io.chaos(site!("replica.retired")).await;
         match self.cx.database.add_replica(bucket, id, members).await {
             Ok(log) => {
                 self.cx.io.mark(site!("replica.added"));
                 tracing::info!(bucket, "added a replica on this node");
-                self.run_replica(log);
+                self.start_replica(log);
                 true
             }
             Err(error) => {
@@ -161,29 +162,33 @@ impl ReplicaHost {
     }
 
     /// Starts the tasks of a replica, which run until it is retired.
-    pub(crate) fn run_replica(self: &Arc<Self>, log: ReplicaLog) {
+    pub(crate) fn start_replica(self: &Arc<Self>, log: ReplicaLog) {
         let Some(mut start) = log.take_start() else { return };
         if mutant!(self.cx.io, vote_forgotten) {
             start.vote = 0;
         }
-        if !self.may_hold(&log, start.replica) {
+        if !self.belongs_to_cluster(&log, start.replica) {
             start.standing = Standing::Forgotten;
         }
         let id = if start.standing == Standing::Forgotten { 0 } else { start.replica };
-        let (key, retired) = (log.bucket_id().into(), self.cx.dismissed.child_token());
+        let (key, retired) = (log.bucket_id().into(), self.cx.stop_replicas.child_token());
         let handle = ReplicaHandle::new(log, id, retired.clone());
         self.replicas.add(Arc::clone(&handle));
-        self.cx.mind("fresh", key, Arc::clone(&self.reads).keep_fresh(Arc::clone(&handle)));
-        let mend = Arc::clone(&self.repairs).look_after(Arc::clone(&handle));
+        self.cx.spawn_until_shutdown(
+            "fresh",
+            key,
+            Arc::clone(&self.reads).renew_read_index(Arc::clone(&handle)),
+        );
+        let mend = Arc::clone(&self.repairs).run_replica_tasks(Arc::clone(&handle));
         let mend = async move { retired.run_until_cancelled(mend).await.unwrap_or(()) };
-        self.cx.mind("mend", key, mend);
-        let body = Arc::clone(self).take_part(handle, start);
+        self.cx.spawn_until_shutdown("mend", key, mend);
+        let body = Arc::clone(self).repair_and_drive(handle, start);
         self.cx.io.spawner().spawn(TaskName { role: "replica", key }, Box::pin(body));
     }
 
     /// Whether a replica's stored state can belong to this cluster. State that was written for a single server, for
     /// example by a repair, would make the replica elect itself as a second leader.
-    fn may_hold(&self, log: &ReplicaLog, id: u64) -> bool {
+    fn belongs_to_cluster(&self, log: &ReplicaLog, id: u64) -> bool {
         let (members, bucket) = (log.members_at_start(), usize::from(log.bucket_id()));
         let voters = members.voters.iter().copied().map(node_of);
         let is_first = |first: &Vec<NodeId>| voters.eq(first.iter().copied());
@@ -192,14 +197,15 @@ impl ReplicaHost {
     }
 
     /// Repairs a replica if necessary, and then runs its driver.
-    async fn take_part(self: Arc<Self>, handle: Arc<ReplicaHandle>, start: LogStart) {
+    async fn repair_and_drive(self: Arc<Self>, handle: Arc<ReplicaHandle>, start: LogStart) {
         let retired = handle.retired.clone();
-        let whole = retired.run_until_cancelled(self.repairs.make_whole(&handle, start)).await;
+        let whole =
+            retired.run_until_cancelled(self.repairs.repair_at_startup(&handle, start)).await;
         let Some(start) = whole.flatten() else { return };
         let (io, link) = (self.cx.io.clone(), Arc::clone(&self.peers.link));
-        let turn = Turn::new(Arc::clone(&self.load));
+        let turn = WritePermit::new(Arc::clone(&self.load));
         let driver =
-            Driver::new(io, handle, link, turn, &start, self.peers.layout().table.charter.seed());
+            Driver::new(io, handle, link, turn, &start, self.peers.topology().table.charter.seed());
         drop(self); // dropping the context stops the driver, so do not keep it alive
         driver.run(retired).await;
     }

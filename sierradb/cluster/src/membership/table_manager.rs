@@ -13,33 +13,33 @@ use tokio::sync::Notify;
 
 use super::FeatureFlags;
 use crate::base::limits::{
-    AMEND_AGAIN, AMEND_TIMEOUT, ARRIVAL_WAIT, CALL_TIMEOUT, JOIN_PATIENCE, LEADER_WAIT,
-    RECONCILE_LOOK,
+    ACTIVATION_WAIT, CALL_TIMEOUT, JOIN_TIMEOUT, LEADER_WAIT, RECONCILE_INTERVAL,
+    TABLE_POLL_INTERVAL, TABLE_TIMEOUT,
 };
-use crate::base::{NodeContext, has_part, index_of, lock, node_of};
+use crate::base::{NodeContext, hosts_replica, lock, node_index, node_of};
 use crate::leadership::Leaders;
-use crate::message::Content;
+use crate::message::Rpc;
 use crate::peers::Peers;
-use crate::replica::Proposal;
+use crate::replica::ChangeProposal;
 use crate::replication::Replicas;
-use crate::topology::{AmendError, Amendment, NodeState, Row, Table, repeated};
+use crate::topology::{NodeRow, NodeState, NodeTable, TableChange, TableError, next_membership};
 
 /// The bucket whose log stores the node table.
 const TABLE_BUCKET: u16 = 0;
 
 /// Changes the node table, and keeps the local copy of it current.
-pub(crate) struct Registry {
+pub(crate) struct TableManager {
     pub(super) cx: Arc<NodeContext>,
     pub(super) peers: Arc<Peers>,
     replicas: Arc<Replicas>,
     leaders: Arc<Leaders>,
     pub(super) features: Arc<FeatureFlags>,
     /// A newer node table that is waiting to be saved.
-    offer: (Mutex<Option<Table>>, Notify),
+    offer: (Mutex<Option<NodeTable>>, Notify),
     replace_after: Duration,
 }
 
-impl Registry {
+impl TableManager {
     pub(crate) fn new(
         cx: Arc<NodeContext>,
         peers: Arc<Peers>,
@@ -52,37 +52,41 @@ impl Registry {
         Arc::new(Self { cx, peers, replicas, leaders, features, offer, replace_after })
     }
 
-    pub(crate) async fn replace(&self, node: NodeId) -> Result<(), AmendError> {
-        let index = index_of(node);
-        let view = self.peers.views().get(&node).cloned();
-        let view = view.ok_or(AmendError::NoSuchNode { node: index })?;
+    pub(crate) async fn replace_node(&self, node: NodeId) -> Result<(), TableError> {
+        let index = node_index(node);
+        let view = self.peers.node_views().get(&node).cloned();
+        let view = view.ok_or(TableError::NoSuchNode { node: index })?;
         if view.is_up {
-            return Err(AmendError::IsUp { node: index });
+            return Err(TableError::IsUp { node: index });
         }
-        let incarnation = view.waiting.ok_or(AmendError::NobodyWaits { node: index })?;
+        let incarnation = view.waiting.ok_or(TableError::NobodyWaits { node: index })?;
         let buckets = 0..self.cx.database.bucket_count();
-        let buckets: Vec<u16> = buckets.filter(|it| self.rests_on(*it, node)).collect();
+        let buckets: Vec<u16> = buckets.filter(|it| self.lacks_quorum_without(*it, node)).collect();
         if !buckets.is_empty() {
-            return Err(AmendError::NoMajority { node: index, buckets });
+            return Err(TableError::NoMajority { node: index, buckets });
         }
-        self.amend(Amendment::Replace { node: node.0, incarnation }).await.map(drop)
+        self.submit_change(TableChange::Replace { node: node.0, incarnation }).await.map(drop)
     }
 
     /// Sets the state of `node` in the node table. If too few active nodes would remain, waits briefly for any new or
     /// returning node to become active, because such a node serves clients shortly before the table lists it as active.
-    pub(crate) async fn set_state(&self, node: NodeId, state: NodeState) -> Result<(), AmendError> {
+    pub(crate) async fn set_node_state(
+        &self,
+        node: NodeId,
+        state: NodeState,
+    ) -> Result<(), TableError> {
         let clock = self.cx.io.clock();
-        let is_up = |row: &Row| self.peers.is_up(row.node());
-        let is_arriving = |row: &Row| {
+        let is_up = |row: &NodeRow| self.peers.is_up(row.node());
+        let is_arriving = |row: &NodeRow| {
             row.state == NodeState::Joining || (row.state == NodeState::Gone && is_up(row))
         };
-        let deadline = clock.now() + ARRIVAL_WAIT;
+        let deadline = clock.now() + ACTIVATION_WAIT;
         loop {
             let may_wait =
-                clock.now() < deadline && self.peers.layout().table.rows.iter().any(is_arriving);
-            match self.amend(Amendment::Set { node: node.0, state }).await {
-                Err(AmendError::TooFew { .. }) if may_wait => {
-                    self.cx.io.sleep(RECONCILE_LOOK).await
+                clock.now() < deadline && self.peers.topology().table.rows.iter().any(is_arriving);
+            match self.submit_change(TableChange::Set { node: node.0, state }).await {
+                Err(TableError::TooFew { .. }) if may_wait => {
+                    self.cx.io.sleep(RECONCILE_INTERVAL).await
                 }
                 outcome => return outcome.map(drop),
             }
@@ -90,12 +94,12 @@ impl Registry {
     }
 
     /// Returns true if `node`, which is down, is a voter of the bucket and the available voters are not a majority.
-    fn rests_on(&self, bucket_id: u16, node: NodeId) -> bool {
+    fn lacks_quorum_without(&self, bucket_id: u16, node: NodeId) -> bool {
         let (voters, reports) = (self.replicas.members(bucket_id).voters, self.peers.reports());
         let is_held = |id: &&u64| {
             let is_up = self.peers.is_up(node_of(**id));
             // A node always sends reports while it lacks a replica, so a node without a report has all of its replicas.
-            is_up && reports.of(node_of(**id)).is_none_or(|it| it.holds(bucket_id, **id))
+            is_up && reports.get(node_of(**id)).is_none_or(|it| it.has_replica(bucket_id, **id))
         };
         let held = voters.iter().filter(is_held).count();
         voters.iter().any(|id| node_of(*id) == node) && 2 * held <= voters.len()
@@ -103,79 +107,85 @@ impl Registry {
 
     /// Asks the leader of bucket 0 to change the node table, and returns the new table. Waits briefly until this node
     /// has saved and adopted the new table.
-    pub(crate) async fn amend(&self, amendment: Amendment) -> Result<Table, AmendError> {
+    pub(crate) async fn submit_change(
+        &self,
+        amendment: TableChange,
+    ) -> Result<NodeTable, TableError> {
         let asked = async {
             loop {
                 if let Some(node) = self.peers.outdated_peer() {
-                    return Err(AmendError::Outdated { node: index_of(node) });
+                    return Err(TableError::Outdated { node: node_index(node) });
                 }
-                if let Some(outcome) = self.ask_to_amend(amendment).await {
+                if let Some(outcome) = self.send_to_leader(amendment).await {
                     return outcome;
                 }
                 self.cx.io.sleep(LEADER_WAIT).await;
             }
         };
         let table =
-            self.cx.io.timeout(AMEND_TIMEOUT, asked).await.ok_or(AmendError::NoLeader)??;
-        self.offer(table.clone());
+            self.cx.io.timeout(TABLE_TIMEOUT, asked).await.ok_or(TableError::NoLeader)??;
+        self.queue_table(table.clone());
         let adopted = async {
-            while self.peers.layout().table.version < table.version {
-                self.cx.io.sleep(AMEND_AGAIN).await;
+            while self.peers.topology().table.version < table.version {
+                self.cx.io.sleep(TABLE_POLL_INTERVAL).await;
             }
         };
         self.cx.io.timeout(CALL_TIMEOUT, adopted).await;
         Ok(table)
     }
 
-    async fn ask_to_amend(&self, amendment: Amendment) -> Option<Result<Table, AmendError>> {
-        let leader = self.leaders.leader_for_sure(TABLE_BUCKET).await?;
+    async fn send_to_leader(
+        &self,
+        amendment: TableChange,
+    ) -> Option<Result<NodeTable, TableError>> {
+        let leader = self.leaders.discover_leader(TABLE_BUCKET).await?;
         if leader == self.cx.id {
-            return self.cx.io.timeout(CALL_TIMEOUT, self.amend_here(amendment)).await?;
+            return self.cx.io.timeout(CALL_TIMEOUT, self.change_as_leader(amendment)).await?;
         }
-        match self.peers.calls.call(leader, Content::Amend(amendment)).await? {
-            Content::Amended(outcome, zones) => Some(outcome?.map(|table| table.with_zones(zones))),
+        match self.peers.calls.call(leader, Rpc::Amend(amendment)).await? {
+            Rpc::Amended(outcome, zones) => Some(outcome?.map(|table| table.with_zones(zones))),
             _ => None,
         }
     }
 
-    /// Amends the table as the leader of bucket 0. Returns `None` once this node does not lead. The caller must apply a
+    /// Changes the table as the leader of bucket 0. Returns `None` once this node does not lead. The caller must apply a
     /// timeout.
-    pub(crate) async fn amend_here(
+    pub(crate) async fn change_as_leader(
         &self,
-        amendment: Amendment,
-    ) -> Option<Result<Table, AmendError>> {
-        let change = |table: &Table| {
-            let next = table.amended(amendment)?;
+        amendment: TableChange,
+    ) -> Option<Result<NodeTable, TableError>> {
+        let change = |table: &NodeTable| {
+            let next = table.with_change(amendment)?;
             #[cfg(feature = "recompute")]
             self.cx
                 .io
-                .recompute(|_| next.iter().for_each(|next| table.check_amended(amendment, next)));
+                .recompute(|_| next.iter().for_each(|next| table.check_change(amendment, next)));
             Ok(next)
         };
         self.change_table(change).await
     }
 
-    /// Like [`Self::amend_here`], but proposes the table that `change` returns, until it returns none.
+    /// Like [`Self::change_as_leader`], but proposes the table that `change` returns, until it returns none.
     pub(super) async fn change_table(
         &self,
-        change: impl Fn(&Table) -> Result<Option<Table>, AmendError>,
-    ) -> Option<Result<Table, AmendError>> {
+        change: impl Fn(&NodeTable) -> Result<Option<NodeTable>, TableError>,
+    ) -> Option<Result<NodeTable, TableError>> {
         let handle = self.replicas.active(TABLE_BUCKET)?;
         loop {
             if let Some(node) = self.peers.outdated_peer() {
-                return Some(Err(AmendError::Outdated { node: index_of(node) }));
+                return Some(Err(TableError::Outdated { node: node_index(node) }));
             }
-            let is_current = handle.committed().await;
+            let is_current = handle.catch_up().await;
             let (status, members) = (handle.status(), handle.members());
             if !is_current || status.leadership.leader != handle.id {
                 return None;
             }
-            let table = self.peers.layout().table.clone();
+            let table = self.peers.topology().table.clone();
             if table.version >= members.table_index || mutant!(self.cx.io, old_table_amended) {
                 let next = match change(&table) {
                     Ok(Some(next)) => next,
                     Ok(None) => return Some(Ok(table)),
-                    Err(AmendError::TooFew { .. })
+                    Err(TableError::TooFew { .. })
                         if mutant!(self.cx.io, unsafe_drain_acknowledged) =>
                     {
                         return Some(Ok(table));
@@ -183,10 +193,10 @@ impl Registry {
                     Err(error) => return Some(Err(error)),
                 };
                 let (term, table) = (status.leadership.term, Some(next.encode()));
-                let proposal = Proposal { term, next: repeated(&members), table };
-                handle.put(|inbox| inbox.proposal = Some(proposal));
+                let proposal = ChangeProposal { term, next: next_membership(&members), table };
+                handle.with_inbox(|inbox| inbox.proposal = Some(proposal));
             }
-            self.cx.io.sleep(AMEND_AGAIN).await;
+            self.cx.io.sleep(TABLE_POLL_INTERVAL).await;
             self.read_table().await;
         }
     }
@@ -196,52 +206,53 @@ impl Registry {
     async fn read_table(&self) -> Option<ReadError> {
         let handle = self.replicas.handle(TABLE_BUCKET)?;
         let index = handle.members().table_index;
-        if index <= self.peers.layout().table.version || index > handle.status().applied {
+        if index <= self.peers.topology().table.version || index > handle.status().applied {
             return None;
         }
         let adopt = |entries: Vec<ReplicaEntry>| {
             let change = entries.first().and_then(|entry| entry.members());
-            let table = change.and_then(|(_, table)| Table::decode(index, &table));
-            table.into_iter().for_each(|table| self.offer(table));
+            let table = change.and_then(|(_, table)| NodeTable::decode(index, &table));
+            table.into_iter().for_each(|table| self.queue_table(table));
         };
         handle.log.fetch(index, index + 1, 1).await.map(adopt).err()
     }
 
     /// Keeps the local copy of the node table in sync with the log. While this node leads bucket 0, also makes the
     /// automatic changes of node states, such as activating new nodes. Never returns.
-    pub(crate) async fn keep_table(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         let (begun, mut seen) = (self.cx.io.clock().now(), BTreeMap::<NodeId, Mono>::new());
         let (mut has_warned, mut has_zoning_failed) = (false, false);
         loop {
-            self.cx.io.sleep(RECONCILE_LOOK).await;
+            self.cx.io.sleep(RECONCILE_INTERVAL).await;
             let failure = self.read_table().await;
             if let (Some(error), false) = (&failure, has_warned) {
                 tracing::warn!(%error, "failed to read the latest list of cluster nodes from the log of bucket 0; using the previous list and retrying. Check the disk");
             }
             has_warned = failure.is_some();
-            let (now, layout) = (self.cx.io.clock().now(), self.peers.layout());
+            let (now, layout) = (self.cx.io.clock().now(), self.peers.topology());
             let last_seen = |(node, is_up): (NodeId, bool)| {
                 let unseen = if layout.table.version == 0 { begun } else { now };
                 // The downtime of a node starts again when its zone returns. Otherwise, the first node to return would
                 // get all replicas of that zone.
                 let is_awaited = || {
-                    layout.table.awaits_zone(node, |it| self.peers.is_up(it))
+                    layout.table.must_wait_for_zone(node, |it| self.peers.is_up(it))
                         && !mutant!(self.cx.io, lost_zone_recreated)
                 };
                 let last = seen.get(&node).copied().unwrap_or(unseen);
                 (node, if is_up || is_awaited() { now } else { last })
             };
-            let peers: Vec<_> = self.peers.views().values().map(|it| (it.node, it.is_up)).collect();
+            let peers: Vec<_> =
+                self.peers.node_views().values().map(|it| (it.node, it.is_up)).collect();
             seen = peers.into_iter().map(last_seen).collect();
-            if !self.replicas.handle(TABLE_BUCKET).is_some_and(|handle| handle.leads()) {
+            if !self.replicas.handle(TABLE_BUCKET).is_some_and(|handle| handle.is_leader()) {
                 continue;
             }
-            let advance = |row: &Row| {
-                let to = self.next_state(&layout.table, row, now, &seen)?;
-                Some(Amendment::Advance { node: row.node().0, from: row.state, to })
+            let advance = |row: &NodeRow| {
+                let to = self.next_node_state(&layout.table, row, now, &seen)?;
+                Some(TableChange::Advance { node: row.node().0, from: row.state, to })
             };
             if let Some(amendment) = layout.table.rows.iter().find_map(advance) {
-                self.cx.io.timeout(CALL_TIMEOUT, self.amend_here(amendment)).await;
+                self.cx.io.timeout(CALL_TIMEOUT, self.change_as_leader(amendment)).await;
             }
             let failure = self.record_zones().await.err();
             if let (Some(error), false) = (&failure, has_zoning_failed) {
@@ -253,10 +264,10 @@ impl Registry {
 
     /// Returns the automatic state change that is due for the node in `row`, if any. `Some(None)` means that the node
     /// is to be removed from the table. `seen` has the time when each node was last up.
-    fn next_state(
+    fn next_node_state(
         &self,
-        table: &Table,
-        row: &Row,
+        table: &NodeTable,
+        row: &NodeRow,
         now: Mono,
         seen: &BTreeMap<NodeId, Mono>,
     ) -> Option<Option<NodeState>> {
@@ -269,47 +280,47 @@ impl Registry {
             NodeState::Joining | NodeState::Gone if is_up(&row.node()) => {
                 Some(Some(NodeState::Active))
             }
-            NodeState::Joining if away >= JOIN_PATIENCE => Some(None),
+            NodeState::Joining if away >= JOIN_TIMEOUT => Some(None),
             NodeState::Active if !self.replace_after.is_zero() && away >= self.replace_after => {
-                let others = table.active().into_iter().filter(is_up).count();
+                let others = table.active_nodes().into_iter().filter(is_up).count();
                 let is_spare = others >= usize::from(table.charter.factor) && !table.is_paused;
                 is_spare.then(|| {
                     self.cx.io.mark(site!("node.gone"));
                     Some(NodeState::Gone)
                 })
             }
-            NodeState::Leaving if self.holds_nothing(row.node(), table, now) => Some(None),
+            NodeState::Leaving if self.is_drained(row.node(), table, now) => Some(None),
             _ => None,
         }
     }
 
     /// Returns true if every bucket leader has seen `table` and lists no replica on `node`, and `node` itself reports
     /// no replicas.
-    fn holds_nothing(&self, node: NodeId, table: &Table, now: Mono) -> bool {
-        let reports = self.peers.gossip.fresh(now);
+    fn is_drained(&self, node: NodeId, table: &NodeTable, now: Mono) -> bool {
+        let reports = self.peers.gossip.fresh_reports(now);
         let leaders = reports.leaders();
         let is_free = |bucket_id| {
             leaders.get(&bucket_id).is_some_and(|it| {
                 let is_current = it.table_version == table.version && it.lead.is_planning;
-                is_current && !has_part(node, &it.held.members) && node_of(it.held.id) != node
+                is_current && !hosts_replica(node, &it.held.members) && node_of(it.held.id) != node
             })
         };
-        let is_empty = reports.of(node).is_none_or(|report| report.replicas.is_empty());
+        let is_empty = reports.get(node).is_none_or(|report| report.replicas.is_empty());
         is_empty && (0..self.cx.database.bucket_count()).all(is_free)
             || mutant!(self.cx.io, holder_forgotten)
     }
 
     /// Queues a committed node table, to be saved and adopted if it is newer than the current one.
-    fn offer(&self, table: Table) {
+    fn queue_table(&self, table: NodeTable) {
         let mut offered = lock(&self.offer.0);
-        if offered.as_ref().is_none_or(|offered| table.follows(offered)) {
+        if offered.as_ref().is_none_or(|offered| table.supersedes(offered)) {
             *offered = Some(table);
             self.offer.1.notify_one();
         }
     }
 
     /// Waits for a node table that `offer` has queued. Only one task may call this at a time. Cancel-safe.
-    pub(crate) async fn offered(&self) -> Table {
+    pub(crate) async fn next_queued_table(&self) -> NodeTable {
         loop {
             self.offer.1.notified().await;
             if let Some(table) = lock(&self.offer.0).take() {

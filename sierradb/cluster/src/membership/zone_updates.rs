@@ -12,44 +12,46 @@
 use sierradb::Feature;
 use sierradb_io::mutant;
 
-use super::{EnableError, Registry};
-use crate::base::limits::{AMEND_TIMEOUT, CALL_TIMEOUT};
+use super::{EnableError, TableManager};
+use crate::base::limits::{CALL_TIMEOUT, TABLE_TIMEOUT};
 use crate::read::ReadMode;
-use crate::topology::{AmendError, Row, Table, Zones};
+use crate::topology::{NodeRow, NodeTable, TableError, Zones};
 
 /// Why the zones could not be recorded.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ZoningError {
+pub(super) enum ZoneUpdateError {
     #[error(transparent)]
     Enable(#[from] EnableError),
     #[error(transparent)]
-    Amend(#[from] AmendError),
+    Amend(#[from] TableError),
 }
 
-impl Registry {
+impl TableManager {
     /// Records the announced zones if they differ from the table. Only the leader of bucket 0 calls this.
-    pub(super) async fn record_zones(&self) -> Result<(), ZoningError> {
-        let (io, layout) = (&self.cx.io, self.peers.layout());
-        if self.due_zones(&layout.table).is_none() {
+    pub(super) async fn record_zones(&self) -> Result<(), ZoneUpdateError> {
+        let (io, layout) = (&self.cx.io, self.peers.topology());
+        if self.changed_zones(&layout.table).is_none() {
             return Ok(());
         }
         if layout.table.zones.is_none() && !mutant!(io, zones_without_flag) {
             let enabled = io
                 .timeout(
-                    AMEND_TIMEOUT,
+                    TABLE_TIMEOUT,
                     Box::pin(self.features.enable(ReadMode::Linearizable, Feature::Zones)),
                 )
                 .await;
             enabled.ok_or(EnableError::Unavailable)??;
         }
-        let change = |table: &Table| self.due_zones(table).map_or(Ok(None), |it| table.rezoned(it));
+        let change = |table: &NodeTable| {
+            self.changed_zones(table).map_or(Ok(None), |it| table.with_zone_change(it))
+        };
         // After a timeout or a lost leadership, the leader's next pass tries again.
         io.timeout(CALL_TIMEOUT, self.change_table(change)).await.flatten().transpose()?;
         Ok(())
     }
 
     /// Returns the zones that should replace those of `table`, if any.
-    fn due_zones(&self, table: &Table) -> Option<Zones> {
+    fn changed_zones(&self, table: &NodeTable) -> Option<Zones> {
         let zone = |node| {
             let zone = match table.zone_of(node).cloned() {
                 Some(recorded) if mutant!(self.cx.io, zone_change_ignored) => recorded,
@@ -57,7 +59,7 @@ impl Registry {
             };
             Some((node, zone))
         };
-        let zones = Zones(table.rows.iter().map(Row::node).filter_map(zone).collect());
+        let zones = Zones(table.rows.iter().map(NodeRow::node).filter_map(zone).collect());
         let is_due = match &table.zones {
             Some(recorded) => *recorded != zones,
             // A first node stays unchanged until another one joins, so that it can become a single server again.

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 /// The access that a node grants to unauthenticated clients. The variants are ordered from most to least permissive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Anonymous {
+pub enum AnonymousAccess {
     /// All commands and streams are allowed.
     Unlimited,
     /// Only some commands or streams are allowed.
@@ -22,19 +22,19 @@ pub enum Anonymous {
 
 /// A summary of a node's authentication settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
+pub struct AuthSummary {
     /// The access of unauthenticated clients.
-    pub anonymous: Anonymous,
+    pub anonymous: AnonymousAccess,
     /// A digest of the users and their permissions, for comparing them between nodes.
     pub users_digest: u64,
     /// The version of this node's copy of the user definitions that are replicated through the log.
-    pub shared: SharedUsers,
+    pub shared: UsersVersion,
 }
 
 /// The version of a node's copy of the user definitions that are replicated through the log. A new node must not serve
 /// clients with an older version than its peers have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SharedUsers {
+pub enum UsersVersion {
     /// The node does not replicate its users through the log.
     None,
     /// The database is new, and the log may not have the users of this node yet.
@@ -52,9 +52,9 @@ pub enum SharedUsers {
 
 /// Provides a server's authentication settings. It is queried for each greeting, so that peers never receive outdated
 /// settings.
-pub trait AccessSource: Send + Sync {
+pub trait AuthSource: Send + Sync {
     /// Returns a summary of the current authentication settings.
-    fn access(&self) -> Access;
+    fn summary(&self) -> AuthSummary;
 
     /// Returns the current user definitions. They are sent only to trusted peers that request them.
     fn users(&self) -> String;
@@ -62,24 +62,24 @@ pub trait AccessSource: Send + Sync {
 
 /// This node's knowledge of a peer's authentication settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PeerAccess {
+pub enum PeerAuth {
     /// The peer is down, or has not published its settings yet.
     Unknown,
     /// The peer runs an older release that does not report its settings. Connecting to its client port shows whether it
     /// requires authentication.
-    NotTold {
+    NotReported {
         /// The host and port on which the peer serves clients.
         client_address: String,
     },
     /// The settings that the peer has reported.
-    Told(Access),
+    Reported(AuthSummary),
 }
 
 /// User definitions with password hashes. `Debug` hides them, so that they are never logged.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Secret(pub(crate) String);
+pub(crate) struct SecretUsers(pub(crate) String);
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for SecretUsers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("…")
     }

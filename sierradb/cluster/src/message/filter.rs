@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use sierradb::{Condition, Filter, Key, Search, Selector, StreamId, Transaction};
 use uuid::Uuid;
 
-use super::rpc::Expected;
-use super::transactions::DraftError;
+use super::rpc::WireExpected;
+use super::transactions::DecodeError;
 
 /// Upper bounds for the encoded size of a condition without its values (`CONDITION_BYTES`), and of each value's length
 /// prefix (`LENGTH_BYTES`).
@@ -28,7 +28,7 @@ enum WireKey {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum WireCondition {
-    Stream { stream_id: Bytes, expected: Expected },
+    Stream { stream_id: Bytes, expected: WireExpected },
     Absent { selector: WireSelector, from: u64 },
 }
 
@@ -118,9 +118,9 @@ impl WireConditions {
     /// Attaches the decoded conditions to `transaction`.
     ///
     /// # Errors
-    /// Fails with a [`DraftError`] if a condition is invalid or exceeds a limit.
-    pub(super) fn attach_to(self, transaction: Transaction) -> Result<Transaction, DraftError> {
-        let name = |bytes| StreamId::from_bytes(bytes).map_err(|_| DraftError::Name);
+    /// Fails with a [`DecodeError`] if a condition is invalid or exceeds a limit.
+    pub(super) fn attach_to(self, transaction: Transaction) -> Result<Transaction, DecodeError> {
+        let name = |bytes| StreamId::from_bytes(bytes).map_err(|_| DecodeError::Name);
         let mut conditions = Vec::new();
         for condition in self.list {
             conditions.push(match condition {

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use sierradb::Features;
 use uuid::Uuid;
 
-use super::rpc::{Content, Envelope, if_there};
-use super::{Access, Secret};
-use crate::topology::{Table, Zone, Zones};
+use super::rpc::{Envelope, Rpc, default_if_missing};
+use super::{AuthSummary, SecretUsers};
+use crate::topology::{NodeTable, Zone, Zones};
 
 /// The inter-node protocol version, which determines the messages that a node understands. A release that adds a kind
 /// of message increments it. Releases that send no version are treated as version 0.
@@ -33,13 +33,13 @@ pub(crate) struct Greeting {
     /// Whether the sender wants a greeting in reply.
     pub(crate) asks_back: bool,
     /// The fields added in release 0.5.0. Release 0.4.0 neither sends nor reads them.
-    #[serde(deserialize_with = "if_there")]
-    pub(crate) sequel: Option<Sequel>,
+    #[serde(deserialize_with = "default_if_missing")]
+    pub(crate) sequel: Option<TableTrailer>,
     /// The fields added in protocol version 1. Release 0.5.0 neither sends nor reads them.
-    #[serde(deserialize_with = "if_there")]
-    pub(crate) extras: Option<Extras>,
+    #[serde(deserialize_with = "default_if_missing")]
+    pub(crate) extras: Option<ProtocolTrailer>,
     /// The zones. Release 0.6.0 neither sends nor reads them.
-    #[serde(deserialize_with = "if_there")]
+    #[serde(deserialize_with = "default_if_missing")]
     pub(crate) zones: Option<ZoneTrailer>,
 }
 
@@ -54,18 +54,18 @@ pub(crate) struct ZoneTrailer {
 
 /// The part of a greeting that nodes send from protocol 1 on.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Extras {
+pub(crate) struct ProtocolTrailer {
     /// The sender's [`PROTOCOL`].
     pub(crate) protocol: u32,
     /// Whether an existing cluster lists another directory for the sender, which therefore cannot found a cluster.
     pub(crate) is_stand_in: bool,
     pub(crate) cluster_name: String,
     /// The sender's authentication settings; `None` until its server has published them.
-    pub(crate) access: Option<Access>,
+    pub(crate) access: Option<AuthSummary>,
     /// Whether the sender asks for the receiver's user definitions.
     pub(crate) wants_users: bool,
     /// The sender's user definitions. They are sent only to a trusted peer that has asked for them.
-    pub(crate) users: Option<Secret>,
+    pub(crate) users: Option<SecretUsers>,
     /// The names of the features that the sender's release has.
     pub(crate) supported: Vec<String>,
     /// The names of the features that the sender has enabled.
@@ -77,35 +77,35 @@ pub(crate) struct Extras {
 
 /// The part of a greeting that is sent by versions which support membership changes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Sequel {
+pub(crate) struct TableTrailer {
     /// The sender's node table, if it belongs to a cluster.
-    pub(crate) table: Option<Table>,
+    pub(crate) table: Option<NodeTable>,
 }
 
 impl Greeting {
     /// Replaces the node table that the greeting carries.
-    pub(crate) fn set_table(&mut self, table: &Table) {
+    pub(crate) fn set_table(&mut self, table: &NodeTable) {
         self.members = table.rows.iter().map(|row| (row.node().0, row.incarnation)).collect();
-        self.sequel = Some(Sequel { table: Some(table.clone()) });
+        self.sequel = Some(TableTrailer { table: Some(table.clone()) });
         self.zones.iter_mut().for_each(|it| it.table.clone_from(&table.zones));
     }
 
     pub(crate) fn encode(self) -> Bytes {
-        Envelope { number: 0, content: Content::Greeting(self) }.encode()
+        Envelope { number: 0, content: Rpc::Greeting(self) }.encode()
     }
 
     /// Returns the refusal for any other process that claims the node id of this greeting's sender.
-    pub(crate) fn rejection_of_rivals(&self) -> Bytes {
+    pub(crate) fn duplicate_refusal(&self) -> Bytes {
         let reason = format!("{NODE_ID_TAKEN}{}", self.incarnation);
-        Envelope { number: 0, content: Content::Dismissed { reason } }.encode()
+        Envelope { number: 0, content: Rpc::Dismissed { reason } }.encode()
     }
 
-    pub(crate) fn is_stand_in(&self) -> bool {
+    pub(crate) fn is_replacement(&self) -> bool {
         self.extras.as_ref().is_some_and(|extras| extras.is_stand_in)
     }
 
     /// Whether the sender's version is too old to support membership changes.
-    pub(crate) fn is_outdated(&self) -> bool {
+    pub(crate) fn is_old_release(&self) -> bool {
         self.sequel.is_none()
     }
 
@@ -116,7 +116,7 @@ impl Greeting {
 
     /// Returns the greeting as release 0.5.0, which has protocol 0, reads and sends it.
     #[cfg(any(test, feature = "fuzzing"))]
-    pub(crate) fn without_extras(self) -> Self {
+    pub(crate) fn into_protocol_0(self) -> Self {
         Self { extras: None, zones: None, ..self }
     }
 
@@ -126,8 +126,8 @@ impl Greeting {
     }
 
     /// Returns the sender's data directory id if the sender has no cluster yet and is waiting to join one.
-    pub(crate) fn newcomer(&self) -> Option<Uuid> {
-        (self.members.is_empty() && !self.is_outdated()).then_some(self.incarnation)
+    pub(crate) fn joining_incarnation(&self) -> Option<Uuid> {
+        (self.members.is_empty() && !self.is_old_release()).then_some(self.incarnation)
     }
 
     /// Returns the zone that the sender was started with.
@@ -136,13 +136,13 @@ impl Greeting {
     }
 
     /// Returns the sender's node table, including its zones.
-    pub(crate) fn table(&self) -> Option<Table> {
+    pub(crate) fn table(&self) -> Option<NodeTable> {
         let zones = self.zones.as_ref().and_then(|it| it.table.clone());
         Some(self.sequel.as_ref()?.table.clone()?.with_zones(zones))
     }
 
     /// Returns the names of the features that the sender of this greeting has enabled.
-    pub(crate) fn enabled(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn enabled_features(&self) -> impl Iterator<Item = &str> {
         self.extras.iter().flat_map(|extras| &extras.enabled).map(String::as_str)
     }
 

@@ -19,18 +19,19 @@ mod rpc;
 pub(crate) mod transactions;
 mod welcome;
 
-pub(crate) use auth_settings::Secret;
-pub use auth_settings::{Access, AccessSource, Anonymous, PeerAccess, SharedUsers};
+pub(crate) use auth_settings::SecretUsers;
+pub use auth_settings::{AnonymousAccess, AuthSource, AuthSummary, PeerAuth, UsersVersion};
 pub(crate) use filter::{WireSearch, conditions_bytes};
 pub(crate) use greeting::{
-    Extras, Greeting, NODE_ID_TAKEN, PROTOCOL, Sequel, ZoneTrailer, reachable_client_address,
+    Greeting, NODE_ID_TAKEN, PROTOCOL, ProtocolTrailer, TableTrailer, ZoneTrailer,
+    reachable_client_address,
 };
-pub(crate) use read::{Question, Range, ReadReply};
-pub use report::{CopyBytes, Movement, Stage};
-pub(crate) use report::{DiskTrouble, Held, Lead, Report};
+pub(crate) use read::{ReadReply, ReadRequest, WireRange};
+pub use report::{CopyBytes, MoveProgress, MoveStage};
+pub(crate) use report::{DiskProblems, LeaderReport, NodeReport, ReplicaReport};
 pub(crate) use rpc::{
-    Appended, Authority, Content, EntryParts, Envelope, LogSample, Mark, Refill, Refused,
-    RepairCall,
+    AppendId, EntryParts, Envelope, LogSample, LogTail, RepairCall, RequiredRole, Rpc,
+    WireAppendError, WireAppendResult,
 };
-pub(crate) use welcome::Details;
-pub use welcome::Welcome;
+pub(crate) use welcome::JoinDetails;
+pub use welcome::JoinInfo;

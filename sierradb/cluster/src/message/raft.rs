@@ -59,7 +59,7 @@ pub(crate) enum MessageError {
 }
 
 /// Appends `message` of `group` to a frame. Returns `false` for a local-only message type.
-pub(crate) fn put(group: u16, message: &Message, frame: &mut BytesMut) -> bool {
+pub(crate) fn encode_message(group: u16, message: &Message, frame: &mut BytesMut) -> bool {
     let Some((kind, _)) = KINDS.iter().find(|(_, kind)| *kind == message.get_msg_type()) else {
         return false;
     };
@@ -82,12 +82,12 @@ pub(crate) fn put(group: u16, message: &Message, frame: &mut BytesMut) -> bool {
         message.reject_hint,
     ];
     fields.into_iter().for_each(|field| frame.put_u64_le(field));
-    let context = read_context(message).map_or(&message.context, |entry| &entry.data);
+    let context = read_index_context(message).map_or(&message.context, |entry| &entry.data);
     let len = u8::try_from(context.len()).ok().filter(|_| context.len() <= MAX_CONTEXT_BYTES);
-    frame.put_u8(len.expect("contexts are made here, and short"));
+    frame.put_u8(len.expect("this crate creates only short contexts"));
     frame.put_slice(context);
-    if read_context(message).is_none() {
-        message.entries.iter().for_each(|entry| put_entry(entry, frame));
+    if read_index_context(message).is_none() {
+        message.entries.iter().for_each(|entry| encode_entry(entry, frame));
     }
     let len = u32::try_from(frame.len() - start - 4).expect("a message is far below 4 GiB");
     frame.get_mut(start..).unwrap_or_default().put_u32_le(len);
@@ -95,20 +95,20 @@ pub(crate) fn put(group: u16, message: &Message, frame: &mut BytesMut) -> bool {
 }
 
 /// Returns the pseudo-entry in which a read index message carries its context.
-fn read_context(message: &Message) -> Option<&Entry> {
+fn read_index_context(message: &Message) -> Option<&Entry> {
     let is_read =
         matches!(message.get_msg_type(), MessageType::MsgReadIndex | MessageType::MsgReadIndexResp);
     message.entries.first().filter(|_| is_read)
 }
 
-fn put_entry(entry: &Entry, frame: &mut BytesMut) {
+fn encode_entry(entry: &Entry, frame: &mut BytesMut) {
     frame.put_u64_le(entry.term);
     frame.put_u32_le(u32::try_from(entry.data.len()).expect("an entry is below 4 GiB"));
     frame.put_slice(&entry.data);
 }
 
 /// Decodes and removes the next Raft message from `frame`, and returns it with its Raft group (the bucket id).
-pub(crate) fn take(frame: &mut Bytes) -> Result<Option<(u16, Message)>, MessageError> {
+pub(crate) fn decode_next(frame: &mut Bytes) -> Result<Option<(u16, Message)>, MessageError> {
     if frame.is_empty() {
         return Ok(None);
     }
@@ -156,7 +156,7 @@ fn decode(mut bytes: Bytes) -> Result<Message, MessageError> {
     let mut index = message.index;
     while !bytes.is_empty() {
         index = index.saturating_add(1);
-        let entry = take_entry(index, &mut bytes)?;
+        let entry = decode_entry(index, &mut bytes)?;
         if entries.is_empty() {
             let like_it = bytes.len() / (ENTRY_BYTES + entry.data.len());
             entries.reserve(1 + like_it.min(EXPECTED_ENTRIES));
@@ -167,7 +167,7 @@ fn decode(mut bytes: Bytes) -> Result<Message, MessageError> {
     Ok(message)
 }
 
-fn take_entry(index: u64, bytes: &mut Bytes) -> Result<Entry, MessageError> {
+fn decode_entry(index: u64, bytes: &mut Bytes) -> Result<Entry, MessageError> {
     let short = MessageError::Short { len: bytes.len() };
     if bytes.len() < ENTRY_BYTES {
         return Err(short);
@@ -185,10 +185,10 @@ fn take_entry(index: u64, bytes: &mut Bytes) -> Result<Entry, MessageError> {
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn count_messages(mut frame: Bytes) -> usize {
     let mut count = 0;
-    while let Ok(Some((group, message))) = take(&mut frame) {
+    while let Ok(Some((group, message))) = decode_next(&mut frame) {
         let mut again = BytesMut::new();
-        assert!(put(group, &message, &mut again), "{message:?} does not travel back");
-        let twin = take(&mut again.freeze());
+        assert!(encode_message(group, &message, &mut again), "{message:?} cannot be encoded again");
+        let twin = decode_next(&mut again.freeze());
         assert!(twin == Ok(Some((group, message))), "another message came back: {twin:?}");
         count += 1;
     }
@@ -197,7 +197,7 @@ pub(crate) fn count_messages(mut frame: Bytes) -> usize {
 
 /// Returns a frame with one `MsgAppend` that carries `entry`.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn append_frame(entry: &ReplicaEntry) -> Bytes {
+pub(crate) fn sample_append_frame(entry: &ReplicaEntry) -> Bytes {
     let message = Message {
         msg_type: MessageType::MsgAppend,
         from: 1,
@@ -210,7 +210,7 @@ pub(crate) fn append_frame(entry: &ReplicaEntry) -> Bytes {
         ..Message::default()
     };
     let mut frame = BytesMut::new();
-    assert!(put(1, &message, &mut frame), "appends travel");
+    assert!(encode_message(1, &message, &mut frame), "appends can be encoded");
     frame.freeze()
 }
 
@@ -223,7 +223,7 @@ mod tests {
     fn framed(group: u16, messages: &[Message]) -> Bytes {
         let mut frame = BytesMut::new();
         for message in messages {
-            assert!(put(group, message, &mut frame));
+            assert!(encode_message(group, message, &mut frame));
         }
         frame.freeze()
     }
@@ -256,16 +256,16 @@ mod tests {
         let messages = [append, read, message(MessageType::MsgHeartbeat)];
         let mut frame = framed(9, &messages);
         for expected in messages {
-            assert_eq!(take(&mut frame), Ok(Some((9, expected))));
+            assert_eq!(decode_next(&mut frame), Ok(Some((9, expected))));
         }
-        assert_eq!(take(&mut frame), Ok(None));
+        assert_eq!(decode_next(&mut frame), Ok(None));
     }
 
     #[test]
     fn local_only_messages_are_not_encoded() {
         let mut frame = BytesMut::new();
         for local in [MessageType::MsgHup, MessageType::MsgBeat, MessageType::MsgPropose] {
-            assert!(!put(1, &message(local), &mut frame));
+            assert!(!encode_message(1, &message(local), &mut frame));
         }
         assert!(frame.is_empty());
     }
@@ -279,7 +279,7 @@ mod tests {
             frame.put_u8(kind);
             frame.put_slice(&bytes);
             let mut frame = frame.freeze();
-            while let Ok(Some(_)) = take(&mut frame) {}
+            while let Ok(Some(_)) = decode_next(&mut frame) {}
         }
     }
 }

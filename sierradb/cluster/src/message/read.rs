@@ -9,18 +9,18 @@ use super::WireSearch;
 
 /// A read request to another node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum ReadRequest {
     Event {
         event_id: Uuid,
     },
     Stream {
         partition: u16,
         stream_id: Bytes,
-        range: Range,
+        range: WireRange,
     },
     Partition {
         partition: u16,
-        range: Range,
+        range: WireRange,
     },
     Version {
         partition: u16,
@@ -37,20 +37,20 @@ pub(crate) enum Question {
     /// Like `Partition`, but also returns each event's append time. Requires the feature `order`.
     Timed {
         partition: u16,
-        range: Range,
+        range: WireRange,
     },
     /// A filtered read of a partition. Requires protocol version 1.
     Search {
         partition: u16,
         search: WireSearch,
-        range: Range,
+        range: WireRange,
     },
     /// Reads a stream, or the whole partition if `stream_id` is `None`, including trimmed events. Requires protocol
     /// version 1.
     WithTrimmed {
         partition: u16,
         stream_id: Option<Bytes>,
-        range: Range,
+        range: WireRange,
     },
     /// Asks for the positions of all events with this id, including trimmed events. Requires protocol version 1.
     Places {
@@ -66,13 +66,13 @@ pub(crate) enum Question {
     SearchWithTrimmed {
         partition: u16,
         search: WireSearch,
-        range: Range,
+        range: WireRange,
     },
 }
 
 /// The wire form of a `ReadRange`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Range {
+pub(crate) struct WireRange {
     start: u64,
     end: u64,
     is_backward: bool,
@@ -84,7 +84,7 @@ pub(crate) struct Range {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ReadReply {
     Events {
-        events: Vec<Event>,
+        events: Vec<WireEvent>,
         has_more: bool,
     },
     Position(Option<u64>),
@@ -93,7 +93,7 @@ pub(crate) enum ReadReply {
     /// The remote node cannot determine the commit index right now. A retry may succeed.
     NotNow,
     /// Events with their append times.
-    Timed(Vec<(u64, Event)>),
+    Timed(Vec<(u64, WireEvent)>),
     /// The reply to `Search`.
     Matches(WireMatches),
     /// The reply to `SearchWithTrimmed`.
@@ -106,7 +106,7 @@ pub(crate) enum ReadReply {
 impl ReadReply {
     /// Returns the bytes of the payloads, metadata and extensions in the reply.
     pub(crate) fn content_bytes(&self) -> usize {
-        let len = |it: &Event| it.payload.len() + it.metadata.len() + it.extensions.len();
+        let len = |it: &WireEvent| it.payload.len() + it.metadata.len() + it.extensions.len();
         match self {
             Self::Events { events, .. } => events.iter().map(len).sum(),
             Self::Timed(events)
@@ -122,7 +122,7 @@ impl ReadReply {
 /// The wire form of `Matches`, without `scanned_bytes`. Each event is paired with its append time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WireMatches {
-    events: Vec<(u64, Event)>,
+    events: Vec<(u64, WireEvent)>,
     next: u64,
     has_more: bool,
     trimmed: u64,
@@ -148,7 +148,7 @@ impl From<WireMatches> for Matches {
 
 /// The wire form of an `EventRecord`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Event {
+pub(crate) struct WireEvent {
     event_id: Uuid,
     partition_key: Uuid,
     partition_id: u16,
@@ -163,7 +163,7 @@ pub(crate) struct Event {
     extensions: Bytes,
 }
 
-impl From<ReadRange> for Range {
+impl From<ReadRange> for WireRange {
     fn from(range: ReadRange) -> Self {
         let wide = |size: usize| u64::try_from(size).unwrap_or(u64::MAX);
         Self {
@@ -176,8 +176,8 @@ impl From<ReadRange> for Range {
     }
 }
 
-impl From<Range> for ReadRange {
-    fn from(range: Range) -> Self {
+impl From<WireRange> for ReadRange {
+    fn from(range: WireRange) -> Self {
         let narrow = |size: u64| usize::try_from(size).unwrap_or(usize::MAX);
         Self {
             start: range.start,
@@ -189,7 +189,7 @@ impl From<Range> for ReadRange {
     }
 }
 
-impl From<EventRecord> for Event {
+impl From<EventRecord> for WireEvent {
     fn from(record: EventRecord) -> Self {
         Self {
             event_id: record.event_id,
@@ -208,8 +208,8 @@ impl From<EventRecord> for Event {
     }
 }
 
-impl From<Event> for EventRecord {
-    fn from(event: Event) -> Self {
+impl From<WireEvent> for EventRecord {
+    fn from(event: WireEvent) -> Self {
         Self {
             event_id: event.event_id,
             partition_key: event.partition_key,
@@ -229,7 +229,7 @@ impl From<Event> for EventRecord {
 
 impl From<EventBatch> for ReadReply {
     fn from(batch: EventBatch) -> Self {
-        let events = batch.events.into_iter().map(Event::from).collect();
+        let events = batch.events.into_iter().map(WireEvent::from).collect();
         Self::Events { events, has_more: batch.has_more }
     }
 }

@@ -7,28 +7,28 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sierradb::replica::Membership;
 
-use super::rpc::if_there;
+use super::rpc::default_if_missing;
 
 /// A node's report on its replicas and its disk.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub(crate) struct NodeReport {
     /// A random id of the sender's process.
     pub(crate) life: u64,
     pub(crate) table_version: u64,
     /// The sender's replicas, sorted by bucket.
-    pub(crate) replicas: Vec<Held>,
+    pub(crate) replicas: Vec<ReplicaReport>,
     /// The log size in bytes, by bucket, for replicas that are learners or have learners. Release 0.5.0 neither sends
     /// nor reads this field.
-    #[serde(deserialize_with = "if_there")]
+    #[serde(deserialize_with = "default_if_missing")]
     pub(crate) log_bytes: BTreeMap<u16, u64>,
     /// The sender's disk problems. Releases before 0.7.0 neither send nor read this field.
-    #[serde(deserialize_with = "if_there")]
-    pub(crate) disk: DiskTrouble,
+    #[serde(deserialize_with = "default_if_missing")]
+    pub(crate) disk: DiskProblems,
 }
 
 /// The problems of a node's disk. The default means that it has none.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct DiskTrouble {
+pub(crate) struct DiskProblems {
     /// If free disk space is too low for appends: the free bytes and the required bytes.
     pub(crate) shortage: Option<(u64, u64)>,
     /// The buckets whose logs cannot grow because the disk is full.
@@ -42,20 +42,20 @@ pub(crate) struct DiskTrouble {
 
 /// A replica that the reporting node holds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Held {
+pub(crate) struct ReplicaReport {
     pub(crate) bucket_id: u16,
     pub(crate) id: u64,
     /// The bucket membership in effect on the replica. It is always committed, because a membership change takes effect
     /// only after it commits.
-    #[serde(serialize_with = "put_members", deserialize_with = "take_members")]
+    #[serde(serialize_with = "encode_members", deserialize_with = "decode_members")]
     pub(crate) members: Membership,
     /// Set if the replica is the leader.
-    pub(crate) lead: Option<Lead>,
+    pub(crate) lead: Option<LeaderReport>,
 }
 
 /// The part of a report that only a leader sends.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Lead {
+pub(crate) struct LeaderReport {
     pub(crate) term: u64,
     /// Whether the leader accepts appends, which implies that no membership change is in progress.
     pub(crate) is_planning: bool,
@@ -63,14 +63,14 @@ pub(crate) struct Lead {
     /// process with that startup id may create the learner: after a restart, the node might already have held that
     /// replica and lost its Raft votes.
     pub(crate) invitations: Vec<(u64, u64)>,
-    pub(crate) movement: Option<Movement>,
+    pub(crate) movement: Option<MoveProgress>,
 }
 
 /// The progress of a bucket's move to its target placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Movement {
+pub struct MoveProgress {
     /// The current stage.
-    pub stage: Stage,
+    pub stage: MoveStage,
     /// The id of the node that the stage concerns, counted from 1; 0 if there is none.
     pub node: u32,
     /// The number of entries in the log.
@@ -96,7 +96,7 @@ pub struct CopyBytes {
 
 /// The stage of a bucket's move to its target placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stage {
+pub enum MoveStage {
     /// A learner is being added on a node.
     Adding,
     /// A learner is receiving the log.
@@ -123,18 +123,18 @@ pub enum Stage {
     Paused,
 }
 
-impl Report {
+impl NodeReport {
     /// Whether the reporting node holds replica `id` of a bucket.
-    pub(crate) fn holds(&self, bucket_id: u16, id: u64) -> bool {
+    pub(crate) fn has_replica(&self, bucket_id: u16, id: u64) -> bool {
         let at = self.replicas.binary_search_by_key(&bucket_id, |held| held.bucket_id);
         at.ok().and_then(|at| self.replicas.get(at)).is_some_and(|held| held.id == id)
     }
 }
 
-impl Stage {
+impl MoveStage {
     /// Returns the step name for applications, and a reason for operators. The `cluster` tool of every release replaces
     /// the words "the node" in a reason with the number of the node.
-    pub fn told(self) -> (&'static str, &'static str) {
+    pub fn describe(self) -> (&'static str, &'static str) {
         match self {
             Self::Adding => ("adding", "the node is getting a new replica"),
             Self::Copying => ("copying", "the node is receiving the log"),
@@ -152,11 +152,11 @@ impl Stage {
     }
 }
 
-fn put_members<S: Serializer>(members: &Membership, serializer: S) -> Result<S::Ok, S::Error> {
+fn encode_members<S: Serializer>(members: &Membership, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(&members.encode())
 }
 
-fn take_members<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Membership, D::Error> {
+fn decode_members<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Membership, D::Error> {
     let members = Membership::decode(&mut <&[u8]>::deserialize(deserializer)?);
     members.ok_or_else(|| D::Error::custom("invalid bucket membership"))
 }
@@ -168,21 +168,22 @@ mod tests {
     #[test]
     fn reports_are_compatible_with_older_releases() {
         let members = Membership::first(vec![1, 2, 3]);
-        let old = (7_u64, 9_u64, vec![Held { bucket_id: 2, id: 1, members, lead: None }]);
+        let old = (7_u64, 9_u64, vec![ReplicaReport { bucket_id: 2, id: 1, members, lead: None }]);
         let log_bytes = BTreeMap::from([(2, 1 << 40)]);
-        let disk = DiskTrouble {
+        let disk = DiskProblems {
             shortage: Some((1, 2)),
             out_of_space: vec![2],
             stuck: vec![2],
             reserve_grants: [(2, 9)].into(),
         };
-        let new = Report { life: 7, table_version: 9, replicas: old.2.clone(), log_bytes, disk };
+        let new =
+            NodeReport { life: 7, table_version: 9, replicas: old.2.clone(), log_bytes, disk };
         let middle = (old.clone(), new.log_bytes.clone());
         let bytes = postcard::to_extend(&middle, Vec::new()).unwrap();
-        let without = Report { disk: DiskTrouble::default(), ..new.clone() };
+        let without = NodeReport { disk: DiskProblems::default(), ..new.clone() };
         assert_eq!(postcard::from_bytes(&bytes), Ok(without.clone()));
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
-        let without = Report { log_bytes: BTreeMap::new(), ..without };
+        let without = NodeReport { log_bytes: BTreeMap::new(), ..without };
         assert_eq!(postcard::from_bytes(&bytes), Ok(without));
         let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
         assert_eq!(postcard::from_bytes(&bytes), Ok(old));

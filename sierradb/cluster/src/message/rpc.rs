@@ -14,20 +14,20 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::filter::WireConditions;
-use super::{Greeting, Question, ReadReply, Report};
-use crate::topology::{AmendError, Amendment, Table, Zones};
+use super::{Greeting, NodeReport, ReadReply, ReadRequest};
+use crate::topology::{NodeTable, TableChange, TableError, Zones};
 
 /// A request, or the answer to one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Envelope {
     /// The request number, which the reply repeats.
     pub(crate) number: u64,
-    pub(crate) content: Content,
+    pub(crate) content: Rpc,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "a message is encoded or handled at once")]
-pub(crate) enum Content {
+pub(crate) enum Rpc {
     /// Asks the leader of `term` to append transactions in order, provided that it has received request `after` for the
     /// same bucket (0 for none). The module [`transactions`](super::transactions) defines their encoding.
     Append {
@@ -37,7 +37,7 @@ pub(crate) enum Content {
         transactions: Bytes,
     },
     /// The reply to `Append` or `AppendIf`, with one result per transaction.
-    Appended(Vec<Result<Appended, Refused>>),
+    Appended(Vec<Result<WireAppendResult, WireAppendError>>),
     /// Asks for the leader of a bucket.
     WhoLeads { bucket_id: u16 },
     /// The reply to `WhoLeads`: the leader's node and term, or 0 if none is known.
@@ -49,9 +49,9 @@ pub(crate) enum Content {
     /// Asks for a bucket's log from index `from` on, to repair a replica that has lost it.
     Refill { bucket_id: u16, from: u64 },
     /// The reply to `Refill`; `None` if the node is not the leader.
-    Refilled(Option<Refill>),
+    Refilled(Option<LogTail>),
     /// Forwards a read to a node that holds the bucket.
-    Read(Question),
+    Read(ReadRequest),
     /// The reply to `Read`.
     Found(ReadReply),
     /// A long poll for the watermarks of a bucket's partitions, answered once one exceeds `known`.
@@ -67,18 +67,18 @@ pub(crate) enum Content {
     Dismissed { reason: String },
     /// Asks the leader of `term` which of the appends that `marks` identifies are stored. The leader replies only after
     /// answering the sender's earlier appends to the bucket.
-    Stored { bucket_id: u16, term: u64, marks: Vec<Mark> },
+    Stored { bucket_id: u16, term: u64, marks: Vec<AppendId> },
     /// The reply to `Stored`; `None` if the node does not lead in that term.
     StoredAre(Option<Vec<bool>>),
     /// The state of the sender's replicas. Reports have increasing numbers and get no reply.
-    Report(Report),
+    Report(NodeReport),
     /// Asks the leader of bucket 0 to change the node table.
-    Amend(Amendment),
+    Amend(TableChange),
     /// The reply to `Amend`: the resulting table or an error; `None` if the node is not the leader.
     /// The second field holds the table's zones, which release 0.6.0 neither sends nor reads.
     Amended(
-        Option<Result<Table, AmendError>>,
-        #[serde(deserialize_with = "if_there")] Option<Zones>,
+        Option<Result<NodeTable, TableError>>,
+        #[serde(deserialize_with = "default_if_missing")] Option<Zones>,
     ),
     /// Pauses or resumes new appends on the receiver. There is no reply.
     Hold { is_on: bool },
@@ -117,7 +117,7 @@ pub(crate) enum Content {
     Coordinated(Option<Bytes>),
 }
 
-impl Content {
+impl Rpc {
     /// Returns true if the sender's order clock (the clock that orders events across buckets) is appended to this
     /// message's encoding, to preserve causal order between nodes. Never add optional trailing fields to such a
     /// message, because the clock's bytes would be decoded as those fields.
@@ -133,11 +133,11 @@ impl Content {
     }
 }
 
-/// The requests and replies that [`crate::repair`] uses. They require protocol version 1.
+/// The requests and replies that [`crate::repair_entries`] uses. They require protocol version 1.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum RepairCall {
     /// Asks for the fingerprints of up to `count` entries from index `first` on.
-    Sample { bucket_id: u16, authority: Authority, first: u64, count: u32 },
+    Sample { bucket_id: u16, authority: RequiredRole, first: u64, count: u32 },
     /// The reply to `Sample`; `None` if the replica does not have the role that `authority` requires.
     Sampled(Option<LogSample>),
     /// Asks for the file `history`.
@@ -152,7 +152,7 @@ pub(crate) enum RepairCall {
 
 /// The role that a replica must have to answer a request for log fingerprints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Authority {
+pub(crate) enum RequiredRole {
     /// The leader of this term.
     Leader { term: u64 },
     /// A leader that a majority has confirmed after the request arrived.
@@ -177,21 +177,21 @@ pub(crate) struct LogSample {
 pub(super) const ENVELOPE_BYTES: usize = 64;
 
 /// The size of a message's trailer, which holds the envelope's length and the total length, each as a `u32`.
-const END_BYTES: usize = 8;
+const TRAILER_BYTES: usize = 8;
 
 /// The encoded size of the result of a one-event append, including its length prefix.
 const APPENDED_BYTES: usize = 69;
 
 /// An append's partition and the id of its first event. They identify the append when a node asks the leader whether
 /// the append is stored.
-pub(crate) type Mark = (u16, Uuid);
+pub(crate) type AppendId = (u16, Uuid);
 
 /// Index, term and frame of a log entry.
 pub(crate) type EntryParts = (u64, u64, Bytes);
 
 /// Log entries that a leader sends to a replica that has lost the end of its log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Refill {
+pub(crate) struct LogTail {
     pub(crate) term: u64,
     /// The index of the last committed entry.
     pub(crate) committed: u64,
@@ -201,7 +201,7 @@ pub(crate) struct Refill {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Expected {
+pub(crate) enum WireExpected {
     Any,
     Exists,
     Empty,
@@ -212,7 +212,7 @@ pub(crate) enum Expected {
 /// every three appends. The fields are: partition key, partition u16, first and last sequence, duplicate flag u8, then
 /// the id, stream version and time of each event. Little endian, except for ids.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Appended {
+pub(crate) struct WireAppendResult {
     partition_key: Uuid,
     partition_id: u16,
     first_partition_sequence: u64,
@@ -222,7 +222,7 @@ pub(crate) struct Appended {
     duplicate: bool,
 }
 
-impl Serialize for Appended {
+impl Serialize for WireAppendResult {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut out = SmallVec::<[u8; 96]>::new();
         out.extend_from_slice(self.partition_key.as_bytes());
@@ -239,14 +239,14 @@ impl Serialize for Appended {
     }
 }
 
-impl<'de> Deserialize<'de> for Appended {
+impl<'de> Deserialize<'de> for WireAppendResult {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::read(<&[u8]>::deserialize(deserializer)?).map_err(D::Error::custom)
+        Self::decode(<&[u8]>::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 
-impl Appended {
-    fn read(mut bytes: &[u8]) -> Result<Self, TryGetError> {
+impl WireAppendResult {
+    fn decode(mut bytes: &[u8]) -> Result<Self, TryGetError> {
         let mut appended = Self {
             partition_key: Uuid::from_u128(bytes.try_get_u128()?),
             partition_id: bytes.try_get_u16_le()?,
@@ -265,25 +265,65 @@ impl Appended {
 
 /// The wire form of an `AppendError`: a refusal, or an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Refused {
-    WrongVersion { current: Option<u64>, expected: Expected, partition_key: Uuid, stream_id: Bytes },
-    Duplicate { event_id: Uuid, partition_id: u16 },
-    KeyMismatch { stream_id: Bytes, expected: Uuid, got: Uuid },
-    TooLarge { size_bytes: u64, limit_bytes: u64 },
-    Busy { partition_id: u16 },
-    DiskFull { free_bytes: u64, needed_bytes: u64 },
-    NotLeader { bucket_id: u16 },
-    Unknown { bucket_id: u16, cause: String },
-    Unread { bucket_id: u16, segment: u64, offset: u64, cause: String },
+pub(crate) enum WireAppendError {
+    WrongVersion {
+        current: Option<u64>,
+        expected: WireExpected,
+        partition_key: Uuid,
+        stream_id: Bytes,
+    },
+    Duplicate {
+        event_id: Uuid,
+        partition_id: u16,
+    },
+    KeyMismatch {
+        stream_id: Bytes,
+        expected: Uuid,
+        got: Uuid,
+    },
+    TooLarge {
+        size_bytes: u64,
+        limit_bytes: u64,
+    },
+    Busy {
+        partition_id: u16,
+    },
+    DiskFull {
+        free_bytes: u64,
+        needed_bytes: u64,
+    },
+    NotLeader {
+        bucket_id: u16,
+    },
+    Unknown {
+        bucket_id: u16,
+        cause: String,
+    },
+    Unread {
+        bucket_id: u16,
+        segment: u64,
+        offset: u64,
+        cause: String,
+    },
     // Only a transaction with conditions can fail with `ConditionFailed` or `BeyondEnd`, so older releases never
     // receive these variants.
-    ConditionFailed { partition_id: u16, sequence: u64, matched: String, from: u64 },
-    BeyondEnd { partition_id: u16, from: u64 },
+    ConditionFailed {
+        partition_id: u16,
+        sequence: u64,
+        matched: String,
+        from: u64,
+    },
+    BeyondEnd {
+        partition_id: u16,
+        from: u64,
+    },
     // This variant exists from protocol 2 on.
-    SlowConditions { partition_id: u16 },
+    SlowConditions {
+        partition_id: u16,
+    },
 }
 
-impl From<ExpectedVersion> for Expected {
+impl From<ExpectedVersion> for WireExpected {
     fn from(expected: ExpectedVersion) -> Self {
         match expected {
             ExpectedVersion::Any => Self::Any,
@@ -294,18 +334,18 @@ impl From<ExpectedVersion> for Expected {
     }
 }
 
-impl From<Expected> for ExpectedVersion {
-    fn from(expected: Expected) -> Self {
+impl From<WireExpected> for ExpectedVersion {
+    fn from(expected: WireExpected) -> Self {
         match expected {
-            Expected::Any => Self::Any,
-            Expected::Exists => Self::Exists,
-            Expected::Empty => Self::Empty,
-            Expected::Exact(version) => Self::Exact(version),
+            WireExpected::Any => Self::Any,
+            WireExpected::Exists => Self::Exists,
+            WireExpected::Empty => Self::Empty,
+            WireExpected::Exact(version) => Self::Exact(version),
         }
     }
 }
 
-impl From<AppendResult> for Appended {
+impl From<AppendResult> for WireAppendResult {
     fn from(result: AppendResult) -> Self {
         let event = |it: &AppendedEvent| (it.event_id, it.stream_version, it.timestamp_ns);
         Self {
@@ -319,8 +359,8 @@ impl From<AppendResult> for Appended {
     }
 }
 
-impl From<Appended> for AppendResult {
-    fn from(appended: Appended) -> Self {
+impl From<WireAppendResult> for AppendResult {
+    fn from(appended: WireAppendResult) -> Self {
         let event = |(event_id, stream_version, timestamp_ns)| AppendedEvent {
             event_id,
             stream_version,
@@ -337,7 +377,7 @@ impl From<Appended> for AppendResult {
     }
 }
 
-impl Refused {
+impl WireAppendError {
     /// Converts `error` for the wire. An error without its own variant becomes an unknown outcome, which is always safe
     /// to report.
     pub(crate) fn new(error: AppendError, bucket_id: u16) -> Self {
@@ -443,19 +483,18 @@ impl Envelope {
     /// Like `encode`, but adds the sender's order clock if the content carries one. Older releases ignore these bytes.
     pub(crate) fn encode_with_clock(mut self, clock_ns: u64) -> Bytes {
         let transactions = match &mut self.content {
-            Content::Append { transactions, .. } | Content::AppendIf { transactions, .. } => {
+            Rpc::Append { transactions, .. } | Rpc::AppendIf { transactions, .. } => {
                 std::mem::take(transactions)
             }
             _ => Bytes::new(),
         };
-        let answers =
-            if let Content::Appended(answers) = &self.content { answers.len() } else { 0 };
+        let answers = if let Rpc::Appended(answers) = &self.content { answers.len() } else { 0 };
         let out = Vec::with_capacity(ENVELOPE_BYTES + answers * APPENDED_BYTES);
         let mut rest = postcard::to_extend(&self, out).expect("every envelope can be encoded");
         if clock_ns > 0 && self.content.carries_clock() {
             rest.extend(clock_ns.to_le_bytes());
         }
-        let lens = [rest.len(), transactions.len() + rest.len() + END_BYTES];
+        let lens = [rest.len(), transactions.len() + rest.len() + TRAILER_BYTES];
         for len in lens.map(u32::try_from) {
             rest.extend(len.expect("a frame is far below 4 GiB").to_le_bytes());
         }
@@ -473,7 +512,7 @@ impl Envelope {
 
     /// Decodes a message, and returns it with the sender's order clock, or 0 if there is none.
     pub(crate) fn decode_with_clock(bytes: &Bytes) -> Result<(Self, u64), postcard::Error> {
-        let parts = bytes.split_last_chunk::<END_BYTES>().and_then(|(before, end)| {
+        let parts = bytes.split_last_chunk::<TRAILER_BYTES>().and_then(|(before, end)| {
             let mut end = end.as_slice();
             let lens = [end.get_u32_le(), end.get_u32_le()].map(usize::try_from);
             let [Ok(len), Ok(whole)] = lens else { return None };
@@ -484,7 +523,7 @@ impl Envelope {
             postcard::take_from_bytes(before.get(start..).unwrap_or_default())?;
         let clock_ns = rest.try_get_u64_le().ok().filter(|_| envelope.content.carries_clock());
         match &mut envelope.content {
-            Content::Append { transactions, .. } | Content::AppendIf { transactions, .. } => {
+            Rpc::Append { transactions, .. } | Rpc::AppendIf { transactions, .. } => {
                 *transactions = bytes.slice(..start);
             }
             _ if start > 0 => return Err(postcard::Error::DeserializeBadEncoding),
@@ -496,7 +535,7 @@ impl Envelope {
 
 /// Deserializes a field at the end of a message. Returns the default if it is missing, as in messages from earlier
 /// releases.
-pub(super) fn if_there<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+pub(super) fn default_if_missing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Ok(T::deserialize(deserializer).unwrap_or_default())
@@ -509,7 +548,7 @@ mod tests {
     #[test]
     fn append_replies_round_trip() {
         let event = |number: u64| (Uuid::from_u64_pair(7, number), number, u64::MAX - number);
-        let appended = |count: u64| Appended {
+        let appended = |count: u64| WireAppendResult {
             partition_key: Uuid::from_u128(1 << 100),
             partition_id: 1_023,
             first_partition_sequence: 5,
@@ -519,13 +558,13 @@ mod tests {
         };
         let answers = vec![
             Ok(appended(1)),
-            Err(Refused::NotLeader { bucket_id: 3 }),
+            Err(WireAppendError::NotLeader { bucket_id: 3 }),
             Ok(appended(2)),
             Ok(appended(300)),
         ];
-        let sent = Envelope { number: 9, content: Content::Appended(answers) };
+        let sent = Envelope { number: 9, content: Rpc::Appended(answers) };
         assert_eq!(Envelope::decode(&sent.clone().encode()), Ok(sent));
-        let one = Envelope { number: 0, content: Content::Appended(vec![Ok(appended(1))]) };
+        let one = Envelope { number: 0, content: Rpc::Appended(vec![Ok(appended(1))]) };
         let bytes = one.encode();
         for len in 0..bytes.len() {
             assert!(Envelope::decode(&bytes.slice(..len)).is_err(), "{len} bytes");
@@ -539,18 +578,18 @@ mod tests {
         made[0].extend_from_slice(&[7; 300]);
         for transactions in made.map(BytesMut::freeze) {
             let (place, len) = (transactions.as_ptr(), transactions.len());
-            let content = Content::Append { term: u64::MAX, after: u64::MAX, transactions };
+            let content = Rpc::Append { term: u64::MAX, after: u64::MAX, transactions };
             let sent = Envelope { number: u64::MAX, content };
             let frame = sent.encode();
             assert!(len == 0 || frame.as_ptr() == place);
             let read = Envelope::decode(&frame).unwrap();
             assert!(
-                matches!(read.content, Content::Append { term: u64::MAX, after: u64::MAX, transactions }
+                matches!(read.content, Rpc::Append { term: u64::MAX, after: u64::MAX, transactions }
                     if transactions == [7; 300][..len] && (len == 0 || transactions.as_ptr() == place))
             );
         }
         let mut greeting =
-            Envelope { number: 1, content: Content::WhoLeads { bucket_id: 3 } }.encode().to_vec();
+            Envelope { number: 1, content: Rpc::WhoLeads { bucket_id: 3 } }.encode().to_vec();
         greeting.insert(0, 0);
         let whole = greeting.len() - 4;
         greeting[whole] += 1;
@@ -560,14 +599,15 @@ mod tests {
     #[test]
     fn a_slow_conditions_error_is_sent_as_a_busy_error_to_release_0_6() {
         let error = AppendError::SlowConditions { partition_id: 7 };
-        let told = |protocol| Refused::new(error.clone(), 3).for_protocol(protocol).into_error();
+        let told =
+            |protocol| WireAppendError::new(error.clone(), 3).for_protocol(protocol).into_error();
         assert_eq!(told(1), Some(AppendError::Busy { partition_id: 7 }));
         assert_eq!(told(2), Some(error.clone()));
     }
 
     #[test]
     fn the_error_of_a_forwarded_append_reaches_the_node_that_forwarded_it() {
-        let forwarded = |error: AppendError| Refused::new(error, 3).into_error().unwrap();
+        let forwarded = |error: AppendError| WireAppendError::new(error, 3).into_error().unwrap();
         let cause = "bad checksum".to_owned();
         for error in [
             AppendError::TooLarge { size_bytes: 9, limit_bytes: 8 },

@@ -23,7 +23,7 @@ use sierradb::{
 use uuid::Uuid;
 
 use super::filter::WireConditions;
-use super::rpc::{Content, ENVELOPE_BYTES};
+use super::rpc::{ENVELOPE_BYTES, Rpc};
 
 /// The encoded sizes of a transaction's header (`HEAD_BYTES`) and of an event's fixed fields (`EVENT_BYTES`).
 const HEAD_BYTES: usize = 20;
@@ -35,7 +35,7 @@ const IS_NOTE: u8 = 4;
 
 /// Why a forwarded transaction failed to decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum DraftError {
+pub(crate) enum DecodeError {
     #[error("transaction is truncated")]
     Short,
     #[error("unknown kind {kind} of expected version")]
@@ -48,7 +48,7 @@ pub(crate) enum DraftError {
     Transaction(#[from] InvalidTransaction),
 }
 
-impl From<TryGetError> for DraftError {
+impl From<TryGetError> for DecodeError {
     fn from(_: TryGetError) -> Self {
         Self::Short
     }
@@ -56,41 +56,41 @@ impl From<TryGetError> for DraftError {
 
 /// Builds the request that asks the leader of `term` to append `transactions`, provided that it has received request
 /// number `after`.
-pub(crate) fn request<'a>(
+pub(crate) fn append_request<'a>(
     term: u64,
     after: u64,
     transactions: impl Iterator<Item = &'a Transaction> + Clone,
     is_again: bool,
-) -> Content {
-    let encoded = put_all(transactions.clone(), is_again);
+) -> Rpc {
+    let encoded = encode_all(transactions.clone(), is_again);
     if transactions.clone().all(|it| it.conditions().is_empty()) {
-        return Content::Append { term, after, transactions: encoded };
+        return Rpc::Append { term, after, transactions: encoded };
     }
     let conditions = transactions.map(Into::into).collect();
-    Content::AppendIf { term, after, conditions, transactions: encoded }
+    Rpc::AppendIf { term, after, conditions, transactions: encoded }
 }
 
 /// Encodes a sequence of transactions. `is_again` marks a retry, whose event ids may already be stored.
-pub(crate) fn put_all<'a>(
+pub(crate) fn encode_all<'a>(
     transactions: impl Iterator<Item = &'a Transaction> + Clone,
     is_again: bool,
 ) -> Bytes {
-    let event_len = |it| EVENT_BYTES + parts(it).map(<[u8]>::len).iter().sum::<usize>();
+    let event_len = |it| EVENT_BYTES + variable_fields(it).map(<[u8]>::len).iter().sum::<usize>();
     let events = transactions.clone().map(Transaction::events);
     let len: usize =
         events.map(|events| HEAD_BYTES + events.iter().map(event_len).sum::<usize>()).sum();
     let mut out = BytesMut::with_capacity(len + ENVELOPE_BYTES);
-    transactions.for_each(|it| put(it, is_again, &mut out));
+    transactions.for_each(|it| encode_transaction(it, is_again, &mut out));
     out.freeze()
 }
 
-fn parts(event: &EventDraft) -> [&[u8]; 5] {
+fn variable_fields(event: &EventDraft) -> [&[u8]; 5] {
     let names = [event.stream_id.as_bytes(), event.event_name.as_bytes()];
     [names[0], names[1], &event.payload, &event.metadata, &event.extensions]
 }
 
-fn put(transaction: &Transaction, is_again: bool, out: &mut BytesMut) {
-    let len = |bytes: usize| u32::try_from(bytes).expect("the limits lie far below 4 GiB");
+fn encode_transaction(transaction: &Transaction, is_again: bool, out: &mut BytesMut) {
+    let len = |bytes: usize| u32::try_from(bytes).expect("the limits are far below 4 GiB");
     out.put_slice(transaction.partition_key().as_bytes());
     out.put_u32_le(len(transaction.events().len()));
     for event in transaction.events() {
@@ -110,7 +110,7 @@ fn put(transaction: &Transaction, is_again: bool, out: &mut BytesMut) {
         out.put_u8(kind);
         out.put_u64_le(version);
         out.put_u64_le(event.timestamp_ns.unwrap_or(0));
-        let parts = parts(event);
+        let parts = variable_fields(event);
         parts.iter().for_each(|part| out.put_u32_le(len(part.len())));
         parts.iter().for_each(|part| out.put_slice(part));
     }
@@ -119,11 +119,11 @@ fn put(transaction: &Transaction, is_again: bool, out: &mut BytesMut) {
 /// Decodes all transactions in `bytes`.
 ///
 /// # Errors
-/// Fails with a [`DraftError`] if one of them is invalid.
-pub(crate) fn take_all(mut bytes: Bytes) -> Result<Vec<Transaction>, DraftError> {
+/// Fails with a [`DecodeError`] if one of them is invalid.
+pub(crate) fn decode_all(mut bytes: Bytes) -> Result<Vec<Transaction>, DecodeError> {
     let mut transactions = Vec::new();
     while !bytes.is_empty() {
-        transactions.push(take(&mut bytes)?);
+        transactions.push(decode_transaction(&mut bytes)?);
     }
     Ok(transactions)
 }
@@ -131,31 +131,31 @@ pub(crate) fn take_all(mut bytes: Bytes) -> Result<Vec<Transaction>, DraftError>
 /// Decodes the transactions in `bytes`, and attaches the corresponding element of `conditions` to each.
 ///
 /// # Errors
-/// Fails with a [`DraftError`] if a transaction or a condition is invalid.
-pub(crate) fn take_conditional(
+/// Fails with a [`DecodeError`] if a transaction or a condition is invalid.
+pub(crate) fn decode_conditional(
     bytes: Bytes,
     conditions: Vec<WireConditions>,
-) -> Result<Vec<Transaction>, DraftError> {
-    let transactions = take_all(bytes)?;
+) -> Result<Vec<Transaction>, DecodeError> {
+    let transactions = decode_all(bytes)?;
     if transactions.len() != conditions.len() {
-        return Err(DraftError::Conditions);
+        return Err(DecodeError::Conditions);
     }
     conditions.into_iter().zip(transactions).map(|(it, plain)| it.attach_to(plain)).collect()
 }
 
-fn take(bytes: &mut Bytes) -> Result<Transaction, DraftError> {
+fn decode_transaction(bytes: &mut Bytes) -> Result<Transaction, DecodeError> {
     let (key, count) = (Uuid::from_u128(bytes.try_get_u128()?), bytes.try_get_u32_le()?);
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let is_note = bytes.get(size_of::<Uuid>()).is_some_and(|bits| bits & IS_NOTE > 0);
     let mut events = Vec::with_capacity(count.min(bytes.len() / EVENT_BYTES + 1));
     for _ in 0..count {
-        events.push(take_event(bytes)?);
+        events.push(decode_event(bytes)?);
     }
     let transaction = Transaction::from_drafts(key, key, events)?;
     Ok(if is_note { transaction.into_note() } else { transaction })
 }
 
-fn take_event(bytes: &mut Bytes) -> Result<EventDraft, DraftError> {
+fn decode_event(bytes: &mut Bytes) -> Result<EventDraft, DecodeError> {
     let event_id = Uuid::from_u128(bytes.try_get_u128()?);
     let (bits, kind) = (bytes.try_get_u8()?, bytes.try_get_u8()?);
     let (version, time) = (bytes.try_get_u64_le()?, bytes.try_get_u64_le()?);
@@ -164,7 +164,7 @@ fn take_event(bytes: &mut Bytes) -> Result<EventDraft, DraftError> {
         1 => ExpectedVersion::Exists,
         2 => ExpectedVersion::Empty,
         3 => ExpectedVersion::Exact(version),
-        _ => return Err(DraftError::Expected { kind }),
+        _ => return Err(DecodeError::Expected { kind }),
     };
     let mut lens = [0; 5];
     for len in &mut lens {
@@ -173,7 +173,7 @@ fn take_event(bytes: &mut Bytes) -> Result<EventDraft, DraftError> {
     let mut parts: [Bytes; 5] = Default::default();
     for (part, len) in parts.iter_mut().zip(lens) {
         if len > bytes.len() {
-            return Err(DraftError::Short);
+            return Err(DecodeError::Short);
         }
         *part = bytes.split_to(len);
     }
@@ -181,9 +181,9 @@ fn take_event(bytes: &mut Bytes) -> Result<EventDraft, DraftError> {
     Ok(EventDraft {
         event_id,
         id_origin: if bits & MAY_REPEAT > 0 { IdOrigin::Given } else { IdOrigin::Assigned },
-        stream_id: StreamId::from_bytes(stream_id).map_err(|_| DraftError::Name)?,
+        stream_id: StreamId::from_bytes(stream_id).map_err(|_| DecodeError::Name)?,
         expected,
-        event_name: EventName::from_bytes(name).map_err(|_| DraftError::Name)?,
+        event_name: EventName::from_bytes(name).map_err(|_| DecodeError::Name)?,
         timestamp_ns: (bits & HAS_TIME > 0).then_some(time),
         payload,
         metadata,
@@ -228,8 +228,8 @@ mod tests {
     #[test]
     fn transactions_round_trip() {
         let sent = transactions();
-        assert_eq!(take_all(put_all(sent.iter(), false)).unwrap(), sent);
-        let again = take_all(put_all(sent.iter(), true)).unwrap();
+        assert_eq!(decode_all(encode_all(sent.iter(), false)).unwrap(), sent);
+        let again = decode_all(encode_all(sent.iter(), true)).unwrap();
         assert_eq!(again, sent.map(|it| it.again()));
     }
 
@@ -245,23 +245,26 @@ mod tests {
         ];
         let checked = Transaction::from_drafts(key, key, vec![tagged]).unwrap();
         let sent = [plain, checked.with_conditions(&conditions).unwrap().with_key_name(&name)];
-        assert!(matches!(request(1, 0, sent[..1].iter(), false), Content::Append { .. }));
+        assert!(matches!(append_request(1, 0, sent[..1].iter(), false), Rpc::Append { .. }));
 
-        let frame = Envelope { number: 2, content: request(1, 0, sent.iter(), true) };
+        let frame = Envelope { number: 2, content: append_request(1, 0, sent.iter(), true) };
         let (received, clock_ns) =
             Envelope::decode_with_clock(&frame.encode_with_clock(5)).unwrap();
-        let Content::AppendIf { conditions, transactions, .. } = received.content else {
+        let Rpc::AppendIf { conditions, transactions, .. } = received.content else {
             panic!("the conditions are missing");
         };
-        let too_few = take_conditional(transactions.clone(), conditions[..1].to_vec());
-        assert_eq!(too_few, Err(DraftError::Conditions));
-        assert_eq!(take_conditional(transactions, conditions).unwrap(), sent.map(|it| it.again()));
+        let too_few = decode_conditional(transactions.clone(), conditions[..1].to_vec());
+        assert_eq!(too_few, Err(DecodeError::Conditions));
+        assert_eq!(
+            decode_conditional(transactions, conditions).unwrap(),
+            sent.map(|it| it.again())
+        );
         assert_eq!(clock_ns, 5);
     }
 
     #[test]
     fn encoded_transactions_leave_spare_capacity_for_the_envelope() {
-        let made = put_all(transactions().iter(), false);
+        let made = encode_all(transactions().iter(), false);
         let (place, len) = (made.as_ptr(), made.len());
         let mut made = BytesMut::from(made);
         assert!(made.capacity() >= len + ENVELOPE_BYTES);
@@ -271,20 +274,20 @@ mod tests {
 
     #[test]
     fn truncated_transactions_are_rejected() {
-        let whole = put_all(transactions().iter(), false);
-        let first = put_all(transactions()[..1].iter(), false).len();
+        let whole = encode_all(transactions().iter(), false);
+        let first = encode_all(transactions()[..1].iter(), false).len();
         for len in (1..whole.len()).filter(|len| *len != first) {
-            assert_eq!(take_all(whole.slice(..len)), Err(DraftError::Short), "{len}");
+            assert_eq!(decode_all(whole.slice(..len)), Err(DecodeError::Short), "{len}");
         }
     }
 
     proptest! {
         #[test]
         fn decoding_transactions_with_a_corrupt_byte_never_panics(at in 0usize..900, to: u8) {
-            let mut bytes = put_all(transactions().iter(), false).to_vec();
+            let mut bytes = encode_all(transactions().iter(), false).to_vec();
             let at = at % bytes.len();
             bytes[at] = to;
-            drop(take_all(Bytes::from(bytes)));
+            drop(decode_all(Bytes::from(bytes)));
         }
     }
 }

@@ -7,26 +7,26 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::{Class, ClusterLink, LinkEvent, NodeId};
 use uuid::Uuid;
 
-use super::rpc::{Content, Envelope, if_there};
-use crate::topology::{Charter, NodeState, Table};
+use super::rpc::{Envelope, Rpc, default_if_missing};
+use crate::topology::{ClusterSpec, NodeState, NodeTable};
 
 /// The information that a new directory needs to join a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Welcome {
+pub struct JoinInfo {
     pub(crate) node: u32,
     pub(crate) incarnation: Uuid,
-    pub(crate) table: Table,
+    pub(crate) table: NodeTable,
     /// The node that sent the welcome.
     pub(crate) from: u32,
     /// The cluster address of the node that sent the welcome, as a multiaddr. The joining node fills it in.
     pub address: String,
     /// Further information about the cluster. Release 0.5.0 neither sends nor reads this field.
-    #[serde(deserialize_with = "if_there")]
-    pub(crate) details: Option<Details>,
+    #[serde(deserialize_with = "default_if_missing")]
+    pub(crate) details: Option<JoinDetails>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Details {
+pub(crate) struct JoinDetails {
     pub(crate) cluster_name: String,
     /// The last known cluster address of each other member.
     pub(crate) addresses: Vec<(u32, String)>,
@@ -34,17 +34,17 @@ pub(crate) struct Details {
     pub(crate) order_clock_ns: u64,
 }
 
-impl Welcome {
+impl JoinInfo {
     /// Waits for the first greeting from a cluster member on `link`, and builds a welcome from it for the data
     /// directory with id `incarnation`. The local node id of `link` must be the id that the member expects at this
     /// address. Returns `None` if the member's node table does not list that id.
-    pub async fn from_caller(link: &dyn ClusterLink, incarnation: Uuid) -> Option<Self> {
+    pub async fn from_first_greeting(link: &dyn ClusterLink, incarnation: Uuid) -> Option<Self> {
         link.set_waiting(true);
         loop {
             let LinkEvent::Frame { peer, class: Class::Rpc, body, .. } = link.recv().await else {
                 continue;
             };
-            let Ok(Envelope { content: Content::Greeting(greeting), .. }) = Envelope::decode(&body)
+            let Ok(Envelope { content: Rpc::Greeting(greeting), .. }) = Envelope::decode(&body)
             else {
                 continue;
             };
@@ -52,7 +52,7 @@ impl Welcome {
             table.row(link.local())?;
             let order_clock_ns = greeting.order_clock_ns();
             let details =
-                |cluster_name| Details { cluster_name, addresses: Vec::new(), order_clock_ns };
+                |cluster_name| JoinDetails { cluster_name, addresses: Vec::new(), order_clock_ns };
             return Some(Self {
                 node: link.local().0,
                 incarnation,
@@ -70,7 +70,7 @@ impl Welcome {
     }
 
     /// Returns the settings that were fixed when the cluster was created.
-    pub fn charter(&self) -> &Charter {
+    pub fn charter(&self) -> &ClusterSpec {
         &self.table.charter
     }
 
@@ -85,7 +85,7 @@ impl Welcome {
     }
 
     /// Whether the sender runs release 0.5.0, which sends neither addresses nor a cluster name.
-    pub fn is_from_released_version(&self) -> bool {
+    pub fn is_from_release_0_5(&self) -> bool {
         self.details.is_none()
     }
 
@@ -104,7 +104,7 @@ impl Welcome {
     /// Returns true if the node table lists the joining directory. If not, the node waits until an operator lets it
     /// replace a member's directory.
     pub fn is_admitted(&self) -> bool {
-        self.table.knows(self.node(), self.incarnation)
+        self.table.has_incarnation(self.node(), self.incarnation)
     }
 
     /// Encodes the welcome for the wire.
@@ -113,13 +113,13 @@ impl Welcome {
     /// Does not panic in practice, because plain data always serializes.
     pub fn encode(&self) -> Vec<u8> {
         self.table
-            .put_trailer(postcard::to_extend(self, Vec::new()).expect("a welcome is plain data"))
+            .append_zones(postcard::to_extend(self, Vec::new()).expect("a welcome is plain data"))
     }
 
     /// Decodes a welcome. Returns `None` if it is invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (mut welcome, trailer) = postcard::take_from_bytes::<Self>(bytes).ok()?;
-        welcome.table = welcome.table.with_trailer(trailer)?;
+        welcome.table = welcome.table.with_zone_trailer(trailer)?;
         welcome.table.row(welcome.node()).is_some().then_some(welcome)
     }
 }
@@ -127,46 +127,47 @@ impl Welcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::node_table::Amendment;
+    use crate::topology::node_table::TableChange;
     use crate::topology::node_table::tests::table;
     use crate::topology::zone::tests::zones;
 
-    fn welcome(table: Table, incarnation: u128) -> Welcome {
+    fn join_info(table: NodeTable, incarnation: u128) -> JoinInfo {
         let addresses =
             vec![(2, "/ip4/10.0.0.2/tcp/1".to_owned()), (3, "/ip4/10.0.0.3/tcp/1".to_owned())];
-        let details = Some(Details {
+        let details = Some(JoinDetails {
             cluster_name: "orders".to_owned(),
             addresses,
             order_clock_ns: Default::default(),
         });
         let (incarnation, address) = (Uuid::from_u128(incarnation), String::new());
-        Welcome { node: 1, incarnation, table, from: 1, address, details }
+        JoinInfo { node: 1, incarnation, table, from: 1, address, details }
     }
 
     #[test]
     fn an_empty_node_gets_the_id_of_the_member_at_its_address_unless_that_member_is_leaving() {
-        let place = |welcome: &Welcome, at| welcome.member_at(at).map(|node| node.0);
-        let new = welcome(table(4, 3), 99);
+        let place = |welcome: &JoinInfo, at| welcome.member_at(at).map(|node| node.0);
+        let new = join_info(table(4, 3), 99);
         assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/1"), Some(3));
         assert_eq!(place(&new, "/ip4/10.0.0.3/tcp/2"), None);
-        assert_eq!(place(&welcome(table(4, 3), 4), "/ip4/10.0.0.3/tcp/1"), Some(4));
-        let leaving = table(4, 3).amended(Amendment::Set { node: 3, state: NodeState::Leaving });
-        assert_eq!(place(&welcome(leaving.unwrap().unwrap(), 99), "/ip4/10.0.0.3/tcp/1"), None);
+        assert_eq!(place(&join_info(table(4, 3), 4), "/ip4/10.0.0.3/tcp/1"), Some(4));
+        let leaving =
+            table(4, 3).with_change(TableChange::Set { node: 3, state: NodeState::Leaving });
+        assert_eq!(place(&join_info(leaving.unwrap().unwrap(), 99), "/ip4/10.0.0.3/tcp/1"), None);
     }
 
     #[test]
     fn a_welcome_carries_zones_in_a_trailer_that_older_releases_ignore() {
-        let new = welcome(table(3, 3).with_zones(Some(zones("abc"))), 99);
-        assert_eq!(postcard::from_bytes(&new.encode()), Ok(welcome(table(3, 3), 99)));
-        assert_eq!(Welcome::decode(&new.encode()), Some(new));
+        let new = join_info(table(3, 3).with_zones(Some(zones("abc"))), 99);
+        assert_eq!(postcard::from_bytes(&new.encode()), Ok(join_info(table(3, 3), 99)));
+        assert_eq!(JoinInfo::decode(&new.encode()), Some(new));
     }
 
     #[test]
     fn welcome_messages_are_wire_compatible_with_release_0_5() {
-        let new = welcome(table(3, 3), 99);
+        let new = join_info(table(3, 3), 99);
         let old = (1_u32, new.incarnation, new.table.clone(), 1_u32, String::new());
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
-        assert_eq!(Welcome::decode(&bytes), Some(Welcome { details: None, ..new.clone() }));
+        assert_eq!(JoinInfo::decode(&bytes), Some(JoinInfo { details: None, ..new.clone() }));
         assert_eq!(postcard::from_bytes(&new.encode()), Ok(old));
     }
 }

@@ -4,8 +4,8 @@
 //! earlier cluster has dialed them for a while or answers at one of their seeds.
 //!
 //! A directory that meets an existing cluster which does not list it is a
-//! *stand-in*. It waits until an operator lets it replace the directory that had its node id, because an empty
-//! directory may just be an unmounted disk. A stand-in never founds a cluster, even after a restart.
+//! *replacement*. It waits until an operator lets it replace the directory that had its node id, because an empty
+//! directory may just be an unmounted disk. A replacement never founds a cluster, even after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -14,12 +14,12 @@ use sierradb::Database;
 use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, LinkEvent, Mono, NodeId, mutant, site};
 use uuid::Uuid;
 
-use super::{Beginning, NodeOptions};
-use crate::base::index_of;
-use crate::base::limits::{GREET_AGAIN, WAITING_TOLD};
-use crate::message::{Content, Envelope, Greeting, NODE_ID_TAKEN, reachable_client_address};
-use crate::peers::{Record, RecordError, identity_of};
-use crate::topology::{Charter, Row, Table};
+use super::{BootstrapMode, NodeOptions};
+use crate::base::limits::{GREETING_INTERVAL, WAIT_LOG_INTERVAL};
+use crate::base::node_index;
+use crate::message::{Envelope, Greeting, NODE_ID_TAKEN, Rpc, reachable_client_address};
+use crate::peers::{ClusterFile, ClusterFileError, derive_database_id};
+use crate::topology::{ClusterSpec, NodeRow, NodeTable};
 
 /// Why a data directory cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum JoinError {
     #[error(
         "INCARNATION_CHANGED: data directory {dir} is not the one that the cluster has recorded for node {node}, and it is not empty. Start the node on its own directory, or on an empty one to replace it", dir = dir.display()
     )]
-    Stranger { dir: PathBuf, node: u32 },
+    WrongDirectory { dir: PathBuf, node: u32 },
     #[error("{cause}")]
     Record { cause: String },
     #[error("data directory {dir} holds events; only an empty directory can join a cluster", dir = dir.display())]
@@ -53,41 +53,41 @@ pub enum JoinError {
     #[error(
         "NODE_ID_TAKEN: two processes claimed to be node {node}, using copies of the same data directory. The other one stayed in the cluster, so {dir} is out of date and cannot be started. To move a node, stop it before you copy its directory. If the other directory is lost, empty {dir}, start the node and run `sierradb cluster replace {node}`", dir = dir.display()
     )]
-    Outrun { dir: PathBuf, node: u32 },
+    StaleCopy { dir: PathBuf, node: u32 },
     #[error(
         "node {node} was removed from its cluster, so the empty data directory {dir} cannot replace it. To add this server again, start it with `--join <client address of a member>` and without --node-index", dir = dir.display()
     )]
-    NoPlace { dir: PathBuf, node: u32 },
+    NothingToReplace { dir: PathBuf, node: u32 },
 }
 
-impl From<RecordError> for JoinError {
-    fn from(error: RecordError) -> Self {
+impl From<ClusterFileError> for JoinError {
+    fn from(error: ClusterFileError) -> Self {
         Self::Record { cause: error.to_string() }
     }
 }
 
 /// A data directory that is not a cluster member yet.
-pub(crate) struct Applicant<'a> {
+pub(crate) struct JoiningNode<'a> {
     pub(crate) io: &'a Io,
     pub(crate) database: &'a Database,
     pub(crate) link: &'a dyn ClusterLink,
     pub(crate) options: &'a NodeOptions,
-    pub(crate) record: &'a mut Record,
+    pub(crate) record: &'a mut ClusterFile,
     /// The settings of the cluster to join. Their database id (`identity`) is nil if that cluster may not exist yet.
-    pub(crate) charter: &'a Charter,
+    pub(crate) charter: &'a ClusterSpec,
     /// The nodes to send greetings to.
     pub(crate) peers: Vec<NodeId>,
     pub(crate) has_entries: bool,
 }
 
 /// The greeting (handshake message) of each connected node, with the epoch of the connection on which it arrived.
-pub(crate) type Met = BTreeMap<NodeId, (LinkEpoch, Greeting)>;
+pub(crate) type PeerGreetings = BTreeMap<NodeId, (LinkEpoch, Greeting)>;
 
 /// The information that a node has gathered from its peers while it waits to become a member.
 #[derive(Default)]
-struct Heard {
+struct DiscoveredPeers {
     /// The connected peers that also have new data directories, and so can create the cluster together with this node.
-    met: Met,
+    met: PeerGreetings,
     /// The indexes of peers whose empty directory is waiting to replace a member of an existing cluster.
     stand_ins: BTreeSet<u32>,
     /// The client address of a member, if the cluster already exists.
@@ -96,20 +96,22 @@ struct Heard {
     taken_at: Option<Mono>,
 }
 
-impl Applicant<'_> {
+impl JoiningNode<'_> {
     /// Waits until a node table lists this directory. Returns the table and, if this node founded the cluster, the
     /// greetings of the other founders.
     ///
     /// # Errors
-    /// Fails with [`JoinError::Stranger`] or [`JoinError::NoPlace`] if an existing cluster cannot accept this
+    /// Fails with [`JoinError::WrongDirectory`] or [`JoinError::NothingToReplace`] if an existing cluster cannot accept this
     /// directory.
-    pub(crate) async fn find_place(mut self) -> Result<(Table, Met), JoinError> {
-        let (own, mut heard) = (self.link.local(), Heard::default());
+    pub(crate) async fn wait_for_membership(
+        mut self,
+    ) -> Result<(NodeTable, PeerGreetings), JoinError> {
+        let (own, mut heard) = (self.link.local(), DiscoveredPeers::default());
         let mut next_greeting = self.io.clock().now();
         let (mut next_line, earliest) =
             (next_greeting, next_greeting + self.options.first_start_wait);
         if self.record.is_stand_in {
-            next_line = next_line + WAITING_TOLD; // delay the warning, so that it can name a member
+            next_line = next_line + WAIT_LOG_INTERVAL; // delay the warning, so that it can name a member
         }
         self.link.set_waiting(self.record.is_stand_in);
         loop {
@@ -123,14 +125,14 @@ impl Applicant<'_> {
                 let others = heard.met.iter().map(|(node, (_, it))| (node.0, it.incarnation));
                 let directories = others.chain([(own.0, self.record.incarnation)]).collect();
                 tracing::info!("all {} nodes have met: the cluster begins", heard.met.len() + 1);
-                return Ok((first_table(self.charter, &directories), heard.met));
+                return Ok((initial_table(self.charter, &directories), heard.met));
             }
             if now >= next_line {
-                next_line = now + WAITING_TOLD;
-                self.tell_waiting(&heard, now);
+                next_line = now + WAIT_LOG_INTERVAL;
+                self.log_waiting(&heard, now);
             }
             if now >= next_greeting {
-                next_greeting = now + GREET_AGAIN;
+                next_greeting = now + GREETING_INTERVAL;
                 self.peers.iter().for_each(|peer| self.greet(*peer));
             }
             let event = tokio::select! {
@@ -143,13 +145,15 @@ impl Applicant<'_> {
                 LinkEvent::Down { peer, .. } => drop(heard.met.remove(&peer)),
                 LinkEvent::Frame { peer, epoch, class: Class::Rpc, body } => {
                     match Envelope::decode(&body).map(|envelope| envelope.content) {
-                        Ok(Content::Greeting(greeting)) if greeting.members.is_empty() => {
-                            heard.note_newcomer(peer, epoch, greeting, &self.peers);
+                        Ok(Rpc::Greeting(greeting)) if greeting.members.is_empty() => {
+                            heard.record_new_peer(peer, epoch, greeting, &self.peers);
                         }
-                        Ok(Content::Greeting(greeting)) => {
-                            if let Some(table) = self.hear(peer, &greeting).await? {
+                        Ok(Rpc::Greeting(greeting)) => {
+                            if let Some(table) =
+                                self.handle_member_greeting(peer, &greeting).await?
+                            {
                                 self.link.set_waiting(false);
-                                return Ok((table, Met::new()));
+                                return Ok((table, PeerGreetings::new()));
                             }
                             let member =
                                 reachable_client_address(&greeting, self.link.address_of(peer));
@@ -157,7 +161,7 @@ impl Applicant<'_> {
                                 next_line = now;
                             }
                         }
-                        Ok(Content::Dismissed { reason }) if reason.starts_with(NODE_ID_TAKEN) => {
+                        Ok(Rpc::Dismissed { reason }) if reason.starts_with(NODE_ID_TAKEN) => {
                             if heard.taken_at.replace(now).is_none() {
                                 next_line = now;
                             }
@@ -173,17 +177,17 @@ impl Applicant<'_> {
     /// Handles the greeting of a member of an existing cluster. Returns the member's node table if the table lists this
     /// directory, either as a founder that stopped before saving the table or as an approved replacement. Otherwise
     /// marks this directory as waiting to replace a node.
-    async fn hear(
+    async fn handle_member_greeting(
         &mut self,
         peer: NodeId,
         greeting: &Greeting,
-    ) -> Result<Option<Table>, JoinError> {
+    ) -> Result<Option<NodeTable>, JoinError> {
         let (own, dir) = (self.link.local(), &self.options.dir);
         let table = greeting.table();
-        let table = table.unwrap_or_else(|| first_table(self.charter, &greeting.members));
+        let table = table.unwrap_or_else(|| initial_table(self.charter, &greeting.members));
         let is_meant =
             self.charter.identity.is_nil() || self.charter.identity == table.charter.identity;
-        let is_own = |row: &Row| {
+        let is_own = |row: &NodeRow| {
             row.incarnation == self.record.incarnation
                 && !(row.is_founder && self.record.is_stand_in)
         };
@@ -191,16 +195,16 @@ impl Applicant<'_> {
             return Ok(Some(table));
         }
         if self.has_entries {
-            return Err(JoinError::Stranger { dir: dir.clone(), node: index_of(own) });
+            return Err(JoinError::WrongDirectory { dir: dir.clone(), node: node_index(own) });
         }
         // A node that is missing from the table counts as removed only if the table is newer than the version that
         // admitted the node.
         let had_row_by = match &self.options.beginning {
-            Beginning::Joining(welcome) => welcome.table.version,
-            Beginning::Together { .. } | Beginning::Alone { .. } => 0,
+            BootstrapMode::Joining(welcome) => welcome.table.version,
+            BootstrapMode::Together { .. } | BootstrapMode::Alone { .. } => 0,
         };
         if is_meant && table.row(own).is_none() && table.version > had_row_by {
-            return Err(JoinError::NoPlace { dir: dir.clone(), node: index_of(own) });
+            return Err(JoinError::NothingToReplace { dir: dir.clone(), node: node_index(own) });
         }
         self.io.mark(site!("node.waits"));
         self.link.set_waiting(true);
@@ -209,7 +213,8 @@ impl Applicant<'_> {
         }
         if !std::mem::replace(&mut self.record.is_stand_in, true) {
             self.peers.iter().for_each(|peer| self.greet(*peer));
-            if let Err(error) = self.record.store_holding(self.io, dir, self.database.clone()).await
+            if let Err(error) =
+                self.record.store_with_lock(self.io, dir, self.database.clone()).await
             {
                 tracing::warn!(%error, "failed to record that this directory is waiting to replace a node; check the disk");
             }
@@ -222,11 +227,11 @@ impl Applicant<'_> {
         self.link.foreign_seed().filter(|_| self.options.cluster_name.is_empty())
     }
 
-    fn tell_waiting(&self, heard: &Heard, now: Mono) {
-        let (node, dir) = (index_of(self.link.local()), self.options.dir.display());
+    fn log_waiting(&self, heard: &DiscoveredPeers, now: Mono) {
+        let (node, dir) = (node_index(self.link.local()), self.options.dir.display());
         let missing = self.peers.iter().filter(|peer| !heard.met.contains_key(peer));
-        let missing: Vec<u32> = missing.copied().map(index_of).collect();
-        if heard.taken_at.is_some_and(|at| now.since(at) < WAITING_TOLD) {
+        let missing: Vec<u32> = missing.copied().map(node_index).collect();
+        if heard.taken_at.is_some_and(|at| now.since(at) < WAIT_LOG_INTERVAL) {
             tracing::warn!(
                 "NODE_ID_TAKEN: two processes claim to be node {node}. The other one is running with its data, so this one waits and serves no clients. Stop this one, or restart it without --node-index to add it as a new node"
             );
@@ -263,9 +268,9 @@ impl Applicant<'_> {
     }
 }
 
-impl Heard {
+impl DiscoveredPeers {
     /// Records the greeting of a peer that, like this node, does not belong to a cluster yet.
-    fn note_newcomer(
+    fn record_new_peer(
         &mut self,
         peer: NodeId,
         epoch: LinkEpoch,
@@ -275,33 +280,37 @@ impl Heard {
         if !peers.contains(&peer) {
             return;
         }
-        if greeting.is_stand_in() {
+        if greeting.is_replacement() {
             self.met.remove(&peer);
-            self.stand_ins.insert(index_of(peer));
+            self.stand_ins.insert(node_index(peer));
         } else {
-            self.stand_ins.remove(&index_of(peer));
+            self.stand_ins.remove(&node_index(peer));
             self.met.insert(peer, (epoch, greeting));
         }
     }
 }
 
 /// Builds the initial node table of a cluster from the data directory ids of its founding nodes.
-pub(crate) fn first_table(charter: &Charter, directories: &BTreeMap<u32, Uuid>) -> Table {
-    let charter = Charter { identity: identity_of(directories), ..charter.clone() };
-    Table::first(charter, directories.values().copied())
+pub(crate) fn initial_table(charter: &ClusterSpec, directories: &BTreeMap<u32, Uuid>) -> NodeTable {
+    let charter = ClusterSpec { identity: derive_database_id(directories), ..charter.clone() };
+    NodeTable::initial(charter, directories.values().copied())
 }
 
 /// Copies each other founding node's startup count and startup id from its greeting into `record`. Returns the
 /// connections that can be trusted without a further greeting.
-pub(crate) fn note_met(record: &mut Record, met: Met) -> BTreeMap<NodeId, LinkEpoch> {
+pub(crate) fn record_founders(
+    record: &mut ClusterFile,
+    met: PeerGreetings,
+) -> BTreeMap<NodeId, LinkEpoch> {
     for (node, (_, greeting)) in &met {
-        if let Some(member) = record.member(*node) {
+        if let Some(member) = record.member_mut(*node) {
             (member.boot, member.life) =
                 (greeting.boot, greeting.lives.last().copied().unwrap_or(0));
         }
     }
     // A peer with enabled features must send another greeting, so that this node enables the features before it
     // receives the peer's log entries.
-    let plain = met.into_iter().filter(|(_, (_, greeting))| greeting.enabled().next().is_none());
+    let plain =
+        met.into_iter().filter(|(_, (_, greeting))| greeting.enabled_features().next().is_none());
     plain.map(|(node, (epoch, _))| (node, epoch)).collect()
 }

@@ -15,11 +15,11 @@ use sierradb_io::{NodeId, mutant, site};
 
 use super::Node;
 use crate::base::limits::CALL_TIMEOUT;
-use crate::base::{index_of, lock};
+use crate::base::{lock, node_index};
 use crate::leadership::Coordinator;
 use crate::membership::EnableError;
-use crate::message::Content;
-use crate::topology::Row;
+use crate::message::Rpc;
+use crate::topology::NodeRow;
 
 impl Node {
     /// Sets the coordinator of this node.
@@ -36,7 +36,7 @@ impl Node {
     /// Whether a majority confirms, after this call has begun, that this node leads a bucket in `term`.
     pub async fn confirm_leading(&self, bucket_id: u16, term: u64) -> bool {
         let Some(handle) = self.parts.replicas.active(bucket_id) else { return false };
-        let is_confirmed = self.parts.cx.io.timeout(CALL_TIMEOUT, handle.committed()).await;
+        let is_confirmed = self.parts.cx.io.timeout(CALL_TIMEOUT, handle.catch_up()).await;
         self.parts.cx.io.chaos(site!("leader.confirmed")).await;
         is_confirmed == Some(true) && handle.status().planning == Some(term)
     }
@@ -46,9 +46,9 @@ impl Node {
     pub async fn find_leader(&self, bucket_id: u16, is_in_doubt: bool) -> Option<NodeId> {
         let parts = &self.parts;
         if is_in_doubt {
-            parts.leaders.leader_for_sure(bucket_id).await;
+            parts.leaders.discover_leader(bucket_id).await;
         }
-        parts.leaders.who_plans(bucket_id).map(|(node, _)| node)
+        parts.leaders.active_leader(bucket_id).map(|(node, _)| node)
     }
 
     /// Returns the other nodes that are connected and trusted.
@@ -58,11 +58,11 @@ impl Node {
 
     /// Returns all nodes in the cluster's node table, including nodes that are down, joining or leaving.
     pub fn members(&self) -> Vec<NodeId> {
-        self.parts.peers.layout().table.rows.iter().map(Row::node).collect()
+        self.parts.peers.topology().table.rows.iter().map(NodeRow::node).collect()
     }
 
     /// Whether another node is connected and runs a release with `feature`.
-    pub fn is_supported_by(&self, peer: NodeId, feature: Feature) -> bool {
+    pub fn peer_supports(&self, peer: NodeId, feature: Feature) -> bool {
         self.parts.peers.greetings().get(&peer).is_some_and(|it| it.supports(feature.into()))
     }
 
@@ -73,22 +73,22 @@ impl Node {
     pub fn check_support(&self, feature: Feature) -> Result<(), EnableError> {
         let greetings = self.parts.peers.greetings();
         let older = greetings.iter().find(|(_, it)| !it.supports(feature.into()));
-        older.map_or(Ok(()), |(peer, _)| Err(EnableError::Unsupported(index_of(*peer))))
+        older.map_or(Ok(()), |(peer, _)| Err(EnableError::Unsupported(node_index(*peer))))
     }
 
     /// Returns the index of a connected node whose inter-node protocol version is below `protocol`.
-    pub fn find_peer_before(&self, protocol: u32) -> Option<u32> {
+    pub fn find_older_peer(&self, protocol: u32) -> Option<u32> {
         let greetings = self.parts.peers.greetings();
-        greetings.iter().find(|(_, it)| it.protocol() < protocol).map(|(peer, _)| index_of(*peer))
+        greetings.iter().find(|(_, it)| it.protocol() < protocol).map(|(peer, _)| node_index(*peer))
     }
 
     /// Sends a request to the coordinator of another node. Returns `None` if no reply arrives, in which case the
     /// request may still have been executed.
-    pub async fn ask_coordinator(&self, peer: NodeId, request: Bytes) -> Option<Bytes> {
-        let asked = self.parts.peers.calls.ask(peer, Content::Coordinate(request)).ok()?;
+    pub async fn call_coordinator(&self, peer: NodeId, request: Bytes) -> Option<Bytes> {
+        let asked = self.parts.peers.calls.request(peer, Rpc::Coordinate(request)).ok()?;
         let factor = if mutant!(self.parts.cx.io, call_without_timeout) { 1_000 } else { 1 };
         match self.parts.cx.io.timeout(factor * CALL_TIMEOUT, asked).await?.ok()? {
-            Content::Coordinated(reply) => reply,
+            Rpc::Coordinated(reply) => reply,
             _ => None,
         }
     }

@@ -59,7 +59,7 @@ impl Node {
         {
             return Ok(found);
         }
-        self.parts.reads.event_in(self.read_mode(), bucket_id, event_id).await
+        self.parts.reads.read_event_in(self.read_mode(), bucket_id, event_id).await
     }
 
     /// A linearizable [`Database::read_stream`](sierradb::Database::read_stream).
@@ -150,7 +150,7 @@ impl Node {
         search: &Search,
         range: ReadRange,
     ) -> Result<Matches, ReadError> {
-        self.parts.reads.search_any(self.read_mode(), partition, search, range, false).await
+        self.parts.reads.search(self.read_mode(), partition, search, range, false).await
     }
 
     /// Like [`Self::search`], but includes trimmed events.
@@ -163,7 +163,7 @@ impl Node {
         search: &Search,
         range: ReadRange,
     ) -> Result<Matches, ReadError> {
-        self.parts.reads.search_any(self.read_mode(), partition, search, range, true).await
+        self.parts.reads.search(self.read_mode(), partition, search, range, true).await
     }
 
     /// A linearizable [`Database::locate_events`](sierradb::Database::locate_events).
@@ -179,12 +179,12 @@ impl Node {
 
     /// Returns the upper bound for an ordered read: the append time of the newest committed event, after every bucket
     /// has guaranteed to commit no further event at or before that time. The feature `order` must be
-    /// [enabled](Self::enable).
+    /// [enabled](Self::enable_feature).
     ///
     /// # Errors
     /// Fails with [`ReadError::NoLeader`] if no leader of some bucket gives that guarantee within the append timeout.
-    pub fn horizon(&self) -> impl Future<Output = Result<Horizon, ReadError>> {
-        self.parts.reads.horizon()
+    pub fn ordered_horizon(&self) -> impl Future<Output = Result<Horizon, ReadError>> {
+        self.parts.reads.ordered_horizon()
     }
 
     /// Reads events with their append times like [`Database::read_timed`](sierradb::Database::read_timed), from another
@@ -205,7 +205,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if no replica can serve the read.
-    pub async fn learn_removals(&self, bucket_id: u16) -> Result<(), ReadError> {
+    pub async fn refresh_removals(&self, bucket_id: u16) -> Result<(), ReadError> {
         if let Some(hidden) = self.parts.reads.removal_partition(bucket_id)
             && let Some(last) = Box::pin(self.partition_sequence(hidden)).await?
         {
@@ -215,10 +215,10 @@ impl Node {
     }
 
     /// Returns true if the local replica of a partition has applied every erasure and trim that was committed as of the
-    /// last [`Self::learn_removals`] call.
+    /// last [`Self::refresh_removals`] call.
     #[must_use]
-    pub fn has_known_removals(&self, partition: PartitionId) -> bool {
-        self.parts.reads.has_known_removals(partition)
+    pub fn has_applied_removals(&self, partition: PartitionId) -> bool {
+        self.parts.reads.has_applied_removals(partition)
     }
 
     /// Like [`Self::visit_stream`] or [`Self::visit_partition`], but includes trimmed events.
@@ -236,20 +236,24 @@ impl Node {
     }
 
     /// Makes the local database learn of new events in `partitions`, even if other nodes hold them.
-    pub fn watch(&self, partitions: impl Iterator<Item = PartitionId>) -> BucketWatch<'_> {
-        self.parts.reads.watch(partitions)
+    pub fn watch_partitions(
+        &self,
+        partitions: impl Iterator<Item = PartitionId>,
+    ) -> BucketWatch<'_> {
+        self.parts.reads.watch_partitions(partitions)
     }
 
     /// Returns a handle whose reads ask no other node while the local replica is at most a second behind.
     #[must_use]
     pub fn with_local_reads(&self) -> Self {
-        let local_reads = Some(Arc::new(self.parts.reads.local_readers.add()));
+        let local_reads = Some(Arc::new(self.parts.reads.local_readers.add_reader()));
         Self { parts: Arc::clone(&self.parts), local_reads }
     }
 
     /// Waits briefly for the replicas that lack a recent read index, so that the next reads can be local.
     pub async fn prepare_local_reads(&self) {
-        let buckets = (0..self.parts.cx.database.bucket_count()).filter(|it| self.serves(*it));
+        let buckets =
+            (0..self.parts.cx.database.bucket_count()).filter(|it| self.serves_bucket(*it));
         let waits = join_all(
             buckets.map(|it| self.parts.reads.catch_up(self.read_mode(), PartitionId::new(it))),
         );
@@ -275,18 +279,18 @@ impl Node {
 
     /// Returns how many local replicas were moved aside since startup because their logs had diverged. A subscription
     /// that began before this count increased may hold positions from the discarded log.
-    pub fn replicas_set_aside(&self) -> u64 {
-        self.parts.repairs.replicas_set_aside()
+    pub fn diverged_count(&self) -> u64 {
+        self.parts.repairs.diverged_count()
     }
 }
 
 impl Origin for Node {
     async fn moment(&mut self) -> Result<Moment, BackupError> {
-        let events = self.parts.backups.still_counts().await?;
-        Ok(Moment { database: self.identity(), ..self.parts.cx.database.moment_of(events) })
+        let events = self.parts.backups.snapshot_counts().await?;
+        Ok(Moment { database: self.database_id(), ..self.parts.cx.database.moment_of(events) })
     }
 
     async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
-        self.parts.backups.frames(place).await
+        self.parts.backups.read_frames(place).await
     }
 }

@@ -1,4 +1,4 @@
-//! A running cluster node. [`Node`] is the public handle to its [`Parts`].
+//! A running cluster node. [`Node`] is the public handle to its [`NodeParts`].
 //!
 //! `Node::run` creates the parts from the lowest layer up. Each holds only parts that were created before it, so there
 //! are no reference cycles. It then starts the tasks of each local replica, the background tasks, and the task that
@@ -16,42 +16,42 @@ use crate::append::AppendRouter;
 use crate::backup::Backups;
 use crate::base::NodeContext;
 use crate::leadership::Leaders;
-use crate::membership::{FeatureFlags, Reconciler, Registry, ReplicaHost};
-use crate::peers::{Calls, Peers, Trust};
-use crate::read::{DemandGuard, ReadRouter};
-use crate::repair::Repairs;
+use crate::membership::{FeatureFlags, Reconciler, ReplicaHost, TableManager};
+use crate::peers::{PeerTrust, Peers, RpcEndpoint};
+use crate::read::{ReadRouter, ReaderGuard};
+use crate::repair::Repairer;
 use crate::replication::Replicas;
 
 /// A running node. Cheap to clone; all clones share it.
 #[derive(Clone)]
 pub struct Node {
-    pub(super) parts: Arc<Parts>,
+    pub(super) parts: Arc<NodeParts>,
     /// Set if reads through this handle may be [local](crate::read::local).
-    pub(super) local_reads: Option<Arc<DemandGuard>>,
+    pub(super) local_reads: Option<Arc<ReaderGuard>>,
 }
 
 /// The parts that the public methods and the messages of peers are passed to.
-pub(super) struct Parts {
+pub(super) struct NodeParts {
     pub(super) cx: Arc<NodeContext>,
     pub(super) peers: Arc<Peers>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) leaders: Arc<Leaders>,
     pub(super) appends: Arc<AppendRouter>,
-    pub(super) repairs: Arc<Repairs>,
+    pub(super) repairs: Arc<Repairer>,
     pub(super) reads: Arc<ReadRouter>,
     pub(super) backups: Arc<Backups>,
     pub(super) features: Arc<FeatureFlags>,
-    pub(super) registry: Arc<Registry>,
+    pub(super) table: Arc<TableManager>,
     /// The database handle that `Node::database` returns. It cannot read notes (internal log records).
     public_database: Database,
     /// Whether the server must compare its authentication settings with its peers' at this startup.
-    pub(super) is_access_unchecked: bool,
+    pub(super) is_auth_unchecked: bool,
     /// Fires once the server has compared its authentication settings with its peers' settings.
-    pub(super) access_checked: Shutdown,
+    pub(super) auth_checked: Shutdown,
     /// Fires when the node table no longer lists this directory.
     pub(super) removed: Shutdown,
     /// Fires when this node learns that another process runs in its place, with a copy of its data directory.
-    pub(super) outrun: Shutdown,
+    pub(super) duplicate_detected: Shutdown,
 }
 
 impl Node {
@@ -61,31 +61,32 @@ impl Node {
         link: Arc<dyn ClusterLink>,
         database: Database,
         logs: Vec<ReplicaLog>,
-        trust: Trust,
+        trust: PeerTrust,
         options: &NodeOptions,
     ) -> Self {
-        let calls = Calls::new(&io, Arc::clone(&link), database.clone());
+        let calls = RpcEndpoint::new(&io, Arc::clone(&link), database.clone());
         let cx = Arc::new(NodeContext {
             id: link.local(),
-            life: io.entropy().stream("life", 0).next_u64(),
+            boot_id: io.entropy().stream("life", 0).next_u64(),
             io,
             database: database.with_notes(),
             append_timeout: options.database.append_timeout,
             stop: Shutdown::new(),
             closing: Shutdown::new(),
-            dismissed: Shutdown::new(),
+            stop_replicas: Shutdown::new(),
         });
-        let peers = Peers::new(cx.clone(), link, calls, &trust, options.greeting(trust.record()));
-        let (layout, buckets) = (peers.layout(), 0..database.bucket_count());
+        let peers =
+            Peers::new(cx.clone(), link, calls, &trust, options.greeting(trust.cluster_file()));
+        let (layout, buckets) = (peers.topology(), 0..database.bucket_count());
         let known = buckets.clone().map(|bucket| {
-            let voters = layout.wish(bucket).iter().map(|node| node.0.into()).collect();
+            let voters = layout.target_nodes(bucket).iter().map(|node| node.0.into()).collect();
             Membership { index: (layout.table.version == 0).into(), ..Membership::first(voters) }
         });
         let replicas = Arc::new(Replicas::new(cx.id, known));
         let leaders = Leaders::new(cx.clone(), peers.clone(), replicas.clone());
         let appends =
             AppendRouter::new(cx.clone(), peers.clone(), replicas.clone(), leaders.clone());
-        let repairs = Repairs::new(
+        let repairs = Repairer::new(
             cx.clone(),
             peers.clone(),
             replicas.clone(),
@@ -107,7 +108,7 @@ impl Node {
             reads.clone(),
         );
         let features = FeatureFlags::new(cx.clone(), peers.clone(), appends.clone(), reads.clone());
-        let registry = Registry::new(
+        let table = TableManager::new(
             cx.clone(),
             peers.clone(),
             replicas.clone(),
@@ -130,20 +131,24 @@ impl Node {
             reads.clone(),
         );
 
-        features.decide_on_salts();
-        logs.into_iter().for_each(|log| host.run_replica(log));
+        features.update_salting();
+        logs.into_iter().for_each(|log| host.start_replica(log));
         for bucket in buckets {
-            cx.mind("follow", bucket.into(), reads.clone().follow_when_needed(bucket));
+            cx.spawn_until_shutdown(
+                "follow",
+                bucket.into(),
+                reads.clone().poll_when_needed(bucket),
+            );
         }
-        cx.mind("balance", 0, leaders.clone().balance());
-        cx.mind("leaders", 0, leaders.clone().poll_leaders());
-        cx.mind("starvation", 0, leaders.clone().watch_for_starvation());
-        cx.mind("reconcile", 0, reconciler.reconcile());
-        cx.mind("host", 0, host.clone().host());
-        cx.mind("table", 0, registry.clone().keep_table());
-        cx.mind("history", 0, repairs.clone().inherit_history());
-        cx.mind("preview", 0, host.keep_previewing());
-        let parts = Arc::new(Parts {
+        cx.spawn_until_shutdown("balance", 0, leaders.clone().balance());
+        cx.spawn_until_shutdown("leaders", 0, leaders.clone().poll_leaders());
+        cx.spawn_until_shutdown("starvation", 0, leaders.clone().watch_for_starvation());
+        cx.spawn_until_shutdown("reconcile", 0, reconciler.run());
+        cx.spawn_until_shutdown("host", 0, host.clone().run());
+        cx.spawn_until_shutdown("table", 0, table.clone().run());
+        cx.spawn_until_shutdown("history", 0, repairs.clone().fetch_history_file());
+        cx.spawn_until_shutdown("preview", 0, host.poll_removals());
+        let parts = Arc::new(NodeParts {
             cx,
             peers,
             replicas,
@@ -153,15 +158,15 @@ impl Node {
             reads,
             backups,
             features,
-            registry,
+            table,
             public_database: database,
-            is_access_unchecked: trust.record().is_access_unchecked,
-            access_checked: Shutdown::new(),
+            is_auth_unchecked: trust.cluster_file().is_access_unchecked,
+            auth_checked: Shutdown::new(),
             removed: Shutdown::new(),
-            outrun: Shutdown::new(),
+            duplicate_detected: Shutdown::new(),
         });
         let name = TaskName { role: "link", key: 0 };
-        parts.cx.io.spawner().spawn(name, Box::pin(parts.clone().listen(trust)));
+        parts.cx.io.spawner().spawn(name, Box::pin(parts.clone().dispatch_loop(trust)));
         Self { parts, local_reads: None }
     }
 
@@ -171,13 +176,13 @@ impl Node {
     }
 
     /// Returns the database id, which is the same on all nodes and unique to the cluster.
-    pub fn identity(&self) -> Uuid {
-        self.parts.peers.layout().table.charter.identity
+    pub fn database_id(&self) -> Uuid {
+        self.parts.peers.topology().table.charter.identity
     }
 
     /// Returns the nodes that have a voting replica of a bucket, in ascending order.
-    pub fn holders(&self, bucket_id: u16) -> Vec<NodeId> {
-        self.parts.replicas.holders(bucket_id)
+    pub fn voters(&self, bucket_id: u16) -> Vec<NodeId> {
+        self.parts.replicas.voters(bucket_id)
     }
 
     /// Returns the leader of a bucket and its term, as far as this node knows.
@@ -186,7 +191,7 @@ impl Node {
     }
 
     /// Returns whether this node has a replica of a bucket that serves reads.
-    pub fn serves(&self, bucket_id: u16) -> bool {
+    pub fn serves_bucket(&self, bucket_id: u16) -> bool {
         self.parts.replicas.active(bucket_id).is_some()
     }
 
@@ -196,23 +201,23 @@ impl Node {
     }
 
     /// Waits until this node is removed or replaced. It no longer serves requests then.
-    pub async fn removed(&self) {
+    pub async fn wait_until_removed(&self) {
         self.parts.removed.cancelled().await;
     }
 
     /// Waits until a peer reports that another process runs as this node, with a copy of its directory. This node then
     /// no longer serves requests, and its directory can never start again.
-    pub async fn outrun(&self) {
-        self.parts.outrun.cancelled().await;
+    pub async fn duplicate_detected(&self) {
+        self.parts.duplicate_detected.cancelled().await;
     }
 
     /// Transfers leaderships, stops the replicas, finishes in-flight writes and releases the directory lock.
     pub async fn close(&self) {
         self.parts.cx.closing.cancel();
-        if !self.parts.leaders.hand_over_all().await {
+        if !self.parts.leaders.transfer_all().await {
             self.parts.cx.io.mark(site!("cluster.stopped_while_leading"));
         }
-        self.parts.cx.dismissed.cancel();
+        self.parts.cx.stop_replicas.cancel();
         self.parts.cx.stop.cancel();
         self.parts.cx.database.close().await;
     }

@@ -16,6 +16,6 @@ mod status;
 
 pub use bootstrap::JoinError;
 pub use handle::Node;
-pub use options::{Beginning, NodeOptions};
-pub use start::{Belonging, OpenNode, StartError};
+pub use options::{BootstrapMode, NodeOptions};
+pub use start::{OpenNode, StartError, StoredMembership};
 pub use status::BucketView;

@@ -8,9 +8,9 @@ use sierradb_io::Io;
 use uuid::Uuid;
 
 use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
-use crate::message::{Extras, Greeting, PROTOCOL, Sequel, Welcome, ZoneTrailer};
-use crate::peers::{Record, new_name};
-use crate::topology::{Charter, Zone};
+use crate::message::{Greeting, JoinInfo, PROTOCOL, ProtocolTrailer, TableTrailer, ZoneTrailer};
+use crate::peers::{ClusterFile, random_id};
+use crate::topology::{ClusterSpec, Zone};
 
 /// The configuration of a node.
 #[derive(Debug, Clone)]
@@ -20,7 +20,7 @@ pub struct NodeOptions {
     /// The storage options. Partition count, bucket count and segment size must be the same on all nodes.
     pub database: DatabaseOptions,
     /// How the node becomes a cluster member, if it is not one yet.
-    pub beginning: Beginning,
+    pub beginning: BootstrapMode,
     /// The address on which this node serves clients. Other nodes show it to operators.
     pub client_address: String,
     /// The cluster name, which is passed to joining nodes; empty for the default.
@@ -38,7 +38,7 @@ pub struct NodeOptions {
 
 /// How a directory becomes a member of a cluster.
 #[derive(Debug, Clone)]
-pub enum Beginning {
+pub enum BootstrapMode {
     /// Create a new cluster of the nodes 1 to `nodes`, all of which have new data directories.
     Together {
         /// The number of founding nodes.
@@ -55,12 +55,12 @@ pub enum Beginning {
         factor: u16,
     },
     /// Join an existing cluster, using the welcome from one of its members.
-    Joining(Box<Welcome>),
+    Joining(Box<JoinInfo>),
 }
 
 impl NodeOptions {
     /// Returns the default options for a node with this directory.
-    pub fn new(dir: PathBuf, database: DatabaseOptions, beginning: Beginning) -> Self {
+    pub fn new(dir: PathBuf, database: DatabaseOptions, beginning: BootstrapMode) -> Self {
         Self {
             dir,
             database,
@@ -76,17 +76,17 @@ impl NodeOptions {
 
     /// Returns the cluster settings from the configuration. Their database id is nil, unless this node is joining an
     /// existing cluster and has the id from its welcome message.
-    pub(super) fn charter(&self, io: &Io) -> Charter {
+    pub(super) fn cluster_spec(&self, io: &Io) -> ClusterSpec {
         let (cluster, founders, factor) = match &self.beginning {
-            Beginning::Joining(welcome) => return welcome.charter().clone(),
-            Beginning::Together { nodes, factor, cluster } => {
+            BootstrapMode::Joining(welcome) => return welcome.charter().clone(),
+            BootstrapMode::Together { nodes, factor, cluster } => {
                 (Uuid::from_u128(*cluster), *nodes, *factor.min(nodes))
             }
-            Beginning::Alone { factor } => (new_name(io), 1, *factor),
+            BootstrapMode::Alone { factor } => (random_id(io), 1, *factor),
         };
         let DatabaseOptions { partition_count, bucket_count, segment_size_bytes, .. } =
             self.database;
-        Charter {
+        ClusterSpec {
             cluster,
             identity: Uuid::nil(),
             founders,
@@ -99,16 +99,16 @@ impl NodeOptions {
     }
 
     /// Creates a greeting from this node's record. It asks for a greeting in reply.
-    pub(super) fn greeting(&self, record: &Record) -> Greeting {
+    pub(super) fn greeting(&self, record: &ClusterFile) -> Greeting {
         Greeting {
             incarnation: record.incarnation,
             boot: record.boot,
             lives: record.lives.clone(),
-            members: record.directories(),
+            members: record.incarnations(),
             client_address: self.client_address.clone(),
             asks_back: true,
-            sequel: Some(Sequel { table: record.table.clone() }),
-            extras: Some(Extras {
+            sequel: Some(TableTrailer { table: record.table.clone() }),
+            extras: Some(ProtocolTrailer {
                 protocol: PROTOCOL,
                 is_stand_in: record.is_stand_in,
                 cluster_name: self.cluster_name.clone(),
@@ -137,14 +137,14 @@ mod tests {
 
     #[test]
     fn greetings_are_compatible_with_release_0_5() {
-        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        let mut record = ClusterFile::new(NodeId(1), Uuid::from_u128(1));
         record.set_table(table(3, 3));
-        let beginning = Beginning::Alone { factor: 3 };
+        let beginning = BootstrapMode::Alone { factor: 3 };
         let new = NodeOptions::new("/data".into(), Default::default(), beginning).greeting(&record);
         let Greeting { incarnation, boot, lives, members, sequel, .. } = new.clone();
         let old = (incarnation, boot, lives, members, String::new(), true, sequel);
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
-        assert_eq!(postcard::from_bytes(&bytes), Ok(new.clone().without_extras()));
+        assert_eq!(postcard::from_bytes(&bytes), Ok(new.clone().into_protocol_0()));
         let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
         assert_eq!(
             (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
@@ -154,9 +154,9 @@ mod tests {
 
     #[test]
     fn greetings_carry_zones_and_are_compatible_with_release_0_6() {
-        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        let mut record = ClusterFile::new(NodeId(1), Uuid::from_u128(1));
         record.set_table(table(3, 3).with_zones(Some(zones("abc"))));
-        let beginning = Beginning::Alone { factor: 3 };
+        let beginning = BootstrapMode::Alone { factor: 3 };
         let mut options = NodeOptions::new("/data".into(), Default::default(), beginning);
         options.zone = Zone::try_from("d".to_owned()).ok();
         let bytes = postcard::to_extend(&options.greeting(&record), Vec::new()).unwrap();

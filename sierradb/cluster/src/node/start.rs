@@ -12,15 +12,15 @@ use sierradb::{Database, DatabaseOptions, Feature, OpenError};
 use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId, mutant};
 use uuid::Uuid;
 
-use super::bootstrap::{Applicant, JoinError, first_table, note_met};
-use super::{Beginning, Node, NodeOptions};
-use crate::base::index_of;
-use crate::peers::{Record, Trust, new_name};
-use crate::topology::{Charter, Table};
+use super::bootstrap::{JoinError, JoiningNode, initial_table, record_founders};
+use super::{BootstrapMode, Node, NodeOptions};
+use crate::base::node_index;
+use crate::peers::{ClusterFile, PeerTrust, random_id};
+use crate::topology::{ClusterSpec, NodeTable};
 
 /// The cluster membership that is recorded in a data directory.
 #[derive(Debug, Clone)]
-pub struct Belonging {
+pub struct StoredMembership {
     /// The node id.
     pub node: NodeId,
     /// The random id of the directory.
@@ -33,12 +33,12 @@ pub struct Belonging {
     pub has_changed: bool,
     /// Whether an existing cluster lists a different data directory for this node, so that this directory is waiting to
     /// replace it.
-    pub is_stand_in: bool,
+    pub is_replacement: bool,
     /// The cluster's name when this node joined.
     pub cluster_name: Option<String>,
     /// The fixed settings of the directory's cluster; `None` if the directory is not a member yet, or if release 0.4.0
     /// wrote the record.
-    pub charter: Option<Charter>,
+    pub charter: Option<ClusterSpec>,
 }
 
 /// Why a node did not start.
@@ -58,8 +58,8 @@ pub struct OpenNode {
     options: NodeOptions,
     database: Database,
     logs: Vec<ReplicaLog>,
-    record: Record,
-    charter: Charter,
+    record: ClusterFile,
+    charter: ClusterSpec,
 }
 
 impl Node {
@@ -68,16 +68,19 @@ impl Node {
     /// # Errors
     /// Fails with a [`JoinError`] if the record is unreadable, the directory is a stale copy, or a recovery has not
     /// finished.
-    pub async fn belonging(io: &Io, dir: &Path) -> Result<Option<Belonging>, JoinError> {
-        let Some(record) = load(io, dir).await? else { return Ok(None) };
+    pub async fn stored_membership(
+        io: &Io,
+        dir: &Path,
+    ) -> Result<Option<StoredMembership>, JoinError> {
+        let Some(record) = load_cluster_file(io, dir).await? else { return Ok(None) };
         let node = NodeId(record.node);
-        Ok(Some(Belonging {
+        Ok(Some(StoredMembership {
             node,
             incarnation: record.incarnation,
-            is_member: record.is_formed(),
-            has_peers: record.directories().keys().any(|it| *it != node.0),
+            is_member: record.has_cluster(),
+            has_peers: record.incarnations().keys().any(|it| *it != node.0),
             has_changed: record.table.as_ref().is_some_and(|table| table.version > 0),
-            is_stand_in: record.is_stand_in,
+            is_replacement: record.is_stand_in,
             cluster_name: record.cluster_name,
             charter: record.table.map(|table| table.charter),
         }))
@@ -98,17 +101,17 @@ impl Node {
     ///
     /// # Errors
     /// Fails with a [`StartError`], after releasing the directory lock.
-    pub async fn prepare(
+    pub async fn prepare_to_join(
         io: &Io,
         dir: &Path,
         options: DatabaseOptions,
         incarnation: Uuid,
     ) -> Result<(), StartError> {
         let database = open_empty(io, dir, options).await?;
-        let stored = match load(io, dir).await {
+        let stored = match load_cluster_file(io, dir).await {
             Ok(None) => {
-                let record = Record::fresh(NodeId(0), incarnation);
-                record.store_holding(io, dir, database.clone()).await.map_err(JoinError::from)
+                let record = ClusterFile::new(NodeId(0), incarnation);
+                record.store_with_lock(io, dir, database.clone()).await.map_err(JoinError::from)
             }
             found => found.map(drop),
         };
@@ -121,21 +124,21 @@ impl Node {
     /// # Errors
     /// Fails with a [`StartError`], after releasing the directory lock.
     pub async fn open(io: Io, own: NodeId, options: NodeOptions) -> Result<OpenNode, StartError> {
-        let (dir, found) = (&options.dir, load(&io, &options.dir).await?);
-        let configured = options.charter(&io);
-        let member = found.as_ref().filter(|record| record.is_formed());
+        let (dir, found) = (&options.dir, load_cluster_file(&io, &options.dir).await?);
+        let configured = options.cluster_spec(&io);
+        let member = found.as_ref().filter(|record| record.has_cluster());
         if let Some(record) = member {
             check_member(record, own, &options, &configured)?;
         }
         let table = member.and_then(|record| record.table.as_ref());
         let charter = table.map_or(configured, |table| table.charter.clone());
-        let members = first_replicas(own, table, &options, &charter);
+        let members = initial_replicas(own, table, &options, &charter);
         let settings = options.database.clone();
         let (database, logs) =
             Database::open_all_replicas(io.clone(), dir, settings, members).await?;
-        let record = Record::fresh(own, new_name(&io));
+        let record = ClusterFile::new(own, random_id(&io));
         let mut node = OpenNode { io, options, database, logs, record, charter };
-        match node.begin_life(found).await {
+        match node.record_startup(found).await {
             Ok(()) => Ok(node),
             Err(error) => {
                 node.database.close().await;
@@ -159,7 +162,7 @@ impl Node {
 
 impl OpenNode {
     /// Returns the cluster id.
-    pub fn cluster(&self) -> u128 {
+    pub fn cluster_id(&self) -> u128 {
         self.charter.cluster.as_u128()
     }
 
@@ -175,12 +178,12 @@ impl OpenNode {
     /// Fails with a [`StartError`], after releasing the directory lock.
     pub async fn join(mut self, link: Arc<dyn ClusterLink>) -> Result<Node, StartError> {
         // Release 0.4.0 stores no table. Derive one, but do not save it yet: the settings of this startup may be wrong.
-        let is_table_derived = self.record.is_formed() && self.record.table.is_none();
+        let is_table_derived = self.record.has_cluster() && self.record.table.is_none();
         if is_table_derived {
-            self.record.set_table(first_table(&self.charter, &self.record.directories()));
+            self.record.set_table(initial_table(&self.charter, &self.record.incarnations()));
         }
         link.set_peers(&self.peers());
-        let trusted = match self.find_place(link.as_ref()).await {
+        let trusted = match self.wait_for_membership(link.as_ref()).await {
             Ok(trusted) => trusted,
             Err(error) => {
                 self.database.close().await;
@@ -188,73 +191,76 @@ impl OpenNode {
             }
         };
         let Self { io, options, database, logs, record, .. } = self;
-        let mut trust = Trust::new(io.clone(), options.dir.clone(), record, trusted);
-        trust.is_table_noted = !is_table_derived;
+        let mut trust = PeerTrust::new(io.clone(), options.dir.clone(), record, trusted);
+        trust.is_table_saved = !is_table_derived;
         Ok(Node::run(io, link, database, logs, trust, &options))
     }
 
     /// Records this startup, and adopts a node table if one is available without contacting peers. Durable on return.
-    async fn begin_life(&mut self, found: Option<Record>) -> Result<(), StartError> {
+    async fn record_startup(&mut self, found: Option<ClusterFile>) -> Result<(), StartError> {
         let (own, dir) = (self.record.node, self.options.dir.clone());
         // Reload the record, because `found` was read before the directory was locked.
-        if load(&self.io, &dir).await? != found {
+        if load_cluster_file(&self.io, &dir).await? != found {
             return Err(OpenError::Locked { dir }.into());
         }
         self.record = found.unwrap_or_else(|| self.record.clone());
         self.record.node = own; // a directory that has not joined yet may change its node id
-        self.record.begin_life(&self.io);
+        self.record.record_startup(&self.io);
         if self.record.table.is_none() && self.charter.identity.is_nil() {
             self.charter.segment_size_bytes = self.database.segment_size_bytes();
             self.charter.max_transaction_bytes = self.database.max_transaction_bytes();
         }
-        let is_joining = matches!(self.options.beginning, Beginning::Joining(_));
-        if is_joining && !self.record.is_formed() && self.has_entries() {
+        let is_joining = matches!(self.options.beginning, BootstrapMode::Joining(_));
+        if is_joining && !self.record.has_cluster() && self.has_entries() {
             return Err(JoinError::NotEmpty { dir }.into());
         }
-        self.settle_key_rule().await?;
-        self.settle_order_clock();
+        self.adopt_key_rule().await?;
+        self.init_order_clock();
         match self.options.beginning.clone() {
-            Beginning::Alone { factor } if let Some(table) = &mut self.record.table => {
+            BootstrapMode::Alone { factor } if let Some(table) = &mut self.record.table => {
                 if (table.version, table.charter.founders) == (0, 1) {
                     table.charter.factor = factor; // no other node has seen this table yet
                 }
             }
-            _ if self.record.is_formed() => {}
-            Beginning::Together { .. } => {}
-            Beginning::Alone { .. } => {
+            _ if self.record.has_cluster() => {}
+            BootstrapMode::Together { .. } => {}
+            BootstrapMode::Alone { .. } => {
                 let charter =
-                    Charter { identity: self.database.identity(), ..self.charter.clone() };
-                self.record.set_table(Table::first(charter, [self.record.incarnation].into_iter()));
+                    ClusterSpec { identity: self.database.identity(), ..self.charter.clone() };
+                self.record
+                    .set_table(NodeTable::initial(charter, [self.record.incarnation].into_iter()));
             }
-            Beginning::Joining(welcome) => {
+            BootstrapMode::Joining(welcome) => {
                 self.record.incarnation = welcome.incarnation;
                 self.record.cluster_name = welcome.cluster_name().map(str::to_owned);
                 self.record.is_stand_in = true; // until the table lists this directory
                 if welcome.is_admitted() {
-                    self.take_place(welcome.table).await?;
+                    self.adopt_table(welcome.table).await?;
                 }
             }
         }
-        Ok(self.store_record().await?)
+        Ok(self.save_cluster_file().await?)
     }
 
-    async fn store_record(&self) -> Result<(), JoinError> {
-        Ok(self.record.store_holding(&self.io, &self.options.dir, self.database.clone()).await?)
+    async fn save_cluster_file(&self) -> Result<(), JoinError> {
+        Ok(self.record.store_with_lock(&self.io, &self.options.dir, self.database.clone()).await?)
     }
 
     /// Makes the data directory use its cluster's partition key rule. A cluster that is created from a single directory
     /// adopts that directory's rule instead.
-    async fn settle_key_rule(&mut self) -> Result<(), StartError> {
-        let (is_formed, dir) = (self.record.is_formed(), self.options.dir.clone());
+    async fn adopt_key_rule(&mut self) -> Result<(), StartError> {
+        let (is_formed, dir) = (self.record.has_cluster(), self.options.dir.clone());
         match self.options.beginning {
-            Beginning::Alone { .. } if !is_formed => self.charter.take_key_rule(&self.database),
-            Beginning::Together { .. } => {}
+            BootstrapMode::Alone { .. } if !is_formed => {
+                self.charter.adopt_key_rule(&self.database)
+            }
+            BootstrapMode::Together { .. } => {}
             _ if mutant!(self.io, joiner_keeps_own_rule) => return Ok(()),
-            Beginning::Alone { .. } | Beginning::Joining(_) => {}
+            BootstrapMode::Alone { .. } | BootstrapMode::Joining(_) => {}
         }
         let [own, wanted] =
             [self.database.key_rule(), self.charter.key_rule()].map(Feature::of_key_rule);
-        let is_founder = matches!(self.options.beginning, Beginning::Together { .. });
+        let is_founder = matches!(self.options.beginning, BootstrapMode::Together { .. });
         if own == wanted
             || wanted == Some(Feature::SingleKey)
                 && !is_founder
@@ -272,28 +278,30 @@ impl OpenNode {
 
     /// Advances the order clock past every append time that `EALL ... ORDERED` may have covered while the database ran
     /// on a single server, so that new events sort after those reads.
-    fn settle_order_clock(&mut self) {
+    fn init_order_clock(&mut self) {
         match &self.options.beginning {
-            Beginning::Joining(welcome) => self.record.raise_first_order(welcome.order_clock_ns()),
+            BootstrapMode::Joining(welcome) => {
+                self.record.raise_initial_clock(welcome.order_clock_ns())
+            }
             // A directory without peers may have run as a single server since its last startup as a node.
             _ if self.record.peers().is_empty() => {
-                self.record.raise_first_order(self.database.newest_event_ns());
+                self.record.raise_initial_clock(self.database.newest_event_ns());
             }
-            Beginning::Together { .. } | Beginning::Alone { .. } => {}
+            BootstrapMode::Together { .. } | BootstrapMode::Alone { .. } => {}
         }
         self.database.raise_order_clock(self.record.first_order_ns.unwrap_or(0));
     }
 
     /// If this directory has no node table yet, waits until it has founded or joined a cluster. Returns the links of
     /// peers that need not send another greeting.
-    async fn find_place(
+    async fn wait_for_membership(
         &mut self,
         link: &dyn ClusterLink,
     ) -> Result<BTreeMap<NodeId, LinkEpoch>, StartError> {
         if self.record.table.is_some() {
             return Ok(BTreeMap::new());
         }
-        let applicant = Applicant {
+        let applicant = JoiningNode {
             io: &self.io,
             database: &self.database,
             link,
@@ -303,10 +311,10 @@ impl OpenNode {
             has_entries: self.has_entries(),
             record: &mut self.record,
         };
-        let (table, met) = applicant.find_place().await?;
-        self.take_place(table).await?;
-        let trusted = note_met(&mut self.record, met);
-        self.store_record().await?;
+        let (table, met) = applicant.wait_for_membership().await?;
+        self.adopt_table(table).await?;
+        let trusted = record_founders(&mut self.record, met);
+        self.save_cluster_file().await?;
         link.set_peers(&self.peers());
         Ok(trusted)
     }
@@ -314,7 +322,7 @@ impl OpenNode {
     /// Adopts `table` as the node table; the caller must then save the `cluster` file. Unless this node is a founding
     /// node, also deletes the replicas that it has opened, because their ids are reserved for the founding nodes'
     /// replicas.
-    async fn take_place(&mut self, table: Table) -> Result<(), OpenError> {
+    async fn adopt_table(&mut self, table: NodeTable) -> Result<(), OpenError> {
         if !table.row(NodeId(self.record.node)).is_some_and(|row| row.is_founder) {
             let logs = std::mem::take(&mut self.logs).into_iter();
             for bucket_id in logs.map(|log| log.bucket_id()).collect::<Vec<_>>() {
@@ -323,8 +331,8 @@ impl OpenNode {
         }
         self.record.set_table(table);
         (self.record.is_stand_in, self.record.is_access_unchecked) = (false, true);
-        if let Beginning::Joining(welcome) = &self.options.beginning
-            && let Some(member) = self.record.member(NodeId(welcome.from))
+        if let BootstrapMode::Joining(welcome) = &self.options.beginning
+            && let Some(member) = self.record.member_mut(NodeId(welcome.from))
         {
             member.address.clone_from(&welcome.address);
         }
@@ -339,7 +347,7 @@ impl OpenNode {
     fn peers(&self) -> Vec<(NodeId, String)> {
         let peers: Vec<(NodeId, String)> = match (&self.record.table, &self.options.beginning) {
             (Some(_), _) => self.record.peers(),
-            (None, Beginning::Joining(welcome)) => {
+            (None, BootstrapMode::Joining(welcome)) => {
                 let is_host = |node: NodeId| node.0 == welcome.from;
                 let address =
                     |it| if is_host(it) { welcome.address.clone() } else { String::new() };
@@ -361,11 +369,11 @@ async fn open_empty(io: &Io, dir: &Path, options: DatabaseOptions) -> Result<Dat
     Err(JoinError::NotEmpty { dir: dir.to_owned() }.into())
 }
 
-async fn load(io: &Io, dir: &Path) -> Result<Option<Record>, JoinError> {
-    match Record::load(io, dir).await? {
+async fn load_cluster_file(io: &Io, dir: &Path) -> Result<Option<ClusterFile>, JoinError> {
+    match ClusterFile::load(io, dir).await? {
         Some(record) if record.is_recovering => Err(JoinError::Recovering { dir: dir.to_owned() }),
         Some(record) if record.is_outrun => {
-            Err(JoinError::Outrun { dir: dir.to_owned(), node: index_of(NodeId(record.node)) })
+            Err(JoinError::StaleCopy { dir: dir.to_owned(), node: node_index(NodeId(record.node)) })
         }
         found => Ok(found),
     }
@@ -373,18 +381,18 @@ async fn load(io: &Io, dir: &Path) -> Result<Option<Record>, JoinError> {
 
 /// Checks that a member's directory matches the node id and settings that it is started with.
 fn check_member(
-    record: &Record,
+    record: &ClusterFile,
     own: NodeId,
     options: &NodeOptions,
-    configured: &Charter,
+    configured: &ClusterSpec,
 ) -> Result<(), JoinError> {
-    let (dir, node) = (options.dir.clone(), index_of(NodeId(record.node)));
+    let (dir, node) = (options.dir.clone(), node_index(NodeId(record.node)));
     if record.node != own.0 {
-        return Err(JoinError::OtherNode { dir, found: node, expected: index_of(own) });
+        return Err(JoinError::OtherNode { dir, found: node, expected: node_index(own) });
     }
-    let is_together = matches!(options.beginning, Beginning::Together { .. });
+    let is_together = matches!(options.beginning, BootstrapMode::Together { .. });
     let fits = match &record.table {
-        Some(table) if !table.knows(own, record.incarnation) => {
+        Some(table) if !table.has_incarnation(own, record.incarnation) => {
             return Err(JoinError::Removed { dir, node });
         }
         Some(table) => !is_together || table.charter.cluster == configured.cluster,
@@ -395,17 +403,17 @@ fn check_member(
 
 /// Returns the buckets for which this node must have a replica with its initial replica id, and their voters. Once the
 /// node has a `table`, only unreplicated buckets qualify, because their Raft state can be rebuilt from their log.
-fn first_replicas(
+fn initial_replicas(
     own: NodeId,
-    table: Option<&Table>,
+    table: Option<&NodeTable>,
     options: &NodeOptions,
-    charter: &Charter,
+    charter: &ClusterSpec,
 ) -> Members {
     let is_fixed = |holders: &Vec<NodeId>| match table {
         Some(table) => table.version == 0 && *holders == [own],
-        None => holders.contains(&own) && !matches!(options.beginning, Beginning::Joining(_)),
+        None => holders.contains(&own) && !matches!(options.beginning, BootstrapMode::Joining(_)),
     };
-    let buckets = (0..).zip(charter.first_holders()).filter(|(_, holders)| is_fixed(holders));
+    let buckets = (0..).zip(charter.initial_placement()).filter(|(_, holders)| is_fixed(holders));
     let ids = |holders: Vec<NodeId>| holders.into_iter().map(|node| node.0.into()).collect();
     Members { own: own.0.into(), voters: buckets.map(|(it, holders)| (it, ids(holders))).collect() }
 }
@@ -414,7 +422,8 @@ fn first_replicas(
 mod tests {
     use sierradb::replica::Standing;
     use sierradb_io::sim::{
-        CrashKind, CrashPoint, Metadata, SectorWrites, SimConfig, SimHost, run_with, search_size,
+        CrashKind, CrashPoint, MetadataOrder, SectorWrites, SimConfig, SimHost, run_with,
+        search_size,
     };
 
     use super::*;
@@ -425,7 +434,7 @@ mod tests {
     /// already a member, first checks that it is empty.
     async fn start_first_node(host: &SimHost, io: &Io) -> Result<(), StartError> {
         let (dir, expected) = (Path::new(DIR), [0, 1].map(|it| (1, expected_standing(host, it))));
-        if !Node::belonging(io, dir).await?.is_some_and(|it| it.is_member) {
+        if !Node::stored_membership(io, dir).await?.is_some_and(|it| it.is_member) {
             Node::require_empty(io, dir).await?;
         }
         let database = DatabaseOptions {
@@ -435,7 +444,8 @@ mod tests {
             min_free_bytes: 0,
             ..DatabaseOptions::default()
         };
-        let options = NodeOptions::new(dir.to_owned(), database, Beginning::Alone { factor: 3 });
+        let options =
+            NodeOptions::new(dir.to_owned(), database, BootstrapMode::Alone { factor: 3 });
         let node = Node::open(io.clone(), NodeId(1), options).await?;
         let starts = node.logs.iter().map(|log| log.take_start().unwrap());
         let starts = starts.map(|start| (start.replica, start.standing));
@@ -475,7 +485,8 @@ mod tests {
     fn a_first_node_finishes_creating_its_directory_after_a_power_loss() {
         let disks = |seed| [SectorWrites::Atomic, SectorWrites::Torn].map(|it| (seed, it));
         for (seed, sectors) in (0..search_size(2, 20)).flat_map(disks) {
-            let metadata = if seed % 2 == 0 { Metadata::Journal } else { Metadata::Loose };
+            let metadata =
+                if seed % 2 == 0 { MetadataOrder::Journal } else { MetadataOrder::Loose };
             for operation in 1.. {
                 let config = SimConfig { metadata, sectors, ..SimConfig::default() };
                 let seed = seed * 1_000 + operation;

@@ -11,9 +11,9 @@ use sierradb_io::{NodeId, mutant};
 use super::Node;
 use crate::base::limits::CALL_TIMEOUT;
 use crate::base::node_of;
-use crate::message::{Content, CopyBytes, Movement, Stage};
-use crate::peers::{Leader, NodeView};
-use crate::topology::{Charter, Zone};
+use crate::message::{CopyBytes, MoveProgress, MoveStage, Rpc};
+use crate::peers::{NodeView, ReportedLeader};
+use crate::topology::{ClusterSpec, Zone};
 
 /// A bucket and its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,16 +40,16 @@ impl Node {
 
     /// Returns a 64-bit id of the cluster.
     pub fn cluster_id(&self) -> u64 {
-        self.charter().seed()
+        self.cluster_spec().seed()
     }
 
     /// Returns the settings that were fixed when the cluster was created.
-    pub fn charter(&self) -> Charter {
-        self.parts.peers.layout().table.charter.clone()
+    pub fn cluster_spec(&self) -> ClusterSpec {
+        self.parts.peers.topology().table.charter.clone()
     }
 
     /// Returns the address on which this node listens for other nodes.
-    pub fn listens(&self) -> Option<SocketAddr> {
+    pub fn listen_address(&self) -> Option<SocketAddr> {
         self.parts.peers.link.listens()
     }
 
@@ -59,27 +59,27 @@ impl Node {
     }
 
     /// Returns the nodes that should hold a bucket according to the target placement, in ascending order.
-    pub fn wish(&self, bucket_id: u16) -> Vec<NodeId> {
-        self.parts.peers.layout().wish(bucket_id).to_vec()
+    pub fn target_nodes(&self, bucket_id: u16) -> Vec<NodeId> {
+        self.parts.peers.topology().target_nodes(bucket_id).to_vec()
     }
 
     /// Returns true if an operator has paused all moves of replicas between nodes.
-    pub fn is_paused(&self) -> bool {
-        self.parts.peers.layout().table.is_paused
+    pub fn are_moves_paused(&self) -> bool {
+        self.parts.peers.topology().table.is_paused
     }
 
     /// Returns the buckets whose replicas differ from the target placement, as reported by their leaders.
-    pub fn moves(&self) -> Vec<(u16, Movement)> {
+    pub fn moves(&self) -> Vec<(u16, MoveProgress)> {
         let parts = &self.parts;
-        let (reports, version) = (parts.peers.reports(), parts.peers.layout().table.version);
+        let (reports, version) = (parts.peers.reports(), parts.peers.topology().table.version);
         let leaders = reports.leaders();
         let is_missing = |bucket, id: u64| match node_of(id) == parts.cx.id {
             true => parts.replicas.handle(bucket).is_none_or(|handle| handle.id != id),
-            false => reports.of(node_of(id)).is_some_and(|report| !report.holds(bucket, id)),
+            false => reports.get(node_of(id)).is_some_and(|report| !report.has_replica(bucket, id)),
         };
         // Just after a disk is replaced, the bucket's leader still lists the lost replica as a voter and reports no
         // move. Such a report is outdated.
-        let is_informed = |bucket, leader: &Leader<'_>| {
+        let is_informed = |bucket, leader: &ReportedLeader<'_>| {
             let mut voters = leader.held.members.voters.iter();
             leader.lead.movement.is_some() || !voters.any(|id| is_missing(bucket, *id))
         };
@@ -92,11 +92,11 @@ impl Node {
                 let bytes = reports.copy_bytes(leader.held);
                 let bytes =
                     bytes.map(|it| if is_copied { CopyBytes { left: 0, ..it } } else { it });
-                Some(Movement { bytes, ..movement })
+                Some(MoveProgress { bytes, ..movement })
             }
             None if version == 0 => None,
-            Some(_) | None => Some(Movement {
-                stage: Stage::AwaitsLeader,
+            Some(_) | None => Some(MoveProgress {
+                stage: MoveStage::AwaitsLeader,
                 node: 0,
                 entries: 0,
                 entries_left: 0,
@@ -109,21 +109,21 @@ impl Node {
 
     /// Returns the status of every node, ordered by id.
     pub fn nodes(&self) -> Vec<NodeView> {
-        self.parts.peers.views().values().cloned().collect()
+        self.parts.peers.node_views().values().cloned().collect()
     }
 
     /// Returns the leader and the replicas of every bucket.
     pub fn buckets(&self) -> Vec<BucketView> {
-        (0..self.parts.cx.database.bucket_count()).map(|bucket| self.bucket(bucket)).collect()
+        (0..self.parts.cx.database.bucket_count()).map(|bucket| self.bucket_view(bucket)).collect()
     }
 
     /// Asks each voter of a bucket whether it has every entry committed so far. A voter that is down, suspended or too
     /// slow to reply is reported as not caught up. Voters whose release is too old for the request are omitted.
     pub async fn caught_up_voters(&self, bucket_id: u16) -> BTreeMap<NodeId, bool> {
         let parts = &self.parts;
-        let mut voters = parts.replicas.holders(bucket_id);
+        let mut voters = parts.replicas.voters(bucket_id);
         voters.retain(|node| {
-            !parts.peers.views().get(node).is_some_and(|it| it.is_up && it.is_outdated)
+            !parts.peers.node_views().get(node).is_some_and(|it| it.is_up && it.is_outdated)
         });
         let ask = async |node| {
             let reply = parts.cx.io.timeout(CALL_TIMEOUT, self.is_caught_up(bucket_id, node)).await;
@@ -134,7 +134,7 @@ impl Node {
 
     /// Returns the zone that the node table records for `node`, which is the one that placement uses.
     pub fn zone_of(&self, node: NodeId) -> Option<Zone> {
-        self.parts.peers.layout().table.zone_of(node).cloned()
+        self.parts.peers.topology().table.zone_of(node).cloned()
     }
 
     /// Returns the zone that `node` was started with, or `None` if it has none or is down.
@@ -144,35 +144,35 @@ impl Node {
 
     /// If corruption in the leader's log blocks a bucket's move, returns a message with the location of the corruption
     /// and the remedy. `stage` is the current stage of the move.
-    pub fn blockage(&self, bucket_id: u16, stage: Stage) -> Option<String> {
-        self.parts.repairs.blockage(bucket_id, stage)
+    pub fn blocked_move_reason(&self, bucket_id: u16, stage: MoveStage) -> Option<String> {
+        self.parts.repairs.blocked_move_reason(bucket_id, stage)
     }
 
     /// Returns the point at which this database forked from the one that it was restored or recovered from, or `None`
     /// if there is no such database. A node that has just joined asks the others.
-    pub async fn fork(&self) -> Option<Fork> {
-        self.parts.repairs.fork().await
+    pub async fn fork_point(&self) -> Option<Fork> {
+        self.parts.repairs.fork_point().await
     }
 
     /// Returns the buckets whose replica on `node` has stopped storing entries, according to that node's latest report.
     pub fn stuck_buckets(&self, node: NodeId) -> Vec<u16> {
         let reports = self.parts.peers.reports();
-        reports.of(node).map(|it| it.disk.stuck.clone()).unwrap_or_default()
+        reports.get(node).map(|it| it.disk.stuck.clone()).unwrap_or_default()
     }
 
     async fn is_caught_up(&self, bucket_id: u16, node: NodeId) -> bool {
         let parts = &self.parts;
         if node == parts.cx.id {
-            return parts.reads.caught_up(PartitionId::new(bucket_id), true).await.is_ok();
+            return parts.reads.await_read_index(PartitionId::new(bucket_id), true).await.is_ok();
         }
         // A successful `Count` proves that the replica is caught up: it replies only after applying every entry that
         // its leader confirms as committed.
-        let send = || parts.peers.calls.ask(node, Content::Count { bucket_id });
+        let send = || parts.peers.calls.request(node, Rpc::Count { bucket_id });
         let Some(Ok(reply)) = parts.peers.is_up(node).then(send) else { return false };
-        matches!(reply.await, Ok(Content::Counted(Some(_))))
+        matches!(reply.await, Ok(Rpc::Counted(Some(_))))
     }
 
-    fn bucket(&self, bucket: u16) -> BucketView {
+    fn bucket_view(&self, bucket: u16) -> BucketView {
         let parts = &self.parts;
         let (handle, members) = (parts.replicas.handle(bucket), parts.replicas.members(bucket));
         let status = handle.as_ref().map(|handle| handle.status()).unwrap_or_default();
@@ -193,7 +193,7 @@ impl Node {
             applied: status.applied,
             replicas,
             learners: list(&members.learners),
-            takes_part: !is_voter || status.serves(),
+            takes_part: !is_voter || status.can_serve(),
         }
     }
 }

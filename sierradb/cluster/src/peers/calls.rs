@@ -12,11 +12,11 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::base::limits::{CALL_TIMEOUT, WAITING_REPLIES_BYTES, WAITING_REPLY_OVERHEAD_BYTES};
 use crate::base::lock;
-use crate::message::{Content, Envelope};
+use crate::message::{Envelope, Rpc};
 
 /// The future of a reply. It is boxed only in simulation.
-pub(crate) type Reply =
-    Either<oneshot::Receiver<Content>, Fut<'static, Result<Content, oneshot::error::RecvError>>>;
+pub(crate) type PendingReply =
+    Either<oneshot::Receiver<Rpc>, Fut<'static, Result<Rpc, oneshot::error::RecvError>>>;
 
 /// Identifies a request between this node and `peer`. The reply repeats its number.
 #[derive(Clone, Copy)]
@@ -26,14 +26,14 @@ pub(crate) struct CallId {
 }
 
 /// Tracks a node's outgoing requests and the order of incoming ones.
-pub(crate) struct Calls {
+pub(crate) struct RpcEndpoint {
     io: Io,
     link: Arc<dyn ClusterLink>,
     /// The local database. Outgoing messages carry its order clock (the clock that orders events across buckets).
     database: Database,
     state: Mutex<CallTable>,
     /// Notified when an in-flight append batch has been answered.
-    worked: Notify,
+    batch_finished: Notify,
     /// The memory that is left for replies that wait for their links, with one permit per byte.
     reply_memory: Arc<Semaphore>,
     dropped_replies: Arc<AtomicU64>,
@@ -42,45 +42,45 @@ pub(crate) struct Calls {
 #[derive(Default)]
 struct CallTable {
     last_number: u64,
-    waiting: BTreeMap<u64, (NodeId, oneshot::Sender<Content>)>,
+    waiting: BTreeMap<u64, (NodeId, oneshot::Sender<Rpc>)>,
     /// The size of `waiting` at which abandoned requests are next removed.
     sweep_at: usize,
     /// The link epoch and number of each peer's last request.
-    heard: BTreeMap<NodeId, (LinkEpoch, u64)>,
+    last_requests: BTreeMap<NodeId, (LinkEpoch, u64)>,
     /// The number of the last append request accepted from each peer for each bucket.
     appends: BTreeMap<(NodeId, u16), u64>,
     /// The append batches in flight on this leader, as peer, bucket and arrival number.
-    in_work: BTreeSet<Work>,
+    in_flight: BTreeSet<BatchKey>,
     last_work: u64,
 }
 
-type Work = (NodeId, u16, u64);
+type BatchKey = (NodeId, u16, u64);
 
-struct FrameWithSlot {
+struct FrameWithPermit {
     frame: Bytes,
     _slot: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for FrameWithSlot {
+impl AsRef<[u8]> for FrameWithPermit {
     fn as_ref(&self) -> &[u8] {
         &self.frame
     }
 }
 
 /// A guard that marks an append batch as in flight until it is dropped.
-pub(crate) struct InWork {
-    calls: Arc<Calls>,
-    work: Work,
+pub(crate) struct InFlightBatch {
+    calls: Arc<RpcEndpoint>,
+    work: BatchKey,
 }
 
-impl Drop for InWork {
+impl Drop for InFlightBatch {
     fn drop(&mut self) {
-        lock(&self.calls.state).in_work.remove(&self.work);
-        self.calls.worked.notify_waiters();
+        lock(&self.calls.state).in_flight.remove(&self.work);
+        self.calls.batch_finished.notify_waiters();
     }
 }
 
-impl Calls {
+impl RpcEndpoint {
     /// Starts request numbers at a random value, so that a reply to a request from before a restart matches no new one.
     pub(crate) fn new(io: &Io, link: Arc<dyn ClusterLink>, database: Database) -> Self {
         let last_number = match mutant!(io, call_numbers_reused) {
@@ -93,7 +93,7 @@ impl Calls {
             link,
             database,
             state,
-            worked: Notify::new(),
+            batch_finished: Notify::new(),
             reply_memory: Arc::new(Semaphore::new(WAITING_REPLIES_BYTES)),
             dropped_replies: Arc::default(),
         }
@@ -103,8 +103,8 @@ impl Calls {
     ///
     /// # Errors
     /// Fails if the request cannot be queued.
-    pub(crate) fn ask(&self, peer: NodeId, content: Content) -> Result<Reply, SendError> {
-        let (_, told) = self.ask_numbered(peer, content)?;
+    pub(crate) fn request(&self, peer: NodeId, content: Rpc) -> Result<PendingReply, SendError> {
+        let (_, told) = self.request_numbered(peer, content)?;
         let Some(watchdog) = self.link.watchdog() else { return Ok(Either::Left(told)) };
         Ok(Either::Right(Box::pin(async move {
             tokio::select! {
@@ -116,19 +116,19 @@ impl Calls {
     }
 
     /// Sends a request to `peer`, and returns the reply if it arrives within `CALL_TIMEOUT`.
-    pub(crate) async fn call(&self, peer: NodeId, content: Content) -> Option<Content> {
-        self.io.timeout(CALL_TIMEOUT, self.ask(peer, content).ok()?).await?.ok()
+    pub(crate) async fn call(&self, peer: NodeId, content: Rpc) -> Option<Rpc> {
+        self.io.timeout(CALL_TIMEOUT, self.request(peer, content).ok()?).await?.ok()
     }
 
-    /// Like `ask`, but also returns the request number.
+    /// Like `request`, but also returns the request number.
     ///
     /// # Errors
     /// Fails if the request cannot be queued.
-    pub(crate) fn ask_numbered(
+    pub(crate) fn request_numbered(
         &self,
         peer: NodeId,
-        content: Content,
-    ) -> Result<(u64, oneshot::Receiver<Content>), SendError> {
+        content: Rpc,
+    ) -> Result<(u64, oneshot::Receiver<Rpc>), SendError> {
         // Send under the lock, so that request numbers increase on every link.
         let mut state = lock(&self.state);
         state.last_number += 1;
@@ -143,32 +143,32 @@ impl Calls {
         Ok((number, told))
     }
 
-    fn encode(&self, number: u64, content: Content) -> Bytes {
+    fn encode(&self, number: u64, content: Rpc) -> Bytes {
         Envelope { number, content }.encode_with_clock(self.database.order_clock_ns())
     }
 
     /// Sends a message that needs no reply. It is lost if the link has no room.
-    pub(crate) fn notify(&self, id: CallId, content: Content) {
+    pub(crate) fn notify(&self, id: CallId, content: Rpc) {
         self.link
             .try_send(id.peer, Class::Rpc, self.encode(id.number, content))
             .unwrap_or_default();
     }
 
     /// Replies to a request. If the link has no room, the reply waits for as long as its caller does.
-    pub(crate) fn answer(&self, id: CallId, content: Content) {
-        self.answer_holding(id, content, None);
+    pub(crate) fn reply(&self, id: CallId, content: Rpc) {
+        self.reply_with_permit(id, content, None);
     }
 
-    /// Like [`Self::answer`], and keeps `slot` until the reply has been sent or dropped.
-    pub(crate) fn answer_holding(
+    /// Like [`Self::reply`], and keeps `slot` until the reply has been sent or dropped.
+    pub(crate) fn reply_with_permit(
         &self,
         id: CallId,
-        content: Content,
+        content: Rpc,
         slot: Option<OwnedSemaphorePermit>,
     ) {
         let mut frame = self.encode(id.number, content);
         if let Some(slot) = slot {
-            frame = Bytes::from_owner(FrameWithSlot { frame, _slot: slot });
+            frame = Bytes::from_owner(FrameWithPermit { frame, _slot: slot });
         }
         match self.link.try_send(id.peer, Class::Rpc, frame.clone()) {
             Ok(()) => {}
@@ -207,7 +207,7 @@ impl Calls {
     }
 
     /// Delivers a reply to the caller that is waiting for it.
-    pub(crate) fn answered(&self, id: CallId, content: Content) {
+    pub(crate) fn deliver_reply(&self, id: CallId, content: Rpc) {
         let mut state = lock(&self.state);
         let is_asked = state.waiting.get(&id.number).is_some_and(|(asked, _)| *asked == id.peer);
         if is_asked && let Some((_, tell)) = state.waiting.remove(&id.number) {
@@ -216,12 +216,12 @@ impl Calls {
     }
 
     /// Whether a request is newer than all earlier ones from `peer`. Reordered and duplicate requests must be ignored.
-    pub(crate) fn is_next(&self, peer: NodeId, epoch: LinkEpoch, number: u64) -> bool {
+    pub(crate) fn accept_if_newest(&self, peer: NodeId, epoch: LinkEpoch, number: u64) -> bool {
         let mut state = lock(&self.state);
-        let last = state.heard.insert(peer, (epoch, number));
+        let last = state.last_requests.insert(peer, (epoch, number));
         match last.filter(|last| *last >= (epoch, number)) {
             Some(last) => {
-                state.heard.insert(peer, last);
+                state.last_requests.insert(peer, last);
                 false
             }
             None => true,
@@ -230,7 +230,7 @@ impl Calls {
 
     /// Returns true if `after`, the predecessor that append request `id` names, is 0 or the last request accepted from
     /// this peer for the bucket. If so, records `id` as the last accepted request.
-    pub(crate) fn is_in_line(&self, id: CallId, bucket_id: u16, after: u64) -> bool {
+    pub(crate) fn accept_if_in_order(&self, id: CallId, bucket_id: u16, after: u64) -> bool {
         let mut state = lock(&self.state);
         let last = state.appends.entry((id.peer, bucket_id)).or_default();
         let is_in_line = after == 0 || after == *last;
@@ -241,21 +241,21 @@ impl Calls {
     }
 
     /// Marks an append batch from `peer` as in flight.
-    pub(crate) fn begin_work(self: &Arc<Self>, peer: NodeId, bucket_id: u16) -> InWork {
+    pub(crate) fn track_batch(self: &Arc<Self>, peer: NodeId, bucket_id: u16) -> InFlightBatch {
         let mut state = lock(&self.state);
         state.last_work += 1;
         let work = (peer, bucket_id, state.last_work);
-        state.in_work.insert(work);
-        InWork { calls: Arc::clone(self), work }
+        state.in_flight.insert(work);
+        InFlightBatch { calls: Arc::clone(self), work }
     }
 
     /// Waits until the appends from `peer` to a bucket that are now in flight have been answered.
-    pub(crate) async fn worked_off(&self, peer: NodeId, bucket_id: u16) {
+    pub(crate) async fn wait_for_batches(&self, peer: NodeId, bucket_id: u16) {
         let last = lock(&self.state).last_work;
         loop {
-            let worked = self.worked.notified();
+            let worked = self.batch_finished.notified();
             let before = (peer, bucket_id, 0)..=(peer, bucket_id, last);
-            if lock(&self.state).in_work.range(before).next().is_none() {
+            if lock(&self.state).in_flight.range(before).next().is_none() {
                 return;
             }
             worked.await;
@@ -263,7 +263,7 @@ impl Calls {
     }
 
     /// Fails all pending requests to `peer`, whose link is down.
-    pub(crate) fn lost(&self, peer: NodeId) {
+    pub(crate) fn fail_requests_to(&self, peer: NodeId) {
         lock(&self.state).waiting.retain(|_, (asked, _)| *asked != peer);
     }
 }
@@ -318,13 +318,13 @@ mod tests {
             let db = open(&io).await;
             let clock_ns = db.order_clock_ns() + 7;
             db.raise_order_clock(clock_ns);
-            let calls = Calls::new(&io, link.clone(), db.clone());
+            let calls = RpcEndpoint::new(&io, link.clone(), db.clone());
             let id = CallId { peer: NodeId(2), number: 1 };
-            calls.answer(id, Content::Appended(Vec::new()));
-            calls.answer(id, Content::Found(ReadReply::Position(Some(3))));
-            calls.answer(id, Content::Coordinated(Some(Bytes::new())));
-            let append = Content::Append { term: 1, after: 0, transactions: Bytes::new() };
-            drop(calls.ask(id.peer, append).unwrap());
+            calls.reply(id, Rpc::Appended(Vec::new()));
+            calls.reply(id, Rpc::Found(ReadReply::Position(Some(3))));
+            calls.reply(id, Rpc::Coordinated(Some(Bytes::new())));
+            let append = Rpc::Append { term: 1, after: 0, transactions: Bytes::new() };
+            drop(calls.request(id.peer, append).unwrap());
             assert_eq!(*link.0.lock().unwrap(), [clock_ns; 4]);
             db.close().await;
         });
@@ -334,8 +334,9 @@ mod tests {
     fn a_reply_is_dropped_and_counted_if_waiting_replies_have_used_up_their_memory() {
         sierradb_io::sim::run(1, |host| async move {
             let io = host.boot();
-            let calls = Calls::new(&io, Arc::new(SentClocks(Mutex::default())), open(&io).await);
-            let reply = calls.encode(1, Content::Coordinated(Some(vec![0; 1 << 20].into())));
+            let calls =
+                RpcEndpoint::new(&io, Arc::new(SentClocks(Mutex::default())), open(&io).await);
+            let reply = calls.encode(1, Rpc::Coordinated(Some(vec![0; 1 << 20].into())));
             (0..WAITING_REPLIES_BYTES >> 20)
                 .for_each(|_| calls.send_later(NodeId(2), reply.clone()));
             assert_eq!(calls.dropped_replies(), 1);

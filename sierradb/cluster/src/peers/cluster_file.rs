@@ -13,8 +13,8 @@ use sierradb_io::{DiskError, DiskErrorKind, Fut, Io, NodeId, OpenOptions, TaskNa
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
-use crate::base::limits::REMEMBERED_LIVES;
-use crate::topology::{Table, Zones};
+use crate::base::limits::MAX_BOOT_IDS;
+use crate::topology::{NodeTable, Zones};
 
 /// File name inside the data directory.
 const NAME: &str = "cluster";
@@ -24,7 +24,7 @@ const MAX_BYTES: usize = 32 << 20;
 
 /// The contents of the file `cluster`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct ClusterFile {
     /// The file format. It becomes 2 once the members differ from the configured ones, so that older versions refuse
     /// the file.
     format: u32,
@@ -63,7 +63,7 @@ pub(crate) struct Record {
     pub(crate) members: BTreeMap<String, Member>,
     /// The latest node table (list of cluster members) that this node knows. Release 0.4.0 does not write this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) table: Option<Table>,
+    pub(crate) table: Option<NodeTable>,
     /// The zones of `table`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     zones: Option<Zones>,
@@ -89,42 +89,42 @@ pub(crate) struct Member {
 
 /// An error from reading or writing the record.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RecordError {
+pub(crate) enum ClusterFileError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     #[error("the file `{NAME}` in the data directory is unusable: {cause}")]
-    Damaged { cause: String },
+    Corrupt { cause: String },
 }
 
-impl Record {
+impl ClusterFile {
     /// Creates the record of a directory that has not joined a cluster.
-    pub(crate) fn fresh(node: NodeId, incarnation: Uuid) -> Self {
+    pub(crate) fn new(node: NodeId, incarnation: Uuid) -> Self {
         Self { format: 1, node: node.0, incarnation, ..Self::default() }
     }
 
     /// Reads the record in `dir`, if there is one.
-    pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, RecordError> {
+    pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, ClusterFileError> {
         let (world, dir) = (io.clone(), dir.to_owned());
         let read = on_own_thread(io, async move { Self::read(&world, &dir).await });
-        read.await.unwrap_or_else(|| Err(RecordError::Damaged { cause: "interrupted".into() }))
+        read.await.unwrap_or_else(|| Err(ClusterFileError::Corrupt { cause: "interrupted".into() }))
     }
 
     /// Increments the startup count, and adds a random id for this startup to `lives`.
-    pub(crate) fn begin_life(&mut self, io: &Io) {
+    pub(crate) fn record_startup(&mut self, io: &Io) {
         self.boot += 1;
-        self.lives.push(u32::from_le_bytes(chance(io)).into());
-        let forgotten = self.lives.len().saturating_sub(REMEMBERED_LIVES);
+        self.lives.push(u32::from_le_bytes(random_bytes(io)).into());
+        let forgotten = self.lives.len().saturating_sub(MAX_BOOT_IDS);
         self.lives.drain(..forgotten);
     }
 
     /// Raises [`Self::first_order_ns`] to `time_ns`.
-    pub(crate) fn raise_first_order(&mut self, time_ns: u64) {
+    pub(crate) fn raise_initial_clock(&mut self, time_ns: u64) {
         let time_ns = Some(time_ns.min(MAX_TIMESTAMP_NS)).filter(|it| *it > 0);
         self.first_order_ns = self.first_order_ns.max(time_ns);
     }
 
     /// Adopts `table`, and keeps the details of members whose directory is unchanged.
-    pub(crate) fn set_table(&mut self, table: Table) {
+    pub(crate) fn set_table(&mut self, table: NodeTable) {
         let mut before = std::mem::take(&mut self.members);
         for row in &table.rows {
             let (name, incarnation) = (row.node().0.to_string(), row.incarnation);
@@ -136,7 +136,7 @@ impl Record {
         self.table = Some(table);
     }
 
-    pub(crate) fn member(&mut self, node: NodeId) -> Option<&mut Member> {
+    pub(crate) fn member_mut(&mut self, node: NodeId) -> Option<&mut Member> {
         self.members.get_mut(&node.0.to_string())
     }
 
@@ -151,15 +151,15 @@ impl Record {
     }
 
     /// Returns the data directory id (incarnation) of each member, by node id.
-    pub(crate) fn directories(&self) -> BTreeMap<u32, Uuid> {
+    pub(crate) fn incarnations(&self) -> BTreeMap<u32, Uuid> {
         let number = |name: &String| name.parse().unwrap_or(0);
         self.members.iter().map(|(name, it)| (number(name), it.incarnation)).collect()
     }
 
     /// Returns the id of the cluster's database.
-    pub(crate) fn identity(&self) -> Uuid {
+    pub(crate) fn database_id(&self) -> Uuid {
         let stored = self.table.as_ref().map(|table| table.charter.identity);
-        stored.unwrap_or_else(|| identity_of(&self.directories()))
+        stored.unwrap_or_else(|| derive_database_id(&self.incarnations()))
     }
 
     /// Marks the directory as being recovered, so that neither this release nor an older one starts a cluster node on
@@ -174,7 +174,7 @@ impl Record {
         io.disk().sync_dir(dir).await
     }
 
-    async fn read(io: &Io, dir: &Path) -> Result<Option<Self>, RecordError> {
+    async fn read(io: &Io, dir: &Path) -> Result<Option<Self>, ClusterFileError> {
         let file = match io.disk().open(&dir.join(NAME), OpenOptions::READ).await {
             Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(None),
             file => file?,
@@ -182,7 +182,7 @@ impl Record {
         let len = usize::try_from(file.len().await?).unwrap_or(MAX_BYTES).min(MAX_BYTES);
         let (bytes, read) = file.read_at(BytesMut::zeroed(len), 0).await;
         read?;
-        Self::decode(&bytes).map(Some).map_err(|cause| RecordError::Damaged { cause })
+        Self::decode(&bytes).map(Some).map_err(|cause| ClusterFileError::Corrupt { cause })
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
@@ -207,44 +207,44 @@ impl Record {
     }
 
     /// Replaces the record in `dir`. Durable on return.
-    pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), RecordError> {
-        self.store_holding(io, dir, ()).await
+    pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), ClusterFileError> {
+        self.store_with_lock(io, dir, ()).await
     }
 
     /// Like [`Self::store`], but keeps `lock` until the write has ended, even if the caller is cancelled. Startup passes
     /// its database, so that the directory stays locked.
-    pub(crate) async fn store_holding(
+    pub(crate) async fn store_with_lock(
         &self,
         io: &Io,
         dir: &Path,
         lock: impl Send + 'static,
-    ) -> Result<(), RecordError> {
+    ) -> Result<(), ClusterFileError> {
         let (world, dir, bytes) = (io.clone(), dir.to_owned(), self.encode());
         let stored = on_own_thread(io, async move {
             let _lock = lock;
             world.replace_file(&dir, NAME, bytes).await
         });
-        let interrupted = || RecordError::Damaged { cause: "interrupted".into() };
+        let interrupted = || ClusterFileError::Corrupt { cause: "interrupted".into() };
         Ok(stored.await.ok_or_else(interrupted)??)
     }
 
     /// Whether this directory has founded or joined a cluster.
-    pub(crate) fn is_formed(&self) -> bool {
+    pub(crate) fn has_cluster(&self) -> bool {
         !self.members.is_empty()
     }
 }
 
 /// Returns a random id for a new directory or cluster.
-pub fn new_name(io: &Io) -> Uuid {
-    uuid::Builder::from_random_bytes(chance(io)).into_uuid()
+pub fn random_id(io: &Io) -> Uuid {
+    uuid::Builder::from_random_bytes(random_bytes(io)).into_uuid()
 }
 
 /// Derives the database id from the data directory ids of a cluster's founding nodes.
-pub(crate) fn identity_of(directories: &BTreeMap<u32, Uuid>) -> Uuid {
+pub(crate) fn derive_database_id(directories: &BTreeMap<u32, Uuid>) -> Uuid {
     Uuid::from_u128(directories.values().fold(0, |all, it| all ^ it.as_u128()))
 }
 
-fn chance<const LEN: usize>(io: &Io) -> [u8; LEN] {
+fn random_bytes<const LEN: usize>(io: &Io) -> [u8; LEN] {
     let mut bytes = [0; LEN];
     io.entropy().fill_secret(&mut bytes);
     bytes
@@ -272,14 +272,14 @@ mod tests {
 
     #[test]
     fn a_record_round_trips_and_corruption_is_detected() {
-        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        let mut record = ClusterFile::new(NodeId(1), Uuid::from_u128(1));
         record.set_table(crate::topology::node_table::tests::table(3, 3));
-        let member = record.member(NodeId(2)).unwrap();
+        let member = record.member_mut(NodeId(2)).unwrap();
         (member.boot, member.address) = (7, "/ip4/10.0.0.2/tcp/9191".to_owned());
         let bytes = record.encode();
-        assert_eq!(Record::decode(&bytes), Ok(record));
-        let damaged = String::from_utf8(bytes.to_vec()).unwrap().replace("boot = 7", "boot = 8");
-        assert!(Record::decode(damaged.as_bytes()).is_err());
+        assert_eq!(ClusterFile::decode(&bytes), Ok(record));
+        let corrupt = String::from_utf8(bytes.to_vec()).unwrap().replace("boot = 7", "boot = 8");
+        assert!(ClusterFile::decode(corrupt.as_bytes()).is_err());
     }
 
     #[test]
@@ -287,7 +287,7 @@ mod tests {
         run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
             io.disk().create_dir(dir).await.unwrap();
-            let record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+            let record = ClusterFile::new(NodeId(1), Uuid::from_u128(1));
             for op in [DiskOp::Write, DiskOp::Sync] {
                 let target = Target::Suffix(format!("{NAME}.tmp"));
                 host.inject(Fault::On { op, target, after: 0, fault: OpFault::Eio });
@@ -299,10 +299,10 @@ mod tests {
 
     #[test]
     fn a_cluster_file_with_a_newer_format_version_is_refused() {
-        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+        let mut record = ClusterFile::new(NodeId(1), Uuid::from_u128(1));
         record.set_table(crate::topology::node_table::tests::table(3, 3));
         record.format = 3;
-        let error = Record::decode(&record.encode()).unwrap_err();
+        let error = ClusterFile::decode(&record.encode()).unwrap_err();
         assert_eq!(error, "it has format 3, this version reads 1 and 2");
     }
 }

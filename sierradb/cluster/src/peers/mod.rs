@@ -14,10 +14,10 @@ mod reports;
 mod state;
 mod trust;
 
-pub(crate) use calls::{CallId, Calls, Reply};
-pub use cluster_file::new_name;
-pub(crate) use cluster_file::{Record, RecordError, identity_of};
-pub(crate) use reports::{Leader, Reports};
+pub(crate) use calls::{CallId, PendingReply, RpcEndpoint};
+pub use cluster_file::random_id;
+pub(crate) use cluster_file::{ClusterFile, ClusterFileError, derive_database_id};
+pub(crate) use reports::{ReportedLeader, Reports};
 pub use state::NodeView;
 pub(crate) use state::Peers;
-pub(crate) use trust::{BOOT_WENT_BACK, FEATURE_UNSUPPORTED, NOT_NOTED, Trust};
+pub(crate) use trust::{BOOT_WENT_BACK, FEATURE_UNSUPPORTED, NOT_SAVED, PeerTrust};

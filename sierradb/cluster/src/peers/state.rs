@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use sierradb_io::{Class, ClusterLink, NodeId, mutant};
 use uuid::Uuid;
 
-use super::reports::{Gossip, Reports};
-use super::{Calls, Trust};
-use crate::base::{NodeContext, index_of, lock};
+use super::reports::{ReportCache, Reports};
+use super::{PeerTrust, RpcEndpoint};
+use crate::base::{NodeContext, lock, node_index};
 use crate::message::{
-    AccessSource, Content, Details, Envelope, Greeting, PeerAccess, Secret, Welcome,
+    AuthSource, Envelope, Greeting, JoinDetails, JoinInfo, PeerAuth, Rpc, SecretUsers,
     reachable_client_address,
 };
-use crate::topology::{Layout, NodeState, Row, Table, Zone};
+use crate::topology::{NodeRow, NodeState, NodeTable, Topology, Zone};
 
 /// The status of a cluster member, as seen by the local node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct NodeView {
 
 impl NodeView {
     /// Creates the view of a node whose greeting has not arrived yet.
-    pub fn unheard(node: NodeId, state: NodeState) -> Self {
+    pub fn disconnected(node: NodeId, state: NodeState) -> Self {
         Self {
             node,
             is_up: false,
@@ -56,14 +56,14 @@ impl NodeView {
 pub(crate) struct Peers {
     cx: Arc<NodeContext>,
     pub(crate) link: Arc<dyn ClusterLink>,
-    pub(crate) calls: Arc<Calls>,
-    pub(crate) gossip: Gossip,
+    pub(crate) calls: Arc<RpcEndpoint>,
+    pub(crate) gossip: ReportCache,
     /// The last saved node table and its placement.
-    layout: Mutex<Arc<Layout>>,
+    topology: Mutex<Arc<Topology>>,
     /// This node's greeting, without its authentication settings.
     greeting: Mutex<Greeting>,
     /// This node's authentication settings and users, once the server has published them.
-    access: Mutex<Option<Arc<dyn AccessSource>>>,
+    access: Mutex<Option<Arc<dyn AuthSource>>>,
     /// The last known cluster address of each other member.
     addresses: Mutex<Vec<(NodeId, String)>>,
     views: Mutex<BTreeMap<NodeId, NodeView>>,
@@ -75,36 +75,36 @@ impl Peers {
     pub(crate) fn new(
         cx: Arc<NodeContext>,
         link: Arc<dyn ClusterLink>,
-        calls: Calls,
-        trust: &Trust,
+        calls: RpcEndpoint,
+        trust: &PeerTrust,
         greeting: Greeting,
     ) -> Arc<Self> {
-        let layout = Layout::new(trust.table().clone());
-        let view = |row: &Row| (row.node(), NodeView::unheard(row.node(), row.state));
+        let layout = Topology::new(trust.table().clone());
+        let view = |row: &NodeRow| (row.node(), NodeView::disconnected(row.node(), row.state));
         let mut views: BTreeMap<_, _> = layout.table.rows.iter().map(view).collect();
         views.entry(cx.id).and_modify(|view| {
-            (view.is_up, view.boot) = (true, trust.boot());
+            (view.is_up, view.boot) = (true, trust.boot_count());
             view.client_address.clone_from(&greeting.client_address);
         });
         Arc::new(Self {
             cx,
             link,
             calls: Arc::new(calls),
-            gossip: Gossip::default(),
-            layout: Mutex::new(Arc::new(layout)),
+            gossip: ReportCache::default(),
+            topology: Mutex::new(Arc::new(layout)),
             greeting: Mutex::new(greeting),
             access: Mutex::default(),
-            addresses: Mutex::new(trust.record().peers()),
+            addresses: Mutex::new(trust.cluster_file().peers()),
             views: Mutex::new(views),
             greetings: Mutex::default(),
         })
     }
 
-    pub(crate) fn layout(&self) -> Arc<Layout> {
-        Arc::clone(&lock(&self.layout))
+    pub(crate) fn topology(&self) -> Arc<Topology> {
+        Arc::clone(&lock(&self.topology))
     }
 
-    pub(crate) fn views(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeView>> {
+    pub(crate) fn node_views(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeView>> {
         lock(&self.views)
     }
 
@@ -112,11 +112,11 @@ impl Peers {
         lock(&self.greetings)
     }
 
-    pub(crate) fn access(&self) -> Option<Arc<dyn AccessSource>> {
+    pub(crate) fn auth_source(&self) -> Option<Arc<dyn AuthSource>> {
         lock(&self.access).clone()
     }
 
-    pub(crate) fn publish_access(&self, source: Arc<dyn AccessSource>) {
+    pub(crate) fn publish_auth(&self, source: Arc<dyn AuthSource>) {
         *lock(&self.access) = Some(source);
         self.connected().into_iter().for_each(|peer| self.greet(peer));
     }
@@ -129,7 +129,7 @@ impl Peers {
 
     /// Returns whether a peer's release supports filtered reads and conditional appends, or `None` if the peer is not
     /// currently trusted.
-    pub(crate) fn knows_filters(&self, peer: NodeId) -> Option<bool> {
+    pub(crate) fn supports_filters(&self, peer: NodeId) -> Option<bool> {
         self.greetings()
             .get(&peer)
             .map(|greeting| greeting.protocol() >= 1 || mutant!(self.cx.io, old_peer_gets_filters))
@@ -137,27 +137,27 @@ impl Peers {
 
     /// Sends this node's greeting and asks for one in reply. If it is lost, one of the two nodes retries.
     pub(crate) fn greet(&self, peer: NodeId) {
-        self.send(peer, Content::Greeting(self.own_greeting()));
+        self.send(peer, Rpc::Greeting(self.own_greeting()));
     }
 
     /// Sends a message that needs no reply. It is lost if the link is down or has no room.
-    pub(crate) fn send(&self, peer: NodeId, content: Content) {
+    pub(crate) fn send(&self, peer: NodeId, content: Rpc) {
         let frame = Envelope { number: 0, content }.encode();
         self.link.try_send(peer, Class::Rpc, frame).unwrap_or_default();
     }
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
-        self.views().get(&node).is_some_and(|peer| peer.is_up)
+        self.node_views().get(&node).is_some_and(|peer| peer.is_up)
     }
 
     /// Returns a connected node whose version does not support membership changes.
     pub(crate) fn outdated_peer(&self) -> Option<NodeId> {
-        self.views().values().find(|peer| peer.is_up && peer.is_outdated).map(|peer| peer.node)
+        self.node_views().values().find(|peer| peer.is_up && peer.is_outdated).map(|peer| peer.node)
     }
 
     /// Returns this node's greeting, which asks the recipient to reply with a greeting of its own.
     fn own_greeting(&self) -> Greeting {
-        let access = self.access().map(|source| source.access());
+        let access = self.auth_source().map(|source| source.summary());
         let mut greeting = lock(&self.greeting).clone();
         if let Some(extras) = &mut greeting.extras {
             extras.access = access;
@@ -171,38 +171,41 @@ impl Peers {
     }
 
     /// Builds the reply to a peer's greeting. `trusted` is the peer's greeting, or `None` if the peer is not trusted.
-    pub(crate) fn greeting_back(&self, trusted: Option<&Greeting>) -> Greeting {
+    pub(crate) fn reply_greeting(&self, trusted: Option<&Greeting>) -> Greeting {
         let mut greeting = Greeting { asks_back: false, ..self.own_greeting() };
         if trusted.and_then(|it| it.extras.as_ref()).is_some_and(|extras| extras.wants_users)
             && let Some(extras) = &mut greeting.extras
         {
-            extras.users = self.access().map(|source| Secret(source.users()));
+            extras.users = self.auth_source().map(|source| SecretUsers(source.users()));
         }
         greeting
     }
 
-    pub(crate) fn access_of(&self, peer: NodeId) -> PeerAccess {
+    pub(crate) fn auth_of(&self, peer: NodeId) -> PeerAuth {
         let link_address = self.link.address_of(peer);
         match self.greetings().get(&peer) {
-            None => PeerAccess::Unknown,
+            None => PeerAuth::Unknown,
             Some(Greeting { extras: Some(extras), .. }) => {
-                extras.access.map_or(PeerAccess::Unknown, PeerAccess::Told)
+                extras.access.map_or(PeerAuth::Unknown, PeerAuth::Reported)
             }
-            Some(greeting) => PeerAccess::NotTold {
+            Some(greeting) => PeerAuth::NotReported {
                 client_address: reachable_client_address(greeting, link_address),
             },
         }
     }
 
     /// Builds the welcome message for the data directory with id `incarnation`, which is to join the cluster as `node`.
-    pub(crate) fn welcome(&self, node: NodeId, incarnation: Uuid, table: Table) -> Welcome {
+    pub(crate) fn join_info(&self, node: NodeId, incarnation: Uuid, table: NodeTable) -> JoinInfo {
         let cluster_name = lock(&self.greeting).extras.as_ref().map(|it| it.cluster_name.clone());
         let addresses =
             lock(&self.addresses).iter().map(|(node, at)| (node.0, at.clone())).collect();
         let order_clock_ns = self.cx.database.order_clock_ns();
-        let details =
-            cluster_name.map(|cluster_name| Details { cluster_name, addresses, order_clock_ns });
-        Welcome {
+        let details = cluster_name.map(|cluster_name| JoinDetails {
+            cluster_name,
+            addresses,
+            order_clock_ns,
+        });
+        JoinInfo {
             node: node.0,
             incarnation,
             table,
@@ -217,9 +220,9 @@ impl Peers {
         if users.is_none() {
             let mut greeting = self.own_greeting();
             greeting.extras.iter_mut().for_each(|extras| extras.wants_users = true);
-            self.send(peer, Content::Greeting(greeting)); // the caller asks again
+            self.send(peer, Rpc::Greeting(greeting)); // the caller asks again
         }
-        users.map(|Secret(users)| users)
+        users.map(|SecretUsers(users)| users)
     }
 
     /// Returns the peers that are connected and trusted.
@@ -229,7 +232,7 @@ impl Peers {
 
     /// Returns the reports that are not stale.
     pub(crate) fn reports(&self) -> Reports {
-        self.gossip.fresh(self.cx.io.clock().now())
+        self.gossip.fresh_reports(self.cx.io.clock().now())
     }
 
     /// Passes the addresses of the other members to the link, if they have changed.
@@ -240,32 +243,33 @@ impl Peers {
     }
 
     /// Starts using a saved node table and its target placement.
-    pub(crate) fn set_layout(&self, table: &Table) {
-        let before = self.layout();
+    pub(crate) fn set_topology(&self, table: &NodeTable) {
+        let before = self.topology();
         for row in &table.rows {
             let (node, state) = (row.node(), row.state);
             if before.table.row(node).is_none_or(|old| old.state != state) {
-                tracing::info!("node {} is {}", index_of(node), state.name());
+                tracing::info!("node {} is {}", node_index(node), state.name());
             }
             if let Some(zone) =
                 table.zone_of(node).filter(|it| before.table.zone_of(node) != Some(it))
             {
-                tracing::info!("node {} is in zone {}", index_of(node), zone.as_str());
+                tracing::info!("node {} is in zone {}", node_index(node), zone.as_str());
             }
-            self.views().entry(node).or_insert(NodeView::unheard(node, state)).state = state;
+            self.node_views().entry(node).or_insert(NodeView::disconnected(node, state)).state =
+                state;
         }
-        *lock(&self.layout) = Arc::new(Layout::new(table.clone()));
+        *lock(&self.topology) = Arc::new(Topology::new(table.clone()));
         lock(&self.greeting).set_table(table);
     }
 
     /// Marks a peer as down, and fails the requests that wait for it.
     pub(crate) fn mark_down(&self, peer: NodeId) {
-        self.views()
+        self.node_views()
             .entry(peer)
             .and_modify(|it| (it.is_up, it.waiting, it.refused) = (false, None, None));
         self.greetings().remove(&peer);
-        self.calls.lost(peer);
-        self.gossip.forget(peer);
+        self.calls.fail_requests_to(peer);
+        self.gossip.remove(peer);
     }
 
     pub(crate) fn configured_zone_of(&self, node: NodeId) -> Option<Zone> {

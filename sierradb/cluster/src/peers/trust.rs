@@ -13,14 +13,14 @@ use std::path::PathBuf;
 
 use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, Proof, mutant};
 
-use super::cluster_file::{Member, Record};
-use crate::base::index_of;
-use crate::base::limits::NOTE_AGAIN;
+use super::cluster_file::{ClusterFile, Member};
+use crate::base::limits::SAVE_RETRY_DELAY;
+use crate::base::node_index;
 use crate::message::{Greeting, NODE_ID_TAKEN};
-use crate::topology::Table;
+use crate::topology::NodeTable;
 
 /// The reason for refusing a peer temporarily, when this node could not yet save the details from the peer's greeting.
-pub(crate) const NOT_NOTED: &str = "NOT_NOTED";
+pub(crate) const NOT_SAVED: &str = "NOT_NOTED";
 
 /// The reason for refusing a peer that runs on an older copy of its data directory.
 pub(crate) const BOOT_WENT_BACK: &str = "BOOT_WENT_BACK";
@@ -32,112 +32,112 @@ pub(crate) const FEATURE_UNSUPPORTED: &str = "FEATURE_UNSUPPORTED";
 const KEY_CHANGED: &str = "KEY_CHANGED";
 
 /// Tracks the peers that this node trusts, and owns the cluster record.
-pub(crate) struct Trust {
+pub(crate) struct PeerTrust {
     io: Io,
     dir: PathBuf,
     /// The contents of the `cluster` file. They always include a node table.
-    record: Record,
+    record: ClusterFile,
     /// Whether the node table is saved on disk. A table derived from the configuration is saved only after a peer has
     /// confirmed it.
-    pub(crate) is_table_noted: bool,
+    pub(crate) is_table_saved: bool,
     /// The trusted peers, each with the epoch of the connection on which its greeting was accepted.
     trusted: BTreeMap<NodeId, LinkEpoch>,
     /// For each peer, the connection of its latest greeting. A refused peer keeps greeting, so a refusal is logged only
     /// for the first greeting on a connection.
     told: BTreeMap<NodeId, LinkEpoch>,
-    /// Links on which [`Self::refuse`] has logged a refusal, so that it logs only once per link.
+    /// Links on which [`Self::revoke`] has logged a refusal, so that it logs only once per link.
     withdrawn: BTreeMap<NodeId, LinkEpoch>,
     /// The earliest time to retry after the record could not be written.
-    note_again: Mono,
+    next_save: Mono,
 }
 
-impl Trust {
+impl PeerTrust {
     /// Creates the state with the peers that are already `trusted`. `record` must contain a table.
     pub(crate) fn new(
         io: Io,
         dir: PathBuf,
-        record: Record,
+        record: ClusterFile,
         trusted: BTreeMap<NodeId, LinkEpoch>,
     ) -> Self {
         #[cfg(feature = "recompute")]
-        io.recompute(|_| record.table.iter().for_each(Table::check_wish));
+        io.recompute(|_| record.table.iter().for_each(NodeTable::check_placement));
         Self {
             io,
             dir,
             record,
-            is_table_noted: true,
+            is_table_saved: true,
             trusted,
             told: BTreeMap::new(),
             withdrawn: BTreeMap::new(),
-            note_again: Mono(0),
+            next_save: Mono(0),
         }
     }
 
-    pub(crate) fn table(&self) -> &Table {
-        self.record.table.as_ref().expect("trust begins with a table")
+    pub(crate) fn table(&self) -> &NodeTable {
+        self.record.table.as_ref().expect("a member has a node table")
     }
 
     /// Returns true if the node table lists this node with its current data directory.
     pub(crate) fn is_member(&self) -> bool {
-        self.table().knows(NodeId(self.record.node), self.record.incarnation)
+        self.table().has_incarnation(NodeId(self.record.node), self.record.incarnation)
             || mutant!(self.io, stranger_trusted)
     }
 
-    pub(crate) fn record(&self) -> &Record {
+    pub(crate) fn cluster_file(&self) -> &ClusterFile {
         &self.record
     }
 
     /// Whether `reason` says that another process is running with a copy of this directory.
-    pub(crate) fn names_own_copy(&self, reason: &str) -> bool {
+    pub(crate) fn is_duplicate_refusal(&self, reason: &str) -> bool {
         let holder = reason.strip_prefix(NODE_ID_TAKEN).and_then(|it| it.parse().ok());
         holder == Some(self.record.incarnation)
     }
 
     /// Marks this data directory as a stale copy in the `cluster` file. If saving fails, peers refuse the directory
     /// again at its next startup.
-    pub(crate) async fn note_outrun(&mut self) {
+    pub(crate) async fn mark_stale_copy(&mut self) {
         let mut next = self.record.clone();
         next.is_outrun = true;
-        self.note(next).await.unwrap_or_default();
+        self.save(next).await.unwrap_or_default();
     }
 
     /// Records that the server has compared its authentication settings with its peers' settings. If saving fails, the
     /// server compares them again at its next startup.
-    pub(crate) async fn note_access_checked(&mut self) {
+    pub(crate) async fn mark_auth_checked(&mut self) {
         let mut next = self.record.clone();
         next.is_access_unchecked = false;
-        self.note(next).await.unwrap_or_default();
+        self.save(next).await.unwrap_or_default();
     }
 
     /// Adopts a committed node table if it is newer than the current one, and durably saves it in the `cluster` file.
     ///
     /// # Errors
-    /// Fails with [`NOT_NOTED`] if the file cannot be saved.
-    pub(crate) async fn adopt(
+    /// Fails with [`NOT_SAVED`] if the file cannot be saved.
+    pub(crate) async fn adopt_table(
         &mut self,
-        table: &Table,
+        table: &NodeTable,
         link: &dyn ClusterLink,
     ) -> Result<(), &'static str> {
-        if !table.follows(self.table()) {
+        if !table.supersedes(self.table()) {
             return Ok(());
         }
         let (mut next, mut trusted) = (self.record.clone(), self.trusted.clone());
         next.set_table(table.clone());
         #[cfg(feature = "recompute")]
-        self.io.recompute(|_| self.check_adopted(&next));
+        self.io.recompute(|_| self.check_adopted_table(&next));
         trusted.retain(|node, _| {
-            self.table().row(*node).is_some_and(|row| table.knows(*node, row.incarnation))
+            self.table().row(*node).is_some_and(|row| table.has_incarnation(*node, row.incarnation))
         });
         for (node, epoch) in &trusted {
             // Save the address only if the trusted link is still open. A newer link with the same node id may come from
             // a refused copy of the node.
             let is_same_link = !matches!(link.proof_of(*node, *epoch), Proof::Gone);
             let address = link.address_of(*node).filter(|_| is_same_link);
-            if let Some((member, address)) = next.member(*node).zip(address) {
+            if let Some((member, address)) = next.member_mut(*node).zip(address) {
                 member.address = address;
             }
         }
-        self.note(next).await?;
+        self.save(next).await?;
         self.trusted = trusted;
         Ok(())
     }
@@ -146,7 +146,7 @@ impl Trust {
     ///
     /// # Errors
     /// Fails with the reason why the peer is refused.
-    pub(crate) async fn hear(
+    pub(crate) async fn verify_greeting(
         &mut self,
         peer: NodeId,
         epoch: LinkEpoch,
@@ -156,22 +156,22 @@ impl Trust {
         let key = match link.proof_of(peer, epoch) {
             Proof::Key(key) => Some(key),
             Proof::Nothing => None,
-            Proof::Gone => return Err(NOT_NOTED),
+            Proof::Gone => return Err(NOT_SAVED),
         };
         let is_news = self.told.insert(peer, epoch) != Some(epoch);
-        if key.as_ref().is_some_and(|key| self.is_impostor(peer, greeting, key)) {
+        if key.as_ref().is_some_and(|key| self.has_wrong_key(peer, greeting, key)) {
             if is_news {
-                tell_refusal(index_of(peer), KEY_CHANGED, greeting);
+                log_refusal(node_index(peer), KEY_CHANGED, greeting);
             }
             return Err(KEY_CHANGED);
         }
         if let Some(table) = greeting.table() {
-            self.adopt(&table, link).await?;
+            self.adopt_table(&table, link).await?;
         }
-        let known = self.record.member(peer).cloned();
-        let known = self.check(known, greeting).inspect_err(|reason| {
+        let known = self.record.member_mut(peer).cloned();
+        let known = self.check_directory(known, greeting).inspect_err(|reason| {
             if is_news {
-                tell_refusal(index_of(peer), reason, greeting);
+                log_refusal(node_index(peer), reason, greeting);
             }
         })?;
         let mut member = Member { key: key.unwrap_or_else(|| known.key.clone()), ..known.clone() };
@@ -183,20 +183,20 @@ impl Trust {
         if let Some(address) = link.address_of(peer).filter(|_| self.table().version > 0) {
             member.address = address;
         }
-        if member != known || !self.is_table_noted {
+        if member != known || !self.is_table_saved {
             let mut next = self.record.clone();
             next.members.insert(peer.0.to_string(), member);
-            self.note(next).await?;
+            self.save(next).await?;
         }
         self.trusted.insert(peer, epoch);
         #[cfg(feature = "recompute")]
-        self.io.recompute(|_| self.check_heard(peer, greeting));
+        self.io.recompute(|_| self.check_accepted_peer(peer, greeting));
         Ok(greeting.boot)
     }
 
-    /// Stops trusting a peer that [`Self::hear`] has just accepted, and logs `reason` once per connection, unless the
+    /// Stops trusting a peer that [`Self::verify_greeting`] has just accepted, and logs `reason` once per connection, unless the
     /// refusal is temporary.
-    pub(crate) fn refuse(
+    pub(crate) fn revoke(
         &mut self,
         peer: NodeId,
         epoch: LinkEpoch,
@@ -204,47 +204,52 @@ impl Trust {
         greeting: &Greeting,
     ) {
         self.trusted.remove(&peer);
-        if reason != NOT_NOTED && self.withdrawn.insert(peer, epoch) != Some(epoch) {
-            tell_refusal(index_of(peer), reason, greeting);
+        if reason != NOT_SAVED && self.withdrawn.insert(peer, epoch) != Some(epoch) {
+            log_refusal(node_index(peer), reason, greeting);
         }
     }
 
     /// Returns true if the peer claims its recorded data directory id, but presents a transport key other than the
     /// recorded key.
-    fn is_impostor(&mut self, peer: NodeId, greeting: &Greeting, key: &str) -> bool {
-        let known = self.record.member(peer).filter(|it| it.incarnation == greeting.incarnation);
+    fn has_wrong_key(&mut self, peer: NodeId, greeting: &Greeting, key: &str) -> bool {
+        let known =
+            self.record.member_mut(peer).filter(|it| it.incarnation == greeting.incarnation);
         known.is_some_and(|known| !known.key.is_empty() && known.key != key)
     }
 
     /// Checks that a greeting comes from the recorded directory of its node, and not from an older copy.
-    fn check(&self, known: Option<Member>, greeting: &Greeting) -> Result<Member, &'static str> {
+    fn check_directory(
+        &self,
+        known: Option<Member>,
+        greeting: &Greeting,
+    ) -> Result<Member, &'static str> {
         let known = known.ok_or("NO_MEMBER")?;
         if known.incarnation != greeting.incarnation && !mutant!(self.io, stranger_trusted) {
             return Err("INCARNATION_CHANGED");
         }
-        if !remembers(greeting, &known) && !mutant!(self.io, older_copy_trusted) {
+        if !includes_known_boot(greeting, &known) && !mutant!(self.io, older_copy_trusted) {
             return Err(BOOT_WENT_BACK);
         }
         Ok(known)
     }
 
     /// Saves `next` as the `cluster` file and adopts it. Durable on return.
-    async fn note(&mut self, next: Record) -> Result<(), &'static str> {
+    async fn save(&mut self, next: ClusterFile) -> Result<(), &'static str> {
         let now = self.io.clock().now();
-        if now < self.note_again {
-            return Err(NOT_NOTED);
+        if now < self.next_save {
+            return Err(NOT_SAVED);
         }
         if let Err(error) = next.store(&self.io, &self.dir).await {
-            self.note_again = now + NOTE_AGAIN;
+            self.next_save = now + SAVE_RETRY_DELAY;
             tracing::error!(%error, "failed to save the file `cluster`; nodes that have joined or restarted cannot work with this node until a retry succeeds. Check the disk");
-            return Err(NOT_NOTED);
+            return Err(NOT_SAVED);
         }
-        (self.record, self.is_table_noted) = (next, true);
+        (self.record, self.is_table_saved) = (next, true);
         Ok(())
     }
 
     /// Returns the number of startups of this directory.
-    pub(crate) fn boot(&self) -> u64 {
+    pub(crate) fn boot_count(&self) -> u64 {
         self.record.boot
     }
 
@@ -259,7 +264,7 @@ impl Trust {
     }
 }
 
-fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
+fn log_refusal(index: u32, reason: &str, greeting: &Greeting) {
     match reason {
         BOOT_WENT_BACK => tracing::error!(
             "BOOT_WENT_BACK: refused node {index}: its data directory is an older copy. Start that node on its current directory. If that directory is lost, empty the copy, restart the node and run `sierradb cluster replace {index}`"
@@ -273,7 +278,7 @@ fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
         "NO_MEMBER" => tracing::warn!(
             "refused node {index}, which is not a member of this cluster; if it was removed, stop its process"
         ),
-        _ if greeting.newcomer().is_some() => tracing::error!(
+        _ if greeting.joining_incarnation().is_some() => tracing::error!(
             "{reason}: refused node {index}: its data directory was emptied or replaced. Check that its disk is mounted. If the data is permanently lost, run `sierradb cluster replace {index}`"
         ),
         _ => tracing::error!(
@@ -284,7 +289,7 @@ fn tell_refusal(index: u32, reason: &str, greeting: &Greeting) {
 
 /// Returns true if the sender's startup history includes the last startup recorded in `known`. Also true if `known`
 /// records no startup, or one that is too old to be in the history.
-fn remembers(greeting: &Greeting, known: &Member) -> bool {
+fn includes_known_boot(greeting: &Greeting, known: &Member) -> bool {
     let Some(since) = greeting.boot.checked_sub(known.boot) else { return false };
     let since = usize::try_from(since).unwrap_or(usize::MAX);
     known.boot == 0 || greeting.lives.iter().rev().nth(since).is_none_or(|life| *life == known.life)
@@ -298,8 +303,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::message::greeting::Sequel;
-    use crate::topology::node_table::Amendment;
+    use crate::message::greeting::TableTrailer;
+    use crate::topology::node_table::TableChange;
     use crate::topology::node_table::tests::table;
 
     /// A link that never delivers anything.
@@ -340,11 +345,11 @@ mod tests {
         }
     }
 
-    /// Returns the `Trust` of node 1 in a three-node cluster.
-    fn trust(io: &Io) -> Trust {
-        let mut record = Record::fresh(NodeId(1), Uuid::from_u128(1));
+    /// Returns the `PeerTrust` of node 1 in a three-node cluster.
+    fn trust(io: &Io) -> PeerTrust {
+        let mut record = ClusterFile::new(NodeId(1), Uuid::from_u128(1));
         record.set_table(table(3, 3));
-        Trust::new(io.clone(), "/data".into(), record, BTreeMap::new())
+        PeerTrust::new(io.clone(), "/data".into(), record, BTreeMap::new())
     }
 
     #[test]
@@ -352,20 +357,22 @@ mod tests {
         let known = Member { boot: 7, life: 70, ..Member::default() };
         let original = [(7, vec![60, 70]), (9, vec![70, 80, 90]), (200, vec![1990, 2000])];
         for (boot, lives) in original {
-            assert!(remembers(&greeting(boot, &lives), &known), "{boot}");
+            assert!(includes_known_boot(&greeting(boot, &lives), &known), "{boot}");
         }
         let copies = [(6, vec![60]), (7, vec![60, 71]), (8, vec![60, 71, 81])];
         for (boot, lives) in copies {
-            assert!(!remembers(&greeting(boot, &lives), &known), "{boot}");
+            assert!(!includes_known_boot(&greeting(boot, &lives), &known), "{boot}");
         }
         let unheard = Member { boot: 0, life: 0, ..known };
-        assert!(remembers(&greeting(1, &[10]), &unheard));
+        assert!(includes_known_boot(&greeting(1, &[10]), &unheard));
     }
 
     #[test]
     fn greetings_are_compatible_with_release_0_4() {
-        let new =
-            Greeting { sequel: Some(Sequel { table: Some(table(3, 3)) }), ..greeting(1, &[9]) };
+        let new = Greeting {
+            sequel: Some(TableTrailer { table: Some(table(3, 3)) }),
+            ..greeting(1, &[9])
+        };
         let old = (new.incarnation, 1_u64, vec![9_u64], new.members.clone(), String::new(), false);
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
         assert_eq!(postcard::from_bytes(&bytes), Ok(greeting(1, &[9])));
@@ -385,12 +392,15 @@ mod tests {
             let second_start = greeting(2, &[10, 20]);
             host.inject(Fault::Fill { free_bytes: 0 });
             for _ in 0..3 {
-                assert_eq!(trust.hear(peer, epoch, &second_start, &NoLink).await, Err(NOT_NOTED));
+                assert_eq!(
+                    trust.verify_greeting(peer, epoch, &second_start, &NoLink).await,
+                    Err(NOT_SAVED)
+                );
                 assert!(!trust.is_trusted(peer, LinkEpoch(1)));
-                io.sleep(NOTE_AGAIN).await;
+                io.sleep(SAVE_RETRY_DELAY).await;
             }
             host.inject(Fault::Free);
-            assert_eq!(trust.hear(peer, epoch, &second_start, &NoLink).await, Ok(2));
+            assert_eq!(trust.verify_greeting(peer, epoch, &second_start, &NoLink).await, Ok(2));
             assert!(trust.is_trusted(peer, LinkEpoch(1)));
         });
     }
@@ -401,12 +411,12 @@ mod tests {
             let (io, peer, incarnation) = (host.boot(), NodeId(2), Uuid::from_u128(22));
             host.make_dir("/data");
             let (mut trust, old) = (trust(&io), greeting(1, &[10]));
-            assert_eq!(trust.hear(peer, LinkEpoch(1), &old, &NoLink).await, Ok(1));
-            let next = table(3, 3).amended(Amendment::Replace { node: 2, incarnation });
-            let table = Table::decode(50, &next.unwrap().unwrap().encode());
-            let new = Greeting { incarnation, sequel: Some(Sequel { table }), ..old.clone() };
-            assert_eq!(trust.hear(peer, LinkEpoch(2), &new, &NoLink).await, Ok(1));
-            let refused = trust.hear(peer, LinkEpoch(3), &old, &NoLink).await;
+            assert_eq!(trust.verify_greeting(peer, LinkEpoch(1), &old, &NoLink).await, Ok(1));
+            let next = table(3, 3).with_change(TableChange::Replace { node: 2, incarnation });
+            let table = NodeTable::decode(50, &next.unwrap().unwrap().encode());
+            let new = Greeting { incarnation, sequel: Some(TableTrailer { table }), ..old.clone() };
+            assert_eq!(trust.verify_greeting(peer, LinkEpoch(2), &new, &NoLink).await, Ok(1));
+            let refused = trust.verify_greeting(peer, LinkEpoch(3), &old, &NoLink).await;
             assert_eq!(refused, Err("INCARNATION_CHANGED"));
             assert!(![1, 3].into_iter().any(|epoch| trust.is_trusted(peer, LinkEpoch(epoch))));
         });

@@ -5,20 +5,20 @@ use sierradb::{Direction, EventBatch, EventRecord, ReadError, ReadRange};
 use sierradb_io::{Io, site};
 
 use crate::base::knobs::PIECE_EVENTS;
-use crate::base::limits::{PIECE_QUICK, READ_WITHIN};
+use crate::base::limits::{FAST_CHUNK_TIME, PEER_READ_TIME};
 
-/// Reads `range` in chunks until it is complete or `READ_WITHIN` has passed. `place` returns an event's position in the
+/// Reads `range` in chunks until it is complete or `PEER_READ_TIME` has passed. `place` returns an event's position in the
 /// range.
 ///
 /// # Errors
 /// Fails with a [`ReadError`] only if the first chunk cannot be read.
-pub(crate) async fn read<F: Future<Output = Result<EventBatch, ReadError>>>(
+pub(crate) async fn read_in_chunks<F: Future<Output = Result<EventBatch, ReadError>>>(
     io: &Io,
     range: ReadRange,
     place: fn(&EventRecord) -> u64,
     read: impl Fn(ReadRange) -> F,
 ) -> Result<EventBatch, ReadError> {
-    let until = io.clock().now() + READ_WITHIN;
+    let until = io.clock().now() + PEER_READ_TIME;
     let mut found = EventBatch { events: Vec::new(), has_more: false };
     let (mut rest, mut piece) = (range, PIECE_EVENTS.get());
     loop {
@@ -49,7 +49,7 @@ pub(crate) async fn read<F: Future<Output = Result<EventBatch, ReadError>>>(
             io.mark(site!("read.cut_by_time"));
             return Ok(found);
         }
-        if now < began + PIECE_QUICK {
+        if now < began + FAST_CHUNK_TIME {
             piece *= 2;
         }
         match rest.direction {
@@ -92,7 +92,7 @@ pub(super) mod tests {
     fn read_with(event_time: Duration, range: ReadRange) -> (Vec<u64>, bool) {
         run_with(1, SimConfig::default(), |world| async move {
             let io = world.boot();
-            let batch = read(
+            let batch = read_in_chunks(
                 &io,
                 range,
                 |event| event.partition_sequence,

@@ -11,13 +11,13 @@ use sierradb::{
 use sierradb_io::site;
 
 use super::ReadMode;
-use super::router::{ReadRouter, nowhere};
+use super::router::{ReadRouter, all_failed_error};
 use crate::base::knobs::{UNFILTERED_BYTES, UNFILTERED_EVENTS};
-use crate::base::limits::{READ_WITHIN, SLOW_SEARCH_EVENTS};
-use crate::message::{Question, Range, ReadReply, WireSearch};
+use crate::base::limits::{PEER_READ_TIME, SLOW_SEARCH_EVENTS};
+use crate::message::{ReadReply, ReadRequest, WireRange, WireSearch};
 
 impl ReadRouter {
-    pub(crate) async fn search_any(
+    pub(crate) async fn search(
         self: &Arc<Self>,
         mode: ReadMode,
         partition: PartitionId,
@@ -35,11 +35,11 @@ impl ReadRouter {
         let question = {
             let (partition, search, range) = (partition.get(), search.into(), range.into());
             match shows_trimmed {
-                true => Question::SearchWithTrimmed { partition, search, range },
-                false => Question::Search { partition, search, range },
+                true => ReadRequest::SearchWithTrimmed { partition, search, range },
+                false => ReadRequest::Search { partition, search, range },
             }
         };
-        match self.ask_others(partition, question).await {
+        match self.forward_read(partition, question).await {
             Some(ReadReply::Matches(matches)) => Ok(matches.into()),
             Some(ReadReply::CountedMatches { matches, scanned_bytes }) => {
                 let mut matches = Matches::from(matches);
@@ -49,16 +49,16 @@ impl ReadRouter {
             Some(ReadReply::Events { events, has_more }) => {
                 self.cx.io.mark(site!("search.filtered_here"));
                 let events = events.into_iter().map(Into::into).collect();
-                Ok(filter(&EventBatch { events, has_more }, search, range))
+                Ok(filter_batch(&EventBatch { events, has_more }, search, range))
             }
-            Some(ReadReply::Failed(cause)) => Err(nowhere(error, cause)),
+            Some(ReadReply::Failed(cause)) => Err(all_failed_error(error, cause)),
             Some(_) | None => Err(error),
         }
     }
 
     /// Runs a search on behalf of another node. If the disk is too slow to finish before the caller's timeout, searches
     /// only the start of the range.
-    pub(super) async fn search_for_another(
+    pub(super) async fn search_for_peer(
         &self,
         database: &Database,
         partition: PartitionId,
@@ -69,9 +69,9 @@ impl ReadRouter {
         let Some(search) = search.into_search() else {
             return Ok(ReadReply::Failed("the search exceeds a limit".to_owned()));
         };
-        self.caught_up(partition, false).await?;
+        self.await_read_index(partition, false).await?;
         let whole = database.search(partition, &search, range);
-        let matches = match self.cx.io.timeout(READ_WITHIN, whole).await {
+        let matches = match self.cx.io.timeout(PEER_READ_TIME, whole).await {
             Some(matches) => matches?,
             None => {
                 self.cx.io.mark(site!("search.cut_by_time"));
@@ -91,7 +91,7 @@ impl ReadRouter {
 }
 
 /// Returns the range of the unfiltered read that replaces a search of `range` on a node of an older release.
-pub(super) fn unfiltered(range: Range) -> Range {
+pub(super) fn unfiltered_range(range: WireRange) -> WireRange {
     let range = ReadRange {
         direction: Direction::Forward,
         max_events: UNFILTERED_EVENTS.get(),
@@ -102,7 +102,7 @@ pub(super) fn unfiltered(range: Range) -> Range {
 }
 
 /// Collects the events that match a search, until the event count or byte limit of `range` is reached.
-struct Collector<'a> {
+struct MatchCollector<'a> {
     search: &'a Search,
     range: ReadRange,
     matches: Matches,
@@ -110,7 +110,7 @@ struct Collector<'a> {
     is_full: bool,
 }
 
-impl EventVisitor for Collector<'_> {
+impl EventVisitor for MatchCollector<'_> {
     fn expect(&mut self, _: usize) {}
 
     fn event(&mut self, event: &EventRef<'_>) {
@@ -135,10 +135,10 @@ impl EventVisitor for Collector<'_> {
 }
 
 /// Applies `search` locally to `batch`, the unfiltered events that another node returned for the start of `range`.
-fn filter(batch: &EventBatch, search: &Search, range: ReadRange) -> Matches {
+fn filter_batch(batch: &EventBatch, search: &Search, range: ReadRange) -> Matches {
     let mut matches = Matches::default();
     matches.next = range.start;
-    let mut collector = Collector { search, range, matches, bytes: 0, is_full: false };
+    let mut collector = MatchCollector { search, range, matches, bytes: 0, is_full: false };
     batch.show(&mut collector);
     collector.matches.has_more = collector.is_full || batch.has_more;
     collector.matches
@@ -158,7 +158,7 @@ mod tests {
             ..crate::read::chunks::tests::event(partition_sequence)
         };
         let batch = EventBatch { events: (10..20).map(event).collect(), has_more };
-        let matches = filter(&batch, &Search::new(Selector::new().name("Paid")), range);
+        let matches = filter_batch(&batch, &Search::new(Selector::new().name("Paid")), range);
         assert_eq!(
             matches.scanned_bytes,
             batch.events.iter().map(EventRecord::data_len).sum::<usize>()

@@ -12,7 +12,7 @@ use sierradb_io::{Mono, NodeId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::ReadRouter;
-use crate::message::{Question, ReadReply};
+use crate::message::{ReadReply, ReadRequest};
 
 /// A reply with more bytes of events needs a slot.
 pub(crate) const SMALL_REPLY_BYTES: usize = 1 << 20;
@@ -29,7 +29,7 @@ const BUSY_TIMEOUTS: u32 = 7;
 impl ReadRouter {
     /// Returns how much longer a forwarded read may be retried. A bucket that keeps sending large replies is busy rather
     /// than unavailable, so each of them restarts the timeout.
-    pub(super) fn time_left(&self, bucket_id: u16, began: Mono) -> Option<Duration> {
+    pub(super) fn retry_time_left(&self, bucket_id: u16, began: Mono) -> Option<Duration> {
         let progress = self.read_permits.last_large_reply(bucket_id).unwrap_or(began);
         let deadline = progress.clamp(began, began + BUSY_TIMEOUTS * self.cx.append_timeout)
             + self.cx.append_timeout;
@@ -44,10 +44,10 @@ impl ReadRouter {
         began: Mono,
     ) -> Option<OwnedSemaphorePermit> {
         let mut turn =
-            std::pin::pin!(self.read_permits.retries(self.cx.id, bucket_id).acquire_owned());
+            std::pin::pin!(self.read_permits.retry_slots(self.cx.id, bucket_id).acquire_owned());
         loop {
             if let Some(turn) =
-                self.cx.io.timeout(self.time_left(bucket_id, began)?, &mut turn).await
+                self.cx.io.timeout(self.retry_time_left(bucket_id, began)?, &mut turn).await
             {
                 return turn.ok();
             }
@@ -55,14 +55,14 @@ impl ReadRouter {
     }
 
     /// Runs a read for `peer`, and returns the slot that a large reply occupies.
-    pub(super) async fn find_within_budget(
+    pub(super) async fn read_within_budget(
         &self,
         peer: NodeId,
-        question: Question,
+        question: ReadRequest,
     ) -> Result<(ReadReply, Option<OwnedSemaphorePermit>), ReadError> {
         let began = self.cx.io.clock().now();
         let (small, wanted_events) = with_small_limit(question.clone());
-        let reply = self.find(small).await?;
+        let reply = self.read_for_peer(small).await?;
         let left = SLOT_WAIT.saturating_sub(self.cx.io.clock().now().since(began));
         // With a slow disk, the peer gets a partial result in any case.
         let is_cut = !left.is_zero()
@@ -70,24 +70,24 @@ impl ReadRouter {
         if !is_cut && reply.content_bytes() <= SMALL_REPLY_BYTES {
             return Ok((reply, None));
         }
-        let slots = self.read_permits.large_replies(peer);
+        let slots = self.read_permits.large_reply_slots(peer);
         if !is_cut && let Ok(slot) = slots.clone().try_acquire_owned() {
             return Ok((reply, Some(slot)));
         }
         drop(reply);
         match self.cx.io.timeout(left, slots.acquire_owned()).await {
-            Some(Ok(slot)) => Ok((self.find(question).await?, Some(slot))),
+            Some(Ok(slot)) => Ok((self.read_for_peer(question).await?, Some(slot))),
             Some(Err(_)) | None => Ok((ReadReply::NotNow, None)),
         }
     }
 }
 
 /// Lowers the byte limit of a scan. Also returns the number of events that it asks for, or 0 if it is unchanged.
-fn with_small_limit(mut question: Question) -> (Question, usize) {
+fn with_small_limit(mut question: ReadRequest) -> (ReadRequest, usize) {
     let mut wanted_events = 0;
-    if let Question::Stream { range, .. }
-    | Question::Partition { range, .. }
-    | Question::WithTrimmed { range, .. } = &mut question
+    if let ReadRequest::Stream { range, .. }
+    | ReadRequest::Partition { range, .. }
+    | ReadRequest::WithTrimmed { range, .. } = &mut question
     {
         let full: ReadRange = (*range).into();
         if full.max_bytes > SMALL_REPLY_BYTES {

@@ -34,23 +34,23 @@ impl ReadRouter {
         mode: ReadMode,
         partition: PartitionId,
     ) -> Result<(), ReadError> {
-        if mode == ReadMode::Local && self.is_fresh(partition) {
+        if mode == ReadMode::Local && self.is_replica_fresh(partition) {
             self.cx.io.mark(site!("read.local"));
             return Ok(());
         }
-        self.caught_up(partition, true).await
+        self.await_read_index(partition, true).await
     }
 
-    fn is_fresh(&self, partition: PartitionId) -> bool {
+    fn is_replica_fresh(&self, partition: PartitionId) -> bool {
         let NodeContext { io, database, .. } = &*self.cx;
         let handle = self.replicas.active(partition.get() % database.bucket_count());
-        let Some(complete_at) = handle.and_then(|it| it.freshness.complete_at()) else {
+        let Some(complete_at) = handle.and_then(|it| it.freshness.current_as_of()) else {
             return false;
         };
         let is_recent = io.clock().now().since(complete_at) < LOCAL_READ_AGE
             || mutant!(io, local_reads_never_expire);
         // A reader that has been told of later events expects to find them.
-        is_recent && database.is_level(partition) && self.has_known_removals(partition)
+        is_recent && database.is_level(partition) && self.has_applied_removals(partition)
     }
 
     /// Records that a reader has seen another node's copy of a partition, which can be ahead of the local one.
@@ -58,19 +58,19 @@ impl ReadRouter {
         if let Some(handle) =
             self.replicas.handle(partition.get() % self.cx.database.bucket_count())
         {
-            handle.freshness.bypass(self.cx.io.clock().now());
+            handle.freshness.record_remote_read(self.cx.io.clock().now());
         }
     }
 
     /// Renews the read index of a replica whenever a client wants local reads, until the replica is retired.
-    pub(crate) async fn keep_fresh(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
+    pub(crate) async fn renew_read_index(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
         let renew = async {
             loop {
-                self.local_readers.wait().await;
+                self.local_readers.wait_for_reader().await;
                 let next = self.cx.io.clock().now() + LOCAL_READ_RENEWAL;
                 let partition = PartitionId::new(handle.log.bucket_id());
                 // After a failure, the last read index expires.
-                self.caught_up(partition, true).await.unwrap_or_default();
+                self.await_read_index(partition, true).await.unwrap_or_default();
                 self.cx.io.clock().sleep_until(next).await;
             }
         };

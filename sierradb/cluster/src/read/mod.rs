@@ -25,6 +25,6 @@ mod watermarks;
 
 pub(crate) use large_replies::SMALL_REPLY_BYTES;
 pub(crate) use local::ReadMode;
-pub(crate) use reader_count::DemandGuard;
+pub(crate) use reader_count::ReaderGuard;
 pub(crate) use router::ReadRouter;
 pub use watermarks::BucketWatch;

@@ -12,7 +12,7 @@ use crate::base::lock;
 
 /// The reads that share a limit. Each read counts for its bucket and for one of the next two.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Pool {
+enum PermitPool {
     Bucket(u16),
     WithLeader,
     /// These reads usually keep their permits until they time out, so they must not take those of other reads.
@@ -27,7 +27,7 @@ enum Pool {
 
 #[derive(Default)]
 pub(crate) struct ReadPermits {
-    pools: Mutex<BTreeMap<(NodeId, Pool), Arc<Semaphore>>>,
+    pools: Mutex<BTreeMap<(NodeId, PermitPool), Arc<Semaphore>>>,
     /// The time at which the last large reply arrived for each bucket.
     last_large: Mutex<BTreeMap<u16, Mono>>,
 }
@@ -40,8 +40,9 @@ impl ReadPermits {
         bucket_id: u16,
         has_leader: bool,
     ) -> Option<[OwnedSemaphorePermit; 2]> {
-        let of_bucket = self.semaphore(peer, Pool::Bucket(bucket_id)).acquire_owned().await.ok()?;
-        let pool = if has_leader { Pool::WithLeader } else { Pool::WithoutLeader };
+        let of_bucket =
+            self.semaphore(peer, PermitPool::Bucket(bucket_id)).acquire_owned().await.ok()?;
+        let pool = if has_leader { PermitPool::WithLeader } else { PermitPool::WithoutLeader };
         Some([of_bucket, self.semaphore(peer, pool).acquire_owned().await.ok()?])
     }
 
@@ -54,23 +55,25 @@ impl ReadPermits {
     }
 
     /// Returns the slots for large replies to `peer`.
-    pub(crate) fn large_replies(&self, peer: NodeId) -> Arc<Semaphore> {
-        self.semaphore(peer, Pool::LargeReplies)
+    pub(crate) fn large_reply_slots(&self, peer: NodeId) -> Arc<Semaphore> {
+        self.semaphore(peer, PermitPool::LargeReplies)
     }
 
-    pub(crate) fn large_batches(&self, peer: NodeId) -> Arc<Semaphore> {
-        self.semaphore(peer, Pool::LargeBatches)
+    pub(crate) fn large_batch_slots(&self, peer: NodeId) -> Arc<Semaphore> {
+        self.semaphore(peer, PermitPool::LargeBatches)
     }
 
-    pub(super) fn retries(&self, own: NodeId, bucket_id: u16) -> Arc<Semaphore> {
-        self.semaphore(own, Pool::Retries(bucket_id))
+    pub(super) fn retry_slots(&self, own: NodeId, bucket_id: u16) -> Arc<Semaphore> {
+        self.semaphore(own, PermitPool::Retries(bucket_id))
     }
 
-    fn semaphore(&self, peer: NodeId, pool: Pool) -> Arc<Semaphore> {
+    fn semaphore(&self, peer: NodeId, pool: PermitPool) -> Arc<Semaphore> {
         let limit = match pool {
-            Pool::LargeReplies | Pool::LargeBatches | Pool::Retries(_) => LARGE_REPLIES_PER_PEER,
-            Pool::WithLeader => OPEN_READS_PER_PEER.get(),
-            Pool::Bucket(_) | Pool::WithoutLeader => OPEN_READS_PER_BUCKET.get(),
+            PermitPool::LargeReplies | PermitPool::LargeBatches | PermitPool::Retries(_) => {
+                LARGE_REPLIES_PER_PEER
+            }
+            PermitPool::WithLeader => OPEN_READS_PER_PEER.get(),
+            PermitPool::Bucket(_) | PermitPool::WithoutLeader => OPEN_READS_PER_BUCKET.get(),
         };
         let mut pools = lock(&self.pools);
         Arc::clone(pools.entry((peer, pool)).or_insert_with(|| Arc::new(Semaphore::new(limit))))

@@ -7,31 +7,31 @@ use tokio::sync::Notify;
 
 /// The number of readers that need a task.
 #[derive(Default)]
-pub(crate) struct Demand {
+pub(crate) struct ReaderCount {
     readers: AtomicUsize,
     began: Notify,
 }
 
 /// Counts as one reader until it is dropped.
-pub(crate) struct DemandGuard(Arc<Demand>);
+pub(crate) struct ReaderGuard(Arc<ReaderCount>);
 
-impl Demand {
-    pub(crate) fn add(self: &Arc<Self>) -> DemandGuard {
+impl ReaderCount {
+    pub(crate) fn add_reader(self: &Arc<Self>) -> ReaderGuard {
         if self.readers.fetch_add(1, Ordering::SeqCst) == 0 {
             self.began.notify_waiters();
         }
-        DemandGuard(Arc::clone(self))
+        ReaderGuard(Arc::clone(self))
     }
 
-    pub(crate) fn exists(&self) -> bool {
+    pub(crate) fn has_readers(&self) -> bool {
         self.readers.load(Ordering::SeqCst) > 0
     }
 
     /// Waits until there is a reader.
-    pub(crate) async fn wait(&self) {
+    pub(crate) async fn wait_for_reader(&self) {
         loop {
             let began = self.began.notified();
-            if self.exists() {
+            if self.has_readers() {
                 return;
             }
             began.await;
@@ -39,7 +39,7 @@ impl Demand {
     }
 }
 
-impl Drop for DemandGuard {
+impl Drop for ReaderGuard {
     fn drop(&mut self) {
         self.0.readers.fetch_sub(1, Ordering::SeqCst);
     }

@@ -10,10 +10,10 @@ use sierradb::{EventVisitor, Feature, PartitionId, ReadError, ReadRange, Subject
 use sierradb_io::mutant;
 
 use super::{ReadMode, ReadRouter};
-use crate::message::Question;
+use crate::message::ReadRequest;
 
 impl ReadRouter {
-    pub(crate) fn has_known_removals(&self, partition: PartitionId) -> bool {
+    pub(crate) fn has_applied_removals(&self, partition: PartitionId) -> bool {
         let database = &self.cx.database;
         let hidden = self.removal_partition(partition.get() % database.bucket_count());
         hidden.is_none_or(|hidden| database.is_level(hidden))
@@ -40,13 +40,13 @@ impl ReadRouter {
         let Err(error) = here else { return here };
         let stream_id = stream.map(|id| id.to_bytes());
         let question =
-            Question::WithTrimmed { partition: partition.get(), stream_id, range: range.into() };
-        Ok(self.ask(partition, question, error).await?.show(visitor))
+            ReadRequest::WithTrimmed { partition: partition.get(), stream_id, range: range.into() };
+        Ok(self.remote_events(partition, question, error).await?.show(visitor))
     }
 
     /// Returns true if erasure or trimming is enabled, so that a local event may already be removed on other nodes.
     /// Checking the local features is enough, because every node enables them before the first removal.
-    pub(crate) fn checks_removals(&self) -> bool {
+    pub(crate) fn is_removal_enabled(&self) -> bool {
         let features = self.cx.database.features();
         (features.contains(Feature::Redaction) || features.contains(Feature::Trim))
             && !mutant!(self.cx.io, stale_replica_serves_erased)
@@ -55,6 +55,6 @@ impl ReadRouter {
     /// Returns the hidden partition that stores the log records of a bucket's erasures and trims, or `None` if neither
     /// erasure nor trimming is enabled.
     pub(crate) fn removal_partition(&self, bucket_id: u16) -> Option<PartitionId> {
-        self.cx.database.hidden_partition(bucket_id).filter(|_| self.checks_removals())
+        self.cx.database.hidden_partition(bucket_id).filter(|_| self.is_removal_enabled())
     }
 }

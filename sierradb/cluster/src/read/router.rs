@@ -13,15 +13,15 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 
 use super::permits::ReadPermits;
-use super::reader_count::Demand;
-use super::watermarks::Watched;
+use super::reader_count::ReaderCount;
+use super::watermarks::PollState;
 use super::{ReadMode, SMALL_REPLY_BYTES, chunks, filtered};
 use crate::base::NodeContext;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::leadership::Leaders;
-use crate::message::{Content, Question, ReadReply};
+use crate::message::{ReadReply, ReadRequest, Rpc};
 use crate::peers::{CallId, Peers};
-use crate::repair::Repairs;
+use crate::repair::Repairer;
 use crate::replication::Replicas;
 
 /// Routes reads to a current replica, and serves those that other nodes forward. [`Node`](crate::Node) documents them.
@@ -30,12 +30,12 @@ pub(crate) struct ReadRouter {
     pub(super) peers: Arc<Peers>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) leaders: Arc<Leaders>,
-    pub(super) repairs: Arc<Repairs>,
+    pub(super) repairs: Arc<Repairer>,
     /// For each bucket, the readers that wait for its new events.
-    pub(super) watched: Vec<Watched>,
+    pub(super) watched: Vec<PollState>,
     pub(crate) read_permits: ReadPermits,
     /// The clients that want local reads.
-    pub(crate) local_readers: Arc<Demand>,
+    pub(crate) local_readers: Arc<ReaderCount>,
     /// The newest append time that a leader has reported to an ordered read.
     pub(super) remote_event_ns: AtomicU64,
 }
@@ -46,9 +46,9 @@ impl ReadRouter {
         peers: Arc<Peers>,
         replicas: Arc<Replicas>,
         leaders: Arc<Leaders>,
-        repairs: Arc<Repairs>,
+        repairs: Arc<Repairer>,
     ) -> Arc<Self> {
-        let watched = (0..cx.database.bucket_count()).map(|_| Watched::default()).collect();
+        let watched = (0..cx.database.bucket_count()).map(|_| PollState::default()).collect();
         let (read_permits, local_readers, remote_event_ns) = Default::default();
         Arc::new(Self {
             cx,
@@ -74,12 +74,12 @@ impl ReadRouter {
         {
             // A locally visible event is committed, so the leader need not be asked, unless the event may have been
             // erased or trimmed since.
-            if !self.checks_removals() {
+            if !self.is_removal_enabled() {
                 return Ok(Some(event));
             }
             let bucket_id = event.partition_id.get() % database.bucket_count();
             drop(event);
-            if let Some(event) = self.event_in(mode, bucket_id, event_id).await? {
+            if let Some(event) = self.read_event_in(mode, bucket_id, event_id).await? {
                 return Ok(Some(event));
             }
         }
@@ -89,14 +89,15 @@ impl ReadRouter {
         let is_hinted = |event: &EventRecord| event.partition_id == hinted;
         if matches!(event_id.get_version_num(), 7 | 8) && self.replicas.active(bucket_id).is_none()
         {
-            let question = Question::LikelyEvent { bucket_id, event_id };
-            let found = self.ask(hinted, question, ReadError::NoLeader { bucket_id }).await?;
+            let question = ReadRequest::LikelyEvent { bucket_id, event_id };
+            let found =
+                self.remote_events(hinted, question, ReadError::NoLeader { bucket_id }).await?;
             if let Some(event) = found.events.into_iter().find(is_hinted) {
                 return Ok(Some(event));
             }
         }
         let mut lookups: FuturesUnordered<_> =
-            (0..database.bucket_count()).map(|it| self.event_in(mode, it, event_id)).collect();
+            (0..database.bucket_count()).map(|it| self.read_event_in(mode, it, event_id)).collect();
         let mut best: Option<EventRecord> = None;
         while !best.as_ref().is_some_and(is_hinted)
             && let Some(found) = lookups.try_next().await?
@@ -131,12 +132,12 @@ impl ReadRouter {
             Err(error) => Err(error),
         };
         let Err(error) = here else { return here };
-        let question = Question::Stream {
+        let question = ReadRequest::Stream {
             partition: partition.get(),
             stream_id: stream_id.to_bytes(),
             range: range.into(),
         };
-        Ok(self.ask(partition, question, error).await?.show(visitor))
+        Ok(self.remote_events(partition, question, error).await?.show(visitor))
     }
 
     pub(crate) async fn visit_partition(
@@ -151,8 +152,8 @@ impl ReadRouter {
             Err(error) => Err(error),
         };
         let Err(error) = here else { return here };
-        let question = Question::Partition { partition: partition.get(), range: range.into() };
-        Ok(self.ask(partition, question, error).await?.show(visitor))
+        let question = ReadRequest::Partition { partition: partition.get(), range: range.into() };
+        Ok(self.remote_events(partition, question, error).await?.show(visitor))
     }
 
     pub(crate) async fn stream_version(
@@ -167,8 +168,8 @@ impl ReadRouter {
         };
         let Err(error) = here else { return here };
         let (number, stream_id) = (partition.get(), stream_id.to_bytes());
-        let question = Question::Version { partition: number, stream_id };
-        self.ask_position(partition, question, error).await
+        let question = ReadRequest::Version { partition: number, stream_id };
+        self.remote_position(partition, question, error).await
     }
 
     pub(crate) async fn partition_sequence(
@@ -181,28 +182,28 @@ impl ReadRouter {
             Err(error) => Err(error),
         };
         let Err(error) = here else { return here };
-        let question = Question::Sequence { partition: partition.get() };
-        self.ask_position(partition, question, error).await
+        let question = ReadRequest::Sequence { partition: partition.get() };
+        self.remote_position(partition, question, error).await
     }
 
     /// Looks up an event in the local replica of a bucket. If that read fails, asks another node that holds the bucket.
-    pub(crate) async fn event_in(
+    pub(crate) async fn read_event_in(
         self: &Arc<Self>,
         mode: ReadMode,
         bucket_id: u16,
         event_id: Uuid,
     ) -> Result<Option<EventRecord>, ReadError> {
         let partition = PartitionId::new(bucket_id);
-        let here = self.event_here(bucket_id, event_id, self.catch_up(mode, partition)).await;
+        let here = self.read_local_event(bucket_id, event_id, self.catch_up(mode, partition)).await;
         let Err(error) = here else { return here };
-        let question = Question::EventIn { bucket_id, event_id };
-        let event = self.ask(partition, question, error).await?.events.into_iter().next();
+        let question = ReadRequest::EventIn { bucket_id, event_id };
+        let event = self.remote_events(partition, question, error).await?.events.into_iter().next();
         // A node of an older release can answer with an event from another bucket.
         Ok(event.inspect(|it| self.record_remote_read(it.partition_id)))
     }
 
     /// Looks up an event in the local replica of a bucket, after `catch_up`.
-    async fn event_here(
+    async fn read_local_event(
         &self,
         bucket_id: u16,
         event_id: Uuid,
@@ -218,37 +219,47 @@ impl ReadRouter {
 
     /// Translates a read request into a form that the release of `node` understands. Returns `None` if that release is
     /// unknown because the node's greeting has not arrived.
-    fn worded_for(&self, node: NodeId, question: &Question) -> Option<Question> {
-        let is_outdated = || self.peers.views().get(&node).is_some_and(|peer| peer.is_outdated);
+    fn adapt_request(&self, node: NodeId, question: &ReadRequest) -> Option<ReadRequest> {
+        let is_outdated =
+            || self.peers.node_views().get(&node).is_some_and(|peer| peer.is_outdated);
         Some(match *question {
-            Question::LikelyEvent { bucket_id, event_id } if self.peers.protocol_of(node) < 2 => {
-                self.worded_for(node, &Question::EventIn { bucket_id, event_id })?
+            ReadRequest::LikelyEvent { bucket_id, event_id }
+                if self.peers.protocol_of(node) < 2 =>
+            {
+                self.adapt_request(node, &ReadRequest::EventIn { bucket_id, event_id })?
             }
-            Question::Search { partition, range, .. } if !self.peers.knows_filters(node)? => {
-                Question::Partition { partition, range: filtered::unfiltered(range) }
+            ReadRequest::Search { partition, range, .. }
+                if !self.peers.supports_filters(node)? =>
+            {
+                ReadRequest::Partition { partition, range: filtered::unfiltered_range(range) }
             }
-            Question::SearchWithTrimmed { partition, range, .. }
+            ReadRequest::SearchWithTrimmed { partition, range, .. }
                 if self.peers.protocol_of(node) < 3 =>
             {
-                let range = filtered::unfiltered(range);
-                self.worded_for(node, &Question::WithTrimmed { partition, stream_id: None, range })?
+                let range = filtered::unfiltered_range(range);
+                self.adapt_request(
+                    node,
+                    &ReadRequest::WithTrimmed { partition, stream_id: None, range },
+                )?
             }
-            Question::EventIn { event_id, .. } | Question::Places { event_id, .. }
+            ReadRequest::EventIn { event_id, .. } | ReadRequest::Places { event_id, .. }
                 if is_outdated() =>
             {
-                Question::Event { event_id }
+                ReadRequest::Event { event_id }
             }
             // Send an older release the equivalent request without trimmed events. No event is missed, because trimming
             // cannot be enabled while a node runs such a release.
-            Question::Places { bucket_id, event_id } if !self.peers.knows_filters(node)? => {
-                Question::EventIn { bucket_id, event_id }
+            ReadRequest::Places { bucket_id, event_id }
+                if !self.peers.supports_filters(node)? =>
+            {
+                ReadRequest::EventIn { bucket_id, event_id }
             }
-            Question::WithTrimmed { partition, ref stream_id, range }
-                if is_outdated() || !self.peers.knows_filters(node)? =>
+            ReadRequest::WithTrimmed { partition, ref stream_id, range }
+                if is_outdated() || !self.peers.supports_filters(node)? =>
             {
                 match stream_id.clone() {
-                    Some(stream_id) => Question::Stream { partition, stream_id, range },
-                    None => Question::Partition { partition, range },
+                    Some(stream_id) => ReadRequest::Stream { partition, stream_id, range },
+                    None => ReadRequest::Partition { partition, range },
                 }
             }
             _ => question.clone(),
@@ -256,13 +267,13 @@ impl ReadRouter {
     }
 
     /// Waits for the local replica even if it lags: for a forwarded read, a slow answer is better than none.
-    async fn catch_up_for_another(&self, partition: PartitionId) -> Result<(), ReadError> {
-        self.caught_up(partition, false).await
+    async fn catch_up_for_peer(&self, partition: PartitionId) -> Result<(), ReadError> {
+        self.await_read_index(partition, false).await
     }
 
     /// Waits until the local replica has applied everything that is committed now. With `may_leave`, it fails instead if
     /// the replica lags because of a slow disk.
-    pub(crate) async fn caught_up(
+    pub(crate) async fn await_read_index(
         &self,
         partition: PartitionId,
         may_leave: bool,
@@ -276,9 +287,9 @@ impl ReadRouter {
             return Ok(());
         }
         let asked = self.cx.io.clock().now();
-        match self.cx.io.timeout(self.cx.append_timeout, handle.visible(may_leave)).await {
+        match self.cx.io.timeout(self.cx.append_timeout, handle.await_read_index(may_leave)).await {
             Some(true) => {
-                handle.freshness.confirm(asked);
+                handle.freshness.record_read_index(asked);
                 Ok(())
             }
             Some(false) | None => Err(refused),
@@ -288,10 +299,10 @@ impl ReadRouter {
     /// Sends a read to the other voters of the partition's bucket, one at a time. Retries nodes that do not answer
     /// until the deadline, because connections are not up yet just after startup. Stops early if every node reports a
     /// read failure.
-    pub(super) async fn ask_others(
+    pub(super) async fn forward_read(
         self: &Arc<Self>,
         partition: PartitionId,
-        question: Question,
+        question: ReadRequest,
     ) -> Option<ReadReply> {
         let bucket_id = partition.get() % self.cx.database.bucket_count();
         self.cx.io.mark(site!("read.elsewhere"));
@@ -300,12 +311,12 @@ impl ReadRouter {
         loop {
             // Look up the voters on every pass, since the bucket's replicas may move. Ask the leader first: it is
             // unlikely to have a stalled disk, because such a leader is soon replaced.
-            let mut open = self.replicas.others(bucket_id);
+            let mut open = self.replicas.other_voters(bucket_id);
             let leader = self.replicas.leader(bucket_id).map(|(leader, _)| leader);
             open.retain(|node| !unable.contains(node));
             open.sort_by_key(|node| Some(*node) != leader);
             for node in std::mem::take(&mut open) {
-                match self.spawn_read_on(node, bucket_id, question.clone()).await {
+                match self.spawn_peer_read(node, bucket_id, question.clone()).await {
                     Some(answer @ ReadReply::Failed(_)) => {
                         unable.push(node);
                         failed = Some(answer);
@@ -324,7 +335,7 @@ impl ReadRouter {
             if open.is_empty() {
                 return failed;
             }
-            self.time_left(bucket_id, began)?;
+            self.retry_time_left(bucket_id, began)?;
             if turn.is_none() && self.read_permits.last_large_reply(bucket_id) > Some(began) {
                 turn = Some(Box::pin(self.wait_to_retry(bucket_id, began)).await?);
             }
@@ -333,74 +344,79 @@ impl ReadRouter {
     }
 
     /// Runs a read in its own task, so that a client who does not take its replies holds none of the peer's permits.
-    async fn spawn_read_on(
+    async fn spawn_peer_read(
         self: &Arc<Self>,
         node: NodeId,
         bucket_id: u16,
-        question: Question,
+        question: ReadRequest,
     ) -> Option<ReadReply> {
         let (this, (mut sender, reply)) = (Arc::clone(self), oneshot::channel());
-        self.cx.mind("ask", node.0.into(), async move {
+        self.cx.spawn_until_shutdown("ask", node.0.into(), async move {
             tokio::select! {
                 biased; // a cancelled read should not be sent
                 () = sender.closed() => {}
-                reply = this.read_on(node, bucket_id, &question) => drop(sender.send(reply)),
+                reply = this.read_on_peer(node, bucket_id, &question) => drop(sender.send(reply)),
             }
         });
         reply.await.ok()?
     }
 
-    async fn read_on(
+    async fn read_on_peer(
         &self,
         node: NodeId,
         bucket_id: u16,
-        question: &Question,
+        question: &ReadRequest,
     ) -> Option<ReadReply> {
         let has_leader =
             self.replicas.reachable_leader(bucket_id, |it| self.peers.is_up(it)).is_some();
         let permits = self.read_permits.acquire(node, bucket_id, has_leader);
         let _permits = self.cx.io.timeout(CALL_TIMEOUT, permits).await??;
         let asked =
-            self.peers.calls.ask(node, Content::Read(self.worded_for(node, question)?)).ok()?;
+            self.peers.calls.request(node, Rpc::Read(self.adapt_request(node, question)?)).ok()?;
         match self.cx.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
-            Content::Found(reply) => Some(reply),
+            Rpc::Found(reply) => Some(reply),
             _ => None,
         }
     }
 
-    pub(super) async fn ask(
+    pub(super) async fn remote_events(
         self: &Arc<Self>,
         partition: PartitionId,
-        question: Question,
+        question: ReadRequest,
         error: ReadError,
     ) -> Result<EventBatch, ReadError> {
-        match self.ask_others(partition, question).await {
+        match self.forward_read(partition, question).await {
             Some(ReadReply::Events { events, has_more }) => {
                 Ok(EventBatch { events: events.into_iter().map(Into::into).collect(), has_more })
             }
-            Some(ReadReply::Failed(cause)) => Err(nowhere(error, cause)),
+            Some(ReadReply::Failed(cause)) => Err(all_failed_error(error, cause)),
             Some(_) | None => Err(error),
         }
     }
 
-    async fn ask_position(
+    async fn remote_position(
         self: &Arc<Self>,
         partition: PartitionId,
-        question: Question,
+        question: ReadRequest,
         error: ReadError,
     ) -> Result<Option<u64>, ReadError> {
-        match self.ask_others(partition, question).await {
+        match self.forward_read(partition, question).await {
             Some(ReadReply::Position(position)) => Ok(position),
-            Some(ReadReply::Failed(cause)) => Err(nowhere(error, cause)),
+            Some(ReadReply::Failed(cause)) => Err(all_failed_error(error, cause)),
             Some(_) | None => Err(error),
         }
     }
 
     /// Runs a forwarded read locally. It is never forwarded again.
-    pub(super) async fn find(&self, question: Question) -> Result<ReadReply, ReadError> {
-        let with_trimmed =
-            matches!(question, Question::WithTrimmed { .. } | Question::SearchWithTrimmed { .. })
-                .then(|| self.cx.database.with_trimmed());
+    pub(super) async fn read_for_peer(
+        &self,
+        question: ReadRequest,
+    ) -> Result<ReadReply, ReadError> {
+        let with_trimmed = matches!(
+            question,
+            ReadRequest::WithTrimmed { .. } | ReadRequest::SearchWithTrimmed { .. }
+        )
+        .then(|| self.cx.database.with_trimmed());
         let database = with_trimmed.as_ref().unwrap_or(&self.cx.database);
         let stream = |id: bytes::Bytes| {
             StreamId::from_bytes(id).map_err(|error| ReadError::Damaged {
@@ -411,81 +427,82 @@ impl ReadRouter {
             })
         };
         Ok(match question {
-            Question::Event { event_id } => {
+            ReadRequest::Event { event_id } => {
                 let event = database.read_event(event_id).await?;
                 EventBatch { events: event.into_iter().collect(), has_more: false }.into()
             }
-            Question::LikelyEvent { bucket_id, event_id }
+            ReadRequest::LikelyEvent { bucket_id, event_id }
                 if matches!(database.read_event_in(bucket_id, event_id).await, Ok(None)) =>
             {
                 ReadReply::Events { events: Vec::new(), has_more: false }
             }
-            Question::EventIn { bucket_id, event_id }
-            | Question::LikelyEvent { bucket_id, event_id } => {
-                let catch_up = self.catch_up_for_another(PartitionId::new(bucket_id));
-                let event = self.event_here(bucket_id, event_id, catch_up).await?;
+            ReadRequest::EventIn { bucket_id, event_id }
+            | ReadRequest::LikelyEvent { bucket_id, event_id } => {
+                let catch_up = self.catch_up_for_peer(PartitionId::new(bucket_id));
+                let event = self.read_local_event(bucket_id, event_id, catch_up).await?;
                 EventBatch { events: event.into_iter().collect(), has_more: false }.into()
             }
-            Question::Places { bucket_id, event_id } => {
-                self.locate_for_another(bucket_id, event_id).await?.into()
+            ReadRequest::Places { bucket_id, event_id } => {
+                self.locate_for_peer(bucket_id, event_id).await?.into()
             }
-            Question::Stream { partition, stream_id, range }
-            | Question::WithTrimmed { partition, stream_id: Some(stream_id), range } => {
+            ReadRequest::Stream { partition, stream_id, range }
+            | ReadRequest::WithTrimmed { partition, stream_id: Some(stream_id), range } => {
                 let partition = PartitionId::new(partition);
-                self.catch_up_for_another(partition).await?;
+                self.catch_up_for_peer(partition).await?;
                 let stream = stream(stream_id)?;
                 let read = |range| database.read_stream(partition, &stream, range);
-                chunks::read(&self.cx.io, range.into(), |it| it.stream_version, read).await?.into()
-            }
-            Question::Partition { partition, range }
-            | Question::WithTrimmed { partition, stream_id: None, range } => {
-                let partition = PartitionId::new(partition);
-                self.catch_up_for_another(partition).await?;
-                let read = |range| database.read_partition(partition, range);
-                chunks::read(&self.cx.io, range.into(), |it| it.partition_sequence, read)
+                chunks::read_in_chunks(&self.cx.io, range.into(), |it| it.stream_version, read)
                     .await?
                     .into()
             }
-            Question::Timed { partition, range } => {
+            ReadRequest::Partition { partition, range }
+            | ReadRequest::WithTrimmed { partition, stream_id: None, range } => {
                 let partition = PartitionId::new(partition);
-                self.catch_up_for_another(partition).await?;
+                self.catch_up_for_peer(partition).await?;
+                let read = |range| database.read_partition(partition, range);
+                chunks::read_in_chunks(&self.cx.io, range.into(), |it| it.partition_sequence, read)
+                    .await?
+                    .into()
+            }
+            ReadRequest::Timed { partition, range } => {
+                let partition = PartitionId::new(partition);
+                self.catch_up_for_peer(partition).await?;
                 let events = database.read_timed(partition, range.into()).await?.into_iter();
                 ReadReply::Timed(events.map(|(time_ns, event)| (time_ns, event.into())).collect())
             }
-            Question::Search { partition, search, range }
-            | Question::SearchWithTrimmed { partition, search, range } => {
+            ReadRequest::Search { partition, search, range }
+            | ReadRequest::SearchWithTrimmed { partition, search, range } => {
                 let (partition, is_counted) = (PartitionId::new(partition), with_trimmed.is_some());
-                self.search_for_another(database, partition, search, range.into(), is_counted)
-                    .await?
+                self.search_for_peer(database, partition, search, range.into(), is_counted).await?
             }
-            Question::Version { partition, stream_id } => {
+            ReadRequest::Version { partition, stream_id } => {
                 let partition = PartitionId::new(partition);
-                self.catch_up_for_another(partition).await?;
+                self.catch_up_for_peer(partition).await?;
                 ReadReply::Position(database.stream_version(partition, &stream(stream_id)?).await?)
             }
-            Question::Sequence { partition } => {
+            ReadRequest::Sequence { partition } => {
                 let partition = PartitionId::new(partition);
-                self.catch_up_for_another(partition).await?;
+                self.catch_up_for_peer(partition).await?;
                 ReadReply::Position(database.partition_sequence(partition)?)
             }
         })
     }
 
     /// Handles a read that another node has forwarded.
-    pub(crate) fn serve_read(self: &Arc<Self>, id: CallId, question: Question) {
+    pub(crate) fn serve_read(self: &Arc<Self>, id: CallId, question: ReadRequest) {
         let this = Arc::clone(self);
         let body = async move {
             let mut caught_up = Ok(());
-            if matches!(question, Question::Event { .. }) {
+            if matches!(question, ReadRequest::Event { .. }) {
                 // The event may be in any partition, so all local replicas must catch up.
                 let buckets = 0..this.cx.database.bucket_count();
                 for bucket_id in buckets.filter(|id| this.replicas.handle(*id).is_some()) {
-                    let result = this.catch_up_for_another(PartitionId::new(bucket_id)).await;
+                    let result = this.catch_up_for_peer(PartitionId::new(bucket_id)).await;
                     caught_up = caught_up.and(result);
                 }
             }
             let found = match caught_up {
-                Ok(()) => this.find_within_budget(id.peer, question).await,
+                Ok(()) => this.read_within_budget(id.peer, question).await,
                 Err(error) => Err(error),
             };
             let (found, slot) = found.unwrap_or_else(|error| match error {
@@ -495,14 +512,14 @@ impl ReadRouter {
                 }
                 other => (ReadReply::Failed(other.to_string()), None),
             });
-            this.peers.calls.answer_holding(id, Content::Found(found), slot);
+            this.peers.calls.reply_with_permit(id, Rpc::Found(found), slot);
         };
-        self.cx.serve("asked", id.peer, body);
+        self.cx.spawn_handler("asked", id.peer, body);
     }
 }
 
 /// Returns the error for a read that failed on all nodes. `cause` comes from the last node that was asked.
-pub(super) fn nowhere(error: ReadError, cause: String) -> ReadError {
+pub(super) fn all_failed_error(error: ReadError, cause: String) -> ReadError {
     match error {
         ReadError::NoLeader { bucket_id } => {
             ReadError::Damaged { bucket_id, segment: 0, offset: 0, cause }

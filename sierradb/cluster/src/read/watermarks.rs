@@ -11,10 +11,10 @@ use sierradb_io::{NodeId, mutant, site};
 use tokio::sync::Notify;
 
 use super::ReadRouter;
-use super::reader_count::{Demand, DemandGuard};
+use super::reader_count::{ReaderCount, ReaderGuard};
 use crate::base::NodeContext;
 use crate::base::limits::{LEADER_WAIT, WATCH_TIMEOUT};
-use crate::message::Content;
+use crate::message::Rpc;
 use crate::peers::CallId;
 use crate::replication::{ReplicaHandle, Status};
 
@@ -23,14 +23,14 @@ const IMMEDIATE_SINCE_PROTOCOL: u32 = 2;
 
 /// The polling state of one bucket.
 #[derive(Default)]
-pub(crate) struct Watched {
-    demand: Arc<Demand>,
+pub(crate) struct PollState {
+    demand: Arc<ReaderCount>,
     /// Whether polling has been paused, and no poll has ended since.
     is_stale: AtomicBool,
     refreshed: Notify,
 }
 
-impl Watched {
+impl PollState {
     fn mark_current(&self) {
         if self.is_stale.swap(false, Ordering::AcqRel) {
             self.refreshed.notify_waiters();
@@ -39,16 +39,16 @@ impl Watched {
 }
 
 /// Keeps the watermarks of some buckets current until it is dropped.
-pub struct BucketWatch<'a>(Vec<(&'a Watched, DemandGuard)>);
+pub struct BucketWatch<'a>(Vec<(&'a PollState, ReaderGuard)>);
 
 impl BucketWatch<'_> {
     /// Returns whether the first poll of each remote bucket has ended, with or without success.
-    pub fn has_begun(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.0.iter().all(|(watched, _)| !watched.is_stale.load(Ordering::Acquire))
     }
 
-    /// Waits until [`Self::has_begun`] holds.
-    pub async fn begun(&self) {
+    /// Waits until [`Self::is_ready`] holds.
+    pub async fn wait_until_ready(&self) {
         for (watched, _) in &self.0 {
             let refreshed = watched.refreshed.notified();
             if watched.is_stale.load(Ordering::Acquire) {
@@ -59,7 +59,10 @@ impl BucketWatch<'_> {
 }
 
 impl ReadRouter {
-    pub(crate) fn watch(&self, partitions: impl Iterator<Item = PartitionId>) -> BucketWatch<'_> {
+    pub(crate) fn watch_partitions(
+        &self,
+        partitions: impl Iterator<Item = PartitionId>,
+    ) -> BucketWatch<'_> {
         let NodeContext { io, database, .. } = &*self.cx;
         let mut buckets: BTreeSet<u16> =
             partitions.map(|it| it.get() % database.bucket_count()).collect();
@@ -67,7 +70,7 @@ impl ReadRouter {
             buckets.pop_last();
         }
         let buckets = buckets.into_iter().filter_map(|it| self.watched.get(usize::from(it)));
-        BucketWatch(buckets.map(|it| (it, it.demand.add())).collect())
+        BucketWatch(buckets.map(|it| (it, it.demand.add_reader())).collect())
     }
 
     /// Returns the partitions of a bucket, in ascending order.
@@ -83,23 +86,23 @@ impl ReadRouter {
 
     /// Polls the leader of a bucket while a reader wants that, until the future is dropped. If the leader is unknown or
     /// fails, the voters take turns.
-    async fn follow(&self, bucket_id: u16, watched: &Watched) {
+    async fn poll_watermarks(&self, bucket_id: u16, watched: &PollState) {
         let mut has_failed = false;
         for turn in 0_usize.. {
-            if !watched.demand.exists() {
+            if !watched.demand.has_readers() {
                 watched.is_stale.store(true, Ordering::Release);
-                watched.demand.wait().await;
+                watched.demand.wait_for_reader().await;
             }
             let leader = self.replicas.reachable_leader(bucket_id, |node| self.peers.is_up(node));
             let leader = leader.map(|(node, _)| node).filter(|it| *it != self.cx.id && !has_failed);
-            let voters = self.replicas.others(bucket_id);
+            let voters = self.replicas.other_voters(bucket_id);
             let node = leader.or_else(|| voters.get(turn % voters.len().max(1)).copied());
             let term = self.replicas.leader(bucket_id).map_or(0, |(_, term)| term);
             let is_first = watched.is_stale.load(Ordering::Acquire);
             let marks = tokio::select! {
                 biased; // prefer a reply that has already arrived
-                marks = async { self.poll(node?, bucket_id, is_first).await } => marks,
-                () = self.leaders.led_anew(bucket_id, term) => continue,
+                marks = async { self.request_watermarks(node?, bucket_id, is_first).await } => marks,
+                () = self.leaders.wait_for_new_leader(bucket_id, term) => continue,
             };
             has_failed = marks.is_none();
             for (partition, next_sequence) in
@@ -117,47 +120,52 @@ impl ReadRouter {
         }
     }
 
-    async fn poll(&self, node: NodeId, bucket_id: u16, is_first: bool) -> Option<Vec<u64>> {
+    async fn request_watermarks(
+        &self,
+        node: NodeId,
+        bucket_id: u16,
+        is_first: bool,
+    ) -> Option<Vec<u64>> {
         let known = match is_first && self.peers.protocol_of(node) >= IMMEDIATE_SINCE_PROTOCOL {
             true => Vec::new(),
             false => self.watermarks(bucket_id),
         };
-        match self.peers.calls.call(node, Content::Watch { bucket_id, known }).await? {
-            Content::Watermarks(marks) if !marks.is_empty() => Some(marks),
+        match self.peers.calls.call(node, Rpc::Watch { bucket_id, known }).await? {
+            Rpc::Watermarks(marks) if !marks.is_empty() => Some(marks),
             _ => None,
         }
     }
 
     /// Polls other nodes for a bucket's watermarks whenever the local replica is missing, suspended or lagging. Never
     /// returns.
-    pub(crate) async fn follow_when_needed(self: Arc<Self>, bucket_id: u16) {
+    pub(crate) async fn poll_when_needed(self: Arc<Self>, bucket_id: u16) {
         let Some(watched) = self.watched.get(usize::from(bucket_id)) else { return };
         loop {
             let handle = tokio::select! {
                 biased; // do not poll other nodes if there is a local replica
-                handle = self.replicas.added(bucket_id) => handle,
-                () = self.follow(bucket_id, watched) => continue,
+                handle = self.replicas.wait_for_replica(bucket_id) => handle,
+                () = self.poll_watermarks(bucket_id, watched) => continue,
             };
-            handle.retired.run_until_cancelled(self.follow_while_behind(&handle, watched)).await;
+            handle.retired.run_until_cancelled(self.poll_while_behind(&handle, watched)).await;
             drop(handle);
-            if self.cx.dismissed.is_cancelled() {
-                return self.follow(bucket_id, watched).await;
+            if self.cx.stop_replicas.is_cancelled() {
+                return self.poll_watermarks(bucket_id, watched).await;
             }
         }
     }
 
-    async fn follow_while_behind(&self, handle: &ReplicaHandle, watched: &Watched) {
-        let keeps_up = |status: &Status| status.serves() && !status.is_behind;
+    async fn poll_while_behind(&self, handle: &ReplicaHandle, watched: &PollState) {
+        let keeps_up = |status: &Status| status.can_serve() && !status.is_behind;
         loop {
             watched.mark_current();
-            handle.until(|status| !keeps_up(status)).await;
+            handle.wait_until(|status| !keeps_up(status)).await;
             if handle.status().is_behind {
                 self.cx.io.mark(site!("replica.behind"));
             }
             tokio::select! {
                 biased; // stop polling as soon as the replica has caught up
-                () = handle.until(keeps_up) => {}
-                () = self.follow(handle.log.bucket_id(), watched) => {}
+                () = handle.wait_until(keeps_up) => {}
+                () = self.poll_watermarks(handle.log.bucket_id(), watched) => {}
             }
         }
     }
@@ -169,7 +177,7 @@ impl ReadRouter {
         let body = async move {
             let is_held = this.replicas.active(bucket_id).is_some();
             if !is_held || !this.repairs.may_serve_locally(PartitionId::new(bucket_id)).await {
-                return this.peers.calls.answer(id, Content::Watermarks(Vec::new()));
+                return this.peers.calls.reply(id, Rpc::Watermarks(Vec::new()));
             }
             let feed = this.cx.database.watch_all();
             let is_above =
@@ -179,8 +187,8 @@ impl ReadRouter {
                 tracing::trace!(bucket_id, "no new events for a watching node");
             }
             let marks = this.watermarks(bucket_id);
-            this.peers.calls.answer(id, Content::Watermarks(marks));
+            this.peers.calls.reply(id, Rpc::Watermarks(marks));
         };
-        self.cx.mind("watched", id.peer.0.into(), body);
+        self.cx.spawn_until_shutdown("watched", id.peer.0.into(), body);
     }
 }

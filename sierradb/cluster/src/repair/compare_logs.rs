@@ -11,12 +11,12 @@ use sierradb::replica::{Fingerprint, ReplicaLog};
 use crate::base::knobs::COMPARED_ENTRIES;
 
 /// A source of entry fingerprints for comparing logs: a local log, or a log on another node.
-pub(crate) trait Fingerprints: Sync {
+pub(crate) trait FingerprintSource: Sync {
     /// Returns up to `count` fingerprints from index `first` on, or none if that entry is missing or unreadable.
     fn read(&self, first: u64, count: usize) -> impl Future<Output = Vec<Fingerprint>> + Send;
 }
 
-impl Fingerprints for ReplicaLog {
+impl FingerprintSource for ReplicaLog {
     async fn read(&self, first: u64, count: usize) -> Vec<Fingerprint> {
         self.fingerprints(first, count).await
     }
@@ -33,21 +33,23 @@ pub(crate) enum Comparison {
 }
 
 /// Two logs to compare.
-pub(crate) struct Pair<'a, A, B>(pub(crate) &'a A, pub(crate) &'a B);
+pub(crate) struct LogPair<'a, A, B>(pub(crate) &'a A, pub(crate) &'a B);
 
-impl<A: Fingerprints, B: Fingerprints> Pair<'_, A, B> {
+impl<A: FingerprintSource, B: FingerprintSource> LogPair<'_, A, B> {
     /// Compares the logs from their start to the end of `range`, which must be committed. Uses the chain checksums,
     /// each of which covers all entries up to its own. If the logs encode the same entry differently, all later chain
     /// checksums differ, so this falls back to comparing the content of the entries in `range`.
-    pub(crate) async fn committed(&self, range: RangeInclusive<u64>) -> Comparison {
-        let Some(mut differing) = self.at(*range.end()).await else { return Comparison::Unknown };
+    pub(crate) async fn compare_committed(&self, range: RangeInclusive<u64>) -> Comparison {
+        let Some(mut differing) = self.fingerprints_at(*range.end()).await else {
+            return Comparison::Unknown;
+        };
         if differing.0.chain == differing.1.chain {
             return Comparison::Equal;
         }
         let (mut low, mut high) = (1, *range.end());
         while high - low > 1 {
             let middle = low + (high - low) / 2;
-            match self.at(middle).await {
+            match self.fingerprints_at(middle).await {
                 Some((own, other)) if own.chain == other.chain => low = middle,
                 Some(pair) => (high, differing) = (middle, pair),
                 None => break,
@@ -56,25 +58,25 @@ impl<A: Fingerprints, B: Fingerprints> Pair<'_, A, B> {
         if differing.0.content != differing.1.content {
             return Comparison::Differs(high);
         }
-        self.scan(high.max(*range.start())..=*range.end(), |_, _| true).await
+        self.compare_entries(high.max(*range.start())..=*range.end(), |_, _| true).await
     }
 
     /// Compares entries that are not known to be committed. Reports a difference only if two entries have the same
     /// index and term but different content. Different terms or log lengths are normal for uncommitted entries.
-    pub(crate) async fn uncommitted(&self, range: RangeInclusive<u64>) -> Comparison {
-        match self.scan(range, |own, other| own.term == other.term).await {
+    pub(crate) async fn compare_uncommitted(&self, range: RangeInclusive<u64>) -> Comparison {
+        match self.compare_entries(range, |own, other| own.term == other.term).await {
             Comparison::Unknown => Comparison::Equal,
             found => found,
         }
     }
 
-    async fn at(&self, index: u64) -> Option<(Fingerprint, Fingerprint)> {
+    async fn fingerprints_at(&self, index: u64) -> Option<(Fingerprint, Fingerprint)> {
         let own = *self.0.read(index, 1).await.first()?;
         Some((own, *self.1.read(index, 1).await.first()?))
     }
 
     /// Compares the entries in `range` one by one, and stops at the first pair for which `must_match` returns false.
-    async fn scan(
+    async fn compare_entries(
         &self,
         range: RangeInclusive<u64>,
         must_match: fn(&Fingerprint, &Fingerprint) -> bool,
@@ -111,7 +113,7 @@ mod tests {
     /// A fake log whose entries start at index 2.
     struct Log(Vec<Fingerprint>);
 
-    impl Fingerprints for Log {
+    impl FingerprintSource for Log {
         async fn read(&self, first: u64, count: usize) -> Vec<Fingerprint> {
             let skipped = usize::try_from(first - 2).unwrap();
             self.0.iter().skip(skipped).take(count.min(7)).copied().collect()
@@ -132,7 +134,7 @@ mod tests {
     const NONE: u64 = u64::MAX;
 
     fn committed(own: &Log, range: RangeInclusive<u64>) -> Comparison {
-        Pair(own, &log(NONE, NONE)).committed(range).now_or_never().unwrap()
+        LogPair(own, &log(NONE, NONE)).compare_committed(range).now_or_never().unwrap()
     }
 
     #[test]
@@ -157,8 +159,9 @@ mod tests {
 
     #[test]
     fn differing_uncommitted_entries_are_a_divergence_only_if_their_terms_are_equal() {
-        let uncommitted =
-            |own: &Log| Pair(own, &log(NONE, NONE)).uncommitted(40..=120).now_or_never().unwrap();
+        let uncommitted = |own: &Log| {
+            LogPair(own, &log(NONE, NONE)).compare_uncommitted(40..=120).now_or_never().unwrap()
+        };
         let mut own = log(50, NONE);
         assert_eq!(uncommitted(&own), Comparison::Differs(50));
         own.0.iter_mut().skip(48).for_each(|it| it.term = 2);

@@ -16,17 +16,16 @@ use sierradb::PartitionId;
 use sierradb::replica::Fingerprint;
 use sierradb_io::{Io, Mono, NodeId, mutant, site};
 
-use super::Repairs;
-use super::compare_logs::{Comparison, Fingerprints, Pair};
+use super::Repairer;
+use super::compare_logs::{Comparison, FingerprintSource, LogPair};
 use crate::base::knobs::COMPARED_ENTRIES;
 use crate::base::limits::{
-    CALL_TIMEOUT, COMPARE_ANSWER_WAITS, COMPARE_TIMEOUT, DISPUTE_AGAIN, LEADER_WAIT,
-    UNVERIFIED_WAIT,
+    CALL_TIMEOUT, COMPARE_TIMEOUT, DISPUTE_INTERVAL, LEADER_WAIT, SAMPLE_TIMEOUTS, UNVERIFIED_WAIT,
 };
-use crate::base::{index_of, node_of};
-use crate::message::{Authority, Content, LogSample, RepairCall};
+use crate::base::{node_index, node_of};
+use crate::message::{LogSample, RepairCall, RequiredRole, Rpc};
 use crate::replica::Leadership;
-use crate::replication::{Checked, ReplicaHandle, Status, Verification};
+use crate::replication::{CheckResult, ReplicaHandle, Status, Verification};
 
 /// The index of the first entry of any log.
 const FIRST_INDEX: u64 = 2;
@@ -36,7 +35,7 @@ const PASSED: u8 = 1;
 const DISPUTED: u8 = 2;
 
 /// The last [`Verification`] result of each bucket, stored in atomics so that readers need no lock.
-pub(crate) struct Verified {
+pub(crate) struct VerificationStates {
     buckets: Vec<AtomicU8>,
     /// The deadline until which reads wait for a replica's first comparison with a leader.
     wait_until: Mono,
@@ -44,7 +43,7 @@ pub(crate) struct Verified {
     set_aside: AtomicU64,
 }
 
-impl Verified {
+impl VerificationStates {
     pub(crate) fn new(now: Mono, bucket_count: u16) -> Self {
         let buckets = (0..bucket_count).map(|_| AtomicU8::new(PENDING)).collect();
         Self { buckets, wait_until: now + UNVERIFIED_WAIT, set_aside: AtomicU64::new(0) }
@@ -58,11 +57,11 @@ impl Verified {
 }
 
 /// The log of a bucket on another node.
-struct Remote<'a> {
-    repairs: &'a Repairs,
+struct RemoteLog<'a> {
+    repairs: &'a Repairer,
     node: NodeId,
     bucket_id: u16,
-    authority: Authority,
+    authority: RequiredRole,
     /// The last index of the remote log, as of the last reply.
     last_index: AtomicU64,
     /// Whether the remote replica does not have the role that `authority` requires, or the connection to its node is
@@ -70,19 +69,19 @@ struct Remote<'a> {
     is_gone: AtomicBool,
 }
 
-impl<'a> Remote<'a> {
-    fn new(repairs: &'a Repairs, node: NodeId, bucket_id: u16, authority: Authority) -> Self {
+impl<'a> RemoteLog<'a> {
+    fn new(repairs: &'a Repairer, node: NodeId, bucket_id: u16, authority: RequiredRole) -> Self {
         let (last_index, is_gone) = (AtomicU64::new(u64::MAX), AtomicBool::new(false));
         Self { repairs, node, bucket_id, authority, last_index, is_gone }
     }
 
-    async fn ask(&self, first: u64, count: usize) -> Option<LogSample> {
+    async fn request_sample(&self, first: u64, count: usize) -> Option<LogSample> {
         let Self { repairs, node, bucket_id, authority, .. } = *self;
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         let mut pending = Vec::new();
-        for wait in COMPARE_ANSWER_WAITS {
+        for wait in SAMPLE_TIMEOUTS {
             let call = RepairCall::Sample { bucket_id, authority, first, count };
-            let answer = match repairs.ask_repair(node, call) {
+            let answer = match repairs.send_request(node, call) {
                 Some(asked) => {
                     pending.push(asked);
                     let reply = repairs.cx.io.timeout(wait, select_all(&mut pending)).await;
@@ -92,7 +91,7 @@ impl<'a> Remote<'a> {
             };
             match answer {
                 None => {} // retry: the request or the reply may be lost
-                Some(Some(Content::Repair(RepairCall::Sampled(Some(sample))))) => {
+                Some(Some(Rpc::Repair(RepairCall::Sampled(Some(sample))))) => {
                     self.last_index.store(sample.last_index, Ordering::Relaxed);
                     return Some(sample);
                 }
@@ -106,9 +105,10 @@ impl<'a> Remote<'a> {
     }
 }
 
-impl Fingerprints for Remote<'_> {
+impl FingerprintSource for RemoteLog<'_> {
     async fn read(&self, first: u64, count: usize) -> Vec<Fingerprint> {
-        let entries = self.ask(first, count).await.map(|it| it.entries).unwrap_or_default();
+        let entries =
+            self.request_sample(first, count).await.map(|it| it.entries).unwrap_or_default();
         entries
             .into_iter()
             .map(|(term, content, chain)| Fingerprint { term, content, chain })
@@ -116,13 +116,13 @@ impl Fingerprints for Remote<'_> {
     }
 }
 
-impl Repairs {
-    pub(crate) fn replicas_set_aside(&self) -> u64 {
+impl Repairer {
+    pub(crate) fn diverged_count(&self) -> u64 {
         self.verified.set_aside.load(Ordering::Acquire)
     }
 
     pub(crate) async fn may_serve_locally(&self, partition: PartitionId) -> bool {
-        let Verified { buckets, wait_until, .. } = &self.verified;
+        let VerificationStates { buckets, wait_until, .. } = &self.verified;
         let bucket_id = partition.get() % self.cx.database.bucket_count();
         let Some(bucket) = buckets.get(usize::from(bucket_id)) else { return false };
         loop {
@@ -141,30 +141,31 @@ impl Repairs {
             self.check_new_leaders(handle),
             self.check_scrubbed_segments(handle),
             self.publish_verification(handle),
-            self.settle_disputes(handle),
+            self.confirm_divergence(handle),
         )
         .await;
     }
 
     async fn check_new_leaders(&self, handle: &ReplicaHandle) {
         loop {
-            handle.until(|status| status.unchecked.is_some()).await;
+            handle.wait_until(|status| status.unchecked.is_some()).await;
             let status = handle.status();
             let Some(leader) = status.unchecked else { continue };
-            let compared = self.compare_with(handle, leader, &status, disputed_range(&status));
+            let compared =
+                self.compare_with_leader(handle, leader, &status, disputed_range(&status));
             let checked = tokio::select! {
                 biased; // a result for a leader that was replaced is of no use
-                () = handle.until(|status| status.unchecked != Some(leader)) => continue,
+                () = handle.wait_until(|status| status.unchecked != Some(leader)) => continue,
                 // Use a timeout, so that a stalled disk on either node cannot block the bucket. The logs are compared
                 // again during the scrub.
                 checked = self.cx.io.timeout(COMPARE_TIMEOUT, compared) => checked,
             };
             let checked = checked.filter(|_| !mutant!(self.cx.io, divergence_ignored));
-            let checked = checked.unwrap_or(Checked::Passed);
-            self.conclude(handle, leader, checked);
+            let checked = checked.unwrap_or(CheckResult::Passed);
+            self.report_comparison(handle, leader, checked);
             // Wait until the replica has processed the result. Use a timeout, because the same leader may need another
             // check at once, so the status may never appear to change.
-            let taken = handle.until(|status| status.unchecked != Some(leader));
+            let taken = handle.wait_until(|status| status.unchecked != Some(leader));
             self.cx.io.timeout(LEADER_WAIT, taken).await;
         }
     }
@@ -175,10 +176,10 @@ impl Repairs {
             let status = handle.status();
             let leader = status.leadership;
             if ![0, handle.id].contains(&leader.leader)
-                && let checked @ Checked::Differs(_) =
-                    self.compare_with(handle, leader, &status, Some(range)).await
+                && let checked @ CheckResult::Differs(_) =
+                    self.compare_with_leader(handle, leader, &status, Some(range)).await
             {
-                self.conclude(handle, leader, checked);
+                self.report_comparison(handle, leader, checked);
             }
         }
     }
@@ -186,7 +187,7 @@ impl Repairs {
     async fn publish_verification(&self, handle: &ReplicaHandle) {
         let mut published = Verification::Pending;
         loop {
-            handle.until(|status| status.verification != published).await;
+            handle.wait_until(|status| status.verification != published).await;
             published = handle.status().verification;
             let value = match published {
                 Verification::Pending => continue, // the replica has stopped
@@ -198,9 +199,9 @@ impl Repairs {
     }
 
     /// Passes the result of a comparison to the replica, and logs a divergence.
-    fn conclude(&self, handle: &ReplicaHandle, leader: Leadership, checked: Checked) {
-        if let Checked::Differs(index) = checked {
-            let (bucket, node) = (handle.log.bucket_id(), index_of(node_of(leader.leader)));
+    fn report_comparison(&self, handle: &ReplicaHandle, leader: Leadership, checked: CheckResult) {
+        if let CheckResult::Differs(index) = checked {
+            let (bucket, node) = (handle.log.bucket_id(), node_index(node_of(leader.leader)));
             self.cx.io.mark(site!("replica.diverged"));
             tracing::error!(
                 "DIVERGED: the log of bucket {bucket} differs from that of its leader, node {node}, starting at entry {index}. \
@@ -208,90 +209,95 @@ impl Repairs {
                  replaces it automatically if a majority of the voters has the leader's history"
             );
         }
-        handle.put(|inbox| inbox.checked.push((leader, checked)));
+        handle.with_inbox(|inbox| inbox.checked.push((leader, checked)));
     }
 
     /// Compares the local replica's log with the log of `leader`. `status` is from the leader's term or an earlier one,
     /// so the leader must hold all entries up to `status.applied`. Entries in `suspect` are compared first.
-    async fn compare_with(
+    async fn compare_with_leader(
         &self,
         handle: &ReplicaHandle,
         leader: Leadership,
         status: &Status,
         suspect: Option<RangeInclusive<u64>>,
-    ) -> Checked {
+    ) -> CheckResult {
         let (node, committed) = (node_of(leader.leader), status.applied);
         if status.last_index < FIRST_INDEX {
-            return Checked::Passed;
+            return CheckResult::Passed;
         }
         if !self.peers.greetings().contains_key(&node) {
             self.peers.greet(node);
-            return Checked::LeaderGone;
+            return CheckResult::LeaderGone;
         }
         if self.peers.protocol_of(node) == 0 {
-            return Checked::Passed; // an earlier release cannot be asked
+            return CheckResult::Passed; // an earlier release cannot be asked
         }
         let bucket_id = handle.log.bucket_id();
-        let remote = Remote::new(self, node, bucket_id, Authority::Leader { term: leader.term });
-        let logs = Pair(&handle.log, &remote);
+        let remote =
+            RemoteLog::new(self, node, bucket_id, RequiredRole::Leader { term: leader.term });
+        let logs = LogPair(&handle.log, &remote);
         let suspect = suspect.map(|range| *range.start()..=committed.min(*range.end()));
         let ranges = suspect.into_iter().chain([committed..=committed]);
         for range in ranges.filter(|range| !range.is_empty() && *range.end() >= FIRST_INDEX) {
-            if let Comparison::Differs(index) = logs.committed(range).await {
-                return Checked::Differs(index);
+            if let Comparison::Differs(index) = logs.compare_committed(range).await {
+                return CheckResult::Differs(index);
             }
         }
         let last = remote.last_index.load(Ordering::Relaxed);
         if last < committed {
             if last >= FIRST_INDEX
-                && let Comparison::Differs(index) = logs.committed(last..=last).await
+                && let Comparison::Differs(index) = logs.compare_committed(last..=last).await
             {
-                return Checked::Differs(index);
+                return CheckResult::Differs(index);
             }
-            return Checked::Differs(last + 1);
+            return CheckResult::Differs(last + 1);
         }
-        match logs.uncommitted(committed + 1..=status.last_index).await {
-            Comparison::Differs(index) => Checked::Differs(index),
-            _ if remote.is_gone.load(Ordering::Relaxed) => Checked::LeaderGone,
-            _ => Checked::Passed,
+        match logs.compare_uncommitted(committed + 1..=status.last_index).await {
+            Comparison::Differs(index) => CheckResult::Differs(index),
+            _ if remote.is_gone.load(Ordering::Relaxed) => CheckResult::LeaderGone,
+            _ => CheckResult::Passed,
         }
     }
 
     /// Waits until the replica's log differs from its leader's log and a majority is known to follow that leader's
     /// history. Then flags the replica as diverged, so that its files are moved aside.
-    async fn settle_disputes(&self, handle: &ReplicaHandle) {
+    async fn confirm_divergence(&self, handle: &ReplicaHandle) {
         loop {
-            handle.until(|status| disputed_range(status).is_some()).await;
-            if self.is_outvoted(handle).await {
+            handle.wait_until(|status| disputed_range(status).is_some()).await;
+            if self.is_in_minority(handle).await {
                 handle.is_diverged.store(true, Ordering::Release);
-                return self.peers.gossip.came.notify_one(); // wakes the task that hosts replicas
+                return self.peers.gossip.received.notify_one(); // wakes the task that hosts replicas
             }
-            self.cx.io.sleep(DISPUTE_AGAIN).await;
+            self.cx.io.sleep(DISPUTE_INTERVAL).await;
         }
     }
 
     /// Returns true if a majority follows the leader from which this replica has diverged, and no majority can share
     /// this replica's history.
-    async fn is_outvoted(&self, handle: &ReplicaHandle) -> bool {
+    async fn is_in_minority(&self, handle: &ReplicaHandle) -> bool {
         let (status, bucket_id) = (handle.status(), handle.log.bucket_id());
         let Verification::Disputed { leader, .. } = status.verification else { return false };
-        let remote = Remote::new(self, node_of(leader), bucket_id, Authority::Majority);
-        let Some(LogSample { term, last_index, .. }) = remote.ask(0, 0).await else { return false };
+        let remote = RemoteLog::new(self, node_of(leader), bucket_id, RequiredRole::Majority);
+        let Some(LogSample { term, last_index, .. }) = remote.request_sample(0, 0).await else {
+            return false;
+        };
         let leader = Leadership { term, leader };
-        let checked = self.compare_with(handle, leader, &status, disputed_range(&status)).await;
-        let Checked::Differs(index) = checked else { return false };
+        let checked =
+            self.compare_with_leader(handle, leader, &status, disputed_range(&status)).await;
+        let CheckResult::Differs(index) = checked else { return false };
         // Compare with the other voters too. They may follow this leader only because their scrub has not yet reached
         // the differing entry.
-        let voters = self.replicas.holders(bucket_id);
+        let voters = self.replicas.voters(bucket_id);
         let mut agreeing = usize::from(voters.contains(&self.cx.id));
-        for node in self.replicas.others(bucket_id) {
-            let remote = Remote::new(self, node, bucket_id, Authority::Committed);
-            let may_agree = match Pair(&handle.log, &remote).committed(index..=index).await {
-                Comparison::Equal => true,
-                Comparison::Differs(_) => false,
-                // The followers of a leader whose log ends before the entry have nothing to compare.
-                Comparison::Unknown => index <= last_index,
-            };
+        for node in self.replicas.other_voters(bucket_id) {
+            let remote = RemoteLog::new(self, node, bucket_id, RequiredRole::Committed);
+            let may_agree =
+                match LogPair(&handle.log, &remote).compare_committed(index..=index).await {
+                    Comparison::Equal => true,
+                    Comparison::Differs(_) => false,
+                    // The followers of a leader whose log ends before the entry have nothing to compare.
+                    Comparison::Unknown => index <= last_index,
+                };
             agreeing += usize::from(may_agree);
         }
         2 * agreeing <= voters.len()
@@ -321,19 +327,19 @@ impl Repairs {
 
     /// Returns fingerprints of the local replica's log, or `None` if the replica does not have the role that
     /// `authority` requires.
-    pub(crate) async fn sample(
+    pub(crate) async fn sample_log(
         &self,
         bucket_id: u16,
-        authority: Authority,
+        authority: RequiredRole,
         first: u64,
         count: u32,
     ) -> Option<LogSample> {
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(COMPARED_ENTRIES.get());
         let handle = self.replicas.handle(bucket_id)?;
-        if authority == Authority::Majority {
+        if authority == RequiredRole::Majority {
             self.cx
                 .io
-                .timeout(CALL_TIMEOUT, handle.committed())
+                .timeout(CALL_TIMEOUT, handle.catch_up())
                 .await
                 .filter(|is_known| *is_known)?;
         }
@@ -341,11 +347,11 @@ impl Repairs {
             let status = handle.status();
             let leads = status.leadership.leader == handle.id;
             let has_authority = match authority {
-                Authority::Leader { term } => leads && status.leadership.term == term,
-                Authority::Majority => leads && status.planning.is_some(),
-                Authority::Committed => count == 1 && first <= status.applied,
+                RequiredRole::Leader { term } => leads && status.leadership.term == term,
+                RequiredRole::Majority => leads && status.planning.is_some(),
+                RequiredRole::Committed => count == 1 && first <= status.applied,
             };
-            (has_authority && status.takes_part).then_some(status)
+            (has_authority && status.is_running).then_some(status)
         };
         sample_when_durable(&self.cx.io, &handle.log, first, count, status).await
     }
@@ -358,7 +364,7 @@ impl Repairs {
 /// The timeout for serving a request limits the wait.
 async fn sample_when_durable(
     io: &Io,
-    log: &impl Fingerprints,
+    log: &impl FingerprintSource,
     first: u64,
     count: usize,
     status: impl Fn() -> Option<Status>,
@@ -391,7 +397,7 @@ mod tests {
         durable_at: Mono,
     }
 
-    impl Fingerprints for SlowLog {
+    impl FingerprintSource for SlowLog {
         async fn read(&self, first: u64, _: usize) -> Vec<Fingerprint> {
             let is_readable = first == 5 && self.io.clock().now() >= self.durable_at;
             Vec::from_iter(is_readable.then_some(Fingerprint { term: 1, content: 2, chain: 3 }))

@@ -6,19 +6,19 @@ use sierradb::replica::{Mender, ReplicaEntry};
 use sierradb_io::{NodeId, Shutdown, TaskName, mutant};
 use tokio::sync::oneshot;
 
-use super::Repairs;
-use crate::base::limits::{MEND_AGAIN, MEND_ATTEMPTS};
+use super::Repairer;
+use crate::base::limits::{REPAIR_ATTEMPTS, REPAIR_RETRY_DELAY};
 use crate::base::node_of;
-use crate::message::{Content, EntryParts};
+use crate::message::{EntryParts, Rpc};
 use crate::replication::ReplicaHandle;
 
-impl Repairs {
+impl Repairer {
     /// Repairs the corrupt entries that reads detect, using copies from other nodes. Runs until the future is dropped.
-    pub(crate) async fn mend(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
+    pub(crate) async fn repair_entries(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
         loop {
             let mender = handle.log.damaged().await;
-            while self.keepers(handle.log.bucket_id()).is_empty() {
-                self.cx.io.sleep(MEND_AGAIN).await; // another node may join
+            while self.other_replica_nodes(handle.log.bucket_id()).is_empty() {
+                self.cx.io.sleep(REPAIR_RETRY_DELAY).await; // another node may join
             }
             if mutant!(self.cx.io, damage_left) {
                 return;
@@ -29,7 +29,7 @@ impl Repairs {
             let name = TaskName { role: "mend", key: bucket.into() };
             let retired = handle.retired.clone();
             let body = async move {
-                this.mend_segment(bucket, mender, &retired).await;
+                this.repair_segment(bucket, mender, &retired).await;
                 drop(tell);
             };
             self.cx.io.spawner().dedicated(name, Box::pin(body));
@@ -37,21 +37,21 @@ impl Repairs {
         }
     }
 
-    async fn mend_segment(&self, bucket: u16, mut mender: Mender, retired: &Shutdown) {
+    async fn repair_segment(&self, bucket: u16, mut mender: Mender, retired: &Shutdown) {
         let (segment, mut failures) = (mender.segment(), 0);
-        while !retired.is_cancelled() && failures < MEND_ATTEMPTS {
+        while !retired.is_cancelled() && failures < REPAIR_ATTEMPTS {
             let index = match mender.next().await {
                 Ok(Some(index)) => index,
                 Ok(None) => return tracing::info!(bucket, segment, "segment is intact"),
                 Err(error) => {
                     tracing::error!(%error, bucket, segment, "failed to scan a corrupt segment for repair; check the disk if this repeats");
                     failures += 1;
-                    self.cx.io.sleep(MEND_AGAIN).await;
+                    self.cx.io.sleep(REPAIR_RETRY_DELAY).await;
                     continue;
                 }
             };
-            let Some(entry) = self.ask_for_entry(bucket, index).await else {
-                self.cx.io.sleep(MEND_AGAIN).await;
+            let Some(entry) = self.fetch_entry(bucket, index).await else {
+                self.cx.io.sleep(REPAIR_RETRY_DELAY).await;
                 continue;
             };
             if let Err(error) = mender.write(&entry).await {
@@ -67,15 +67,15 @@ impl Repairs {
     }
 
     /// Returns the other nodes with a replica of the bucket, including learners.
-    fn keepers(&self, bucket_id: u16) -> Vec<NodeId> {
+    fn other_replica_nodes(&self, bucket_id: u16) -> Vec<NodeId> {
         let members = self.replicas.members(bucket_id);
         members.replicas().map(node_of).filter(|node| *node != self.cx.id).collect()
     }
 
-    async fn ask_for_entry(&self, bucket_id: u16, index: u64) -> Option<ReplicaEntry> {
-        for node in self.keepers(bucket_id) {
-            let reply = self.peers.calls.call(node, Content::Entry { bucket_id, index }).await;
-            if let Some(Content::EntryIs(Some((index, term, frame)))) = reply
+    async fn fetch_entry(&self, bucket_id: u16, index: u64) -> Option<ReplicaEntry> {
+        for node in self.other_replica_nodes(bucket_id) {
+            let reply = self.peers.calls.call(node, Rpc::Entry { bucket_id, index }).await;
+            if let Some(Rpc::EntryIs(Some((index, term, frame)))) = reply
                 && let Ok(entry) = ReplicaEntry::from_frame((index, term), frame)
             {
                 return Some(entry);
@@ -87,7 +87,7 @@ impl Repairs {
     /// Reads a committed entry for a node whose own copy is corrupt.
     pub(crate) async fn entry_for_peer(&self, bucket_id: u16, index: u64) -> Option<EntryParts> {
         let handle = self.replicas.handle(bucket_id);
-        let handle = handle.filter(|it| it.takes_part() && it.status().applied >= index)?;
+        let handle = handle.filter(|it| it.is_running() && it.status().applied >= index)?;
         let entry = handle.log.fetch(index, index + 1, 1).await.ok()?.into_iter().next()?;
         Some((entry.index, entry.term, entry.into_frame()))
     }

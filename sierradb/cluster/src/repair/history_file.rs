@@ -12,72 +12,72 @@ use sierradb::backup::Fork;
 use sierradb_io::{Io, NodeId, TaskName};
 use uuid::Uuid;
 
-use super::Repairs;
-use crate::base::limits::{CALL_TIMEOUT, HISTORY_AGAIN, LEADER_WAIT};
+use super::Repairer;
+use crate::base::limits::{CALL_TIMEOUT, HISTORY_INTERVAL, LEADER_WAIT};
 use crate::base::lock;
-use crate::message::{Content, RepairCall};
+use crate::message::{RepairCall, Rpc};
 
 /// The cached file `history`, which describes the database that this one was restored or recovered from.
-pub(crate) struct History {
+pub(crate) struct HistoryFile {
     dir: PathBuf,
     fork: Mutex<Option<Fork>>,
 }
 
-impl History {
+impl HistoryFile {
     pub(crate) fn new(dir: PathBuf) -> Self {
         Self { dir, fork: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, Option<Fork>> {
+    fn cached(&self) -> MutexGuard<'_, Option<Fork>> {
         lock(&self.fork)
     }
 
     /// Returns the cached history, loading the file if necessary.
     async fn load(&self, io: &Io) -> Option<Fork> {
-        if let Some(fork) = self.known().clone() {
+        if let Some(fork) = self.cached().clone() {
             return Some(fork);
         }
         let loaded = Fork::load(io, &self.dir).await?;
-        Some(self.known().get_or_insert(loaded).clone())
+        Some(self.cached().get_or_insert(loaded).clone())
     }
 }
 
-impl Repairs {
-    pub(crate) async fn fork(&self) -> Option<Fork> {
+impl Repairer {
+    pub(crate) async fn fork_point(&self) -> Option<Fork> {
         let history = &self.history;
-        if history.load(&self.cx.io).await.is_none() && self.may_inherit_history() {
+        if history.load(&self.cx.io).await.is_none() && self.may_lack_history() {
             let asked = async {
                 // Just after startup, no link is up yet.
-                while self.ask_for_history(self.informants()).await.is_empty() {
+                while self.request_history(self.history_peers()).await.is_empty() {
                     self.cx.io.sleep(LEADER_WAIT).await;
                 }
             };
             self.cx.io.timeout(CALL_TIMEOUT, asked).await;
         }
-        history.known().clone()
+        history.cached().clone()
     }
 
     /// Returns true if this node may have to fetch the file `history` from a peer: the cluster grew from a single
     /// server, and this node is not that server.
-    fn may_inherit_history(&self) -> bool {
-        let table = &self.peers.layout().table;
+    fn may_lack_history(&self) -> bool {
+        let table = &self.peers.topology().table;
         table.charter.founders == 1 && !table.row(self.cx.id).is_some_and(|row| row.is_founder)
     }
 
     /// Returns the connected peers that understand a history request.
-    fn informants(&self) -> Vec<NodeId> {
+    fn history_peers(&self) -> Vec<NodeId> {
         let greetings = self.peers.greetings();
         greetings.iter().filter(|(_, it)| it.protocol() >= 1).map(|(node, _)| *node).collect()
     }
 
     /// Asks `nodes` for their `history` file, and caches the first one received. Returns the nodes that replied.
-    async fn ask_for_history(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
+    async fn request_history(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
         let ask = |node| async move {
-            let asked = self.ask_repair(node, RepairCall::History)?;
+            let asked = self.send_request(node, RepairCall::History)?;
             let answer = self.cx.io.timeout(CALL_TIMEOUT, asked).await?.ok()?;
-            let Content::Repair(RepairCall::HistoryIs(history)) = answer else { return None };
+            let Rpc::Repair(RepairCall::HistoryIs(history)) = answer else { return None };
             if let Some((parent, next_sequences)) = history {
-                self.history.known().get_or_insert(Fork { parent, next_sequences });
+                self.history.cached().get_or_insert(Fork { parent, next_sequences });
             }
             Some(node)
         };
@@ -85,9 +85,9 @@ impl Repairs {
     }
 
     /// Fetches and saves the file `history` if it is missing. Each peer is asked once per startup of that peer.
-    pub(crate) async fn inherit_history(self: Arc<Self>) {
+    pub(crate) async fn fetch_history_file(self: Arc<Self>) {
         let history = &self.history;
-        if !self.may_inherit_history() {
+        if !self.may_lack_history() {
             return;
         }
         if Fork::load(&self.cx.io, &history.dir).await.is_some() {
@@ -95,16 +95,16 @@ impl Repairs {
         }
         let mut asked = BTreeMap::new();
         let fork = loop {
-            if let Some(fork) = history.known().clone() {
+            if let Some(fork) = history.cached().clone() {
                 break fork;
             }
-            self.cx.io.sleep(if asked.is_empty() { LEADER_WAIT } else { HISTORY_AGAIN }).await;
+            self.cx.io.sleep(if asked.is_empty() { LEADER_WAIT } else { HISTORY_INTERVAL }).await;
             let boots: BTreeMap<_, _> =
-                self.peers.views().values().map(|it| (it.node, it.boot)).collect();
+                self.peers.node_views().values().map(|it| (it.node, it.boot)).collect();
             asked.retain(|node, boot| boots.get(node) == Some(boot));
-            let mut nodes = self.informants();
+            let mut nodes = self.history_peers();
             nodes.retain(|node| !asked.contains_key(node));
-            let replied = self.ask_for_history(nodes).await.into_iter();
+            let replied = self.request_history(nodes).await.into_iter();
             asked.extend(replied.filter_map(|node| Some((node, *boots.get(&node)?))));
         };
         let (io, dir) = (self.cx.io.clone(), history.dir.clone());

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use sierradb::replica::{LogStart, Mender, ReplicaEntry, ReplicaLog};
 
 use super::RecoveryError;
-use super::recovery_input::{Input, term_of};
+use super::recovery_input::{RecoveryInput, term_of};
 use crate::base::knobs::FETCH_BYTES;
 
 /// The corruption in the directory that is recovered, with one item for each segment that has any.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Integrity {
+pub struct IntegrityReport {
     /// Corruption for which other data directories have intact copies of all affected entries.
     pub repairable: Vec<Corruption>,
     /// Corrupt entries for which no data directory has an intact copy.
@@ -49,12 +49,12 @@ pub struct RecoveryProgress {
 }
 
 /// Counts processed bytes and reports them to a callback.
-pub(super) struct Meter<'a> {
+pub(super) struct ProgressMeter<'a> {
     pub(super) progress: RecoveryProgress,
     pub(super) on_progress: &'a mut (dyn FnMut(RecoveryProgress) + Send),
 }
 
-impl Meter<'_> {
+impl ProgressMeter<'_> {
     pub(super) fn add(&mut self, bytes: u64) {
         let RecoveryProgress { done_bytes, total_bytes } = &mut self.progress;
         *done_bytes += bytes;
@@ -64,7 +64,7 @@ impl Meter<'_> {
 }
 
 /// The result of scanning one segment for corrupt entries.
-pub(super) enum Scanned {
+pub(super) enum ScanResult {
     Intact,
     /// An intact copy of every corrupt entry was found in another directory. The first corrupt entry is at this offset.
     Repaired(u64),
@@ -78,14 +78,14 @@ pub(super) async fn scan_segment(
     mut mender: Mender,
     start: &LogStart,
     bucket: u16,
-    others: &[Input],
-) -> Result<Scanned, RecoveryError> {
-    let mut scanned = Scanned::Intact;
+    others: &[RecoveryInput],
+) -> Result<ScanResult, RecoveryError> {
+    let mut scanned = ScanResult::Intact;
     while let Some(index) = mender.next().await? {
         let offset = mender.offset();
         let mut copies = others.iter().filter_map(|other| other.log(bucket));
         let entry = loop {
-            let Some(copy) = copies.next() else { return Ok(Scanned::Unrepairable(offset)) };
+            let Some(copy) = copies.next() else { return Ok(ScanResult::Unrepairable(offset)) };
             if let Some(entry) =
                 find_entry(copy, index, term_of(start, index), mender.segment(), offset).await
             {
@@ -95,10 +95,10 @@ pub(super) async fn scan_segment(
         match mender.write(&entry).await {
             Ok(()) => {}
             Err(sierradb::replica::MendError::Disk(error)) => return Err(error.into()),
-            Err(_) => return Ok(Scanned::Unrepairable(offset)),
+            Err(_) => return Ok(ScanResult::Unrepairable(offset)),
         }
-        if matches!(scanned, Scanned::Intact) {
-            scanned = Scanned::Repaired(offset);
+        if matches!(scanned, ScanResult::Intact) {
+            scanned = ScanResult::Repaired(offset);
         }
     }
     Ok(scanned)
@@ -125,11 +125,11 @@ async fn find_entry(
 /// Reads one or more entries from index `next` on, up to the commit index of `source`. If `source` cannot read entry
 /// `next`, reads from one of `others` instead. `own` is the log that is being recovered.
 pub(super) async fn fetch_committed(
-    source: &Input,
+    source: &RecoveryInput,
     bucket: u16,
     next: u64,
     own: Option<&ReplicaLog>,
-    others: &[Input],
+    others: &[RecoveryInput],
 ) -> Result<Vec<ReplicaEntry>, RecoveryError> {
     let copies = others.iter().filter_map(|other| Some(&other.log(bucket)?.0));
     let copies: Vec<_> = own.into_iter().chain(copies).collect();

@@ -3,7 +3,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`entry_repair`] | rewrites corrupt committed entries while the replica keeps serving |
-//! | [`tail_repair`] | refills a log whose end is corrupt, before its replica resumes |
+//! | [`tail_repair`] | repairs a log whose end is corrupt, before its replica resumes |
 //! | [`blocked_copies`] | reports corruption that stops a bucket from being copied |
 //! | [`rollback`] | lets a replica catch up after its disk was rolled back |
 //! | [`divergence`], [`compare_logs`] | find a replica with a different history, and set it aside |
@@ -27,6 +27,6 @@ mod rollback;
 mod tail_repair;
 mod tasks;
 
-pub use integrity::{Corruption, Integrity, RecoveryProgress};
-pub use quorum_recovery::{Recovery, RecoveryError, Salvage};
-pub(crate) use tasks::Repairs;
+pub use integrity::{Corruption, IntegrityReport, RecoveryProgress};
+pub use quorum_recovery::{BucketRecovery, QuorumRecovery, RecoveryError};
+pub(crate) use tasks::Repairer;

@@ -16,10 +16,11 @@ use sierradb_io::{DiskError, Io, mutant};
 use uuid::Uuid;
 
 use super::integrity::{
-    Corruption, Integrity, Meter, RecoveryProgress, Scanned, fetch_committed, scan_segment,
+    Corruption, IntegrityReport, ProgressMeter, RecoveryProgress, ScanResult, fetch_committed,
+    scan_segment,
 };
-use super::recovery_input::{Input, term_of};
-use crate::peers::{Record, RecordError};
+use super::recovery_input::{RecoveryInput, term_of};
+use crate::peers::{ClusterFile, ClusterFileError};
 
 /// Why a recovery failed or did not finish.
 #[derive(Debug, thiserror::Error)]
@@ -58,15 +59,15 @@ pub enum RecoveryError {
     Repair(#[from] RepairError),
 }
 
-impl From<RecordError> for RecoveryError {
-    fn from(error: RecordError) -> Self {
+impl From<ClusterFileError> for RecoveryError {
+    fn from(error: ClusterFileError) -> Self {
         Self::Failed { cause: error.to_string() }
     }
 }
 
 /// The recoverable state of one bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Salvage {
+pub struct BucketRecovery {
     /// The bucket number.
     pub bucket: u16,
     /// The directory with the bucket's most advanced log; `None` if no directory has a log for it.
@@ -80,29 +81,29 @@ pub struct Salvage {
     pub reached: Option<u64>,
     /// Whether the source log belongs to a learner or a removed replica. Such a log may lack acknowledged events,
     /// because appends did not wait for it.
-    pub is_bystander: bool,
+    pub is_non_voter: bool,
     /// Whether the source log is in the directory being recovered and has a corrupt tail, which `sierradb repair` must
     /// remove afterwards.
     pub ends_in_corruption: bool,
 }
 
 /// An offline recovery from the surviving directories of a cluster that has lost its majority.
-pub struct Recovery {
+pub struct QuorumRecovery {
     io: Io,
     /// The open directories. The first is the one being recovered.
-    remains: Vec<Input>,
+    inputs: Vec<RecoveryInput>,
 }
 
-impl Recovery {
+impl QuorumRecovery {
     /// Opens `dir`, the directory to recover, and `others`, which are only read. Torn log tails are truncated in all of
     /// them, as at any startup.
     ///
     /// # Errors
     /// Fails with a [`RecoveryError`] if a directory cannot be opened or does not match the others.
     pub async fn open(io: &Io, dir: &Path, others: &[PathBuf]) -> Result<Self, RecoveryError> {
-        let mut recovery = Self { io: io.clone(), remains: Vec::new() };
+        let mut recovery = Self { io: io.clone(), inputs: Vec::new() };
         for dir in [dir].into_iter().chain(others.iter().map(PathBuf::as_path)) {
-            if let Err(error) = recovery.add(dir).await {
+            if let Err(error) = recovery.add_directory(dir).await {
                 recovery.close().await;
                 return Err(error);
             }
@@ -110,10 +111,10 @@ impl Recovery {
         Ok(recovery)
     }
 
-    async fn add(&mut self, dir: &Path) -> Result<(), RecoveryError> {
-        let input = Input::open(&self.io, dir, &self.remains).await?;
-        self.remains.push(input);
-        let Some((added, earlier)) = self.remains.split_last() else { return Ok(()) };
+    async fn add_directory(&mut self, dir: &Path) -> Result<(), RecoveryError> {
+        let input = RecoveryInput::open(&self.io, dir, &self.inputs).await?;
+        self.inputs.push(input);
+        let Some((added, earlier)) = self.inputs.split_last() else { return Ok(()) };
         for input in earlier {
             input.require_same_history(added).await?;
         }
@@ -122,36 +123,36 @@ impl Recovery {
 
     /// Returns a warning for each input directory or replica that the running cluster would have refused.
     pub fn warnings(&self) -> Vec<String> {
-        self.remains.iter().flat_map(|input| input.warnings(&self.remains)).collect()
+        self.inputs.iter().flat_map(|input| input.warnings(&self.inputs)).collect()
     }
 
     /// Returns the state that each bucket would be recovered to.
-    pub fn salvage(&self) -> Vec<Salvage> {
-        let count = self.remains.first().map_or(0, |first| first.database.bucket_count());
+    pub fn plan(&self) -> Vec<BucketRecovery> {
+        let count = self.inputs.first().map_or(0, |first| first.database.bucket_count());
         let of = |bucket| {
-            let best = self.best(bucket).and_then(|at| self.remains.get(at));
+            let best = self.best_input(bucket).and_then(|at| self.inputs.get(at));
             let start = best.and_then(|it| it.log(bucket)).map(|(_, start)| start);
-            let all = self.remains.iter().filter_map(|it| it.log(bucket));
+            let all = self.inputs.iter().filter_map(|it| it.log(bucket));
             let last = start.map_or(1, |start| start.last.0);
             let members =
                 all.clone().map(|(log, _)| log.members_at_start()).max_by_key(|it| it.index);
             let committed = all.map(|(_, start)| start.committed).max().unwrap_or(1);
             let reached = members.map_or(1, |members| members.index).max(committed);
-            let past_corruption = self.remains.iter().filter_map(|it| it.reached.get(&bucket));
+            let past_corruption = self.inputs.iter().filter_map(|it| it.reached.get(&bucket));
             let reached = past_corruption.copied().fold(reached, u64::max);
             let is_out = |(start, members): (&LogStart, &Membership)| {
                 !members.voters.is_empty()
                     && start.replica != 0
                     && !members.voters.contains(&start.replica)
             };
-            Salvage {
+            BucketRecovery {
                 bucket,
                 source: best.map(|it| it.dir.clone()),
                 last,
                 committed: committed.min(last),
                 reached: (reached > last).then_some(reached),
-                is_bystander: start.zip(members).is_some_and(is_out),
-                ends_in_corruption: self.source(bucket).is_none()
+                is_non_voter: start.zip(members).is_some_and(is_out),
+                ends_in_corruption: self.copy_source(bucket).is_none()
                     && best.is_some_and(|it| {
                         it.database.refusal(bucket).is_some() && it.reached.contains_key(&bucket)
                     }),
@@ -168,14 +169,16 @@ impl Recovery {
     pub async fn verify(
         &self,
         on_progress: &mut (dyn FnMut(RecoveryProgress) + Send),
-    ) -> Result<Integrity, RecoveryError> {
-        let mut integrity = Integrity::default();
-        let Some((own, others)) = self.remains.split_first() else { return Ok(integrity) };
+    ) -> Result<IntegrityReport, RecoveryError> {
+        let mut integrity = IntegrityReport::default();
+        let Some((own, others)) = self.inputs.split_first() else { return Ok(integrity) };
         let buckets = 0..own.database.bucket_count();
         let total_bytes =
             buckets.clone().map(|it| own.log_bytes(it) + self.bytes_to_copy(it)).sum();
-        let mut meter =
-            Meter { progress: RecoveryProgress { done_bytes: 0, total_bytes }, on_progress };
+        let mut meter = ProgressMeter {
+            progress: RecoveryProgress { done_bytes: 0, total_bytes },
+            on_progress,
+        };
         for bucket in buckets {
             let mut next = 2;
             if let Some((log, start)) = own.log(bucket) {
@@ -185,20 +188,22 @@ impl Recovery {
                         Some(mender) => {
                             scan_segment(mender.dry_run(), start, bucket, others).await?
                         }
-                        None => Scanned::Unrepairable(0),
+                        None => ScanResult::Unrepairable(0),
                     };
                     let place =
                         |offset| Corruption { dir: own.dir.clone(), bucket, segment, offset };
                     match scanned {
-                        Scanned::Intact => {}
+                        ScanResult::Intact => {}
                         _ if mutant!(self.io, recover_keeps_corruption) => {}
-                        Scanned::Repaired(offset) => integrity.repairable.push(place(offset)),
-                        Scanned::Unrepairable(offset) => integrity.unrepairable.push(place(offset)),
+                        ScanResult::Repaired(offset) => integrity.repairable.push(place(offset)),
+                        ScanResult::Unrepairable(offset) => {
+                            integrity.unrepairable.push(place(offset))
+                        }
                     }
                     meter.add(log.segment_bytes(segment));
                 }
             }
-            let Some(source) = self.source(bucket) else { continue };
+            let Some(source) = self.copy_source(bucket) else { continue };
             while source.log(bucket).is_some_and(|(_, whole)| next <= whole.committed) {
                 let own = own.log(bucket).map(|(log, _)| log);
                 let entries = fetch_committed(source, bucket, next, own, others).await?;
@@ -214,33 +219,33 @@ impl Recovery {
     ///
     /// # Errors
     /// Fails with a [`RecoveryError`]. The recovery can be repeated, and until then no server starts in the directory.
-    pub async fn carry_out(
+    pub async fn run(
         mut self,
-        integrity: &Integrity,
+        integrity: &IntegrityReport,
         on_progress: &mut (dyn FnMut(RecoveryProgress) + Send),
     ) -> Result<Uuid, RecoveryError> {
         // Only a loss that the operator was told about counts as accepted.
-        let mut shortened = self.salvage();
-        shortened.retain(|it| it.reached.is_some() && self.source(it.bucket).is_some());
-        let done = self.take_all(integrity, on_progress).await;
-        let (io, dir) = (self.io.clone(), self.remains.first().map(|first| first.dir.clone()));
+        let mut shortened = self.plan();
+        shortened.retain(|it| it.reached.is_some() && self.copy_source(it.bucket).is_some());
+        let done = self.recover_buckets(integrity, on_progress).await;
+        let (io, dir) = (self.io.clone(), self.inputs.first().map(|first| first.dir.clone()));
         self.close().await;
         done?;
         let dir = dir.unwrap_or_default();
-        for Salvage { bucket, last, .. } in shortened {
+        for BucketRecovery { bucket, last, .. } in shortened {
             accept_log_end(&io, &dir, bucket, last).await?;
         }
         let identity = match mutant!(io, recover_keeps_identity) {
             true => Uuid::nil(),
             false => renew_identity(&io, &dir).await?,
         };
-        Record::remove(&io, &dir).await?;
+        ClusterFile::remove(&io, &dir).await?;
         Ok(identity)
     }
 
     /// Closes the database in each data directory, which releases the directory locks.
     pub async fn close(self) {
-        for remains in self.remains {
+        for remains in self.inputs {
             remains.database.close().await;
         }
     }
@@ -248,10 +253,9 @@ impl Recovery {
     /// Returns the index in `remains` of the first directory with the most advanced log of a bucket. Only logs that
     /// hold all committed entries qualify. The log with the highest last term may not, because an entry of an older
     /// term can be committed later.
-    fn best(&self, bucket: u16) -> Option<usize> {
-        let logs = || {
-            self.remains.iter().enumerate().filter_map(|(at, it)| Some((at, &it.log(bucket)?.1)))
-        };
+    fn best_input(&self, bucket: u16) -> Option<usize> {
+        let logs =
+            || self.inputs.iter().enumerate().filter_map(|(at, it)| Some((at, &it.log(bucket)?.1)));
         let (_, surest) = logs().max_by_key(|(_, start)| start.committed)?;
         let holds_all = |start: &LogStart| {
             let terms = term_of(start, surest.committed).zip(term_of(surest, surest.committed));
@@ -264,52 +268,54 @@ impl Recovery {
 
     /// Returns the directory from which to copy a bucket's last entries, or `None` if the directory being recovered
     /// needs none.
-    fn source(&self, bucket: u16) -> Option<&Input> {
-        self.remains.get(self.best(bucket).filter(|at| *at > 0)?)
+    fn copy_source(&self, bucket: u16) -> Option<&RecoveryInput> {
+        self.inputs.get(self.best_input(bucket).filter(|at| *at > 0)?)
     }
 
     fn bytes_to_copy(&self, bucket: u16) -> u64 {
-        let own = self.remains.first().map_or(0, |own| own.log_bytes(bucket));
-        self.source(bucket).map_or(0, |source| source.log_bytes(bucket).saturating_sub(own))
+        let own = self.inputs.first().map_or(0, |own| own.log_bytes(bucket));
+        self.copy_source(bucket).map_or(0, |source| source.log_bytes(bucket).saturating_sub(own))
     }
 
     /// Returns the point at which the recovered database forks from the old database. Only entries known to be
     /// committed are common to both, because the lost nodes may have committed and served different entries after that
     /// point.
-    async fn fork(&self, own: &Input) -> Fork {
-        let parent = own.record.identity();
+    async fn fork_point(&self, own: &RecoveryInput) -> Fork {
+        let parent = own.record.database_id();
         // An earlier, interrupted recovery may have marked every entry that it kept as committed. So cap each
         // directory's watermarks at the fork point that the earlier recovery saved there.
         let mut limits = Vec::new();
-        for input in &self.remains {
+        for input in &self.inputs {
             let earlier = Fork::load(&self.io, &input.dir).await;
             limits.push(earlier.filter(|fork| fork.parent == parent));
         }
         let next = |partition: u16| {
-            let committed = |(input, limit): (&Input, &Option<Fork>)| {
+            let committed = |(input, limit): (&RecoveryInput, &Option<Fork>)| {
                 let limit =
                     limit.as_ref().and_then(|it| it.next_sequences.get(usize::from(partition)));
                 let watermark = input.database.watch_all().watermark(PartitionId::new(partition));
                 limit.map_or(watermark, |limit| watermark.min(*limit))
             };
-            self.remains.iter().zip(&limits).map(committed).max().unwrap_or(0)
+            self.inputs.iter().zip(&limits).map(committed).max().unwrap_or(0)
         };
         Fork { parent, next_sequences: (0..own.database.partition_count()).map(next).collect() }
     }
 
-    async fn take_all(
+    async fn recover_buckets(
         &mut self,
-        integrity: &Integrity,
+        integrity: &IntegrityReport,
         on_progress: &mut (dyn FnMut(RecoveryProgress) + Send),
     ) -> Result<(), RecoveryError> {
-        let Some(own) = self.remains.first() else { return Ok(()) };
-        let fork = self.fork(own).await;
+        let Some(own) = self.inputs.first() else { return Ok(()) };
+        let fork = self.fork_point(own).await;
         let plan: Vec<_> =
-            self.salvage().into_iter().map(|it| (self.best(it.bucket), it)).collect();
+            self.plan().into_iter().map(|it| (self.best_input(it.bucket), it)).collect();
         let total_bytes = plan.iter().map(|(_, it)| self.bytes_to_copy(it.bucket)).sum();
-        let mut meter =
-            Meter { progress: RecoveryProgress { done_bytes: 0, total_bytes }, on_progress };
-        let Some((own, others)) = self.remains.split_first_mut() else { return Ok(()) };
+        let mut meter = ProgressMeter {
+            progress: RecoveryProgress { done_bytes: 0, total_bytes },
+            on_progress,
+        };
+        let Some((own, others)) = self.inputs.split_first_mut() else { return Ok(()) };
         // Enable redaction and trimming if any other directory has them enabled. Entries copied from there may be
         // redacted or trimmed, and the log records that enabled these features may have been lost with bucket 0.
         for feature in [Feature::Redaction, Feature::Trim] {
@@ -319,18 +325,18 @@ impl Recovery {
         }
         // With the feature flag `compression`, copied logs are compressed too, so that they fit the same disk.
         own.database.compress_after(std::time::Duration::ZERO);
-        repair(own, others, integrity).await?;
+        repair_entries(own, others, integrity).await?;
         own.record.begin_recovery();
         own.record.store(&self.io, &own.dir).await?;
         fork.store(&self.io, &own.dir).await?;
         own.logs.clear();
-        for (best, Salvage { bucket, last, .. }) in plan {
+        for (best, BucketRecovery { bucket, last, .. }) in plan {
             // Setting `index` to the last entry makes the replica ignore the old cluster's membership changes.
             let members = Membership { index: last, ..Membership::first(vec![1]) };
             let log = own.database.add_replica(bucket, 1, members).await?;
             let start = log.take_start().ok_or(OpenError::Interrupted)?;
             match best.and_then(|at| others.get(at.checked_sub(1)?)) {
-                Some(source) => copy(source, others, &log, &start, &mut meter).await?,
+                Some(source) => copy_entries(source, others, &log, &start, &mut meter).await?,
                 None => log.commit(start.last.0),
             }
         }
@@ -339,14 +345,18 @@ impl Recovery {
 }
 
 /// Rewrites the corrupt entries of `own` that `others` have intact. Durable on return.
-async fn repair(own: &Input, others: &[Input], integrity: &Integrity) -> Result<(), RecoveryError> {
+async fn repair_entries(
+    own: &RecoveryInput,
+    others: &[RecoveryInput],
+    integrity: &IntegrityReport,
+) -> Result<(), RecoveryError> {
     for place in integrity.repairable.iter().chain(&integrity.unrepairable) {
         let Some((log, start)) = own.log(place.bucket) else { continue };
         let scanned = match log.mender(place.segment).await {
             Some(mender) => scan_segment(mender, start, place.bucket, others).await?,
-            None => Scanned::Unrepairable(0),
+            None => ScanResult::Unrepairable(0),
         };
-        if matches!(scanned, Scanned::Unrepairable(_)) && integrity.repairable.contains(place) {
+        if matches!(scanned, ScanResult::Unrepairable(_)) && integrity.repairable.contains(place) {
             return Err(RecoveryError::Failed { cause: format!("failed to repair {place}") });
         }
     }
@@ -354,12 +364,12 @@ async fn repair(own: &Input, others: &[Input], integrity: &Integrity) -> Result<
 }
 
 /// Copies all entries after the commit index of `log` from the more advanced `source`. Durable on return.
-async fn copy(
-    source: &Input,
-    others: &[Input],
+async fn copy_entries(
+    source: &RecoveryInput,
+    others: &[RecoveryInput],
     log: &ReplicaLog,
     start: &LogStart,
-    meter: &mut Meter<'_>,
+    meter: &mut ProgressMeter<'_>,
 ) -> Result<(), RecoveryError> {
     let bucket = log.bucket_id();
     let Some((_, whole)) = source.log(bucket) else { return Ok(()) };

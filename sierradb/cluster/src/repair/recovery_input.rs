@@ -9,14 +9,14 @@ use sierradb::{Database, DatabaseOptions, OpenError, VerifyDepth, VerifyOptions,
 use sierradb_io::{Io, NodeId};
 
 use super::RecoveryError;
-use super::compare_logs::{Comparison, Pair};
-use crate::base::{index_of, node_of};
-use crate::peers::Record;
+use super::compare_logs::{Comparison, LogPair};
+use crate::base::{node_index, node_of};
+use crate::peers::ClusterFile;
 
 /// An open data directory of a node that is stopped.
-pub(super) struct Input {
+pub(super) struct RecoveryInput {
     pub(super) dir: PathBuf,
-    pub(super) record: Record,
+    pub(super) record: ClusterFile,
     pub(super) database: Database,
     pub(super) logs: Vec<(ReplicaLog, LogStart)>,
     /// For each log with a corrupt tail, the highest index that it is known to have reached.
@@ -24,15 +24,15 @@ pub(super) struct Input {
     has_key: bool,
 }
 
-impl Input {
+impl RecoveryInput {
     /// Opens `dir`, which must be another directory of the same cluster as those in `opened`.
     pub(super) async fn open(io: &Io, dir: &Path, opened: &[Self]) -> Result<Self, RecoveryError> {
         let no_member = || RecoveryError::NoMember { dir: dir.to_owned() };
         let options = Database::sizes_of(io, dir).await?.ok_or_else(no_member)?;
-        let record = Record::load(io, dir).await.map_err(|error| RecoveryError::Failed {
+        let record = ClusterFile::load(io, dir).await.map_err(|error| RecoveryError::Failed {
             cause: format!("{}: {error}", dir.display()),
         })?;
-        let record = record.filter(Record::is_formed).ok_or_else(no_member)?;
+        let record = record.filter(ClusterFile::has_cluster).ok_or_else(no_member)?;
         if let Some(first) = opened.first().filter(|first| !is_same_cluster(&first.record, &record))
         {
             return Err(RecoveryError::OtherCluster {
@@ -50,10 +50,10 @@ impl Input {
             }
             other => other?,
         };
-        let damaged =
+        let corrupt =
             logs.iter().filter(|(_, start)| matches!(start.standing, Standing::Damaged { .. }));
         let mut reached: BTreeMap<_, _> =
-            damaged.map(|(log, start)| (log.bucket_id(), start.last.0 + 1)).collect();
+            corrupt.map(|(log, start)| (log.bucket_id(), start.last.0 + 1)).collect();
         if !reached.is_empty() {
             // An opened log ends at the corruption. Close the database to release its lock, so that `verify` can scan
             // past the corruption and find the last index.
@@ -83,15 +83,15 @@ impl Input {
     /// replicas.
     pub(super) fn warnings(&self, all: &[Self]) -> Vec<String> {
         let (dir, own) = (self.dir.display(), NodeId(self.record.node));
-        let (node, mut warnings) = (index_of(own), Vec::new());
+        let (node, mut warnings) = (node_index(own), Vec::new());
         let others = || all.iter().filter(|other| other.dir != self.dir);
         let tables = all.iter().filter_map(|it| it.record.table.as_ref());
         if tables
             .max_by_key(|it| it.version)
-            .is_some_and(|it| !it.knows(own, self.record.incarnation))
+            .is_some_and(|it| !it.has_incarnation(own, self.record.incarnation))
         {
             warnings.push(format!("{dir} belonged to node {node}, which was removed or replaced, so it may lack later events"));
-        } else if let Some(marker) = others().find(|other| self.is_older_than_known_to(other)) {
+        } else if let Some(marker) = others().find(|other| self.is_stale_according_to(other)) {
             warnings.push(format!(
                 "{dir} is an older copy of node {node}: {} has recorded a startup of that node that this copy lacks. Use that node's current directory if it still exists",
                 marker.dir.display()
@@ -137,8 +137,8 @@ impl Input {
     }
 
     /// Whether `other` has recorded a startup of this node that this directory's history lacks.
-    fn is_older_than_known_to(&self, other: &Self) -> bool {
-        let Record { node, incarnation, boot, lives, .. } = &self.record;
+    fn is_stale_according_to(&self, other: &Self) -> bool {
+        let ClusterFile { node, incarnation, boot, lives, .. } = &self.record;
         let known = match other.record.incarnation == *incarnation {
             true => Some((other.record.boot, other.record.lives.last().copied().unwrap_or(0))),
             false => other
@@ -163,7 +163,7 @@ impl Input {
             let bucket = log.bucket_id();
             let Some((other_log, other_start)) = other.log(bucket) else { continue };
             let (logs, committed) =
-                (Pair(log, other_log), start.committed.min(other_start.committed));
+                (LogPair(log, other_log), start.committed.min(other_start.committed));
             // The last committed entries may be corrupt in either log, so step back until both logs have a readable
             // entry. Comparing that one entry is enough, because its chain checksum covers all earlier entries.
             let mut compared = Comparison::Unknown;
@@ -171,13 +171,13 @@ impl Input {
             for index in
                 steps_back.filter_map(|back| committed.checked_sub(back)).filter(|it| *it > 1)
             {
-                compared = logs.committed(index..=index).await;
+                compared = logs.compare_committed(index..=index).await;
                 if compared != Comparison::Unknown {
                     break;
                 }
             }
             if !matches!(compared, Comparison::Differs(_)) {
-                compared = logs.uncommitted(committed + 1..=start.last.0).await;
+                compared = logs.compare_uncommitted(committed + 1..=start.last.0).await;
             }
             if let Comparison::Differs(index) = compared {
                 let (dir, first) = (other.dir.clone(), self.dir.clone());
@@ -190,9 +190,9 @@ impl Input {
 
 /// Returns true if both records belong to the same cluster. The database id alone is not enough: clusters grown from
 /// copies of one server share it, and differ only in their cluster id.
-fn is_same_cluster(one: &Record, other: &Record) -> bool {
-    let cluster = |record: &Record| record.table.as_ref().map(|table| table.charter.cluster);
-    one.identity() == other.identity()
+fn is_same_cluster(one: &ClusterFile, other: &ClusterFile) -> bool {
+    let cluster = |record: &ClusterFile| record.table.as_ref().map(|table| table.charter.cluster);
+    one.database_id() == other.database_id()
         && cluster(one).zip(cluster(other)).is_none_or(|(one, other)| one == other)
 }
 

@@ -4,19 +4,19 @@
 //! determines each replica's progress from scratch, so the replica asks the leader to transfer leadership to another
 //! voter.
 
-use super::Repairs;
-use crate::base::limits::MEND_AGAIN;
+use super::Repairer;
+use crate::base::limits::REPAIR_RETRY_DELAY;
 use crate::base::node_of;
 use crate::replication::ReplicaHandle;
 
-impl Repairs {
+impl Repairer {
     /// Waits until the replica turns out to lack acknowledged entries, then requests leadership transfers until it
     /// receives entries again.
     pub(super) async fn catch_up_after_rollback(&self, handle: &ReplicaHandle) {
-        handle.until(|status| status.lacks_entries_of != 0).await;
+        handle.wait_until(|status| status.lacks_entries_of != 0).await;
         let (leader, last_index) = (handle.status().lacks_entries_of, handle.status().last_index);
         for attempt in 0.. {
-            if handle.leads() || handle.status().last_index > last_index {
+            if handle.is_leader() || handle.status().last_index > last_index {
                 return;
             }
             // If there is no third voter to transfer to, the leader loses its majority, which forces a new election
@@ -24,13 +24,13 @@ impl Repairs {
             let mut heirs = handle.members().voters;
             heirs.retain(|id| ![handle.id, leader].contains(id));
             if let Some(heir) = heirs.get(attempt % heirs.len().max(1)) {
-                self.leaders.ask_to_hand_over(
+                self.leaders.request_transfer(
                     handle.log.bucket_id(),
                     node_of(leader),
                     node_of(*heir),
                 );
             }
-            self.cx.io.sleep(MEND_AGAIN).await;
+            self.cx.io.sleep(REPAIR_RETRY_DELAY).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Refills a log whose end is corrupt. The replica must neither vote nor acknowledge until it again holds every entry
+//! Repairs a log whose end is corrupt. The replica must neither vote nor acknowledge until it again holds every entry
 //! that it may have acknowledged.
 //!
 //! It fetches all of the leader's entries after its own commit index, because its uncommitted entries may have been
@@ -9,17 +9,17 @@ use sierradb::replica::{LogStart, Order, ReplicaEntry, Standing};
 use sierradb_io::{mutant, site};
 use tokio::sync::oneshot;
 
-use super::Repairs;
+use super::Repairer;
 use crate::base::knobs::FETCH_BYTES;
-use crate::base::limits::{CALL_TIMEOUT, REFILL_AGAIN};
-use crate::message::{Content, Refill};
-use crate::replica::OpenEntries;
+use crate::base::limits::{CALL_TIMEOUT, TAIL_RETRY_DELAY};
+use crate::message::{LogTail, Rpc};
+use crate::replica::UnappliedEntries;
 use crate::replication::ReplicaHandle;
 
-impl Repairs {
+impl Repairer {
     /// Fetches the lost entries from the leader, and returns the state to start the replica with. Waits for as long as
     /// there is no leader.
-    pub(super) async fn refill(
+    pub(super) async fn repair_tail(
         &self,
         handle: &ReplicaHandle,
         start: LogStart,
@@ -37,8 +37,8 @@ impl Repairs {
         }
         let mut ticket = 0;
         loop {
-            let Some(refill) = self.ask_leader(bucket_id, from).await else {
-                self.cx.io.sleep(REFILL_AGAIN).await;
+            let Some(refill) = self.fetch_tail(bucket_id, from).await else {
+                self.cx.io.sleep(TAIL_RETRY_DELAY).await;
                 continue;
             };
             let made = refill
@@ -54,7 +54,7 @@ impl Repairs {
                     from,
                     "another node sent entries that do not match this log; retrying the repair"
                 );
-                self.cx.io.sleep(REFILL_AGAIN).await;
+                self.cx.io.sleep(TAIL_RETRY_DELAY).await;
                 continue;
             }
             for entry in &entries {
@@ -92,10 +92,10 @@ impl Repairs {
         }
     }
 
-    async fn ask_leader(&self, bucket_id: u16, from: u64) -> Option<Refill> {
-        for node in self.replicas.others(bucket_id) {
-            let reply = self.peers.calls.call(node, Content::Refill { bucket_id, from }).await;
-            if let Some(Content::Refilled(Some(refill))) = reply {
+    async fn fetch_tail(&self, bucket_id: u16, from: u64) -> Option<LogTail> {
+        for node in self.replicas.other_voters(bucket_id) {
+            let reply = self.peers.calls.call(node, Rpc::Refill { bucket_id, from }).await;
+            if let Some(Rpc::Refilled(Some(refill))) = reply {
                 return Some(refill);
             }
         }
@@ -103,15 +103,15 @@ impl Repairs {
     }
 
     /// Returns entries from index `from` on, if a quorum confirms that this node leads.
-    pub(crate) async fn entries_from(&self, bucket_id: u16, from: u64) -> Option<Refill> {
+    pub(crate) async fn tail_for_peer(&self, bucket_id: u16, from: u64) -> Option<LogTail> {
         let handle = self.replicas.active(bucket_id)?;
         if !mutant!(self.cx.io, refill_unconfirmed) {
-            let confirmed = self.cx.io.timeout(CALL_TIMEOUT, handle.committed()).await;
+            let confirmed = self.cx.io.timeout(CALL_TIMEOUT, handle.catch_up()).await;
             confirmed.filter(|is_known| *is_known)?;
         }
         let (tell, told) = oneshot::channel();
-        handle.put(|inbox| inbox.refills.push(tell));
-        let OpenEntries { term, committed, entries: open } =
+        handle.with_inbox(|inbox| inbox.refills.push(tell));
+        let UnappliedEntries { term, committed, entries: open } =
             self.cx.io.timeout(CALL_TIMEOUT, told).await?.ok()?;
         // A reply can end at any entry. This knob lets the simulator end a long reply just before the commit index,
         // which is otherwise rare.
@@ -122,10 +122,10 @@ impl Repairs {
             true => match handle.log.fetch(from, end, FETCH_BYTES.get()).await {
                 Ok(entries) => entries,
                 Err(error) => {
-                    if handle.set_unreadable(&error.to_string()) {
+                    if handle.set_read_error(&error.to_string()) {
                         tracing::warn!(bucket = handle.log.bucket_id(), %error, "failed to read entries for another replica, which cannot catch up from this node until they are repaired from a third node. Check the disk and `sierradb cluster status`");
                     }
-                    handle.put(|inbox| inbox.is_unreadable = true);
+                    handle.with_inbox(|inbox| inbox.is_unreadable = true);
                     return None;
                 }
             },
@@ -137,6 +137,6 @@ impl Repairs {
             entries.extend(open.into_iter().filter(|entry| entry.index >= next));
         }
         let entries = entries.into_iter().map(|it| (it.index, it.term, it.into_frame())).collect();
-        Some(Refill { term, committed, entries, is_last })
+        Some(LogTail { term, committed, entries, is_last })
     }
 }

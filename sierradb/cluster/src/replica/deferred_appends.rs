@@ -1,8 +1,8 @@
 //! Batches a leader's append messages to one follower that the quorum does not need.
 //!
 //! Each replication round costs every participating node an fsync and several thread switches, but only a quorum is
-//! needed to commit. Under load, [`pacing`](crate::replication::pacing) therefore picks one follower to *spare*. This module
-//! merges consecutive appends to that follower, and flushes them after [`OWED_ROUNDS`] rounds, after [`OWED_TIME`], or when
+//! needed to commit. Under load, [`pacing`](crate::write_replication::pacing) therefore picks one follower to defer. This module
+//! merges consecutive appends to that follower, and flushes them after [`OWED_ROUNDS`] rounds, after [`MAX_DEFERRAL`], or when
 //! the message grows large.
 //!
 //! # Invariants
@@ -18,7 +18,7 @@ use raft::eraftpb::MessageType;
 use sierradb_io::Mono;
 
 use crate::base::knobs::{MAX_MESSAGE_BYTES, OWED_ROUNDS};
-use crate::base::limits::OWED_TIME;
+use crate::base::limits::MAX_DEFERRAL;
 use crate::replica::Message;
 
 /// The appends that are deferred for one follower.
@@ -36,7 +36,7 @@ pub(crate) struct DeferredAppends {
 impl DeferredAppends {
     /// Defers appends to `replica` from now on. If that is a different follower, returns the message deferred for the
     /// previous one.
-    pub(crate) fn spare(&mut self, replica: Option<u64>) -> Option<Message> {
+    pub(crate) fn set_follower(&mut self, replica: Option<u64>) -> Option<Message> {
         if self.to == replica {
             return None;
         }
@@ -45,16 +45,20 @@ impl DeferredAppends {
     }
 
     /// Takes an outgoing message, which may be deferred, and returns the messages to send now, in order.
-    pub(crate) fn pass(&mut self, now: Mono, message: Message) -> impl Iterator<Item = Message> {
+    pub(crate) fn send_or_defer(
+        &mut self,
+        now: Mono,
+        message: Message,
+    ) -> impl Iterator<Item = Message> {
         let mut leaving = [None, None];
         if self.to != Some(message.to) || message.get_msg_type() == MessageType::MsgHeartbeat {
             leaving = [Some(message), None];
         } else if message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty() {
-            let bytes = bytes_of(&message);
+            let bytes = entries_bytes(&message);
             if !self.is_continued_by(&message) || self.bytes + bytes > MAX_MESSAGE_BYTES.get() {
                 leaving = [self.flush(), None];
             }
-            self.add(now, message, bytes);
+            self.merge(now, message, bytes);
             if self.rounds >= OWED_ROUNDS.get() || self.bytes > MAX_MESSAGE_BYTES.get() / 2 {
                 leaving = [leaving[0].take(), self.flush()];
             }
@@ -71,7 +75,7 @@ impl DeferredAppends {
     }
 
     /// Returns the deadline for flushing the deferred message.
-    pub(crate) fn due(&self) -> Option<Mono> {
+    pub(crate) fn flush_deadline(&self) -> Option<Mono> {
         self.due
     }
 
@@ -82,7 +86,7 @@ impl DeferredAppends {
         })
     }
 
-    fn add(&mut self, now: Mono, message: Message, bytes: u64) {
+    fn merge(&mut self, now: Mono, message: Message, bytes: u64) {
         self.bytes += bytes;
         self.rounds += 1;
         match &mut self.message {
@@ -92,13 +96,13 @@ impl DeferredAppends {
             }
             none => {
                 *none = Some(message);
-                self.due = Some(now + OWED_TIME);
+                self.due = Some(now + MAX_DEFERRAL);
             }
         }
     }
 }
 
-fn bytes_of(message: &Message) -> u64 {
+fn entries_bytes(message: &Message) -> u64 {
     let lens = message.entries.iter().map(|entry| entry.data.len());
     lens.map(|len| u64::try_from(len).unwrap_or(u64::MAX)).sum()
 }
@@ -130,27 +134,27 @@ mod tests {
 
     fn pass(deferred: &mut DeferredAppends, message: Message) -> Vec<(u64, u64, usize, u64)> {
         let seen = |it: Message| (it.to, it.index, it.entries.len(), it.commit);
-        deferred.pass(NOW, message).map(seen).collect()
+        deferred.send_or_defer(NOW, message).map(seen).collect()
     }
 
     #[test]
     fn consecutive_appends_deferred_for_a_follower_are_merged_into_one_message() {
         let mut deferred = DeferredAppends::default();
         assert_eq!(pass(&mut deferred, round(2, 1, 9, 1)), [(2, 0, 9, 0)], "nobody is spared yet");
-        assert!(deferred.spare(Some(2)).is_none());
+        assert!(deferred.set_follower(Some(2)).is_none());
         assert_eq!(pass(&mut deferred, round(3, 10, 20, 1)), [(3, 9, 11, 9)]);
         assert_eq!(pass(&mut deferred, round(2, 10, 20, 1)), []);
-        assert_eq!(deferred.due(), Some(NOW + OWED_TIME));
+        assert_eq!(deferred.flush_deadline(), Some(NOW + MAX_DEFERRAL));
         assert_eq!(pass(&mut deferred, round(2, 21, 40, 1)), []);
         assert_eq!(pass(&mut deferred, round(2, 41, 45, 1)), []);
         assert_eq!(pass(&mut deferred, round(2, 46, 60, 1)), [(2, 9, 51, 45)]);
-        assert_eq!((deferred.due(), deferred.flush()), (None, None));
+        assert_eq!((deferred.flush_deadline(), deferred.flush()), (None, None));
     }
 
     #[test]
     fn messages_other_than_heartbeats_flush_deferred_appends_first() {
         let mut deferred = DeferredAppends::default();
-        deferred.spare(Some(2));
+        deferred.set_follower(Some(2));
         pass(&mut deferred, round(2, 10, 20, 1));
         let word = |msg_type| Message { msg_type, to: 2, ..Message::default() };
         assert_eq!(pass(&mut deferred, word(MessageType::MsgHeartbeat)), [(2, 0, 0, 0)]);
@@ -161,13 +165,13 @@ mod tests {
     #[test]
     fn a_non_consecutive_or_large_append_causes_a_flush() {
         let mut deferred = DeferredAppends::default();
-        deferred.spare(Some(2));
+        deferred.set_follower(Some(2));
         pass(&mut deferred, round(2, 10, 20, 1));
         assert_eq!(pass(&mut deferred, round(2, 10, 30, 1)), [(2, 9, 11, 9)], "sent again");
         let half = usize::try_from(MAX_MESSAGE_BYTES.get() / 2).unwrap();
         assert_eq!(pass(&mut deferred, round(2, 31, 32, half)), [(2, 9, 21, 9), (2, 30, 2, 30)]);
         pass(&mut deferred, round(2, 33, 50, 1));
-        let paid = deferred.spare(Some(3)).map(|it| it.index);
+        let paid = deferred.set_follower(Some(3)).map(|it| it.index);
         assert_eq!(paid, Some(32), "another one is spared");
     }
 }

@@ -3,8 +3,8 @@
 use raft::eraftpb::{Message, MessageType};
 use sierradb::replica::{Membership, Order, ReplicaEntry};
 
-use super::member_change::Proposal;
-use crate::replica::log_storage::Wanted;
+use super::member_change::ChangeProposal;
+use crate::replica::log_storage::FetchRequest;
 
 /// An input to the replica state machine.
 pub(crate) enum Input {
@@ -21,11 +21,11 @@ pub(crate) enum Input {
     /// All log writes up to and including the write with this ticket (serial number) are durable.
     Stored(u64),
     /// The entries read for an `Effect::Fetch`; empty if the read failed.
-    Fetched(Wanted, Vec<ReplicaEntry>),
+    Fetched(FetchRequest, Vec<ReplicaEntry>),
     /// Transfer leadership to the replica with this id.
     Transfer(u64),
     /// Propose a membership change.
-    Propose(Proposal),
+    Propose(ChangeProposal),
 }
 
 /// An action for the driver. Effects must be carried out in order.
@@ -50,15 +50,15 @@ pub(crate) enum Effect {
     /// A membership change was applied, and this membership is now in effect.
     Members(Membership),
     /// Read entries from disk for a lagging replica.
-    Fetch(Wanted),
+    Fetch(FetchRequest),
     /// A message from the replica with this id refers to entries that the local log lacks. This replica must have
     /// acknowledged those entries and then lost them.
-    Lacking(u64),
+    LostEntries(u64),
 }
 
 /// Returns true if a leader's message is safe to process only when the receiver's log has the same history as the
 /// leader's log.
-pub(crate) fn rests_on_log(message: &Message) -> bool {
+pub(crate) fn needs_matching_log(message: &Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgReadIndexResp)
 }
 

@@ -12,11 +12,11 @@ use crate::base::limits::{ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS};
 
 /// The election timeouts of one Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ElectionSlots {
+pub struct ElectionTimeouts {
     offset: u64,
 }
 
-impl ElectionSlots {
+impl ElectionTimeouts {
     /// Creates the election timeouts of Raft group `group` from the cluster's `seed`. All nodes get the same result.
     pub fn new(seed: u64, group: u64) -> Self {
         Self { offset: xxh3_64(&seed.to_le_bytes()).wrapping_add(group) }
@@ -60,7 +60,7 @@ mod tests {
         fn election_timeouts_in_a_term_are_distinct_and_within_bounds(
             voters in any_voters(), seed: u64, group: u64, term: u64,
         ) {
-            let slots = ElectionSlots::new(seed, group);
+            let slots = ElectionTimeouts::new(seed, group);
             let ticks = voters.iter().map(|own| slots.timeout_ticks(&voters, *own, term));
             let ticks: BTreeSet<_> = ticks.collect();
             prop_assert_eq!(ticks.len(), voters.len());
@@ -72,7 +72,7 @@ mod tests {
         fn the_shortest_timeout_rotates_among_voters_by_term(
             voters in any_voters(), seed: u64, group: u64, term in 0..u64::MAX - 9,
         ) {
-            let slots = ElectionSlots::new(seed, group);
+            let slots = ElectionTimeouts::new(seed, group);
             for own in &voters {
                 let terms = (term..).take(voters.len());
                 let first = terms.filter(|term| slots.timeout_ticks(&voters, *own, *term) == 11);
@@ -85,7 +85,7 @@ mod tests {
     fn consecutive_raft_groups_give_the_shortest_election_timeout_to_different_voters() {
         let voters = [1, 2, 3];
         let first = |group| {
-            let slots = ElectionSlots::new(7, group);
+            let slots = ElectionTimeouts::new(7, group);
             voters.into_iter().find(|own| slots.timeout_ticks(&voters, *own, 1) == 11)
         };
         for group in 0..16 {
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn the_timeouts_of_three_voters_are_three_ticks_apart() {
-        let slots = ElectionSlots::new(0, 0);
+        let slots = ElectionTimeouts::new(0, 0);
         let mut ticks = [10, 20, 30].map(|own| slots.timeout_ticks(&[10, 20, 30], own, 5));
         ticks.sort_unstable();
         assert_eq!(ticks, [11, 14, 17]);
@@ -105,19 +105,19 @@ mod tests {
 
     #[test]
     fn a_non_voter_gets_the_longest_timeout() {
-        assert_eq!(ElectionSlots::new(0, 0).timeout_ticks(&[1, 2], 3, 9), 19);
-        assert_eq!(ElectionSlots::new(0, 0).timeout_ticks(&[], 3, 9), 19);
+        assert_eq!(ElectionTimeouts::new(0, 0).timeout_ticks(&[1, 2], 3, 9), 19);
+        assert_eq!(ElectionTimeouts::new(0, 0).timeout_ticks(&[], 3, 9), 19);
     }
 
     #[test]
     #[should_panic(expected = "not ascending")]
     fn unsorted_voters_cause_a_panic() {
-        ElectionSlots::new(0, 0).timeout_ticks(&[2, 1], 1, 1);
+        ElectionTimeouts::new(0, 0).timeout_ticks(&[2, 1], 1, 1);
     }
 
     #[test]
     fn election_timeouts_match_pinned_values() {
-        let slots = ElectionSlots::new(1, 2);
+        let slots = ElectionTimeouts::new(1, 2);
         let ticks = [1, 2, 3, 4, 5].map(|own| slots.timeout_ticks(&[1, 2, 3, 4, 5], own, 100));
         assert_eq!(ticks, [11, 12, 14, 16, 18]);
     }

@@ -25,14 +25,14 @@ const ENTRY_OVERHEAD: u64 = 32;
 
 /// Entries to be read from disk.
 #[derive(Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct FetchRequest {
     /// The index of the first entry to read.
     pub(crate) index: u64,
     /// The Raft contexts that identify the followers waiting for the entries.
     contexts: Vec<GetEntriesContext>,
 }
 
-impl Wanted {
+impl FetchRequest {
     /// Creates a request without waiting followers.
     #[cfg(test)]
     pub(crate) fn new(index: u64) -> Self {
@@ -40,7 +40,7 @@ impl Wanted {
     }
 
     /// Merges another request for the same entries into this one.
-    pub(crate) fn join(&mut self, other: Self) {
+    pub(crate) fn merge(&mut self, other: Self) {
         let room = FETCH_CONTEXTS.get().saturating_sub(self.contexts.len());
         self.contexts.extend(other.contexts.into_iter().take(room));
     }
@@ -57,7 +57,7 @@ pub(crate) struct LogStorage {
     applied: u64,
     /// The entries from the most recent disk read.
     fetched: Vec<Entry>,
-    wanted: RefCell<Vec<Wanted>>,
+    wanted: RefCell<Vec<FetchRequest>>,
 }
 
 impl LogStorage {
@@ -81,17 +81,17 @@ impl LogStorage {
     }
 
     /// Index of the last entry.
-    pub(crate) fn last(&self) -> u64 {
+    pub(crate) fn last_entry_index(&self) -> u64 {
         self.last_index
     }
 
     /// Index of the last entry that is not in memory.
-    pub(crate) fn last_on_disk_only(&self) -> u64 {
+    pub(crate) fn last_evicted_index(&self) -> u64 {
         self.ring.front().map_or(self.last_index, |first| first.index - 1)
     }
 
     /// Returns the entries after `index`, all of which must be in memory.
-    pub(crate) fn behind(&self, index: u64) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn entries_after(&self, index: u64) -> impl Iterator<Item = &Entry> {
         self.ring.iter().filter(move |entry| entry.index > index)
     }
 
@@ -120,7 +120,7 @@ impl LogStorage {
 
     /// Marks entries up to `index` as applied, and evicts old ones from memory. `held` is the last index that all
     /// replicas have.
-    pub(crate) fn apply(&mut self, index: u64, held: u64) {
+    pub(crate) fn mark_applied(&mut self, index: u64, held: u64) {
         self.applied = index;
         while self.ring_bytes > RING_SPARE_BYTES.get()
             && let is_full = self.ring_bytes > RING_BYTES.get()
@@ -141,14 +141,14 @@ impl LogStorage {
     }
 
     /// Takes the disk reads that were requested since the last call.
-    pub(crate) fn take_wanted(&mut self) -> Vec<Wanted> {
+    pub(crate) fn take_fetch_requests(&mut self) -> Vec<FetchRequest> {
         std::mem::take(self.wanted.get_mut())
     }
 
     /// Stores the result of a disk read. Returns the contexts that the caller must pass to `on_entries_fetched`.
-    pub(crate) fn provide(
+    pub(crate) fn store_fetched(
         &mut self,
-        wanted: Wanted,
+        wanted: FetchRequest,
         entries: &[ReplicaEntry],
     ) -> Vec<GetEntriesContext> {
         self.fetched = entries.iter().map(to_raft).collect();
@@ -156,7 +156,7 @@ impl LogStorage {
     }
 
     /// Returns entries in `low..high` if the first of them is in memory.
-    fn in_memory(
+    fn cached_entries(
         &self,
         low: u64,
         high: u64,
@@ -169,23 +169,23 @@ impl LogStorage {
             let rest = self.ring.range(skip.min(self.ring.len())..);
             let most = usize::try_from(high.saturating_sub(low)).unwrap_or(usize::MAX);
             let mut found = Vec::with_capacity(rest.len().min(most));
-            found.extend(limited(rest, high, max_bytes).map(copy));
+            found.extend(limit_entries(rest, high, max_bytes).map(copy));
             return Some(found);
         }
         let skip = self.fetched.first().and_then(|first| from(first.index))?;
         let rest = self.fetched.get(skip..).filter(|rest| !rest.is_empty())?;
-        Some(limited(rest.iter(), high, max_bytes).map(copy).collect())
+        Some(limit_entries(rest.iter(), high, max_bytes).map(copy).collect())
     }
 }
 
-/// Returns the byte limit to pass to [`limited`] for this request. The limit is applied here instead of in the `raft`
+/// Returns the byte limit to pass to [`limit_entries`] for this request. The limit is applied here instead of in the `raft`
 /// crate, which would measure every entry repeatedly.
-fn most_bytes(context: &GetEntriesContext) -> u64 {
+fn byte_limit(context: &GetEntriesContext) -> u64 {
     if context.can_async() { MAX_MESSAGE_BYTES.get() } else { MAX_COMMITTED_BYTES.get() }
 }
 
 /// Returns the leading entries below index `high` that fit in `max_bytes`, but at least one.
-pub(crate) fn limited<'a>(
+pub(crate) fn limit_entries<'a>(
     entries: impl Iterator<Item = &'a Entry>,
     high: u64,
     max_bytes: u64,
@@ -200,7 +200,7 @@ pub(crate) fn limited<'a>(
 
 /// Copies an entry without its data. A membership change keeps its data, and gets the type by which the `raft` crate
 /// recognizes it.
-fn place_of(entry: &Entry) -> Entry {
+fn without_data(entry: &Entry) -> Entry {
     if ReplicaEntry::is_change(&entry.data) {
         return Entry { entry_type: EntryType::EntryConfChangeV2, ..entry.clone() };
     }
@@ -241,9 +241,9 @@ impl Storage for LogStorage {
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         // Only entries for other replicas need their data. For all other uses, Raft needs just the index and term.
-        let copy = if context.can_async() { Entry::clone } else { place_of };
-        let max_bytes = max_size.into().map(|most| most.min(most_bytes(&context)));
-        if let Some(found) = self.in_memory(low, high, max_bytes, copy) {
+        let copy = if context.can_async() { Entry::clone } else { without_data };
+        let max_bytes = max_size.into().map(|most| most.min(byte_limit(&context)));
+        if let Some(found) = self.cached_entries(low, high, max_bytes, copy) {
             return Ok(found);
         }
         if !context.can_async() {
@@ -253,7 +253,7 @@ impl Storage for LogStorage {
         match wanted.iter_mut().find(|wanted| wanted.index == low) {
             Some(known) if known.contexts.len() >= FETCH_CONTEXTS.get() => {}
             Some(known) => known.contexts.push(context),
-            None => wanted.push(Wanted { index: low, contexts: vec![context] }),
+            None => wanted.push(FetchRequest { index: low, contexts: vec![context] }),
         }
         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
     }

@@ -22,7 +22,7 @@ use crate::replica::log_storage::from_raft;
 
 /// A membership change proposed by the leader of `term`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Proposal {
+pub(crate) struct ChangeProposal {
     pub(crate) term: u64,
     /// The new membership. Its `index` field still holds the log index of the current membership.
     pub(crate) next: Membership,
@@ -40,7 +40,7 @@ pub(crate) struct Progress {
     pub(crate) is_silent: bool,
     /// Whether the replica is caught up: it responds, has the last membership change, and lacks only entries that the
     /// leader has in memory.
-    pub(crate) is_level: bool,
+    pub(crate) is_caught_up: bool,
 }
 
 impl Replica {
@@ -49,11 +49,11 @@ impl Replica {
         if self.node.raft.state != StateRole::Leader {
             return Vec::new();
         }
-        let least = self.node.store().last_on_disk_only().max(self.members.index);
+        let least = self.node.store().last_evicted_index().max(self.members.index);
         let progress = |id| {
             let is_silent = self.is_silent(id);
-            let matched = self.matched(id);
-            Progress { id, matched, is_silent, is_level: !is_silent && matched >= least }
+            let matched = self.matched_index(id);
+            Progress { id, matched, is_silent, is_caught_up: !is_silent && matched >= least }
         };
         self.members.replicas().map(progress).collect()
     }
@@ -65,7 +65,7 @@ impl Replica {
     }
 
     /// Whether this replica leads, but has paused appends for a membership change.
-    pub(crate) fn is_changing(&self) -> bool {
+    pub(crate) fn is_changing_members(&self) -> bool {
         self.planning.is_none() && self.is_leading()
     }
 
@@ -74,7 +74,7 @@ impl Replica {
     }
 
     /// Adds one to each follower's count of ticks since its last message.
-    pub(super) fn count_silence(&mut self) {
+    pub(super) fn count_silent_ticks(&mut self) {
         let raft = &self.node.raft;
         let others = self.members.replicas().filter(|id| *id != raft.id);
         let others = others.filter(|_| raft.state == StateRole::Leader);
@@ -84,7 +84,7 @@ impl Replica {
 
     /// Returns true if voter `id` would accept a leadership transfer. A voter refuses until it has applied the last
     /// membership change. This is checked first, because a failed transfer stalls appends for a second.
-    pub(super) fn may_succeed(&self, id: u64) -> bool {
+    pub(super) fn can_take_leadership(&self, id: u64) -> bool {
         let told = self.node.raft.prs().get(id).map_or(0, |it| it.committed_index);
         self.members.voters.contains(&id)
             && !self.is_silent(id)
@@ -93,7 +93,7 @@ impl Replica {
 
     /// Queues a proposed membership change. Ignores the proposal if it was made for another term or an outdated
     /// membership, or if another change is in progress.
-    pub(super) fn want(&mut self, proposal: Proposal) {
+    pub(super) fn queue_change(&mut self, proposal: ChangeProposal) {
         if self.planning == Some(proposal.term) && proposal.next.index == self.members.index {
             self.proposal = Some(proposal);
         }
@@ -104,8 +104,9 @@ impl Replica {
     pub(super) fn append_change(&mut self) -> bool {
         let (term, is_leading) = (self.node.raft.term, self.is_leading());
         self.proposal.take_if(|proposal| proposal.term != term || !is_leading);
-        let is_applied = self.is_applied();
-        let Some(Proposal { mut next, table, .. }) = self.proposal.take_if(|_| is_applied) else {
+        let is_applied = self.is_log_applied();
+        let Some(ChangeProposal { mut next, table, .. }) = self.proposal.take_if(|_| is_applied)
+        else {
             return false;
         };
         next.index = self.node.raft.raft_log.last_index() + 1;
@@ -119,23 +120,23 @@ impl Replica {
         if entry.index <= self.members.index || !ReplicaEntry::is_change(&entry.data) {
             return;
         }
-        let (next, _) = from_raft(entry).members().expect("an entry is checked when it comes");
+        let (next, _) = from_raft(entry).members().expect("entries are verified on arrival");
         let raft = &self.node.raft;
         // Step down first: the `raft` crate panics at the next commit of a leader that is not a member.
         if raft.state == StateRole::Leader
             && !next.voters.contains(&raft.id)
             && !self.bugs.leads_removed.is_on()
         {
-            self.tell_commit(effects);
+            self.send_commit_index(effects);
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, INVALID_ID);
         }
-        for change in differences(&self.members, &next) {
+        for change in conf_changes(&self.members, &next) {
             let change = ConfChangeV2 { changes: vec![change].into(), ..ConfChangeV2::default() };
             let applied = self.node.apply_conf_change(&change);
             assert!(applied.is_ok(), "from {:?} to {next:?}: {applied:?}", self.members);
         }
-        self.told_commits.retain(|id, _| next.replicas().any(|it| it == *id));
+        self.sent_commits.retain(|id, _| next.replicas().any(|it| it == *id));
         self.members = next.clone();
         self.limit_inflight();
         effects.push(Effect::Members(next));
@@ -156,7 +157,7 @@ impl Replica {
 }
 
 /// Returns the Raft configuration changes that turn `before` into `next`.
-fn differences(before: &Membership, next: &Membership) -> Vec<ConfChangeSingle> {
+fn conf_changes(before: &Membership, next: &Membership) -> Vec<ConfChangeSingle> {
     let change = |change_type| {
         move |node_id| ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() }
     };

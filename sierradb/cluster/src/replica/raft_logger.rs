@@ -4,15 +4,15 @@
 //! password hashes.
 
 /// Returns the logger that the `raft` crate uses for one group.
-pub(super) fn library_log(group: u64) -> slog::Logger {
-    slog::Logger::root(ToTracing { group }, slog::o!())
+pub(super) fn raft_logger(group: u64) -> slog::Logger {
+    slog::Logger::root(TracingDrain { group }, slog::o!())
 }
 
-struct ToTracing {
+struct TracingDrain {
     group: u64,
 }
 
-impl slog::Drain for ToTracing {
+impl slog::Drain for TracingDrain {
     type Ok = ();
     type Err = slog::Never;
 

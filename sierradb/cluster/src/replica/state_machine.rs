@@ -26,10 +26,10 @@ use sierradb::replica::{LogStart, Membership, Order, ReplicaEntry};
 use sierradb_io::MutantFlag;
 
 use super::effect::{Effect, Input};
-use super::election::ElectionSlots;
-use super::log_storage::{LogStorage, from_raft, into_raft, limited};
-use super::member_change::Proposal;
-use super::raft_logger::library_log;
+use super::election::ElectionTimeouts;
+use super::log_storage::{LogStorage, from_raft, into_raft, limit_entries};
+use super::member_change::ChangeProposal;
+use super::raft_logger::raft_logger;
 use crate::base::knobs::{
     MAX_HELD, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, MAX_UNSTORED, MAX_UNSTORED_BYTES,
 };
@@ -38,11 +38,11 @@ use crate::base::limits::{ELECTION_TICKS, HEARTBEAT_TICKS};
 /// The Raft state machine of one replica.
 pub(crate) struct Replica {
     pub(super) node: RawNode<LogStorage>,
-    slots: ElectionSlots,
+    slots: ElectionTimeouts,
     /// The membership in effect: the last applied change, or a later one that the replica was created with.
     pub(super) members: Membership,
     /// A membership change that waits until all earlier entries are applied.
-    pub(super) proposal: Option<Proposal>,
+    pub(super) proposal: Option<ChangeProposal>,
     /// On the leader, the ticks since the last message from each other replica.
     pub(super) silent_ticks: BTreeMap<u64, u32>,
     /// Makes the contexts of read index requests unique across restarts.
@@ -53,7 +53,7 @@ pub(crate) struct Replica {
     /// write that must be durable before the batch is sent.
     held: VecDeque<(u64, Vec<Message>)>,
     /// The ticket (serial number) of the last log write that was reported to the `raft` crate as durable.
-    told: u64,
+    reported_ticket: u64,
     last_ready: u64,
     /// The term and vote last passed to the log writer. `stored_vote` is the last term and vote known to be durable.
     ordered_vote: (u64, u64),
@@ -63,16 +63,16 @@ pub(crate) struct Replica {
     pub(super) planning: Option<u64>,
     /// On the leader, the commit index last sent to each other replica. If that message is lost, the next heartbeat
     /// repeats the index.
-    pub(super) told_commits: BTreeMap<u64, u64>,
-    /// Whether `Effect::Lacking` was emitted, which happens only once.
-    is_lacking_told: bool,
+    pub(super) sent_commits: BTreeMap<u64, u64>,
+    /// Whether `Effect::LostEntries` was emitted, which happens only once.
+    is_loss_reported: bool,
     /// Deliberate bugs.
-    pub(crate) bugs: Bugs,
+    pub(crate) bugs: DeliberateBugs,
 }
 
 /// Switches for deliberate Raft bugs, which the simulator must detect. All are off without the feature `mutants`.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
+pub(crate) struct DeliberateBugs {
     /// Votes and acknowledgements are sent before they are durable.
     pub(crate) acks_early: MutantFlag,
     /// A leader counts itself toward the quorum before its own sync.
@@ -96,7 +96,7 @@ pub(crate) struct Leadership {
 }
 
 /// The entries of a leader's log that are not applied yet.
-pub(crate) struct OpenEntries {
+pub(crate) struct UnappliedEntries {
     pub(crate) term: u64,
     pub(crate) committed: u64,
     pub(crate) entries: Vec<ReplicaEntry>,
@@ -117,48 +117,48 @@ impl Replica {
             election_tick: ELECTION_TICKS,
             heartbeat_tick: HEARTBEAT_TICKS,
             applied: start.committed,
-            max_size_per_msg: NO_LIMIT, // see `limited`
+            max_size_per_msg: NO_LIMIT, // see `limit_entries`
             max_inflight_msgs: MAX_INFLIGHT_MESSAGES.get(),
             check_quorum: true,
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
             max_committed_size_per_ready: NO_LIMIT,
-            skip_bcast_commit: true, // see `tell_commit`
+            skip_bcast_commit: true, // see `send_commit_index`
             ..Config::default()
         };
         let storage = LogStorage::new(start, &members);
-        let node = RawNode::new(&config, storage, &library_log(group));
+        let node = RawNode::new(&config, storage, &raft_logger(group));
         let mut replica = Self {
             node: node.expect("the configuration is valid"),
-            slots: ElectionSlots::new(seed, group),
+            slots: ElectionTimeouts::new(seed, group),
             members,
             proposal: None,
             silent_ticks: BTreeMap::new(),
             nonce,
             unstored: VecDeque::new(),
             held: VecDeque::new(),
-            told: 0,
+            reported_ticket: 0,
             last_ready: 0,
             ordered_vote: (start.term, start.vote),
             stored_vote: (start.term, start.vote),
             vote_tickets: VecDeque::new(),
             planning: None,
-            told_commits: BTreeMap::new(),
-            is_lacking_told: false,
-            bugs: Bugs::default(),
+            sent_commits: BTreeMap::new(),
+            is_loss_reported: false,
+            bugs: DeliberateBugs::default(),
         };
         replica.limit_inflight();
-        replica.keep_slot();
+        replica.reset_election_timeout();
         replica
     }
 
     /// Starts the replica. A sole voter campaigns at once, without waiting for the election timeout.
-    pub(crate) fn begin(&mut self, effects: &mut Vec<Effect>) {
+    pub(crate) fn start(&mut self, effects: &mut Vec<Effect>) {
         if self.members.voters == [self.node.raft.id] {
             let stood = self.node.campaign();
-            assert!(stood.is_ok(), "a replica alone cannot stand for election: {stood:?}");
+            assert!(stood.is_ok(), "a sole voter failed to campaign: {stood:?}");
         }
-        self.finish(effects);
+        self.drain_ready(effects);
     }
 
     /// Returns the current term and leader.
@@ -170,7 +170,8 @@ impl Replica {
     /// log. Voters in `avoided` come last.
     pub(crate) fn successor(&self, avoided: &[u64]) -> Option<u64> {
         let raft = &self.node.raft;
-        let others = raft.prs().iter().filter(|(id, _)| **id != raft.id && self.may_succeed(**id));
+        let others =
+            raft.prs().iter().filter(|(id, _)| **id != raft.id && self.can_take_leadership(**id));
         let next = others.max_by_key(|(id, known)| {
             (!avoided.contains(id), known.recent_active, known.matched, **id)
         });
@@ -183,35 +184,35 @@ impl Replica {
     }
 
     /// Returns the index of the last entry known to be committed, whether or not it is durable on this node.
-    pub(crate) fn committed(&self) -> u64 {
+    pub(crate) fn commit_index(&self) -> u64 {
         self.node.raft.raft_log.committed
     }
 
     /// Returns the number of log entries that are not committed yet.
-    pub(crate) fn open_count(&self) -> u64 {
+    pub(crate) fn uncommitted_count(&self) -> u64 {
         let log = &self.node.raft.raft_log;
         log.last_index() - log.committed
     }
 
     /// Returns the ids of all voters except this replica.
-    pub(crate) fn others(&self) -> Vec<u64> {
+    pub(crate) fn other_voters(&self) -> Vec<u64> {
         self.members.voters.iter().copied().filter(|voter| *voter != self.node.raft.id).collect()
     }
 
     /// On the leader, returns the last index that `replica` is known to have.
-    pub(crate) fn matched(&self, replica: u64) -> u64 {
+    pub(crate) fn matched_index(&self, replica: u64) -> u64 {
         self.node.raft.prs().get(replica).map_or(0, |progress| progress.matched)
     }
 
     /// Returns the unapplied entries, or `None` if this replica is not the leader.
-    pub(crate) fn open_entries(&self) -> Option<OpenEntries> {
+    pub(crate) fn unapplied_entries(&self) -> Option<UnappliedEntries> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
             return None;
         }
         let (committed, term) = (raft.raft_log.applied(), raft.term);
-        let entries = self.node.store().behind(committed).map(from_raft).collect();
-        Some(OpenEntries { term, committed, entries })
+        let entries = self.node.store().entries_after(committed).map(from_raft).collect();
+        Some(UnappliedEntries { term, committed, entries })
     }
 
     /// Processes one input, and adds the resulting effects to `effects`.
@@ -219,14 +220,14 @@ impl Replica {
         match input {
             Input::Tick => {
                 self.node.tick();
-                self.count_silence();
+                self.count_silent_ticks();
             }
-            Input::Peer(message) if !self.is_possible(&message) => {
-                if !std::mem::replace(&mut self.is_lacking_told, true) {
-                    effects.push(Effect::Lacking(message.from.max(1)));
+            Input::Peer(message) if !self.is_valid_message(&message) => {
+                if !std::mem::replace(&mut self.is_loss_reported, true) {
+                    effects.push(Effect::LostEntries(message.from.max(1)));
                 }
             }
-            Input::Peer(message) if self.is_too_much(&message) => {}
+            Input::Peer(message) if self.exceeds_backlog(&message) => {}
             Input::Peer(message) => {
                 // The content of entries must not be logged: it includes payloads and password hashes.
                 tracing::trace!(
@@ -241,7 +242,7 @@ impl Replica {
                     "received a Raft message"
                 );
                 self.silent_ticks.remove(&message.from);
-                let (is_notice, answers) = (is_notice(&message), self.node.raft.msgs.len());
+                let (is_notice, answers) = (is_commit_notice(&message), self.node.raft.msgs.len());
                 // Stale or unexpected messages are ignored.
                 if let Err(error) = self.node.step(message) {
                     tracing::debug!(%error, "ignored a Raft message");
@@ -256,18 +257,20 @@ impl Replica {
                 let parts = [self.node.raft.id, self.nonce, request].map(u64::to_le_bytes);
                 self.node.read_index(parts.as_flattened().to_vec());
             }
-            Input::Stored(ticket) => self.stored(ticket),
+            Input::Stored(ticket) => self.mark_durable(ticket),
             Input::Fetched(wanted, entries) => {
-                let contexts = self.node.mut_store().provide(wanted, &entries);
+                let contexts = self.node.mut_store().store_fetched(wanted, &entries);
                 if !entries.is_empty() {
                     contexts.into_iter().for_each(|it| self.node.on_entries_fetched(it));
                 }
             }
-            Input::Transfer(peer) if self.may_succeed(peer) => self.node.transfer_leader(peer),
+            Input::Transfer(peer) if self.can_take_leadership(peer) => {
+                self.node.transfer_leader(peer)
+            }
             Input::Transfer(_) => {} // the requester retries
-            Input::Propose(proposal) => self.want(proposal),
+            Input::Propose(proposal) => self.queue_change(proposal),
         }
-        self.finish(effects);
+        self.drain_ready(effects);
     }
 
     /// Drops all applied entries from memory. Later sends read them from disk.
@@ -277,20 +280,20 @@ impl Replica {
 
     /// On the leader, sends the commit index to followers that do not know it. Appends carry it too, so this is
     /// unnecessary when new entries are about to be sent.
-    pub(crate) fn tell_commit(&mut self, effects: &mut Vec<Effect>) {
+    pub(crate) fn send_commit_index(&mut self, effects: &mut Vec<Effect>) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
             return;
         }
         let committed = raft.raft_log.committed;
         for peer in self.members.replicas().filter(|peer| *peer != raft.id) {
-            let matched = self.matched(peer);
+            let matched = self.matched_index(peer);
             let is_careless = self.bugs.tells_unmatched.is_on();
             let commit = if is_careless { committed } else { matched.min(committed) };
-            let told = self.told_commits.entry(peer).or_default();
+            let told = self.sent_commits.entry(peer).or_default();
             if *told < commit {
                 *told = commit;
-                effects.push(Effect::Send(notice(raft.id, peer, raft.term, commit)));
+                effects.push(Effect::Send(commit_notice(raft.id, peer, raft.term, commit)));
             }
         }
     }
@@ -301,17 +304,17 @@ impl Replica {
             return; // `Effect::Follow` has already failed these appends
         }
         let next = self.node.raft.raft_log.last_index() + 1;
-        assert_eq!(first.index, next, "entries are planned behind the last one");
+        assert_eq!(first.index, next, "new entries must follow the last one");
         self.append(entries);
     }
 
     /// Puts entries at the end of a leader's log.
     pub(super) fn append(&mut self, entries: Vec<ReplicaEntry>) {
         let committed = self.node.raft.raft_log.committed;
-        self.told_commits.values_mut().for_each(|told| *told = committed);
+        self.sent_commits.values_mut().for_each(|told| *told = committed);
         let mut entries: Vec<Entry> = entries.into_iter().map(into_raft).collect();
         while !entries.is_empty() {
-            let count = limited(entries.iter(), u64::MAX, MAX_MESSAGE_BYTES.get()).count();
+            let count = limit_entries(entries.iter(), u64::MAX, MAX_MESSAGE_BYTES.get()).count();
             let rest = entries.split_off(count);
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgPropose);
@@ -322,7 +325,7 @@ impl Replica {
         }
     }
 
-    fn stored(&mut self, ticket: u64) {
+    fn mark_durable(&mut self, ticket: u64) {
         while self.unstored.pop_front_if(|(first, _)| *first <= ticket).is_some() {}
         while let Some((_, vote)) = self.vote_tickets.pop_front_if(|(at, _)| *at <= ticket) {
             self.stored_vote = vote;
@@ -330,40 +333,40 @@ impl Replica {
     }
 
     /// Drains every `Ready` into `effects`.
-    fn finish(&mut self, effects: &mut Vec<Effect>) {
-        self.keep_slot();
-        self.leave(effects);
+    fn drain_ready(&mut self, effects: &mut Vec<Effect>) {
+        self.reset_election_timeout();
+        self.maybe_stop_appends(effects);
         loop {
-            self.tell_durable(effects);
-            self.send_unbound(effects);
+            self.report_durable(effects);
+            self.send_without_sync(effects);
             if !self.node.has_ready() && !self.append_change() {
                 break;
             }
-            self.take_ready(effects);
+            self.handle_ready(effects);
         }
-        self.keep_slot();
-        self.leave(effects); // the replica may have applied its own removal
-        self.lead(effects);
-        effects.extend(self.node.mut_store().take_wanted().into_iter().map(Effect::Fetch));
+        self.reset_election_timeout();
+        self.maybe_stop_appends(effects); // the replica may have applied its own removal
+        self.maybe_start_appends(effects);
+        effects.extend(self.node.mut_store().take_fetch_requests().into_iter().map(Effect::Fetch));
     }
 
-    fn take_ready(&mut self, effects: &mut Vec<Effect>) {
+    fn handle_ready(&mut self, effects: &mut Vec<Effect>) {
         let mut ready = self.node.ready();
         let ticket = ready.number();
         self.last_ready = ticket;
         effects.extend(ready.take_messages().into_iter().map(Effect::Send));
         for state in ready.take_read_states() {
-            effects.extend(self.readable(&state.request_ctx, state.index));
+            effects.extend(self.read_index_effect(&state.request_ctx, state.index));
         }
         let vote = ready.hs().map(|state| (state.term, state.vote));
         let vote = vote.filter(|vote| *vote != self.ordered_vote);
         let entries = ready.take_entries();
         if vote.is_some() || !entries.is_empty() {
-            effects.push(Effect::Store(self.order(ticket, vote, entries)));
+            effects.push(Effect::Store(self.prepare_write(ticket, vote, entries)));
         }
         let held = ready.take_persisted_messages();
         if !held.is_empty() {
-            self.hold(ticket, held, effects);
+            self.hold_until_durable(ticket, held, effects);
         }
         let committed = ready.take_committed_entries();
         if self.bugs.commits_tail.is_on() && self.unstored.is_empty() {
@@ -374,20 +377,25 @@ impl Replica {
             effects.push(Effect::Commit(index));
             committed.iter().for_each(|entry| self.apply_change(entry, effects));
             self.node.advance_apply();
-            let held = self.held_by_all();
-            self.node.mut_store().apply(index, held);
+            let held = self.min_matched_index();
+            self.node.mut_store().mark_applied(index, held);
         }
     }
 
     /// On the leader, returns the last log index that all replicas have. On a follower, returns `u64::MAX`, because a
     /// follower need not keep entries in memory for other replicas.
-    fn held_by_all(&self) -> u64 {
+    fn min_matched_index(&self) -> u64 {
         let raft = &self.node.raft;
         let matched = raft.prs().iter().map(|(_, progress)| progress.matched);
         matched.min().filter(|_| raft.state == StateRole::Leader).unwrap_or(u64::MAX)
     }
 
-    fn order(&mut self, ticket: u64, vote: Option<(u64, u64)>, entries: Vec<Entry>) -> Order {
+    fn prepare_write(
+        &mut self,
+        ticket: u64,
+        vote: Option<(u64, u64)>,
+        entries: Vec<Entry>,
+    ) -> Order {
         let bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
         self.unstored.push_back((ticket, bytes));
         if let Some(vote) = vote {
@@ -396,7 +404,7 @@ impl Replica {
         }
         let storage = self.node.mut_store();
         let first = entries.first().map(|entry| entry.index);
-        let cut_from = first.filter(|first| *first <= storage.last());
+        let cut_from = first.filter(|first| *first <= storage.last_entry_index());
         let order = entries.iter().map(from_raft).collect();
         storage.append(entries);
         Order { ticket, vote, cut_from, entries: order, ..Order::default() }
@@ -405,7 +413,7 @@ impl Replica {
     /// Sends the messages that need not wait for the disk: read index requests, and heartbeat replies if the term and
     /// vote are durable. Drops the other outgoing messages if too many are already waiting for the disk; Raft tolerates
     /// the loss.
-    fn send_unbound(&mut self, effects: &mut Vec<Effect>) {
+    fn send_without_sync(&mut self, effects: &mut Vec<Effect>) {
         let raft = &mut self.node.raft;
         let is_vote_stored = (raft.term, raft.vote) == self.stored_vote;
         let is_unbound = |message: &mut Message| match message.get_msg_type() {
@@ -420,7 +428,7 @@ impl Replica {
     }
 
     /// Holds messages until the writes up to `ticket` are durable.
-    fn hold(&mut self, ticket: u64, held: Vec<Message>, effects: &mut Vec<Effect>) {
+    fn hold_until_durable(&mut self, ticket: u64, held: Vec<Message>, effects: &mut Vec<Effect>) {
         if self.bugs.acks_early.is_on() {
             effects.extend(held.into_iter().map(Effect::Send));
         } else {
@@ -429,14 +437,14 @@ impl Replica {
     }
 
     /// Reports durable writes to the `raft` crate, and sends the messages that waited for them.
-    fn tell_durable(&mut self, effects: &mut Vec<Effect>) {
+    fn report_durable(&mut self, effects: &mut Vec<Effect>) {
         let durable = match self.unstored.front() {
             Some(_) if self.bugs.counts_early.is_on() => self.last_ready,
             Some((first, _)) => first - 1,
             None => self.last_ready,
         };
-        if durable > self.told {
-            self.told = durable;
+        if durable > self.reported_ticket {
+            self.reported_ticket = durable;
             self.node.on_persist_ready(durable);
         }
         while let Some((_, messages)) = self.held.pop_front_if(|(ticket, _)| *ticket <= durable) {
@@ -445,7 +453,7 @@ impl Replica {
     }
 
     /// Converts a read index result to an effect, unless the request came from another replica or an earlier startup.
-    fn readable(&self, context: &[u8], index: u64) -> Option<Effect> {
+    fn read_index_effect(&self, context: &[u8], index: u64) -> Option<Effect> {
         let (parts, _) = context.as_chunks::<8>();
         let [id, nonce, request] = parts else { return None };
         let is_own = u64::from_le_bytes(*id) == self.node.raft.id
@@ -455,16 +463,16 @@ impl Replica {
     }
 
     /// Restores the deterministic election timeout, which the `raft` crate may randomize in nearly any call.
-    fn keep_slot(&mut self) {
+    fn reset_election_timeout(&mut self) {
         let (id, term) = (self.node.raft.id, self.node.raft.term);
         let ticks = self.slots.timeout_ticks(&self.members.voters, id, term);
-        let ticks = usize::try_from(ticks).expect("a slot is below twenty");
+        let ticks = usize::try_from(ticks).expect("a timeout is below 20 ticks");
         self.node.raft.set_randomized_election_timeout(ticks);
     }
 
     /// Returns true if a message is consistent with the protocol and the local log. The `raft` crate panics on an
     /// inconsistent message.
-    fn is_possible(&self, message: &Message) -> bool {
+    fn is_valid_message(&self, message: &Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgHeartbeat => {
                 let is_old = message.term < self.node.raft.term;
@@ -482,7 +490,7 @@ impl Replica {
     }
 
     /// Whether to drop an append because too many writes are pending, as they are on a stalled disk.
-    fn is_too_much(&self, message: &Message) -> bool {
+    fn exceeds_backlog(&self, message: &Message) -> bool {
         let bytes = || self.unstored.iter().map(|(_, bytes)| bytes).sum::<u64>();
         message.get_msg_type() == MessageType::MsgAppend
             && (self.unstored.len() >= MAX_UNSTORED.get() || bytes() >= MAX_UNSTORED_BYTES.get())
@@ -492,7 +500,7 @@ impl Replica {
         self.node.raft.state == StateRole::Leader && self.node.raft.lead_transferee.is_none()
     }
 
-    fn leave(&mut self, effects: &mut Vec<Effect>) {
+    fn maybe_stop_appends(&mut self, effects: &mut Vec<Effect>) {
         let term = self.node.raft.term;
         let goes_on = self.is_leading() && self.proposal.is_none();
         if self.planning.is_some_and(|planning| planning != term || !goes_on) {
@@ -502,13 +510,13 @@ impl Replica {
     }
 
     /// Whether the whole log is applied and ends in the current term.
-    pub(super) fn is_applied(&self) -> bool {
+    pub(super) fn is_log_applied(&self) -> bool {
         let log = &self.node.raft.raft_log;
         log.applied() == log.last_index() && log.last_term() == self.node.raft.term
     }
 
-    fn lead(&mut self, effects: &mut Vec<Effect>) {
-        let is_applied = self.is_applied() || self.bugs.plans_early.is_on();
+    fn maybe_start_appends(&mut self, effects: &mut Vec<Effect>) {
+        let is_applied = self.is_log_applied() || self.bugs.plans_early.is_on();
         if self.planning.is_none() && self.is_leading() && is_applied {
             self.planning = Some(self.node.raft.term);
             effects.push(Effect::Lead(self.node.raft.term));
@@ -518,11 +526,11 @@ impl Replica {
 
 /// Builds a heartbeat that only announces the commit index and needs no reply. It is marked by `reject`, which normal
 /// heartbeats never set.
-fn notice(from: u64, to: u64, term: u64, commit: u64) -> Message {
+fn commit_notice(from: u64, to: u64, term: u64, commit: u64) -> Message {
     let msg_type = MessageType::MsgHeartbeat;
     Message { msg_type, from, to, term, commit, reject: true, ..Message::default() }
 }
 
-fn is_notice(message: &Message) -> bool {
+fn is_commit_notice(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgHeartbeat && message.reject
 }

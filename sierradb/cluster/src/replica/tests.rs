@@ -6,7 +6,7 @@ use raft::eraftpb::{Entry, MessageType};
 use sierradb::replica::{LogStart, Membership, ReplicaEntry, Standing};
 use tracing::span;
 
-use super::{Effect, Input, Message, Proposal, Replica};
+use super::{ChangeProposal, Effect, Input, Message, Replica};
 use crate::base::knobs::{MAX_HELD, MAX_MESSAGE_BYTES, MAX_UNSTORED};
 use crate::base::limits::{ELECTION_FIRST_TICK, ELECTION_SPREAD_TICKS};
 
@@ -140,8 +140,8 @@ fn a_leader_sends_a_new_commit_index_once_and_only_to_followers_that_have_the_en
     let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
     ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");
     let mut effects = Vec::new();
-    replica.tell_commit(&mut effects);
-    replica.tell_commit(&mut effects);
+    replica.send_commit_index(&mut effects);
+    replica.send_commit_index(&mut effects);
     // Index 2 is the new term's no-op, which replica 3 has not acknowledged.
     assert!(matches!(effects.as_slice(), [Effect::Send(it)] if (it.to, it.commit) == (2, 2)));
 }
@@ -155,12 +155,12 @@ fn a_membership_change_waits_for_in_flight_entries_and_then_appends_resume() {
     let mut replica = replica();
     let mut ticks = 0..=ELECTION_FIRST_TICK + ELECTION_SPREAD_TICKS;
     let term = ticks.find_map(|_| settle(&mut replica, Input::Tick).1).expect("it is elected");
-    let proposal = Proposal { term, next: with_learner(), table: None };
+    let proposal = ChangeProposal { term, next: with_learner(), table: None };
     let mut effects = Vec::new();
     let planned = ReplicaEntry::from_checked_frame((3, term), Bytes::from(vec![7; 100]));
     replica.step(Input::Planned(vec![planned]), &mut effects);
     replica.step(Input::Propose(proposal.clone()), &mut effects);
-    assert!(matches!(effects.last(), Some(Effect::Follow)) && replica.open_count() == 1);
+    assert!(matches!(effects.last(), Some(Effect::Follow)) && replica.uncommitted_count() == 1);
     let mut led = None;
     for effect in effects {
         let input = match effect {

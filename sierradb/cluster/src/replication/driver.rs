@@ -21,16 +21,18 @@ use sierradb::replica::LogStart;
 use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant, mutant_flag, site};
 use tokio::sync::oneshot;
 
-use super::fetches::{Fetched, Fetches};
+use super::fetches::{FetchQueue, FetchResult};
 use super::leader_check::{LeaderCheck, Verification};
 use super::outbox::Outbox;
-use super::pacing::Pace;
-use super::read_index::Reads;
-use super::{ReplicaHandle, Status, Turn};
+use super::pacing::BatchPacer;
+use super::read_index::ReadIndexQueue;
+use super::{ReplicaHandle, Status, WritePermit};
 use crate::base::knobs::{FETCH_BYTES, LARGE_ROUND_ENTRIES};
-use crate::base::limits::{BLOCKED_TICKS, FEW_ENTRIES, STUCK_TICKS, TICK, UNFIT_TICKS};
-use crate::base::{index_of, node_of};
-use crate::replica::{Bugs, DeferredAppends, Effect, Input, Leadership, Replica, is_vote};
+use crate::base::limits::{BLOCKED_TICKS, FEW_ENTRIES, SLOW_DISK_TICKS, STUCK_TICKS, TICK};
+use crate::base::{node_index, node_of};
+use crate::replica::{
+    DeferredAppends, DeliberateBugs, Effect, Input, Leadership, Replica, is_vote,
+};
 
 /// Copying to learners is throttled by a pause after each disk read. The read's own duration counts toward that pause,
 /// up to this many nanoseconds.
@@ -45,24 +47,24 @@ pub(crate) struct Driver {
     io: Io,
     handle: Arc<ReplicaHandle>,
     replica: Replica,
-    post: Outbox,
-    reads: Reads,
+    outbox: Outbox,
+    reads: ReadIndexQueue,
     effects: Vec<Effect>,
     /// The ticket (serial number) of the last log write that is durable.
     stored: u64,
     /// The ticket (serial number) of the last write that was submitted to the log writer.
     ordered: u64,
-    fitness: Fitness,
+    disk: DiskHealth,
     /// Whether a vote for another replica is about to be sent.
     has_voted: bool,
     status: Status,
     /// The leadership that was logged last, so that resuming after a membership change is not logged again.
     announced: Leadership,
-    fetches: Fetches,
+    fetches: FetchQueue,
     /// The earliest time at which the copy rate limit allows the next disk read of entries for learners.
     next_copy: Mono,
-    pace: Pace,
-    turn: Turn,
+    pace: BatchPacer,
+    turn: WritePermit,
     deferred: DeferredAppends,
     check: LeaderCheck,
     /// After a failed read for another replica: the remaining ticks for which this leader is reported as blocked, and
@@ -78,7 +80,7 @@ pub(crate) struct Driver {
 
 /// Tracks whether the local disk is healthy enough for a leader.
 #[derive(Default)]
-struct Fitness {
+struct DiskHealth {
     /// The number of ticks for which the leader's disk has been slow, full or unreadable.
     unfit_ticks: u32,
     /// The ticket (serial number) of the last durable log write, as of the previous tick.
@@ -96,13 +98,13 @@ enum Event {
     Stop,
     Tick,
     Stored(Result<u64, String>),
-    Came,
+    Inbox,
     Planned,
     /// The leader's wait for more entries to fill the next replication batch has timed out.
-    Alone,
+    BatchTimeout,
     /// The appends deferred for a follower must be flushed.
-    Due,
-    Fetched(Fetched),
+    FlushDeferred,
+    Fetched(FetchResult),
 }
 
 impl Driver {
@@ -111,7 +113,7 @@ impl Driver {
         io: Io,
         handle: Arc<ReplicaHandle>,
         link: Arc<dyn ClusterLink>,
-        turn: Turn,
+        turn: WritePermit,
         start: &LogStart,
         seed: u64,
     ) -> Self {
@@ -120,7 +122,7 @@ impl Driver {
         let members = handle.members();
         let (applied, is_voter) = (start.committed, members.voters.contains(&handle.id));
         let mut replica = Replica::new(start, members, u64::from(group), seed, nonce);
-        replica.bugs = Bugs {
+        replica.bugs = DeliberateBugs {
             acks_early: mutant_flag!(io, follower_acks_early),
             counts_early: mutant_flag!(io, leader_counts_early),
             plans_early: mutant_flag!(io, leader_plans_early),
@@ -128,24 +130,24 @@ impl Driver {
             tells_unmatched: mutant_flag!(io, commit_told_unmatched),
             leads_removed: mutant_flag!(io, removed_leader_stays),
         };
-        let mut reads = Reads::default();
+        let mut reads = ReadIndexQueue::default();
         reads.answers_early = mutant_flag!(io, read_before_applied);
         Self {
-            pace: Pace::new(io.clock().now(), io.knob(site!("replica.few"), FEW_ENTRIES, 0)),
+            pace: BatchPacer::new(io.clock().now(), io.knob(site!("replica.few"), FEW_ENTRIES, 0)),
             turn,
             io,
-            post: Outbox::new(link, group),
+            outbox: Outbox::new(link, group),
             handle,
             replica,
             reads,
             effects: Vec::new(),
             stored: 0,
             ordered: 0,
-            fitness: Fitness::default(),
+            disk: DiskHealth::default(),
             has_voted: false,
             announced: Leadership::default(),
-            status: Status { applied, takes_part: true, is_voter, ..Status::default() },
-            fetches: Fetches::default(),
+            status: Status { applied, is_running: true, is_voter, ..Status::default() },
+            fetches: FetchQueue::default(),
             next_copy: Mono(0),
             deferred: DeferredAppends::default(),
             check: LeaderCheck::default(),
@@ -157,8 +159,8 @@ impl Driver {
 
     /// Runs until `stop` fires or the disk fails. After a failure, the bucket continues without this replica.
     pub(crate) async fn run(mut self, stop: Shutdown) {
-        self.replica.begin(&mut self.effects);
-        self.carry_out();
+        self.replica.start(&mut self.effects);
+        self.run_effects();
         let io = self.io.clone();
         let mut next_tick = io.clock().now() + TICK;
         let mut tick = io.clock().sleep_until(next_tick);
@@ -176,15 +178,15 @@ impl Driver {
                     tick = io.clock().sleep_until(next_tick);
                     self.pace.tick();
                     self.turn.tick();
-                    self.spare(None);
+                    self.defer_appends_to(None);
                     // Choose the successor before the Raft tick, which may reset the followers' `recent_active` flags.
-                    let successor = self.replica.successor(&self.handle.short_voters());
+                    let successor = self.replica.successor(&self.handle.low_space_voters());
                     self.step(Input::Tick);
                     self.handle.set_progress(self.replica.progress());
                     self.handle.count_tick();
-                    self.look_at_disk();
+                    self.check_disk();
                     self.blocked.0 = self.blocked.0.saturating_sub(1);
-                    self.leave_if_unfit(successor);
+                    self.transfer_if_unhealthy(successor);
                     if let Some(question) = self.reads.tick() {
                         self.step(Input::Read(question));
                     }
@@ -200,19 +202,19 @@ impl Driver {
                     self.status.is_stuck = true;
                     break;
                 }
-                Event::Came => self.take_inbox(),
-                Event::Alone => {} // the next iteration sends the entries planned so far
-                Event::Due => {
-                    self.deferred.flush().iter().for_each(|deferred| self.post.add(deferred))
+                Event::Inbox => self.process_inbox(),
+                Event::BatchTimeout => {} // the next iteration sends the entries planned so far
+                Event::FlushDeferred => {
+                    self.deferred.flush().iter().for_each(|deferred| self.outbox.add(deferred))
                 }
                 Event::Planned => {
                     self.turn.stop_waiting();
                     let term = self.status.planning.unwrap_or_default();
                     let entries = self.handle.log.take_planned(term);
                     if let Some(last) = entries.last() {
-                        let others = self.replica.others();
+                        let others = self.replica.other_voters();
                         let turn = self.handle.log.bucket_id();
-                        let spared = self.pace.begin(
+                        let spared = self.pace.start_batch(
                             io.clock().now(),
                             last.index,
                             entries.len(),
@@ -222,30 +224,32 @@ impl Driver {
                         if spared.is_some() {
                             io.mark(site!("replica.spared"));
                         }
-                        self.spare(spared);
+                        self.defer_appends_to(spared);
                     }
                     self.step(Input::Planned(entries));
                 }
                 Event::Fetched((wanted, entries)) => {
-                    self.fitness.is_unreadable |= entries.is_empty();
+                    self.disk.is_unreadable |= entries.is_empty();
                     if entries.is_empty() {
                         self.blocked = (BLOCKED_TICKS, wanted.index);
                     } else if self.blocked.1 == wanted.index {
                         self.blocked.0 = 0;
                     }
                     if self.replica.is_for_learners(wanted.index) {
-                        self.pay_for_copy(entries.iter().map(|entry| entry.stored_len()).sum());
+                        self.throttle_copy(entries.iter().map(|entry| entry.stored_len()).sum());
                     }
                     self.step(Input::Fetched(wanted, entries));
                 }
             }
             if !self.handle.log.has_planned() {
-                self.replica.tell_commit(&mut self.effects);
+                self.replica.send_commit_index(&mut self.effects);
             }
-            self.carry_out();
+            self.run_effects();
             if self.status.planning.is_some() {
                 let (replica, applied) = (&self.replica, self.status.applied);
-                self.pace.look(io.clock().now(), applied, |other| replica.matched(other));
+                self.pace.record_progress(io.clock().now(), applied, |other| {
+                    replica.matched_index(other)
+                });
             }
         }
         self.handle.log.follow();
@@ -274,14 +278,14 @@ impl Driver {
     }
 
     /// Defers appends to `replica` from now on, and flushes those deferred for the previous follower.
-    fn spare(&mut self, replica: Option<u64>) {
-        if let Some(deferred) = self.deferred.spare(replica) {
-            self.post.add(&deferred);
+    fn defer_appends_to(&mut self, replica: Option<u64>) {
+        if let Some(deferred) = self.deferred.set_follower(replica) {
+            self.outbox.add(&deferred);
         }
     }
 
     /// Throttles copying: delays the next read for learners by the time that `bytes` take at the configured rate.
-    fn pay_for_copy(&mut self, bytes: u64) {
+    fn throttle_copy(&mut self, bytes: u64) {
         self.handle.count_copied(bytes);
         let rate = self.handle.copy_bytes_per_second();
         let micros = bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0);
@@ -292,59 +296,60 @@ impl Driver {
     }
 
     /// Updates `is_behind` and `is_stuck` from the disk's progress, and logs a stalled disk.
-    fn look_at_disk(&mut self) {
-        let is_stuck = self.ordered > self.stored && self.stored == self.fitness.stored;
-        self.fitness.stored = self.stored;
-        self.fitness.stuck_ticks = if is_stuck { self.fitness.stuck_ticks + 1 } else { 0 };
-        if self.fitness.stuck_ticks == UNFIT_TICKS {
+    fn check_disk(&mut self) {
+        let is_stuck = self.ordered > self.stored && self.stored == self.disk.stored;
+        self.disk.stored = self.stored;
+        self.disk.stuck_ticks = if is_stuck { self.disk.stuck_ticks + 1 } else { 0 };
+        if self.disk.stuck_ticks == SLOW_DISK_TICKS {
             let bucket = self.handle.log.bucket_id();
             tracing::warn!(
                 bucket,
                 "disk is slow or full: no write has completed for 1 s, so appends may time out; check the disk"
             );
         }
-        if self.fitness.stuck_ticks == STUCK_TICKS {
+        if self.disk.stuck_ticks == STUCK_TICKS {
             self.io.mark(site!("replica.stuck"));
             tracing::error!(
                 bucket = self.handle.log.bucket_id(),
                 "the replica is stuck: it has stored nothing for 10 s, so the bucket has one copy less. Free disk space, or check the disk"
             );
         }
-        self.status.is_stuck = self.fitness.stuck_ticks >= STUCK_TICKS;
-        self.status.is_behind = self.fitness.stuck_ticks >= UNFIT_TICKS
-            || self.reads.longest_ticks() >= UNFIT_TICKS
-            || (self.status.is_behind && self.reads.lacks(self.status.applied));
+        self.status.is_stuck = self.disk.stuck_ticks >= STUCK_TICKS;
+        self.status.is_behind = self.disk.stuck_ticks >= SLOW_DISK_TICKS
+            || self.reads.longest_wait_ticks() >= SLOW_DISK_TICKS
+            || (self.status.is_behind && self.reads.is_behind(self.status.applied));
     }
 
     /// Transfers leadership if this node cannot write, or cannot read what appends or followers need.
-    fn leave_if_unfit(&mut self, successor: Option<u64>) {
+    fn transfer_if_unhealthy(&mut self, successor: Option<u64>) {
         // If every append first needs a lookup, a stalled disk has no pending write.
         let progress = self.handle.log.lookup_progress().map(|lookups| (lookups, self.stored));
-        let before = std::mem::replace(&mut self.fitness.progress, progress);
-        let is_stuck = self.fitness.stuck_ticks > 0 || (progress.is_some() && progress == before);
+        let before = std::mem::replace(&mut self.disk.progress, progress);
+        let is_stuck = self.disk.stuck_ticks > 0 || (progress.is_some() && progress == before);
         // If the successor's disk is nearly full too, keep the leadership: retention needs a stable leader to free
         // space.
-        let short = self.handle.short_voters();
+        let short = self.handle.low_space_voters();
         let are_all_short =
             short.contains(&self.handle.id) && successor.is_some_and(|it| short.contains(&it));
         let has_room = self.handle.log.takes_appends() || are_all_short;
-        let is_fit = !is_stuck && !self.fitness.is_unreadable && has_room;
+        let is_fit = !is_stuck && !self.disk.is_unreadable && has_room;
         let Some(next) = successor.filter(|_| !is_fit && !mutant!(self.io, unfit_leader_stays))
         else {
-            (self.fitness.unfit_ticks, self.fitness.is_unreadable) = (0, false);
+            (self.disk.unfit_ticks, self.disk.is_unreadable) = (0, false);
             return;
         };
-        self.fitness.unfit_ticks += 1;
+        self.disk.unfit_ticks += 1;
         // Wait longer if the leader is not accepting appends, as happens after a failed transfer or while the first
         // entry of its term is being stored.
-        let patience = if self.status.planning.is_some() { UNFIT_TICKS } else { 3 * UNFIT_TICKS };
-        if self.fitness.unfit_ticks.is_multiple_of(patience) {
-            self.fitness.is_unreadable = false; // set again if the next read fails
+        let patience =
+            if self.status.planning.is_some() { SLOW_DISK_TICKS } else { 3 * SLOW_DISK_TICKS };
+        if self.disk.unfit_ticks.is_multiple_of(patience) {
+            self.disk.is_unreadable = false; // set again if the next read fails
             let bucket = self.handle.log.bucket_id();
             self.io.mark(site!("replica.unfit_to_lead"));
             tracing::warn!(
                 bucket,
-                next = index_of(node_of(next)),
+                next = node_index(node_of(next)),
                 "transferring leadership, because the disk of this node is slow, full or unreadable; check the disk"
             );
             self.step(Input::Transfer(next));
@@ -354,16 +359,18 @@ impl Driver {
     async fn next_event(&mut self, stop: &Shutdown, tick: &mut Fut<'_, ()>) -> Event {
         let (log, clock) = (&self.handle.log, self.io.clock());
         // A bucket without a leader causes no load, however long its entries stay uncommitted.
-        let open = if self.status.leadership.leader == 0 { 0 } else { self.replica.open_count() };
-        self.pace.set_other_load(self.turn.report_open(open));
+        let open =
+            if self.status.leadership.leader == 0 { 0 } else { self.replica.uncommitted_count() };
+        self.pace.set_other_load(self.turn.report_uncommitted(open));
         // Entries that arrive while a batch is being replicated wait for the next batch, which costs only one message
         // and one sync per node. They do not wait if few entries are in flight, because the load is then low and the
         // round trip may be long.
         let is_round_over = self.ordered == self.stored
-            && (self.turn.is_waiting() || self.pace.is_few(self.replica.open_count()))
-            && !self.pace.is_awaiting();
+            && (self.turn.is_waiting()
+                || self.pace.is_light_load(self.replica.uncommitted_count()))
+            && !self.pace.awaits_follower();
         let is_planning = self.status.planning.is_some() && is_round_over;
-        let company = if is_planning { self.pace.company(clock.now()) } else { None };
+        let company = if is_planning { self.pace.batch_target(clock.now()) } else { None };
         let (count, until) = company.unzip();
         if self.ordered == self.stored {
             self.turn.release();
@@ -377,7 +384,7 @@ impl Driver {
             }
             tokio::select! {
             biased; // prefer a turn, which makes smaller rounds wait
-            () = self.turn.take() => {}
+            () = self.turn.acquire() => {}
             () = log.planned(LARGE_ROUND_ENTRIES.get()) => {}
             }
         };
@@ -386,18 +393,18 @@ impl Driver {
             () = stop.cancelled() => Event::Stop,
             () = tick => Event::Tick,
             stored = log.stored(self.stored) => Event::Stored(stored),
-            () = self.handle.came.notified() => Event::Came,
+            () = self.handle.inbox_filled.notified() => Event::Inbox,
             () = round, if is_planning => Event::Planned,
-            () = wait_until(clock, self.deferred.due()), if self.deferred.due().is_some() => Event::Due,
-            () = wait_until(clock, until), if until.is_some() => Event::Alone,
-            fetched = self.fetches.next() => Event::Fetched(fetched),
+            () = wait_until(clock, self.deferred.flush_deadline()), if self.deferred.flush_deadline().is_some() => Event::FlushDeferred,
+            () = wait_until(clock, until), if until.is_some() => Event::BatchTimeout,
+            fetched = self.fetches.next_result() => Event::Fetched(fetched),
         }
     }
 
-    fn take_inbox(&mut self) {
-        let inbox = self.handle.take();
+    fn process_inbox(&mut self) {
+        let inbox = self.handle.take_inbox();
         for peer in inbox.unreachable {
-            self.check.forget(peer);
+            self.check.stop_ignoring(peer);
             self.step(Input::Unreachable(peer));
         }
         for (leader, checked) in inbox.checked {
@@ -406,7 +413,9 @@ impl Driver {
             }
         }
         for message in inbox.messages {
-            if let Some(message) = self.check.admit(message, self.replica.leadership().term) {
+            if let Some(message) =
+                self.check.filter_message(message, self.replica.leadership().term)
+            {
                 self.step(Input::Peer(message));
             }
         }
@@ -418,9 +427,9 @@ impl Driver {
         }
         self.status.is_voter &= !inbox.is_removed;
         self.reads.add(inbox.readers);
-        self.fitness.is_unreadable |= inbox.is_unreadable;
+        self.disk.is_unreadable |= inbox.is_unreadable;
         for asked in inbox.refills {
-            if let Some(open) = self.replica.open_entries() {
+            if let Some(open) = self.replica.unapplied_entries() {
                 drop(asked.send(open)); // the requester may have given up
             }
         }
@@ -431,25 +440,25 @@ impl Driver {
     }
 
     /// Carries out all pending effects in order, and publishes the status.
-    fn carry_out(&mut self) {
+    fn run_effects(&mut self) {
         loop {
             for effect in std::mem::take(&mut self.effects) {
-                self.do_one(effect);
+                self.run_effect(effect);
             }
-            for peer in self.post.send_all() {
+            for peer in self.outbox.send_all() {
                 self.step(Input::Unreachable(peer));
             }
             if std::mem::take(&mut self.has_voted) {
                 self.io.mark(site!("replica.voted"));
             }
             self.status.verification = self.check.verification;
-            if !self.status.serves() {
-                self.reads.send_all_away();
+            if !self.status.can_serve() {
+                self.reads.reject_all();
             }
             if self.status.is_behind {
-                self.reads.send_away(self.status.applied);
+                self.reads.reject_forwardable(self.status.applied);
             }
-            if let Some(question) = self.reads.next_question() {
+            if let Some(question) = self.reads.next_request() {
                 self.step(Input::Read(question));
             }
             if self.effects.is_empty() {
@@ -465,33 +474,33 @@ impl Driver {
         self.handle.set_status(self.status);
     }
 
-    fn do_one(&mut self, effect: Effect) {
+    fn run_effect(&mut self, effect: Effect) {
         let log = &self.handle.log;
         match effect {
             Effect::Store(order) => {
                 self.ordered = order.ticket;
-                log.set_known_commit(self.replica.committed());
+                log.set_known_commit(self.replica.commit_index());
                 log.store(order);
             }
             Effect::Send(message) => {
                 self.has_voted |= is_vote(&message);
-                let leaving = self.deferred.pass(self.io.clock().now(), message);
-                leaving.for_each(|message| self.post.add(&message));
+                let leaving = self.deferred.send_or_defer(self.io.clock().now(), message);
+                leaving.for_each(|message| self.outbox.add(&message));
             }
-            Effect::Lacking(node) => {
+            Effect::LostEntries(node) => {
                 self.io.mark(site!("replica.lacks_acknowledged"));
                 self.status.lacks_entries_of = node;
                 let bucket = log.bucket_id();
                 tracing::error!(
                     bucket,
-                    node = index_of(node_of(node)),
+                    node = node_index(node_of(node)),
                     "this node is missing entries that it has acknowledged: its data directory is an older copy, or its disk has lost writes. It is fetching them again. Keep the other nodes running until `sierradb cluster wait` succeeds, or acknowledged events can be lost"
                 );
             }
             Effect::Commit(index) => {
                 log.commit(index);
                 self.status.applied = index;
-                self.reads.applied(index);
+                self.reads.wake_applied(index);
             }
             Effect::Lead(term) => {
                 let bucket = log.bucket_id();
@@ -505,17 +514,17 @@ impl Driver {
                 self.status.planning = Some(term);
             }
             Effect::Follow => {
-                if !self.replica.is_changing() {
+                if !self.replica.is_changing_members() {
                     tracing::info!(bucket = log.bucket_id(), "stepped down as leader");
                     self.announced = Leadership::default();
                 }
                 self.status.planning = None;
                 log.follow();
-                self.spare(None);
+                self.defer_appends_to(None);
             }
             Effect::Readable { request, index } => {
-                self.reads.answer(request, index);
-                self.reads.applied(self.status.applied);
+                self.reads.set_read_index(request, index);
+                self.reads.wake_applied(self.status.applied);
             }
             Effect::Members(members) => {
                 self.io.mark(site!("replica.change_applied"));
@@ -527,13 +536,13 @@ impl Driver {
             Effect::Fetch(wanted)
                 if self.handle.copy_bytes_per_second() == 0
                     && self.replica.is_for_learners(wanted.index) => {}
-            Effect::Fetch(wanted) => self.fetches.ask(wanted),
+            Effect::Fetch(wanted) => self.fetches.push(wanted),
         }
     }
 
     fn begin_fetch(&mut self) {
         let (io, log, end) = (&self.io, &self.handle.log, self.status.applied + 1);
-        self.fetches.begin(|index| {
+        self.fetches.start_next(|index| {
             io.mark(site!("replica.catch_up_from_disk"));
             let (io, log, handle) = (io.clone(), log.clone(), Arc::clone(&self.handle));
             let not_before = self.replica.is_for_learners(index).then_some(self.next_copy);
@@ -545,7 +554,7 @@ impl Driver {
                 // slow, and must not delay appends.
                 io.spawner().offload_blocking(Box::pin(read)).await;
                 told.await.unwrap_or(Ok(Vec::new())).unwrap_or_else(|error| {
-                    if handle.set_unreadable(&error.to_string()) {
+                    if handle.set_read_error(&error.to_string()) {
                         tracing::warn!(bucket = handle.log.bucket_id(), %error, "failed to read entries for another replica, which cannot catch up from this node until they are repaired from a third node. Check the disk and `sierradb cluster status`");
                     }
                     Vec::new()

@@ -15,16 +15,16 @@ pub(crate) struct Freshness {
 
 impl Freshness {
     /// Records that the replica has applied a read index that was requested at `asked`.
-    pub(crate) fn confirm(&self, asked: Mono) {
+    pub(crate) fn record_read_index(&self, asked: Mono) {
         self.confirmed_ns.fetch_max(asked.0, Ordering::AcqRel);
     }
 
-    pub(crate) fn bypass(&self, now: Mono) {
+    pub(crate) fn record_remote_read(&self, now: Mono) {
         self.bypassed_ns.fetch_max(now.0, Ordering::AcqRel);
     }
 
     /// Returns the time up to which the replica is complete, unless a reader may have seen more.
-    pub(crate) fn complete_at(&self) -> Option<Mono> {
+    pub(crate) fn current_as_of(&self) -> Option<Mono> {
         let confirmed_ns = self.confirmed_ns.load(Ordering::Acquire);
         (confirmed_ns > self.bypassed_ns.load(Ordering::Acquire)).then_some(Mono(confirmed_ns))
     }
@@ -37,13 +37,13 @@ mod tests {
     #[test]
     fn a_remote_read_suspends_local_reads_until_a_later_read_index() {
         let freshness = Freshness::default();
-        assert_eq!(freshness.complete_at(), None);
-        freshness.confirm(Mono(5));
-        assert_eq!(freshness.complete_at(), Some(Mono(5)));
-        freshness.bypass(Mono(7));
-        freshness.confirm(Mono(7));
-        assert_eq!(freshness.complete_at(), None);
-        freshness.confirm(Mono(8));
-        assert_eq!(freshness.complete_at(), Some(Mono(8)));
+        assert_eq!(freshness.current_as_of(), None);
+        freshness.record_read_index(Mono(5));
+        assert_eq!(freshness.current_as_of(), Some(Mono(5)));
+        freshness.record_remote_read(Mono(7));
+        freshness.record_read_index(Mono(7));
+        assert_eq!(freshness.current_as_of(), None);
+        freshness.record_read_index(Mono(8));
+        assert_eq!(freshness.current_as_of(), Some(Mono(8)));
     }
 }

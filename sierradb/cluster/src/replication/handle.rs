@@ -9,12 +9,12 @@ use sierradb_io::Shutdown;
 use tokio::sync::{Notify, oneshot};
 
 use super::freshness::Freshness;
-use super::read_index::Reader;
-use super::{Checked, Verification};
+use super::read_index::WaitingRead;
+use super::{CheckResult, Verification};
 use crate::base::knobs::MAX_INBOX_MESSAGES;
-use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, FORSAKEN_TICKS};
+use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, IDLE_TICKS};
 use crate::base::lock;
-use crate::replica::{Leadership, Message, OpenEntries, Progress, Proposal};
+use crate::replica::{ChangeProposal, Leadership, Message, Progress, UnappliedEntries};
 
 /// A handle to a local replica.
 pub(crate) struct ReplicaHandle {
@@ -38,12 +38,12 @@ pub(crate) struct ReplicaHandle {
     pub(crate) freshness: Freshness,
     inbox: Mutex<Inbox>,
     /// Notified when the inbox has new content.
-    pub(crate) came: Notify,
+    pub(crate) inbox_filled: Notify,
     status: Mutex<Status>,
     /// The progress of all replicas. Empty unless this one leads.
     progress: Mutex<Vec<Progress>>,
     /// The voters whose disks are nearly full.
-    short_voters: Mutex<Vec<u64>>,
+    low_space_voters: Mutex<Vec<u64>>,
     /// Notified when the status changes.
     pub(crate) changed: Notify,
 }
@@ -53,21 +53,21 @@ pub(crate) struct ReplicaHandle {
 pub(crate) struct Inbox {
     pub(crate) messages: VecDeque<Message>,
     /// Readers to wake once the current commit index is applied.
-    pub(crate) readers: Vec<Reader>,
+    pub(crate) readers: Vec<WaitingRead>,
     /// Replicas whose link is down.
     pub(crate) unreachable: BTreeSet<u64>,
     /// The target of a requested leadership transfer.
     pub(crate) transfer: Option<u64>,
     /// A requested membership change.
-    pub(crate) proposal: Option<Proposal>,
+    pub(crate) proposal: Option<ChangeProposal>,
     /// Whether another node has reported that this replica was removed.
     pub(crate) is_removed: bool,
     /// Requests for this replica's unapplied entries, made to repair another replica's log. Only a leader answers them.
-    pub(crate) refills: Vec<oneshot::Sender<OpenEntries>>,
+    pub(crate) refills: Vec<oneshot::Sender<UnappliedEntries>>,
     /// Entries that another replica needs could not be read.
     pub(crate) is_unreadable: bool,
     /// The results of comparing the local log with a leader's log, each with that leader.
-    pub(crate) checked: Vec<(Leadership, Checked)>,
+    pub(crate) checked: Vec<(Leadership, CheckResult)>,
 }
 
 /// The status that a replica's driver publishes.
@@ -79,7 +79,7 @@ pub(crate) struct Status {
     /// The last applied log index.
     pub(crate) applied: u64,
     /// Whether the replica is running: its log is intact and its disk works.
-    pub(crate) takes_part: bool,
+    pub(crate) is_running: bool,
     /// Whether the replica is a voter, as far as this node knows.
     pub(crate) is_voter: bool,
     /// Whether the replica lags and will not catch up soon, for example because its disk is full.
@@ -100,9 +100,9 @@ pub(crate) struct Status {
 
 impl Status {
     /// Whether the replica can serve local reads and subscriptions.
-    pub(crate) fn serves(&self) -> bool {
+    pub(crate) fn can_serve(&self) -> bool {
         let is_disputed = matches!(self.verification, Verification::Disputed { .. });
-        self.takes_part && self.is_voter && !is_disputed
+        self.is_running && self.is_voter && !is_disputed
     }
 }
 
@@ -121,23 +121,23 @@ impl ReplicaHandle {
             idle_ticks: AtomicU32::new(0),
             freshness: Freshness::default(),
             inbox: Mutex::default(),
-            came: Notify::new(),
+            inbox_filled: Notify::new(),
             status: Mutex::default(),
             progress: Mutex::default(),
-            short_voters: Mutex::default(),
+            low_space_voters: Mutex::default(),
             changed: Notify::new(),
         })
     }
 
     /// Updates the inbox and wakes the driver.
-    pub(crate) fn put(&self, put: impl FnOnce(&mut Inbox)) {
+    pub(crate) fn with_inbox(&self, put: impl FnOnce(&mut Inbox)) {
         put(&mut lock(&self.inbox));
-        self.came.notify_one();
+        self.inbox_filled.notify_one();
     }
 
     /// Queues a Raft message. If the inbox is full, it is dropped and the sender retries.
-    pub(crate) fn message(&self, message: Message) {
-        self.put(|inbox| {
+    pub(crate) fn queue_message(&self, message: Message) {
+        self.with_inbox(|inbox| {
             if inbox.messages.len() < MAX_INBOX_MESSAGES.get() {
                 inbox.messages.push_back(message);
             }
@@ -145,7 +145,7 @@ impl ReplicaHandle {
     }
 
     /// Takes the contents of the inbox.
-    pub(crate) fn take(&self) -> Inbox {
+    pub(crate) fn take_inbox(&self) -> Inbox {
         std::mem::take(&mut lock(&self.inbox))
     }
 
@@ -161,12 +161,12 @@ impl ReplicaHandle {
         *lock(&self.progress) = progress;
     }
 
-    pub(crate) fn short_voters(&self) -> Vec<u64> {
-        lock(&self.short_voters).clone()
+    pub(crate) fn low_space_voters(&self) -> Vec<u64> {
+        lock(&self.low_space_voters).clone()
     }
 
-    pub(crate) fn set_short_voters(&self, voters: Vec<u64>) {
-        *lock(&self.short_voters) = voters;
+    pub(crate) fn set_low_space_voters(&self, voters: Vec<u64>) {
+        *lock(&self.low_space_voters) = voters;
     }
 
     /// Publishes a new status, and wakes waiters if leadership or health has changed.
@@ -177,7 +177,7 @@ impl ReplicaHandle {
         };
         let news = |it: &Status| {
             let checks = (it.unchecked, it.verification, it.is_blocked, it.lacks_entries_of);
-            (it.leadership, it.planning, it.is_behind, it.serves(), checks)
+            (it.leadership, it.planning, it.is_behind, it.can_serve(), checks)
         };
         if news(&before) != news(&status) {
             self.changed.notify_waiters();
@@ -187,12 +187,12 @@ impl ReplicaHandle {
         }
     }
 
-    pub(crate) fn unreadable(&self) -> Option<String> {
+    pub(crate) fn read_error(&self) -> Option<String> {
         lock(&self.unreadable).clone()
     }
 
     /// Records why a read for another replica failed, and returns whether the cause has changed.
-    pub(crate) fn set_unreadable(&self, cause: &str) -> bool {
+    pub(crate) fn set_read_error(&self, cause: &str) -> bool {
         let mut known = lock(&self.unreadable);
         known.replace(cause.to_owned()).is_none_or(|before| before != cause)
     }
@@ -209,7 +209,7 @@ impl ReplicaHandle {
     }
 
     /// Sets the rate limit for copying to learners; 0 pauses copying.
-    pub(crate) fn pace_learners(&self, bytes_per_second: u64) {
+    pub(crate) fn set_copy_rate(&self, bytes_per_second: u64) {
         self.copy_bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
     }
 
@@ -230,21 +230,21 @@ impl ReplicaHandle {
         self.idle_ticks.store(ticks.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// Whether the replica has applied nothing for `FORSAKEN_TICKS`.
-    pub(crate) fn is_forsaken(&self) -> bool {
-        self.idle_ticks.load(Ordering::Relaxed) >= FORSAKEN_TICKS
+    /// Whether the replica has applied nothing for `IDLE_TICKS`.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.idle_ticks.load(Ordering::Relaxed) >= IDLE_TICKS
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.id != 0 && self.status().leadership.leader == self.id
     }
 
-    pub(crate) fn takes_part(&self) -> bool {
-        self.status().takes_part
+    pub(crate) fn is_running(&self) -> bool {
+        self.status().is_running
     }
 
     /// Waits until the status satisfies `is_it`. Only changes of leadership or health wake it, not log progress.
-    pub(crate) async fn until(&self, is_it: impl Fn(&Status) -> bool) {
+    pub(crate) async fn wait_until(&self, is_it: impl Fn(&Status) -> bool) {
         loop {
             let changed = self.changed.notified();
             if is_it(&self.status()) {
@@ -255,15 +255,15 @@ impl ReplicaHandle {
     }
 
     /// Waits until the current commit index is applied locally. Returns `false` if the replica cannot learn that index.
-    pub(crate) async fn committed(&self) -> bool {
-        self.visible(false).await
+    pub(crate) async fn catch_up(&self) -> bool {
+        self.await_read_index(false).await
     }
 
-    /// Like `committed`. With `may_leave`, it also returns `false` while the replica lags, so that the caller can try
+    /// Like `catch_up`. With `can_forward`, it also returns `false` while the replica lags, so that the caller can try
     /// another node.
-    pub(crate) async fn visible(&self, may_leave: bool) -> bool {
-        let (tell, told) = oneshot::channel();
-        self.put(|inbox| inbox.readers.push(Reader { tell, may_leave }));
+    pub(crate) async fn await_read_index(&self, can_forward: bool) -> bool {
+        let (sender, told) = oneshot::channel();
+        self.with_inbox(|inbox| inbox.readers.push(WaitingRead { sender, can_forward }));
         self.retired.run_until_cancelled(told).await.is_some_and(|told| told.is_ok())
     }
 }

@@ -1,4 +1,4 @@
-//! Holds back a new leader's entries until this replica has [compared](crate::repair::divergence) its log with the
+//! Holds back a new leader's entries until this replica has [compared](crate::repair_entries::divergence) its log with the
 //! leader's log.
 //!
 //! Raft assumes that entries with the same index and term are equal. That is false for data directories that ran in
@@ -12,7 +12,7 @@ mod recompute;
 use std::collections::BTreeSet;
 
 use crate::base::knobs::MAX_UNCHECKED_MESSAGES;
-use crate::replica::{Leadership, Message, is_heartbeat, rests_on_log};
+use crate::replica::{Leadership, Message, is_heartbeat, needs_matching_log};
 
 /// Whether a replica's log is known to match the log of its bucket's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -28,7 +28,7 @@ pub(crate) enum Verification {
 
 /// How a comparison with a leader ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Checked {
+pub(crate) enum CheckResult {
     /// No difference was found.
     Passed,
     /// The entry with this index differs.
@@ -52,7 +52,7 @@ pub(crate) struct LeaderCheck {
 
 impl LeaderCheck {
     /// Returns the message if a replica in `term` may act on it now.
-    pub(crate) fn admit(&mut self, message: Message, term: u64) -> Option<Message> {
+    pub(crate) fn filter_message(&mut self, message: Message, term: u64) -> Option<Message> {
         if self.ignored.contains(&message.from) {
             return None;
         }
@@ -63,12 +63,12 @@ impl LeaderCheck {
         // Let a heartbeat trigger the first log comparison. Readers wait for that comparison, and after a restart an
         // idle leader sends only heartbeats.
         let is_first = self.verification == Verification::Pending && is_heartbeat(&message);
-        let is_due = is_first || rests_on_log(&message);
+        let is_due = is_first || needs_matching_log(&message);
         if is_due && self.unchecked.is_none_or(|unchecked| unchecked.term < sender.term) {
             self.unchecked = Some(sender);
             self.held.clear();
         }
-        if !rests_on_log(&message) {
+        if !needs_matching_log(&message) {
             return Some(message);
         }
         if self.unchecked == Some(sender) && self.held.len() < MAX_UNCHECKED_MESSAGES.get() {
@@ -78,20 +78,20 @@ impl LeaderCheck {
     }
 
     /// Takes the result of a comparison with `leader`, and returns the messages that the replica may act on now.
-    pub(crate) fn finish(&mut self, leader: Leadership, checked: Checked) -> Vec<Message> {
+    pub(crate) fn finish(&mut self, leader: Leadership, checked: CheckResult) -> Vec<Message> {
         let was_awaited = self.unchecked.take_if(|unchecked| *unchecked == leader).is_some();
         let held = if was_awaited { std::mem::take(&mut self.held) } else { Vec::new() };
         match checked {
-            Checked::Passed if was_awaited => {
+            CheckResult::Passed if was_awaited => {
                 (self.passed, self.verification) = (leader, Verification::Passed);
                 return held;
             }
-            Checked::Differs(index) => {
+            CheckResult::Differs(index) => {
                 self.ignored.insert(leader.leader);
                 self.passed = Leadership::default();
                 self.verification = Verification::Disputed { leader: leader.leader, index };
             }
-            Checked::Passed | Checked::LeaderGone => {}
+            CheckResult::Passed | CheckResult::LeaderGone => {}
         }
         Vec::new()
     }
@@ -104,7 +104,7 @@ impl LeaderCheck {
     }
 
     /// Stops ignoring a replica whose link went down, because it may return with different data.
-    pub(crate) fn forget(&mut self, replica: u64) {
+    pub(crate) fn stop_ignoring(&mut self, replica: u64) {
         self.ignored.remove(&replica);
     }
 }
@@ -123,12 +123,12 @@ mod tests {
     #[test]
     fn a_new_leaders_appends_but_not_heartbeats_are_held_until_the_logs_are_compared() {
         let mut check = LeaderCheck::default();
-        assert!(check.admit(message(MsgHeartbeat, 5), 4).is_some());
+        assert!(check.filter_message(message(MsgHeartbeat, 5), 4).is_some());
         assert_eq!(check.unchecked, Some(LEADER), "the first comparison needs no entry");
-        assert!(check.admit(message(MsgAppend, 5), 5).is_none());
-        assert_eq!(check.finish(LEADER, Checked::Passed).len(), 1);
-        assert!(check.admit(message(MsgAppend, 5), 5).is_some());
-        assert!(check.admit(message(MsgAppend, 6), 5).is_none());
+        assert!(check.filter_message(message(MsgAppend, 5), 5).is_none());
+        assert_eq!(check.finish(LEADER, CheckResult::Passed).len(), 1);
+        assert!(check.filter_message(message(MsgAppend, 5), 5).is_some());
+        assert!(check.filter_message(message(MsgAppend, 6), 5).is_none());
         check.enter_term(7);
         assert_eq!(check.unchecked, None, "an old leader is not compared with newer commits");
     }
@@ -136,12 +136,12 @@ mod tests {
     #[test]
     fn a_leader_with_a_diverged_log_is_ignored_until_its_link_goes_down() {
         let mut check = LeaderCheck::default();
-        assert!(check.admit(message(MsgAppend, 5), 5).is_none());
-        assert!(check.finish(LEADER, Checked::Differs(9)).is_empty());
+        assert!(check.filter_message(message(MsgAppend, 5), 5).is_none());
+        assert!(check.finish(LEADER, CheckResult::Differs(9)).is_empty());
         assert_eq!(check.verification, Verification::Disputed { leader: 2, index: 9 });
-        assert!(check.admit(message(MsgRequestVote, 6), 5).is_none());
-        check.forget(LEADER.leader);
-        assert!(check.admit(message(MsgRequestVote, 6), 5).is_some());
-        assert!(check.admit(message(MsgAppend, 5), 5).is_none());
+        assert!(check.filter_message(message(MsgRequestVote, 6), 5).is_none());
+        check.stop_ignoring(LEADER.leader);
+        assert!(check.filter_message(message(MsgRequestVote, 6), 5).is_some());
+        assert!(check.filter_message(message(MsgAppend, 5), 5).is_none());
     }
 }

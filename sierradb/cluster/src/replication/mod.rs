@@ -22,6 +22,6 @@ mod write_permit;
 
 pub(crate) use driver::Driver;
 pub(crate) use handle::{ReplicaHandle, Status};
-pub(crate) use leader_check::{Checked, Verification};
+pub(crate) use leader_check::{CheckResult, Verification};
 pub(crate) use replicas::Replicas;
-pub(crate) use write_permit::{NodeLoad, Turn};
+pub(crate) use write_permit::{NodeLoad, WritePermit};

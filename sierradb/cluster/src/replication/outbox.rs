@@ -8,7 +8,7 @@ use sierradb_io::{Class, ClusterLink};
 
 use crate::base::knobs::MAX_FRAME_BYTES;
 use crate::base::node_of;
-use crate::message::raft::put;
+use crate::message::raft::encode_message;
 use crate::replica::Message;
 
 /// Buffers the outgoing Raft messages of one replica.
@@ -27,7 +27,7 @@ impl Outbox {
 
     pub(crate) fn add(&mut self, message: &Message) {
         let frame = self.frames.entry(message.to).or_default();
-        put(self.group, message, frame);
+        encode_message(self.group, message, frame);
         if frame.len() >= MAX_FRAME_BYTES.get() {
             let frame = std::mem::take(frame);
             self.send(message.to, frame);

@@ -8,7 +8,7 @@
 //!   the bucket id selects it.
 //! - Almost as many entries are waiting as the last batch carried. Clients that have just received a reply send their
 //!   next append at once, and a batch that left before those appends arrive would be half empty. This wait lasts at
-//!   most [`GATHER_TIME`], and its target shrinks when the load drops.
+//!   most [`BATCH_WAIT`], and its target shrinks when the load drops.
 //!
 //! What counts as a few entries depends on the whole node, because its load can be spread thinly over many buckets.
 //!
@@ -23,11 +23,11 @@ use std::time::Duration;
 
 use sierradb_io::Mono;
 
-use crate::base::limits::{COMPANY_LESS, FEW_ENTRIES_IF_BUSY, GATHER_TIME};
+use crate::base::limits::{BATCH_SLACK_DIVISOR, BATCH_WAIT, FEW_ENTRIES_IF_BUSY};
 
 /// A leader's pacing state: the last batch of entries that it replicated, and which followers were slow.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct BatchPacer {
     /// After replicating a batch of at most this many entries, the leader sends the next batch without waiting.
     few: u64,
     /// Whether the node's other buckets have more than `few` uncommitted entries.
@@ -48,7 +48,7 @@ pub(crate) struct Pace {
     waits: bool,
 }
 
-impl Pace {
+impl BatchPacer {
     /// Creates the initial state. `few` is [`FEW_ENTRIES`](crate::base::limits::FEW_ENTRIES), except in simulations.
     pub(crate) fn new(now: Mono, few: u64) -> Self {
         let (behind, slow) = (Vec::new(), BTreeSet::new());
@@ -70,7 +70,7 @@ impl Pace {
     /// Records that a batch of `count` entries, ending at index `last`, is being sent to the voters `others`. Returns
     /// the follower, if any, whose appends should be deferred. If no follower is slow, `turn` modulo the number of
     /// followers selects one.
-    pub(crate) fn begin(
+    pub(crate) fn start_batch(
         &mut self,
         now: Mono,
         last: u64,
@@ -81,14 +81,14 @@ impl Pace {
         self.slow.extend(std::mem::take(&mut self.behind));
         (self.begun, self.last, self.committed_in) = (now, last, None);
         (self.count, self.gathers_until) = (count, None);
-        self.waits = !self.is_few(u64::try_from(count).unwrap_or(u64::MAX));
-        let spared = if self.waits { self.choose_spared(&others, turn) } else { None };
+        self.waits = !self.is_light_load(u64::try_from(count).unwrap_or(u64::MAX));
+        let spared = if self.waits { self.choose_deferred(&others, turn) } else { None };
         self.behind = others.into_iter().filter(|other| Some(*other) != spared).collect();
         spared
     }
 
     /// Picks a follower whose appends can be deferred: the rest must be fast and form a majority.
-    fn choose_spared(&self, others: &[u64], turn: u16) -> Option<u64> {
+    fn choose_deferred(&self, others: &[u64], turn: u16) -> Option<u64> {
         if others.len() < 2 {
             return None;
         }
@@ -102,7 +102,12 @@ impl Pace {
 
     /// Records which followers have stored the last batch, given each follower's `matched` index. Marks a follower as
     /// slow if it took more than twice as long as the batch took to commit.
-    pub(crate) fn look(&mut self, now: Mono, committed: u64, matched: impl Fn(u64) -> u64) {
+    pub(crate) fn record_progress(
+        &mut self,
+        now: Mono,
+        committed: u64,
+        matched: impl Fn(u64) -> u64,
+    ) {
         if self.behind.is_empty() {
             return;
         }
@@ -127,16 +132,16 @@ impl Pace {
 
     /// Returns how many entries the leader should collect for the next batch, and the deadline for collecting them.
     /// Returns `None` if a single entry is enough. Call this once the previous batch has been replicated.
-    pub(crate) fn company(&mut self, now: Mono) -> Option<(usize, Mono)> {
+    pub(crate) fn batch_target(&mut self, now: Mono) -> Option<(usize, Mono)> {
         if !self.waits {
             return None;
         }
-        let until = *self.gathers_until.get_or_insert(now + GATHER_TIME);
-        (now < until).then_some((self.count - self.count / COMPANY_LESS, until))
+        let until = *self.gathers_until.get_or_insert(now + BATCH_WAIT);
+        (now < until).then_some((self.count - self.count / BATCH_SLACK_DIVISOR, until))
     }
 
     /// Returns true if `open`, the number of uncommitted entries, is low enough for the leader to send the next batch.
-    pub(crate) fn is_few(&self, open: u64) -> bool {
+    pub(crate) fn is_light_load(&self, open: u64) -> bool {
         open <= self.few && (!self.is_node_busy || open <= FEW_ENTRIES_IF_BUSY)
     }
 
@@ -147,7 +152,7 @@ impl Pace {
 
     /// Returns true if the next batch should wait because a follower that is normally fast has not stored the last
     /// batch yet.
-    pub(crate) fn is_awaiting(&self) -> bool {
+    pub(crate) fn awaits_follower(&self) -> bool {
         self.waits && self.behind.iter().any(|replica| !self.slow.contains(replica))
     }
 }
@@ -165,79 +170,79 @@ mod tests {
 
     /// Starts replicating a batch of `count` entries. `start` is both the time in ms and the batch's last index.
     /// Returns the follower whose appends are deferred.
-    fn begin(pace: &mut Pace, start: u64, count: usize) -> Option<u64> {
-        pace.begin(at(start), start, count, vec![2, 3, 4], 2)
+    fn begin(pace: &mut BatchPacer, start: u64, count: usize) -> Option<u64> {
+        pace.start_batch(at(start), start, count, vec![2, 3, 4], 2)
     }
 
     /// Reports that `replicas` have stored the batch that began at `start`, `millis` ms later. Returns whether the
     /// leader still waits for other followers.
-    fn have(pace: &mut Pace, start: u64, millis: u64, replicas: &[u64]) -> bool {
+    fn acknowledge(pace: &mut BatchPacer, start: u64, millis: u64, replicas: &[u64]) -> bool {
         let matched = |replica| if replicas.contains(&replica) { start } else { 0 };
-        pace.look(at(start + millis), start, matched);
-        pace.is_awaiting()
+        pace.record_progress(at(start + millis), start, matched);
+        pace.awaits_follower()
     }
 
     #[test]
     fn after_replicating_a_large_batch_the_leader_waits_for_all_followers_but_one() {
-        let mut pace = Pace::new(at(0), FEW_ENTRIES);
+        let mut pace = BatchPacer::new(at(0), FEW_ENTRIES);
         assert_eq!(begin(&mut pace, 100, MANY), Some(4));
-        assert!(have(&mut pace, 100, 4, &[2]));
-        assert!(!have(&mut pace, 100, 7, &[2, 3]));
+        assert!(acknowledge(&mut pace, 100, 4, &[2]));
+        assert!(!acknowledge(&mut pace, 100, 7, &[2, 3]));
         assert_eq!(begin(&mut pace, 200, 8), None, "few go to all");
-        assert_eq!(pace.begin(at(300), 300, MANY, vec![2], 0), None, "it is needed");
+        assert_eq!(pace.start_batch(at(300), 300, MANY, vec![2], 0), None, "it is needed");
     }
 
     #[test]
     fn appends_to_a_slow_follower_are_deferred_only_if_no_other_follower_is_slow() {
-        let mut pace = Pace::new(at(0), FEW_ENTRIES);
+        let mut pace = BatchPacer::new(at(0), FEW_ENTRIES);
         begin(&mut pace, 100, MANY);
-        have(&mut pace, 100, 4, &[2]);
-        have(&mut pace, 100, 9, &[2, 3]);
+        acknowledge(&mut pace, 100, 4, &[2]);
+        acknowledge(&mut pace, 100, 9, &[2, 3]);
         assert_eq!(begin(&mut pace, 200, MANY), Some(3));
-        assert!(have(&mut pace, 200, 4, &[2]));
-        assert!(!have(&mut pace, 200, 9, &[2, 4]));
+        assert!(acknowledge(&mut pace, 200, 4, &[2]));
+        assert!(!acknowledge(&mut pace, 200, 9, &[2, 4]));
         assert_eq!(begin(&mut pace, 300, MANY), None);
-        assert!(!have(&mut pace, 300, 4, &[2]), "nobody waits for a slow one");
-        have(&mut pace, 300, 8, &[2, 3, 4]);
+        assert!(!acknowledge(&mut pace, 300, 4, &[2]), "nobody waits for a slow one");
+        acknowledge(&mut pace, 300, 8, &[2, 3, 4]);
         assert_eq!(begin(&mut pace, 400, MANY), Some(4), "they are quick again");
     }
 
     #[test]
     fn after_a_large_batch_the_leader_waits_briefly_to_collect_a_batch_of_similar_size() {
-        let mut pace = Pace::new(at(0), FEW_ENTRIES);
-        assert_eq!(pace.company(at(1)), None);
+        let mut pace = BatchPacer::new(at(0), FEW_ENTRIES);
+        assert_eq!(pace.batch_target(at(1)), None);
         begin(&mut pace, 100, 80);
-        assert_eq!(pace.company(at(104)), Some((70, at(108))));
-        assert_eq!(pace.company(at(105)), Some((70, at(108))));
-        assert_eq!(pace.company(at(108)), None, "whatever there is leaves");
+        assert_eq!(pace.batch_target(at(104)), Some((70, at(108))));
+        assert_eq!(pace.batch_target(at(105)), Some((70, at(108))));
+        assert_eq!(pace.batch_target(at(108)), None, "whatever there is leaves");
         begin(&mut pace, 200, 8);
-        assert_eq!(pace.company(at(204)), None, "few do not wait");
+        assert_eq!(pace.batch_target(at(204)), None, "few do not wait");
         begin(&mut pace, 300, 9);
-        assert_eq!(pace.company(at(304)), Some((8, at(308))));
+        assert_eq!(pace.batch_target(at(304)), Some((8, at(308))));
         pace.tick();
-        assert_eq!(pace.company(at(305)), None);
+        assert_eq!(pace.batch_target(at(305)), None);
     }
 
     #[test]
     fn a_small_batch_is_paced_only_while_the_other_buckets_of_the_node_are_busy() {
         for (other_load, count, is_paced) in [(8, 8, false), (9, 2, false), (9, 3, true)] {
-            let mut pace = Pace::new(at(0), FEW_ENTRIES);
+            let mut pace = BatchPacer::new(at(0), FEW_ENTRIES);
             pace.set_other_load(other_load);
             assert_eq!(begin(&mut pace, 100, count).is_some(), is_paced);
-            assert_eq!(pace.company(at(101)).is_some(), is_paced);
+            assert_eq!(pace.batch_target(at(101)).is_some(), is_paced);
         }
     }
 
     #[test]
     fn the_leader_stops_waiting_for_followers_after_a_timer_tick_or_a_small_batch() {
-        let mut pace = Pace::new(at(0), FEW_ENTRIES);
+        let mut pace = BatchPacer::new(at(0), FEW_ENTRIES);
         begin(&mut pace, 100, MANY);
-        assert!(have(&mut pace, 100, 4, &[2]));
+        assert!(acknowledge(&mut pace, 100, 4, &[2]));
         pace.tick();
-        assert!(!pace.is_awaiting());
+        assert!(!pace.awaits_follower());
         assert_eq!(begin(&mut pace, 200, MANY), Some(3), "it did not have the round before");
-        assert!(!have(&mut pace, 200, 4, &[2, 4]));
+        assert!(!acknowledge(&mut pace, 200, 4, &[2, 4]));
         begin(&mut pace, 300, 8);
-        assert!(!pace.is_awaiting());
+        assert!(!pace.awaits_follower());
     }
 }

@@ -10,56 +10,56 @@ use sierradb_io::MutantFlag;
 use tokio::sync::oneshot;
 
 use crate::base::knobs::READ_INDEX_REQUESTS;
-use crate::base::limits::READ_AGAIN_TICKS;
+use crate::base::limits::READ_RETRY_TICKS;
 
 /// A read that waits for its replica to catch up.
-pub(crate) struct Reader {
-    pub(crate) tell: oneshot::Sender<()>,
+pub(crate) struct WaitingRead {
+    pub(crate) sender: oneshot::Sender<()>,
     /// Whether the read can fall back to another node.
-    pub(crate) may_leave: bool,
+    pub(crate) can_forward: bool,
 }
 
 /// Readers that wait for the entry at their read index to be applied.
-struct Answered {
+struct AwaitingApply {
     index: u64,
     ticks: u32,
-    readers: Vec<Reader>,
+    readers: Vec<WaitingRead>,
 }
 
 /// The pending linearizable reads of a bucket.
 #[derive(Default)]
-pub(crate) struct Reads {
+pub(crate) struct ReadIndexQueue {
     /// Readers that arrived after the last read index request was sent.
-    waiting: Vec<Reader>,
+    waiting: Vec<WaitingRead>,
     /// Readers that wait for a reply, with the number of the first request that was sent after they arrived.
-    asking: VecDeque<(u64, Vec<Reader>)>,
+    asking: VecDeque<(u64, Vec<WaitingRead>)>,
     /// The request number of the most recent read index request.
     last: u64,
     age_ticks: u32,
     /// Readers that have their read index and wait for it to be applied.
-    answered: Vec<Answered>,
+    answered: Vec<AwaitingApply>,
     /// The highest read index received. Later requests never get a lower one.
     committed: u64,
     /// Deliberate bug: readers are woken before their read index is applied.
     pub(crate) answers_early: MutantFlag,
 }
 
-impl Reads {
-    pub(crate) fn add(&mut self, readers: Vec<Reader>) {
+impl ReadIndexQueue {
+    pub(crate) fn add(&mut self, readers: Vec<WaitingRead>) {
         self.waiting.extend(readers);
     }
 
     /// Starts a read index request if readers are waiting and few are in flight, and returns its number.
-    pub(crate) fn next_question(&mut self) -> Option<u64> {
+    pub(crate) fn next_request(&mut self) -> Option<u64> {
         if self.asking.len() >= READ_INDEX_REQUESTS.get() || self.waiting.is_empty() {
             return None;
         }
-        let number = self.ask();
+        let number = self.start_request();
         self.asking.push_back((number, std::mem::take(&mut self.waiting)));
         Some(number)
     }
 
-    fn ask(&mut self) -> u64 {
+    fn start_request(&mut self) -> u64 {
         self.last += 1;
         self.age_ticks = 0;
         self.last
@@ -68,22 +68,22 @@ impl Reads {
     /// Advances one tick, and returns a new request number if the last request must be retried. Drops cancelled
     /// readers, so that they do not pile up while the disk stalls.
     pub(crate) fn tick(&mut self) -> Option<u64> {
-        self.keep(|reader| !reader.tell.is_closed());
+        self.retain(|reader| !reader.sender.is_closed());
         self.answered.iter_mut().for_each(|it| it.ticks += 1);
         self.age_ticks += 1;
-        let is_due = !self.asking.is_empty() && self.age_ticks >= READ_AGAIN_TICKS;
-        is_due.then(|| self.ask())
+        let is_due = !self.asking.is_empty() && self.age_ticks >= READ_RETRY_TICKS;
+        is_due.then(|| self.start_request())
     }
 
     /// Records `index` as the read index for request `number` and all earlier ones.
-    pub(crate) fn answer(&mut self, number: u64, index: u64) {
+    pub(crate) fn set_read_index(&mut self, number: u64, index: u64) {
         self.committed = self.committed.max(index);
         while let Some((_, readers)) = self.asking.pop_front_if(|(first, _)| *first <= number) {
-            self.answered.push(Answered { index, ticks: 0, readers });
+            self.answered.push(AwaitingApply { index, ticks: 0, readers });
         }
     }
 
-    fn keep(&mut self, keep: impl Fn(&Reader) -> bool) {
+    fn retain(&mut self, keep: impl Fn(&WaitingRead) -> bool) {
         let answered = self.answered.iter_mut().map(|it| &mut it.readers);
         let asking = self.asking.iter_mut().map(|(_, readers)| readers);
         for readers in answered.chain(asking).chain([&mut self.waiting]) {
@@ -94,35 +94,35 @@ impl Reads {
     }
 
     /// Whether entries after `applied` are known to be committed.
-    pub(crate) fn lacks(&self, applied: u64) -> bool {
+    pub(crate) fn is_behind(&self, applied: u64) -> bool {
         self.committed > applied
     }
 
     /// Returns the longest time, in ticks, that any current reader has waited for its read index to be applied.
-    pub(crate) fn longest_ticks(&self) -> u32 {
+    pub(crate) fn longest_wait_ticks(&self) -> u32 {
         self.answered.iter().map(|it| it.ticks).max().unwrap_or(0)
     }
 
     /// If the replica lacks committed entries after `applied`, fails the readers that can fall back to another node.
     /// Called while the replica lags. Newly arrived readers would need the same entries, so they fail without a read
     /// index request.
-    pub(crate) fn send_away(&mut self, applied: u64) {
-        if self.lacks(applied) {
-            self.keep(|reader| !reader.may_leave);
+    pub(crate) fn reject_forwardable(&mut self, applied: u64) {
+        if self.is_behind(applied) {
+            self.retain(|reader| !reader.can_forward);
         }
     }
 
     /// Fails all readers, because this replica cannot learn the commit index.
-    pub(crate) fn send_all_away(&mut self) {
-        self.keep(|_| false);
+    pub(crate) fn reject_all(&mut self) {
+        self.retain(|_| false);
     }
 
     /// Wakes the readers whose read index is at most the applied `index`.
-    pub(crate) fn applied(&mut self, index: u64) {
+    pub(crate) fn wake_applied(&mut self, index: u64) {
         let is_early = self.answers_early.is_on();
         for it in self.answered.extract_if(.., |it| it.index <= index || is_early) {
             // Ignore send errors, because the reader may have been cancelled.
-            it.readers.into_iter().for_each(|reader| reader.tell.send(()).unwrap_or_default());
+            it.readers.into_iter().for_each(|reader| reader.sender.send(()).unwrap_or_default());
         }
     }
 }
@@ -135,30 +135,30 @@ mod tests {
 
     #[test]
     fn a_read_index_serves_only_the_readers_that_arrived_before_its_request() {
-        let mut reads = Reads::default();
+        let mut reads = ReadIndexQueue::default();
         let mut requests = [0; 3].map(|_| {
-            let (tell, told) = oneshot::channel();
-            reads.add(vec![Reader { tell, may_leave: false }]);
-            (reads.next_question().unwrap(), told)
+            let (sender, told) = oneshot::channel();
+            reads.add(vec![WaitingRead { sender, can_forward: false }]);
+            (reads.next_request().unwrap(), told)
         });
-        reads.answer(requests[1].0, 7);
-        reads.applied(7);
+        reads.set_read_index(requests[1].0, 7);
+        reads.wake_applied(7);
         assert_eq!(requests.each_mut().map(|it| it.1.try_recv().is_ok()), [true, true, false]);
     }
 
     #[test]
     fn cancelled_readers_are_dropped_even_if_nothing_is_applied() {
-        let mut reads = Reads::default();
+        let mut reads = ReadIndexQueue::default();
         let (readers, mut waits): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
-        for (tell, index) in readers.into_iter().zip([7, 8, 9]) {
-            reads.add(vec![Reader { tell, may_leave: false }]);
-            let question = reads.next_question().unwrap();
-            reads.answer(question, index);
+        for (sender, index) in readers.into_iter().zip([7, 8, 9]) {
+            reads.add(vec![WaitingRead { sender, can_forward: false }]);
+            let question = reads.next_request().unwrap();
+            reads.set_read_index(question, index);
         }
         drop(waits.remove(1));
         assert_eq!(reads.tick(), None);
         assert_eq!(reads.answered.iter().map(|it| it.index).collect::<Vec<_>>(), [7, 9]);
-        reads.applied(7);
+        reads.wake_applied(7);
         assert_eq!(
             waits.iter_mut().map(oneshot::Receiver::try_recv).filter(Result::is_ok).count(),
             1
@@ -167,30 +167,30 @@ mod tests {
 
     #[test]
     fn a_lagging_replica_rejects_only_reads_that_can_fall_back_to_another_node() {
-        let mut reads = Reads::default();
-        let read = |reads: &mut Reads, may_leave| {
-            let (tell, told) = oneshot::channel();
-            reads.add(vec![Reader { tell, may_leave }]);
+        let mut reads = ReadIndexQueue::default();
+        let read = |reads: &mut ReadIndexQueue, can_forward| {
+            let (sender, told) = oneshot::channel();
+            reads.add(vec![WaitingRead { sender, can_forward }]);
             told
         };
         let mut at_hand = read(&mut reads, true);
-        reads.send_away(7);
-        let question = reads.next_question().expect("nobody knows yet what is committed");
-        reads.answer(question, 7);
-        reads.applied(7);
+        reads.reject_forwardable(7);
+        let question = reads.next_request().expect("nobody knows yet what is committed");
+        reads.set_read_index(question, 7);
+        reads.wake_applied(7);
         assert_eq!(at_hand.try_recv(), Ok(()));
 
         let (mut flexible, mut bound) = (read(&mut reads, true), read(&mut reads, false));
-        let question = reads.next_question().unwrap();
-        reads.answer(question, 8);
-        reads.send_away(7);
+        let question = reads.next_request().unwrap();
+        reads.set_read_index(question, 8);
+        reads.reject_forwardable(7);
         assert_eq!(flexible.try_recv(), Err(TryRecvError::Closed));
         assert_eq!(bound.try_recv(), Err(TryRecvError::Empty));
         let mut later = read(&mut reads, true);
-        reads.send_away(7);
+        reads.reject_forwardable(7);
         assert_eq!(later.try_recv(), Err(TryRecvError::Closed));
-        assert_eq!(reads.next_question(), None, "nobody is left to ask for");
-        reads.applied(8);
+        assert_eq!(reads.next_request(), None, "nobody is left to ask for");
+        reads.wake_applied(8);
         assert_eq!(bound.try_recv(), Ok(()));
     }
 }

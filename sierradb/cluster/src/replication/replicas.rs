@@ -14,13 +14,13 @@ use crate::base::{is_removed, lock, node_of};
 pub(crate) struct Replicas {
     own: NodeId,
     /// Indexed by bucket id.
-    buckets: Vec<Slot>,
+    buckets: Vec<BucketState>,
     /// The last known leader and term of buckets without an active local replica.
     hints: Mutex<BTreeMap<u16, (NodeId, u64)>>,
 }
 
 /// This node's state for one bucket.
-struct Slot {
+struct BucketState {
     /// This node's replica of the bucket, if it has one.
     handle: Mutex<Option<Arc<ReplicaHandle>>>,
     /// The newest membership of the bucket that any node has reported. While its `index` is 0, it is only a guess based
@@ -38,7 +38,7 @@ struct Slot {
 impl Replicas {
     /// Creates the state with no local replicas and the `known` membership of each bucket.
     pub(crate) fn new(own: NodeId, known: impl Iterator<Item = Membership>) -> Self {
-        let slot = |it| Slot {
+        let slot = |it| BucketState {
             handle: Mutex::default(),
             known: Mutex::new(it),
             claims: Mutex::default(),
@@ -48,18 +48,18 @@ impl Replicas {
         Self { own, buckets: known.map(slot).collect(), hints: Mutex::default() }
     }
 
-    fn slot(&self, bucket_id: u16) -> Option<&Slot> {
+    fn bucket(&self, bucket_id: u16) -> Option<&BucketState> {
         self.buckets.get(usize::from(bucket_id))
     }
 
     /// Returns this node's replica of a bucket, if it has one.
     pub(crate) fn handle(&self, bucket_id: u16) -> Option<Arc<ReplicaHandle>> {
-        lock(&self.slot(bucket_id)?.handle).clone()
+        lock(&self.bucket(bucket_id)?.handle).clone()
     }
 
     /// Returns the local replica if it is a serving voter. Otherwise reads and subscriptions go through other nodes.
     pub(crate) fn active(&self, bucket_id: u16) -> Option<Arc<ReplicaHandle>> {
-        self.handle(bucket_id).filter(|handle| handle.status().serves())
+        self.handle(bucket_id).filter(|handle| handle.status().can_serve())
     }
 
     /// Returns all local replicas, in bucket order.
@@ -69,15 +69,15 @@ impl Replicas {
 
     pub(crate) fn add(&self, handle: Arc<ReplicaHandle>) {
         let (bucket_id, members) = (handle.log.bucket_id(), handle.members());
-        let Some(slot) = self.slot(bucket_id) else { return };
+        let Some(slot) = self.bucket(bucket_id) else { return };
         *lock(&slot.handle) = Some(handle);
-        self.learn(bucket_id, &members);
+        self.record_members(bucket_id, &members);
         slot.added.notify_waiters();
     }
 
     /// Waits until a bucket has a replica here.
-    pub(crate) async fn added(&self, bucket_id: u16) -> Arc<ReplicaHandle> {
-        let Some(slot) = self.slot(bucket_id) else { return std::future::pending().await };
+    pub(crate) async fn wait_for_replica(&self, bucket_id: u16) -> Arc<ReplicaHandle> {
+        let Some(slot) = self.bucket(bucket_id) else { return std::future::pending().await };
         loop {
             let added = slot.added.notified();
             if let Some(handle) = self.handle(bucket_id) {
@@ -89,39 +89,39 @@ impl Replicas {
 
     /// Stops the local replica of a bucket, if there is one.
     pub(crate) fn retire(&self, bucket_id: u16) {
-        if let Some(handle) = self.slot(bucket_id).and_then(|slot| lock(&slot.handle).take()) {
-            self.learn(bucket_id, &handle.members());
+        if let Some(handle) = self.bucket(bucket_id).and_then(|slot| lock(&slot.handle).take()) {
+            self.record_members(bucket_id, &handle.members());
             handle.retired.cancel();
         }
     }
 
     /// Records a committed membership. If it removes the local replica, notifies that replica, which may never hear of
     /// the removal from its leader.
-    pub(crate) fn learn(&self, bucket_id: u16, members: &Membership) {
-        let Some(slot) = self.slot(bucket_id) else { return };
+    pub(crate) fn record_members(&self, bucket_id: u16, members: &Membership) {
+        let Some(slot) = self.bucket(bucket_id) else { return };
         let mut known = lock(&slot.known);
         if members.index > known.index {
             known.clone_from(members);
         }
         let handle = self.handle(bucket_id).filter(|it| is_removed(it.id, &known));
-        if let Some(handle) = handle.filter(|handle| handle.status().serves()) {
-            handle.put(|inbox| inbox.is_removed = true);
+        if let Some(handle) = handle.filter(|handle| handle.status().can_serve()) {
+            handle.with_inbox(|inbox| inbox.is_removed = true);
         }
     }
 
     /// Returns the newest membership of a bucket that this node knows, from its own replica or from other nodes'
     /// reports.
     pub(crate) fn members(&self, bucket_id: u16) -> Membership {
-        let Some(slot) = self.slot(bucket_id) else { return Membership::default() };
+        let Some(slot) = self.bucket(bucket_id) else { return Membership::default() };
         let own = self.handle(bucket_id).map(|handle| handle.members());
         let known = lock(&slot.known);
         own.filter(|own| own.index >= known.index).unwrap_or_else(|| known.clone())
     }
 
     /// Records a recently seen leader and its term, unless a higher term is known.
-    pub(crate) fn hint(&self, bucket_id: u16, leader: (NodeId, u64)) {
+    pub(crate) fn set_leader_hint(&self, bucket_id: u16, leader: (NodeId, u64)) {
         let mut hints = lock(&self.hints);
-        if let Some(slot) = self.slot(bucket_id)
+        if let Some(slot) = self.bucket(bucket_id)
             && hints.get(&bucket_id).is_none_or(|known| known.1 <= leader.1 && *known != leader)
         {
             hints.insert(bucket_id, leader);
@@ -130,8 +130,8 @@ impl Replicas {
     }
 
     /// Waits until another node names a leader of the bucket in a term after `term`.
-    pub(crate) async fn hinted_after(&self, bucket_id: u16, term: u64) {
-        let Some(slot) = self.slot(bucket_id) else { return std::future::pending().await };
+    pub(crate) async fn wait_for_newer_hint(&self, bucket_id: u16, term: u64) {
+        let Some(slot) = self.bucket(bucket_id) else { return std::future::pending().await };
         loop {
             let hinted = slot.hinted.notified();
             if self.leader(bucket_id).is_some_and(|(_, known)| known > term) {
@@ -154,8 +154,8 @@ impl Replicas {
     }
 
     /// Records the term in which a peer says that it leads a bucket; `None` if it denies that or does not reply.
-    pub(crate) fn record_claim(&self, bucket_id: u16, peer: NodeId, term: Option<u64>) {
-        let Some(slot) = self.slot(bucket_id) else { return };
+    pub(crate) fn record_leader_claim(&self, bucket_id: u16, peer: NodeId, term: Option<u64>) {
+        let Some(slot) = self.bucket(bucket_id) else { return };
         match term {
             Some(term) => lock(&slot.claims).insert(peer, term),
             None => lock(&slot.claims).remove(&peer),
@@ -170,10 +170,10 @@ impl Replicas {
         is_up: impl Fn(NodeId) -> bool,
     ) -> Option<(NodeId, u64)> {
         if self.active(bucket_id).is_none() {
-            let claims = lock(&self.slot(bucket_id)?.claims).clone();
+            let claims = lock(&self.bucket(bucket_id)?.claims).clone();
             return claims.into_iter().filter(|it| is_up(it.0)).max_by_key(|it| it.1);
         }
-        let voters = self.holders(bucket_id);
+        let voters = self.voters(bucket_id);
         // Count the reachable voters, because a Raft leader takes up to two election timeouts to notice that it has
         // lost its majority.
         let has_majority = 2 * voters.iter().filter(|it| is_up(**it)).count() > voters.len();
@@ -182,15 +182,15 @@ impl Replicas {
     }
 
     /// Returns the nodes that have a voting replica of a bucket, in ascending order.
-    pub(crate) fn holders(&self, bucket_id: u16) -> Vec<NodeId> {
+    pub(crate) fn voters(&self, bucket_id: u16) -> Vec<NodeId> {
         let mut holders: Vec<_> = self.members(bucket_id).voters.into_iter().map(node_of).collect();
         holders.sort_unstable();
         holders
     }
 
     /// Returns the voting nodes of a bucket, except this node.
-    pub(crate) fn others(&self, bucket_id: u16) -> Vec<NodeId> {
-        let mut holders = self.holders(bucket_id);
+    pub(crate) fn other_voters(&self, bucket_id: u16) -> Vec<NodeId> {
+        let mut holders = self.voters(bucket_id);
         holders.retain(|holder| *holder != self.own);
         holders
     }
@@ -203,14 +203,14 @@ mod tests {
     #[test]
     fn a_remote_leader_is_reported_only_while_it_is_up_and_claims_leadership() {
         let replicas = Replicas::new(NodeId(4), [Membership::first(vec![1, 2, 3])].into_iter());
-        replicas.hint(0, (NodeId(1), 5));
+        replicas.set_leader_hint(0, (NodeId(1), 5));
         assert_eq!(replicas.reachable_leader(0, |_| true), None, "a hint is hearsay");
-        replicas.record_claim(0, NodeId(2), Some(6));
-        replicas.record_claim(0, NodeId(1), Some(5));
+        replicas.record_leader_claim(0, NodeId(2), Some(6));
+        replicas.record_leader_claim(0, NodeId(1), Some(5));
         assert_eq!(replicas.reachable_leader(0, |_| true), Some((NodeId(2), 6)));
-        replicas.record_claim(0, NodeId(1), None);
+        replicas.record_leader_claim(0, NodeId(1), None);
         assert_eq!(replicas.reachable_leader(0, |node| node != NodeId(2)), None);
-        replicas.record_claim(0, NodeId(2), None);
+        replicas.record_leader_claim(0, NodeId(2), None);
         assert_eq!(replicas.reachable_leader(0, |_| true), None);
     }
 }

@@ -17,7 +17,7 @@ use sierradb_io::Fut;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
 use crate::base::knobs::ROUND_TURNS;
-use crate::base::limits::TURN_TICKS;
+use crate::base::limits::PERMIT_TICKS;
 
 /// The turns of a node, and the load of all its replicas.
 pub(crate) struct NodeLoad {
@@ -33,34 +33,34 @@ impl Default for NodeLoad {
 }
 
 /// One replica's claim on the turns of its node.
-pub(crate) struct Turn {
+pub(crate) struct WritePermit {
     node: Arc<NodeLoad>,
     /// This replica's part of `NodeLoad::open`.
     open: u64,
-    /// The place in the queue, which survives the cancellation of `take`.
+    /// The place in the queue, which survives the cancellation of `acquire`.
     waiting: Option<Fut<'static, Result<OwnedSemaphorePermit, AcquireError>>>,
     held: Option<OwnedSemaphorePermit>,
     /// The ticks since the wait or the turn began.
     ticks: u32,
 }
 
-impl Turn {
+impl WritePermit {
     pub(crate) fn new(node: Arc<NodeLoad>) -> Self {
         Self { node, open: 0, waiting: None, held: None, ticks: 0 }
     }
 
     /// Records this replica's number of uncommitted entries, and returns that of the node's other replicas.
-    pub(crate) fn report_open(&mut self, open: u64) -> u64 {
+    pub(crate) fn report_uncommitted(&mut self, open: u64) -> u64 {
         let before = std::mem::replace(&mut self.open, open);
         self.node.open.fetch_add(open.wrapping_sub(before), Ordering::Relaxed) - before
     }
 
     /// Waits for a turn, unless the wait has become too long. Cancel-safe.
-    pub(crate) async fn take(&mut self) {
+    pub(crate) async fn acquire(&mut self) {
         if self.waiting.is_none() {
             (self.held, self.ticks) = (Arc::clone(&self.node.turns).try_acquire_owned().ok(), 0);
         }
-        if self.held.is_none() && self.ticks < TURN_TICKS {
+        if self.held.is_none() && self.ticks < PERMIT_TICKS {
             let enqueue = || Box::pin(Arc::clone(&self.node.turns).acquire_owned()) as Fut<'_, _>;
             self.held = self.waiting.get_or_insert_with(enqueue).await.ok();
             self.ticks = 0;
@@ -82,15 +82,15 @@ impl Turn {
 
     pub(crate) fn tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
-        if self.ticks >= TURN_TICKS {
+        if self.ticks >= PERMIT_TICKS {
             self.release();
         }
     }
 }
 
-impl Drop for Turn {
+impl Drop for WritePermit {
     fn drop(&mut self) {
-        self.report_open(0);
+        self.report_uncommitted(0);
     }
 }
 
@@ -100,14 +100,14 @@ mod tests {
 
     use super::*;
 
-    fn starts(turn: &mut Turn) -> bool {
-        turn.take().now_or_never().inspect(|()| turn.stop_waiting()).is_some()
+    fn starts(turn: &mut WritePermit) -> bool {
+        turn.acquire().now_or_never().inspect(|()| turn.stop_waiting()).is_some()
     }
 
     /// Returns four leaders of one node, of which the first two have a turn and the others wait.
-    fn leaders() -> [Turn; 4] {
+    fn leaders() -> [WritePermit; 4] {
         let node = Arc::default();
-        let mut all = [(); 4].map(|()| Turn::new(Arc::clone(&node)));
+        let mut all = [(); 4].map(|()| WritePermit::new(Arc::clone(&node)));
         assert_eq!(all.each_mut().map(starts), [true, true, false, false]);
         all
     }
@@ -135,9 +135,16 @@ mod tests {
     #[test]
     fn the_load_counts_the_latest_report_of_each_other_running_replica() {
         let [mut first, mut second, mut third, _] = leaders();
-        assert_eq!([first.report_open(9), second.report_open(5), first.report_open(2)], [0, 9, 5]);
-        assert_eq!(third.report_open(1), 7);
+        assert_eq!(
+            [
+                first.report_uncommitted(9),
+                second.report_uncommitted(5),
+                first.report_uncommitted(2)
+            ],
+            [0, 9, 5]
+        );
+        assert_eq!(third.report_uncommitted(1), 7);
         drop(second);
-        assert_eq!(third.report_open(1), 2);
+        assert_eq!(third.report_uncommitted(1), 2);
     }
 }

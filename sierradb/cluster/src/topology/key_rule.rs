@@ -11,30 +11,30 @@
 use sierradb::{Database, KeyRule};
 use uuid::Uuid;
 
-use super::Charter;
+use super::ClusterSpec;
 
 /// The prefixes that mark the key rule in the id of a cluster. Other cluster ids are random or hashes, so they have a
 /// given prefix with a probability of 2^-48.
-const MARKS: [(KeyRule, &[u8; 6]); 2] =
+const RULE_PREFIXES: [(KeyRule, &[u8; 6]); 2] =
     [(KeyRule::Braces, b"braces"), (KeyRule::Single, b"single")];
 
 /// Returns the cluster id `id` with its first bytes replaced by the marker of `rule`. The default rule has no marker.
 pub fn with_key_rule(id: u128, rule: KeyRule) -> u128 {
-    let Some((_, mark)) = MARKS.into_iter().find(|it| it.0 == rule) else { return id };
+    let Some((_, mark)) = RULE_PREFIXES.into_iter().find(|it| it.0 == rule) else { return id };
     let mut bytes = id.to_be_bytes();
     bytes.iter_mut().zip(mark).for_each(|(byte, mark)| *byte = *mark);
     u128::from_be_bytes(bytes)
 }
 
-impl Charter {
+impl ClusterSpec {
     /// Returns the cluster's key rule.
     pub(crate) fn key_rule(&self) -> KeyRule {
-        let marked = MARKS.into_iter().find(|it| self.cluster.as_bytes().starts_with(it.1));
+        let marked = RULE_PREFIXES.into_iter().find(|it| self.cluster.as_bytes().starts_with(it.1));
         marked.map_or(KeyRule::WholeName, |(rule, _)| rule)
     }
 
     /// Adopts the key rule of `database`, for a cluster that is being created from that database.
-    pub(crate) fn take_key_rule(&mut self, database: &Database) {
+    pub(crate) fn adopt_key_rule(&mut self, database: &Database) {
         self.cluster = Uuid::from_u128(with_key_rule(self.cluster.as_u128(), database.key_rule()));
     }
 }
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn the_cluster_id_encodes_the_key_rule() {
-        let charter = |id| Charter { cluster: Uuid::from_u128(id), ..table(3, 3).charter };
+        let charter = |id| ClusterSpec { cluster: Uuid::from_u128(id), ..table(3, 3).charter };
         assert_eq!(with_key_rule(7, KeyRule::WholeName), 7);
         for rule in [KeyRule::WholeName, KeyRule::Braces, KeyRule::Single] {
             assert_eq!(charter(with_key_rule(7, rule)).key_rule(), rule);

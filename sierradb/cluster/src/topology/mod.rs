@@ -13,9 +13,9 @@ pub(crate) mod zone;
 mod zone_placement;
 
 pub use key_rule::with_key_rule;
-pub(crate) use move_plan::{Bugs, Situation, Step, Verdict, repeated};
-pub use node_table::{AmendError, Charter, NodeState};
-pub(crate) use node_table::{Amendment, Layout, Row, Table};
-pub use rebalance::{Holders, rebalance};
+pub(crate) use move_plan::{Decision, DeliberateBugs, MovePlanner, Step, next_membership};
+pub use node_table::{ClusterSpec, NodeState, TableError};
+pub(crate) use node_table::{NodeRow, NodeTable, TableChange, Topology};
+pub use rebalance::{Placement, rebalance};
 pub(crate) use zone::Zones;
 pub use zone::{InvalidZone, Zone};

@@ -27,27 +27,27 @@ use super::Zones;
 use crate::base::{node_of, replica_id};
 
 /// A leader's view of its bucket.
-pub(crate) struct Situation<'a> {
+pub(crate) struct MovePlanner<'a> {
     pub(crate) members: &'a Membership,
     /// The leader's replica.
     pub(crate) own: u64,
     /// The nodes that should hold the bucket.
-    pub(crate) wish: &'a [NodeId],
+    pub(crate) target: &'a [NodeId],
     /// The target number of voters.
     pub(crate) voter_count: usize,
     /// Replicas that have responded recently and are caught up.
-    pub(crate) level: Vec<u64>,
+    pub(crate) caught_up: Vec<u64>,
     /// Unresponsive replicas whose nodes no longer hold them or are not active.
     pub(crate) lost: Vec<u64>,
     /// Nodes that can be given a replica now.
     pub(crate) reachable: &'a [NodeId],
     pub(crate) zones: Option<&'a Zones>,
-    pub(crate) bugs: Bugs,
+    pub(crate) bugs: DeliberateBugs,
 }
 
 /// Deliberate bugs in the membership planning, for mutation testing. All are off without the Cargo feature `mutants`.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
+pub(crate) struct DeliberateBugs {
     /// Promotes a single learner at once, which leaves two voters.
     pub(crate) leaves_two_voters: MutantFlag,
     /// Removes a healthy voter before its successor is promoted.
@@ -72,7 +72,7 @@ pub(crate) enum Step {
 
 /// The leader's next step, or the reason why there is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Decision {
     Take(Step),
     /// A learner has not caught up yet.
     Copying(u64),
@@ -84,7 +84,7 @@ pub(crate) enum Verdict {
     /// odd.
     Learning(u64),
     /// The members match the target placement.
-    Rest,
+    Done,
 }
 
 impl Step {
@@ -100,7 +100,7 @@ impl Step {
 
     /// Returns the membership after this step. Its log index is not updated.
     pub(crate) fn applied_to(self, members: &Membership) -> Membership {
-        let mut next = repeated(members);
+        let mut next = next_membership(members);
         match self {
             Self::AddLearner(id) => next.learners.push(id),
             Self::Promote(id) => {
@@ -122,45 +122,48 @@ impl Step {
 }
 
 /// Returns a copy of `members` with the next change number and the same replicas.
-pub(crate) fn repeated(members: &Membership) -> Membership {
+pub(crate) fn next_membership(members: &Membership) -> Membership {
     Membership { number: members.number + 1, changed_voter: 0, ..members.clone() }
 }
 
-impl Situation<'_> {
-    pub(crate) fn verdict(&self) -> Verdict {
+impl MovePlanner<'_> {
+    pub(crate) fn decide(&self) -> Decision {
         let steps = [
-            self.stray_learner().map(Step::Remove),
+            self.unwanted_learner().map(Step::Remove),
             self.surplus_voter(),
             self.lost_voter().map(Step::Remove),
-            self.ripe_learner().map(Step::Promote),
-            self.missing()
+            self.promotable_learner().map(Step::Promote),
+            self.missing_nodes()
                 .find(|it| self.reachable.contains(it))
-                .and_then(|it| self.learner_on(it)),
+                .and_then(|it| self.add_learner_step(it)),
             Some(self.members.changed_voter).filter(|id| *id != 0).map(Step::Confirm),
         ];
         let mut steps = steps.into_iter().flatten().peekable();
         let first = steps.peek().copied();
         if let Some(step) = steps.find(|step| self.has_majority(&step.applied_to(self.members))) {
-            return Verdict::Take(step);
+            return Decision::Take(step);
         }
         let learners = &self.members.learners;
-        let copying = learners.iter().find(|id| !self.level.contains(id));
-        (first.map(Verdict::AwaitsMajority))
-            .or(copying.copied().map(Verdict::Copying))
-            .or(self.missing().next().map(Verdict::AwaitsNode))
-            .or(self.outgoing().and(self.dead_voter()).map(|id| Verdict::AwaitsNode(node_of(id))))
-            .or(learners.first().copied().map(Verdict::Learning))
-            .unwrap_or(Verdict::Rest)
+        let copying = learners.iter().find(|id| !self.caught_up.contains(id));
+        (first.map(Decision::AwaitsMajority))
+            .or(copying.copied().map(Decision::Copying))
+            .or(self.missing_nodes().next().map(Decision::AwaitsNode))
+            .or(self
+                .outgoing_voter()
+                .and(self.dead_voter())
+                .map(|id| Decision::AwaitsNode(node_of(id))))
+            .or(learners.first().copied().map(Decision::Learning))
+            .unwrap_or(Decision::Done)
     }
 
     fn has_majority(&self, members: &Membership) -> bool {
-        let level = members.voters.iter().filter(|id| self.level.contains(id));
+        let level = members.voters.iter().filter(|id| self.caught_up.contains(id));
         2 * level.count() > members.voters.len()
     }
 
     /// Whether a replica is in the target placement and not lost.
-    fn stays(&self, id: u64) -> bool {
-        self.wish.contains(&node_of(id)) && !self.lost.contains(&id)
+    fn should_keep(&self, id: u64) -> bool {
+        self.target.contains(&node_of(id)) && !self.lost.contains(&id)
     }
 
     /// Whether a node has a voter that is not lost.
@@ -168,14 +171,14 @@ impl Situation<'_> {
         self.members.voters.iter().any(|id| node_of(*id) == node && !self.lost.contains(id))
     }
 
-    fn level_learners(&self) -> impl Iterator<Item = u64> {
+    fn caught_up_learners(&self) -> impl Iterator<Item = u64> {
         let learners = self.members.learners.iter().copied();
-        learners.filter(|id| self.level.contains(id) && self.stays(*id))
+        learners.filter(|id| self.caught_up.contains(id) && self.should_keep(*id))
     }
 
     /// Whether a replica is lost, or its node is down.
     fn is_dead(&self, id: u64) -> bool {
-        let is_there = self.level.contains(&id) || self.reachable.contains(&node_of(id));
+        let is_there = self.caught_up.contains(&id) || self.reachable.contains(&node_of(id));
         self.lost.contains(&id) || !is_there
     }
 
@@ -185,18 +188,18 @@ impl Situation<'_> {
 
     /// Returns the best voter to remove among those that are lost or outside the target placement. Prefers lost, then
     /// dead voters, then those in the zone with the most voters, then lagging ones, and picks the leader last.
-    fn outgoing(&self) -> Option<u64> {
+    fn outgoing_voter(&self) -> Option<u64> {
         let in_zone = |id: u64| {
             let nodes: Vec<_> = self.members.voters.iter().copied().map(node_of).collect();
-            self.zones.map(|zones| zones.count_with(node_of(id), &nodes))
+            self.zones.map(|zones| zones.count_in_zone_of(node_of(id), &nodes))
         };
-        let outgoing = self.members.voters.iter().copied().filter(|id| !self.stays(*id));
+        let outgoing = self.members.voters.iter().copied().filter(|id| !self.should_keep(*id));
         outgoing.min_by_key(|id| {
             (
                 !self.lost.contains(id),
                 !self.is_dead(*id),
                 Reverse(in_zone(*id)),
-                self.level.contains(id),
+                self.caught_up.contains(id),
                 *id == self.own,
             )
         })
@@ -205,60 +208,61 @@ impl Situation<'_> {
     /// Returns the voter to remove next. Returns `None` if that voter is alive while another voter is dead, because the
     /// dead voter must be replaced first.
     fn next_to_leave(&self) -> Option<u64> {
-        self.outgoing().filter(|id| self.is_dead(*id) || self.dead_voter().is_none())
+        self.outgoing_voter().filter(|id| self.is_dead(*id) || self.dead_voter().is_none())
     }
 
     /// Returns the nodes of the target placement that have no replica.
-    fn missing(&self) -> impl Iterator<Item = NodeId> {
+    fn missing_nodes(&self) -> impl Iterator<Item = NodeId> {
         let learns = |node| self.members.learners.iter().any(|id| node_of(*id) == node);
-        self.wish.iter().copied().filter(move |node| !self.has_voter(*node) && !learns(*node))
+        self.target.iter().copied().filter(move |node| !self.has_voter(*node) && !learns(*node))
     }
 
-    fn stray_learner(&self) -> Option<u64> {
+    fn unwanted_learner(&self) -> Option<u64> {
         let mut learners = self.members.learners.iter().copied();
-        learners.find(|id| !self.stays(*id) || self.has_voter(node_of(*id)))
+        learners.find(|id| !self.should_keep(*id) || self.has_voter(node_of(*id)))
     }
 
     fn surplus_voter(&self) -> Option<Step> {
         let voters = &self.members.voters;
         let is_early = self.bugs.removes_first.is_on()
             && voters.len() >= self.voter_count.max(2)
-            && self.level_learners().next().is_some();
+            && self.caught_up_learners().next().is_some();
         let is_surplus = voters.len() > self.voter_count;
         let id = self.next_to_leave().filter(|_| is_surplus || is_early);
-        let id = id.or_else(|| self.spare_follower().filter(|_| is_surplus))?;
+        let id = id.or_else(|| self.surplus_follower().filter(|_| is_surplus))?;
         if id != self.own {
             return Some(Step::Remove(id));
         }
-        let mut heirs = voters.iter().copied().filter(|id| self.stays(*id));
-        heirs.find(|id| self.level.contains(id)).map(Step::HandOver)
+        let mut heirs = voters.iter().copied().filter(|id| self.should_keep(*id));
+        heirs.find(|id| self.caught_up.contains(id)).map(Step::HandOver)
     }
 
     /// Returns a follower to remove if all voters are in the placement and caught up. This is needed when a drain is
     /// cancelled late and leaves one voter too many. The removed follower's node then gets a learner instead.
-    fn spare_follower(&self) -> Option<u64> {
+    fn surplus_follower(&self) -> Option<u64> {
         let voters = &self.members.voters;
-        let is_at_rest = voters.iter().all(|id| self.stays(*id) && self.level.contains(id))
-            && !self.bugs.leaves_two_voters.is_on();
+        let is_at_rest =
+            voters.iter().all(|id| self.should_keep(*id) && self.caught_up.contains(id))
+                && !self.bugs.leaves_two_voters.is_on();
         voters.iter().copied().rfind(|id| *id != self.own).filter(|_| is_at_rest)
     }
 
     fn lost_voter(&self) -> Option<u64> {
-        self.level_learners().next()?;
+        self.caught_up_learners().next()?;
         let voters = &self.members.voters;
         // Remove a lost voter only if the bucket has its full number of voters, so that lost voters are replaced one at
         // a time, or if the lost voter is on the same node as the learner to promote.
         let is_in_the_way = |id: &&u64| {
             voters.len() >= self.voter_count
-                || self.level_learners().all(|learner| node_of(learner) == node_of(**id))
+                || self.caught_up_learners().all(|learner| node_of(learner) == node_of(**id))
         };
         voters.iter().filter(|id| self.lost.contains(id)).find(is_in_the_way).copied()
     }
 
-    fn ripe_learner(&self) -> Option<u64> {
+    fn promotable_learner(&self) -> Option<u64> {
         let voters = &self.members.voters;
         let is_free = |id: &u64| voters.iter().all(|voter| node_of(*voter) != node_of(*id));
-        let ripe: Vec<u64> = self.level_learners().filter(is_free).collect();
+        let ripe: Vec<u64> = self.caught_up_learners().filter(is_free).collect();
         let is_successor = self.next_to_leave().is_some() && voters.len() <= self.voter_count;
         // Going from one odd number of voters to another requires two ready learners, so that the number does not stay
         // even.
@@ -269,7 +273,7 @@ impl Situation<'_> {
         ripe.first().copied().filter(|_| is_due)
     }
 
-    fn learner_on(&self, node: NodeId) -> Option<Step> {
+    fn add_learner_step(&self, node: NodeId) -> Option<Step> {
         let first = replica_id(0, node);
         let is_reused =
             self.bugs.reuses_ids.is_on() && self.members.replicas().all(|it| it != first);

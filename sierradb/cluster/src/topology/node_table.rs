@@ -1,4 +1,4 @@
-//! The table of a cluster's nodes, and how operators and the leader of bucket 0 amend it.
+//! The table of a cluster's nodes, and how operators and the leader of bucket 0 change it.
 //!
 //! Each version is stored in full in one entry of bucket 0, so all nodes agree on their order. Nodes keep a copy in
 //! their [record](crate::peers::cluster_file) and send it to their peers. The table lists the trusted directories and the *target*
@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::NodeId;
 use uuid::Uuid;
 
-use super::placement::place;
-use super::zone_placement::spread;
-use super::{Holders, Zone, Zones, rebalance};
-use crate::base::index_of;
+use super::placement::place_buckets;
+use super::zone_placement::spread_over_zones;
+use super::{Placement, Zone, Zones, rebalance};
 use crate::base::limits::MAX_NODE;
+use crate::base::node_index;
 
 /// The settings that are fixed when a cluster is created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Charter {
+pub struct ClusterSpec {
     /// The cluster id. Nodes with different cluster ids cannot connect to each other.
     pub cluster: Uuid,
     /// The database id.
@@ -42,7 +42,7 @@ pub struct Charter {
 
 /// One version of the node table, which lists the members of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Table {
+pub(crate) struct NodeTable {
     /// The index of the table's entry in the log of bucket 0; 0 for the initial table.
     pub(crate) version: u64,
     /// The next node id to assign. Ids are never reused.
@@ -52,9 +52,9 @@ pub(crate) struct Table {
     /// The target placement of replicas at the last join, removal or change of zones; empty before the first. Outages
     /// and drains do not update it, so a node that returns, or whose drain is cancelled, gets its old buckets back.
     holders: Vec<Vec<u32>>,
-    pub(crate) charter: Charter,
+    pub(crate) charter: ClusterSpec,
     /// The nodes, sorted by id.
-    pub(crate) rows: Vec<Row>,
+    pub(crate) rows: Vec<NodeRow>,
     /// The zones of the nodes; `None` until all nodes have had one. The released encoding cannot gain a field, so every
     /// message and file that contains a table must carry the zones separately, in a trailer.
     #[serde(skip)]
@@ -63,7 +63,7 @@ pub(crate) struct Table {
 
 /// A node's entry in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Row {
+pub(crate) struct NodeRow {
     node: u32,
     /// The id of the node's data directory.
     pub(crate) incarnation: Uuid,
@@ -88,9 +88,9 @@ pub enum NodeState {
     Leaving,
 }
 
-/// A requested change of the table. All amendments are idempotent.
+/// A requested change of the table. All changes are idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Amendment {
+pub(crate) enum TableChange {
     /// Assigns a node id to a new directory.
     Admit {
         incarnation: Uuid,
@@ -118,7 +118,7 @@ pub(crate) enum Amendment {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
-pub enum AmendError {
+pub enum TableError {
     #[error("node {node} does not exist; ECLUSTER NODES lists the nodes")]
     NoSuchNode { node: u32 },
     #[error(
@@ -162,7 +162,7 @@ impl NodeState {
     }
 }
 
-impl Charter {
+impl ClusterSpec {
     /// Returns a seed that makes placement and elections differ between clusters.
     pub(crate) fn seed(&self) -> u64 {
         self.cluster.as_u64_pair().0
@@ -174,10 +174,10 @@ impl Charter {
     }
 
     /// Returns the initial placement. All nodes compute the same one.
-    pub fn first_holders(&self) -> Holders {
+    pub fn initial_placement(&self) -> Placement {
         let id = |node: NodeId| Uuid::from_u64_pair(self.seed(), node.0.into());
         let all: Vec<_> = self.founders().map(id).collect();
-        let placed = place(&all, self.bucket_count, self.factor);
+        let placed = place_buckets(&all, self.bucket_count, self.factor);
         let node = |id: &Uuid| NodeId(u32::try_from(id.as_u64_pair().1).unwrap_or(0));
         let sorted = |bucket: &Vec<Uuid>| {
             let mut holders: Vec<NodeId> = bucket.iter().map(node).collect();
@@ -195,16 +195,16 @@ impl Charter {
     }
 }
 
-impl Row {
+impl NodeRow {
     pub(crate) fn node(&self) -> NodeId {
         NodeId(self.node)
     }
 }
 
-impl Table {
+impl NodeTable {
     /// Builds the initial node table from the data directory ids of the founding nodes, which are numbered from 1.
-    pub(crate) fn first(charter: Charter, directories: impl Iterator<Item = Uuid>) -> Self {
-        let row = |(node, incarnation)| Row {
+    pub(crate) fn initial(charter: ClusterSpec, directories: impl Iterator<Item = Uuid>) -> Self {
+        let row = |(node, incarnation)| NodeRow {
             node,
             incarnation,
             state: NodeState::Active,
@@ -223,17 +223,17 @@ impl Table {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        self.put_trailer(postcard::to_extend(self, Vec::new()).expect("a table is plain data"))
+        self.append_zones(postcard::to_extend(self, Vec::new()).expect("a table is plain data"))
     }
 
     /// Decodes the table from the log entry with index `version`.
     pub(crate) fn decode(version: u64, bytes: &[u8]) -> Option<Self> {
         let (table, trailer) = postcard::take_from_bytes(bytes).ok()?;
-        Self { version, ..table }.with_trailer(trailer)
+        Self { version, ..table }.with_zone_trailer(trailer)
     }
 
     /// Appends the zones, if there are any, to an encoding that contains this table.
-    pub(crate) fn put_trailer(&self, bytes: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn append_zones(&self, bytes: Vec<u8>) -> Vec<u8> {
         match self.zones {
             Some(_) => postcard::to_extend(&self.zones, bytes).expect("zones are plain data"),
             None => bytes,
@@ -241,7 +241,7 @@ impl Table {
     }
 
     /// Returns this table with the zones in `trailer`, or `None` if they are invalid.
-    pub(crate) fn with_trailer(self, trailer: &[u8]) -> Option<Self> {
+    pub(crate) fn with_zone_trailer(self, trailer: &[u8]) -> Option<Self> {
         let zones = if trailer.is_empty() { None } else { postcard::from_bytes(trailer).ok()? };
         Some(self.with_zones(zones))
     }
@@ -255,7 +255,7 @@ impl Table {
     ///
     /// An older release that tries to join drops the zones from the tables that it stores and sends. Such a copy never
     /// replaces a table with zones, and the complete table of the same version replaces it.
-    pub(crate) fn follows(&self, other: &Self) -> bool {
+    pub(crate) fn supersedes(&self, other: &Self) -> bool {
         let names = |it: &Self| (it.charter.cluster, it.charter.identity, it.charter.bucket_count);
         let is_newer = match (&self.zones, &other.zones) {
             (None, Some(_)) => false,
@@ -266,90 +266,90 @@ impl Table {
     }
 
     pub(crate) fn zone_of(&self, node: NodeId) -> Option<&Zone> {
-        self.zones.as_ref()?.of(node)
+        self.zones.as_ref()?.get(node)
     }
 
     /// Returns whether the replicas of the active node `node` must wait for its zone to return. That is so if the whole
     /// zone is down, and the other zones are too few to take one replica each.
-    pub(crate) fn awaits_zone(&self, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> bool {
+    pub(crate) fn must_wait_for_zone(&self, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> bool {
         let Some(zone) = self.zone_of(node) else { return false };
-        let active = self.active();
+        let active = self.active_nodes();
         let up: BTreeSet<_> =
             active.iter().filter(|it| is_up(**it)).filter_map(|it| self.zone_of(*it)).collect();
         active.contains(&node) && !up.contains(zone) && up.len() < self.charter.factor.into()
     }
 
-    pub(crate) fn row(&self, node: NodeId) -> Option<&Row> {
+    pub(crate) fn row(&self, node: NodeId) -> Option<&NodeRow> {
         self.rows.iter().find(|row| row.node == node.0)
     }
 
     /// Whether the table lists `incarnation` as the directory of `node`.
-    pub(crate) fn knows(&self, node: NodeId, incarnation: Uuid) -> bool {
+    pub(crate) fn has_incarnation(&self, node: NodeId, incarnation: Uuid) -> bool {
         self.row(node).is_some_and(|row| row.incarnation == incarnation)
     }
 
     /// Returns the nodes in the state `Active`.
-    pub(crate) fn active(&self) -> Vec<NodeId> {
-        self.rows.iter().filter(|row| row.state == NodeState::Active).map(Row::node).collect()
+    pub(crate) fn active_nodes(&self) -> Vec<NodeId> {
+        self.rows.iter().filter(|row| row.state == NodeState::Active).map(NodeRow::node).collect()
     }
 
     /// Returns the target placement.
-    pub(crate) fn wish(&self) -> Holders {
-        let (charter, active) = (&self.charter, self.active());
+    pub(crate) fn target_placement(&self) -> Placement {
+        let (charter, active) = (&self.charter, self.active_nodes());
         let nodes = |it: &Vec<u32>| it.iter().copied().map(NodeId).collect();
         let before = match self.holders.len() == usize::from(charter.bucket_count) {
             true => self.holders.iter().map(nodes).collect(),
             false if self.zones.is_none() && charter.founders().eq(active.iter().copied()) => {
-                return charter.first_holders();
+                return charter.initial_placement();
             }
-            false => charter.first_holders(),
+            false => charter.initial_placement(),
         };
         match &self.zones {
-            Some(zones) => spread(before, &active, zones, charter),
+            Some(zones) => spread_over_zones(before, &active, zones, charter),
             None => rebalance(&before, &active, charter.factor, charter.seed()),
         }
     }
 
-    /// Returns the amended table, with `version` not yet updated, or `None` if nothing changes.
+    /// Returns the changed table, with `version` not yet updated, or `None` if nothing changes.
     ///
     /// # Errors
-    /// Fails with an [`AmendError`] if the node is unknown, too few nodes would remain, or a limit is exceeded.
-    pub(crate) fn amended(&self, amendment: Amendment) -> Result<Option<Self>, AmendError> {
+    /// Fails with an [`TableError`] if the node is unknown, too few nodes would remain, or a limit is exceeded.
+    pub(crate) fn with_change(&self, amendment: TableChange) -> Result<Option<Self>, TableError> {
         let mut next = self.clone();
         match amendment {
-            Amendment::Admit { incarnation } => next.admit(incarnation)?,
-            Amendment::Replace { node, incarnation } => {
+            TableChange::Admit { incarnation } => next.admit_node(incarnation)?,
+            TableChange::Replace { node, incarnation } => {
                 let row = next.row_mut(node)?;
                 row.is_founder &= row.incarnation == incarnation;
                 row.incarnation = incarnation;
             }
-            Amendment::Set { node, state } => {
+            TableChange::Set { node, state } => {
                 next.row_mut(node)?.state = state;
-                next.check_copies(self, node)?;
+                next.check_enough_nodes(self, node)?;
             }
-            Amendment::Advance { node, from, to } => {
-                let is_it = |row: &Row| (row.node, row.state) == (node, from);
+            TableChange::Advance { node, from, to } => {
+                let is_it = |row: &NodeRow| (row.node, row.state) == (node, from);
                 match to {
                     Some(to) => {
                         next.rows.iter_mut().filter(|it| is_it(it)).for_each(|it| it.state = to)
                     }
                     None => next.rows.retain(|row| !is_it(row)),
                 }
-                next.check_copies(self, node)?;
+                next.check_enough_nodes(self, node)?;
                 if next != *self && (from == NodeState::Joining || to.is_none()) {
                     next.store_placement();
                 }
             }
-            Amendment::Pause(is_paused) => next.is_paused = is_paused,
+            TableChange::Pause(is_paused) => next.is_paused = is_paused,
         }
-        self.changed_to(next)
+        self.validate_change(next)
     }
 
-    /// Like [`Self::amended`], but replaces the zones.
-    pub(crate) fn rezoned(&self, zones: Zones) -> Result<Option<Self>, AmendError> {
+    /// Like [`Self::with_change`], but replaces the zones.
+    pub(crate) fn with_zone_change(&self, zones: Zones) -> Result<Option<Self>, TableError> {
         let mut next = self.clone().with_zones(Some(zones));
         next.store_placement();
-        self.changed_to(next)
+        self.validate_change(next)
     }
 
     /// Makes the target placement the base of later ones, and drops the zones of removed nodes.
@@ -358,60 +358,61 @@ impl Table {
             zones.0.retain(|node, _| self.rows.iter().any(|row| row.node() == *node));
         }
         let numbers = |it: Vec<NodeId>| it.into_iter().map(|node| node.0).collect();
-        self.holders = self.wish().into_iter().map(numbers).collect();
+        self.holders = self.target_placement().into_iter().map(numbers).collect();
     }
 
     /// Checks the size of `next`, and returns it if it differs from this table.
-    fn changed_to(&self, next: Self) -> Result<Option<Self>, AmendError> {
+    fn validate_change(&self, next: Self) -> Result<Option<Self>, TableError> {
         let (len, most) = (next.encode().len() as u64, self.charter.segment_size_bytes / 4);
         if len > most && len > self.encode().len() as u64 {
-            return Err(AmendError::TooLarge { len, most });
+            return Err(TableError::TooLarge { len, most });
         }
         Ok((next != *self).then_some(next))
     }
 
-    fn admit(&mut self, incarnation: Uuid) -> Result<(), AmendError> {
+    fn admit_node(&mut self, incarnation: Uuid) -> Result<(), TableError> {
         if self.rows.iter().any(|row| row.incarnation == incarnation) {
             return Ok(());
         }
         if self.next_node > MAX_NODE {
-            return Err(AmendError::NoNumber);
+            return Err(TableError::NoNumber);
         }
         let (node, state) = (self.next_node, NodeState::Joining);
-        self.rows.push(Row { node, incarnation, state, is_founder: false });
+        self.rows.push(NodeRow { node, incarnation, state, is_founder: false });
         self.next_node += 1;
         Ok(())
     }
 
-    fn row_mut(&mut self, node: u32) -> Result<&mut Row, AmendError> {
+    fn row_mut(&mut self, node: u32) -> Result<&mut NodeRow, TableError> {
         let found = self.rows.iter_mut().find(|row| row.node == node);
-        found.ok_or(AmendError::NoSuchNode { node: index_of(NodeId(node)) })
+        found.ok_or(TableError::NoSuchNode { node: node_index(NodeId(node)) })
     }
 
     /// Checks that this table has enough active nodes for as many voters per bucket as the table `before` had.
-    fn check_copies(&self, before: &Self, node: u32) -> Result<(), AmendError> {
-        let (left, copies) = (self.active().len(), self.charter.voter_count(before.active().len()));
+    fn check_enough_nodes(&self, before: &Self, node: u32) -> Result<(), TableError> {
+        let (left, copies) =
+            (self.active_nodes().len(), self.charter.voter_count(before.active_nodes().len()));
         match left < copies {
-            true => Err(AmendError::TooFew { node: index_of(NodeId(node)), left, copies }),
+            true => Err(TableError::TooFew { node: node_index(NodeId(node)), left, copies }),
             false => Ok(()),
         }
     }
 }
 
 /// A node table and the target placement that follows from it.
-pub(crate) struct Layout {
-    pub(crate) table: Table,
-    wish: Vec<Vec<NodeId>>,
+pub(crate) struct Topology {
+    pub(crate) table: NodeTable,
+    target: Vec<Vec<NodeId>>,
 }
 
-impl Layout {
-    pub(crate) fn new(table: Table) -> Self {
-        Self { wish: table.wish(), table }
+impl Topology {
+    pub(crate) fn new(table: NodeTable) -> Self {
+        Self { target: table.target_placement(), table }
     }
 
     /// Returns the nodes that should hold a bucket according to the target placement.
-    pub(crate) fn wish(&self, bucket_id: u16) -> &[NodeId] {
-        self.wish.get(usize::from(bucket_id)).map_or(&[], Vec::as_slice)
+    pub(crate) fn target_nodes(&self, bucket_id: u16) -> &[NodeId] {
+        self.target.get(usize::from(bucket_id)).map_or(&[], Vec::as_slice)
     }
 }
 
@@ -421,8 +422,8 @@ pub(crate) mod tests {
     use super::*;
     use crate::topology::zone::tests::zones;
 
-    pub(crate) fn table(nodes: u16, factor: u16) -> Table {
-        let charter = Charter {
+    pub(crate) fn table(nodes: u16, factor: u16) -> NodeTable {
+        let charter = ClusterSpec {
             cluster: Uuid::from_u64_pair(77, 1),
             identity: Uuid::from_u128(5),
             founders: nodes,
@@ -432,12 +433,12 @@ pub(crate) mod tests {
             segment_size_bytes: 1 << 20,
             max_transaction_bytes: 1 << 18,
         };
-        Table::first(charter, (1..=nodes).map(|it| Uuid::from_u128(it.into())))
+        NodeTable::initial(charter, (1..=nodes).map(|it| Uuid::from_u128(it.into())))
     }
 
-    fn amend(table: &Table, amendment: Amendment) -> Table {
-        let next = table.amended(amendment).unwrap().expect("it is new");
-        assert_eq!(next.amended(amendment), Ok(None), "{amendment:?} may be repeated");
+    fn amend(table: &NodeTable, amendment: TableChange) -> NodeTable {
+        let next = table.with_change(amendment).unwrap().expect("it is new");
+        assert_eq!(next.with_change(amendment), Ok(None), "{amendment:?} may be repeated");
         next
     }
 
@@ -449,107 +450,120 @@ pub(crate) mod tests {
             bytes,
             [plain.encode(), b"\x01\x03\x01\x01a\x02\x01b\x03\x01c".to_vec()].concat()
         );
-        assert_eq!(Table::decode(0, &bytes), Some(zoned));
-        assert_eq!(Table::decode(0, &bytes[..bytes.len() - 1]), None);
+        assert_eq!(NodeTable::decode(0, &bytes), Some(zoned));
+        assert_eq!(NodeTable::decode(0, &bytes[..bytes.len() - 1]), None);
         assert!(crate::fuzzing::decode_table(&bytes));
     }
 
     #[test]
     fn a_table_whose_zones_an_older_release_has_dropped_gives_way_to_the_complete_one() {
-        let plain = |version| Table { version, ..table(3, 3) };
+        let plain = |version| NodeTable { version, ..table(3, 3) };
         let zoned = |version| plain(version).with_zones(Some(zones("abc")));
-        assert!(zoned(5).follows(&plain(5)) && zoned(6).follows(&zoned(5)));
-        assert!(!plain(6).follows(&zoned(5)));
-        assert!(!zoned(4).follows(&plain(5)) && !zoned(5).follows(&zoned(5)));
+        assert!(zoned(5).supersedes(&plain(5)) && zoned(6).supersedes(&zoned(5)));
+        assert!(!plain(6).supersedes(&zoned(5)));
+        assert!(!zoned(4).supersedes(&plain(5)) && !zoned(5).supersedes(&zoned(5)));
     }
 
     #[test]
     fn replicas_wait_for_a_lost_zone_unless_enough_other_zones_are_up() {
         let awaits = |letters, down| {
-            table(6, 3).with_zones(Some(zones(letters))).awaits_zone(NodeId(1), |it| it.0 > down)
+            table(6, 3)
+                .with_zones(Some(zones(letters)))
+                .must_wait_for_zone(NodeId(1), |it| it.0 > down)
         };
         assert!(awaits("aabbcc", 2));
         assert!(!awaits("aabbcc", 1));
         assert!(!awaits("aabbcd", 2));
         assert!(!awaits("abbacc", 3), "another zone is lost");
-        assert!(!table(6, 3).awaits_zone(NodeId(1), |_| false));
+        assert!(!table(6, 3).must_wait_for_zone(NodeId(1), |_| false));
     }
 
     #[test]
     fn a_removed_node_loses_its_zone() {
         let table = table(4, 3).with_zones(Some(zones("abcd")));
-        let table = amend(&table, Amendment::Set { node: 4, state: Leaving });
-        let table = amend(&table, Amendment::Advance { node: 4, from: Leaving, to: None });
+        let table = amend(&table, TableChange::Set { node: 4, state: Leaving });
+        let table = amend(&table, TableChange::Advance { node: 4, from: Leaving, to: None });
         assert_eq!(table.zones, Some(zones("abc")));
     }
 
     #[test]
     fn node_ids_are_never_reused() {
-        let admit = |number| Amendment::Admit { incarnation: Uuid::from_u128(number) };
+        let admit = |number| TableChange::Admit { incarnation: Uuid::from_u128(number) };
         let table = amend(&table(3, 3), admit(40));
         assert_eq!(table.row(NodeId(4)).map(|row| row.state), Some(Joining));
-        let table = amend(&table, Amendment::Advance { node: 4, from: Joining, to: None });
+        let table = amend(&table, TableChange::Advance { node: 4, from: Joining, to: None });
         let table = amend(&table, admit(50));
-        assert!(table.row(NodeId(4)).is_none() && table.knows(NodeId(5), Uuid::from_u128(50)));
-        let full = Table { next_node: MAX_NODE + 1, ..table };
-        assert_eq!(full.amended(admit(60)), Err(AmendError::NoNumber));
+        assert!(
+            table.row(NodeId(4)).is_none() && table.has_incarnation(NodeId(5), Uuid::from_u128(50))
+        );
+        let full = NodeTable { next_node: MAX_NODE + 1, ..table };
+        assert_eq!(full.with_change(admit(60)), Err(TableError::NoNumber));
     }
 
     #[test]
     fn removing_a_node_is_refused_if_too_few_nodes_would_remain_for_the_replicas() {
-        let set = |node, state| Amendment::Set { node, state };
+        let set = |node, state| TableChange::Set { node, state };
         let three = amend(&table(4, 3), set(2, Draining));
-        let too_few = Err(AmendError::TooFew { node: 0, left: 2, copies: 3 });
-        assert_eq!(three.amended(set(1, Leaving)), too_few);
-        let gone = Amendment::Advance { node: 1, from: Active, to: Some(Gone) };
-        assert_eq!(three.amended(gone), too_few);
+        let too_few = Err(TableError::TooFew { node: 0, left: 2, copies: 3 });
+        assert_eq!(three.with_change(set(1, Leaving)), too_few);
+        let gone = TableChange::Advance { node: 1, from: Active, to: Some(Gone) };
+        assert_eq!(three.with_change(gone), too_few);
         amend(&amend(&three, set(2, Active)), gone);
         amend(&table(2, 3), set(1, Leaving)); // two nodes have only one voter
-        assert!(table(2, 2).amended(set(1, Leaving)).is_err());
-        assert!(table(1, 3).amended(set(1, Leaving)).is_err());
-        assert_eq!(three.amended(set(9, Active)), Err(AmendError::NoSuchNode { node: 8 }));
+        assert!(table(2, 2).with_change(set(1, Leaving)).is_err());
+        assert!(table(1, 3).with_change(set(1, Leaving)).is_err());
+        assert_eq!(three.with_change(set(9, Active)), Err(TableError::NoSuchNode { node: 8 }));
     }
 
     #[test]
     fn an_automatic_state_change_is_ignored_if_the_node_state_has_changed_since() {
         let kept = table(4, 3);
-        assert_eq!(kept.amended(Amendment::Advance { node: 2, from: Leaving, to: None }), Ok(None));
+        assert_eq!(
+            kept.with_change(TableChange::Advance { node: 2, from: Leaving, to: None }),
+            Ok(None)
+        );
     }
 
     #[test]
     fn replacing_the_data_directory_of_a_node_clears_its_founder_flag() {
         let incarnation = Uuid::from_u128(99);
-        let table = amend(&table(3, 3), Amendment::Replace { node: 2, incarnation });
-        assert!(table.knows(NodeId(2), incarnation) && !table.row(NodeId(2)).unwrap().is_founder);
-        assert_eq!(Table::decode(7, &table.encode()), Some(Table { version: 7, ..table }));
+        let table = amend(&table(3, 3), TableChange::Replace { node: 2, incarnation });
+        assert!(
+            table.has_incarnation(NodeId(2), incarnation)
+                && !table.row(NodeId(2)).unwrap().is_founder
+        );
+        assert_eq!(NodeTable::decode(7, &table.encode()), Some(NodeTable { version: 7, ..table }));
     }
 
     #[test]
     fn new_nodes_get_replicas_and_cancelling_a_removal_restores_the_placement() {
         let mut table = table(1, 3);
         for node in 2..=5 {
-            table = amend(&table, Amendment::Admit { incarnation: Uuid::from_u128(node.into()) });
-            table = amend(&table, Amendment::Advance { node, from: Joining, to: Some(Active) });
+            table = amend(&table, TableChange::Admit { incarnation: Uuid::from_u128(node.into()) });
+            table = amend(&table, TableChange::Advance { node, from: Joining, to: Some(Active) });
         }
-        let holders = table.wish().concat();
+        let holders = table.target_placement().concat();
         let load = |node| holders.iter().filter(|it| it.0 == node).count();
         assert!((1..=5).all(|node| (2..=3).contains(&load(node))), "{holders:?}");
-        let drained = amend(&table, Amendment::Set { node: 2, state: Leaving });
-        assert!(!drained.wish().concat().contains(&NodeId(2)));
-        assert_eq!(amend(&drained, Amendment::Set { node: 2, state: Active }).wish(), table.wish());
-        let forgotten = amend(&drained, Amendment::Advance { node: 2, from: Leaving, to: None });
-        assert_eq!(forgotten.wish(), drained.wish());
+        let drained = amend(&table, TableChange::Set { node: 2, state: Leaving });
+        assert!(!drained.target_placement().concat().contains(&NodeId(2)));
+        assert_eq!(
+            amend(&drained, TableChange::Set { node: 2, state: Active }).target_placement(),
+            table.target_placement()
+        );
+        let forgotten = amend(&drained, TableChange::Advance { node: 2, from: Leaving, to: None });
+        assert_eq!(forgotten.target_placement(), drained.target_placement());
     }
 
     #[test]
     fn a_table_larger_than_a_quarter_segment_is_refused() {
         let mut table = table(3, 3);
         table.charter.segment_size_bytes = 4 * 200;
-        let admit = |table: Table, number| {
+        let admit = |table: NodeTable, number| {
             table
-                .amended(Amendment::Admit { incarnation: Uuid::from_u128(number) })
+                .with_change(TableChange::Admit { incarnation: Uuid::from_u128(number) })
                 .map(Option::unwrap)
         };
-        assert!(matches!((10..20).try_fold(table, admit), Err(AmendError::TooLarge { .. })));
+        assert!(matches!((10..20).try_fold(table, admit), Err(TableError::TooLarge { .. })));
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn score(node: Uuid, bucket: u16) -> u64 {
 /// Places `bucket_count` buckets with `factor` replicas each, or one per node if there are fewer nodes.
 ///
 /// Returns the nodes of each bucket in order of preference. `nodes` must be distinct, and their order does not matter.
-pub(super) fn place(nodes: &[Uuid], bucket_count: u16, factor: u16) -> Vec<Vec<Uuid>> {
+pub(super) fn place_buckets(nodes: &[Uuid], bucket_count: u16, factor: u16) -> Vec<Vec<Uuid>> {
     let node_count = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
     let replicas = u64::from(factor).min(node_count);
     let limit = load_limit(u64::from(bucket_count) * replicas, node_count);
@@ -36,7 +36,7 @@ pub(super) fn place(nodes: &[Uuid], bucket_count: u16, factor: u16) -> Vec<Vec<U
     let mut buckets = Vec::new();
     for bucket in 0..bucket_count {
         let left = u64::from(bucket_count - bucket);
-        let chosen = choose(&room, bucket, Demand { left, replicas });
+        let chosen = choose_nodes(&room, bucket, RemainingReplicas { left, replicas });
         for id in &chosen {
             room.entry(*id).and_modify(|room| *room -= 1);
         }
@@ -52,7 +52,7 @@ fn load_limit(replicas: u64, node_count: u64) -> u64 {
 
 /// The replicas that remain to be placed, including those of the current bucket.
 #[derive(Clone, Copy)]
-struct Demand {
+struct RemainingReplicas {
     /// The number of remaining buckets.
     left: u64,
     /// Replicas per bucket.
@@ -66,8 +66,8 @@ struct Demand {
 /// Call the difference of the two sides `slack`. A "roomy" node, with `room ≥ left`, lowers the sum by one in this step
 /// whether it is chosen or not; any other node does so only if chosen. So at most `slack` roomy nodes may be skipped,
 /// and the other roomy nodes are chosen regardless of score. This matters only for the last few buckets.
-fn choose(room: &BTreeMap<Uuid, u64>, bucket: u16, demand: Demand) -> Vec<Uuid> {
-    let Demand { left, replicas } = demand;
+fn choose_nodes(room: &BTreeMap<Uuid, u64>, bucket: u16, demand: RemainingReplicas) -> Vec<Uuid> {
+    let RemainingReplicas { left, replicas } = demand;
     let has_room_for_all = |id: &Uuid| room.get(id).is_some_and(|room| *room >= left);
     let places = room.values().map(|room| *room.min(&left)).sum::<u64>();
     let slack = places.checked_sub(replicas * left).expect("each choice leaves enough room");

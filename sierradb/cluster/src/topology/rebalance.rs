@@ -13,11 +13,11 @@ use uuid::Uuid;
 use super::placement::score;
 
 /// For each bucket, the ids of the nodes that hold it, in ascending order.
-pub type Holders = Vec<Vec<NodeId>>;
+pub type Placement = Vec<Vec<NodeId>>;
 
 /// Adapts the placement `before` to `nodes`. Each bucket gets `factor` nodes, or all if there are fewer. `seed` is the
 /// cluster's seed.
-pub fn rebalance(before: &[Vec<NodeId>], nodes: &[NodeId], factor: u16, seed: u64) -> Holders {
+pub fn rebalance(before: &[Vec<NodeId>], nodes: &[NodeId], factor: u16, seed: u64) -> Placement {
     let wants = |node: NodeId, bucket: u16| score(Uuid::from_u64_pair(seed, node.0.into()), bucket);
     let mut loads: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
     let mut holders = before.to_vec();
@@ -57,11 +57,11 @@ mod tests {
 
     use super::*;
 
-    fn load(holders: &Holders, node: NodeId) -> usize {
+    fn load(holders: &Placement, node: NodeId) -> usize {
         holders.iter().filter(|it| it.contains(&node)).count()
     }
 
-    fn moved(before: &Holders, after: &Holders) -> usize {
+    fn moved(before: &Placement, after: &Placement) -> usize {
         let new = |(was, is): (&Vec<NodeId>, &Vec<NodeId>)| {
             is.iter().filter(|it| !was.contains(it)).count()
         };

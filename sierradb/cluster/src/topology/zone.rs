@@ -43,13 +43,13 @@ impl TryFrom<String> for Zone {
 }
 
 impl Zones {
-    pub(crate) fn of(&self, node: NodeId) -> Option<&Zone> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&Zone> {
         self.0.get(&node)
     }
 
     /// Returns how many of `nodes` are in the zone of `node`. All nodes without a zone count as one zone.
-    pub(crate) fn count_with(&self, node: NodeId, nodes: &[NodeId]) -> usize {
-        nodes.iter().filter(|it| self.of(**it) == self.of(node)).count()
+    pub(crate) fn count_in_zone_of(&self, node: NodeId, nodes: &[NodeId]) -> usize {
+        nodes.iter().filter(|it| self.get(**it) == self.get(node)).count()
     }
 }
 

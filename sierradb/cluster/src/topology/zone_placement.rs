@@ -13,10 +13,10 @@ use sierradb_io::NodeId;
 use uuid::Uuid;
 
 use super::placement::score;
-use super::{Charter, Holders, Zones};
+use super::{ClusterSpec, Placement, Zones};
 
 /// The state of one computation.
-struct Spreader<'a> {
+struct ZoneBalancer<'a> {
     zones: &'a Zones,
     seed: u64,
     /// The number of replicas on each active node.
@@ -24,57 +24,60 @@ struct Spreader<'a> {
 }
 
 /// Adapts the placement `holders` to the active `nodes` and their `zones`.
-pub(crate) fn spread(
-    mut holders: Holders,
+pub(crate) fn spread_over_zones(
+    mut holders: Placement,
     nodes: &[NodeId],
     zones: &Zones,
-    charter: &Charter,
-) -> Holders {
+    charter: &ClusterSpec,
+) -> Placement {
     let mut loads: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
     holders.iter_mut().for_each(|holders| holders.retain(|node| loads.contains_key(node)));
     holders.iter().flatten().for_each(|node| *loads.entry(*node).or_default() += 1);
-    let mut spreader = Spreader { zones, seed: charter.seed(), loads };
+    let mut spreader = ZoneBalancer { zones, seed: charter.seed(), loads };
     for (bucket, holders) in (0..).zip(&mut holders) {
         spreader.spread_bucket(bucket, holders, charter.factor.into());
     }
     // This ends, because each move lowers the sum of the squared loads.
-    while spreader.even_out(&mut holders) {}
+    while spreader.balance_load(&mut holders) {}
     holders.iter_mut().for_each(|holders| holders.sort_unstable());
     holders
 }
 
-impl Spreader<'_> {
+impl ZoneBalancer<'_> {
     /// Adds the missing replicas of a bucket, and moves replicas out of zones that have too many of them.
     fn spread_bucket(&mut self, bucket: u16, holders: &mut Vec<NodeId>, factor: usize) {
         loop {
-            let count = |node| self.zones.count_with(node, holders);
+            let count = |node| self.zones.count_in_zone_of(node, holders);
             let rank = |node: &NodeId| {
-                (count(*node), self.load(*node), Reverse(self.score(*node, bucket)))
+                (count(*node), self.replica_count(*node), Reverse(self.score(*node, bucket)))
             };
             let free = self.loads.keys().copied().filter(|node| !holders.contains(node));
             let Some(taker) = free.min_by_key(rank) else { return };
             match holders.iter().copied().max_by_key(rank) {
                 _ if holders.len() < factor => {}
-                Some(giver) if count(giver) > count(taker) + 1 => self.remove(giver, holders),
+                Some(giver) if count(giver) > count(taker) + 1 => {
+                    self.remove_replica(giver, holders)
+                }
                 _ => return,
             }
-            self.add(taker, holders);
+            self.add_replica(taker, holders);
         }
     }
 
     /// Lets the least loaded nodes take replicas from the most loaded ones. Returns whether any replica has moved.
-    fn even_out(&mut self, holders: &mut [Vec<NodeId>]) -> bool {
+    fn balance_load(&mut self, holders: &mut [Vec<NodeId>]) -> bool {
         let (mut takers, mut has_moved) = (Vec::from_iter(self.loads.keys().copied()), false);
-        while let Some(taker) = takers.iter().copied().min_by_key(|node| self.load(*node)) {
+        while let Some(taker) = takers.iter().copied().min_by_key(|node| self.replica_count(*node))
+        {
             let offers = (0..).zip(&mut *holders).filter_map(|(bucket, holders)| {
-                Some((bucket, self.giver(taker, holders)?, holders))
+                Some((bucket, self.node_to_replace(taker, holders)?, holders))
             });
-            match offers
-                .max_by_key(|(bucket, giver, _)| (self.load(*giver), self.score(taker, *bucket)))
-            {
+            match offers.max_by_key(|(bucket, giver, _)| {
+                (self.replica_count(*giver), self.score(taker, *bucket))
+            }) {
                 Some((_, giver, holders)) => {
-                    self.remove(giver, holders);
-                    self.add(taker, holders);
+                    self.remove_replica(giver, holders);
+                    self.add_replica(taker, holders);
                     has_moved = true;
                 }
                 None => takers.retain(|node| *node != taker),
@@ -84,31 +87,33 @@ impl Spreader<'_> {
     }
 
     /// Returns the holder that `taker` should replace, if that evens out the load and keeps the bucket's spread.
-    fn giver(&self, taker: NodeId, holders: &[NodeId]) -> Option<NodeId> {
+    fn node_to_replace(&self, taker: NodeId, holders: &[NodeId]) -> Option<NodeId> {
         let zones = self.zones;
         let keeps_spread = |giver: &NodeId| {
-            zones.of(*giver) == zones.of(taker)
-                || zones.count_with(*giver, holders) > zones.count_with(taker, holders)
+            zones.get(*giver) == zones.get(taker)
+                || zones.count_in_zone_of(*giver, holders) > zones.count_in_zone_of(taker, holders)
         };
-        let givers =
-            holders.iter().copied().filter(|giver| self.load(*giver) > self.load(taker) + 1);
+        let givers = holders
+            .iter()
+            .copied()
+            .filter(|giver| self.replica_count(*giver) > self.replica_count(taker) + 1);
         givers
             .filter(keeps_spread)
-            .max_by_key(|giver| self.load(*giver))
+            .max_by_key(|giver| self.replica_count(*giver))
             .filter(|_| !holders.contains(&taker))
     }
 
-    fn add(&mut self, node: NodeId, holders: &mut Vec<NodeId>) {
+    fn add_replica(&mut self, node: NodeId, holders: &mut Vec<NodeId>) {
         holders.push(node);
         self.loads.entry(node).and_modify(|load| *load += 1);
     }
 
-    fn remove(&mut self, node: NodeId, holders: &mut Vec<NodeId>) {
+    fn remove_replica(&mut self, node: NodeId, holders: &mut Vec<NodeId>) {
         holders.retain(|it| *it != node);
         self.loads.entry(node).and_modify(|load| *load -= 1);
     }
 
-    fn load(&self, node: NodeId) -> usize {
+    fn replica_count(&self, node: NodeId) -> usize {
         self.loads.get(&node).copied().unwrap_or(0)
     }
 

@@ -62,14 +62,14 @@ impl Connections {
 }
 
 impl Connection {
-    pub(super) fn note_request(&self, has_login: bool) {
+    pub(super) fn record_request(&self, has_login: bool) {
         if let Some(entry) = self.connections.table().entries.get_mut(&self.number) {
             entry.anonymous_since = (!has_login).then(Instant::now);
         }
     }
 
     /// Completes when the connection must be closed to make room for another.
-    pub(crate) async fn displaced(&self) {
+    pub(crate) async fn wait_evicted(&self) {
         self.displaced.notified().await;
     }
 }

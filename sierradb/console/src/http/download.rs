@@ -13,21 +13,21 @@ use sierradb_client::TaggedEvent;
 use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
-use super::response::{Response, streamed, whole, with_header};
+use super::response::{Response, buffered, streamed, with_header};
 use crate::error::{PageError, Result};
 use crate::list::scan::ListPosition;
-use crate::list::source::Source;
-use crate::list::window::parse_places;
+use crate::list::source::ListSource;
+use crate::list::window::parse_positions;
+use crate::page_request::PageRequest;
 use crate::pages::event;
-use crate::visit::Visit;
 
 /// A response body that holds a download permit until it has been sent.
-struct Held {
+struct DownloadBody {
     bytes: Bytes,
     _permit: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for DownloadBody {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -37,15 +37,15 @@ impl AsRef<[u8]> for Held {
 /// once to compute `Content-Length`, and once to send it.
 ///
 /// A page can begin or end inside a transaction. The download adds the rest, so that an import does not store half of it.
-pub(super) async fn rows(visit: &mut Visit) -> Result<Response> {
-    let source = Source::of(visit).await?;
-    let ends = source.ends().await?;
-    let places = parse_places(visit.link.require("rows")?, &ends)?;
-    let (permit, dump_line) = (admit(visit)?, visit.console.options.dump_line);
+pub(super) async fn send_rows(visit: &mut PageRequest) -> Result<Response> {
+    let source = ListSource::from_request(visit).await?;
+    let ends = source.end_cursor().await?;
+    let places = parse_positions(visit.link.require("rows")?, &ends)?;
+    let (permit, dump_line) = (acquire_permit(visit)?, visit.console.options.dump_line);
     let mut measured = Vec::new();
     let mut included: BTreeSet<_> = places.iter().copied().collect();
     for place in places {
-        let event = find(&source, place).await?.ok_or_else(|| {
+        let event = find_event(&source, place).await?.ok_or_else(|| {
             PageError::NotFound(
                 "An event of this list was trimmed or erased. Load the list again.".to_owned(),
             )
@@ -58,7 +58,7 @@ pub(super) async fn rows(visit: &mut Visit) -> Result<Response> {
                 if included.contains(&next) || ends.get(next.track) == Some(&position) {
                     break;
                 }
-                match find(&source, next).await? {
+                match find_event(&source, next).await? {
                     Some(other) if other.transaction_id == event.transaction_id => {
                         included.insert(next);
                         found.push((next, dump_line(&other).len() + 1));
@@ -74,7 +74,7 @@ pub(super) async fn rows(visit: &mut Visit) -> Result<Response> {
     let state = (source, measured, permit);
     let lines = stream::unfold(state, move |(source, mut measured, permit)| async move {
         let (place, len) = measured.pop()?;
-        let line = match source.event(place).await.map(|event| dump_line(&event) + "\n") {
+        let line = match source.read_event(place).await.map(|event| dump_line(&event) + "\n") {
             Ok(line) if line.len() != len => {
                 Err(PageError::Busy("An event was erased during the download. Try again."))
             }
@@ -83,39 +83,39 @@ pub(super) async fn rows(visit: &mut Visit) -> Result<Response> {
         Some((line, (source, measured, permit)))
     });
     let response = streamed("application/jsonl", lines.boxed());
-    Ok(attach(with_header(response, "content-length", &total.to_string()), "events.jsonl"))
+    Ok(as_attachment(with_header(response, "content-length", &total.to_string()), "events.jsonl"))
 }
 
-pub(super) async fn bytes(visit: &mut Visit) -> Result<Response> {
+pub(super) async fn send_event_bytes(visit: &mut PageRequest) -> Result<Response> {
     // Connect to the server first, so that a visitor whose login fails does not use up a download permit.
     visit.server().await?;
-    let permit = admit(visit)?;
+    let permit = acquire_permit(visit)?;
     let event = event::read(visit).await?.event;
     let (part, bytes) = match visit.link.get("part") {
         Some("metadata") => ("metadata", event.metadata),
         _ => ("payload", event.payload),
     };
-    let body = Bytes::from_owner(Held { bytes, _permit: permit });
-    Ok(attach(
-        whole(StatusCode::OK, "application/octet-stream", body),
+    let body = Bytes::from_owner(DownloadBody { bytes, _permit: permit });
+    Ok(as_attachment(
+        buffered(StatusCode::OK, "application/octet-stream", body),
         &format!("{}-{part}.bin", event.event_id),
     ))
 }
 
 /// Reads the event at `place`, if the list has one there.
-async fn find(source: &Source, place: ListPosition) -> Result<Option<TaggedEvent>> {
-    match source.event(place).await {
+async fn find_event(source: &ListSource, place: ListPosition) -> Result<Option<TaggedEvent>> {
+    match source.read_event(place).await {
         Err(PageError::Trimmed | PageError::NotFound(_)) => Ok(None),
         event => event.map(Some),
     }
 }
 
-fn admit(visit: &Visit) -> Result<OwnedSemaphorePermit> {
+fn acquire_permit(visit: &PageRequest) -> Result<OwnedSemaphorePermit> {
     let permit = visit.console.downloads.clone().try_acquire_owned();
     permit.map_err(|_| PageError::Busy("Too many downloads are in flight. Try again."))
 }
 
-fn attach(response: Response, name: &str) -> Response {
+fn as_attachment(response: Response, name: &str) -> Response {
     let response = with_header(response, "etag", &format!("\"{}\"", Uuid::new_v4()));
     with_header(response, "content-disposition", &format!("attachment; filename=\"{name}\""))
 }

@@ -16,28 +16,28 @@ use tokio::time::{sleep, timeout};
 use super::page;
 use super::response::{Response, streamed};
 use crate::error::{PageError, Result};
-use crate::limits::{LIVE_INTERVAL, LIVE_PATIENCE, LIVE_UPDATES_PER_CONNECTION};
+use crate::limits::{LIVE_INTERVAL, LIVE_STALE_AFTER, LIVE_UPDATES_PER_CONNECTION};
+use crate::page_request::{Content, PageRequest};
 use crate::pages::routes::Route;
-use crate::visit::{Content, Visit};
 
 const CONTENT_TYPE: &str = "text/event-stream";
 
-struct View {
+struct LiveView {
     route: &'static Route,
-    visit: Visit,
+    visit: PageRequest,
     updates: u32,
     /// This view's permit under `MAX_LIVE_VIEWS`. It is acquired only after the server has accepted the visitor's
     /// login.
     permit: Option<OwnedSemaphorePermit>,
 }
 
-pub(super) fn respond(route: &'static Route, visit: Visit) -> Response {
-    let first = View { route, visit, updates: 0, permit: None }.update();
+pub(super) fn respond(route: &'static Route, visit: PageRequest) -> Response {
+    let first = LiveView { route, visit, updates: 0, permit: None }.update();
     let events = stream::unfold((Some(first), String::new()), |(work, last)| async move {
         let mut work = work?;
-        let (event, next) = match timeout(LIVE_PATIENCE, &mut work).await {
-            Ok((event, view)) => (event, view.map(View::update)),
-            Err(_) => (event("problem", "The server is slow to reply."), Some(work)),
+        let (event, next) = match timeout(LIVE_STALE_AFTER, &mut work).await {
+            Ok((event, view)) => (event, view.map(LiveView::update)),
+            Err(_) => (format_sse("problem", "The server is slow to reply."), Some(work)),
         };
         // If nothing changed, send an SSE comment so that proxies do not close the idle connection.
         let sent = if event == last { ":\n\n".to_owned() } else { event.clone() };
@@ -46,7 +46,7 @@ pub(super) fn respond(route: &'static Route, visit: Visit) -> Response {
     streamed(CONTENT_TYPE, events.boxed())
 }
 
-impl View {
+impl LiveView {
     /// Renders the next server-sent event. Also returns the view for the following update, or `None` if the view has
     /// ended.
     fn update(mut self) -> BoxFuture<'static, (String, Option<Self>)> {
@@ -61,15 +61,20 @@ impl View {
                 visit.disconnect();
             }
             match content {
-                Err(PageError::Login) => (event("reload", ""), None),
+                Err(PageError::Login) => (format_sse("reload", ""), None),
                 Err(error) if error.is_temporary() => {
-                    (event("problem", &error.to_string()), Some(self))
+                    (format_sse("problem", &error.to_string()), Some(self))
                 }
-                Err(error) if self.permit.is_none() => (event("problem", &error.to_string()), None),
+                Err(error) if self.permit.is_none() => {
+                    (format_sse("problem", &error.to_string()), None)
+                }
                 content => {
                     let goes_on = matches!(content, Ok(Content::Live(..)));
                     (
-                        event("page", &page::markup(self.route, visit, content).0),
+                        format_sse(
+                            "page",
+                            &page::render_page_element(self.route, visit, content).0,
+                        ),
                         goes_on.then_some(self),
                     )
                 }
@@ -93,6 +98,6 @@ impl View {
     }
 }
 
-fn event(name: &str, data: &str) -> String {
+fn format_sse(name: &str, data: &str) -> String {
     format!("event: {name}\ndata: {}\n\n", serde_json::Value::from(data))
 }

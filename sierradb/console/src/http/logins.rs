@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::console::ConsoleOptions;
-use crate::limits::{LOGIN_IDLE, MAX_LOGINS};
+use crate::limits::{LOGIN_IDLE_TIMEOUT, MAX_LOGINS};
 
-/// A user name and its password. It has no `Debug`, so that no log can show it.
+/// A user name and its password. It has no `DebugLogs`, so that no log can show it.
 pub(crate) struct Login {
     token: Uuid,
     pub(crate) user: String,
@@ -57,7 +57,7 @@ impl Logins {
     /// Browsers share cookies between all ports of a host, and two tunnels on that host can lead to different consoles
     /// with the same listening port. To keep their cookies apart, the cookie name ends with the port that the browser
     /// sees, or with 0 for the default port.
-    pub(super) fn begin(&self, login: Login, headers: &HeaderMap) -> String {
+    pub(super) fn start_session(&self, login: Login, headers: &HeaderMap) -> String {
         let origin = headers.get("origin").and_then(|it| Uri::try_from(it.as_bytes()).ok());
         let port = origin.and_then(|it| it.port_u16()).unwrap_or(0);
         let (mut table, token) = (self.table(), login.token);
@@ -84,13 +84,13 @@ impl Logins {
         self.touch(login.token).is_some()
     }
 
-    pub(crate) fn end(&self, login: &Login) {
+    pub(crate) fn end_session(&self, login: &Login) {
         self.table().remove(&login.token);
     }
 
     fn touch(&self, token: Uuid) -> Option<Arc<Login>> {
         let mut table = self.table();
-        table.retain(|_, (_, used)| used.elapsed() < LOGIN_IDLE);
+        table.retain(|_, (_, used)| used.elapsed() < LOGIN_IDLE_TIMEOUT);
         let (login, used) = table.get_mut(&token)?;
         *used = Instant::now();
         Some(Arc::clone(login))

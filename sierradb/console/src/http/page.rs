@@ -10,38 +10,40 @@ use hyper::StatusCode;
 use maud::{Markup, html};
 use tokio::time::timeout;
 
-use super::response::{HTML, Response, redirect, streamed, whole};
+use super::response::{HTML, Response, buffered, redirect, streamed};
 use crate::error::{PageError, Result};
-use crate::limits::{PAGE_PATIENCE, PAGE_TIMEOUT, PROGRESS_INTERVAL};
+use crate::limits::{PAGE_TIMEOUT, PROGRESS_DELAY, PROGRESS_INTERVAL};
+use crate::page_request::{Content, PageRequest};
 use crate::pages::routes::Route;
-use crate::view::frame;
-use crate::visit::{Content, Visit};
+use crate::view::layout;
 
-pub(super) async fn respond(route: &'static Route, mut visit: Visit) -> Response {
+pub(super) async fn respond(route: &'static Route, mut visit: PageRequest) -> Response {
     // Never stream the response to a form. The browser must get an HTTP redirect, or a reload would submit the form
     // again.
     if visit.form.is_some() {
         let content = render(route, &mut visit).await;
-        return finished(route, &visit, content);
+        return complete_response(route, &visit, content);
     }
-    let (start, progress) = (frame::start(route, &visit), visit.progress.clone());
+    let (start, progress) = (layout::document_start(route, &visit), visit.progress.clone());
     let mut work = async move { (render(route, &mut visit).await, visit) }.boxed();
-    if let Ok((content, visit)) = timeout(PAGE_PATIENCE, &mut work).await {
-        return finished(route, &visit, content);
+    if let Ok((content, visit)) = timeout(PROGRESS_DELAY, &mut work).await {
+        return complete_response(route, &visit, content);
     }
-    let start = start + &frame::progress(progress.get()).0;
+    let start = start + &layout::progress(progress.get()).0;
     let rest = stream::unfold(Some((work, progress)), move |state| async move {
         let (mut work, progress) = state?;
         Some(match timeout(PROGRESS_INTERVAL, &mut work).await {
-            Ok((content, visit)) => (markup(route, &visit, content).0 + frame::END, None),
-            Err(_) => (frame::progress(progress.get()).0, Some((work, progress))),
+            Ok((content, visit)) => {
+                (render_page_element(route, &visit, content).0 + layout::DOCUMENT_END, None)
+            }
+            Err(_) => (layout::progress(progress.get()).0, Some((work, progress))),
         })
     });
     streamed(HTML, stream::iter([start]).chain(rest).map(Ok).boxed())
 }
 
 /// Runs the route's render function, subject to the concurrency limit and the page timeout.
-pub(super) async fn render(route: &Route, visit: &mut Visit) -> Result<Content> {
+pub(super) async fn render(route: &Route, visit: &mut PageRequest) -> Result<Content> {
     let console = Arc::clone(&visit.console);
     let work = async {
         let _permit = if route.reads_events() { console.pages.acquire().await.ok() } else { None };
@@ -53,41 +55,52 @@ pub(super) async fn render(route: &Route, visit: &mut Visit) -> Result<Content> 
     timeout(PAGE_TIMEOUT, work).await.unwrap_or(Err(late))
 }
 
-pub(super) fn finished(route: &Route, visit: &Visit, content: Result<Content>) -> Response {
+pub(super) fn complete_response(
+    route: &Route,
+    visit: &PageRequest,
+    content: Result<Content>,
+) -> Response {
     if let Ok(Content::Redirect(link)) = &content {
         return redirect(link);
     }
     let status = content.as_ref().map_or_else(PageError::status, |_| StatusCode::OK);
-    framed(route, visit, status, content)
+    page_response(route, visit, status, content)
 }
 
-pub(super) fn framed(
+pub(super) fn page_response(
     route: &Route,
-    visit: &Visit,
+    visit: &PageRequest,
     status: StatusCode,
     content: Result<Content>,
 ) -> Response {
-    whole(
+    buffered(
         status,
         HTML,
-        (frame::start(route, visit) + &markup(route, visit, content).0 + frame::END).into(),
+        (layout::document_start(route, visit)
+            + &render_page_element(route, visit, content).0
+            + layout::DOCUMENT_END)
+            .into(),
     )
 }
 
 /// Renders the `#page` element, which live updates replace.
-pub(super) fn markup(route: &Route, visit: &Visit, content: Result<Content>) -> Markup {
+pub(super) fn render_page_element(
+    route: &Route,
+    visit: &PageRequest,
+    content: Result<Content>,
+) -> Markup {
     let (content, live) = match content {
         Ok(Content::Fixed(content)) => (content, None),
         Ok(Content::Live(content, link)) => (content, Some(link)),
         Ok(Content::Redirect(link)) => (html! { a #redirect href=(link) { "Continue" } }, None),
         Err(PageError::Login) => {
-            (frame::login_form(visit.console.options.user.as_deref(), &visit.link, None), None)
+            (layout::login_form(visit.console.options.user.as_deref(), &visit.link, None), None)
         }
         Err(error) => {
             let retries = error.is_temporary() && visit.form.is_none() && route.is_page();
             let content = html! {
                 h1 { (route.title(&visit.link)) }
-                (frame::problem(&error))
+                (layout::error_notice(&error))
                 @if retries { p.muted { "This page appears as soon as " (visit.console.options.server) " can serve it." } }
             };
             (content, retries.then(|| visit.link.clone()))

@@ -8,16 +8,16 @@ use hyper::{HeaderMap, Method, Request, StatusCode};
 
 use super::connections::Connection;
 use super::logins::Login;
-use super::response::{Response, plain, redirect, whole, with_header};
+use super::response::{Response, buffered, plain_text, redirect, with_header};
 use super::{download, live, page};
 use crate::console::Console;
 use crate::error::{PageError, Result};
 use crate::limits::{FORM_MAX_BYTES, LOGIN_MAX_BYTES, REQUEST_TIMEOUT};
 use crate::link::Link;
+use crate::page_request::{Content, PageRequest};
 use crate::pages::routes;
-use crate::server::Server;
-use crate::view::frame::login_form;
-use crate::visit::{Content, Visit};
+use crate::server::ServerConnection;
+use crate::view::layout::login_form;
 
 const ASSETS: [(&str, &str, &str); 3] = [
     ("console.css", "text/css; charset=utf-8", include_str!("../../assets/console.css")),
@@ -32,22 +32,22 @@ pub(crate) async fn respond(
 ) -> Response {
     let (head, body) = request.into_parts();
     if let Err(reason) = console.guard.check(&head.method, &head.headers) {
-        return plain(StatusCode::FORBIDDEN, reason);
+        return plain_text(StatusCode::FORBIDDEN, reason);
     }
     // Route by the last path segment, because a reverse proxy may or may not strip its path prefix.
     let name = head.uri.path().rsplit('/').next().unwrap_or_default();
     let route = routes::find(name);
     let link = Link::parse(route.page, head.uri.query().unwrap_or_default().as_bytes());
     let login = console.logins.find(&head.headers);
-    connection.note_request(login.is_some());
-    let mut visit = Visit::new(console, link, login);
+    connection.record_request(login.is_some());
+    let mut visit = PageRequest::new(console, link, login);
     match head.method {
         Method::GET | Method::HEAD => {}
         Method::POST if route.has_form || name == "logout" => {
             let read =
                 tokio::time::timeout(REQUEST_TIMEOUT, Limited::new(body, FORM_MAX_BYTES).collect());
             let Ok(Ok(form)) = read.await else {
-                return plain(
+                return plain_text(
                     StatusCode::PAYLOAD_TOO_LARGE,
                     "The form is incomplete or larger than 1 MiB, so nothing was changed. Use a client for large events.",
                 );
@@ -55,40 +55,43 @@ pub(crate) async fn respond(
             visit.form = Some(Link::parse("", &form.to_bytes()));
         }
         _ => {
-            return plain(StatusCode::METHOD_NOT_ALLOWED, "This page does not accept that method.");
+            return plain_text(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "This page does not accept that method.",
+            );
         }
     }
     if let Some((_, content_type, text)) = ASSETS.into_iter().find(|(it, ..)| *it == name) {
-        return whole(StatusCode::OK, content_type, text.into());
+        return buffered(StatusCode::OK, content_type, text.into());
     }
     let wants_updates = head.headers.get("accept").is_some_and(|it| it == "text/event-stream");
     let download = match (name, &visit.form) {
         ("login", Some(form)) => return log_in(&visit, form, &head.headers).await,
         ("logout", Some(_)) => {
-            visit.login.inspect(|login| visit.console.logins.end(login));
+            visit.login.inspect(|login| visit.console.logins.end_session(login));
             return redirect(&Link::to(""));
         }
-        ("events.jsonl", None) => download::rows(&mut visit).await,
-        ("bytes", None) => download::bytes(&mut visit).await,
+        ("events.jsonl", None) => download::send_rows(&mut visit).await,
+        ("bytes", None) => download::send_event_bytes(&mut visit).await,
         (_, None) if wants_updates => return live::respond(route, visit),
         _ => return page::respond(route, visit).await,
     };
-    download.unwrap_or_else(|error| page::finished(route, &visit, Err(error)))
+    download.unwrap_or_else(|error| page::complete_response(route, &visit, Err(error)))
 }
 
-async fn log_in(visit: &Visit, form: &Link, headers: &HeaderMap) -> Response {
+async fn log_in(visit: &PageRequest, form: &Link, headers: &HeaderMap) -> Response {
     // Rebuild the `next` link from a known route, so that it cannot redirect to another site.
     let next = form.get("next").unwrap_or_default().trim_start_matches("./");
     let (page, query) = next.split_once('?').unwrap_or((next, ""));
     let next = Link::parse(routes::find(page).page, query.as_bytes());
     let user = form.get("user").unwrap_or("default");
     let login = Login::new(user, form.get("password").unwrap_or_default());
-    let Err(error) = check(&visit.console, &login).await else {
-        visit.login.iter().for_each(|earlier| visit.console.logins.end(earlier));
+    let Err(error) = verify_login(&visit.console, &login).await else {
+        visit.login.iter().for_each(|earlier| visit.console.logins.end_session(earlier));
         return with_header(
             redirect(&next),
             "set-cookie",
-            &visit.console.logins.begin(login, headers),
+            &visit.console.logins.start_session(login, headers),
         );
     };
     let problem = match &error {
@@ -98,12 +101,12 @@ async fn log_in(visit: &Visit, form: &Link, headers: &HeaderMap) -> Response {
         other => other.to_string(),
     };
     let form = login_form(Some(user), &next, Some(&problem));
-    page::framed(routes::find("login"), visit, error.status(), Ok(Content::Fixed(form)))
+    page::page_response(routes::find("login"), visit, error.status(), Ok(Content::Fixed(form)))
 }
 
 /// Verifies a login with the server. Concurrent checks deliberately have no limit other than the connection limit: the
 /// server delays its reply to a wrong password, so failed logins could exhaust a lower limit and block valid logins.
-async fn check(console: &Console, login: &Login) -> Result<()> {
+async fn verify_login(console: &Console, login: &Login) -> Result<()> {
     // Reject an empty password, because the client would skip authentication instead of checking it.
     if login.password.is_empty() || login.user.len().max(login.password.len()) > LOGIN_MAX_BYTES {
         return Err(PageError::Login);
@@ -112,5 +115,5 @@ async fn check(console: &Console, login: &Login) -> Result<()> {
     // any password for the user `default`.
     let checked = console.check_server().await;
     checked.map_err(|error| PageError::Invalid(format!("The console refuses logins: {error}")))?;
-    Server::connect(&console.options, Some(login)).await.map(drop)
+    ServerConnection::connect(&console.options, Some(login)).await.map(drop)
 }

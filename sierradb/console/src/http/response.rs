@@ -31,7 +31,7 @@ const HEADERS: [(&str, &str); 7] = [
 type Body = UnsyncBoxBody<Bytes, PageError>;
 pub(crate) type Response = hyper::Response<Body>;
 
-pub(super) fn whole(status: StatusCode, content_type: &str, body: Bytes) -> Response {
+pub(super) fn buffered(status: StatusCode, content_type: &str, body: Bytes) -> Response {
     build(status, content_type, Full::new(body).map_err(|never| match never {}).boxed_unsync())
 }
 
@@ -41,12 +41,12 @@ pub(super) fn streamed(content_type: &str, parts: BoxStream<'static, Result<Stri
     build(StatusCode::OK, content_type, StreamBody::new(frames).boxed_unsync())
 }
 
-pub(super) fn plain(status: StatusCode, text: &'static str) -> Response {
-    whole(status, "text/plain; charset=utf-8", text.into())
+pub(super) fn plain_text(status: StatusCode, text: &'static str) -> Response {
+    buffered(status, "text/plain; charset=utf-8", text.into())
 }
 
 pub(super) fn redirect(link: &Link) -> Response {
-    with_header(plain(StatusCode::SEE_OTHER, ""), "location", &link.to_string())
+    with_header(plain_text(StatusCode::SEE_OTHER, ""), "location", &link.to_string())
 }
 
 pub(super) fn with_header(mut response: Response, name: &'static str, value: &str) -> Response {

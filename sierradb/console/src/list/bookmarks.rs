@@ -13,17 +13,17 @@ use crate::error::{PageError, Result};
 use crate::limits::{BOOKMARKS_BYTES, URL_CURSOR_MAX_BYTES};
 
 /// The prefix of bookmark names. No cursor starts with it.
-const MARK: &str = "at-";
+const BOOKMARK_PREFIX: &str = "at-";
 
 #[derive(Default)]
 pub(crate) struct Bookmarks {
-    offered: Mutex<Recent>,
-    opened: Mutex<Recent>,
+    offered: Mutex<CursorCache>,
+    opened: Mutex<CursorCache>,
 }
 
 /// An LRU cache of bookmark names and their cursors, with the most recently used last.
 #[derive(Default)]
-struct Recent {
+struct CursorCache {
     entries: VecDeque<(String, String)>,
     bytes: usize,
 }
@@ -34,14 +34,15 @@ impl Bookmarks {
         if cursor.len() <= URL_CURSOR_MAX_BYTES {
             return cursor.to_owned();
         }
-        let name = format!("{MARK}{}", Uuid::new_v5(&Uuid::nil(), cursor.as_bytes()).simple());
-        lock(&self.offered).keep(&name, cursor);
+        let name =
+            format!("{BOOKMARK_PREFIX}{}", Uuid::new_v5(&Uuid::nil(), cursor.as_bytes()).simple());
+        lock(&self.offered).insert(&name, cursor);
         name
     }
 
     /// Returns the cursor that `text` stands for.
     pub(crate) fn expand(&self, text: &str) -> Result<String> {
-        if !text.starts_with(MARK) {
+        if !text.starts_with(BOOKMARK_PREFIX) {
             return Ok(text.to_owned());
         }
         let find = |recent| lock(recent).find(text);
@@ -51,17 +52,17 @@ impl Bookmarks {
                     .to_owned(),
             )
         })?;
-        lock(&self.opened).keep(text, &cursor);
+        lock(&self.opened).insert(text, &cursor);
         Ok(cursor)
     }
 }
 
-impl Recent {
+impl CursorCache {
     fn find(&self, name: &str) -> Option<String> {
         self.entries.iter().rfind(|(it, _)| it == name).map(|(_, cursor)| cursor.clone())
     }
 
-    fn keep(&mut self, name: &str, cursor: &str) {
+    fn insert(&mut self, name: &str, cursor: &str) {
         match self.entries.iter().rposition(|(it, _)| it == name) {
             Some(index) => drop(self.entries.remove(index)),
             None => self.bytes += cursor.len(),
@@ -75,7 +76,7 @@ impl Recent {
     }
 }
 
-fn lock(recent: &Mutex<Recent>) -> MutexGuard<'_, Recent> {
+fn lock(recent: &Mutex<CursorCache>) -> MutexGuard<'_, CursorCache> {
     recent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -11,17 +11,17 @@ use sierradb_client::{Cursor, FoundPage, TaggedEvent};
 use sierradb_protocol::id::uuid_to_partition_hash;
 
 use super::scan::{ListPosition, Ranks, Row};
-use super::source::Source;
+use super::source::ListSource;
 use crate::error::{PageError, Result, if_permitted};
 use crate::limits::{CLOCK_TOLERANCE, READ_BYTES};
-use crate::server::{Server, field, text};
+use crate::server::{ServerConnection, field, text};
 
 /// The cluster id of a single-node server.
 const NO_CLUSTER: &str = "0000000000000000";
 
 /// The append time of an event, estimated from its id or timestamp.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Appended {
+pub(crate) struct AppendTime {
     /// Unix time in milliseconds. A time too far in the future is replaced by 0, because the event would otherwise sort
     /// as newer than all later appends.
     pub(crate) time_ms: u64,
@@ -29,8 +29,8 @@ pub(crate) struct Appended {
     pub(crate) is_certain: bool,
 }
 
-impl Appended {
-    pub(super) fn of(event: &TaggedEvent) -> Self {
+impl AppendTime {
+    pub(super) fn estimate(event: &TaggedEvent) -> Self {
         let id = event.event_id;
         let is_generated = id.get_version_num() == 7
             && uuid_to_partition_hash(id) == uuid_to_partition_hash(event.partition_key);
@@ -45,7 +45,7 @@ impl Appended {
 
 /// Determines the append order of `rows` across partitions, using `EALL … ORDERED`. Returns an empty map if that read
 /// is unnecessary or unavailable.
-pub(super) async fn rank(source: &Source, rows: &[&Row]) -> Result<Ranks> {
+pub(super) async fn rank_rows(source: &ListSource, rows: &[&Row]) -> Result<Ranks> {
     let mut starts = BTreeMap::new();
     for ListPosition { track, position } in rows.iter().map(|row| row.place) {
         starts.entry(track).and_modify(|it| *it = position.min(*it)).or_insert(position);
@@ -54,7 +54,7 @@ pub(super) async fn rank(source: &Source, rows: &[&Row]) -> Result<Ranks> {
     if !is_needed || !may_read_ordered(source.server()).await? {
         return Ok(Ranks::new());
     }
-    let ends = source.ends().await?.into_iter().enumerate();
+    let ends = source.end_cursor().await?.into_iter().enumerate();
     let next = ends.map(|(track, end)| starts.get(&track).copied().unwrap_or(end)).collect();
     match read_ordered(source, Cursor { turn: 0, next }, rows.len()).await {
         Err(PageError::Denied(_) | PageError::Unavailable(_)) => Ok(Ranks::new()),
@@ -63,7 +63,7 @@ pub(super) async fn rank(source: &Source, rows: &[&Row]) -> Result<Ranks> {
 }
 
 /// Reads the first `count` matching events after `cursor` in append order, and returns the rank of each.
-async fn read_ordered(source: &Source, mut cursor: Cursor, count: usize) -> Result<Ranks> {
+async fn read_ordered(source: &ListSource, mut cursor: Cursor, count: usize) -> Result<Ranks> {
     let (mut ranks, bytes) = (Ranks::new(), READ_BYTES.to_string());
     loop {
         let (from, wanted) = (cursor.to_string(), count.saturating_sub(ranks.len()).to_string());
@@ -85,7 +85,7 @@ async fn read_ordered(source: &Source, mut cursor: Cursor, count: usize) -> Resu
 ///
 /// The check needs `INFO` and `ECLUSTER STATUS`, and each denial is recorded in `ACL LOG`. So this returns false
 /// without checking if the user may read only some streams, or if this login was denied before.
-async fn may_read_ordered(server: &Server) -> Result<bool> {
+async fn may_read_ordered(server: &ServerConnection) -> Result<bool> {
     if server.prefixes.is_some() || server.lacks_info.load(Ordering::Relaxed) {
         return Ok(false);
     }
@@ -94,7 +94,7 @@ async fn may_read_ordered(server: &Server) -> Result<bool> {
     Ok(is_harmless == Some(true))
 }
 
-async fn is_ordered_read_harmless(server: &Server) -> Result<bool> {
+async fn is_ordered_read_harmless(server: &ServerConnection) -> Result<bool> {
     if server.info(&["server"]).await?.text("features").split(' ').any(|it| it == "order") {
         return Ok(true);
     }

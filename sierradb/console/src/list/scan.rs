@@ -11,10 +11,10 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use uuid::Uuid;
 
-use super::order::Appended;
+use super::order::AppendTime;
 use crate::error::Result;
 use crate::limits::{READ_EVENTS, REQUESTS_IN_FLIGHT};
-use crate::visit::Progress;
+use crate::page_request::Progress;
 
 /// The position of an event in a list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ pub(crate) struct ListPosition {
 pub(crate) struct Row {
     pub(crate) place: ListPosition,
     pub(crate) time_ms: u64,
-    pub(crate) appended: Appended,
+    pub(crate) appended: AppendTime,
     pub(crate) stream: String,
     pub(crate) key: Uuid,
     pub(crate) transaction: Uuid,
@@ -50,7 +50,7 @@ pub(crate) struct Chunk {
 /// Maps events to their rank in append order. Events without a rank were appended after all ranked ones.
 pub(crate) type Ranks = BTreeMap<ListPosition, usize>;
 
-pub(crate) trait Tracks: Sync {
+pub(crate) trait RowSource: Sync {
     /// Reads up to `count` matching events, starting at `from`. Always examines at least one position.
     fn read(&self, from: ListPosition, count: u64) -> BoxFuture<'_, Result<Chunk>>;
 
@@ -65,14 +65,14 @@ pub(crate) enum Direction {
     Newer,
 }
 
-pub(crate) struct Scanned {
+pub(crate) struct ScanResult {
     /// The matching rows, in scan order.
     pub(crate) rows: Vec<Row>,
     /// The cursor at which the next scan begins. If no matching events remain, this is the far end of the range.
     pub(crate) cursor: Vec<u64>,
 }
 
-struct Track {
+struct TrackScanner {
     number: usize,
     direction: Direction,
     unread: Range<u64>,
@@ -85,14 +85,14 @@ struct Track {
 }
 
 pub(crate) async fn scan(
-    source: &dyn Tracks,
+    source: &dyn RowSource,
     range: Range<&[u64]>,
     direction: Direction,
     limit: usize,
     progress: &Progress,
-) -> Result<Scanned> {
+) -> Result<ScanResult> {
     let span = (limit / range.end.len().max(1)) as u64 + 3;
-    let track = |(number, (start, end)): (usize, (&u64, &u64))| Track {
+    let track = |(number, (start, end)): (usize, (&u64, &u64))| TrackScanner {
         number,
         direction,
         unread: *start..*end,
@@ -105,9 +105,9 @@ pub(crate) async fn scan(
     let (mut rows, mut done, mut ranks) = (Vec::new(), 0, Ranks::new());
     progress.set(0, total);
     loop {
-        let known = candidates(&tracks).count();
+        let known = candidate_rows(&tracks).count();
         // The merge can pick the next row only when every stream or partition has a buffered row or is exhausted.
-        while tracks.iter().any(Track::needs_read) {
+        while tracks.iter().any(TrackScanner::needs_read) {
             let reads: Vec<_> = tracks
                 .iter_mut()
                 .filter(|it| it.needs_read())
@@ -119,33 +119,43 @@ pub(crate) async fn scan(
                 progress.set(done, total);
             }
         }
-        if candidates(&tracks).count() > known && rows.len() < limit {
-            let unranked: Vec<_> = candidates(&tracks).collect();
+        if candidate_rows(&tracks).count() > known && rows.len() < limit {
+            let unranked: Vec<_> = candidate_rows(&tracks).collect();
             ranks = source.rank(&unranked).await?;
-            keep_leading(&mut tracks, &ranks, direction, limit);
+            prune_candidates(&mut tracks, &ranks, direction, limit);
         }
-        let heads = tracks.iter_mut().filter_map(|it| Some((it.order(&ranks)?, it)));
+        let heads = tracks.iter_mut().filter_map(|it| Some((it.sort_key(&ranks)?, it)));
         let next = match direction {
             Direction::Older => heads.max_by_key(|(order, _)| *order),
             Direction::Newer => heads.min_by_key(|(order, _)| *order),
         };
         match next {
             Some((_, track)) if rows.len() < limit => rows.extend(track.rows.pop_front()),
-            _ => return Ok(Scanned { rows, cursor: tracks.iter().map(Track::cursor).collect() }),
+            _ => {
+                return Ok(ScanResult {
+                    rows,
+                    cursor: tracks.iter().map(TrackScanner::cursor).collect(),
+                });
+            }
         }
     }
 }
 
 /// Returns the buffered rows that can still become part of the page.
-fn candidates(tracks: &[Track]) -> impl Iterator<Item = &Row> {
+fn candidate_rows(tracks: &[TrackScanner]) -> impl Iterator<Item = &Row> {
     tracks.iter().filter(|it| it.is_candidate).flat_map(|it| &it.rows)
 }
 
 /// Keeps as candidates only the `limit` tracks (streams or partitions) whose next rows come first in scan order. No
 /// other track can contribute to a page of `limit` rows.
-fn keep_leading(tracks: &mut [Track], ranks: &Ranks, direction: Direction, limit: usize) {
+fn prune_candidates(
+    tracks: &mut [TrackScanner],
+    ranks: &Ranks,
+    direction: Direction,
+    limit: usize,
+) {
     let mut heads: Vec<_> =
-        tracks.iter_mut().filter_map(|it| Some((it.order(ranks)?, it))).collect();
+        tracks.iter_mut().filter_map(|it| Some((it.sort_key(ranks)?, it))).collect();
     heads.sort_by_key(|(order, _)| *order);
     if direction == Direction::Older {
         heads.reverse();
@@ -158,14 +168,14 @@ pub(crate) fn distance(range: Range<&[u64]>) -> u64 {
     range.start.iter().zip(range.end).map(|(start, end)| end.saturating_sub(*start)).sum()
 }
 
-impl Track {
+impl TrackScanner {
     fn needs_read(&self) -> bool {
         self.rows.is_empty() && !self.unread.is_empty()
     }
 
     /// Returns the sort key of the next buffered row, for merging rows across partitions. A later append has a greater
     /// key.
-    fn order(&self, ranks: &Ranks) -> Option<(usize, u64, usize)> {
+    fn sort_key(&self, ranks: &Ranks) -> Option<(usize, u64, usize)> {
         let row = self.rows.front().filter(|_| self.is_candidate)?;
         let rank = ranks.get(&row.place).copied().unwrap_or(usize::MAX);
         Some((rank, row.appended.time_ms, self.number))
@@ -181,7 +191,7 @@ impl Track {
 
     /// Reads the next chunk of this stream or partition, and returns the number of positions by which the unread range
     /// has shrunk.
-    async fn read(&mut self, source: &dyn Tracks) -> Result<u64> {
+    async fn read(&mut self, source: &dyn RowSource) -> Result<u64> {
         let Range { start, end } = self.unread;
         let from = match self.direction {
             Direction::Older => end.saturating_sub(self.span).max(start),
@@ -229,7 +239,7 @@ mod tests {
         examined: AtomicU64,
     }
 
-    impl Tracks for Log {
+    impl RowSource for Log {
         fn read(&self, from: ListPosition, count: u64) -> BoxFuture<'_, Result<Chunk>> {
             let mut chunk = Chunk { rows: Vec::new(), next: from.position };
             while chunk.next < self.ends[from.track].min(from.position + self.effort)
@@ -239,7 +249,7 @@ mod tests {
                     // Client-supplied timestamps need not be monotonic.
                     let (place, time_ms) =
                         (ListPosition { position: chunk.next, ..from }, chunk.next ^ 5);
-                    let appended = Appended { time_ms, is_certain: false };
+                    let appended = AppendTime { time_ms, is_certain: false };
                     chunk.rows.push(Row { place, appended, ..Row::default() });
                 }
                 chunk.next += 1;
@@ -254,7 +264,7 @@ mod tests {
         }
     }
 
-    fn page(log: &Log, range: Range<&[u64]>, direction: Direction) -> Scanned {
+    fn page(log: &Log, range: Range<&[u64]>, direction: Direction) -> ScanResult {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(scan(log, range, direction, 50, &Progress::default())).unwrap()
     }

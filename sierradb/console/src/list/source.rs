@@ -7,13 +7,13 @@ use sierradb_protocol::limits::SELECTOR_VALUES_MAX;
 use sierradb_protocol::reply::{TaggedBatch, read_trimmed};
 use uuid::Uuid;
 
-use super::order::{self, Appended};
-use super::scan::{Chunk, ListPosition, Ranks, Row, Tracks};
+use super::order::{self, AppendTime};
+use super::scan::{Chunk, ListPosition, Ranks, Row, RowSource};
 use crate::error::{PageError, Result};
 use crate::limits::{MAX_PARTITIONS, READ_BYTES};
-use crate::link::{Link, invalid};
-use crate::server::{Server, field, lossy, text};
-use crate::visit::Visit;
+use crate::link::{Link, invalid_param};
+use crate::page_request::PageRequest;
+use crate::server::{ServerConnection, field, lossy_string, text};
 
 const FIELDS: [&str; 8] = [
     "FIELDS",
@@ -26,8 +26,8 @@ const FIELDS: [&str; 8] = [
     "tags",
 ];
 
-pub(crate) struct Source {
-    server: Server,
+pub(crate) struct ListSource {
+    server: ServerConnection,
     kind: Kind,
     /// Arguments added to every read: the filter for `EREAD`, or the partition key for `ESCAN`.
     arguments: Vec<String>,
@@ -43,43 +43,43 @@ enum Kind {
     Partitions,
 }
 
-impl Source {
+impl ListSource {
     /// Builds the source from the URL parameters of `visit`.
-    pub(crate) async fn of(visit: &mut Visit) -> Result<Self> {
+    pub(crate) async fn from_request(visit: &mut PageRequest) -> Result<Self> {
         let (server, link) = (visit.server().await?, &visit.link);
         let Some(stream) = link.get("stream") else {
-            let mut source = Self::partitions(server, link)?;
+            let mut source = Self::for_partitions(server, link)?;
             if let Some(since) = link.get("since") {
                 source.arguments.extend(["SINCE".to_owned(), visit.parse_time(since)?.to_string()]);
             }
             return Ok(source);
         };
         if link.get("view") != Some("story") {
-            return Self::stream(server, link);
+            return Self::for_stream(server, link);
         }
         let key: Uuid =
-            link.parsed("key")?.unwrap_or_else(|| default_partition_key(stream.as_bytes()));
+            link.parse_param("key")?.unwrap_or_else(|| default_partition_key(stream.as_bytes()));
         // Prefer the partition key's name: the server can look up a name in an index, but must scan the partition for a
         // UUID.
         let name = KeyRule::Braces.text(stream.as_bytes());
         let kind = match default_partition_key(name) == key {
-            true => Kind::Key("KEY", lossy(name)),
+            true => Kind::Key("KEY", lossy_string(name)),
             false => Kind::Key("PARTITION_KEY", key.to_string()),
         };
-        Ok(Self { kind, ..Self::partitions(server, &Link::default())? })
+        Ok(Self { kind, ..Self::for_partitions(server, &Link::default())? })
     }
 
-    pub(crate) fn stream(server: Server, link: &Link) -> Result<Self> {
+    pub(crate) fn for_stream(server: ServerConnection, link: &Link) -> Result<Self> {
         let arguments = key_arguments(link).into_iter().map(str::to_owned).collect();
         Ok(Self { server, kind: Kind::Stream(link.require("stream")?.to_owned()), arguments })
     }
 
     /// Creates a source of all events that the user may read and that match the `name`, `prefix` and `tag` of `filter`.
-    pub(crate) fn partitions(server: Server, filter: &Link) -> Result<Self> {
+    pub(crate) fn for_partitions(server: ServerConnection, filter: &Link) -> Result<Self> {
         let prefixes = match (filter.get("prefix"), &server.prefixes) {
             (Some(prefix), _) => vec![prefix.to_owned()],
             (None, None) => Vec::new(),
-            (None, Some(own)) if own.is_empty() => return Err(no_prefixes()),
+            (None, Some(own)) if own.is_empty() => return Err(no_prefixes_error()),
             (None, Some(own)) => own.clone(),
         };
         let alternative = |prefixes: &[String]| -> Vec<String> {
@@ -100,7 +100,7 @@ impl Source {
         Ok(Self { server, kind: Kind::Partitions, arguments })
     }
 
-    pub(super) fn server(&self) -> &Server {
+    pub(super) fn server(&self) -> &ServerConnection {
         &self.server
     }
 
@@ -109,12 +109,12 @@ impl Source {
     }
 
     /// Returns true if the list is unfiltered, so that it includes the event at every position that is not trimmed.
-    pub(crate) fn is_dense(&self) -> bool {
+    pub(crate) fn is_unfiltered(&self) -> bool {
         self.is_stream() || (matches!(self.kind, Kind::Partitions) && self.arguments.is_empty())
     }
 
     /// Returns the cursor at the end of the list: the next position of the stream, or of each partition.
-    pub(crate) async fn ends(&self) -> Result<Vec<u64>> {
+    pub(crate) async fn end_cursor(&self) -> Result<Vec<u64>> {
         if let Kind::Stream(stream) = &self.kind {
             let version = self.call(&["ESVER", stream], &[]).await?;
             return Ok(vec![version.number().map_or(0, |last: u64| last + 1)]);
@@ -125,12 +125,12 @@ impl Source {
                 "The console lists the events of at most {MAX_PARTITIONS} partitions. Open a stream by its id."
             )));
         }
-        ends.sort_by_cached_key(|(partition, _)| lossy(partition).parse::<u16>().ok());
+        ends.sort_by_cached_key(|(partition, _)| lossy_string(partition).parse::<u16>().ok());
         Ok(ends.into_iter().map(|(_, end)| end).collect())
     }
 
     /// Reads one event with its payload.
-    pub(crate) fn event(&self, place: ListPosition) -> BoxFuture<'_, Result<TaggedEvent>> {
+    pub(crate) fn read_event(&self, place: ListPosition) -> BoxFuture<'_, Result<TaggedEvent>> {
         Box::pin(async move {
             let position = place.position.to_string();
             let (event, trimmed) = if let Kind::Stream(stream) = &self.kind {
@@ -172,7 +172,7 @@ impl Source {
     }
 }
 
-impl Tracks for Source {
+impl RowSource for ListSource {
     fn read(&self, from: ListPosition, count: u64) -> BoxFuture<'_, Result<Chunk>> {
         Box::pin(async move {
             let (position, count) = (from.position.to_string(), count.to_string());
@@ -186,16 +186,16 @@ impl Tracks for Source {
             } else {
                 let options = ["NOPAYLOAD", "COUNT", &count, "BYTES", &READ_BYTES.to_string()];
                 let found = self.search(&from.track.to_string(), &position, &options).await?;
-                let rows = found.events.iter().map(|event| found_row(from.track, event)).collect();
+                let rows = found.events.iter().map(|event| event_row(from.track, event)).collect();
                 Chunk { rows, next: found.next.first().map_or(0, |(_, next)| *next) }
             };
             // If the read did not advance, the requested position is at or past the end of the stream or partition.
-            if chunk.next > from.position { Ok(chunk) } else { Err(invalid("position")) }
+            if chunk.next > from.position { Ok(chunk) } else { Err(invalid_param("position")) }
         })
     }
 
     fn rank<'a>(&'a self, rows: &'a [&'a Row]) -> BoxFuture<'a, Result<Ranks>> {
-        Box::pin(order::rank(self, rows))
+        Box::pin(order::rank_rows(self, rows))
     }
 }
 
@@ -204,7 +204,7 @@ pub(crate) fn key_arguments(link: &Link) -> Vec<&str> {
     link.get("key").map(|key| vec!["PARTITION_KEY", key]).unwrap_or_default()
 }
 
-fn no_prefixes() -> PageError {
+fn no_prefixes_error() -> PageError {
     PageError::Denied(
         "A list needs a pattern such as ~order-*. Enter the id of a stream in the search box"
             .to_owned(),
@@ -218,7 +218,7 @@ fn stream_row(stream: &str, fields: &Value) -> Result<Row> {
     Ok(Row {
         place: ListPosition { track: 0, position: version.number()? },
         time_ms: time.number()?,
-        appended: Appended::default(),
+        appended: AppendTime::default(),
         stream: stream.to_owned(),
         key: key.uuid()?,
         transaction: transaction.uuid()?,
@@ -230,17 +230,17 @@ fn stream_row(stream: &str, fields: &Value) -> Result<Row> {
     })
 }
 
-fn found_row(track: usize, event: &TaggedEvent) -> Row {
+fn event_row(track: usize, event: &TaggedEvent) -> Row {
     Row {
         place: ListPosition { track, position: event.partition_sequence },
         time_ms: event.timestamp_ms,
-        appended: Appended::of(event),
-        stream: lossy(&event.stream_id),
+        appended: AppendTime::estimate(event),
+        stream: lossy_string(&event.stream_id),
         key: event.partition_key,
         transaction: event.transaction_id,
         version: event.stream_version,
-        name: lossy(&event.event_name),
-        tags: event.tags.iter().map(|tag| lossy(tag)).collect(),
+        name: lossy_string(&event.event_name),
+        tags: event.tags.iter().map(|tag| lossy_string(tag)).collect(),
         is_erased: event.is_erased,
         preview: None,
     }

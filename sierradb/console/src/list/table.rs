@@ -3,21 +3,25 @@
 use maud::{Markup, html};
 
 use super::scan::Row;
-use super::source::Source;
+use super::source::ListSource;
 use super::window::{Window, format_cursor, is_oldest_first};
 use crate::error::Result;
 use crate::link::Link;
-use crate::view::format::{count, name, plural, size, stream_id, time};
-use crate::view::parts::{button, tab, table, tags};
-use crate::visit::{Content, Visit};
+use crate::page_request::{Content, PageRequest};
+use crate::view::components::{button, tab, table, tags};
+use crate::view::format::{count, plural, size, stream_id, time, user_text};
 
 /// The maximum number of tags shown in a row. The event page shows all of them.
 const SHOWN_TAGS: usize = 3;
 
 /// Reads the events that the request's URL selects, and renders them below `heading`. Renders `empty` if there are no
 /// events.
-pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) -> Result<Content> {
-    let source = Source::of(visit).await?;
+pub(crate) async fn show(
+    visit: &mut PageRequest,
+    heading: &Markup,
+    empty: &Markup,
+) -> Result<Content> {
+    let source = ListSource::from_request(visit).await?;
     let window = Window::read(&source, visit).await?;
     let (link, is_ascending) =
         (visit.link.without(&["before", "after"]), is_oldest_first(&visit.link));
@@ -29,7 +33,7 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
     }
     let newest = if is_ascending { link.with("before", "end") } else { link.clone() };
     // Do not count trimmed events for a stream, because the stream page has its own notice about trimmed versions.
-    let trimmed = if source.is_stream() { 0 } else { window.trimmed(&source) };
+    let trimmed = if source.is_stream() { 0 } else { window.trimmed_count(&source) };
     let content = html! {
         (heading)
         div.toolbar #pager {
@@ -43,18 +47,18 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
                 (tab("Newest first", &link.with("order", "newest"), !is_ascending))
                 (tab("Oldest first", &link.with("order", "oldest"), is_ascending))
             }
-            (button("Download", (!ordered.is_empty()).then(|| link.on("events.jsonl").with("rows", window.places()))))
+            (button("Download", (!ordered.is_empty()).then(|| link.with_page("events.jsonl").with("rows", window.format_positions()))))
             @if trimmed > 0 {
                 span.muted #trimmed { "This page leaves out " (plural(trimmed, "trimmed event")) "." }
             }
             @if window.skipped > 0 {
                 span.muted #skipped {
-                    "The live view skipped " @if !source.is_dense() { "up to " } (plural(window.skipped, "event")) " to keep up."
+                    "The live view skipped " @if !source.is_unfiltered() { "up to " } (plural(window.skipped, "event")) " to keep up."
                 }
             }
         }
         @if !ordered.is_empty() {
-            (rows("Events", &ordered, &source))
+            (render_rows("Events", &ordered, &source))
         } @else if has_older || window.has_newer {
             p.empty { "There are no further events in this direction." }
         } @else if trimmed > 0 { p.empty { "All events are trimmed." } }
@@ -69,7 +73,7 @@ pub(crate) async fn show(visit: &mut Visit, heading: &Markup, empty: &Markup) ->
     })
 }
 
-pub(crate) fn rows(label: &str, rows: &[&Row], source: &Source) -> Markup {
+pub(crate) fn render_rows(label: &str, rows: &[&Row], source: &ListSource) -> Markup {
     let has_streams = !source.is_stream();
     table(
         label,
@@ -86,12 +90,12 @@ pub(crate) fn rows(label: &str, rows: &[&Row], source: &Source) -> Markup {
                     td.time { (time(row.time_ms)) }
                     @if has_streams { td.stream { a href=(stream) title=(row.stream) aria-label=(row.stream) { (stream_id(&row.stream)) } } }
                     td.number.version { (count(row.version)) }
-                    td.event { a href=(stream.on("event").with("version", row.version)) title=(row.name) { (name(&row.name)) } }
+                    td.event { a href=(stream.with_page("event").with("version", row.version)) title=(row.name) { (user_text(&row.name)) } }
                     td.preview {
                         (tags(row.tags.get(..SHOWN_TAGS).unwrap_or(&row.tags)))
                         @if row.tags.len() > SHOWN_TAGS { "+" (row.tags.len() - SHOWN_TAGS) " " }
                         @if row.is_erased { span.badge { "erased" } }
-                        @else if let Some((text, _)) = &row.preview { (name(text)) } @else { "(not loaded)" }
+                        @else if let Some((text, _)) = &row.preview { (user_text(text)) } @else { "(not loaded)" }
                     }
                     td.number.size { @if let (Some((_, len)), false) = (&row.preview, row.is_erased) { (size(*len as u64)) } }
                 }

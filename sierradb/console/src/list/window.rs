@@ -5,18 +5,18 @@
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::bookmarks::Bookmarks;
-use super::scan::{Direction, ListPosition, Row, Tracks, distance, scan};
-use super::source::Source;
+use super::scan::{Direction, ListPosition, Row, RowSource, distance, scan};
+use super::source::ListSource;
 use crate::error::{PageError, Result};
 use crate::limits::{
     PAGE_ROWS, PAYLOADS_IN_FLIGHT, PREVIEW_BUDGET_BYTES, REQUESTS_IN_FLIGHT, UPDATES_PER_REREAD,
 };
-use crate::link::{Link, invalid};
+use crate::link::{Link, invalid_param};
+use crate::page_request::{PageRequest, Progress};
 use crate::payload::show::preview;
-use crate::visit::{Progress, Visit};
 
 /// The URL parameters in which [`Window::resume_link`] stores the state of a live view.
-const STATE: [&str; 4] = ["rows", "older", "newer", "skipped"];
+const STATE_PARAMS: [&str; 4] = ["rows", "older", "newer", "skipped"];
 
 #[derive(Clone)]
 pub(crate) struct Window {
@@ -36,24 +36,25 @@ pub(crate) struct Window {
 impl Window {
     /// Reads the page of events that the request's URL selects. For a live view, updates the page that is already
     /// shown.
-    pub(super) async fn read(source: &Source, visit: &mut Visit) -> Result<Self> {
-        let ends = source.ends().await?;
+    pub(super) async fn read(source: &ListSource, visit: &mut PageRequest) -> Result<Self> {
+        let ends = source.end_cursor().await?;
         let known = match &visit.window {
             Some(window) => Some(window.clone()),
             None => Self::resume(source, visit, &ends).await?,
         };
-        visit.link = visit.link.without(&STATE);
+        visit.link = visit.link.without(&STATE_PARAMS);
         let window = match known {
-            Some(window) => window.follow(source, ends, &visit.progress).await?,
+            Some(window) => window.add_new_events(source, ends, &visit.progress).await?,
             None => Self::search(source, visit, ends).await?,
         };
         visit.window = window.is_live.then(|| window.clone());
         Ok(window)
     }
 
-    async fn search(source: &Source, visit: &Visit, ends: Vec<u64>) -> Result<Self> {
+    async fn search(source: &ListSource, visit: &PageRequest, ends: Vec<u64>) -> Result<Self> {
         let (link, start) = (&visit.link, vec![0; ends.len()]);
-        let (before, after) = (cursor(visit, "before", &ends)?, cursor(visit, "after", &ends)?);
+        let (before, after) =
+            (parse_cursor(visit, "before", &ends)?, parse_cursor(visit, "after", &ends)?);
         let is_pinned = after.is_some() || link.get("before").is_some_and(|it| it != "end");
         let (mut rows, older, newer);
         if after.is_some() || (before.is_none() && is_oldest_first(link)) {
@@ -83,9 +84,9 @@ impl Window {
 
     /// Adds the events appended since the last update. If they exceed one page, keeps only the newest page and counts
     /// the rest as skipped.
-    async fn follow(
+    async fn add_new_events(
         mut self,
-        source: &Source,
+        source: &ListSource,
         ends: Vec<u64>,
         progress: &Progress,
     ) -> Result<Self> {
@@ -107,8 +108,8 @@ impl Window {
         Ok(Self { newer: ends, skipped: self.skipped.saturating_add(skipped), ..self })
     }
 
-    async fn read_again(&mut self, source: &Source, progress: &Progress) -> Result<()> {
-        if self.trimmed(source) > 0 {
+    async fn read_again(&mut self, source: &ListSource, progress: &Progress) -> Result<()> {
+        if self.trimmed_count(source) > 0 {
             // Scan the whole range again, because undoing a trim may have restored rows.
             let found =
                 scan(source, &self.older..&self.newer, Direction::Older, PAGE_ROWS, progress)
@@ -123,8 +124,8 @@ impl Window {
 
     /// Counts the trimmed events between the cursors `older` and `newer`. Returns 0 for a filtered list, in which
     /// trimmed events are indistinguishable from events that do not match.
-    pub(super) fn trimmed(&self, source: &Source) -> u64 {
-        let positions = if source.is_dense() { distance(&self.older..&self.newer) } else { 0 };
+    pub(super) fn trimmed_count(&self, source: &ListSource) -> u64 {
+        let positions = if source.is_unfiltered() { distance(&self.older..&self.newer) } else { 0 };
         positions.saturating_sub(self.rows.len() as u64)
     }
 
@@ -132,25 +133,29 @@ impl Window {
         let link = link
             .with("older", format_cursor(&self.older, bookmarks))
             .with("newer", format_cursor(&self.newer, bookmarks));
-        link.with("rows", self.places()).with("skipped", self.skipped)
+        link.with("rows", self.format_positions()).with("skipped", self.skipped)
     }
 
-    async fn resume(source: &Source, visit: &Visit, ends: &[u64]) -> Result<Option<Self>> {
+    async fn resume(
+        source: &ListSource,
+        visit: &PageRequest,
+        ends: &[u64],
+    ) -> Result<Option<Self>> {
         let link = &visit.link;
         let (Ok(Some(older)), Ok(Some(newer))) =
-            (cursor(visit, "older", ends), cursor(visit, "newer", ends))
+            (parse_cursor(visit, "older", ends), parse_cursor(visit, "newer", ends))
         else {
             return Ok(None);
         };
-        let places = parse_places(link.get("rows").unwrap_or_default(), ends)?;
+        let places = parse_positions(link.get("rows").unwrap_or_default(), ends)?;
         let mut rows = rows_at(source, &places).await?;
         add_previews(source, &mut rows).await?;
-        let skipped = link.parsed("skipped")?.unwrap_or(0);
+        let skipped = link.parse_param("skipped")?.unwrap_or(0);
         Ok(Some(Self { rows, older, newer, has_newer: false, is_live: true, skipped, updates: 0 }))
     }
 
-    /// Encodes the positions of the rows in the format that [`parse_places`] reads.
-    pub(super) fn places(&self) -> String {
+    /// Encodes the positions of the rows in the format that [`parse_positions`] reads.
+    pub(super) fn format_positions(&self) -> String {
         let places =
             self.rows.iter().map(|row| format!("{}-{}", row.place.track, row.place.position));
         places.collect::<Vec<_>>().join(".")
@@ -168,33 +173,36 @@ pub(super) fn format_cursor(cursor: &[u64], bookmarks: &Bookmarks) -> String {
     bookmarks.shorten(&cursor.iter().map(u64::to_string).collect::<Vec<_>>().join("."))
 }
 
-fn cursor(visit: &Visit, name: &str, ends: &[u64]) -> Result<Option<Vec<u64>>> {
+fn parse_cursor(visit: &PageRequest, name: &str, ends: &[u64]) -> Result<Option<Vec<u64>>> {
     let cursor: Vec<u64> = match visit.link.get(name) {
         None => return Ok(None),
         Some("start") => vec![0; ends.len()],
         Some("end") => ends.to_vec(),
         Some(text) => {
             let text = visit.console.bookmarks.expand(text)?;
-            text.split('.').map(str::parse).collect::<Result<_, _>>().map_err(|_| invalid(name))?
+            text.split('.')
+                .map(str::parse)
+                .collect::<Result<_, _>>()
+                .map_err(|_| invalid_param(name))?
         }
     };
     let fits = cursor.len() == ends.len() && cursor.iter().zip(ends).all(|(it, end)| it <= end);
-    if fits { Ok(Some(cursor)) } else { Err(invalid(name)) }
+    if fits { Ok(Some(cursor)) } else { Err(invalid_param(name)) }
 }
 
-pub(crate) fn parse_places(text: &str, ends: &[u64]) -> Result<Vec<ListPosition>> {
+pub(crate) fn parse_positions(text: &str, ends: &[u64]) -> Result<Vec<ListPosition>> {
     let place = |text: &str| {
         let (track, position) = text.split_once('-')?;
         let place = ListPosition { track: track.parse().ok()?, position: position.parse().ok()? };
         (place.position < *ends.get(place.track)?).then_some(place)
     };
     let places: Option<Vec<_>> = text.split_terminator('.').map(place).collect();
-    places.filter(|it| it.len() <= PAGE_ROWS).ok_or_else(|| invalid("rows"))
+    places.filter(|it| it.len() <= PAGE_ROWS).ok_or_else(|| invalid_param("rows"))
 }
 
 /// Rereads the events at `places`, omitting removed events. For a removed event the server returns a later event
 /// instead, which is discarded.
-async fn rows_at(source: &Source, places: &[ListPosition]) -> Result<Vec<Row>> {
+async fn rows_at(source: &ListSource, places: &[ListPosition]) -> Result<Vec<Row>> {
     let reads: Vec<_> = places.iter().map(|place| source.read(*place, 1)).collect();
     let chunks: Vec<_> = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
     let rows = chunks.into_iter().zip(places);
@@ -204,8 +212,8 @@ async fn rows_at(source: &Source, places: &[ListPosition]) -> Result<Vec<Row>> {
 }
 
 /// Fetches the payload previews of `rows`. Searches omit payloads, because each can be many megabytes.
-pub(crate) async fn add_previews(source: &Source, rows: &mut [Row]) -> Result<()> {
-    let reads: Vec<_> = rows.iter().map(|row| source.event(row.place)).collect();
+pub(crate) async fn add_previews(source: &ListSource, rows: &mut [Row]) -> Result<()> {
+    let reads: Vec<_> = rows.iter().map(|row| source.read_event(row.place)).collect();
     let (mut events, mut bytes) = (stream::iter(reads).buffered(PAYLOADS_IN_FLIGHT), 0);
     for row in rows {
         let event = match events.next().await {

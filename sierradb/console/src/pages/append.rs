@@ -6,22 +6,22 @@ use uuid::Uuid;
 
 use crate::error::{PageError, Result, if_permitted};
 use crate::link::Link;
-use crate::list::source::{Source, key_arguments};
-use crate::view::format::name;
-use crate::view::frame::problem;
-use crate::view::parts::input;
-use crate::visit::{Content, Visit};
+use crate::list::source::{ListSource, key_arguments};
+use crate::page_request::{Content, PageRequest};
+use crate::view::components::input;
+use crate::view::format::user_text;
+use crate::view::layout::error_notice;
 
-pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     if let Some(values) = visit.form.clone() {
         return Ok(match append(visit, &values).await {
             Ok(event) => Content::Redirect(event),
-            Err(error) => Content::Fixed(form(&visit.link, &values, Some(&error))),
+            Err(error) => Content::Fixed(render_form(&visit.link, &values, Some(&error))),
         });
     }
     let (server, mut last) = (visit.server().await?, None);
     if visit.link.get("stream").is_some() {
-        let ends = if_permitted(Source::stream(server, &visit.link)?.ends().await)?;
+        let ends = if_permitted(ListSource::for_stream(server, &visit.link)?.end_cursor().await)?;
         last = ends.and_then(|ends| ends.first()?.checked_sub(1));
     }
     let expected = last.map_or_else(|| "empty".to_owned(), |version| version.to_string());
@@ -29,10 +29,10 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         .with("key", visit.link.get("key").unwrap_or_default())
         .with("expected", expected)
         .with("id", Uuid::new_v4());
-    Ok(Content::Fixed(form(&visit.link, &values, None)))
+    Ok(Content::Fixed(render_form(&visit.link, &values, None)))
 }
 
-async fn append(visit: &mut Visit, values: &Link) -> Result<Link> {
+async fn append(visit: &mut PageRequest, values: &Link) -> Result<Link> {
     let server = visit.server().await?;
     let stream = visit.link.require("stream").or_else(|_| values.require("stream"))?;
     // Restore LF line breaks, because a browser sends each line break in a form as CRLF.
@@ -59,11 +59,11 @@ async fn append(visit: &mut Visit, values: &Link) -> Result<Link> {
         .with("version", appended.stream_version))
 }
 
-fn form(link: &Link, values: &Link, error: Option<&PageError>) -> Markup {
+fn render_form(link: &Link, values: &Link, error: Option<&PageError>) -> Markup {
     html! { form.card.append method="post" action=(link) {
-        h1 { "Append an event" @if let Some(id) = link.get("stream") { " to " a href=(link.on("stream")) { (name(id)) } } }
+        h1 { "Append an event" @if let Some(id) = link.get("stream") { " to " a href=(link.with_page("stream")) { (user_text(id)) } } }
         @if let Some(error) = error {
-            (problem(error))
+            (error_notice(error))
             @if error.is_temporary() { p { "The event may have been stored. Send the form again unchanged, which cannot store it twice." } }
             @if matches!(error, PageError::Login) { p { a href="./login" target="_blank" { "Log in in another tab" } ", and send the form again." } }
         }

@@ -7,21 +7,22 @@ use sierradb_client::Value;
 
 use crate::error::{Result, if_permitted};
 use crate::limits::PAGE_ROWS;
+use crate::page_request::{Content, PageRequest};
 use crate::server::{Properties, text};
-use crate::view::format::{count, micros, name, seconds, size, time};
-use crate::view::parts::{paged, table};
-use crate::visit::{Content, Visit};
+use crate::view::components::{paginate, table};
+use crate::view::format::{count, micros, seconds, size, time, user_text};
 
-pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let server = visit.server().await?;
     let list = text(&server.call(&["CLIENT", "LIST"]).await?);
     let lines: Vec<_> = list.lines().collect();
     let parse = |line: &&str| Properties::parse(line, ' ', '=');
-    let (shown, pages) = paged(&lines, &visit.link, "page")?;
+    let (shown, pages) = paginate(&lines, &visit.link, "page")?;
     let subscriptions = subscriptions(&server.info(&["subscribers"]).await?);
-    let (subscriptions, subscription_pages) = paged(&subscriptions, &visit.link, "subscriptions")?;
+    let (subscriptions, subscription_pages) =
+        paginate(&subscriptions, &visit.link, "subscriptions")?;
     let slow = if_permitted(server.call(&["SLOWLOG", "GET", &PAGE_ROWS.to_string()]).await)?;
-    Ok(visit.live(html! {
+    Ok(visit.live_content(html! {
         div.heading { h1 { "Clients" } span.muted { "of " (visit.console.options.server) } }
         h2 { "Connections" }
         (pages)
@@ -31,7 +32,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
                 @for title in ["Age", "Idle", "Unsent"] { th.number { (title) } }
             } }
             tbody { @for client in shown.iter().map(parse) { tr {
-                @for column in ["id", "addr", "name", "user", "lib-name", "cmd"] { td { (name(client.text(column))) } }
+                @for column in ["id", "addr", "name", "user", "lib-name", "cmd"] { td { (user_text(client.text(column))) } }
                 td.number { (seconds(client.number("age"))) }
                 td.number { (seconds(client.number("idle"))) }
                 td.number { (size(client.number("omem"))) }
@@ -46,7 +47,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
                     @let start = format!("id={} ", it.text("client"));
                     td { code { (id) } }
                     td { @if let Some(client) = lines.iter().find(|line| line.starts_with(&start)).map(parse) {
-                        (client.text("addr")) " " (name(client.text("name")))
+                        (client.text("addr")) " " (user_text(client.text("name")))
                     } }
                     td.number { (count(it.number("lag"))) } td.number { (seconds(it.number("lag_ms") / 1_000)) }
                 } } }
@@ -80,8 +81,8 @@ fn slow_log(entries: &[Value]) -> Markup {
             tbody { @for entry in entries { @if let Ok([_, second, duration, request, address, client, ..]) = entry.items() { tr {
                 td { (time(second.number().unwrap_or(0_u64).saturating_mul(1_000))) }
                 td.number { (micros(duration.number().unwrap_or(0))) }
-                td { code { (name(&request.items().unwrap_or_default().iter().map(text).collect::<Vec<_>>().join(" "))) } }
-                td { (text(address)) " " (name(&text(client))) }
+                td { code { (user_text(&request.items().unwrap_or_default().iter().map(text).collect::<Vec<_>>().join(" "))) } }
+                td { (text(address)) " " (user_text(&text(client))) }
             } } } }
         },
     )

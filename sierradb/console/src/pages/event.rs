@@ -6,49 +6,52 @@ use sierradb_client::TaggedEvent;
 use super::position;
 use crate::error::{PageError, Result, if_permitted};
 use crate::limits::PAGE_ROWS;
-use crate::link::{Link, invalid};
+use crate::link::{Link, invalid_param};
 use crate::list::scan::{Direction, ListPosition, scan};
-use crate::list::source::Source;
+use crate::list::source::ListSource;
 use crate::list::table;
 use crate::list::window::add_previews;
-use crate::payload::show::Decoding;
-use crate::server::{Server, lossy};
-use crate::view::format::{count, name, size, time};
-use crate::view::parts::{button, command, fact, scope, tab, tags};
-use crate::visit::{Content, Progress, Visit};
+use crate::page_request::{Content, PageRequest, Progress};
+use crate::payload::show::PayloadFormat;
+use crate::server::{ServerConnection, lossy_string};
+use crate::view::components::{button, cli_command, labelled_value, scope_notice, tab, tags};
+use crate::view::format::{count, size, time, user_text};
 
 /// The size limit for events whose page offers a `redis-cli` command to append a copy.
 const COMMAND_MAX_BYTES: usize = 2_048;
 
-/// Reads the event that the visit's URL identifies.
-pub(crate) async fn read(visit: &mut Visit) -> Result<TaggedEvent> {
-    let source = Source::stream(visit.server().await?, &visit.link)?;
-    let position = visit.link.parsed("version")?.ok_or_else(|| invalid("version"))?;
-    source.event(ListPosition { track: 0, position }).await
+/// Reads the event that the request's URL identifies.
+pub(crate) async fn read(visit: &mut PageRequest) -> Result<TaggedEvent> {
+    let source = ListSource::for_stream(visit.server().await?, &visit.link)?;
+    let position = visit.link.parse_param("version")?.ok_or_else(|| invalid_param("version"))?;
+    source.read_event(ListPosition { track: 0, position }).await
 }
 
-pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let event = match read(visit).await {
-        Err(PageError::Trimmed) => return trimmed(&visit.link),
+        Err(PageError::Trimmed) => return trimmed_page(&visit.link),
         event => event?,
     };
     let server = visit.server().await?;
     let (link, options) = (&visit.link, &visit.console.options);
     let (id, version, event_name) =
-        (lossy(&event.stream_id), event.stream_version, lossy(&event.event_name));
+        (lossy_string(&event.stream_id), event.stream_version, lossy_string(&event.event_name));
     let stream = Link::to_stream("stream", &id, event.partition_key);
-    let has_newer =
-        Source::stream(server.clone(), link)?.ends().await?.iter().any(|end| *end > version + 1);
-    let position = position::of(&server, &event).await?;
-    let transaction = if_permitted(transaction(server, &event).await)?;
+    let has_newer = ListSource::for_stream(server.clone(), link)?
+        .end_cursor()
+        .await?
+        .iter()
+        .any(|end| *end > version + 1);
+    let position = position::fetch_position(&server, &event).await?;
+    let transaction = if_permitted(render_transaction(server, &event).await)?;
     let (key, own_tags) = (
         event.partition_key.to_string(),
-        event.tags.iter().map(|it| lossy(it)).collect::<Vec<_>>(),
+        event.tags.iter().map(|it| lossy_string(it)).collect::<Vec<_>>(),
     );
     Ok(Content::Fixed(html! {
         div.heading {
-            h1 { (name(&event_name)) }
-            span.muted { "version " (count(version)) " of " a href=(stream) { (name(&id)) } }
+            h1 { (user_text(&event_name)) }
+            span.muted { "version " (count(version)) " of " a href=(stream) { (user_text(&id)) } }
             nav.joined.end aria-label="Pages" {
                 (button("Older", version.checked_sub(1).map(|it| link.with("version", it))))
                 (button("Newer", has_newer.then(|| link.with("version", version + 1))))
@@ -62,45 +65,47 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
                 }
             } @else {
                 div {
-                (part("Payload", &event.payload, link))
-                (part("Metadata", &event.metadata, link))
+                (render_data_section("Payload", &event.payload, link))
+                (render_data_section("Metadata", &event.metadata, link))
             }
             }
             dl.card.details {
-                (fact("Time (UTC)", html! { (time(event.timestamp_ms)) " " span.muted { "(" (event.timestamp_ms) ")" } }))
-                @if !own_tags.is_empty() { (fact("Tags", tags(&own_tags))) }
-                (fact("Event id", html! { code { (event.event_id) } }))
-                (fact("Transaction id", html! { code { (event.transaction_id) } }))
-                (fact("Partition key", html! { a href=(stream.with("view", "story")) { code { (key) } } }))
-                (fact("Sequence", format!("{} of partition {}", count(event.partition_sequence), event.partition_id.get())))
-                @if let Some(position) = position { (fact("Position", html! { code #position { (position) } })) }
+                (labelled_value("Time (UTC)", html! { (time(event.timestamp_ms)) " " span.muted { "(" (event.timestamp_ms) ")" } }))
+                @if !own_tags.is_empty() { (labelled_value("Tags", tags(&own_tags))) }
+                (labelled_value("Event id", html! { code { (event.event_id) } }))
+                (labelled_value("Transaction id", html! { code { (event.transaction_id) } }))
+                (labelled_value("Partition key", html! { a href=(stream.with("view", "story")) { code { (key) } } }))
+                (labelled_value("Sequence", format!("{} of partition {}", count(event.partition_sequence), event.partition_id.get())))
+                @if let Some(position) = position { (labelled_value("Position", html! { code #position { (position) } })) }
             }
         }
         (transaction.unwrap_or_default())
         h2 { "Read it with redis-cli" }
-        (command(options, &["EGET", &event.event_id.to_string()]))
+        (cli_command(options, &["EGET", &event.event_id.to_string()]))
         @if let Some(arguments) = copy_arguments(&event, &key).filter(|_| !event.is_erased) {
             h2 { "Append a copy with redis-cli" }
-            (command(options, &arguments))
+            (cli_command(options, &arguments))
         }
     }))
 }
 
-fn trimmed(link: &Link) -> Result<Content> {
-    let stream =
-        link.without(&["version", "payload", "metadata"]).on("stream").with("order", "oldest");
+fn trimmed_page(link: &Link) -> Result<Content> {
+    let stream = link
+        .without(&["version", "payload", "metadata"])
+        .with_page("stream")
+        .with("order", "oldest");
     Ok(Content::Fixed(html! {
         div.heading {
             h1 { "Trimmed event" }
-            span.muted { "version " (link.require("version")?) " of " a href=(stream) { (name(link.require("stream")?)) } }
+            span.muted { "version " (link.require("version")?) " of " a href=(stream) { (user_text(link.require("stream")?)) } }
         }
         p.empty { (PageError::Trimmed) " " a href=(stream) { "Show the rest of the stream" } "." }
     }))
 }
 
-fn part(title: &str, bytes: &[u8], link: &Link) -> Markup {
-    let (parameter, guess) = (title.to_lowercase(), Decoding::guess(bytes));
-    let chosen = Decoding::ALL
+fn render_data_section(title: &str, bytes: &[u8], link: &Link) -> Markup {
+    let (parameter, guess) = (title.to_lowercase(), PayloadFormat::guess(bytes));
+    let chosen = PayloadFormat::ALL
         .into_iter()
         .find(|it| link.get(&parameter) == Some(it.name()))
         .unwrap_or(guess);
@@ -108,17 +113,17 @@ fn part(title: &str, bytes: &[u8], link: &Link) -> Markup {
         div.heading {
             h2 { (title) }
             @if bytes.is_empty() { span.muted { "empty" } } @else {
-                span.muted { (size(bytes.len() as u64)) ", guessed: " (if guess == Decoding::Hex { "binary" } else { guess.name() }) }
-                nav.joined.end aria-label={ "Decoding of the " (parameter) } { @for decoding in Decoding::ALL {
+                span.muted { (size(bytes.len() as u64)) ", guessed: " (if guess == PayloadFormat::Hex { "binary" } else { guess.name() }) }
+                nav.joined.end aria-label={ "Decoding of the " (parameter) } { @for decoding in PayloadFormat::ALL {
                     (tab(decoding.name(), &link.with(&parameter, decoding.name()), decoding == chosen))
                 } }
-                a.button href=(link.on("bytes").with("part", &parameter)) { "Download" }
+                a.button href=(link.with_page("bytes").with("part", &parameter)) { "Download" }
             }
         }
         @if !bytes.is_empty() {
             @let limit = (bytes.len() > chosen.shown_bytes()).then(|| size(chosen.shown_bytes() as u64));
             @if let Some(content) = chosen.render(bytes) {
-                pre.hex[chosen == Decoding::Hex] tabindex="0" { code { (content) } }
+                pre.hex[chosen == PayloadFormat::Hex] tabindex="0" { code { (content) } }
                 @if let Some(limit) = limit { p.muted { "Only the first " (limit) " are shown. The download has all bytes." } }
             } @else {
                 p.muted {
@@ -131,9 +136,9 @@ fn part(title: &str, bytes: &[u8], link: &Link) -> Markup {
 }
 
 /// Renders the nearby events that belong to the same transaction as `event`.
-async fn transaction(server: Server, event: &TaggedEvent) -> Result<Markup> {
-    let source = Source::partitions(server.clone(), &Link::default())?;
-    let (mut end, reach) = (source.ends().await?, PAGE_ROWS as u64 / 2);
+async fn render_transaction(server: ServerConnection, event: &TaggedEvent) -> Result<Markup> {
+    let source = ListSource::for_partitions(server.clone(), &Link::default())?;
+    let (mut end, reach) = (source.end_cursor().await?, PAGE_ROWS as u64 / 2);
     let (mut start, track) = (end.clone(), usize::from(event.partition_id.get()));
     if let Some((start, end)) = start.get_mut(track).zip(end.get_mut(track)) {
         *start = event.partition_sequence.saturating_sub(reach);
@@ -147,9 +152,9 @@ async fn transaction(server: Server, event: &TaggedEvent) -> Result<Markup> {
     }
     add_previews(&source, &mut rows).await?;
     Ok(html! {
-        h2 { "Transaction " (scope(&server)) }
+        h2 { "Transaction " (scope_notice(&server)) }
         @if rows.len() as u64 >= reach { p.muted { "These are the nearest events of the transaction. It may have more." } }
-        (table::rows("Transaction", &rows.iter().collect::<Vec<_>>(), &source))
+        (table::render_rows("Transaction", &rows.iter().collect::<Vec<_>>(), &source))
     })
 }
 

@@ -5,17 +5,17 @@ use maud::html;
 use crate::error::{PageError, Result};
 use crate::link::Link;
 use crate::list::table;
-use crate::view::frame::problem;
-use crate::view::parts::{empty_database, input, scope, wildcard_hint};
-use crate::visit::{Content, Visit};
+use crate::page_request::{Content, PageRequest};
+use crate::view::components::{empty_database, input, scope_notice, wildcard_hint};
+use crate::view::layout::error_notice;
 
-pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let (server, link) = (visit.server().await?, &visit.link);
     let is_filtered = ["name", "prefix", "tag", "since"].iter().any(|it| link.get(it).is_some());
     let heading = html! {
         div.heading {
             h1 { "Events" }
-            (scope(&server))
+            (scope_notice(&server))
         }
         form.fields #filters action="./events" {
             (input("Event name", "name", link, "any"))
@@ -36,7 +36,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     match table::show(visit, &heading, &empty).await {
         // Show the error below the filter form, so that the visitor can correct the filter.
         Err(error @ (PageError::Invalid(_) | PageError::Denied(_) | PageError::Busy(_))) => {
-            Ok(Content::Fixed(html! { (heading) (problem(&error)) }))
+            Ok(Content::Fixed(html! { (heading) (error_notice(&error)) }))
         }
         shown => shown,
     }

@@ -3,7 +3,7 @@
 use maud::{PreEscaped, html};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-use crate::visit::Content;
+use crate::page_request::Content;
 
 const TEXT: &str = include_str!("../../../docs/operate/console.md");
 

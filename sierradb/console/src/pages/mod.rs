@@ -1,7 +1,6 @@
-//! The pages. Each is a function from a `Visit` to its content, and `routes` lists them.
+//! The pages. Each is a function from a `PageRequest` to its content, and `routes` lists them.
 
 mod append;
-mod attention;
 mod clients;
 mod cluster;
 pub(crate) mod event;
@@ -16,3 +15,4 @@ mod search;
 mod stream;
 mod streams;
 pub(crate) mod traffic;
+mod warnings;

@@ -5,14 +5,14 @@ use std::time::UNIX_EPOCH;
 use maud::html;
 use sierradb_client::GroupInfo;
 
-use super::attention::Attention;
 use super::groups;
+use super::warnings::Warnings;
 use crate::error::{Result, if_permitted};
 use crate::limits::PAGE_ROWS;
-use crate::server::Server;
+use crate::page_request::{Content, PageRequest};
+use crate::server::ServerConnection;
+use crate::view::components::{empty_database, labelled_value};
 use crate::view::format::{count, seconds, size};
-use crate::view::parts::{empty_database, fact};
-use crate::visit::{Content, Visit};
 
 /// The `INFO` sections that the overview reads. `Keyspace` is omitted, because counting the streams can take a second.
 const SECTIONS: [&str; 8] = [
@@ -26,12 +26,12 @@ const SECTIONS: [&str; 8] = [
     "subscribers",
 ];
 
-pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let server = visit.server().await?;
-    let (info, mut attention) = (server.info(&SECTIONS).await?, Attention::default());
+    let (info, mut attention) = (server.info(&SECTIONS).await?, Warnings::default());
     attention.check_server(&info, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
     let histograms = if_permitted(server.call(&["LATENCY", "HISTOGRAM"]).await)?;
-    histograms.iter().for_each(|it| visit.traffic.add(it));
+    histograms.iter().for_each(|it| visit.traffic.add_sample(it));
     let nodes = info.number("node_count");
     if nodes > 1 {
         let status = if_permitted(server.call(&["ECLUSTER", "STATUS"]).await)?;
@@ -59,25 +59,28 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         @if info.number("events") == 0 && info.number("held") > 0 { (empty_database(&visit.console.options)) }
         @if histograms.is_some() { (visit.traffic.charts()) } @else { p.notice { "The charts need the permission +latency|histogram." } }
         dl.tiles #sizes {
-            (fact("Events", count(info.number("events"))))
-            (fact("Log on disk", size(info.number("bytes").saturating_sub(info.number("compaction_saved_bytes")))))
-            (fact("Disk free", size(info.number("disk_free_bytes"))))
-            (fact("Memory", size(info.number("used_memory_rss"))))
-            (fact("Connections", count(info.number("connected_clients"))))
-            (fact("Nodes up", format!("{} of {nodes}", info.number("peers_connected") + 1)))
+            (labelled_value("Events", count(info.number("events"))))
+            (labelled_value("Log on disk", size(info.number("bytes").saturating_sub(info.number("compaction_saved_bytes")))))
+            (labelled_value("Disk free", size(info.number("disk_free_bytes"))))
+            (labelled_value("Memory", size(info.number("used_memory_rss"))))
+            (labelled_value("Connections", count(info.number("connected_clients"))))
+            (labelled_value("Nodes up", format!("{} of {nodes}", info.number("peers_connected") + 1)))
         }
-        @if let Some(groups) = groups.filter(|it| !it.is_empty()) { h2 { "Consumer groups" } (groups::summary(&groups)) }
+        @if let Some(groups) = groups.filter(|it| !it.is_empty()) { h2 { "Consumer groups" } (groups::render_summary(&groups)) }
     };
-    Ok(visit.live(content))
+    Ok(visit.live_content(content))
 }
 
-async fn check_groups(server: &Server, attention: &mut Attention) -> Result<Vec<GroupInfo>> {
-    let mut names = groups::names(server).await?;
+async fn check_groups(
+    server: &ServerConnection,
+    attention: &mut Warnings,
+) -> Result<Vec<GroupInfo>> {
+    let mut names = groups::fetch_names(server).await?;
     if names.len() > PAGE_ROWS {
         attention.unchecked.push(format!("the consumer groups after the first {PAGE_ROWS}"));
         names.truncate(PAGE_ROWS);
     }
-    let groups = groups::describe(server, &names).await?;
+    let groups = groups::fetch_infos(server, &names).await?;
     groups.iter().for_each(|group| attention.check_group(group));
     Ok(groups)
 }

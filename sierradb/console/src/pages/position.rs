@@ -10,13 +10,16 @@ use sierradb_protocol::reply::read_positioned;
 use crate::error::{PageError, Result};
 use crate::link::Link;
 use crate::list::scan::ListPosition;
-use crate::list::source::Source;
-use crate::server::{Server, lossy};
-use crate::view::format::{count, name};
-use crate::visit::Content;
+use crate::list::source::ListSource;
+use crate::page_request::Content;
+use crate::server::{ServerConnection, lossy_string};
+use crate::view::format::{count, user_text};
 
 /// Returns the position of `event`, or `None` if the server does not report it.
-pub(super) async fn of(server: &Server, event: &TaggedEvent) -> Result<Option<Position>> {
+pub(super) async fn fetch_position(
+    server: &ServerConnection,
+    event: &TaggedEvent,
+) -> Result<Option<Position>> {
     match server.call(&["EGET", &event.event_id.to_string(), "WITHPOSITION"]).await {
         // Servers before 0.7.0 refuse the option, and `EGET` can need other buckets than that of the event.
         Ok(Value::Null)
@@ -29,21 +32,21 @@ pub(super) async fn of(server: &Server, event: &TaggedEvent) -> Result<Option<Po
 }
 
 /// Leads to the event at the position `text`. Returns `None` if the text does not resemble a position.
-pub(super) async fn search(server: &Server, text: &str) -> Result<Option<Content>> {
+pub(super) async fn search(server: &ServerConnection, text: &str) -> Result<Option<Content>> {
     let Some(position) = Position::from_word(text.to_ascii_lowercase().as_bytes()) else {
-        return if is_mistyped(text) { Err(malformed()) } else { Ok(None) };
+        return if is_mistyped(text) { Err(malformed_error()) } else { Ok(None) };
     };
     let event = event_at(server, position).await?;
-    let (stream, version) = (lossy(&event.stream_id), event.stream_version);
+    let (stream, version) = (lossy_string(&event.stream_id), event.stream_version);
     let link = Link::to_stream("event", &stream, event.partition_key).with("version", version);
-    match of(server, &event).await? {
+    match fetch_position(server, &event).await? {
         Some(actual) if actual == position => Ok(Some(Content::Redirect(link))),
-        Some(_) => Err(unknown(server)),
+        Some(_) => Err(not_found_error(server)),
         None => Ok(Some(Content::Fixed(html! {
             h1 { "Unconfirmed position" }
             p.notice.warn { span {
                 "The partition and sequence of this position lead to "
-                a href=(link) { "version " (count(version)) " of " (name(&stream)) }
+                a href=(link) { "version " (count(version)) " of " (user_text(&stream)) }
                 ". If the position comes from another database, that is the wrong event."
             } }
             p.muted {
@@ -55,16 +58,16 @@ pub(super) async fn search(server: &Server, text: &str) -> Result<Option<Content
 }
 
 /// Reads the event with the partition and sequence of `position`, whatever its append time.
-async fn event_at(server: &Server, position: Position) -> Result<TaggedEvent> {
-    let source = Source::partitions(server.clone(), &Link::default())?;
+async fn event_at(server: &ServerConnection, position: Position) -> Result<TaggedEvent> {
+    let source = ListSource::for_partitions(server.clone(), &Link::default())?;
     let track = usize::from(position.partition.get());
-    if source.ends().await?.get(track).is_none_or(|end| position.sequence >= *end) {
-        return Err(unknown(server));
+    if source.end_cursor().await?.get(track).is_none_or(|end| position.sequence >= *end) {
+        return Err(not_found_error(server));
     }
-    match source.event(ListPosition { track, position: position.sequence }).await {
+    match source.read_event(ListPosition { track, position: position.sequence }).await {
         // A filtered read also counts trimmed events of other streams, and those after a hidden event.
-        Err(PageError::Trimmed) if !source.is_dense() => Err(unknown(server)),
-        Err(PageError::NotFound(_)) => Err(unknown(server)),
+        Err(PageError::Trimmed) if !source.is_unfiltered() => Err(not_found_error(server)),
+        Err(PageError::NotFound(_)) => Err(not_found_error(server)),
         event => event,
     }
 }
@@ -79,14 +82,14 @@ fn is_mistyped(text: &str) -> bool {
     })
 }
 
-fn malformed() -> PageError {
+fn malformed_error() -> PageError {
     PageError::Invalid(
         "This is not a valid position, which has exactly 36 hexadecimal digits. Copy it again, or add * to search for a stream prefix."
             .to_owned(),
     )
 }
 
-fn unknown(server: &Server) -> PageError {
+fn not_found_error(server: &ServerConnection) -> PageError {
     let problem = if server.prefixes.is_some() {
         "No event that your user may list has this position. It may be trimmed, or belong to another stream or database."
     } else {

@@ -6,11 +6,11 @@ use sierradb_protocol::reply::ListedRule;
 
 use crate::error::{Result, if_permitted};
 use crate::link::Link;
-use crate::view::format::{count, name, seconds, size};
-use crate::view::parts::{command, paged, table};
-use crate::visit::{Content, Visit};
+use crate::page_request::{Content, PageRequest};
+use crate::view::components::{cli_command, paginate, table};
+use crate::view::format::{count, seconds, size, user_text};
 
-pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let server = visit.server().await?;
     let Some(reply) = if_permitted(server.call(&["ERETAIN", "LIST"]).await)? else {
         return Ok(Content::Fixed(html! {
@@ -19,15 +19,15 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         }));
     };
     let rules = ListedRule::read_all(&reply)?;
-    let (rules, pages) = paged(&rules, &visit.link, "page")?;
-    Ok(visit.live(html! {
+    let (rules, pages) = paginate(&rules, &visit.link, "page")?;
+    Ok(visit.live_content(html! {
         h1 { "Retention rules" }
         (pages)
         @if rules.is_empty() {
             div.empty {
                 h2 { "There are no retention rules" }
                 p { "A rule trims old events. This command shows what a rule of 30 days would trim, and changes nothing." }
-                (command(&visit.console.options, &["ERETAIN", "SET", "telemetry-", "AGE", "2592000000", "DRYRUN"]))
+                (cli_command(&visit.console.options, &["ERETAIN", "SET", "telemetry-", "AGE", "2592000000", "DRYRUN"]))
             }
         } @else {
             (table("Retention rules", "rules", &html! {
@@ -35,22 +35,22 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
                     th { "Prefix" } th { "Held back by" }
                     th.number { "Age" } th.number { "Events per stream" } th.number { "Size per partition" }
                 } }
-                tbody { @for rule in rules { (row(rule)) } }
+                tbody { @for rule in rules { (render_rule(rule)) } }
             }))
             p.muted { "An event is trimmed once it exceeds any limit of a rule, unless a consumer group has yet to process it." }
         }
     }))
 }
 
-fn row(ListedRule { rule, held_by, .. }: &ListedRule) -> Markup {
+fn render_rule(ListedRule { rule, held_by, .. }: &ListedRule) -> Markup {
     let age = |ms| if ms < 1_000 { format!("{ms} ms") } else { seconds(ms / 1_000) };
     html! {
         tr {
-            td { a href=(Link::to("streams").with("prefix", &rule.prefix)) { (name(&rule.prefix)) } }
+            td { a href=(Link::to("streams").with("prefix", &rule.prefix)) { (user_text(&rule.prefix)) } }
             td.groups {
                 @if held_by.is_empty() { span.muted { "no group" } }
                 @for group in held_by {
-                    @if GroupName::new(group).is_ok() { a.badge.warn href=(Link::to("group").with("group", group)) { (name(group)) } }
+                    @if GroupName::new(group).is_ok() { a.badge.warn href=(Link::to("group").with("group", group)) { (user_text(group)) } }
                     @else { span.badge.warn { "groups that you may not see" } }
                     " "
                 }

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::error::{PageError, Result};
 use crate::link::Link;
-use crate::view::frame::login_form;
-use crate::visit::{Content, Visit};
+use crate::page_request::{Content, PageRequest};
+use crate::view::layout::login_form;
 
 pub(crate) const MENU: [(&str, &str); 7] = [
     ("", "Overview"),
@@ -22,7 +22,7 @@ pub(crate) const MENU: [(&str, &str); 7] = [
     ("help", "Help"),
 ];
 
-type Render = fn(&mut Visit) -> BoxFuture<'_, Result<Content>>;
+type Render = fn(&mut PageRequest) -> BoxFuture<'_, Result<Content>>;
 
 pub(crate) struct Route {
     pub(crate) page: &'static str,
@@ -39,7 +39,7 @@ static ROUTES: [Route; 17] = [
     route("events", "Events", Some("events"), |it| events::show(it).boxed()),
     route("streams", "Streams", Some("streams"), |it| streams::show(it).boxed()),
     route("stream", "Stream", Some("streams"), |it| stream::show(it).boxed()),
-    route("jump", "Jump", Some("streams"), |it| stream::jump(it).boxed()),
+    route("jump", "Jump", Some("streams"), |it| stream::redirect_to_start(it).boxed()),
     route("event", "Event", Some("streams"), |it| event::show(it).boxed()),
     route("append", "Append", Some("streams"), |it| append::show(it).boxed()).with_form(),
     route("retention", "Retention rules", Some("streams"), |it| retention::show(it).boxed()),
@@ -95,10 +95,10 @@ const fn route(
     Route { page, label, menu, has_form: false, render }
 }
 
-async fn login(visit: &Visit) -> Result<Content> {
+async fn login(visit: &PageRequest) -> Result<Content> {
     Ok(Content::Fixed(login_form(visit.console.options.user.as_deref(), &Link::to(""), None)))
 }
 
-fn not_found(_: &mut Visit) -> BoxFuture<'_, Result<Content>> {
+fn not_found(_: &mut PageRequest) -> BoxFuture<'_, Result<Content>> {
     async { Err(PageError::NotFound("The console has no such page.".to_owned())) }.boxed()
 }

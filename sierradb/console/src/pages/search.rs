@@ -5,14 +5,14 @@ use sierradb_client::{FoundPage, TaggedEvent, Value};
 use uuid::Uuid;
 
 use super::position;
-use super::stream::describe;
+use super::stream::fetch_info;
 use crate::error::{PageError, Result, if_permitted};
 use crate::link::Link;
-use crate::list::source::Source;
-use crate::server::{Server, lossy};
-use crate::visit::{Content, Progress, Visit};
+use crate::list::source::ListSource;
+use crate::page_request::{Content, PageRequest, Progress};
+use crate::server::{ServerConnection, lossy_string};
 
-pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let (server, typed) = (visit.server().await?, visit.link.require("q")?);
     let text = Some(typed.trim()).filter(|it| !it.is_empty()).unwrap_or(typed);
     if let Ok(id) = Uuid::try_parse(text)
@@ -20,12 +20,12 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             if_permitted(server.call(&["EGET", &id.to_string()]).await)?
     {
         let event = TaggedEvent::read(&reply)?;
-        let link = Link::to_stream("event", &lossy(&event.stream_id), event.partition_key);
+        let link = Link::to_stream("event", &lossy_string(&event.stream_id), event.partition_key);
         return Ok(Content::Redirect(link.with("version", event.stream_version)));
     }
     for id in [typed, text] {
         let link = Link::to("stream").with("stream", id);
-        if if_permitted(describe(&server, &link).await)?.flatten().is_some() {
+        if if_permitted(fetch_info(&server, &link).await)?.flatten().is_some() {
             return Ok(Content::Redirect(link));
         }
     }
@@ -49,9 +49,9 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
     Ok(Content::Redirect(Link::to("streams").with("prefix", prefix)))
 }
 
-async fn has_match(server: &Server, filter: &Link, progress: &Progress) -> Result<bool> {
-    let source = Source::partitions(server.clone(), filter)?;
-    let (ends, mut cursor) = (source.ends().await?, "0".to_owned());
+async fn has_match(server: &ServerConnection, filter: &Link, progress: &Progress) -> Result<bool> {
+    let source = ListSource::for_partitions(server.clone(), filter)?;
+    let (ends, mut cursor) = (source.end_cursor().await?, "0".to_owned());
     loop {
         let page =
             FoundPage::read(&source.call(&["EALL", &cursor], &["NOPAYLOAD", "COUNT", "1"]).await?)?;

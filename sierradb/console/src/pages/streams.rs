@@ -7,37 +7,37 @@ use maud::html;
 use sierradb_client::StreamPage;
 use tokio::time::Instant;
 
-use super::stream::describe;
+use super::stream::fetch_info;
 use crate::error::{Result, if_permitted};
-use crate::limits::{CATEGORY_SAMPLE, LISTING_PATIENCE, PAGE_ROWS, REQUESTS_IN_FLIGHT};
+use crate::limits::{CATEGORY_SAMPLE, LISTING_TIMEOUT, PAGE_ROWS, REQUESTS_IN_FLIGHT};
 use crate::link::Link;
 use crate::list::scan::{Direction, scan};
-use crate::list::source::Source;
-use crate::server::{Server, lossy};
-use crate::view::format::{count, name, time};
-use crate::view::parts::{button, empty_database, input, table, wildcard_hint};
-use crate::visit::{Content, Progress, Visit};
+use crate::list::source::ListSource;
+use crate::page_request::{Content, PageRequest, Progress};
+use crate::server::{ServerConnection, lossy_string};
+use crate::view::components::{button, empty_database, input, table, wildcard_hint};
+use crate::view::format::{count, time, user_text};
 
 /// The prefix of the streams in which the server announces erasures.
-const ERASURES: &str = "sierradb.erased.";
+const ERASURE_PREFIX: &str = "sierradb.erased.";
 
-pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
+pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let server = visit.server().await?;
-    let source = Source::partitions(server.clone(), &Link::default())?;
-    let ends = source.ends().await?;
+    let source = ListSource::for_partitions(server.clone(), &Link::default())?;
+    let ends = source.end_cursor().await?;
     let own_prefix = server.prefixes.iter().flatten().next().map(String::as_str);
     let prefix = visit.link.get("prefix").or(own_prefix).unwrap_or_default();
     let (link, is_empty) = (visit.link.with("prefix", prefix), ends.iter().all(|end| *end == 0));
     let bookmarks = &visit.console.bookmarks;
     let cursor = bookmarks.expand(link.get("cursor").unwrap_or("0"))?;
-    let page = list(&server, &link, cursor, &visit.progress, &ends).await?;
+    let page = fetch_streams(&server, &link, cursor, &visit.progress, &ends).await?;
     let links: Vec<_> = page
         .streams
         .iter()
-        .map(|it| Link::to_stream("stream", &lossy(&it.stream_id), it.partition_key))
+        .map(|it| Link::to_stream("stream", &lossy_string(&it.stream_id), it.partition_key))
         .collect();
     let reads: Vec<_> =
-        links.iter().map(|link| describe(&server, link).map(if_permitted).boxed()).collect();
+        links.iter().map(|link| fetch_info(&server, link).map(if_permitted).boxed()).collect();
     let infos: Vec<_> = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
     let categories: BTreeSet<String> = match &server.prefixes {
         Some(own) => own.iter().cloned().collect(),
@@ -63,7 +63,7 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             @if !categories.is_empty() { div.categories {
                 span.muted { @if server.prefixes.is_some() { "Your prefixes" } @else { "Categories of recent events" } }
                 @for category in categories.iter().take(PAGE_ROWS) {
-                    a.tag href=(Link::to("streams").with("prefix", category)) { (name(category)) }
+                    a.tag href=(Link::to("streams").with("prefix", category)) { (user_text(category)) }
                 }
             } }
         }
@@ -79,18 +79,18 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
         @if is_empty {
             (empty_database(&visit.console.options))
         } @else if links.is_empty() {
-            p.empty { "No " @if link.get("cursor").is_some() { "further " } "stream id begins with “" (name(prefix)) "”." }
+            p.empty { "No " @if link.get("cursor").is_some() { "further " } "stream id begins with “" (user_text(prefix)) "”." }
         } @else {
             (table("Streams", "", &html! {
                 thead { tr { th { "Stream" } th.number { "Events" } th { "Last event" } th { "Last time (UTC)" } th.number { "Partition" } } }
                 tbody { @for (link, info) in links.iter().zip(infos) { tr {
-                    td { a href=(link) { (name(link.get("stream").unwrap_or_default())) } }
+                    td { a href=(link) { (user_text(link.get("stream").unwrap_or_default())) } }
                     @if let Some((info, trimmed)) = info.flatten() {
                         td.number {
                             @if trimmed > 0 { span.badge { (count(trimmed)) " trimmed" } " " }
                             (count((info.stream_version + 1).saturating_sub(trimmed)))
                         }
-                        td { a href=(link.on("event").with("version", info.stream_version)) { (name(&lossy(&info.last_event_name))) } }
+                        td { a href=(link.with_page("event").with("version", info.stream_version)) { (user_text(&lossy_string(&info.last_event_name))) } }
                         td { (time(info.last_timestamp_ms)) }
                         td.number { (info.partition_id.get()) }
                     }
@@ -98,12 +98,12 @@ pub(super) async fn show(visit: &mut Visit) -> Result<Content> {
             }))
         }
     };
-    Ok(if is_empty { visit.live(content) } else { Content::Fixed(content) })
+    Ok(if is_empty { visit.live_content(content) } else { Content::Fixed(content) })
 }
 
 /// Fetches one page of streams. This can take many requests, because the server scans the log to find them.
-async fn list(
-    server: &Server,
+async fn fetch_streams(
+    server: &ServerConnection,
     link: &Link,
     mut cursor: String,
     progress: &Progress,
@@ -118,7 +118,7 @@ async fn list(
         let request = [&["ESTREAMS", &cursor, "COUNT", &wanted][..], &prefix].concat();
         let mut page = StreamPage::read(&server.call(&request).await?)?;
         streams.append(&mut page.streams);
-        let is_enough = !streams.is_empty() && started.elapsed() > LISTING_PATIENCE;
+        let is_enough = !streams.is_empty() && started.elapsed() > LISTING_TIMEOUT;
         if !page.has_more || streams.len() >= PAGE_ROWS || is_enough {
             streams.sort_by(|a, b| a.stream_id.cmp(&b.stream_id));
             return Ok(StreamPage { streams, ..page });
@@ -133,8 +133,8 @@ async fn list(
 fn category(stream: &str) -> Option<String> {
     // The ids of erasure streams end with a UUID. Splitting at its first hyphen would give each stream its own
     // category.
-    if stream.starts_with(ERASURES) {
-        return Some(ERASURES.to_owned());
+    if stream.starts_with(ERASURE_PREFIX) {
+        return Some(ERASURE_PREFIX.to_owned());
     }
     stream.get(..=stream.find(['-', ':', '/', '{'])?).map(str::to_owned)
 }

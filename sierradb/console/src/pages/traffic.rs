@@ -7,7 +7,7 @@ use sierradb_client::Value;
 use tokio::time::Instant;
 
 use crate::limits::CHART_SAMPLES;
-use crate::server::{field, number};
+use crate::server::{field, number_field};
 use crate::view::chart::chart;
 use crate::view::format::{count, micros};
 
@@ -34,8 +34,11 @@ struct Totals {
 }
 
 impl Traffic {
-    pub(super) fn add(&mut self, histograms: &Value) {
-        let totals = [Totals::of(histograms, &APPENDS), Totals::of(histograms, &READS)];
+    pub(super) fn add_sample(&mut self, histograms: &Value) {
+        let totals = [
+            Totals::from_histograms(histograms, &APPENDS),
+            Totals::from_histograms(histograms, &READS),
+        ];
         if let Some((time, before)) = &self.last {
             let elapsed_ms = u64::try_from(time.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
             for ((now, before), series) in totals.iter().zip(before).zip(&mut self.series) {
@@ -64,11 +67,11 @@ impl Traffic {
 }
 
 impl Totals {
-    fn of(histograms: &Value, commands: &[&'static str]) -> Self {
+    fn from_histograms(histograms: &Value, commands: &[&'static str]) -> Self {
         let mut totals = Self::default();
         for command in commands {
             let entry = field(histograms, command);
-            totals.calls += number(entry, "calls").unwrap_or(0);
+            totals.calls += number_field(entry, "calls").unwrap_or(0);
             let (Value::Map(steps), false) =
                 (field(entry, "histogram_usec"), BLOCKING.contains(command))
             else {

@@ -4,22 +4,22 @@ use crate::limits::{MAX_DEPTH, SHOWN_BYTES};
 
 /// Decodes CBOR into JSON-like text. Returns `None` unless the bytes are exactly one value, within the size and depth
 /// limits.
-pub(super) fn cbor(mut bytes: &[u8]) -> Option<String> {
+pub(super) fn decode_cbor(mut bytes: &[u8]) -> Option<String> {
     (bytes.len() <= SHOWN_BYTES).then_some(())?;
     let value = ciborium::de::from_reader_with_recursion_limit(&mut bytes, MAX_DEPTH).ok()?;
-    bytes.is_empty().then(|| of_cbor(&value))
+    bytes.is_empty().then(|| format_cbor(&value))
 }
 
 /// Decodes MessagePack into JSON-like text. Returns `None` unless the bytes are exactly one value, within the size and
 /// depth limits.
-pub(super) fn message_pack(mut bytes: &[u8]) -> Option<String> {
+pub(super) fn decode_message_pack(mut bytes: &[u8]) -> Option<String> {
     (bytes.len() <= SHOWN_BYTES).then_some(())?;
     // `rmpv` counts each nesting level twice toward its depth limit.
     let value = rmpv::decode::read_value_with_max_depth(&mut bytes, 2 * MAX_DEPTH).ok()?;
-    bytes.is_empty().then(|| of_message_pack(&value))
+    bytes.is_empty().then(|| format_message_pack(&value))
 }
 
-fn of_cbor(value: &ciborium::Value) -> String {
+fn format_cbor(value: &ciborium::Value) -> String {
     use ciborium::Value;
     match value {
         Value::Integer(number) => i128::from(*number).to_string(),
@@ -27,14 +27,14 @@ fn of_cbor(value: &ciborium::Value) -> String {
         Value::Bytes(bytes) => hex(bytes),
         Value::Text(text) => quoted(text),
         Value::Bool(flag) => flag.to_string(),
-        Value::Tag(tag, value) => format!("{tag}({})", of_cbor(value)),
-        Value::Array(items) => array(items, of_cbor),
-        Value::Map(entries) => map(entries, of_cbor),
+        Value::Tag(tag, value) => format!("{tag}({})", format_cbor(value)),
+        Value::Array(items) => format_array(items, format_cbor),
+        Value::Map(entries) => format_map(entries, format_cbor),
         _ => "null".to_owned(),
     }
 }
 
-fn of_message_pack(value: &rmpv::Value) -> String {
+fn format_message_pack(value: &rmpv::Value) -> String {
     use rmpv::Value;
     match value {
         Value::Nil => "null".to_owned(),
@@ -45,16 +45,16 @@ fn of_message_pack(value: &rmpv::Value) -> String {
         Value::String(text) => text.as_str().map_or_else(|| hex(text.as_bytes()), quoted),
         Value::Binary(bytes) => hex(bytes),
         Value::Ext(kind, bytes) => format!("ext{kind}({})", hex(bytes)),
-        Value::Array(items) => array(items, of_message_pack),
-        Value::Map(entries) => map(entries, of_message_pack),
+        Value::Array(items) => format_array(items, format_message_pack),
+        Value::Map(entries) => format_map(entries, format_message_pack),
     }
 }
 
-fn array<T>(items: &[T], show: fn(&T) -> String) -> String {
+fn format_array<T>(items: &[T], show: fn(&T) -> String) -> String {
     format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(","))
 }
 
-fn map<T>(entries: &[(T, T)], show: fn(&T) -> String) -> String {
+fn format_map<T>(entries: &[(T, T)], show: fn(&T) -> String) -> String {
     let entries = entries.iter().map(|(key, value)| format!("{}:{}", show(key), show(value)));
     format!("{{{}}}", entries.collect::<Vec<_>>().join(","))
 }

@@ -1,7 +1,7 @@
 //! The entry point through which a fuzzer checks every display format of a payload.
 
 use super::indent::indent;
-use super::show::{Decoding, preview};
+use super::show::{PayloadFormat, preview};
 use crate::limits::PREVIEW_CHARS;
 
 /// Renders the bytes in every payload format, and checks the output.
@@ -10,14 +10,14 @@ use crate::limits::PREVIEW_CHARS;
 /// Panics if the guessed format fails to render, the bytes inject HTML, or indenting JSON changes anything except
 /// whitespace between tokens.
 pub fn check_payload(bytes: &[u8]) {
-    assert!(Decoding::guess(bytes).render(bytes).is_some());
+    assert!(PayloadFormat::guess(bytes).render(bytes).is_some());
     assert!(preview(bytes).chars().count() <= PREVIEW_CHARS + 1);
-    for markup in Decoding::ALL.into_iter().filter_map(|decoding| decoding.render(bytes)) {
+    for markup in PayloadFormat::ALL.into_iter().filter_map(|decoding| decoding.render(bytes)) {
         let own = ["span class=\"", "/span>", "a href=\"./search?q=", "/a>"];
         let is_own = |tag: &str| own.iter().any(|it| tag.starts_with(it));
         assert!(markup.0.split('<').skip(1).all(is_own), "{}", markup.0);
     }
-    if let Some(text) = Decoding::Json.decode(bytes) {
+    if let Some(text) = PayloadFormat::Json.decode(bytes) {
         let mut indented = String::new();
         indent(&text, &mut |piece, _| indented.push_str(piece));
         let content = |text: &str| {

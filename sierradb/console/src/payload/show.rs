@@ -9,10 +9,10 @@ use super::binary;
 use super::indent::indent;
 use crate::limits::{PREVIEW_CHARS, SHOWN_BYTES, SHOWN_HEX_BYTES};
 use crate::link::Link;
-use crate::view::format::visible;
+use crate::view::format::visible_char;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Decoding {
+pub(crate) enum PayloadFormat {
     Json,
     Text,
     Cbor,
@@ -20,7 +20,7 @@ pub(crate) enum Decoding {
     Hex,
 }
 
-impl Decoding {
+impl PayloadFormat {
     pub(crate) const ALL: [Self; 5] =
         [Self::Json, Self::Text, Self::Cbor, Self::MessagePack, Self::Hex];
 
@@ -77,8 +77,8 @@ impl Decoding {
                     .then(|| text.to_owned())
             }
             Self::Text => text().map(str::to_owned),
-            Self::Cbor => binary::cbor(bytes),
-            Self::MessagePack => binary::message_pack(bytes),
+            Self::Cbor => binary::decode_cbor(bytes),
+            Self::MessagePack => binary::decode_message_pack(bytes),
             Self::Hex => Some(head.chunks(16).enumerate().map(hex_line).collect()),
         }
     }
@@ -87,12 +87,12 @@ impl Decoding {
     pub(crate) fn render(self, bytes: &[u8]) -> Option<Markup> {
         let text = self.decode(bytes)?;
         if matches!(self, Self::Text | Self::Hex) {
-            return Some(with_links(&text));
+            return Some(link_uuids(&text));
         }
         let mut escaped = String::new();
         indent(&text, &mut |piece, class| match class {
             Some(class) => {
-                html! { span class=(class) { (with_links(piece)) } }.render_to(&mut escaped)
+                html! { span class=(class) { (link_uuids(piece)) } }.render_to(&mut escaped)
             }
             None => piece.render_to(&mut escaped),
         });
@@ -102,8 +102,8 @@ impl Decoding {
 
 /// Returns the beginning of a payload as one line of text.
 pub(crate) fn preview(bytes: &[u8]) -> String {
-    let text = match Decoding::guess(bytes) {
-        Decoding::Hex => binary::hex(bytes.get(..PREVIEW_CHARS).unwrap_or(bytes)),
+    let text = match PayloadFormat::guess(bytes) {
+        PayloadFormat::Hex => binary::hex(bytes.get(..PREVIEW_CHARS).unwrap_or(bytes)),
         decoding => decoding.decode(bytes).unwrap_or_default(),
     };
     let mut chars = text.lines().flat_map(|line| " ".chars().chain(line.trim().chars())).skip(1);
@@ -118,10 +118,10 @@ fn hex_line((number, bytes): (usize, &[u8])) -> String {
 }
 
 /// Renders text in which each UUID is a link to the event, stream or tag that it names.
-fn with_links(text: &str) -> Markup {
+fn link_uuids(text: &str) -> Markup {
     let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '-';
     let text: String =
-        text.chars().map(|it| if "\t\n".contains(it) { it } else { visible(it) }).collect();
+        text.chars().map(|it| if "\t\n".contains(it) { it } else { visible_char(it) }).collect();
     html! { @for piece in text.split_inclusive(is_separator) {
         @let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
         @if word.len() == Hyphenated::LENGTH && Uuid::try_parse(word).is_ok() {
@@ -139,9 +139,9 @@ mod tests {
         let item = r#"{"größe":-1.5e+3,"a\"\u00e4":[true,false,null]},"#;
         for shift in 0..item.len() {
             let text = format!("[{}{item}0]", " ".repeat(SHOWN_BYTES - shift));
-            assert_eq!(Decoding::guess(text.as_bytes()), Decoding::Json, "{shift}");
+            assert_eq!(PayloadFormat::guess(text.as_bytes()), PayloadFormat::Json, "{shift}");
         }
-        assert_eq!(Decoding::guess(b"[1,"), Decoding::Text);
+        assert_eq!(PayloadFormat::guess(b"[1,"), PayloadFormat::Text);
     }
 
     #[test]
@@ -154,7 +154,7 @@ mod tests {
             b"\xdd\xff\xff\xff\xff".into(),
             b"\x9b\x7f\0\0\0\0\0\0\0".into(),
         ] {
-            assert_eq!(Decoding::guess(&bytes), Decoding::Hex);
+            assert_eq!(PayloadFormat::guess(&bytes), PayloadFormat::Hex);
         }
     }
 }

@@ -20,11 +20,11 @@ pub(crate) fn plural(number: u64, noun: &str) -> String {
 
 /// Formats a number in abbreviated form, such as `1.2M`.
 pub(crate) fn compact(number: u64) -> String {
-    scaled(number, "", &[(1_000, "k"), (1_000_000, "M"), (1_000_000_000, "G")])
+    scale_to_unit(number, "", &[(1_000, "k"), (1_000_000, "M"), (1_000_000_000, "G")])
 }
 
 pub(crate) fn size(bytes: u64) -> String {
-    scaled(
+    scale_to_unit(
         bytes,
         " B",
         &[(1 << 10, " KiB"), (1 << 20, " MiB"), (1 << 30, " GiB"), (1 << 40, " TiB")],
@@ -32,7 +32,7 @@ pub(crate) fn size(bytes: u64) -> String {
 }
 
 pub(crate) fn micros(micros: u64) -> String {
-    scaled(micros, " µs", &[(1_000, " ms"), (1_000_000, " s")])
+    scale_to_unit(micros, " µs", &[(1_000, " ms"), (1_000_000, " s")])
 }
 
 pub(crate) fn millis(millis: u64) -> String {
@@ -40,10 +40,10 @@ pub(crate) fn millis(millis: u64) -> String {
 }
 
 pub(crate) fn seconds(seconds: u64) -> String {
-    scaled(seconds, " s", &[(60, " min"), (3_600, " h"), (86_400, " d")])
+    scale_to_unit(seconds, " s", &[(60, " min"), (3_600, " h"), (86_400, " d")])
 }
 
-fn scaled(value: u64, smallest: &str, units: &[(u64, &str)]) -> String {
+fn scale_to_unit(value: u64, smallest: &str, units: &[(u64, &str)]) -> String {
     let (factor, unit) =
         units.iter().copied().rfind(|(factor, _)| value >= *factor).unwrap_or((1, smallest));
     match (value / factor, value % factor * 10 / factor) {
@@ -63,11 +63,11 @@ pub(crate) fn time(time_ms: u64) -> Markup {
 }
 
 /// Renders user-supplied text. It keeps its spaces, and right-to-left letters do not reorder the surrounding text.
-pub(crate) fn name(text: &str) -> Markup {
-    html! { bdi { (text.chars().map(visible).collect::<String>()) } }
+pub(crate) fn user_text(text: &str) -> Markup {
+    html! { bdi { (text.chars().map(visible_char).collect::<String>()) } }
 }
 
-/// Like [`name`], but a narrow column shortens a long id in the middle, because ids can differ at either end.
+/// Like [`user_text`], but a narrow column shortens a long id in the middle, because ids can differ at either end.
 pub(crate) fn stream_id(text: &str) -> Markup {
     // Text in other scripts stays whole, because a split could break its letters or its direction.
     let is_plain = text.bytes().all(|it| it.is_ascii_graphic() || it == b' ');
@@ -75,12 +75,12 @@ pub(crate) fn stream_id(text: &str) -> Markup {
         Some((head, tail)) if is_plain && head.len() > ID_TAIL_LEN => {
             html! { bdi.split { span { (head) } (tail) } }
         }
-        _ => name(text),
+        _ => user_text(text),
     }
 }
 
 /// Replaces a control character with its symbol, such as `␊`.
-pub(crate) fn visible(letter: char) -> char {
+pub(crate) fn visible_char(letter: char) -> char {
     match letter {
         '\0'..='\x1f' => char::from_u32(0x2400 + u32::from(letter)).unwrap_or(letter),
         '\x7f' => '␡',

@@ -1,6 +1,6 @@
 //! The markup that pages share.
 
 pub(crate) mod chart;
+pub(crate) mod components;
 pub(crate) mod format;
-pub(crate) mod frame;
-pub(crate) mod parts;
+pub(crate) mod layout;

@@ -15,9 +15,9 @@
 //!   block cache. No lock is held across an await.
 //! - After a disk error, an append whose write has begun is reported as having an unknown outcome, never as rejected.
 
-mod ending;
-mod leading;
-mod space;
+mod disk_space;
+mod failure;
+mod leadership;
 mod waiting;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -28,24 +28,24 @@ use std::time::Duration;
 use sierradb_io::{Io, Mono, MutantFlag, mutant_flag};
 use sierradb_protocol::PartitionId;
 
-use self::space::Space;
-use self::waiting::Waiting;
-pub(crate) use self::waiting::WaitingNeed;
-use crate::append::commits::{Commits, Ending};
-use crate::append::frames::{Frames, Outbox};
+use self::disk_space::SpacePolicy;
+pub(crate) use self::waiting::PendingLookup;
+use self::waiting::WaitingAppend;
+use crate::append::commits::{CommitFailure, CommitTracker};
+use crate::append::frames::{PendingFrames, WriteQueue};
 use crate::append::health::Health;
-use crate::append::idempotency::{self, Identity};
-use crate::append::planned::Planned;
-use crate::append::planner::{Planner, Verdict, View};
-use crate::append::waiters::{Answer, PendingAppend, Waiter};
+use crate::append::idempotency::{self, RetryMatch};
+use crate::append::planned::PlannedEntry;
+use crate::append::planner::{CommittedView, PlanOutcome, Planner};
+use crate::append::waiters::{AppendReply, PendingAppend, ReplySender};
 use crate::base::error::AppendError;
+use crate::base::intersection::smallest_common;
 use crate::base::knobs::MAX_IN_FLIGHT_BYTES;
-use crate::base::sorted::least_shared;
 use crate::base::transaction::Transaction;
 
 /// An append that has been submitted but not yet planned (checked, and assigned its versions and sequences).
 #[derive(Debug)]
-pub(crate) struct Job {
+pub(crate) struct AppendRequest {
     pub(crate) transaction: Transaction,
     pub(crate) partition: PartitionId,
     pub(crate) begun: Mono,
@@ -53,9 +53,9 @@ pub(crate) struct Job {
 
 /// A reply that is held until an entry commits.
 #[derive(Debug)]
-struct Held {
-    waiter: Waiter,
-    answer: Answer,
+struct HeldReply {
+    waiter: ReplySender,
+    reply: AppendReply,
     begun: Mono,
 }
 
@@ -75,21 +75,21 @@ pub(crate) struct Admission {
     limits: AdmissionLimits,
     pub(super) planner: Planner,
     health: Health,
-    pub(crate) space: Space,
+    pub(crate) space: SpacePolicy,
     /// The planned entries that are not yet committed, in index order.
-    pub(super) in_flight: VecDeque<Planned>,
+    pub(super) in_flight: VecDeque<PlannedEntry>,
     pub(super) in_flight_bytes: u64,
     /// The frames of the in-flight entries that the writer has not taken yet.
-    outbox: Outbox,
+    outbox: WriteQueue,
     /// The number of frames in the outbox at which the writer is woken.
     enough: usize,
     /// The commit progress, shared with the callers that wait for in-flight entries.
-    commits: Arc<Commits>,
-    pub(super) leading: Leading,
+    commits: Arc<CommitTracker>,
+    pub(super) leading: Leadership,
     /// The index of the last entry that this process has started to write.
     begun_index: u64,
-    waiting: VecDeque<Waiting>,
-    held: BTreeMap<u64, Vec<Held>>,
+    waiting: VecDeque<WaitingAppend>,
+    held: BTreeMap<u64, Vec<HeldReply>>,
     pub(crate) bugs: Bugs,
 }
 
@@ -113,7 +113,7 @@ pub(crate) struct Bugs {
 
 impl Bugs {
     /// Returns the bugs that are switched on in `io`.
-    pub(crate) fn of(io: &Io) -> Self {
+    pub(crate) fn from_io(io: &Io) -> Self {
         Self {
             tells_early: mutant_flag!(io, wrongver_from_tail),
             hides_doubt: mutant_flag!(io, unknown_as_refused),
@@ -127,22 +127,22 @@ impl Bugs {
 
 /// Whether this node is the bucket's leader, and so may plan its appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Leading {
+pub(super) enum Leadership {
     /// There is no cluster, so this node always plans the bucket's appends.
-    Alone,
+    Standalone,
     /// This node leads the bucket in the given term.
-    In(u64),
+    Leader(u64),
     /// This node does not lead the bucket.
-    Elsewhere,
+    NotLeader,
 }
 
 /// Signals that a committed entry has left the in-flight queue, and another thread is still adding it to the index. An
-/// append that refers to the entry must wait until [`Admission::release`].
-struct Applied;
+/// append that refers to the entry must wait until [`Admission::release_applied`].
+struct BeingIndexed;
 
 /// The background tasks that the caller must wake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Wakes {
+pub(crate) struct Wakeups {
     /// The writer has frames to write.
     pub(crate) writer: bool,
     /// A waiting append needs a disk read.
@@ -156,19 +156,19 @@ impl Admission {
         planner: Planner,
         health: Health,
     ) -> Self {
-        let commits = Commits::new(bucket_id, limits.timeout, planner.committed_index());
+        let commits = CommitTracker::new(bucket_id, limits.timeout, planner.committed_index());
         Self {
             commits: Arc::new(commits),
             bucket_id,
             limits,
             planner,
             health,
-            space: Space::default(),
+            space: SpacePolicy::default(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
-            outbox: Outbox::default(),
+            outbox: WriteQueue::default(),
             enough: 1,
-            leading: Leading::Alone,
+            leading: Leadership::Standalone,
             begun_index: 0,
             waiting: VecDeque::new(),
             held: BTreeMap::new(),
@@ -191,13 +191,13 @@ impl Admission {
     }
 
     /// Returns the number of entries that the writer has not taken yet.
-    pub(crate) fn untaken_count(&self) -> usize {
+    pub(crate) fn queued_count(&self) -> usize {
         self.outbox.len()
     }
 
     /// Returns true if at least `count` entries (minimum 1) are queued for the writer. Otherwise the writer is woken
     /// once that many are queued.
-    pub(crate) fn has_untaken(&mut self, count: usize) -> bool {
+    pub(crate) fn has_queued(&mut self, count: usize) -> bool {
         self.enough = count.max(1);
         self.outbox.len() >= self.enough
     }
@@ -215,107 +215,118 @@ impl Admission {
     /// Plans, queues or rejects an append. Returns its pending result and the tasks to wake.
     pub(crate) fn submit(
         &mut self,
-        job: Job,
-        view: &dyn View,
+        job: AppendRequest,
+        view: &dyn CommittedView,
         now_ns: u64,
-    ) -> (PendingAppend, Wakes) {
-        if let Some(refusal) = self.refusal_of(&job.transaction) {
-            return (PendingAppend::ready(Err(refusal)), Wakes::default());
+    ) -> (PendingAppend, Wakeups) {
+        if let Some(refusal) = self.rejection_for(&job.transaction) {
+            return (PendingAppend::ready(Err(refusal)), Wakeups::default());
         }
-        if self.is_behind(job.partition) {
-            return self.wait_behind(job, view);
+        if self.must_queue(job.partition) {
+            return self.enqueue_behind(job, view);
         }
-        if !self.has_room() {
-            return self.wait(job, None, view);
+        if !self.has_capacity() {
+            return self.enqueue(job, None, view);
         }
         match self.planner.plan(&job.transaction, job.partition, None, view, now_ns) {
             Ok(planned) => {
                 let result = planned.result(&job.transaction.events);
                 let commits = Arc::clone(&self.commits);
-                let pending = PendingAppend::planned(commits, planned.index, job.begun, result);
-                (pending, self.launch(planned, job.transaction))
+                let pending =
+                    PendingAppend::awaiting_commit(commits, planned.index, job.begun, result);
+                (pending, self.queue_for_writer(planned, job.transaction))
             }
-            Err(Verdict::Answered(answer)) => (PendingAppend::ready(answer), Wakes::default()),
-            Err(Verdict::Cold(need)) => self.wait(job, Some(need), view),
-            Err(Verdict::AfterCommit) => self.wait(job, None, view),
-            Err(Verdict::Attached { index }) => match self.retry(&job.transaction, index) {
-                Ok(answer) => (self.hold_new(index, answer, job.begun), Wakes::default()),
-                Err(Applied) => self.wait(job, None, view),
-            },
-            Err(Verdict::Held { error, .. }) if self.bugs.tells_early.is_on() => {
-                (PendingAppend::ready(Err(error)), Wakes::default())
+            Err(PlanOutcome::Reply(answer)) => (PendingAppend::ready(answer), Wakeups::default()),
+            Err(PlanOutcome::NeedsLookup(need)) => self.enqueue(job, Some(need), view),
+            Err(PlanOutcome::AfterCommit) => self.enqueue(job, None, view),
+            Err(PlanOutcome::RetryOf { index }) => {
+                match self.reply_for_retry(&job.transaction, index) {
+                    Ok(answer) => (self.defer_reply(index, answer, job.begun), Wakeups::default()),
+                    Err(BeingIndexed) => self.enqueue(job, None, view),
+                }
             }
-            Err(Verdict::Held { index, error }) => {
-                (self.hold_new(index, Err(error), job.begun), Wakes::default())
+            Err(PlanOutcome::Held { error, .. }) if self.bugs.tells_early.is_on() => {
+                (PendingAppend::ready(Err(error)), Wakeups::default())
+            }
+            Err(PlanOutcome::Held { index, error }) => {
+                (self.defer_reply(index, Err(error), job.begun), Wakeups::default())
             }
         }
     }
 
-    fn hold_new(&mut self, index: u64, answer: Answer, begun: Mono) -> PendingAppend {
-        let (waiter, pending) = PendingAppend::waiting(self.bucket_id);
-        self.hold(index, Held { waiter, answer, begun });
+    fn defer_reply(&mut self, index: u64, reply: AppendReply, begun: Mono) -> PendingAppend {
+        let (waiter, pending) = PendingAppend::channel(self.bucket_id);
+        self.hold_reply(index, HeldReply { waiter, reply, begun });
         pending
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.in_flight.len() < self.limits.in_flight
             && self.in_flight_bytes < MAX_IN_FLIGHT_BYTES.get()
     }
 
     /// Queues a planned entry for the writer. Keeps only the parts of the transaction needed to recognize a retry.
-    fn launch(&mut self, mut planned: Planned, mut transaction: Transaction) -> Wakes {
+    fn queue_for_writer(
+        &mut self,
+        mut planned: PlannedEntry,
+        mut transaction: Transaction,
+    ) -> Wakeups {
         self.outbox.push(&planned, |body| planned.put_body(&transaction.events, body));
-        if transaction.has_given_ids() {
-            transaction.detach();
+        if transaction.has_client_ids() {
+            transaction.unshare_buffers();
             planned.given = transaction.events;
         }
         self.in_flight_bytes += planned.frame_len();
         self.in_flight.push_back(planned);
         // Wake the writer only when the queue reaches the threshold. Above the threshold it is already awake.
-        Wakes { writer: self.outbox.len() == self.enough, reader: false }
+        Wakeups { writer: self.outbox.len() == self.enough, reader: false }
     }
 
-    fn hold(&mut self, index: u64, held: Held) {
+    fn hold_reply(&mut self, index: u64, held: HeldReply) {
         self.held.entry(index).or_default().push(held);
     }
 
     /// Returns the reply for a transaction that shares an event id with entry `index`, to be sent once that entry
     /// commits. A retry gets the original result, and any other transaction is rejected as a duplicate.
-    fn retry(&self, transaction: &Transaction, index: u64) -> Result<Answer, Applied> {
-        let Some(planned) = self.entry(index) else { return Err(Applied) };
-        let same = idempotency::compare_entry(
+    fn reply_for_retry(
+        &self,
+        transaction: &Transaction,
+        index: u64,
+    ) -> Result<AppendReply, BeingIndexed> {
+        let Some(planned) = self.in_flight_entry(index) else { return Err(BeingIndexed) };
+        let same = idempotency::compare_in_flight(
             transaction,
-            &planned.given_entry(),
+            &planned.to_log_entry(),
             index,
             self.planner.bugs.identity,
         );
-        if let Ok(Identity::Same(result)) = same
+        if let Ok(RetryMatch::Same(result)) = same
             && !self.bugs.is_forgetful.is_on()
         {
             return Ok(Ok(result));
         }
         let ids = transaction.events.iter().map(|draft| draft.event_id);
-        let event_id = least_shared(ids, planned.given_ids()).unwrap_or_default();
+        let event_id = smallest_common(ids, planned.client_ids()).unwrap_or_default();
         Ok(Err(AppendError::Duplicate { event_id, partition_id: planned.fields.partition }))
     }
 
     /// Returns entry `index` if it is in flight.
-    pub(crate) fn entry(&self, index: u64) -> Option<&Planned> {
+    pub(crate) fn in_flight_entry(&self, index: u64) -> Option<&PlannedEntry> {
         let first = self.in_flight.front()?.index;
         let position = usize::try_from(index.checked_sub(first)?).ok()?;
         self.in_flight.get(position)
     }
 
     /// Recycles the buffer of a written batch for later frames.
-    pub(crate) fn reuse(&mut self, memory: Option<Vec<u8>>) {
+    pub(crate) fn recycle_buffer(&mut self, memory: Option<Vec<u8>>) {
         if let Some(memory) = memory {
-            self.outbox.reuse(memory);
+            self.outbox.recycle_buffer(memory);
         }
     }
 
     /// Takes the next batch of frames for the writer.
-    pub(crate) fn take_batch(&mut self) -> Frames {
-        self.outbox.take()
+    pub(crate) fn take_batch(&mut self) -> PendingFrames {
+        self.outbox.take_batch()
     }
 
     /// Records that the entries up to `index` are about to be written. Returns `false` if the bucket is poisoned
@@ -330,8 +341,8 @@ impl Admission {
     }
 
     /// Moves the durable entries up to `index` into `out` for indexing. The planner keeps treating them as in flight
-    /// until [`Admission::release`].
-    pub(crate) fn take_committed(&mut self, index: u64, out: &mut Vec<Planned>) {
+    /// until [`Admission::release_applied`].
+    pub(crate) fn take_committed(&mut self, index: u64, out: &mut Vec<PlannedEntry>) {
         out.reserve(self.in_flight.partition_point(|planned| planned.index <= index));
         while let Some(planned) = self.in_flight.pop_front_if(|first| first.index <= index) {
             let is_taken = self.in_flight.len() >= self.outbox.len();
@@ -343,12 +354,17 @@ impl Admission {
 
     /// Releases the entries `applied` once they are in the index of `segment`, and collects the replies that waited for
     /// them.
-    pub(crate) fn release(&mut self, applied: &[Planned], segment: u64, answers: &mut Answers) {
-        self.planner.release(applied, segment);
+    pub(crate) fn release_applied(
+        &mut self,
+        applied: &[PlannedEntry],
+        segment: u64,
+        answers: &mut ReplyBatch,
+    ) {
+        self.planner.release_applied(applied, segment);
         let last = self.planner.committed_index();
         while let Some(first) = self.held.first_entry().filter(|first| *first.key() <= last) {
             for held in first.remove() {
-                answers.push(held.waiter, held.answer);
+                answers.push(held.waiter, held.reply);
             }
         }
         self.commits.commit(last, &mut answers.wakers);
@@ -360,29 +376,29 @@ impl Admission {
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        let mut answers = Answers::default();
-        self.commits.end(0, Ending::Abandoned, &mut answers.wakers);
-        answers.give();
+        let mut answers = ReplyBatch::default();
+        self.commits.fail_after(0, CommitFailure::Abandoned, &mut answers.wakers);
+        answers.send();
     }
 }
 
 /// Replies to send and tasks to wake after the admission lock is released.
 #[derive(Debug, Default)]
-pub(crate) struct Answers {
-    pub(super) given: Vec<(Waiter, Answer)>,
+pub(crate) struct ReplyBatch {
+    pub(super) given: Vec<(ReplySender, AppendReply)>,
     pub(super) wakers: Vec<Waker>,
 }
 
-impl Answers {
-    pub(super) fn push(&mut self, waiter: Waiter, answer: Answer) {
+impl ReplyBatch {
+    pub(super) fn push(&mut self, waiter: ReplySender, answer: AppendReply) {
         self.given.push((waiter, answer));
     }
 
     /// Wakes the tasks and sends the replies.
-    pub(crate) fn give(mut self) {
+    pub(crate) fn send(mut self) {
         self.wake_all();
         for (waiter, answer) in std::mem::take(&mut self.given) {
-            waiter.answer(answer);
+            waiter.send(answer);
         }
     }
 
@@ -393,7 +409,7 @@ impl Answers {
     }
 }
 
-impl Drop for Answers {
+impl Drop for ReplyBatch {
     /// Calls the remaining wakers, even during a panic. They are no longer registered anywhere else, so their tasks
     /// would otherwise never wake.
     fn drop(&mut self) {

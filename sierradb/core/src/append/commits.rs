@@ -4,7 +4,7 @@
 //! therefore resolves all in-flight appends, with no allocation or lookup per append. Only callers that have to wait
 //! register a waker, and a connection registers one only for its oldest append.
 //!
-//! Log indexes are reused after a rollback, so the admission then creates a new `Commits`. Callers that wait for a
+//! Log indexes are reused after a rollback, so the admission then creates a new `CommitTracker`. Callers that wait for a
 //! rolled-back entry get their error from the old one.
 //!
 //! Invariants: the committed index rises under the lock, so no wakeup is lost. The code that collects wakers calls them
@@ -22,35 +22,35 @@ use crate::base::error::AppendError;
 
 /// Tracks which planned entries have been committed and which have failed.
 #[derive(Debug)]
-pub(crate) struct Commits {
+pub(crate) struct CommitTracker {
     bucket_id: u16,
     /// The longest time an append may wait for its sync.
     timeout: Duration,
     /// The last entry that is committed and visible.
     committed_index: AtomicU64,
-    state: Mutex<CommitsState>,
+    state: Mutex<TrackerState>,
 }
 
 #[derive(Debug, Default)]
-struct CommitsState {
+struct TrackerState {
     /// The waiting callers, keyed by the index of their entry.
-    calls: BTreeMap<u64, Call>,
+    calls: BTreeMap<u64, CommitWaiter>,
     /// Pairs of a log index and the failure that applies to all entries after that index. The first matching pair is
     /// used.
-    endings: Vec<(u64, Ending)>,
+    endings: Vec<(u64, CommitFailure)>,
     /// The time of the last check for timeouts.
     looked_at: Option<Mono>,
 }
 
 #[derive(Debug)]
-struct Call {
+struct CommitWaiter {
     begun: Mono,
     waker: Waker,
 }
 
 /// The reason why entries failed to commit.
 #[derive(Debug)]
-pub(crate) enum Ending {
+pub(crate) enum CommitFailure {
     /// A disk error occurred. Entries up to `begun_index` have an unknown outcome, and later ones were not written.
     Poisoned {
         /// The last entry whose write was begun.
@@ -66,7 +66,7 @@ pub(crate) enum Ending {
     Abandoned,
 }
 
-impl Commits {
+impl CommitTracker {
     /// Creates a tracker for the entries after `committed_index`.
     pub(crate) fn new(bucket_id: u16, timeout: Duration, committed_index: u64) -> Self {
         Self {
@@ -77,11 +77,11 @@ impl Commits {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, CommitsState> {
+    fn lock(&self) -> MutexGuard<'_, TrackerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn has(&self, index: u64) -> bool {
+    fn is_committed(&self, index: u64) -> bool {
         index <= self.committed_index.load(Ordering::Acquire)
     }
 
@@ -93,47 +93,47 @@ impl Commits {
         begun: Mono,
         context: &Context<'_>,
     ) -> Poll<Result<(), AppendError>> {
-        if self.has(index) {
+        if self.is_committed(index) {
             return Poll::Ready(Ok(()));
         }
         let mut state = self.lock();
-        if self.has(index) {
+        if self.is_committed(index) {
             return Poll::Ready(Ok(())); // committed while we waited for the lock
         }
-        if let Some(error) = self.end_of(&state, index, begun) {
+        if let Some(error) = self.error_for(&state, index, begun) {
             return Poll::Ready(Err(error));
         }
         match state.calls.get_mut(&index) {
             Some(call) => call.waker.clone_from(context.waker()),
             None => {
-                let call = Call { begun, waker: context.waker().clone() };
+                let call = CommitWaiter { begun, waker: context.waker().clone() };
                 state.calls.insert(index, call);
             }
         }
         Poll::Pending
     }
 
-    fn end_of(&self, state: &CommitsState, index: u64, begun: Mono) -> Option<AppendError> {
+    fn error_for(&self, state: &TrackerState, index: u64, begun: Mono) -> Option<AppendError> {
         match state.endings.iter().find(|(after, _)| index > *after).map(|(_, ending)| ending) {
-            Some(Ending::Poisoned { begun_index, cause, at }) if index <= *begun_index => {
-                Some(self.unknown(at.since(begun), cause))
+            Some(CommitFailure::Poisoned { begun_index, cause, at }) if index <= *begun_index => {
+                Some(self.unknown_outcome(at.since(begun), cause))
             }
-            Some(Ending::Poisoned { cause, .. }) => {
+            Some(CommitFailure::Poisoned { cause, .. }) => {
                 Some(AppendError::ReadOnly { bucket_id: self.bucket_id, cause: cause.clone() })
             }
-            Some(Ending::Refused(error)) => Some(error.clone()),
-            Some(Ending::Abandoned) => {
-                Some(self.unknown(Duration::ZERO, "the database was stopped"))
+            Some(CommitFailure::Refused(error)) => Some(error.clone()),
+            Some(CommitFailure::Abandoned) => {
+                Some(self.unknown_outcome(Duration::ZERO, "the database was stopped"))
             }
             None => {
                 let waited = state.looked_at?.since(begun);
                 let is_late = waited >= self.timeout;
-                is_late.then(|| self.unknown(waited, "timed out waiting for the commit"))
+                is_late.then(|| self.unknown_outcome(waited, "timed out waiting for the commit"))
             }
         }
     }
 
-    fn unknown(&self, waited: Duration, cause: &str) -> AppendError {
+    fn unknown_outcome(&self, waited: Duration, cause: &str) -> AppendError {
         let (bucket_id, cause) = (self.bucket_id, cause.to_owned());
         AppendError::OutcomeUnknown { bucket_id, waited, cause }
     }
@@ -148,7 +148,7 @@ impl Commits {
     }
 
     /// Fails the entries after index `after` with `ending`, and adds their waiters to `wakers`.
-    pub(crate) fn end(&self, after: u64, ending: Ending, wakers: &mut Vec<Waker>) {
+    pub(crate) fn fail_after(&self, after: u64, ending: CommitFailure, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         state.endings.push((after, ending));
         let ended = state.calls.split_off(&after.saturating_add(1));
@@ -156,10 +156,10 @@ impl Commits {
     }
 
     /// Times out overdue appends, and adds their waiters to `wakers`.
-    pub(crate) fn expire(&self, now: Mono, wakers: &mut Vec<Waker>) {
+    pub(crate) fn expire_overdue(&self, now: Mono, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         state.looked_at = state.looked_at.max(Some(now));
-        let is_late = |call: &Call| now.since(call.begun) >= self.timeout;
+        let is_late = |call: &CommitWaiter| now.since(call.begun) >= self.timeout;
         let late = state.calls.extract_if(.., |_, call| is_late(call));
         wakers.extend(late.map(|(_, call)| call.waker));
     }

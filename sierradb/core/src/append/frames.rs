@@ -2,13 +2,13 @@
 //!
 //! An event is encoded once, when it is planned, directly from the request into the write buffer. The request is not
 //! retained, and no event needs its own allocation. The writing thread later fills in the checksums and the fields that
-//! depend on the log position ([`Frames::close`]).
+//! depend on the log position ([`PendingFrames::finalize`]).
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::planned::{Names, Planned};
+use super::planned::{PlannedEntry, StreamIdList};
 use crate::base::knobs::{JOINED_FRAME_BYTES, SPARE_MEMORY_BYTES};
 use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::segment::event_codec::stream_ids;
@@ -17,7 +17,7 @@ use crate::segment::frame::{self, EntryFields};
 
 /// The metadata needed to finalize one frame's header.
 #[derive(Debug, Clone, Copy)]
-struct Slot {
+struct FrameMeta {
     index: u64,
     fields: EntryFields,
     body_len: u32,
@@ -25,7 +25,7 @@ struct Slot {
     known_in: Option<u64>,
 }
 
-impl Slot {
+impl FrameMeta {
     fn frame_len(&self) -> u64 {
         frame::frame_len(self.body_len)
     }
@@ -33,7 +33,7 @@ impl Slot {
 
 /// A contiguous buffer of frames.
 #[derive(Debug)]
-struct Piece {
+struct FrameBuffer {
     bytes: Vec<u8>,
     frames: usize,
     /// Whether more frames may be added. A large frame gets a buffer of its own.
@@ -42,16 +42,16 @@ struct Piece {
 
 /// Frames for one batch, in the order of their indexes.
 #[derive(Debug, Default)]
-pub(crate) struct Frames {
-    slots: Vec<Slot>,
-    pieces: Vec<Piece>,
+pub(crate) struct PendingFrames {
+    slots: Vec<FrameMeta>,
+    pieces: Vec<FrameBuffer>,
     bytes: u64,
     /// A recycled buffer, used for the batch's first frames if its capacity is close to the expected batch size.
     memory: Option<Vec<u8>>,
 }
 
 /// Frames whose headers and checksums are final.
-pub(super) struct Closed {
+pub(super) struct FinalizedFrames {
     /// The state of the segment after these frames.
     pub(super) after: ActiveSegment,
     /// The file offset of each frame.
@@ -59,10 +59,10 @@ pub(super) struct Closed {
     /// For each buffer: its file offset, its bytes, and whether it holds small frames rather than one large frame.
     pub(super) pieces: Vec<(u64, Bytes, bool)>,
     /// Names of the streams that the segment's index may not have.
-    pub(super) names: Names,
+    pub(super) names: StreamIdList,
 }
 
-impl Frames {
+impl PendingFrames {
     /// Returns the number of frames.
     pub(super) fn len(&self) -> usize {
         self.slots.len()
@@ -75,7 +75,7 @@ impl Frames {
 
     /// Returns the size of the first frame in bytes.
     pub(crate) fn first_len(&self) -> Option<u64> {
-        self.slots.first().map(Slot::frame_len)
+        self.slots.first().map(FrameMeta::frame_len)
     }
 
     /// Whether the frames have reached the size or count limit of a batch.
@@ -87,7 +87,7 @@ impl Frames {
     /// Adds the frame of `planned`, with the body that `put_body` appends. `expected_bytes` estimates the batch size.
     fn push(
         &mut self,
-        planned: &Planned,
+        planned: &PlannedEntry,
         expected_bytes: usize,
         put_body: impl FnOnce(&mut Vec<u8>),
     ) {
@@ -99,20 +99,20 @@ impl Frames {
             // large frame.
             let is_first = is_joined && self.pieces.is_empty();
             let room = if is_first { needed.max(expected_bytes) } else { needed };
-            let used = self.memory.take().filter(|used| is_first && fits(used, room));
+            let used = self.memory.take().filter(|used| is_first && is_reusable(used, room));
             let bytes = used.unwrap_or_else(|| Vec::with_capacity(room));
-            self.pieces.push(Piece { bytes, frames: 0, is_joined });
+            self.pieces.push(FrameBuffer { bytes, frames: 0, is_joined });
         }
         let Some(piece) = self.pieces.last_mut() else { return };
         let start = piece.bytes.len();
-        frame::open(&mut piece.bytes, put_body);
+        frame::begin(&mut piece.bytes, put_body);
         assert_eq!(piece.bytes.len() - start, needed, "a body is as long as was announced");
         piece.frames += 1;
-        self.slots.push(Slot {
+        self.slots.push(FrameMeta {
             index: planned.index,
             fields: planned.fields,
             body_len: planned.body_len,
-            known_in: planned.known_in(),
+            known_in: planned.indexed_segment(),
         });
         self.bytes += len;
     }
@@ -120,15 +120,15 @@ impl Frames {
     /// Keeps the first `count` frames and returns the others.
     pub(super) fn split_off(&mut self, count: usize) -> Self {
         let mut behind = Self { slots: self.slots.split_off(count), ..Self::default() };
-        behind.bytes = behind.slots.iter().map(Slot::frame_len).sum();
+        behind.bytes = behind.slots.iter().map(FrameMeta::frame_len).sum();
         self.bytes -= behind.bytes;
         let mut left = count;
         let mut pieces = std::mem::take(&mut self.pieces).into_iter();
         for mut piece in pieces.by_ref() {
             if piece.frames > left {
-                let first: u64 = self.slots.iter().rev().take(left).map(Slot::frame_len).sum();
+                let first: u64 = self.slots.iter().rev().take(left).map(FrameMeta::frame_len).sum();
                 let bytes = piece.bytes.split_off(usize::try_from(first).unwrap_or(usize::MAX));
-                behind.pieces.push(Piece { bytes, frames: piece.frames - left, ..piece });
+                behind.pieces.push(FrameBuffer { bytes, frames: piece.frames - left, ..piece });
                 piece.frames = left;
             }
             left -= piece.frames;
@@ -153,16 +153,16 @@ impl Frames {
     ///
     /// # Panics
     /// Panics if the frames are not the segment's next entries.
-    pub(crate) fn into_log(mut self, segment: &mut ActiveSegment, term: u64) -> Vec<Bytes> {
+    pub(crate) fn into_log_entries(mut self, segment: &mut ActiveSegment, term: u64) -> Vec<Bytes> {
         let mut single = Vec::with_capacity(self.slots.len());
         while !self.slots.is_empty() {
-            if self.fitting(segment) == 0 {
+            if self.count_fitting(segment) == 0 {
                 *segment = ActiveSegment::new(segment.roll().next_header());
             }
-            let fitting = self.fitting(segment).max(1);
+            let fitting = self.count_fitting(segment).max(1);
             let behind =
                 if fitting < self.len() { self.split_off(fitting) } else { Self::default() };
-            let closed = self.close(*segment, term);
+            let closed = self.finalize(*segment, term);
             closed.split_into(&mut single);
             *segment = closed.after;
             self = behind;
@@ -171,9 +171,9 @@ impl Frames {
     }
 
     /// Returns how many of the leading frames fit into `segment`.
-    pub(super) fn fitting(&self, segment: &ActiveSegment) -> usize {
+    pub(super) fn count_fitting(&self, segment: &ActiveSegment) -> usize {
         let mut len = 0;
-        let fits = |slot: &&Slot| {
+        let fits = |slot: &&FrameMeta| {
             len += slot.frame_len();
             segment.fits(len)
         };
@@ -185,13 +185,13 @@ impl Frames {
     ///
     /// # Panics
     /// Panics if the frames are not the segment's next entries.
-    pub(super) fn close(self, before: ActiveSegment, term: u64) -> Closed {
+    pub(super) fn finalize(self, before: ActiveSegment, term: u64) -> FinalizedFrames {
         let segment = before.header().number;
-        let mut closed = Closed {
+        let mut closed = FinalizedFrames {
             after: before,
             offsets: Vec::with_capacity(self.slots.len()),
             pieces: Vec::with_capacity(self.pieces.len()),
-            names: Names::default(),
+            names: StreamIdList::default(),
         };
         let mut slots = self.slots.iter();
         for mut piece in self.pieces {
@@ -215,12 +215,12 @@ impl Frames {
 }
 
 /// Returns true if the capacity of `memory` is between `room` and `2 * room`. A larger buffer is not worth reusing,
-/// because `close` would shrink it, which copies it.
-fn fits(memory: &Vec<u8>, room: usize) -> bool {
+/// because `finalize` would shrink it, which copies it.
+fn is_reusable(memory: &Vec<u8>, room: usize) -> bool {
     (room..=room.saturating_mul(2)).contains(&memory.capacity())
 }
 
-impl Closed {
+impl FinalizedFrames {
     /// Splits the buffers into one slice per frame, and appends the slices to `single`.
     fn split_into(&self, single: &mut Vec<Bytes>) {
         let mut offsets = self.offsets.iter().copied().peekable();
@@ -234,15 +234,15 @@ impl Closed {
         }
     }
 
-    fn add(&mut self, slot: &Slot, frame: &mut [u8], term: u64, segment: u64) {
-        let place = self.after.place(term);
+    fn add(&mut self, slot: &FrameMeta, frame: &mut [u8], term: u64, segment: u64) {
+        let place = self.after.next_position(term);
         assert_eq!(place.index, slot.index, "entries are written in the order of their indexes");
         if slot.known_in != Some(segment) {
-            // Collect the stream ids now, because `frame::close` may mask (XOR) the body, which makes them unreadable.
-            let ids = stream_ids(frame::open_body(frame, slot.body_len), slot.fields.event_count);
+            // Collect the stream ids now, because `frame::finalize` may mask (XOR) the body, which makes them unreadable.
+            let ids = stream_ids(frame::stored_body(frame, slot.body_len), slot.fields.event_count);
             ids.for_each(|id| self.names.push(id));
         }
-        let header_crc = frame::close(&slot.fields, place, frame, slot.body_len).header_crc;
+        let header_crc = frame::finalize(&slot.fields, place, frame, slot.body_len).header_crc;
         self.offsets.push(place.offset);
         self.after.push(header_crc, slot.frame_len(), term);
     }
@@ -250,8 +250,8 @@ impl Closed {
 
 /// Frames that wait for the writer, in batches.
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
-    batches: VecDeque<Frames>,
+pub(super) struct WriteQueue {
+    batches: VecDeque<PendingFrames>,
     frames: usize,
     /// The estimated size of the next batch, based on recent batches.
     likely_bytes: usize,
@@ -259,16 +259,17 @@ pub(super) struct Outbox {
     spare: Option<Vec<u8>>,
 }
 
-impl Outbox {
+impl WriteQueue {
     /// Returns the number of queued frames.
     pub(super) fn len(&self) -> usize {
         self.frames
     }
 
     /// Adds the frame of `planned`, with the body that `put_body` appends.
-    pub(super) fn push(&mut self, planned: &Planned, put_body: impl FnOnce(&mut Vec<u8>)) {
-        if self.batches.back().is_none_or(Frames::is_full) {
-            self.batches.push_back(Frames { memory: self.spare.take(), ..Frames::default() });
+    pub(super) fn push(&mut self, planned: &PlannedEntry, put_body: impl FnOnce(&mut Vec<u8>)) {
+        if self.batches.back().is_none_or(PendingFrames::is_full) {
+            self.batches
+                .push_back(PendingFrames { memory: self.spare.take(), ..PendingFrames::default() });
         }
         if let Some(batch) = self.batches.back_mut() {
             // Reserve a quarter extra, because growing the buffer copies it.
@@ -278,7 +279,7 @@ impl Outbox {
     }
 
     /// Takes the next batch, which is empty if no frames are queued.
-    pub(super) fn take(&mut self) -> Frames {
+    pub(super) fn take_batch(&mut self) -> PendingFrames {
         let batch = self.batches.pop_front().unwrap_or_default();
         self.frames -= batch.len();
         let bytes = usize::try_from(batch.bytes()).unwrap_or(usize::MAX);
@@ -287,7 +288,7 @@ impl Outbox {
     }
 
     /// Keeps a buffer for the next batch, unless it is too large to retain while idle.
-    pub(super) fn reuse(&mut self, memory: Vec<u8>) {
+    pub(super) fn recycle_buffer(&mut self, memory: Vec<u8>) {
         if memory.capacity() <= SPARE_MEMORY_BYTES.get() {
             self.spare = Some(memory);
         }
@@ -302,7 +303,7 @@ impl Outbox {
 
 /// The position in the log at which a batch is written.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct BatchPlace {
+pub(crate) struct BatchPosition {
     /// The state of the segment before the batch.
     pub(crate) before: ActiveSegment,
     /// Whether the segment header is already written. If not, the batch starts with it.
@@ -313,15 +314,15 @@ pub(crate) struct BatchPlace {
 
 /// The frames of one write. There is at least one.
 pub(crate) struct Batch {
-    frames: Frames,
-    place: BatchPlace,
+    frames: PendingFrames,
+    place: BatchPosition,
     /// Zero padding that is written after the frames.
     filling: Bytes,
 }
 
 /// Consecutive frames that have been written and synced.
 #[derive(Debug)]
-pub(crate) struct Written {
+pub(crate) struct WrittenFrames {
     /// The log index of the first frame.
     pub(crate) first_index: u64,
     /// The file offset of each frame.
@@ -333,11 +334,11 @@ pub(crate) struct Written {
     /// The buffers that hold consecutive small frames, each with its file offset.
     pub(crate) stretches: Vec<(u64, Bytes)>,
     /// The stream ids that indexing needs: one per event, omitting entries whose streams are all
-    /// [known](Planned::known_in) to be in the segment's index.
-    pub(crate) names: Names,
+    /// [known](PlannedEntry::indexed_segment) to be in the segment's index.
+    pub(crate) names: StreamIdList,
 }
 
-impl Written {
+impl WrittenFrames {
     /// Returns the buffered bytes starting at file `offset`, if one of `stretches` contains it.
     pub(crate) fn bytes_from(&self, offset: u64) -> Option<Bytes> {
         let later = self.stretches.partition_point(|(start, _)| *start <= offset);
@@ -353,27 +354,30 @@ impl Written {
 }
 
 /// A finalized batch, ready to be written.
-pub(crate) struct Made {
+pub(crate) struct FinalizedBatch {
     /// The buffers to write, in order.
     pub(crate) buffers: Vec<Bytes>,
     /// The positions of the batch's entries in the file.
-    pub(crate) written: Written,
+    pub(crate) written: WrittenFrames,
     /// The state of the segment after the batch.
     pub(crate) after: ActiveSegment,
 }
 
 impl Batch {
     /// Takes as many of `frames` as the segment has room for.
-    pub(crate) fn take(frames: &mut Frames, place: BatchPlace) -> Self {
-        let fitting = frames.fitting(&place.before);
+    pub(crate) fn take_from(frames: &mut PendingFrames, place: BatchPosition) -> Self {
+        let fitting = frames.count_fitting(&place.before);
         // Usually all frames fit.
-        let behind =
-            if fitting < frames.len() { frames.split_off(fitting) } else { Frames::default() };
+        let behind = if fitting < frames.len() {
+            frames.split_off(fitting)
+        } else {
+            PendingFrames::default()
+        };
         Self { frames: std::mem::replace(frames, behind), place, filling: Bytes::new() }
     }
 
     /// Sets the zero padding to write after the frames.
-    pub(crate) fn fill_up(&mut self, zeros: Bytes) {
+    pub(crate) fn set_padding(&mut self, zeros: Bytes) {
         self.filling = zeros;
     }
 
@@ -407,13 +411,13 @@ impl Batch {
     ///
     /// # Panics
     /// Panics if the frames are not the segment's next entries.
-    pub(crate) fn make(self) -> Made {
+    pub(crate) fn finalize(self) -> FinalizedBatch {
         let end_offset = self.end_offset();
-        let BatchPlace { before, has_header, term } = self.place;
-        let Closed { after, offsets, pieces, names } = self.frames.close(before, term);
+        let BatchPosition { before, has_header, term } = self.place;
+        let FinalizedFrames { after, offsets, pieces, names } = self.frames.finalize(before, term);
         let end = after.end();
         assert_eq!(end.end_offset, end_offset, "frames longer than announced");
-        let mut written = Written {
+        let mut written = WrittenFrames {
             first_index: before.end().next_index,
             offsets,
             end_offset,
@@ -434,7 +438,7 @@ impl Batch {
         if !self.filling.is_empty() {
             buffers.push(self.filling);
         }
-        Made { buffers, written, after }
+        FinalizedBatch { buffers, written, after }
     }
 }
 

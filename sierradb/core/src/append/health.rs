@@ -16,7 +16,7 @@ pub(crate) enum Health {
     /// The process's file size limit was reached. The bucket is read-only, and the error names the limit to raise.
     FileLimit,
     /// Corruption was found, or a segment cannot be sealed. Appends are rejected until the process restarts or an
-    /// operator accepts the damage. In-flight appends are finished or rejected.
+    /// operator accepts the loss. In-flight appends are finished or rejected.
     ReadOnly { cause: String },
     /// A write or sync failed. The bucket is read-only, and in-flight appends are not finished either, because no
     /// segment file is modified again.
@@ -28,7 +28,7 @@ pub(crate) enum Health {
 impl Health {
     /// Returns true if the bucket has neither failed nor begun to close, so that only free disk space decides whether
     /// it accepts appends.
-    pub(crate) fn is_about_space(&self) -> bool {
+    pub(crate) fn depends_on_space(&self) -> bool {
         matches!(self, Self::Serving | Self::Full { .. })
     }
 
@@ -52,7 +52,7 @@ impl Health {
     }
 
     /// Returns the error for a new append, or `None` if appends are accepted.
-    pub(crate) fn refusal(&self, bucket_id: u16) -> Option<AppendError> {
+    pub(crate) fn append_error(&self, bucket_id: u16) -> Option<AppendError> {
         match self {
             Self::Serving => None,
             Self::Full { free_bytes, needed_bytes } => {
@@ -72,7 +72,7 @@ impl Health {
 /// A failed sync always stops them, even if the cause is a full disk: the kernel has marked the pages clean, so the
 /// next sync would falsely succeed. A failed write stops them too, unless the cause is a full disk, which leaves the
 /// existing data unchanged.
-pub(crate) fn stops_bucket(error: &DiskError) -> bool {
+pub(crate) fn is_fatal(error: &DiskError) -> bool {
     match error.op {
         _ if error.lacks_handles() => false, // the operation never started
         _ if error.is_stale() => true,       // a restart would not find further writes

@@ -16,12 +16,12 @@ use smallvec::SmallVec;
 
 use crate::base::event::{AppendResult, AppendedEvent};
 use crate::base::transaction::{EventDraft, Transaction};
-use crate::segment::event_codec::{EventError, EventFlags, event_keys};
+use crate::segment::event_codec::{EventError, EventFlags, decode_events};
 use crate::segment::frame::{Frame, FrameHeader, LogEntry};
 
 /// The result of comparing a transaction with a stored one that shares an event id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Identity {
+pub(crate) enum RetryMatch {
     /// The transaction is a retry. Holds the original result.
     Same(AppendResult),
     /// The transactions differ.
@@ -43,15 +43,15 @@ pub(crate) struct Bugs {
 ///
 /// # Errors
 /// [`EventError`] if the frame cannot be decoded.
-pub(crate) fn compare(
+pub(crate) fn compare_stored(
     transaction: &Transaction,
     frame: &Frame,
     bugs: Bugs,
-) -> Result<Identity, EventError> {
-    let (partition_key, stored) = event_keys(frame)?;
+) -> Result<RetryMatch, EventError> {
+    let (partition_key, stored) = decode_events(frame)?;
     let has_as_many = usize::from(frame.header.event_count) == transaction.events.len();
     if partition_key != transaction.partition_key || !(has_as_many || bugs.ignores_rest.is_on()) {
-        return Ok(Identity::Different);
+        return Ok(RetryMatch::Different);
     }
     let mut events = SmallVec::with_capacity(transaction.events.len());
     for (event, draft) in stored.zip(&transaction.events) {
@@ -66,9 +66,9 @@ pub(crate) fn compare(
             && event.name == draft.event_name.as_bytes()
             && (event.flags.contains(EventFlags::REDACTED) || has_same_content)
             && !(bugs.compares_salt.is_on() && event.salt.is_some())
-            && same_time(draft, stored_time);
+            && is_same_timestamp(draft, stored_time);
         if !same {
-            return Ok(Identity::Different);
+            return Ok(RetryMatch::Different);
         }
         events.push(AppendedEvent {
             event_id: event.event_id,
@@ -77,7 +77,7 @@ pub(crate) fn compare(
         });
     }
     let first = frame.header.first_sequence;
-    Ok(Identity::Same(AppendResult {
+    Ok(RetryMatch::Same(AppendResult {
         partition_key,
         partition_id: PartitionId::new(frame.header.partition),
         first_partition_sequence: first,
@@ -90,13 +90,13 @@ pub(crate) fn compare(
 /// Compares `transaction` with entry `index`, which is in flight.
 ///
 /// # Errors
-/// As [`compare`].
-pub(crate) fn compare_entry(
+/// As [`compare_stored`].
+pub(crate) fn compare_in_flight(
     transaction: &Transaction,
     entry: &LogEntry,
     index: u64,
     bugs: Bugs,
-) -> Result<Identity, EventError> {
+) -> Result<RetryMatch, EventError> {
     let header = FrameHeader {
         header_crc: 0,
         body_crc: entry.body_crc,
@@ -111,11 +111,11 @@ pub(crate) fn compare_entry(
         mask: 0,
         kind: entry.fields.kind,
     };
-    compare(transaction, &Frame { header, offset: 0, body: entry.body.clone() }, bugs)
+    compare_stored(transaction, &Frame { header, offset: 0, body: entry.body.clone() }, bugs)
 }
 
 /// Whether a retry's timestamp matches. An omitted timestamp always does. A supplied one must equal the timestamp that
 /// the original append supplied.
-fn same_time(draft: &EventDraft, stored: Option<u64>) -> bool {
+fn is_same_timestamp(draft: &EventDraft, stored: Option<u64>) -> bool {
     draft.timestamp_ns.is_none() || draft.timestamp_ns == stored
 }

@@ -19,8 +19,8 @@ use sierradb_protocol::StreamId;
 use uuid::Uuid;
 
 use crate::base::limits::KEPT_HEADS;
-use crate::index::lookup::StreamPlace;
-pub(crate) use crate::index::lookup::heads::StreamHead as Head;
+use crate::index::lookup::StreamLocation;
+pub(crate) use crate::index::lookup::head_cache::StreamHead as Head;
 
 /// The identity of a stream (partition and stream id), with its hash.
 #[derive(Debug, Clone, Copy)]
@@ -38,31 +38,31 @@ pub(crate) struct OverlaidHead {
     /// The last entry that changed the stream.
     pub(crate) index: u64,
     /// The stream's location in the index of an unsealed segment when the entry was planned.
-    pub(crate) place: Option<StreamPlace>,
+    pub(crate) place: Option<StreamLocation>,
 }
 
 /// A stream that has entries in flight, or whose last entry was committed recently.
 #[derive(Debug)]
-struct Overlaid {
+struct OverlayStream {
     hash: u64,
     partition: u16,
-    stream_id: Name,
+    stream_id: InlineStreamId,
     head: OverlaidHead,
 }
 
 /// A stream id, stored inline if it is short.
 #[derive(Debug)]
-enum Name {
+enum InlineStreamId {
     /// The length, and the bytes padded with zeros.
-    Short(u8, [u8; Name::SHORT_LEN]),
+    Short(u8, [u8; InlineStreamId::SHORT_LEN]),
     Long(Box<[u8]>),
 }
 
-impl Name {
+impl InlineStreamId {
     /// The longest stream id that is stored inline: enough for a short prefix and a UUID.
     const SHORT_LEN: usize = 46;
 
-    fn of(stream_id: &StreamId) -> Self {
+    fn new(stream_id: &StreamId) -> Self {
         let id = stream_id.as_bytes();
         let mut bytes = [0; Self::SHORT_LEN];
         match (u8::try_from(id.len()), bytes.get_mut(..id.len())) {
@@ -82,8 +82,8 @@ impl Name {
     }
 }
 
-impl Overlaid {
-    fn is(&self, name: StreamName<'_>) -> bool {
+impl OverlayStream {
+    fn has_name(&self, name: StreamName<'_>) -> bool {
         self.hash == name.hash
             && self.partition == name.partition
             && self.stream_id.as_bytes() == name.stream_id.as_bytes()
@@ -93,7 +93,7 @@ impl Overlaid {
 /// The stream heads, event ids and tags of in-flight entries, plus the stream heads of recently committed entries.
 #[derive(Debug)]
 pub(crate) struct Overlay {
-    streams: HashTable<Overlaid>,
+    streams: HashTable<OverlayStream>,
     /// The number of heads that can always be kept without eviction.
     kept_heads: usize,
     /// The number of streams above which committed heads are evicted.
@@ -117,17 +117,17 @@ impl Overlay {
     }
 
     /// Sets how many heads of committed entries are kept.
-    pub(crate) fn keep_heads(&mut self, count: usize) {
+    pub(crate) fn set_head_limit(&mut self, count: usize) {
         (self.kept_heads, self.max_streams) = (count, count);
     }
 
     /// Returns the head of a stream, if the overlay has it.
     pub(crate) fn head(&self, name: StreamName<'_>) -> Option<OverlaidHead> {
-        self.streams.find(name.hash, |it| it.is(name)).map(|it| it.head)
+        self.streams.find(name.hash, |it| it.has_name(name)).map(|it| it.head)
     }
 
     /// Returns the log index of the in-flight entry that contains an event id.
-    pub(crate) fn entry_of(&self, partition: u16, event_id: Uuid) -> Option<u64> {
+    pub(crate) fn entry_with_event(&self, partition: u16, event_id: Uuid) -> Option<u64> {
         self.ids.get(&(partition, event_id)).copied()
     }
 
@@ -138,12 +138,12 @@ impl Overlay {
 
     /// Sets the head of a stream.
     pub(crate) fn set_head(&mut self, name: StreamName<'_>, head: OverlaidHead) {
-        match self.streams.entry(name.hash, |it| it.is(name), |it| it.hash) {
+        match self.streams.entry(name.hash, |it| it.has_name(name), |it| it.hash) {
             Entry::Occupied(mut overlaid) => overlaid.get_mut().head = head,
             Entry::Vacant(free) => {
                 let StreamName { partition, stream_id, hash } = name;
-                let stream_id = Name::of(stream_id);
-                free.insert(Overlaid { hash, partition, stream_id, head });
+                let stream_id = InlineStreamId::new(stream_id);
+                free.insert(OverlayStream { hash, partition, stream_id, head });
             }
         }
     }
@@ -156,14 +156,14 @@ impl Overlay {
     /// Removes the head of the stream with this hash, after log entry `index` has been indexed. Keeps the head if a
     /// later entry has changed the stream.
     pub(crate) fn release_head(&mut self, hash: u64, index: u64) {
-        let is_last = |it: &Overlaid| it.hash == hash && it.head.index == index;
+        let is_last = |it: &OverlayStream| it.hash == hash && it.head.index == index;
         if let Ok(overlaid) = self.streams.find_entry(hash, is_last) {
             overlaid.remove();
         }
     }
 
     /// Evicts the heads of entries up to `committed_index` if the overlay has too many streams.
-    pub(crate) fn tidy(&mut self, committed_index: u64) {
+    pub(crate) fn evict_committed(&mut self, committed_index: u64) {
         if self.streams.len() > self.max_streams {
             self.streams.retain(|it| it.head.index > committed_index);
             // Doubling the threshold amortizes the cost of eviction, however many heads are in flight.
@@ -245,10 +245,10 @@ mod tests {
         for index in 1..=count {
             set(&mut overlay, &stream, index, index);
         }
-        overlay.tidy(count);
+        overlay.evict_committed(count);
         assert_eq!(index_of(&overlay, &stream, 1), Some(1));
         set(&mut overlay, &stream, count + 1, count + 1);
-        overlay.tidy(count);
+        overlay.evict_committed(count);
         let left = [1, count, count + 1].map(|hash| index_of(&overlay, &stream, hash));
         assert_eq!(left, [None, None, Some(count + 1)]);
     }
@@ -256,7 +256,13 @@ mod tests {
     #[test]
     fn the_overlay_distinguishes_inline_and_heap_stream_ids_that_differ_only_in_length() {
         let mut overlay = Overlay::new(1);
-        let lens = [1, Name::SHORT_LEN - 1, Name::SHORT_LEN, Name::SHORT_LEN + 1, 255];
+        let lens = [
+            1,
+            InlineStreamId::SHORT_LEN - 1,
+            InlineStreamId::SHORT_LEN,
+            InlineStreamId::SHORT_LEN + 1,
+            255,
+        ];
         let streams = lens.map(|len| StreamId::new(&*"x".repeat(len)).unwrap());
         for (index, stream) in (1..).zip(&streams) {
             assert_eq!(index_of(&overlay, stream, 7), None);

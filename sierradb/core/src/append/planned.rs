@@ -11,8 +11,8 @@ use uuid::Uuid;
 use crate::base::event::{AppendResult, AppendedEvent};
 use crate::base::extension::Salt;
 use crate::base::transaction::{EventDraft, IdOrigin};
-use crate::index::lookup::StreamPlace;
-use crate::index::secondary::terms::Terms;
+use crate::index::lookup::StreamLocation;
+use crate::index::secondary::terms::IndexTerms;
 use crate::segment::event_codec::{
     EventFlags, NewEventRef, TRANSACTION_HEADER_LEN, put_transaction,
 };
@@ -20,7 +20,7 @@ use crate::segment::frame::{self, EntryFields, LogEntry};
 
 /// An entry whose sequences and versions are assigned, but which is not committed yet.
 #[derive(Debug)]
-pub(crate) struct Planned {
+pub(crate) struct PlannedEntry {
     pub(crate) index: u64,
     pub(crate) fields: EntryFields,
     pub(crate) partition_key: Uuid,
@@ -29,7 +29,7 @@ pub(crate) struct Planned {
     /// The assigned version and index data of each event.
     pub(crate) events: SmallVec<[PlannedEvent; 1]>,
     /// The entry's terms for the secondary index.
-    pub(crate) terms: Terms,
+    pub(crate) terms: IndexTerms,
     /// The size of the frame body in bytes.
     pub(crate) body_len: u32,
     pub(crate) salt: Option<Salt>,
@@ -50,15 +50,15 @@ pub(crate) struct PlannedEvent {
     /// Hash of partition and stream id.
     pub(crate) stream_hash: u64,
     /// The stream's location in the index of an unsealed segment, which saves a lookup at commit.
-    pub(crate) place: Option<StreamPlace>,
+    pub(crate) place: Option<StreamLocation>,
 }
 
-impl Planned {
+impl PlannedEntry {
     /// Returns the body size in bytes of an entry with these events.
     pub(crate) fn body_len(drafts: &[EventDraft], salt_len: usize) -> u32 {
         let lens = drafts.iter().map(|draft| event_ref(draft, 0, 0).encoded_len());
         let len = lens.fold(TRANSACTION_HEADER_LEN + salt_len, usize::saturating_add);
-        u32::try_from(len).expect("the limit of a transaction is far below 4 GiB")
+        u32::try_from(len).expect("the transaction size limit is below 4 GiB")
     }
 
     /// Returns the number of bytes that the entry occupies in a segment.
@@ -77,18 +77,18 @@ impl Planned {
             self.partition_key,
             self.append_time_ns,
             self.salt,
-            self.encoded(drafts),
+            self.event_refs(drafts),
         );
     }
 
-    fn encoded<'a>(&'a self, drafts: &'a [EventDraft]) -> impl Iterator<Item = NewEventRef<'a>> {
+    fn event_refs<'a>(&'a self, drafts: &'a [EventDraft]) -> impl Iterator<Item = NewEventRef<'a>> {
         let events = drafts.iter().zip(&self.events);
         events.map(|(draft, event)| event_ref(draft, event.version, self.append_time_ns))
     }
 
     /// Encodes the entry in its stored form, for comparison with a retry. The body has no events if the caller supplied
     /// no event id.
-    pub(crate) fn given_entry(&self) -> LogEntry {
+    pub(crate) fn to_log_entry(&self) -> LogEntry {
         let mut body = Vec::with_capacity(usize::try_from(self.body_len).unwrap_or(0));
         self.put_body(&self.given, &mut body);
         LogEntry::new(self.fields, Bytes::from(body))
@@ -102,7 +102,7 @@ impl Planned {
             stream_version: event.stream_version,
             timestamp_ns: event.timestamp_ns,
         };
-        let mut events = self.encoded(drafts).map(appended);
+        let mut events = self.event_refs(drafts).map(appended);
         let events = match events.next() {
             Some(only) if event_count == 1 => SmallVec::from_buf([only]), // the common case
             first => first.into_iter().chain(events).collect(),
@@ -118,13 +118,13 @@ impl Planned {
     }
 
     /// Returns the event ids that the caller supplied, which a retry may repeat.
-    pub(crate) fn given_ids(&self) -> impl Iterator<Item = Uuid> {
+    pub(crate) fn client_ids(&self) -> impl Iterator<Item = Uuid> {
         let given = self.given.iter().filter(|draft| draft.id_origin == IdOrigin::Given);
         given.map(|draft| draft.event_id)
     }
 
     /// Returns the segment whose index had all of the entry's streams at planning time, if any.
-    pub(crate) fn known_in(&self) -> Option<u64> {
+    pub(crate) fn indexed_segment(&self) -> Option<u64> {
         let mut segments = self.events.iter().map(|event| event.place.map(|place| place.segment));
         let first = segments.next()?;
         first.filter(|_| segments.all(|segment| segment == first))
@@ -133,19 +133,19 @@ impl Planned {
 
 impl PlannedEvent {
     /// Whether the index of `segment` had the event's stream at planning time.
-    pub(crate) fn is_known_in(&self, segment: u64) -> bool {
+    pub(crate) fn is_indexed_in(&self, segment: u64) -> bool {
         self.place.is_some_and(|place| place.segment == segment)
     }
 }
 
 /// A list of stream ids, packed into one buffer.
 #[derive(Debug, Default)]
-pub(crate) struct Names {
+pub(crate) struct StreamIdList {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Names {
+impl StreamIdList {
     /// Appends a stream id.
     pub(crate) fn push(&mut self, name: &[u8]) {
         self.bytes.extend_from_slice(name);

@@ -2,23 +2,23 @@
 //! I/O.
 //!
 //! The planner assigns sequences, versions and timestamps before anything is written. It sees committed events through
-//! a [`View`], and tracks entries in flight in its overlay. It checks, in this order:
+//! a [`CommittedView`], and tracks entries in flight in its overlay. It checks, in this order:
 //! 1. whether the event ids are already stored or in flight ([`super::idempotency`]);
 //! 2. the [conditions] of the transaction;
 //! 3. that each stream's partition key matches that of the stream's first event;
 //! 4. the expected version of each event, counting earlier events of the same transaction.
 //!
-//! If a check needs data from disk, the planner returns [`Verdict::Cold`]. The caller reads the data and plans again
-//! with the resulting [`Facts`].
+//! If a check needs data from disk, the planner returns [`PlanOutcome::NeedsLookup`]. The caller reads the data and plans again
+//! with the resulting [`LookupResults`].
 //!
 //! Invariants:
 //! - No two committed or in-flight events get the same partition sequence or stream version.
 //! - Entries leave the planner in log index order.
-//! - A rejection that depends on an entry in flight is held until that entry commits ([`Verdict::Held`]), so an error
+//! - A rejection that depends on an entry in flight is held until that entry commits ([`PlanOutcome::Held`]), so an error
 //!   never reveals an event that may still be lost.
 
 pub(crate) mod conditions;
-mod earlier;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -29,26 +29,26 @@ use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
 use smallvec::SmallVec;
 use uuid::Uuid;
 
-use self::conditions::{SearchNeed, Searched};
-use self::earlier::Earlier;
-use super::idempotency::{self, Identity};
+use self::conditions::{ConditionSearch, SearchOutcome};
+use self::versions::AssignedVersions;
+use super::idempotency::{self, RetryMatch};
 use super::overlay::{Head, OverlaidHead, Overlay, StreamName};
-use super::planned::{Planned, PlannedEvent};
-use super::salts::Salts;
-use super::version_check::{Judgement, Standing, current, judge};
+use super::planned::{PlannedEntry, PlannedEvent};
+use super::salts::SaltGenerator;
+use super::version_check::{StreamVersions, VersionCheck, check_expected, current_version};
 use crate::base::error::{AppendError, ReadError};
 use crate::base::event::AppendResult;
 use crate::base::extension::SALT_LEN;
 use crate::base::hash::{event_id_hash, stream_hash};
 use crate::base::order::OrderClock;
 use crate::base::transaction::{EventDraft, IdOrigin, Transaction};
-use crate::index::lookup::heads::StreamKey;
-use crate::index::lookup::{FoundStream, StreamPlace, live_hash};
-use crate::index::secondary::terms::{Indexed, Terms, may_be_default};
+use crate::index::lookup::head_cache::StreamKey;
+use crate::index::lookup::{FoundStream, StreamLocation, live_hash};
+use crate::index::secondary::terms::{IndexTerms, IndexedFields, may_be_default_key};
 use crate::segment::frame::{EntryFields, Frame};
 
 /// The committed state of a bucket, as far as it is available without disk reads.
-pub(crate) trait View {
+pub(crate) trait CommittedView {
     /// Looks up a stream in the newest unsealed segment that has it.
     fn live_stream(&self, name: StreamName<'_>) -> Option<FoundStream>;
 
@@ -59,7 +59,7 @@ pub(crate) trait View {
     fn last_sealed(&self) -> u64;
 
     /// Whether in-memory data proves that no sealed segment holds an event id. `false` means unknown.
-    fn sealed_lack_event(&self, event_id: Uuid) -> bool;
+    fn sealed_lacks_event(&self, event_id: Uuid) -> bool;
 
     /// Looks up a stream's head in the sealed segments. The outer `None` means that a disk read is needed. `key` is the
     /// partition key that the stream is expected to have.
@@ -72,7 +72,7 @@ pub(crate) trait View {
 
 /// The results of the disk reads that were needed to plan a transaction.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Facts {
+pub(crate) struct LookupResults {
     /// The results cover all segments up to this one.
     pub(crate) through_segment: u64,
     /// The stream heads in the covered segments. `None` means that the stream was not found.
@@ -82,43 +82,43 @@ pub(crate) struct Facts {
     /// The candidate frames in unsealed segments that were checked, as (segment, offset).
     pub(crate) seen: BTreeSet<(u64, u64)>,
     /// The search results, keyed by the position of the condition in the transaction.
-    pub(crate) searches: BTreeMap<usize, Searched>,
+    pub(crate) searches: BTreeMap<usize, SearchOutcome>,
 }
 
-impl Facts {
-    fn stream(&self, stream_id: &StreamId) -> Option<Option<Head>> {
+impl LookupResults {
+    fn stream_head(&self, stream_id: &StreamId) -> Option<Option<Head>> {
         self.streams.get(stream_id).copied()
     }
 
-    fn id(&self, event_id: Uuid) -> Option<Option<&Arc<Frame>>> {
+    fn event_frame(&self, event_id: Uuid) -> Option<Option<&Arc<Frame>>> {
         self.ids.get(&event_id).map(Option::as_ref)
     }
 }
 
 /// The data that must be read from disk before a transaction can be planned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ColdNeed {
+pub(crate) struct LookupRequest {
     /// The transaction's partition key. Streams with this key can be resolved without reading a frame.
     pub(crate) partition_key: Uuid,
     pub(crate) streams: BTreeSet<StreamId>,
     pub(crate) ids: BTreeSet<Uuid>,
     /// The searches to run, keyed by the position of the condition in the transaction.
-    pub(crate) searches: BTreeMap<usize, SearchNeed>,
+    pub(crate) searches: BTreeMap<usize, ConditionSearch>,
 }
 
-impl ColdNeed {
+impl LookupRequest {
     /// Moves each search past the events that `facts` has cleared. All searches share one pass from their earliest
     /// start, so a start that stayed behind would use up every later pass on the same events.
-    pub(crate) fn skip_searched(&mut self, facts: &Facts) {
+    pub(crate) fn skip_searched(&mut self, facts: &LookupResults) {
         for (nth, search) in &mut self.searches {
-            if let Some(&Searched::ClearUntil(sequence)) = facts.searches.get(nth) {
+            if let Some(&SearchOutcome::ClearUntil(sequence)) = facts.searches.get(nth) {
                 search.start = search.start.max(sequence);
             }
         }
     }
 
     /// Merges the disk reads that `other` requests into this request.
-    pub(crate) fn with(mut self, other: Self) -> Self {
+    pub(crate) fn merge(mut self, other: Self) -> Self {
         self.streams.extend(other.streams);
         self.ids.extend(other.ids);
         for (nth, need) in other.searches {
@@ -132,15 +132,15 @@ impl ColdNeed {
 
 /// The outcome for a transaction that did not become a new entry.
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum PlanOutcome {
     /// The reply can be sent immediately, and nothing is written.
-    Answered(Result<AppendResult, AppendError>),
+    Reply(Result<AppendResult, AppendError>),
     /// The transaction shares an event id with the in-flight entry `index`, and may be a retry of it.
-    Attached { index: u64 },
+    RetryOf { index: u64 },
     /// The transaction is rejected, but the error must be held until entry `index` commits.
     Held { index: u64, error: AppendError },
     /// The transaction cannot be checked without a disk read.
-    Cold(ColdNeed),
+    NeedsLookup(LookupRequest),
     /// An in-flight entry may violate a condition, so the transaction is planned again after the next commit.
     AfterCommit,
 }
@@ -160,7 +160,7 @@ pub(crate) struct Planner {
     pub(super) overlay: Overlay,
     /// Whether other nodes can commit an entry, and serve it, while it is still in flight here.
     is_replicated: bool,
-    pub(crate) salts: Option<Salts>,
+    pub(crate) salts: Option<SaltGenerator>,
     pub(crate) bugs: Bugs,
 }
 
@@ -184,29 +184,29 @@ pub(crate) struct PlanStart {
 }
 
 /// The state of one attempt to plan a transaction.
-struct Attempt<'a> {
+struct PlanAttempt<'a> {
     transaction: &'a Transaction,
     partition: PartitionId,
-    facts: Option<&'a Facts>,
-    view: &'a dyn View,
+    facts: Option<&'a LookupResults>,
+    view: &'a dyn CommittedView,
     /// The disk reads that the checks so far have asked for, if any.
-    need: Option<ColdNeed>,
+    need: Option<LookupRequest>,
 }
 
-impl Attempt<'_> {
-    fn need(&mut self) -> &mut ColdNeed {
+impl PlanAttempt<'_> {
+    fn lookup_mut(&mut self) -> &mut LookupRequest {
         let partition_key = self.transaction.partition_key;
-        self.need.get_or_insert_with(|| ColdNeed { partition_key, ..ColdNeed::default() })
+        self.need.get_or_insert_with(|| LookupRequest { partition_key, ..LookupRequest::default() })
     }
 }
 
 /// The state of a stream that a transaction is checked against.
 #[derive(Clone, Copy)]
-struct Judged {
-    standing: Standing,
+struct StreamState {
+    standing: StreamVersions,
     key: Option<StreamKey>,
     hash: u64,
-    place: Option<StreamPlace>,
+    place: Option<StreamLocation>,
 }
 
 impl Planner {
@@ -240,8 +240,8 @@ impl Planner {
     }
 
     /// Sets how many committed stream heads are cached in addition to those in flight.
-    pub(crate) fn keep_heads(&mut self, count: u64) {
-        self.overlay.keep_heads(usize::try_from(count).unwrap_or(usize::MAX));
+    pub(crate) fn set_head_limit(&mut self, count: u64) {
+        self.overlay.set_head_limit(usize::try_from(count).unwrap_or(usize::MAX));
     }
 
     /// Discards all in-flight entries and resumes planning after `end`.
@@ -263,91 +263,101 @@ impl Planner {
     /// against it as an in-flight entry.
     ///
     /// # Errors
-    /// Returns a [`Verdict`] if the transaction was not planned.
+    /// Returns a [`PlanOutcome`] if the transaction was not planned.
     pub(crate) fn plan(
         &mut self,
         transaction: &Transaction,
         partition: PartitionId,
-        facts: Option<&Facts>,
-        view: &dyn View,
+        facts: Option<&LookupResults>,
+        view: &dyn CommittedView,
         now_ns: u64,
-    ) -> Result<Planned, Verdict> {
+    ) -> Result<PlannedEntry, PlanOutcome> {
         // Discard the disk read results if a segment that they do not cover has been sealed since.
         let facts = facts.filter(|facts| facts.through_segment >= view.last_sealed());
-        let mut attempt = Attempt { transaction, partition, facts, view, need: None };
+        let mut attempt = PlanAttempt { transaction, partition, facts, view, need: None };
         if self.bugs.conditions.checks_repeats.is_on() {
             self.check_conditions(&mut attempt)?;
         }
-        self.check_identity(&mut attempt)?;
+        self.check_duplicates(&mut attempt)?;
         // Conditions must not be checked until it is known whether this is a retry.
         if attempt.need.is_some() {
-            self.add_cold_conditions(&mut attempt);
+            self.request_condition_reads(&mut attempt);
         } else {
             self.check_conditions(&mut attempt)?;
         }
         if attempt.need.is_some() {
-            self.add_cold_streams(&mut attempt); // fetch all missing data in one round
+            self.request_stream_heads(&mut attempt); // fetch all missing data in one round
         }
         if let Some(need) = attempt.need {
-            return Err(Verdict::Cold(need));
+            return Err(PlanOutcome::NeedsLookup(need));
         }
         let events = self.check_streams(&mut attempt)?;
         match attempt.need {
-            Some(need) => Err(Verdict::Cold(need)),
-            None => Ok(self.take(transaction, partition, events, now_ns)),
+            Some(need) => Err(PlanOutcome::NeedsLookup(need)),
+            None => Ok(self.build_entry(transaction, partition, events, now_ns)),
         }
     }
 
     /// Predicts the disk reads that `transaction` will need while it is still queued behind other appends.
-    pub(crate) fn foresee(
+    pub(crate) fn predict_lookups(
         &self,
         transaction: &Transaction,
         partition: PartitionId,
-        view: &dyn View,
-    ) -> Option<ColdNeed> {
-        let mut attempt = Attempt { transaction, partition, facts: None, view, need: None };
-        self.check_identity(&mut attempt).ok()?;
-        self.add_cold_conditions(&mut attempt);
-        self.add_cold_streams(&mut attempt);
+        view: &dyn CommittedView,
+    ) -> Option<LookupRequest> {
+        let mut attempt = PlanAttempt { transaction, partition, facts: None, view, need: None };
+        self.check_duplicates(&mut attempt).ok()?;
+        self.request_condition_reads(&mut attempt);
+        self.request_stream_heads(&mut attempt);
         attempt.need
     }
 
-    fn check_identity(&self, attempt: &mut Attempt<'_>) -> Result<(), Verdict> {
+    fn check_duplicates(&self, attempt: &mut PlanAttempt<'_>) -> Result<(), PlanOutcome> {
         let partition = attempt.partition.get();
         for draft in &attempt.transaction.events {
             if draft.id_origin == IdOrigin::Assigned {
                 continue;
             }
-            if let Some(index) = self.overlay.entry_of(partition, draft.event_id) {
-                return Err(Verdict::Attached { index }); // the caller compares the contents
+            if let Some(index) = self.overlay.entry_with_event(partition, draft.event_id) {
+                return Err(PlanOutcome::RetryOf { index }); // the caller compares the contents
             }
-            match self.stored(attempt, draft.event_id) {
+            match self.stored_frame(attempt, draft.event_id) {
                 None => {
-                    attempt.need().ids.insert(draft.event_id);
+                    attempt.lookup_mut().ids.insert(draft.event_id);
                 }
                 Some(None) => {}
                 Some(Some(frame)) => {
-                    return Err(self.answer_of(attempt.transaction, draft.event_id, &frame));
+                    return Err(self.duplicate_outcome(
+                        attempt.transaction,
+                        draft.event_id,
+                        &frame,
+                    ));
                 }
             }
         }
         Ok(())
     }
 
-    fn add_cold_streams(&self, attempt: &mut Attempt<'_>) {
+    fn request_stream_heads(&self, attempt: &mut PlanAttempt<'_>) {
         for draft in &attempt.transaction.events {
-            if self.head(attempt, &draft.stream_id, Some(draft)).is_none() {
-                attempt.need().streams.insert(draft.stream_id.detached());
+            if self.stream_state(attempt, &draft.stream_id, Some(draft)).is_none() {
+                attempt.lookup_mut().streams.insert(draft.stream_id.detached());
             }
         }
     }
 
     /// Looks up the committed frame with `event_id`. The outer `None` means that a disk read is needed.
-    fn stored(&self, attempt: &Attempt<'_>, event_id: Uuid) -> Option<Option<Arc<Frame>>> {
+    fn stored_frame(
+        &self,
+        attempt: &PlanAttempt<'_>,
+        event_id: Uuid,
+    ) -> Option<Option<Arc<Frame>>> {
         let candidates = attempt.view.live_candidates(event_id);
-        let Some(known) = attempt.facts.and_then(|facts| Some((facts, facts.id(event_id)?))) else {
+        let Some(known) =
+            attempt.facts.and_then(|facts| Some((facts, facts.event_frame(event_id)?)))
+        else {
             let is_absent = candidates.is_empty()
-                && (attempt.view.last_sealed() == 0 || attempt.view.sealed_lack_event(event_id));
+                && (attempt.view.last_sealed() == 0 || attempt.view.sealed_lacks_event(event_id));
             return is_absent.then_some(None);
         };
         let (facts, found) = known;
@@ -357,60 +367,67 @@ impl Planner {
         candidates.iter().all(|place| facts.seen.contains(place)).then_some(None)
     }
 
-    fn answer_of(&self, transaction: &Transaction, event_id: Uuid, frame: &Frame) -> Verdict {
-        Verdict::Answered(match idempotency::compare(transaction, frame, self.bugs.identity) {
-            Ok(Identity::Same(result)) => Ok(result),
-            Ok(Identity::Different) => {
-                Err(AppendError::Duplicate { event_id, partition_id: frame.header.partition })
-            }
-            Err(cause) => Err(AppendError::Read(ReadError::Damaged {
-                bucket_id: self.bucket_id,
-                segment: 0,
-                offset: frame.offset,
-                cause: cause.to_string(),
-            })),
-        })
+    fn duplicate_outcome(
+        &self,
+        transaction: &Transaction,
+        event_id: Uuid,
+        frame: &Frame,
+    ) -> PlanOutcome {
+        PlanOutcome::Reply(
+            match idempotency::compare_stored(transaction, frame, self.bugs.identity) {
+                Ok(RetryMatch::Same(result)) => Ok(result),
+                Ok(RetryMatch::Different) => {
+                    Err(AppendError::Duplicate { event_id, partition_id: frame.header.partition })
+                }
+                Err(cause) => Err(AppendError::Read(ReadError::Damaged {
+                    bucket_id: self.bucket_id,
+                    segment: 0,
+                    offset: frame.offset,
+                    cause: cause.to_string(),
+                })),
+            },
+        )
     }
 
     /// Checks each event's partition key and expected version, in order, and assigns its stream version. Unless a disk
     /// read is needed, the result has one element per event.
     fn check_streams(
         &self,
-        attempt: &mut Attempt<'_>,
-    ) -> Result<SmallVec<[PlannedEvent; 1]>, Verdict> {
-        let Attempt { transaction, .. } = *attempt;
+        attempt: &mut PlanAttempt<'_>,
+    ) -> Result<SmallVec<[PlannedEvent; 1]>, PlanOutcome> {
+        let PlanAttempt { transaction, .. } = *attempt;
         if let [draft] = transaction.events.as_slice() {
             // Fast path for the common case: a single event has no earlier events to account for.
-            let Some(stream) = self.head(attempt, &draft.stream_id, Some(draft)) else {
-                attempt.need().streams.insert(draft.stream_id.detached());
+            let Some(stream) = self.stream_state(attempt, &draft.stream_id, Some(draft)) else {
+                attempt.lookup_mut().streams.insert(draft.stream_id.detached());
                 return Ok(SmallVec::new());
             };
-            return Ok(SmallVec::from_buf([self.number(transaction, draft, &stream)?]));
+            return Ok(SmallVec::from_buf([self.assign_version(transaction, draft, &stream)?]));
         }
-        let mut earlier = Earlier::none(&transaction.events);
+        let mut earlier = AssignedVersions::new(&transaction.events);
         let mut numbered = SmallVec::with_capacity(transaction.events.len());
         for (position, draft) in transaction.events.iter().enumerate() {
-            let Some(mut stream) = self.head(attempt, &draft.stream_id, Some(draft)) else {
-                attempt.need().streams.insert(draft.stream_id.detached());
+            let Some(mut stream) = self.stream_state(attempt, &draft.stream_id, Some(draft)) else {
+                attempt.lookup_mut().streams.insert(draft.stream_id.detached());
                 continue;
             };
             if let Some(next) = earlier.next_version(position, stream.hash) {
                 stream.standing.next = next;
                 stream.key = Some(StreamKey::Chosen(transaction.partition_key));
             }
-            numbered.push(self.number(transaction, draft, &stream)?);
+            numbered.push(self.assign_version(transaction, draft, &stream)?);
             earlier.set(position, stream.hash, stream.standing.next + 1);
         }
         Ok(numbered)
     }
 
     /// Checks `draft` against its stream and assigns its version.
-    fn number(
+    fn assign_version(
         &self,
         transaction: &Transaction,
         draft: &EventDraft,
-        stream: &Judged,
-    ) -> Result<PlannedEvent, Verdict> {
+        stream: &StreamState,
+    ) -> Result<PlannedEvent, PlanOutcome> {
         check_key(transaction, &draft.stream_id, stream)?;
         check_version(transaction, &draft.stream_id, draft.expected, stream.standing)?;
         Ok(PlannedEvent {
@@ -424,24 +441,24 @@ impl Planner {
 
     /// Returns the state of a stream, for the event `draft` or for a condition. Returns `None` if a disk read is
     /// needed.
-    fn head(
+    fn stream_state(
         &self,
-        attempt: &Attempt<'_>,
+        attempt: &PlanAttempt<'_>,
         stream_id: &StreamId,
         draft: Option<&EventDraft>,
-    ) -> Option<Judged> {
+    ) -> Option<StreamState> {
         let partition = attempt.partition.get();
         let hash = stream_hash(self.hash_seed, partition, stream_id.as_bytes());
         let name = StreamName { partition, stream_id, hash };
         let overlaid = self.overlay.head(name);
         if let Some(kept) = overlaid.filter(|overlaid| overlaid.index <= self.committed_index) {
-            return Some(Judged::committed(kept, hash));
+            return Some(StreamState::committed(kept, hash));
         }
         // In a cluster, this node's committed version may be stale, so every rejection waits for the entry in flight.
         if let Some(overlaid) = overlaid.filter(|it| {
-            self.is_replicated || draft.is_some_and(|draft| is_welcome(attempt, draft, it))
+            self.is_replicated || draft.is_some_and(|draft| matches_head(attempt, draft, it))
         }) {
-            return Some(Judged::in_flight(overlaid, 0, hash));
+            return Some(StreamState::in_flight(overlaid, 0, hash));
         }
         let live = attempt.view.live_stream(name);
         let sealed = match live {
@@ -449,22 +466,24 @@ impl Planner {
             None if attempt.view.last_sealed() == 0 => None,
             // If the stream has an in-flight entry, use that entry's head instead of reading the disk. The committed
             // version would be needed only to report a rejection.
-            None => match (attempt.facts.and_then(|facts| facts.stream(stream_id)), overlaid) {
-                (Some(known), _) => known,
-                (None, Some(overlaid)) => Some(Head { next_version: 0, ..overlaid.head }),
-                (None, None) => {
-                    attempt.view.sealed_head(name, attempt.transaction.partition_key)?
+            None => {
+                match (attempt.facts.and_then(|facts| facts.stream_head(stream_id)), overlaid) {
+                    (Some(known), _) => known,
+                    (None, Some(overlaid)) => Some(Head { next_version: 0, ..overlaid.head }),
+                    (None, None) => {
+                        attempt.view.sealed_head(name, attempt.transaction.partition_key)?
+                    }
                 }
-            },
+            }
         };
         let committed_next = match (live, sealed) {
             (Some(found), _) => found.next_version,
             (None, sealed) => sealed.map_or(0, |head| head.next_version),
         };
         Some(match overlaid {
-            Some(overlaid) => Judged::in_flight(overlaid, committed_next, hash),
-            None => Judged {
-                standing: Standing { committed_next, next: committed_next, in_flight: None },
+            Some(overlaid) => StreamState::in_flight(overlaid, committed_next, hash),
+            None => StreamState {
+                standing: StreamVersions { committed_next, next: committed_next, in_flight: None },
                 key: match live {
                     Some(found) => Some(found.key),
                     None => sealed.map(|head| StreamKey::Chosen(head.partition_key)),
@@ -476,25 +495,25 @@ impl Planner {
     }
 
     /// Releases the entries `applied` from the overlay once they are committed and in the index of `segment`.
-    pub(crate) fn release(&mut self, applied: &[Planned], segment: u64) {
+    pub(crate) fn release_applied(&mut self, applied: &[PlannedEntry], segment: u64) {
         for planned in applied {
             assert!(planned.index > self.committed_index, "entry {} applied twice", planned.index);
             self.committed_index = planned.index;
             // Drop the cached heads of streams that are new to the segment, so that the next append to such a stream
             // looks up its location in the segment's index.
-            for event in planned.events.iter().filter(|event| !event.is_known_in(segment)) {
+            for event in planned.events.iter().filter(|event| !event.is_indexed_in(segment)) {
                 self.overlay.release_head(event.stream_hash, planned.index);
             }
             for (hash, position) in &planned.terms.tags {
                 self.overlay
                     .release_tag(*hash, planned.fields.first_sequence + u64::from(*position));
             }
-            for event_id in planned.given_ids() {
+            for event_id in planned.client_ids() {
                 self.overlay.release_id(planned.fields.partition, event_id);
             }
         }
         let is_open_too = self.bugs.tidies_open.is_on();
-        self.overlay.tidy(if is_open_too { u64::MAX } else { self.committed_index });
+        self.overlay.evict_committed(if is_open_too { u64::MAX } else { self.committed_index });
     }
 
     /// Returns the log index of the last entry known to be committed and durable.
@@ -510,11 +529,11 @@ impl Planner {
     }
 }
 
-impl Judged {
+impl StreamState {
     /// Creates the state of a stream whose last event is committed and indexed.
     fn committed(OverlaidHead { head, place, .. }: OverlaidHead, hash: u64) -> Self {
         let next = head.next_version;
-        let standing = Standing { committed_next: next, next, in_flight: None };
+        let standing = StreamVersions { committed_next: next, next, in_flight: None };
         Self { standing, key: Some(StreamKey::Chosen(head.partition_key)), hash, place }
     }
 
@@ -522,7 +541,11 @@ impl Judged {
     fn in_flight(overlaid: OverlaidHead, committed_next: u64, hash: u64) -> Self {
         let OverlaidHead { head, index, place } = overlaid;
         Self {
-            standing: Standing { committed_next, next: head.next_version, in_flight: Some(index) },
+            standing: StreamVersions {
+                committed_next,
+                next: head.next_version,
+                in_flight: Some(index),
+            },
             key: Some(StreamKey::Chosen(head.partition_key)),
             hash,
             place,
@@ -533,20 +556,20 @@ impl Judged {
 fn check_key(
     transaction: &Transaction,
     stream_id: &StreamId,
-    stream: &Judged,
-) -> Result<(), Verdict> {
+    stream: &StreamState,
+) -> Result<(), PlanOutcome> {
     let got = transaction.partition_key;
     let is_same = |key: &StreamKey| match key {
         StreamKey::Default => transaction.has_default_key_of(stream_id),
         StreamKey::Chosen(key) => *key == got,
     };
     let Some(key) = stream.key.filter(|key| !is_same(key)) else { return Ok(()) };
-    let (stream_id, expected) = (stream_id.detached(), key.of(stream_id));
+    let (stream_id, expected) = (stream_id.detached(), key.resolve(stream_id));
     let error = AppendError::KeyMismatch { stream_id, expected, got };
-    let Standing { committed_next, in_flight, .. } = stream.standing;
+    let StreamVersions { committed_next, in_flight, .. } = stream.standing;
     Err(match in_flight {
-        Some(index) if committed_next == 0 => Verdict::Held { index, error },
-        Some(_) | None => Verdict::Answered(Err(error)),
+        Some(index) if committed_next == 0 => PlanOutcome::Held { index, error },
+        Some(_) | None => PlanOutcome::Reply(Err(error)),
     })
 }
 
@@ -554,8 +577,8 @@ fn check_version(
     transaction: &Transaction,
     stream_id: &StreamId,
     expected: ExpectedVersion,
-    standing: Standing,
-) -> Result<(), Verdict> {
+    standing: StreamVersions,
+) -> Result<(), PlanOutcome> {
     let partition_key = transaction.partition_key;
     let error = |current| AppendError::WrongVersion {
         current,
@@ -563,37 +586,39 @@ fn check_version(
         partition_key,
         stream_id: stream_id.detached(),
     };
-    match judge(expected, standing) {
-        Judgement::Met => Ok(()),
-        Judgement::Refused { current } => Err(Verdict::Answered(Err(error(current)))),
-        Judgement::Held { current, index } => Err(Verdict::Held { index, error: error(current) }),
+    match check_expected(expected, standing) {
+        VersionCheck::Met => Ok(()),
+        VersionCheck::Refused { current } => Err(PlanOutcome::Reply(Err(error(current)))),
+        VersionCheck::Held { current, index } => {
+            Err(PlanOutcome::Held { index, error: error(current) })
+        }
     }
 }
 
 /// Returns true if the transaction has a single event whose partition key and expected version match the stream's
 /// in-flight head. The committed head then need not be looked up.
-fn is_welcome(attempt: &Attempt<'_>, draft: &EventDraft, overlaid: &OverlaidHead) -> bool {
+fn matches_head(attempt: &PlanAttempt<'_>, draft: &EventDraft, overlaid: &OverlaidHead) -> bool {
     let Transaction { partition_key, events, .. } = attempt.transaction;
     events.len() == 1
         && overlaid.head.partition_key == *partition_key
-        && draft.expected.is_met_by(current(overlaid.head.next_version))
+        && draft.expected.is_met_by(current_version(overlaid.head.next_version))
 }
 
 impl Planner {
     /// Assigns the log index, sequences and time to a transaction that has passed all checks, and builds its entry.
-    pub(super) fn take(
+    pub(super) fn build_entry(
         &mut self,
         transaction: &Transaction,
         partition: PartitionId,
         events: SmallVec<[PlannedEvent; 1]>,
         now_ns: u64,
-    ) -> Planned {
+    ) -> PlannedEntry {
         let partition_key = transaction.partition_key;
         let drafts = &transaction.events;
         assert_eq!(drafts.len(), events.len(), "each event has its number");
-        let count = u16::try_from(drafts.len()).expect("transactions are bounded when made");
+        let count = u16::try_from(drafts.len()).expect("Transaction limits its event count");
         let salt = self.salts.as_mut().and_then(|salts| salts.next(transaction));
-        let body_len = Planned::body_len(drafts, salt.map_or(0, |_| SALT_LEN));
+        let body_len = PlannedEntry::body_len(drafts, salt.map_or(0, |_| SALT_LEN));
         let append_time_ns = self.clock.next(now_ns);
         let index = self.next_index;
         self.next_index += 1;
@@ -607,12 +632,13 @@ impl Planner {
                 self.overlay.add_id(partition.get(), draft.event_id, index);
             }
         }
-        let (first_sequence, hint) = (self.take_sequences(partition, count), self.committed_index);
-        let terms = terms_of(self.hash_seed, transaction, partition, append_time_ns);
+        let (first_sequence, hint) =
+            (self.assign_sequences(partition, count), self.committed_index);
+        let terms = index_terms(self.hash_seed, transaction, partition, append_time_ns);
         for (hash, position) in &terms.tags {
             self.overlay.add_tag(*hash, first_sequence + u64::from(*position));
         }
-        Planned {
+        PlannedEntry {
             index,
             terms,
             fields: EntryFields::transaction(partition.get(), count, first_sequence, hint),
@@ -631,7 +657,7 @@ impl Planner {
         *self.next_sequences.get(slot).expect("partitions are checked on arrival")
     }
 
-    fn take_sequences(&mut self, partition: PartitionId, count: u16) -> u64 {
+    fn assign_sequences(&mut self, partition: PartitionId, count: u16) -> u64 {
         let slot = usize::from(partition.get() / self.bucket_count);
         let next = self.next_sequences.get_mut(slot).expect("partitions are checked on arrival");
         let first = *next;
@@ -640,22 +666,22 @@ impl Planner {
     }
 }
 
-fn terms_of(
+fn index_terms(
     seed: u64,
     transaction: &Transaction,
     partition: PartitionId,
     append_time_ns: u64,
-) -> Terms {
+) -> IndexTerms {
     let Transaction { partition_key: key, events, .. } = transaction;
-    let is_default = may_be_default(*key)
+    let is_default = may_be_default_key(*key)
         && events.first().is_some_and(|it| transaction.has_default_key_of(&it.stream_id));
-    let indexed = events.iter().map(|draft| Indexed {
+    let indexed = events.iter().map(|draft| IndexedFields {
         stream_id: draft.stream_id.as_bytes(),
         name: draft.event_name.as_bytes(),
         extensions: &draft.extensions,
         timestamp_ns: draft.timestamp_ns.unwrap_or(append_time_ns),
     });
-    Terms::new(seed, partition.get(), *key, is_default, indexed)
+    IndexTerms::new(seed, partition.get(), *key, is_default, indexed)
 }
 
 #[cfg(test)]

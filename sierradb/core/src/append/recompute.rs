@@ -1,19 +1,19 @@
 //! Checks the planner's state against the entries in flight in simulation.
 
-use super::admission::{Admission, Leading};
-use super::planned::Planned;
+use super::admission::{Admission, Leadership};
+use super::planned::PlannedEntry;
 
 impl Admission {
     /// `committed` has the next sequence of each partition without the entries in flight.
     pub(crate) fn recompute(&self, committed: &[u64]) {
         let Self { planner, in_flight, .. } = self;
-        let bytes: u64 = in_flight.iter().map(Planned::frame_len).sum();
+        let bytes: u64 = in_flight.iter().map(PlannedEntry::frame_len).sum();
         assert_eq!(self.in_flight_bytes, bytes, "recomputed size of the entries in flight");
         assert!(
-            self.untaken_count() <= in_flight.len(),
+            self.queued_count() <= in_flight.len(),
             "recomputed outbox: a frame is not in flight"
         );
-        if self.leading == Leading::Elsewhere || self.health().is_read_only() {
+        if self.leading == Leadership::NotLeader || self.health().is_read_only() {
             return;
         }
         if planner.committed_index() == planner.last_index() {

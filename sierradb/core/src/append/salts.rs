@@ -15,13 +15,13 @@ use crate::base::knobs::SALTS_PER_DRAW;
 use crate::base::transaction::Transaction;
 
 /// The source of random salts for one bucket.
-pub(crate) struct Salts {
+pub(crate) struct SaltGenerator {
     io: Io,
     feed: Arc<Feed>,
     unused: Vec<Salt>,
 }
 
-impl Salts {
+impl SaltGenerator {
     pub(crate) fn new(io: Io, feed: Arc<Feed>) -> Self {
         Self { io, feed, unused: Vec::new() }
     }
@@ -44,7 +44,7 @@ impl Salts {
     }
 }
 
-impl fmt::Debug for Salts {
+impl fmt::Debug for SaltGenerator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Salts").finish_non_exhaustive()
     }

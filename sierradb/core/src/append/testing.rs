@@ -6,18 +6,18 @@ use sierradb_protocol::PartitionId;
 use uuid::Uuid;
 
 use super::overlay::{Head, StreamName};
-use super::planner::View;
-use crate::index::lookup::heads::StreamKey;
-use crate::index::lookup::{FoundStream, StreamPlace};
+use super::planner::CommittedView;
+use crate::index::lookup::head_cache::StreamKey;
+use crate::index::lookup::{FoundStream, StreamLocation};
 use crate::index::memory::streams::StreamRef;
 
 /// The location of the fake view's only stream in the segment index.
-pub(super) const PLACE: StreamPlace = StreamPlace { segment: 4, stream: StreamRef(9) };
+pub(super) const PLACE: StreamLocation = StreamLocation { segment: 4, stream: StreamRef(9) };
 
 /// A fake committed state with at most one stream, which is in an unsealed segment. By default the stream's partition
 /// key is `key(1)`. `looks` counts the stream lookups.
 #[derive(Default)]
-pub(super) struct Committed {
+pub(super) struct FakeView {
     /// The stream's next version, or 0 if there is no stream.
     pub(super) next_version: u64,
     /// Overrides the stream's partition key.
@@ -25,7 +25,7 @@ pub(super) struct Committed {
     pub(super) looks: Cell<u32>,
 }
 
-impl View for Committed {
+impl CommittedView for FakeView {
     fn live_stream(&self, _name: StreamName<'_>) -> Option<FoundStream> {
         self.looks.set(self.looks.get() + 1);
         let key = self.key.unwrap_or(StreamKey::Chosen(key(1)));
@@ -54,7 +54,7 @@ impl View for Committed {
         0
     }
 
-    fn sealed_lack_event(&self, _event_id: Uuid) -> bool {
+    fn sealed_lacks_event(&self, _event_id: Uuid) -> bool {
         true
     }
 

@@ -8,7 +8,7 @@ use sierradb_protocol::{CurrentVersion, ExpectedVersion};
 
 /// The committed and in-flight versions of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct StreamVersions {
     /// The next version, counting only committed entries.
     pub(crate) committed_next: u64,
     /// The next version, including entries in flight.
@@ -19,7 +19,7 @@ pub(crate) struct Standing {
 
 /// The result of checking an expected version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Judgement {
+pub(crate) enum VersionCheck {
     /// The expectation is met.
     Met,
     /// The expectation is not met, regardless of the entries in flight.
@@ -29,27 +29,27 @@ pub(crate) enum Judgement {
 }
 
 /// Checks `expected` against the stream's versions.
-pub(crate) fn judge(expected: ExpectedVersion, standing: Standing) -> Judgement {
-    let current = current(standing.next);
+pub(crate) fn check_expected(expected: ExpectedVersion, standing: StreamVersions) -> VersionCheck {
+    let current = current_version(standing.next);
     if expected.is_met_by(current) {
-        return Judgement::Met;
+        return VersionCheck::Met;
     }
     match standing.in_flight {
-        None => Judgement::Refused { current },
-        Some(_) if is_hopeless(expected, standing.committed_next) => {
-            Judgement::Refused { current: self::current(standing.committed_next) }
+        None => VersionCheck::Refused { current },
+        Some(_) if is_unsatisfiable(expected, standing.committed_next) => {
+            VersionCheck::Refused { current: self::current_version(standing.committed_next) }
         }
-        Some(index) => Judgement::Held { current, index },
+        Some(index) => VersionCheck::Held { current, index },
     }
 }
 
 /// Converts a stream's next version to the current version that replies report.
-pub(crate) fn current(next_version: u64) -> CurrentVersion {
+pub(crate) fn current_version(next_version: u64) -> CurrentVersion {
     next_version.checked_sub(1).map_or(CurrentVersion::Empty, CurrentVersion::Current)
 }
 
 /// Returns true if the stream's committed version is already past `expected`, so that no further event can satisfy it.
-fn is_hopeless(expected: ExpectedVersion, committed_next: u64) -> bool {
+fn is_unsatisfiable(expected: ExpectedVersion, committed_next: u64) -> bool {
     match expected {
         ExpectedVersion::Any | ExpectedVersion::Exists => false,
         ExpectedVersion::Empty => committed_next > 0,
@@ -61,32 +61,32 @@ fn is_hopeless(expected: ExpectedVersion, committed_next: u64) -> bool {
 mod tests {
     use super::*;
 
-    fn standing(committed_next: u64, next: u64) -> Standing {
-        Standing { committed_next, next, in_flight: (next > committed_next).then_some(77) }
+    fn stream_versions(committed_next: u64, next: u64) -> StreamVersions {
+        StreamVersions { committed_next, next, in_flight: (next > committed_next).then_some(77) }
     }
 
     #[test]
     fn a_version_conflict_with_in_flight_entries_is_deferred_until_they_commit() {
-        let held = judge(ExpectedVersion::Exact(2), standing(3, 5));
-        assert_eq!(held, Judgement::Held { current: CurrentVersion::Current(4), index: 77 });
-        let held = judge(ExpectedVersion::Empty, standing(0, 1));
-        assert_eq!(held, Judgement::Held { current: CurrentVersion::Current(0), index: 77 });
+        let held = check_expected(ExpectedVersion::Exact(2), stream_versions(3, 5));
+        assert_eq!(held, VersionCheck::Held { current: CurrentVersion::Current(4), index: 77 });
+        let held = check_expected(ExpectedVersion::Empty, stream_versions(0, 1));
+        assert_eq!(held, VersionCheck::Held { current: CurrentVersion::Current(0), index: 77 });
     }
 
     #[test]
     fn a_committed_conflict_is_reported_immediately_with_the_committed_version() {
-        let refused = judge(ExpectedVersion::Exact(1), standing(3, 5));
-        assert_eq!(refused, Judgement::Refused { current: CurrentVersion::Current(2) });
-        let refused = judge(ExpectedVersion::Exists, standing(0, 0));
-        assert_eq!(refused, Judgement::Refused { current: CurrentVersion::Empty });
-        let refused = judge(ExpectedVersion::Exact(9), standing(3, 3));
-        assert_eq!(refused, Judgement::Refused { current: CurrentVersion::Current(2) });
+        let refused = check_expected(ExpectedVersion::Exact(1), stream_versions(3, 5));
+        assert_eq!(refused, VersionCheck::Refused { current: CurrentVersion::Current(2) });
+        let refused = check_expected(ExpectedVersion::Exists, stream_versions(0, 0));
+        assert_eq!(refused, VersionCheck::Refused { current: CurrentVersion::Empty });
+        let refused = check_expected(ExpectedVersion::Exact(9), stream_versions(3, 3));
+        assert_eq!(refused, VersionCheck::Refused { current: CurrentVersion::Current(2) });
     }
 
     #[test]
     fn in_flight_entries_can_satisfy_an_expected_version() {
         for expected in [ExpectedVersion::Any, ExpectedVersion::Exists, ExpectedVersion::Exact(4)] {
-            assert_eq!(judge(expected, standing(0, 5)), Judgement::Met);
+            assert_eq!(check_expected(expected, stream_versions(0, 5)), VersionCheck::Met);
         }
     }
 }

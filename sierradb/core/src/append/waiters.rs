@@ -1,7 +1,7 @@
 //! Futures and reply slots of pending appends.
 //!
 //! Almost every append is planned immediately. Its result is then known, and it only waits for the shared committed
-//! index to reach it ([`Commits`]). Appends that wait before being planned, and rejections that depend on an in-flight
+//! index to reach it ([`CommitTracker`]). Appends that wait before being planned, and rejections that depend on an in-flight
 //! entry, use a one-shot slot that is lighter than a tokio channel. The slot's lock is held only briefly, and never
 //! while a waker runs.
 
@@ -13,35 +13,35 @@ use std::time::Duration;
 
 use sierradb_io::{Fut, Mono};
 
-use super::commits::Commits;
+use super::commits::CommitTracker;
 use crate::base::error::AppendError;
 use crate::base::event::AppendResult;
 
 /// The result of an append.
-pub(crate) type Answer = Result<AppendResult, AppendError>;
+pub(crate) type AppendReply = Result<AppendResult, AppendError>;
 
-/// The one-shot slot that a `Waiter` and its `PendingAppend` share.
+/// The one-shot slot that a `ReplySender` and its `PendingAppend` share.
 #[derive(Debug, Default)]
-struct Slot(Mutex<Content>);
+struct ReplySlot(Mutex<ReplyState>);
 
 #[derive(Debug, Default)]
-struct Content {
+struct ReplyState {
     /// The result, if it has been sent but not yet received.
-    answer: Option<Answer>,
+    reply: Option<AppendReply>,
     /// The waker of the receiving task.
     waker: Option<Waker>,
-    /// Whether the `Waiter` was dropped without sending a result.
+    /// Whether the `ReplySender` was dropped without sending a result.
     is_abandoned: bool,
 }
 
-impl Slot {
-    fn lock(&self) -> MutexGuard<'_, Content> {
+impl ReplySlot {
+    fn lock(&self) -> MutexGuard<'_, ReplyState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn poll(&self, bucket_id: u16, context: &Context<'_>) -> Poll<Answer> {
+    fn poll(&self, bucket_id: u16, context: &Context<'_>) -> Poll<AppendReply> {
         let mut content = self.lock();
-        if let Some(answer) = content.answer.take() {
+        if let Some(answer) = content.reply.take() {
             return Poll::Ready(answer);
         }
         if content.is_abandoned {
@@ -62,15 +62,15 @@ impl Slot {
 
 /// The one-shot sender of an append's result.
 #[derive(Debug)]
-pub(crate) struct Waiter(Option<Arc<Slot>>);
+pub(crate) struct ReplySender(Option<Arc<ReplySlot>>);
 
-impl Waiter {
+impl ReplySender {
     /// Sends the result. It is discarded if the receiver was dropped.
-    pub(crate) fn answer(mut self, answer: Answer) {
+    pub(crate) fn send(mut self, answer: AppendReply) {
         let Some(slot) = self.0.take() else { return };
         let waker = {
             let mut content = slot.lock();
-            content.answer = Some(answer);
+            content.reply = Some(answer);
             content.waker.take()
         };
         if let Some(waker) = waker {
@@ -79,7 +79,7 @@ impl Waiter {
     }
 }
 
-impl Drop for Waiter {
+impl Drop for ReplySender {
     fn drop(&mut self) {
         let Some(slot) = self.0.take() else { return };
         let waker = {
@@ -95,29 +95,29 @@ impl Drop for Waiter {
 
 /// A future for the result of a queued append; see [`Database::begin_append`](crate::Database::begin_append). Dropping
 /// it does not cancel the append.
-pub struct PendingAppend(Pending);
+pub struct PendingAppend(PendingState);
 
-enum Pending {
+enum PendingState {
     /// The append is planned and waits for its entry to commit.
     Planned {
-        commits: Arc<Commits>,
+        commits: Arc<CommitTracker>,
         index: u64,
         begun: Mono,
         /// The result, which is taken when the future completes.
         result: Option<AppendResult>,
     },
-    /// The append waits for a `Waiter` to send the result.
-    Slot { slot: Arc<Slot>, bucket_id: u16 },
+    /// The append waits for a `ReplySender` to send the result.
+    Slot { slot: Arc<ReplySlot>, bucket_id: u16 },
     /// The append is routed through the cluster, and may have to be tried on several nodes.
-    Elsewhere(Fut<'static, Answer>),
+    Elsewhere(Fut<'static, AppendReply>),
 }
 
 impl std::fmt::Debug for PendingAppend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let waits_for = match &self.0 {
-            Pending::Planned { index, .. } => format!("entry {index}"),
-            Pending::Slot { bucket_id, .. } => format!("bucket {bucket_id}"),
-            Pending::Elsewhere(_) => "other nodes".to_owned(),
+            PendingState::Planned { index, .. } => format!("entry {index}"),
+            PendingState::Slot { bucket_id, .. } => format!("bucket {bucket_id}"),
+            PendingState::Elsewhere(_) => "other nodes".to_owned(),
         };
         f.debug_tuple("PendingAppend").field(&waits_for).finish()
     }
@@ -126,48 +126,48 @@ impl std::fmt::Debug for PendingAppend {
 impl PendingAppend {
     /// Wraps a cluster append that may take several attempts. It makes progress only while it is polled.
     pub fn elsewhere(answer: Fut<'static, Result<AppendResult, AppendError>>) -> Self {
-        Self(Pending::Elsewhere(answer))
+        Self(PendingState::Elsewhere(answer))
     }
 
     /// Creates an append that has already completed with `answer`.
-    pub(crate) fn ready(answer: Answer) -> Self {
-        let (waiter, pending) = Self::waiting(0);
-        waiter.answer(answer);
+    pub(crate) fn ready(answer: AppendReply) -> Self {
+        let (waiter, pending) = Self::channel(0);
+        waiter.send(answer);
         pending
     }
 
-    /// Creates a pending append and the `Waiter` that completes it.
-    pub(crate) fn waiting(bucket_id: u16) -> (Waiter, Self) {
-        let slot = Arc::new(Slot::default());
-        (Waiter(Some(slot.clone())), Self(Pending::Slot { slot, bucket_id }))
+    /// Creates a pending append and the `ReplySender` that completes it.
+    pub(crate) fn channel(bucket_id: u16) -> (ReplySender, Self) {
+        let slot = Arc::new(ReplySlot::default());
+        (ReplySender(Some(slot.clone())), Self(PendingState::Slot { slot, bucket_id }))
     }
 
     /// Creates an append that resolves to `result` once entry `index` commits.
-    pub(crate) fn planned(
-        commits: Arc<Commits>,
+    pub(crate) fn awaiting_commit(
+        commits: Arc<CommitTracker>,
         index: u64,
         begun: Mono,
         result: AppendResult,
     ) -> Self {
-        Self(Pending::Planned { commits, index, begun, result: Some(result) })
+        Self(PendingState::Planned { commits, index, begun, result: Some(result) })
     }
 }
 
 impl Future for PendingAppend {
-    type Output = Answer;
+    type Output = AppendReply;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<AppendReply> {
         match &mut self.get_mut().0 {
-            Pending::Planned { commits, index, begun, result } => {
+            PendingState::Planned { commits, index, begun, result } => {
                 if result.is_none() {
                     return Poll::Pending; // polled again after completion
                 }
                 let ended = ready!(commits.poll(*index, *begun, context));
                 let result = result.take();
-                Poll::Ready(ended.map(|()| result.expect("it was there a moment ago")))
+                Poll::Ready(ended.map(|()| result.expect("the result is taken only once")))
             }
-            Pending::Slot { slot, bucket_id } => slot.poll(*bucket_id, context),
-            Pending::Elsewhere(answer) => answer.as_mut().poll(context),
+            PendingState::Slot { slot, bucket_id } => slot.poll(*bucket_id, context),
+            PendingState::Elsewhere(answer) => answer.as_mut().poll(context),
         }
     }
 }
@@ -188,18 +188,18 @@ mod tests {
         }
     }
 
-    fn poll(pending: &mut PendingAppend, woken: &Arc<Woken>) -> Poll<Answer> {
+    fn poll(pending: &mut PendingAppend, woken: &Arc<Woken>) -> Poll<AppendReply> {
         let waker = Waker::from(woken.clone());
         Pin::new(pending).poll(&mut Context::from_waker(&waker))
     }
 
     #[test]
     fn an_append_result_wakes_the_latest_waker_and_is_delivered_once() {
-        let (waiter, mut pending) = PendingAppend::waiting(3);
+        let (waiter, mut pending) = PendingAppend::channel(3);
         let (first, second) = (Arc::new(Woken::default()), Arc::new(Woken::default()));
         assert!(poll(&mut pending, &first).is_pending());
         assert!(poll(&mut pending, &second).is_pending());
-        waiter.answer(Err(AppendError::Closing));
+        waiter.send(Err(AppendError::Closing));
         let wakes = [&first, &second].map(|woken| woken.0.load(Ordering::Relaxed));
         assert_eq!(wakes, [0, 1]);
         assert_eq!(poll(&mut pending, &first), Poll::Ready(Err(AppendError::Closing)));
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn an_append_whose_result_sender_is_dropped_has_an_unknown_outcome() {
-        let (waiter, mut pending) = PendingAppend::waiting(3);
+        let (waiter, mut pending) = PendingAppend::channel(3);
         let woken = Arc::new(Woken::default());
         assert!(poll(&mut pending, &woken).is_pending());
         drop(waiter);
@@ -222,9 +222,9 @@ mod tests {
 
     #[test]
     fn sending_a_result_to_a_dropped_append_future_does_not_panic() {
-        let (waiter, pending) = PendingAppend::waiting(0);
+        let (waiter, pending) = PendingAppend::channel(0);
         drop(pending);
-        waiter.answer(Err(AppendError::Closing));
+        waiter.send(Err(AppendError::Closing));
         let woken = Arc::new(Woken::default());
         let mut pending = PendingAppend::ready(Err(AppendError::Closing));
         assert_eq!(poll(&mut pending, &woken), Poll::Ready(Err(AppendError::Closing)));

@@ -1,5 +1,5 @@
 //! The catalog of a mirror: which database it copies, how much of its files counts, and which snapshots it has. It is the
-//! file `backup`, in the form of [`lines`]. The file `backup.spare` is a copy from the end of the last run.
+//! file `backup`, in the form of [`text_file`]. The file `backup.spare` is a copy from the end of the last run.
 //!
 //! | Key | Value |
 //! |---|---|
@@ -22,14 +22,14 @@ use std::str::FromStr;
 
 use sierradb_io::{DiskError, Io};
 
-use super::copy::{Copied, Needs};
+use super::copy::{CopyEnd, Requirements};
 use super::error::BackupError;
 use super::files::MISSING;
 use super::origin::{LogPlace, Moment};
 use super::report::Corruption;
 use crate::base::features::Features;
 use crate::base::limits::{BACKUP_MOMENTS, MAX_CATALOG_BYTES, MAX_SEGMENT_NUMBER};
-use crate::base::lines;
+use crate::base::text_file;
 use crate::directory::data_dir::CATALOG_NAME;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 
@@ -37,7 +37,7 @@ const FORMAT: &str = "1";
 const FORMAT_WITH_NOTES: &str = "2";
 pub(super) const INVALID: &str = "a required value is missing or invalid";
 pub(super) const SPARE_NAME: &str = "backup.spare";
-const WHOLE_LOG: Unapplied = Unapplied { segment: 1, index: 0 };
+const WHOLE_LOG: UnappliedStart = UnappliedStart { segment: 1, index: 0 };
 
 /// The contents of a backup: its source database, its snapshots and the ends of its logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,12 +45,12 @@ pub(super) struct Catalog {
     /// The database's id, partition count, bucket count and size limits, stored as an empty snapshot at time 0.
     beginning: Moment,
     /// Where the logs end at the newest snapshot, by bucket.
-    pub(super) logs: Vec<Copied>,
+    pub(super) logs: Vec<CopyEnd>,
     /// The time and per-bucket event counts of each snapshot, oldest first. Empty until the first backup run has
     /// finished.
     moments: Vec<(u64, Vec<u64>)>,
     /// How far an interrupted backup run has copied each bucket's log.
-    resume_points: BTreeMap<u16, Copied>,
+    resume_points: BTreeMap<u16, CopyEnd>,
     /// The lengths of full segments, by bucket.
     lengths: BTreeMap<u16, Vec<u64>>,
     /// The bucket and the segment that a backup run last re-read to check for corruption, or `(0, 0)` if none was
@@ -58,18 +58,18 @@ pub(super) struct Catalog {
     pub(super) last_reread: (u16, u64),
     /// The corruption in the file `backup`, if this catalog was read from the spare copy.
     pub(super) fault: Option<Corruption>,
-    pub(super) needs: Needs,
+    pub(super) needs: Requirements,
     /// The number of events in bucket 0 before the note that enables compression.
     pub(super) compression_note: Option<u64>,
     /// For each bucket, the position of the first tombstone (erasure record) that was copied but not yet applied to the
     /// backup. `None` if the catalog was written by an earlier release, which copies tombstones without applying them.
-    unapplied: Option<BTreeMap<u16, Unapplied>>,
+    unapplied: Option<BTreeMap<u16, UnappliedStart>>,
 }
 
 /// The position of the first frame in a log that may be a tombstone (erasure record) which is not yet applied to the
 /// backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Unapplied {
+pub(super) struct UnappliedStart {
     pub(super) segment: u64,
     pub(super) index: u64,
 }
@@ -79,7 +79,7 @@ impl Catalog {
     pub(super) fn new(moment: &Moment) -> Self {
         let beginning =
             Moment { time_ms: 0, events: vec![0; moment.events.len()], ..moment.clone() };
-        let logs = (0..).zip(&moment.events).map(|(id, _)| Copied::nothing(moment, id)).collect();
+        let logs = (0..).zip(&moment.events).map(|(id, _)| CopyEnd::empty(moment, id)).collect();
         Self {
             beginning,
             logs,
@@ -88,46 +88,46 @@ impl Catalog {
             lengths: BTreeMap::new(),
             last_reread: (0, 0),
             fault: None,
-            needs: Needs::default(),
+            needs: Requirements::default(),
             compression_note: None,
             unapplied: Some(BTreeMap::new()),
         }
     }
 
     /// Returns the end of each bucket's log in the backup, including frames that an unfinished backup run has copied.
-    pub(super) fn ends(&self) -> Vec<Copied> {
-        let end = |log: &Copied| self.resume_point(log.place().bucket_id).unwrap_or(*log);
+    pub(super) fn log_ends(&self) -> Vec<CopyEnd> {
+        let end = |log: &CopyEnd| self.resume_point(log.position().bucket_id).unwrap_or(*log);
         self.logs.iter().map(end).collect()
     }
 
-    pub(super) fn resume_point(&self, bucket_id: u16) -> Option<Copied> {
+    pub(super) fn resume_point(&self, bucket_id: u16) -> Option<CopyEnd> {
         self.resume_points.get(&bucket_id).copied()
     }
 
     /// Records how far a log has been copied. The log must be durable up to `point`.
-    pub(super) fn set_resume_point(&mut self, point: Copied) {
-        self.resume_points.insert(point.place().bucket_id, point);
+    pub(super) fn set_resume_point(&mut self, point: CopyEnd) {
+        self.resume_points.insert(point.position().bucket_id, point);
     }
 
     /// Discards a bucket's resume point, and the segment lengths and tombstones recorded for it after the newest
     /// snapshot.
     pub(super) fn drop_resume_point(&mut self, bucket_id: u16) {
         self.resume_points.remove(&bucket_id);
-        let end = self.logs.get(usize::from(bucket_id)).map_or(0, |log| log.place().index);
-        if self.unapplied(bucket_id).is_some_and(|first| first.index >= end) {
+        let end = self.logs.get(usize::from(bucket_id)).map_or(0, |log| log.position().index);
+        if self.first_unapplied(bucket_id).is_some_and(|first| first.index >= end) {
             self.set_applied(bucket_id);
         }
-        let last = self.logs.get(usize::from(bucket_id)).map_or(0, Copied::last_segment);
+        let last = self.logs.get(usize::from(bucket_id)).map_or(0, CopyEnd::last_segment);
         if let Some(lengths) = self.lengths.get_mut(&bucket_id) {
-            lengths.truncate(slot(last));
+            lengths.truncate(segment_slot(last));
         }
-        let events = self.ends().first().map_or(0, |log| log.events);
+        let events = self.log_ends().first().map_or(0, |log| log.events);
         self.compression_note.take_if(|before| *before >= events);
         self.lengths.retain(|_, lengths| !lengths.is_empty());
     }
 
     /// Returns the position from which a bucket's log may have unapplied tombstones, or `None` if all are applied.
-    pub(super) fn unapplied(&self, bucket_id: u16) -> Option<Unapplied> {
+    pub(super) fn first_unapplied(&self, bucket_id: u16) -> Option<UnappliedStart> {
         match &self.unapplied {
             Some(known) => known.get(&bucket_id).copied(),
             None => Some(WHOLE_LOG),
@@ -136,7 +136,7 @@ impl Catalog {
 
     /// Records that a tombstone was copied into the backup but not applied yet. Only the first such tombstone of each
     /// bucket is kept.
-    pub(super) fn add_unapplied(&mut self, bucket_id: u16, tombstone: Unapplied) {
+    pub(super) fn add_unapplied(&mut self, bucket_id: u16, tombstone: UnappliedStart) {
         self.unapplied_mut().entry(bucket_id).or_insert(tombstone);
     }
 
@@ -152,26 +152,27 @@ impl Catalog {
 
     /// Records the features needed to read the backup's frames. Returns true if any of these features was not recorded
     /// before.
-    pub(super) fn require(&mut self, needs: Needs) -> bool {
+    pub(super) fn require_features(&mut self, needs: Requirements) -> bool {
         let before = self.needs;
-        self.needs.unite(needs);
+        self.needs.merge(needs);
         self.unapplied_mut(); // the features are stored only beside this list
         self.needs != before
     }
 
-    fn unapplied_mut(&mut self) -> &mut BTreeMap<u16, Unapplied> {
-        let whole = |log: &Copied| (log.place().bucket_id, WHOLE_LOG);
+    fn unapplied_mut(&mut self) -> &mut BTreeMap<u16, UnappliedStart> {
+        let whole = |log: &CopyEnd| (log.position().bucket_id, WHOLE_LOG);
         self.unapplied.get_or_insert_with(|| self.logs.iter().map(whole).collect())
     }
 
     /// Returns the length in bytes of the full segment `number` of a bucket, if the catalog records it.
-    pub(super) fn length(&self, bucket_id: u16, number: u64) -> Option<u64> {
-        self.lengths.get(&bucket_id)?.get(slot(number)).copied().filter(|len| *len > 0)
+    pub(super) fn segment_len(&self, bucket_id: u16, number: u64) -> Option<u64> {
+        self.lengths.get(&bucket_id)?.get(segment_slot(number)).copied().filter(|len| *len > 0)
     }
 
     /// Records where a full segment ends.
-    pub(super) fn set_length(&mut self, end: LogPlace) {
-        let (lengths, slot) = (self.lengths.entry(end.bucket_id).or_default(), slot(end.segment));
+    pub(super) fn set_segment_len(&mut self, end: LogPlace) {
+        let (lengths, slot) =
+            (self.lengths.entry(end.bucket_id).or_default(), segment_slot(end.segment));
         lengths.resize(lengths.len().max(slot + 1), 0);
         if let Some(len) = lengths.get_mut(slot) {
             *len = end.offset;
@@ -179,7 +180,7 @@ impl Catalog {
     }
 
     /// Whether the snapshot `moment` comes from the same database as this catalog.
-    pub(super) fn is_of(&self, moment: &Moment) -> bool {
+    pub(super) fn is_same_database(&self, moment: &Moment) -> bool {
         let names =
             |it: &Moment| (it.database, it.partition_count, it.events.len(), it.segment_size_bytes);
         names(&self.beginning) == names(moment)
@@ -193,7 +194,7 @@ impl Catalog {
     }
 
     /// Iterates over the snapshots, oldest first.
-    pub(super) fn moments(&self) -> impl DoubleEndedIterator<Item = Moment> {
+    pub(super) fn snapshots(&self) -> impl DoubleEndedIterator<Item = Moment> {
         let moment = |(time_ms, events): &(u64, Vec<u64>)| Moment {
             time_ms: *time_ms,
             events: events.clone(),
@@ -204,8 +205,8 @@ impl Catalog {
 
     /// Records a finished snapshot, whose logs end at the current resume points. If there are then too many snapshots,
     /// drops the snapshot whose removal leaves the smallest time gap relative to its age.
-    pub(super) fn add(&mut self, moment: &Moment) {
-        self.logs = self.ends();
+    pub(super) fn add_snapshot(&mut self, moment: &Moment) {
+        self.logs = self.log_ends();
         self.resume_points.clear();
         let most = &mut self.beginning.max_transaction_bytes;
         *most = moment.max_transaction_bytes.max(*most);
@@ -231,12 +232,12 @@ impl Catalog {
 
     /// Replaces the catalog file `backup`. Durable on return.
     pub(super) async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
-        io.replace_file(dir, CATALOG_NAME, lines::encode(&self.text())).await
+        io.replace_file(dir, CATALOG_NAME, text_file::encode(&self.to_text())).await
     }
 
     /// Replaces `backup.spare`, the spare copy of the catalog. Durable on return.
     pub(super) async fn store_spare(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
-        io.replace_file(dir, SPARE_NAME, lines::encode(&self.text())).await
+        io.replace_file(dir, SPARE_NAME, text_file::encode(&self.to_text())).await
     }
 
     /// Reads the catalog file, and falls back to the spare copy if the main file is missing or corrupt. Returns `None`
@@ -271,7 +272,7 @@ impl Catalog {
     }
 
     /// Returns the corruption in the spare copy, if any. A missing copy is fine, because earlier releases wrote none.
-    pub(super) async fn fault_of_spare(
+    pub(super) async fn check_spare(
         io: &Io,
         dir: &Path,
     ) -> Result<Option<Corruption>, BackupError> {
@@ -285,12 +286,12 @@ impl Catalog {
         dir: &Path,
         name: &str,
     ) -> Result<Result<Option<Self>, String>, BackupError> {
-        let bytes = match lines::read(io, dir, name, MAX_CATALOG_BYTES).await {
+        let bytes = match text_file::read(io, dir, name, MAX_CATALOG_BYTES).await {
             Err(error) if error.is_unreadable() => return Ok(Err(error.kind.to_string())),
             read => read?,
         };
         let Some(bytes) = bytes else { return Ok(Ok(None)) };
-        let fields = match lines::decode(&bytes) {
+        let fields = match text_file::decode(&bytes) {
             Ok(fields) => fields,
             Err(cause) => return Ok(Err(cause.to_string())),
         };
@@ -299,14 +300,14 @@ impl Catalog {
         {
             return Err(BackupError::Format { dir: dir.to_owned(), format: (*format).to_owned() });
         }
-        Ok(Self::read(&fields).map(Some).ok_or_else(|| INVALID.to_owned()))
+        Ok(Self::parse(&fields).map(Some).ok_or_else(|| INVALID.to_owned()))
     }
 
-    fn text(&self) -> String {
-        self.text_as(if self.needs.is_format_2 { FORMAT_WITH_NOTES } else { FORMAT })
+    fn to_text(&self) -> String {
+        self.to_text_as(if self.needs.is_format_2 { FORMAT_WITH_NOTES } else { FORMAT })
     }
 
-    pub(super) fn text_as(&self, format: &str) -> String {
+    pub(super) fn to_text_as(&self, format: &str) -> String {
         let Moment { database, partition_count, segment_size_bytes, max_transaction_bytes, .. } =
             &self.beginning;
         let mut text = format!(
@@ -315,16 +316,16 @@ impl Catalog {
             self.logs.len()
         );
         for (id, log) in self.logs.iter().enumerate() {
-            text += &format!("bucket.{id} = {}\n", text_of_end(log));
+            text += &format!("bucket.{id} = {}\n", format_end(log));
         }
         for (number, (time_ms, events)) in self.moments.iter().enumerate() {
-            text += &format!("moment.{number} = {time_ms} {}\n", joined(events));
+            text += &format!("moment.{number} = {time_ms} {}\n", join_numbers(events));
         }
         for (id, point) in &self.resume_points {
-            text += &format!("resume.{id} = {}\n", text_of_end(point));
+            text += &format!("resume.{id} = {}\n", format_end(point));
         }
         for (id, lengths) in &self.lengths {
-            text += &format!("lengths.{id} = {}\n", joined(lengths));
+            text += &format!("lengths.{id} = {}\n", join_numbers(lengths));
         }
         if let (bucket_id, number @ 1..) = self.last_reread {
             text += &format!("reread = {bucket_id} {number}\n");
@@ -334,27 +335,27 @@ impl Catalog {
         }
         if let Some(unapplied) = &self.unapplied {
             text += &format!("removals = {}\n", self.needs.removals);
-            for (id, Unapplied { segment, index }) in unapplied {
+            for (id, UnappliedStart { segment, index }) in unapplied {
                 text += &format!("unapplied.{id} = {segment} {index}\n");
             }
         }
         text
     }
 
-    pub(super) fn read(fields: &BTreeMap<&str, &str>) -> Option<Self> {
-        let bucket_count: u16 = value(fields, "bucket_count")?;
+    pub(super) fn parse(fields: &BTreeMap<&str, &str>) -> Option<Self> {
+        let bucket_count: u16 = parse_field(fields, "bucket_count")?;
         let beginning = Moment {
-            database: value(fields, "database")?,
-            partition_count: value(fields, "partition_count")?,
-            segment_size_bytes: value(fields, "segment_size_bytes")?,
-            max_transaction_bytes: value(fields, "max_transaction_bytes")?,
+            database: parse_field(fields, "database")?,
+            partition_count: parse_field(fields, "partition_count")?,
+            segment_size_bytes: parse_field(fields, "segment_size_bytes")?,
+            max_transaction_bytes: parse_field(fields, "max_transaction_bytes")?,
             time_ms: 0,
             events: vec![0; bucket_count.into()],
         };
         beginning.sizes().validate().ok()?;
         let mut catalog = Self::new(&beginning);
         catalog.needs.is_format_2 = fields.get("format") == Some(&FORMAT_WITH_NOTES);
-        catalog.compression_note = value(fields, "compression");
+        catalog.compression_note = parse_field(fields, "compression");
         match fields.get("removals") {
             Some(names) => {
                 catalog.needs.removals = Features::named(names.split_whitespace()).ok()?
@@ -362,25 +363,27 @@ impl Catalog {
             None => catalog.unapplied = None,
         }
         for (id, log) in (0..).zip(&mut catalog.logs) {
-            *log = read_end(numbers(fields, &format!("bucket.{id}"))?, log)?;
-            if let Some(point) = numbers(fields, &format!("resume.{id}")) {
-                catalog.resume_points.insert(id, read_end(point, log)?);
+            *log = parse_end(parse_numbers(fields, &format!("bucket.{id}"))?, log)?;
+            if let Some(point) = parse_numbers(fields, &format!("resume.{id}")) {
+                catalog.resume_points.insert(id, parse_end(point, log)?);
             }
-            if let Some(lengths) = numbers(fields, &format!("lengths.{id}")) {
+            if let Some(lengths) = parse_numbers(fields, &format!("lengths.{id}")) {
                 catalog.lengths.insert(id, lengths);
             }
             if let Some((known, first)) =
-                catalog.unapplied.as_mut().zip(numbers(fields, &format!("unapplied.{id}")))
+                catalog.unapplied.as_mut().zip(parse_numbers(fields, &format!("unapplied.{id}")))
             {
                 let [segment @ 1..MAX_SEGMENT_NUMBER, index] = *first else { return None };
-                known.insert(id, Unapplied { segment, index });
+                known.insert(id, UnappliedStart { segment, index });
             }
         }
-        if let Some(&[bucket_id, number @ 1..=u64::MAX]) = numbers(fields, "reread").as_deref() {
+        if let Some(&[bucket_id, number @ 1..=u64::MAX]) =
+            parse_numbers(fields, "reread").as_deref()
+        {
             catalog.last_reread = (bucket_id.try_into().ok()?, number);
         }
         for number in 0..fields.keys().filter(|key| key.starts_with("moment.")).count() {
-            let numbers = numbers(fields, &format!("moment.{number}"))?;
+            let numbers = parse_numbers(fields, &format!("moment.{number}"))?;
             let (time_ms, events) = numbers.split_first()?;
             (events.len() == catalog.logs.len()).then_some(())?;
             catalog.moments.push((*time_ms, events.to_vec()));
@@ -389,14 +392,14 @@ impl Catalog {
     }
 }
 
-fn text_of_end(log: &Copied) -> String {
+fn format_end(log: &CopyEnd) -> String {
     let LogEnd { next_index, last_term, chain, end_offset } = log.segment.end();
-    let (segment, last, events) = (log.place().segment, log.last_frame_offset, log.events);
+    let (segment, last, events) = (log.position().segment, log.last_frame_offset, log.events);
     format!("{segment} {last} {end_offset} {next_index} {last_term} {chain} {events}")
 }
 
 /// Parses a log end from `numbers`, taking the remaining segment header fields from `other`.
-fn read_end(numbers: Vec<u64>, other: &Copied) -> Option<Copied> {
+fn parse_end(numbers: Vec<u64>, other: &CopyEnd) -> Option<CopyEnd> {
     let [number, last_frame_offset, end_offset, next_index, last_term, chain, events] =
         numbers.try_into().ok()?;
     if !(1..MAX_SEGMENT_NUMBER).contains(&number) || next_index == 0 {
@@ -404,23 +407,23 @@ fn read_end(numbers: Vec<u64>, other: &Copied) -> Option<Copied> {
     }
     let end = LogEnd { next_index, last_term, chain: chain.try_into().ok()?, end_offset };
     let segment = ActiveSegment::resume(SegmentHeader { number, ..*other.segment.header() }, end);
-    Some(Copied { segment, last_frame_offset, events })
+    Some(CopyEnd { segment, last_frame_offset, events })
 }
 
 /// Returns the position of segment `number` in its bucket's list of lengths.
-fn slot(number: u64) -> usize {
+fn segment_slot(number: u64) -> usize {
     usize::try_from(number.saturating_sub(1)).unwrap_or(usize::MAX)
 }
 
-pub(super) fn value<T: FromStr>(fields: &BTreeMap<&str, &str>, key: &str) -> Option<T> {
+pub(super) fn parse_field<T: FromStr>(fields: &BTreeMap<&str, &str>, key: &str) -> Option<T> {
     fields.get(key)?.parse().ok()
 }
 
-pub(super) fn numbers(fields: &BTreeMap<&str, &str>, key: &str) -> Option<Vec<u64>> {
+pub(super) fn parse_numbers(fields: &BTreeMap<&str, &str>, key: &str) -> Option<Vec<u64>> {
     fields.get(key)?.split(' ').map(|number| number.parse().ok()).collect()
 }
 
-pub(super) fn joined(numbers: &[u64]) -> String {
+pub(super) fn join_numbers(numbers: &[u64]) -> String {
     numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
 }
 
@@ -437,16 +440,16 @@ mod tests {
                         lengths.0 = 0 130000 131000\nreread = 0 2\n";
 
     fn read(text: &str) -> Option<Catalog> {
-        Catalog::read(&lines::decode(&lines::encode(text)).ok()?)
+        Catalog::parse(&text_file::decode(&text_file::encode(text)).ok()?)
     }
 
     #[test]
     fn a_format_1_catalog_round_trips_unchanged() {
-        assert_eq!(read(TEXT).unwrap().text(), TEXT);
+        assert_eq!(read(TEXT).unwrap().to_text(), TEXT);
         let erasing = format!("{TEXT}removals = notes redaction\nunapplied.0 = 3 8\n");
-        assert_eq!(read(&erasing).unwrap().text(), erasing);
+        assert_eq!(read(&erasing).unwrap().to_text(), erasing);
         let (released, _) = TEXT.split_once("resume").unwrap();
-        assert_eq!(read(released).unwrap().text(), released);
+        assert_eq!(read(released).unwrap().to_text(), released);
     }
 
     proptest! {
@@ -457,7 +460,7 @@ mod tests {
             let mut text = TEXT.to_owned();
             text.replace_range(at..TEXT.len().min(at + len), &put);
             if let Some(catalog) = read(&text) {
-                prop_assert_eq!(read(&catalog.text()), Some(catalog));
+                prop_assert_eq!(read(&catalog.to_text()), Some(catalog));
             }
         }
     }

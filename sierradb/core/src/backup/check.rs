@@ -7,15 +7,15 @@ use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, Fut, Io};
 
 use super::catalog::Catalog;
-use super::copy::wide;
+use super::copy::to_u64;
 use super::error::BackupError;
 use super::files::{LogFiles, MISSING};
 use super::mirror::Mirror;
-use super::objects::{Location, ObjectMirror, explain};
+use super::objects::{Location, ObjectMirror, resolve_error};
 use super::origin::Moment;
 use super::report::{Corruption, OnProgress, OnReport, Progress, Report};
 use super::target::TargetDisk;
-use super::trims::Trims;
+use super::trims::TrimReplay;
 use crate::base::features::Feature;
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame;
@@ -47,7 +47,7 @@ pub async fn check(
     dir: &Path,
     on_progress: OnProgress<'_>,
 ) -> Result<Vec<Moment>, BackupError> {
-    let inspection = read_all(io, dir, None, &mut |progress, _| on_progress(progress)).await?;
+    let inspection = verify_mirror(io, dir, None, &mut |progress, _| on_progress(progress)).await?;
     match inspection.corrupt.first() {
         Some(fault) => Err(BackupError::Damaged { dir: dir.to_owned(), cause: fault.to_string() }),
         None => Ok(inspection.good),
@@ -82,14 +82,14 @@ pub fn inspect_at<'a>(
         let on_read = &mut |progress: Progress, total_bytes| {
             on_report(Report::Verifying { bytes: progress.bytes, total_bytes });
         };
-        read_all(io, dir, objects.clone(), on_read)
+        verify_mirror(io, dir, objects.clone(), on_read)
             .await
-            .map_err(|it| explain(objects.as_deref(), it))
+            .map_err(|it| resolve_error(objects.as_deref(), it))
     })
 }
 
 /// Verifies the whole mirror. `on_read` receives the progress and the mirror's total size in bytes.
-async fn read_all(
+async fn verify_mirror(
     io: &Io,
     dir: &Path,
     objects: Option<Arc<ObjectMirror>>,
@@ -100,8 +100,8 @@ async fn read_all(
     let mut inspection = Inspection::default();
     inspection.corrupt.extend(mirror.catalog.fault.clone());
     inspection.corrupt.extend(match &mirror.objects {
-        Some(objects) => objects.fault_of_spare().await?,
-        None => Catalog::fault_of_spare(&io, dir).await?,
+        Some(objects) => objects.check_spare().await?,
+        None => Catalog::check_spare(&io, dir).await?,
     });
     let (logs, mut progress, mut total_bytes) = (mirror.logs(), Progress::default(), 0);
     for log in &logs {
@@ -111,7 +111,7 @@ async fn read_all(
         }
         progress.total_events += log.end.events;
     }
-    let moments: Vec<_> = mirror.catalog.moments().collect();
+    let moments: Vec<_> = mirror.catalog.snapshots().collect();
     let has_trims = mirror.catalog.needs.removals.contains(Feature::Trim);
     let (mut good_events, mut trimmed_later) = (Vec::new(), vec![0; moments.len()]);
     for (bucket, log) in logs.iter().enumerate() {
@@ -119,9 +119,9 @@ async fn read_all(
             moments.iter().filter_map(|it| it.events.get(bucket).copied()).collect();
         // `next` indexes the first snapshot whose end in this log has not been reached yet. Empty snapshots cannot lack
         // events, so they are skipped.
-        let (mut trims, mut next) = (Trims::default(), ends.partition_point(|end| *end == 0));
+        let (mut trims, mut next) = (TrimReplay::default(), ends.partition_point(|end| *end == 0));
         let on_read = &mut |bytes: &Bytes, events| {
-            for frame in has_trims.then(|| frame::all(bytes)).into_iter().flatten() {
+            for frame in has_trims.then(|| frame::decode_all(bytes)).into_iter().flatten() {
                 trims.add(log, &frame);
                 while ends.get(next).is_some_and(|end| *end <= trims.events) {
                     trimmed_later
@@ -131,11 +131,11 @@ async fn read_all(
                     next += 1;
                 }
             }
-            progress.bytes += wide(bytes.len());
+            progress.bytes += to_u64(bytes.len());
             progress.events += events;
             on_read(progress, total_bytes.max(progress.bytes)); // the total omits incomplete segments
         };
-        good_events.push(read_log(log, &mut inspection, on_read).await?);
+        good_events.push(verify_log(log, &mut inspection, on_read).await?);
     }
     let is_good = |it: &Moment| it.events.iter().zip(&good_events).all(|(has, good)| has <= good);
     (inspection.good, inspection.bad) = moments.into_iter().partition(is_good);
@@ -145,7 +145,7 @@ async fn read_all(
 }
 
 /// Adds the corrupt files of a log to `inspection`. Returns how many events lie before the first corrupt frame.
-async fn read_log(
+async fn verify_log(
     log: &LogFiles<'_>,
     inspection: &mut Inspection,
     on_read: &mut (dyn FnMut(&Bytes, u64) + Send),
@@ -156,7 +156,7 @@ async fn read_log(
     for number in 1..=log.end.last_segment() {
         let start = match expected.take() {
             Some(start) => Some(start),
-            None => log.start_of(number).await?,
+            None => log.segment_start(number).await?,
         };
         let fault = match start {
             Some(start) => {
@@ -169,15 +169,15 @@ async fn read_log(
                 verified.frame_fault.or(verified.header_fault)
             }
             None => Some(match log.open(number).await? {
-                Some(_) => log.fault(number, 0, "the segment header is corrupt"),
-                None => log.fault(number, 0, MISSING),
+                Some(_) => log.corruption_at(number, 0, "the segment header is corrupt"),
+                None => log.corruption_at(number, 0, MISSING),
             }),
         };
         if let Some(fault) = fault {
             inspection.corrupt.push(fault);
             // Ignore `NotFound`: if the bucket's directory is gone, the next backup run notices the missing files
             // without a `.corrupt` marker.
-            let marked = log.mark(number).await.err();
+            let marked = log.mark_corrupt(number).await.err();
             let failure = marked.filter(|error| error.kind != DiskErrorKind::NotFound);
             inspection.mark_error = inspection.mark_error.take().or(failure);
         }

@@ -8,20 +8,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_io::{DiskError, File, Io, Mono, OpenOptions, mutant};
 
-use super::catalog::Unapplied;
+use super::catalog::UnappliedStart;
 use super::error::BackupError;
 use super::objects::PieceWriter;
 use super::origin::{Frames, LogPlace, Moment, Origin};
 use super::report::Progress;
 use super::rewrite::compact_segment;
-use super::source::len_of;
+use super::source::frame_size;
 use crate::base::features::{Feature, Features};
 use crate::base::knobs::BACKUP_SYNC_BYTES;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::offline::open_expanded;
 use crate::index::removed::RemovalState;
-use crate::index::removed::frames::{enables, has_notes, needed_features, tombstones};
-use crate::segment::compacted::Waste;
+use crate::index::removed::frames::{enables_feature, has_notes, needed_features, tombstones};
+use crate::segment::compacted::RemovedContent;
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
 use crate::segment::frame::{self, Frame};
 use crate::store::folders::create_dirs;
@@ -35,7 +35,7 @@ pub struct Pace {
 
 /// Where the copy of a log ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Copied {
+pub(super) struct CopyEnd {
     /// The last segment. Of its header, the catalog stores only the segment number, segment size and partition count.
     pub(super) segment: ActiveSegment,
     /// The offset of the last frame, or 0 if the log has no frames and therefore no file.
@@ -43,9 +43,9 @@ pub(super) struct Copied {
     pub(super) events: u64,
 }
 
-impl Copied {
+impl CopyEnd {
     /// Returns the end of an empty copy of this bucket's log.
-    pub(super) fn nothing(moment: &Moment, bucket_id: u16) -> Self {
+    pub(super) fn empty(moment: &Moment, bucket_id: u16) -> Self {
         let (size, partitions) = (moment.segment_size_bytes, moment.partition_count.into());
         let segment = ActiveSegment::new(SegmentHeader::first(bucket_id + 1, size, partitions));
         Self { segment, last_frame_offset: 0, events: 0 }
@@ -55,19 +55,19 @@ impl Copied {
         self.last_frame_offset > 0
     }
 
-    pub(super) fn place(&self) -> LogPlace {
+    pub(super) fn position(&self) -> LogPlace {
         LogPlace::end_of(&self.segment)
     }
 
     /// Returns the number of the last segment file, or 0 if there is none.
     pub(super) fn last_segment(&self) -> u64 {
-        if self.has_frames() { self.place().segment } else { 0 }
+        if self.has_frames() { self.position().segment } else { 0 }
     }
 }
 
 /// The format and features that a release must support to read a set of frames.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Needs {
+pub(super) struct Requirements {
     /// Whether the frames contain notes (internal log records) or redacted events, which require backup format 2.
     pub(super) is_format_2: bool,
     /// The erasure and trim features that the frames require. They are derived from the frames themselves, because a
@@ -75,23 +75,23 @@ pub(super) struct Needs {
     pub(super) removals: Features,
 }
 
-impl Needs {
+impl Requirements {
     pub(super) fn add(&mut self, frame: &Frame, partition_count: u32) {
         let removals = needed_features(frame, partition_count);
-        self.unite(Self {
+        self.merge(Self {
             is_format_2: removals.allow_removals() || has_notes(frame, partition_count),
             removals,
         });
     }
 
-    pub(super) fn unite(&mut self, other: Self) {
+    pub(super) fn merge(&mut self, other: Self) {
         self.is_format_2 |= other.is_format_2;
         self.removals = self.removals.union(other.removals);
     }
 }
 
 /// Wraps the source of a backup, and limits the read rate to a [`Pace`].
-pub(super) struct Paced<'a, O> {
+pub(super) struct ThrottledOrigin<'a, O> {
     io: &'a Io,
     origin: &'a mut O,
     pace: Pace,
@@ -99,7 +99,7 @@ pub(super) struct Paced<'a, O> {
     due: Mono,
 }
 
-impl<'a, O: Origin> Paced<'a, O> {
+impl<'a, O: Origin> ThrottledOrigin<'a, O> {
     pub(super) fn new(io: &'a Io, origin: &'a mut O, pace: Pace) -> Self {
         Self { io, origin, pace, due: io.clock().now() }
     }
@@ -108,7 +108,7 @@ impl<'a, O: Origin> Paced<'a, O> {
         self.io.clock().sleep_until(self.due).await;
         let began = self.io.clock().now();
         let frames = self.origin.frames(place).await?;
-        let nanos = wide(frames.bytes.len()).saturating_mul(1_000_000_000);
+        let nanos = to_u64(frames.bytes.len()).saturating_mul(1_000_000_000);
         let nanos = nanos.checked_div(self.pace.bytes_per_second).unwrap_or(0);
         self.due = began + Duration::from_nanos(nanos);
         Ok(frames)
@@ -120,13 +120,13 @@ pub(super) struct LogWriter<'a> {
     io: &'a Io,
     dir: PathBuf,
     /// The output, once the log has a segment.
-    sink: Option<Sink<'a>>,
+    sink: Option<SegmentSink<'a>>,
     /// Where the log ends. After an error the files may lack the last frames.
-    pub(super) log: Copied,
+    pub(super) log: CopyEnd,
     /// The format and features needed to read the copied frames.
-    pub(super) needs: Needs,
+    pub(super) needs: Requirements,
     /// The first tombstone in the copied frames.
-    pub(super) first_tombstone: Option<Unapplied>,
+    pub(super) first_tombstone: Option<UnappliedStart>,
     /// Tells compaction which events are permanently trimmed. Used by restores, and empty when writing a backup.
     pub(super) removed: RemovalState,
     /// Whether all full segments are compressed, even those without removed events.
@@ -134,33 +134,38 @@ pub(super) struct LogWriter<'a> {
     /// The number of events before the note that enables compression, if the copied frames have that note.
     pub(super) compression_note: Option<u64>,
     /// The reclaimable space in the frames that this writer has copied into the last segment.
-    waste: Waste,
+    waste: RemovedContent,
     /// The number of a full segment that the next [`Self::compact`] call should compact.
     to_compact: Option<u64>,
 }
 
 impl<'a> LogWriter<'a> {
     /// Creates a writer that appends to `sink` at the position `log`. `dir` is the directory of the bucket.
-    pub(super) fn new(io: &'a Io, dir: PathBuf, sink: Option<Sink<'a>>, log: Copied) -> Self {
+    pub(super) fn new(
+        io: &'a Io,
+        dir: PathBuf,
+        sink: Option<SegmentSink<'a>>,
+        log: CopyEnd,
+    ) -> Self {
         Self {
             io,
             dir,
             sink,
             log,
-            needs: Needs::default(),
+            needs: Requirements::default(),
             first_tombstone: None,
             removed: RemovalState::default(),
             compresses: false,
             compression_note: None,
-            waste: Waste::default(),
+            waste: RemovedContent::default(),
             to_compact: None,
         }
     }
 
     /// Opens a writer that appends at the position `log` in the backup or data directory `dir`. Removes any data that
     /// an interrupted copy left after that position.
-    pub(super) async fn open(io: &'a Io, dir: &Path, log: Copied) -> Result<Self, BackupError> {
-        let (dir, disk) = (bucket_dir(dir, log.place().bucket_id), io.disk());
+    pub(super) async fn open(io: &'a Io, dir: &Path, log: CopyEnd) -> Result<Self, BackupError> {
+        let (dir, disk) = (bucket_dir(dir, log.position().bucket_id), io.disk());
         create_dirs(io, &dir).await?;
         let last = log.last_segment();
         for entry in disk.list(&dir).await? {
@@ -173,8 +178,8 @@ impl<'a> LogWriter<'a> {
             // Restore the last segment to its uncompacted layout if necessary, because an interrupted backup run may
             // have filled and compacted it.
             let file = open_expanded(io, &writer.dir, last).await?;
-            file.set_len(log.place().offset).await?;
-            writer.sink = Some(Sink::File(FileWriter { io, file, unsynced_bytes: 0 }));
+            file.set_len(log.position().offset).await?;
+            writer.sink = Some(SegmentSink::File(FileWriter { io, file, unsynced_bytes: 0 }));
         }
         Ok(writer)
     }
@@ -187,54 +192,57 @@ impl<'a> LogWriter<'a> {
         events: u64,
         progress: &mut Progress,
     ) -> Result<(), BackupError> {
-        let place = self.log.place();
+        let place = self.log.position();
         let is_rolled = segment != place.segment;
         if is_rolled {
-            if segment != place.of_next_segment().segment || !self.log.has_frames() {
-                return Err(place.lacks(format!("unexpected data from segment {segment}")));
+            if segment != place.next_segment_start().segment || !self.log.has_frames() {
+                return Err(place.no_frame_error(format!("unexpected data from segment {segment}")));
             }
             self.log.segment = ActiveSegment::new(self.log.segment.roll().next_header());
-            let is_worth = std::mem::take(&mut self.waste).is_worth_trying(place.offset);
+            let is_worth = std::mem::take(&mut self.waste).is_worth_compacting(place.offset);
             self.to_compact = (is_worth || self.compresses).then_some(place.segment);
         }
         if is_rolled || !self.log.has_frames() {
             self.begin_segment().await?;
         }
         let log = &mut self.log;
-        let (start, mut len) = (log.place().offset, 0);
+        let (start, mut len) = (log.position().offset, 0);
         while log.events < events && (len == 0 || len < bytes.len()) {
-            let place = log.place();
+            let place = log.position();
             let frame = frame::decode(bytes.slice(len..), place.offset)
-                .map_err(|cause| place.lacks(cause))?;
+                .map_err(|cause| place.no_frame_error(cause))?;
             let (header, partition_count) = (frame.header, log.segment.header().partition_count);
             if log.events + u64::from(header.event_count) > events {
-                return Err(place.lacks("the snapshot ends inside this transaction"));
+                return Err(place.no_frame_error("the snapshot ends inside this transaction"));
             }
-            log.segment.follow(&header, place.offset).map_err(|cause| place.lacks(cause))?;
+            log.segment
+                .advance_checked(&header, place.offset)
+                .map_err(|cause| place.no_frame_error(cause))?;
             log.last_frame_offset = place.offset;
             self.needs.add(&frame, partition_count);
-            if enables(&frame, partition_count, Feature::Compression) {
+            if enables_feature(&frame, partition_count, Feature::Compression) {
                 self.compression_note.get_or_insert(log.events);
             }
-            self.waste.has_trimmed |= self.removed.has_final(&header);
+            self.waste.has_trimmed |= self.removed.has_final_trim(&header);
             if self.needs.removals.allow_removals() {
                 self.waste.add(&frame);
                 if tombstones(&frame, partition_count).next().is_some() {
-                    self.first_tombstone.get_or_insert(Unapplied { segment, index: header.index });
+                    self.first_tombstone
+                        .get_or_insert(UnappliedStart { segment, index: header.index });
                 }
             }
             log.events += u64::from(header.event_count);
             progress.events += u64::from(header.event_count);
-            len += len_of(&header);
+            len += frame_size(&header);
         }
-        progress.bytes += wide(len);
-        let sink = self.sink.as_mut().expect("a log with frames has a segment, and one was begun");
+        progress.bytes += to_u64(len);
+        let sink = self.sink.as_mut().expect("a segment is open before frames are written");
         sink.write(bytes.slice(..len), start).await
     }
 
     /// Compacts the segment that the last append has completed, if it has enough removed events.
     pub(super) async fn compact(&mut self) -> Result<(), BackupError> {
-        match self.to_compact.take().filter(|_| matches!(self.sink, Some(Sink::File(_)))) {
+        match self.to_compact.take().filter(|_| matches!(self.sink, Some(SegmentSink::File(_)))) {
             Some(number) => compact_segment(self.io, &self.dir, number, &self.removed).await,
             None => Ok(()),
         }
@@ -243,8 +251,8 @@ impl<'a> LogWriter<'a> {
     /// Makes everything that was appended durable, including the names of the files.
     pub(super) async fn sync(&mut self) -> Result<(), BackupError> {
         match &mut self.sink {
-            Some(Sink::Pieces(pieces)) => return pieces.sync().await,
-            Some(Sink::File(file)) => file.sync().await?,
+            Some(SegmentSink::Pieces(pieces)) => return pieces.sync().await,
+            Some(SegmentSink::File(file)) => file.sync().await?,
             None => {}
         }
         Ok(self.io.disk().sync_dir(&self.dir).await?)
@@ -253,23 +261,23 @@ impl<'a> LogWriter<'a> {
     async fn begin_segment(&mut self) -> Result<(), BackupError> {
         let header = *self.log.segment.header();
         match &mut self.sink {
-            Some(Sink::Pieces(pieces)) => return pieces.roll(header).await,
-            Some(Sink::File(file)) => file.sync().await?,
+            Some(SegmentSink::Pieces(pieces)) => return pieces.roll(header).await,
+            Some(SegmentSink::File(file)) => file.sync().await?,
             None => {}
         }
         let path = self.dir.join(SegmentFile::Log.name(header.number));
-        self.sink = Some(Sink::create_file(self.io, &path, header).await?);
+        self.sink = Some(SegmentSink::create_file(self.io, &path, header).await?);
         Ok(())
     }
 }
 
 /// Where the frames of a segment are written.
-pub(super) enum Sink<'a> {
+pub(super) enum SegmentSink<'a> {
     File(FileWriter<'a>),
     Pieces(PieceWriter),
 }
 
-impl<'a> Sink<'a> {
+impl<'a> SegmentSink<'a> {
     /// Creates a segment file at `path`, which must not exist yet.
     pub(super) async fn create_file(
         io: &'a Io,
@@ -305,7 +313,7 @@ impl<'a> FileWriter<'a> {
     }
 
     pub(super) async fn write(&mut self, bytes: Bytes, offset: u64) -> Result<(), DiskError> {
-        self.unsynced_bytes += wide(bytes.len());
+        self.unsynced_bytes += to_u64(bytes.len());
         self.file.write_all_at(vec![bytes], offset).await?;
         if self.unsynced_bytes >= BACKUP_SYNC_BYTES.get() { self.sync().await } else { Ok(()) }
     }
@@ -316,6 +324,6 @@ impl<'a> FileWriter<'a> {
     }
 }
 
-pub(super) fn wide(len: usize) -> u64 {
+pub(super) fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }

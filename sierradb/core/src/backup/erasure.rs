@@ -11,15 +11,15 @@
 
 use sierradb_io::{File, mutant};
 
-use super::catalog::Unapplied;
-use super::copy::{Copied, Needs};
+use super::catalog::UnappliedStart;
+use super::copy::{CopyEnd, Requirements};
 use super::error::BackupError;
-use super::files::{Goal, LogFiles};
+use super::files::{ExpectedEnd, LogFiles};
 use super::origin::{LogPlace, Origin};
-use super::ranges::Ranges;
+use super::ranges::SequenceRanges;
 use super::report::Report;
 use super::rewrite::{RedactedSegment, redact_segment};
-use super::run::Run;
+use super::run::BackupRun;
 use crate::index::removed::EventSet;
 use crate::index::removed::frames::tombstones;
 use crate::repair::visit_readable_frames;
@@ -32,16 +32,16 @@ pub(super) struct Tombstones {
     pub(super) targets: EventSet,
     /// The features needed to read the frames that were scanned for tombstones. An earlier release may have copied
     /// those frames without recording the features in the catalog.
-    pub(super) needs: Needs,
+    pub(super) needs: Requirements,
     /// Whether some scanned frames were corrupt or missing, so that `targets` may lack some erased events.
     pub(super) is_incomplete: bool,
 }
 
 impl Tombstones {
     /// Collects the readable tombstones and skips corruption, because a corrupt mirror may still have a good snapshot.
-    pub(super) async fn readable(
+    pub(super) async fn collect_readable(
         log: &LogFiles<'_>,
-        first: Unapplied,
+        first: UnappliedStart,
     ) -> Result<Self, BackupError> {
         let mut found = Self::default();
         let mut next_index = first.index.max(FIRST_LOG_INDEX);
@@ -58,7 +58,7 @@ impl Tombstones {
         Ok(found)
     }
 
-    fn add(&mut self, log: &LogFiles<'_>, first: Unapplied, frame: &Frame) {
+    fn add(&mut self, log: &LogFiles<'_>, first: UnappliedStart, frame: &Frame) {
         if frame.header.index >= first.index {
             let partition_count = log.end.segment.header().partition_count;
             self.needs.add(frame, partition_count);
@@ -67,15 +67,18 @@ impl Tombstones {
     }
 }
 
-impl<O: Origin> Run<'_, O> {
+impl<O: Origin> BackupRun<'_, O> {
     /// Applies all unapplied tombstones. `old_snapshot` has the ends of the logs at the previous snapshot.
-    pub(super) async fn erase(&mut self, old_snapshot: &[Copied]) -> Result<(), BackupError> {
+    pub(super) async fn apply_tombstones(
+        &mut self,
+        old_snapshot: &[CopyEnd],
+    ) -> Result<(), BackupError> {
         for (end, old) in self.catalog.logs.clone().into_iter().zip(old_snapshot) {
-            let (log, bucket_id) = (self.files(end), end.place().bucket_id);
-            let Some(first) = self.catalog.unapplied(bucket_id) else { continue };
-            let LogPlace { segment, index, .. } = old.place();
-            let (all, earlier) = self.collect(&log, first, index).await?;
-            self.require(all.needs).await?;
+            let (log, bucket_id) = (self.log_files(end), end.position().bucket_id);
+            let Some(first) = self.catalog.first_unapplied(bucket_id) else { continue };
+            let LogPlace { segment, index, .. } = old.position();
+            let (all, earlier) = self.collect_tombstones(&log, first, index).await?;
+            self.require_features(all.needs).await?;
             // Without directory syncs, a power loss can keep the catalog but undo the replacement of a segment. So
             // tombstones count as unapplied until a later run finds nothing left to redact.
             let was_undone = self.disk.has_skipped_sync() && self.redact(&log, &earlier).await?;
@@ -84,19 +87,23 @@ impl<O: Origin> Run<'_, O> {
                 self.catalog.set_applied(bucket_id);
             }
             if self.disk.has_skipped_sync() && !all.targets.is_empty() {
-                self.catalog.add_unapplied(bucket_id, Unapplied { segment, index });
+                self.catalog.add_unapplied(bucket_id, UnappliedStart { segment, index });
             }
             // In object storage, the end of the run writes the spare copy and deletes the old pieces of all buckets.
-            if self.objects.is_some() { self.save().await? } else { self.save_both().await? }
+            if self.objects.is_some() {
+                self.save_catalog().await?
+            } else {
+                self.save_with_spare().await?
+            }
         }
         Ok(())
     }
 
     /// Returns the tombstones from `first` on, and the targets of those among them that precede the log index `split`.
-    async fn collect(
+    async fn collect_tombstones(
         &mut self,
         log: &LogFiles<'_>,
-        first: Unapplied,
+        first: UnappliedStart,
         split: u64,
     ) -> Result<(Tombstones, EventSet), BackupError> {
         let mut earlier = EventSet::default();
@@ -116,11 +123,11 @@ impl<O: Origin> Run<'_, O> {
                 Ok((scanned.await?, own, before))
             };
             let (end, own, before) = self.with_repair(log, number, scan).await?;
-            found.targets.unite(own.targets);
-            found.needs.unite(own.needs);
-            earlier.unite(before.targets);
+            found.targets.merge(own.targets);
+            found.needs.merge(own.needs);
+            earlier.merge(before.targets);
             if number < last {
-                self.catalog.set_length(LogPlace::end_of(&end));
+                self.catalog.set_segment_len(LogPlace::end_of(&end));
             }
         }
         Ok((found, earlier))
@@ -138,7 +145,7 @@ impl<O: Origin> Run<'_, O> {
             if left == 0 || (number < last && mutant!(self.io, mirror_skips_old_segments)) {
                 break;
             }
-            let known = Ranges::load(log, number).await;
+            let known = SequenceRanges::load(log, number).await;
             if known.as_ref().is_some_and(|ranges| ranges.count(targets) == 0) {
                 continue;
             }
@@ -147,11 +154,11 @@ impl<O: Origin> Run<'_, O> {
                 self.with_repair(log, number, || redact_segment(log, number, targets)).await?;
             had_content |= is_changed;
             if self.objects.is_some() && self.is_save_due() {
-                self.save().await?;
+                self.save_catalog().await?;
             }
             left = left.saturating_sub(ranges.count(targets));
             if known.is_none() && number < last {
-                ranges.store(log, number, Goal::of(&end)).await?;
+                ranges.store(log, number, ExpectedEnd::from_segment(&end)).await?;
             }
         }
         Ok(had_content)
@@ -169,7 +176,7 @@ impl<O: Origin> Run<'_, O> {
             outcome => return outcome,
         }
         self.verify_segment(log.end, number).await?;
-        work().await.map_err(|error| log.blame(self.dir, error))
+        work().await.map_err(|error| log.attribute_error(self.dir, error))
     }
 
     fn report_erasing(&mut self, log: &LogFiles<'_>, segments: u64, total_segments: u64) {

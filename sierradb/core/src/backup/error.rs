@@ -10,7 +10,7 @@ use crate::base::error::{OpenError, ReadError};
 /// An error from a backup, check or restore. The backup keeps the snapshots that it had.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum BackupError {
     #[error(transparent)]
     Disk(#[from] DiskError),

@@ -13,16 +13,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions};
 
-use super::copy::{Copied, wide};
+use super::copy::{CopyEnd, to_u64};
 use super::error::BackupError;
 use super::objects::ObjectMirror;
 use super::origin::{Frames, LogPlace};
 use super::report::Corruption;
-use super::source::{len_of, read_frames};
+use super::source::{frame_size, read_frames};
 use crate::base::limits::BACKUP_READ_ATTEMPTS;
-use crate::base::lines;
+use crate::base::text_file;
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::log_ends::files_of;
+use crate::directory::log_ends::list_dir;
 use crate::directory::offline::{finish_overwrite, open_segment};
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
 use crate::segment::frame::{self, Frame};
@@ -40,14 +40,14 @@ pub(super) struct LogFiles<'a> {
     /// The bucket's directory.
     pub(super) dir: PathBuf,
     /// The end of the log according to the catalog.
-    pub(super) end: Copied,
+    pub(super) end: CopyEnd,
     /// The store that has the segments, unless they are files in `dir`.
     pub(super) objects: Option<Arc<ObjectMirror>>,
 }
 
 /// The segment files and corruption marks in a bucket's directory.
 #[derive(Default)]
-pub(super) struct Listing {
+pub(super) struct SegmentListing {
     /// The lengths of the segment files, by number.
     pub(super) lengths: BTreeMap<u64, u64>,
     /// The segments that are marked as corrupt.
@@ -57,27 +57,27 @@ pub(super) struct Listing {
 /// The expected end of a segment: the next log index and the last frame's checksum. That checksum is chained, so a
 /// match also confirms all earlier frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Goal {
+pub(crate) struct ExpectedEnd {
     pub(super) next_index: u64,
     pub(super) chain: u32,
 }
 
 /// The result of reading a segment file.
-pub(super) struct Verified {
+pub(super) struct SegmentCheck {
     /// The state of the segment after its last intact frame.
     pub(super) end: ActiveSegment,
     /// The number of events in the intact frames.
     pub(super) events: u64,
     /// The expected end of the segment, or `None` if the next segment's header is corrupt. In that case, frames missing
     /// at the end go undetected.
-    pub(super) goal: Option<Goal>,
+    pub(super) goal: Option<ExpectedEnd>,
     /// The corruption, if any, that would stop a restore in this segment.
     pub(super) frame_fault: Option<Corruption>,
     /// Corruption in the segment header. It loses no events, because a restore writes its own headers.
     pub(super) header_fault: Option<Corruption>,
 }
 
-impl Listing {
+impl SegmentListing {
     /// Records the file `name` if it is a mark.
     pub(super) fn add_mark(&mut self, name: &str) {
         self.marked
@@ -89,8 +89,8 @@ pub(super) fn mark_name(number: u64) -> String {
     format!("{number:010}{MARK_SUFFIX}")
 }
 
-impl Goal {
-    pub(super) fn of(segment: &ActiveSegment) -> Self {
+impl ExpectedEnd {
+    pub(super) fn from_segment(segment: &ActiveSegment) -> Self {
         Self { next_index: segment.end().next_index, chain: segment.end().chain }
     }
 }
@@ -100,25 +100,25 @@ impl<'a> LogFiles<'a> {
         io: &'a Io,
         mirror: &Path,
         objects: Option<Arc<ObjectMirror>>,
-        end: Copied,
+        end: CopyEnd,
     ) -> Self {
-        Self { io, dir: bucket_dir(mirror, end.place().bucket_id), end, objects }
+        Self { io, dir: bucket_dir(mirror, end.position().bucket_id), end, objects }
     }
 
     pub(super) fn bucket_id(&self) -> u16 {
-        self.end.place().bucket_id
+        self.end.position().bucket_id
     }
 
     pub(super) fn path(&self, number: u64) -> PathBuf {
         self.dir.join(SegmentFile::Log.name(number))
     }
 
-    pub(super) async fn list(&self) -> Result<Listing, DiskError> {
+    pub(super) async fn list(&self) -> Result<SegmentListing, DiskError> {
         if let Some(objects) = &self.objects {
             return objects.list(self.bucket_id()).await;
         }
-        let mut listing = Listing::default();
-        for entry in files_of(self.io, &self.dir).await? {
+        let mut listing = SegmentListing::default();
+        for entry in list_dir(self.io, &self.dir).await? {
             if let Some((SegmentFile::Log, number)) = SegmentFile::parse(&entry.name) {
                 listing.lengths.insert(number, entry.len);
             }
@@ -128,7 +128,7 @@ impl<'a> LogFiles<'a> {
     }
 
     /// Marks a segment as corrupt. Durable on return.
-    pub(super) async fn mark(&self, number: u64) -> Result<(), DiskError> {
+    pub(super) async fn mark_corrupt(&self, number: u64) -> Result<(), DiskError> {
         if let Some(objects) = &self.objects {
             return objects.set(self.bucket_id(), &mark_name(number), Some(Bytes::new())).await;
         }
@@ -136,7 +136,7 @@ impl<'a> LogFiles<'a> {
         self.io.disk().sync_dir(&self.dir).await
     }
 
-    pub(super) async fn unmark(&self, number: u64) -> Result<(), DiskError> {
+    pub(super) async fn unmark_corrupt(&self, number: u64) -> Result<(), DiskError> {
         if let Some(objects) = &self.objects {
             return objects.set(self.bucket_id(), &mark_name(number), None).await;
         }
@@ -157,7 +157,10 @@ impl<'a> LogFiles<'a> {
 
     /// Returns the state of a segment before its first frame, or `None` if its header is missing or corrupt. The first
     /// segment's state is known without its header.
-    pub(super) async fn start_of(&self, number: u64) -> Result<Option<ActiveSegment>, DiskError> {
+    pub(super) async fn segment_start(
+        &self,
+        number: u64,
+    ) -> Result<Option<ActiveSegment>, DiskError> {
         let SegmentHeader { group, segment_size_bytes, partition_count, .. } =
             *self.end.segment.header();
         let first = SegmentHeader::first(group, segment_size_bytes, partition_count);
@@ -169,13 +172,13 @@ impl<'a> LogFiles<'a> {
             let SegmentHeader { first_index, prev_term, chain, .. } = *found;
             *found == SegmentHeader { number, first_index, prev_term, chain, ..first }
         };
-        Ok(header_of(file.as_ref()).await?.filter(belongs_here).map(ActiveSegment::new))
+        Ok(read_header(file.as_ref()).await?.filter(belongs_here).map(ActiveSegment::new))
     }
 
     /// Returns how many bytes of a segment file of length `len` belong to the log. An interrupted backup run may have
     /// left extra bytes in the last segment.
     pub(super) fn used_len(&self, number: u64, len: u64) -> u64 {
-        let end = self.end.place();
+        let end = self.end.position();
         if number >= end.segment { len.min(end.offset) } else { len }
     }
 
@@ -205,7 +208,7 @@ impl<'a> LogFiles<'a> {
         if let Some(objects) = &self.objects {
             return objects.get(self.bucket_id(), name).await;
         }
-        lines::read(self.io, &self.dir, name, max_len).await.ok()?
+        text_file::read(self.io, &self.dir, name, max_len).await.ok()?
     }
 
     pub(super) async fn write_hint(&self, name: &str, bytes: Bytes) -> Result<(), BackupError> {
@@ -216,11 +219,11 @@ impl<'a> LogFiles<'a> {
     }
 
     /// Returns the log position at which a segment must end, or `None` if the next segment's header is corrupt.
-    pub(super) async fn goal_of(&self, number: u64) -> Result<Option<Goal>, DiskError> {
+    pub(super) async fn expected_end(&self, number: u64) -> Result<Option<ExpectedEnd>, DiskError> {
         if number >= self.end.last_segment() {
-            return Ok(Some(Goal::of(&self.end.segment)));
+            return Ok(Some(ExpectedEnd::from_segment(&self.end.segment)));
         }
-        Ok(self.start_of(number + 1).await?.as_ref().map(Goal::of))
+        Ok(self.segment_start(number + 1).await?.as_ref().map(ExpectedEnd::from_segment))
     }
 
     /// Completes a redaction that an interrupted backup run left unfinished. Also deletes that run's temporary files,
@@ -230,7 +233,7 @@ impl<'a> LogFiles<'a> {
             return Ok(());
         }
         finish_overwrite(self.io, &self.dir).await?;
-        for entry in files_of(self.io, &self.dir).await? {
+        for entry in list_dir(self.io, &self.dir).await? {
             if entry.name.strip_suffix(".tmp").is_some_and(|stem| stem.parse::<u64>().is_ok()) {
                 self.io.remove_if_present(&self.dir.join(entry.name)).await?;
             }
@@ -251,32 +254,34 @@ impl<'a> LogFiles<'a> {
         number: u64,
         mut visit: impl FnMut(&Frame) + Send,
     ) -> Result<ActiveSegment, BackupError> {
-        let place = |offset| LogPlace { segment: number, offset, ..self.end.place() };
+        let place = |offset| LogPlace { segment: number, offset, ..self.end.position() };
         let start = self
-            .start_of(number)
+            .segment_start(number)
             .await?
-            .ok_or_else(|| place(0).lacks("the segment header is corrupt"))?;
+            .ok_or_else(|| place(0).no_frame_error("the segment header is corrupt"))?;
         let mut offset = start.end().end_offset;
         let on_read = &mut |bytes: &Bytes, _| {
-            frame::all(bytes)
+            frame::decode_all(bytes)
                 .for_each(|frame| visit(&Frame { offset: offset + frame.offset, ..frame }));
-            offset += wide(bytes.len());
+            offset += to_u64(bytes.len());
         };
         let verified = self.verify(start, on_read).await?;
         match (verified.frame_fault.or(verified.header_fault), verified.goal) {
-            (Some(fault), _) => Err(place(fault.offset).lacks(fault.cause)),
-            (None, None) => Err(place(0).lacks("the header of the next segment is corrupt")),
+            (Some(fault), _) => Err(place(fault.offset).no_frame_error(fault.cause)),
+            (None, None) => {
+                Err(place(0).no_frame_error("the header of the next segment is corrupt"))
+            }
             (None, Some(_)) => Ok(verified.end),
         }
     }
 
     /// Converts a `NoFrame` error from this log into `Damaged`, so that the error names the backup in `mirror` instead
     /// of the source database.
-    pub(super) fn blame(&self, mirror: &Path, error: BackupError) -> BackupError {
+    pub(super) fn attribute_error(&self, mirror: &Path, error: BackupError) -> BackupError {
         let BackupError::NoFrame { place, cause } = error else { return error };
         BackupError::Damaged {
             dir: mirror.to_owned(),
-            cause: self.fault(place.segment, place.offset, &cause).to_string(),
+            cause: self.corruption_at(place.segment, place.offset, &cause).to_string(),
         }
     }
 
@@ -286,33 +291,40 @@ impl<'a> LogFiles<'a> {
         &self,
         start: ActiveSegment,
         on_read: &mut (dyn FnMut(&Bytes, u64) + Send),
-    ) -> Result<Verified, BackupError> {
+    ) -> Result<SegmentCheck, BackupError> {
         let number = start.header().number;
-        let goal = self.goal_of(number).await?;
+        let goal = self.expected_end(number).await?;
         let mut verified =
-            Verified { end: start, events: 0, goal, frame_fault: None, header_fault: None };
+            SegmentCheck { end: start, events: 0, goal, frame_fault: None, header_fault: None };
         let Some(file) = self.open(number).await? else {
-            return Ok(Verified { frame_fault: Some(self.fault(number, 0, MISSING)), ..verified });
+            return Ok(SegmentCheck {
+                frame_fault: Some(self.corruption_at(number, 0, MISSING)),
+                ..verified
+            });
         };
-        if header_of(file.as_ref()).await? != Some(*start.header()) {
-            verified.header_fault = Some(self.fault(number, 0, "the segment header is corrupt"));
+        if read_header(file.as_ref()).await? != Some(*start.header()) {
+            verified.header_fault =
+                Some(self.corruption_at(number, 0, "the segment header is corrupt"));
         }
         if let Some(compacted) = file.compacted()
             && !compacted.has_intact_copies().await?
         {
-            verified.header_fault =
-                Some(self.fault(number, 0, "one copy of the head or block table is corrupt"));
+            verified.header_fault = Some(self.corruption_at(
+                number,
+                0,
+                "one copy of the head or block table is corrupt",
+            ));
         }
         let mut reader = LogReader { log: self, open: Some((number, file)) };
         let cause = loop {
             let place = LogPlace::end_of(&verified.end);
             let bytes = match reader.frames(place).await {
                 Ok(Some(frames)) => frames.bytes,
-                Ok(None) => break shortfall(&verified.end, goal),
+                Ok(None) => break end_mismatch(&verified.end, goal),
                 Err(BackupError::NoFrame { cause, .. }) => break Some(cause),
                 Err(error) => return Err(error),
             };
-            match follow(&mut verified.end, &bytes, None) {
+            match advance_past_frames(&mut verified.end, &bytes, None) {
                 Ok(events) => {
                     verified.events += events;
                     let len = usize::try_from(verified.end.end().end_offset - place.offset);
@@ -323,21 +335,21 @@ impl<'a> LogFiles<'a> {
         };
         let offset = verified.end.end().end_offset;
         // An object can be corrupt outside its frames.
-        verified.header_fault = verified.header_fault.or_else(|| self.object_fault(number));
-        verified.frame_fault = cause.map(|cause| self.fault(number, offset, &cause));
+        verified.header_fault = verified.header_fault.or_else(|| self.object_corruption(number));
+        verified.frame_fault = cause.map(|cause| self.corruption_at(number, offset, &cause));
         Ok(verified)
     }
 
-    pub(super) fn fault(&self, number: u64, offset: u64, cause: &str) -> Corruption {
-        self.object_fault(number).unwrap_or_else(|| Corruption {
+    pub(super) fn corruption_at(&self, number: u64, offset: u64, cause: &str) -> Corruption {
+        self.object_corruption(number).unwrap_or_else(|| Corruption {
             path: self.path(number),
             offset,
             cause: cause.to_owned(),
         })
     }
 
-    fn object_fault(&self, number: u64) -> Option<Corruption> {
-        self.objects.as_ref()?.fault((self.bucket_id(), number))
+    fn object_corruption(&self, number: u64) -> Option<Corruption> {
+        self.objects.as_ref()?.corruption((self.bucket_id(), number))
     }
 }
 
@@ -362,7 +374,7 @@ impl LogReader<'_> {
                     (self.open, attempts) = (None, attempts + 1)
                 }
                 Err(BackupError::Disk(error)) if error.is_unreadable() => {
-                    return Err(place.lacks(error.kind));
+                    return Err(place.no_frame_error(error.kind));
                 }
                 frames => return frames,
             }
@@ -373,7 +385,7 @@ impl LogReader<'_> {
         if self.open.as_ref().is_none_or(|(number, _)| *number != place.segment) {
             self.open = self.log.open(place.segment).await?.map(|file| (place.segment, file));
         }
-        let (_, file) = self.open.as_ref().ok_or_else(|| place.lacks(MISSING))?;
+        let (_, file) = self.open.as_ref().ok_or_else(|| place.no_frame_error(MISSING))?;
         let end = self.log.used_len(place.segment, file.len().await?);
         if place.offset >= end {
             return Ok(None);
@@ -387,21 +399,24 @@ impl LogReader<'_> {
 ///
 /// # Errors
 /// Fails if the first frame does not continue the segment.
-pub(super) fn follow(
+pub(super) fn advance_past_frames(
     segment: &mut ActiveSegment,
     bytes: &Bytes,
-    goal: Option<Goal>,
+    goal: Option<ExpectedEnd>,
 ) -> Result<u64, String> {
     let (mut len, mut events) = (0, 0);
     loop {
         let header = frame::decode_header(bytes.get(len..).unwrap_or_default());
         let followed = header.map_err(|cause| cause.to_string()).and_then(|header| {
             let offset = segment.end().end_offset;
-            segment.follow(&header, offset).map(|()| header).map_err(|cause| cause.to_string())
+            segment
+                .advance_checked(&header, offset)
+                .map(|()| header)
+                .map_err(|cause| cause.to_string())
         });
         match followed {
             Ok(header) => {
-                len += len_of(&header);
+                len += frame_size(&header);
                 events += u64::from(header.event_count);
             }
             Err(cause) if len == 0 => return Err(cause),
@@ -414,13 +429,13 @@ pub(super) fn follow(
 }
 
 /// Returns an error message if a segment that ends at `end` does not match `goal`.
-pub(super) fn shortfall(end: &ActiveSegment, goal: Option<Goal>) -> Option<String> {
-    let goal = goal.filter(|goal| *goal != Goal::of(end))?;
+pub(super) fn end_mismatch(end: &ActiveSegment, goal: Option<ExpectedEnd>) -> Option<String> {
+    let goal = goal.filter(|goal| *goal != ExpectedEnd::from_segment(end))?;
     let is_short = end.end().next_index < goal.next_index;
     Some(if is_short { TOO_SHORT } else { "the file belongs to another log" }.to_owned())
 }
 
-async fn header_of(file: &dyn File) -> Result<Option<SegmentHeader>, DiskError> {
+async fn read_header(file: &dyn File) -> Result<Option<SegmentHeader>, DiskError> {
     match read_segment_header(file).await {
         Err(ReadHeaderError::Disk(error)) if !error.is_unreadable() => Err(error),
         header => Ok(header.ok()),

@@ -5,9 +5,9 @@ use std::path::Path;
 use sierradb_io::{DiskError, Io};
 use uuid::Uuid;
 
-use super::catalog::{joined, numbers, value};
+use super::catalog::{join_numbers, parse_field, parse_numbers};
 use crate::base::limits::MAX_CATALOG_BYTES;
-use crate::base::lines;
+use crate::base::text_file;
 
 /// File name inside the data directory.
 const HISTORY_NAME: &str = "history";
@@ -26,12 +26,13 @@ impl Fork {
     /// Loads the fork of the data directory `dir`, or returns `None` if it was not restored. An unreadable file logs a
     /// warning and also gives `None`, so that positions from the parent database are rejected.
     pub async fn load(io: &Io, dir: &Path) -> Option<Self> {
-        let read = lines::read(io, dir, HISTORY_NAME, MAX_CATALOG_BYTES).await.transpose()?;
+        let read = text_file::read(io, dir, HISTORY_NAME, MAX_CATALOG_BYTES).await.transpose()?;
         let fork = read.ok().and_then(|bytes| {
-            let fields = lines::decode(&bytes).ok().filter(|it| it.get("format") == Some(&"1"))?;
+            let fields =
+                text_file::decode(&bytes).ok().filter(|it| it.get("format") == Some(&"1"))?;
             Some(Self {
-                parent: value(&fields, "parent")?,
-                next_sequences: numbers(&fields, "next")?,
+                parent: parse_field(&fields, "parent")?,
+                next_sequences: parse_numbers(&fields, "next")?,
             })
         });
         if fork.is_none() {
@@ -48,7 +49,7 @@ impl Fork {
     /// # Errors
     /// Fails on a disk error.
     pub async fn store(&self, io: &Io, dir: &Path) -> Result<(), DiskError> {
-        io.replace_file(dir, HISTORY_NAME, lines::encode(&self.body())).await
+        io.replace_file(dir, HISTORY_NAME, text_file::encode(&self.to_text())).await
     }
 
     /// Like [`Self::store`], but also records the event counts of the restored snapshot.
@@ -58,17 +59,21 @@ impl Fork {
         dir: &Path,
         snapshot: &[u64],
     ) -> Result<(), DiskError> {
-        let body = format!("{}snapshot = {}\n", self.body(), joined(snapshot));
-        io.replace_file(dir, HISTORY_NAME, lines::encode(&body)).await
+        let body = format!("{}snapshot = {}\n", self.to_text(), join_numbers(snapshot));
+        io.replace_file(dir, HISTORY_NAME, text_file::encode(&body)).await
     }
 
     /// Returns the event counts that [`Self::store_restored`] has recorded, if they can be read.
     pub(super) async fn restored_snapshot(io: &Io, dir: &Path) -> Option<Vec<u64>> {
-        let bytes = lines::read(io, dir, HISTORY_NAME, MAX_CATALOG_BYTES).await.ok()??;
-        numbers(&lines::decode(&bytes).ok()?, "snapshot")
+        let bytes = text_file::read(io, dir, HISTORY_NAME, MAX_CATALOG_BYTES).await.ok()??;
+        parse_numbers(&text_file::decode(&bytes).ok()?, "snapshot")
     }
 
-    fn body(&self) -> String {
-        format!("format = 1\nparent = {}\nnext = {}\n", self.parent, joined(&self.next_sequences))
+    fn to_text(&self) -> String {
+        format!(
+            "format = 1\nparent = {}\nnext = {}\n",
+            self.parent,
+            join_numbers(&self.next_sequences)
+        )
     }
 }

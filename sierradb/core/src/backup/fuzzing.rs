@@ -8,7 +8,7 @@ use sierradb_io::Io;
 use super::catalog::Catalog;
 use super::objects::pieces::Pieces;
 use super::origin::Moment;
-use crate::base::lines;
+use crate::base::text_file;
 use crate::directory::data_dir::CATALOG_NAME;
 
 /// Loads the bytes as a catalog file twice: unchanged, and with a valid checksum line appended. Returns whether the
@@ -21,9 +21,12 @@ pub async fn check_catalog(io: &Io, dir: &Path, bytes: &[u8]) -> bool {
     drop(load(io, dir, Bytes::copy_from_slice(bytes)).await);
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     check_pieces(text);
-    let Some(catalog) = load(io, dir, lines::encode(text)).await else { return false };
-    for moment in catalog.moments() {
-        assert!(moment.sizes().validate().is_ok() && catalog.is_of(&moment), "{moment:?}");
+    let Some(catalog) = load(io, dir, text_file::encode(text)).await else { return false };
+    for moment in catalog.snapshots() {
+        assert!(
+            moment.sizes().validate().is_ok() && catalog.is_same_database(&moment),
+            "{moment:?}"
+        );
         assert_eq!(moment.events.len(), catalog.logs.len());
     }
     let mut file = store(io, dir, &catalog).await;
@@ -33,7 +36,7 @@ pub async fn check_catalog(io: &Io, dir: &Path, bytes: &[u8]) -> bool {
     file.get_mut(at).into_iter().for_each(|byte| *byte ^= 1);
     let corrupt = Bytes::from(file);
     assert_eq!(load(io, dir, corrupt.clone()).await, None, "byte {at} is corrupt");
-    catalog.store_spare(io, dir).await.expect("the disk works");
+    catalog.store_spare(io, dir).await.expect("no disk faults are injected");
     let mut spare = load(io, dir, corrupt).await.expect("the spare copy is used");
     assert!(spare.fault.take().is_some(), "the corruption is reported");
     assert_eq!(spare, catalog);
@@ -44,10 +47,10 @@ pub async fn check_catalog(io: &Io, dir: &Path, bytes: &[u8]) -> bool {
 
 /// Checks that the list of pieces in a catalog for object storage survives a round trip.
 fn check_pieces(text: &str) {
-    let read = |text: &str| Pieces::read(&lines::decode(&lines::encode(text)).ok()?);
+    let read = |text: &str| Pieces::parse(&text_file::decode(&text_file::encode(text)).ok()?);
     if let Some(pieces) = read(text) {
         assert_eq!(
-            read(&format!("segment_size_bytes = {}\n{}", u64::MAX, pieces.text())),
+            read(&format!("segment_size_bytes = {}\n{}", u64::MAX, pieces.to_text())),
             Some(pieces)
         );
     }
@@ -55,27 +58,31 @@ fn check_pieces(text: &str) {
 
 /// Overwrites the catalog file with the bytes in `file`, then loads it. Returns `None` if loading fails.
 async fn load(io: &Io, dir: &Path, file: Bytes) -> Option<Catalog> {
-    io.replace_file(dir, CATALOG_NAME, file).await.expect("the disk works");
+    io.replace_file(dir, CATALOG_NAME, file).await.expect("no disk faults are injected");
     Catalog::load(io, dir).await.ok().flatten()
 }
 
 /// Writes the catalog, checks that it is read back unchanged, and returns its file.
 async fn store(io: &Io, dir: &Path, catalog: &Catalog) -> Vec<u8> {
-    catalog.store(io, dir).await.expect("the disk works");
+    catalog.store(io, dir).await.expect("no disk faults are injected");
     assert_eq!(Catalog::load(io, dir).await.ok().flatten().as_ref(), Some(catalog));
-    let file = lines::read(io, dir, CATALOG_NAME, usize::MAX).await;
-    file.expect("the disk works").expect("the file was just written").to_vec()
+    let file = text_file::read(io, dir, CATALOG_NAME, usize::MAX).await;
+    file.expect("no disk faults are injected").expect("the file was just written").to_vec()
 }
 
 /// Returns the catalog with one more snapshot, taken with a clock that was set back. Asserts that snapshot times do not
 /// decrease.
 fn with_next_snapshot(catalog: &Catalog) -> Catalog {
     let mut next = catalog.clone();
-    if let Some(newest) = catalog.moments().next_back() {
-        next.add(&Moment { time_ms: 0, ..newest.clone() });
-        assert_eq!(next.moments().next_back(), Some(newest), "time does not go back");
-        assert_eq!(next.moments().next(), catalog.moments().next(), "the oldest snapshot stays");
-        assert_eq!(next.logs, catalog.ends());
+    if let Some(newest) = catalog.snapshots().next_back() {
+        next.add_snapshot(&Moment { time_ms: 0, ..newest.clone() });
+        assert_eq!(next.snapshots().next_back(), Some(newest), "time does not go back");
+        assert_eq!(
+            next.snapshots().next(),
+            catalog.snapshots().next(),
+            "the oldest snapshot stays"
+        );
+        assert_eq!(next.logs, catalog.log_ends());
     }
     next
 }

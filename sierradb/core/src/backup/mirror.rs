@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sierradb_io::{Io, mutant};
 
 use super::catalog::Catalog;
-use super::copy::Copied;
+use super::copy::CopyEnd;
 use super::erasure::Tombstones;
 use super::error::BackupError;
 use super::files::{LogFiles, LogReader, TOO_SHORT};
@@ -28,27 +28,30 @@ impl<'a> Mirror<'a> {
         objects: Option<Arc<ObjectMirror>>,
     ) -> Result<Self, BackupError> {
         let catalog = match &objects {
-            Some(objects) => objects.load().await?,
+            Some(objects) => objects.load_catalog().await?,
             None => Catalog::load(io, dir).await?,
         };
-        let catalog = catalog.filter(|it| it.moments().next().is_some());
+        let catalog = catalog.filter(|it| it.snapshots().next().is_some());
         let catalog = catalog.ok_or_else(|| BackupError::NoBackup { dir: dir.to_owned() })?;
         Ok(Self { io, dir, objects, catalog })
     }
 
     /// Returns the tombstones of `log` that the backup has not applied yet, including tombstones that an unfinished
     /// backup run has copied.
-    pub(super) async fn unapplied(&self, log: Copied) -> Result<Tombstones, BackupError> {
-        let bucket_id = log.place().bucket_id;
+    pub(super) async fn unapplied_tombstones(
+        &self,
+        log: CopyEnd,
+    ) -> Result<Tombstones, BackupError> {
+        let bucket_id = log.position().bucket_id;
         let log = LogFiles::new(
             self.io,
             self.dir,
             self.objects.clone(),
             self.catalog.resume_point(bucket_id).unwrap_or(log),
         );
-        match self.catalog.unapplied(bucket_id) {
+        match self.catalog.first_unapplied(bucket_id) {
             Some(first) if !mutant!(self.io, restore_ignores_tombstones) => {
-                Tombstones::readable(&log, first).await
+                Tombstones::collect_readable(&log, first).await
             }
             Some(_) | None => Ok(Tombstones::default()),
         }
@@ -58,7 +61,7 @@ impl<'a> Mirror<'a> {
     /// meanwhile may then lack content.
     pub(super) async fn require_unpruned(&self, moment: &Moment) -> Result<(), BackupError> {
         let oldest =
-            Self::open(self.io, self.dir, self.objects.clone()).await?.catalog.moments().next();
+            Self::open(self.io, self.dir, self.objects.clone()).await?.catalog.snapshots().next();
         if oldest.is_some_and(|it| it.event_count() > moment.event_count()) {
             return Err(BackupError::Pruned { dir: self.dir.to_owned() });
         }
@@ -86,12 +89,12 @@ pub(super) async fn frames_after(
     if let Some(frames) = reader.frames(place).await? {
         return Ok(frames);
     }
-    let (log, next) = (reader.log, place.of_next_segment());
+    let (log, next) = (reader.log, place.next_segment_start());
     if next.segment > log.end.last_segment() {
-        return Err(place.lacks(TOO_SHORT));
+        return Err(place.no_frame_error(TOO_SHORT));
     }
-    if log.start_of(next.segment).await?.is_some_and(|it| it.end().next_index != place.index) {
-        return Err(place.lacks(TOO_SHORT));
+    if log.segment_start(next.segment).await?.is_some_and(|it| it.end().next_index != place.index) {
+        return Err(place.no_frame_error(TOO_SHORT));
     }
-    reader.frames(next).await?.ok_or_else(|| next.lacks(TOO_SHORT))
+    reader.frames(next).await?.ok_or_else(|| next.no_frame_error(TOO_SHORT))
 }

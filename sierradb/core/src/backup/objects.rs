@@ -27,10 +27,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, DiskOp, Io, ObjectError, Objects, Precondition};
 
-use self::pieces::{Piece, Pieces, SegmentId, folder_of};
+use self::pieces::{Piece, Pieces, SegmentId, bucket_folder};
 pub(super) use self::writer::PieceWriter;
 use super::error::BackupError;
-use super::files::Listing;
+use super::files::SegmentListing;
 use super::report::Corruption;
 
 /// Once failed deletions have taken this long, a run leaves all further deletions to the next run.
@@ -98,7 +98,7 @@ struct MirrorState {
     undeleted: BTreeMap<String, Option<ObjectError>>,
     failed_deletions_time: Duration,
     /// The two pieces that were read last, because a read can span a boundary.
-    recent: VecDeque<Arc<reader::Unpacked>>,
+    recent: VecDeque<Arc<reader::UnpackedPiece>>,
     /// The first corrupt piece that was found in each segment.
     faults: BTreeMap<SegmentId, Corruption>,
     /// The cause of the last error that had to be returned as a `DiskError`.
@@ -119,18 +119,18 @@ impl ObjectMirror {
         self.pieces_of(segment).iter().map(|it| it.stored_len).reduce(u64::saturating_add)
     }
 
-    pub(super) fn fault(&self, segment: SegmentId) -> Option<Corruption> {
+    pub(super) fn corruption(&self, segment: SegmentId) -> Option<Corruption> {
         self.state().faults.get(&segment).cloned()
     }
 
     /// Lists the marks of a bucket, and the segments whose pieces all exist with the right lengths.
-    pub(super) async fn list(&self, bucket_id: u16) -> Result<Listing, DiskError> {
-        let (folder, mut listing) = (folder_of(bucket_id), Listing::default());
+    pub(super) async fn list(&self, bucket_id: u16) -> Result<SegmentListing, DiskError> {
+        let (folder, mut listing) = (bucket_folder(bucket_id), SegmentListing::default());
         let found = self
             .objects
             .list(&folder, usize::MAX)
             .await
-            .map_err(|it| self.failed(DiskOp::List, it.into()))?;
+            .map_err(|it| self.record_failure(DiskOp::List, it.into()))?;
         let found: BTreeMap<_, _> = found.into_iter().collect();
         found
             .keys()
@@ -140,7 +140,7 @@ impl ObjectMirror {
             self.state().pieces.segments.range((bucket_id, 0)..=(bucket_id, u64::MAX))
         {
             if pieces.iter().all(|it| found.get(&it.key(*segment)) == Some(&it.stored_len)) {
-                listing.lengths.insert(segment.1, pieces::end_of(pieces));
+                listing.lengths.insert(segment.1, pieces::segment_end(pieces));
             }
         }
         Ok(listing)
@@ -148,7 +148,7 @@ impl ObjectMirror {
 
     /// Reads a small object of a bucket that the catalog does not list.
     pub(super) async fn get(&self, bucket_id: u16, name: &str) -> Option<Bytes> {
-        Some(self.objects.get(&(folder_of(bucket_id) + name), None).await.ok()??.bytes)
+        Some(self.objects.get(&(bucket_folder(bucket_id) + name), None).await.ok()??.bytes)
     }
 
     /// Writes such an object, or deletes it if `bytes` is `None`.
@@ -158,8 +158,8 @@ impl ObjectMirror {
         name: &str,
         bytes: Option<Bytes>,
     ) -> Result<(), DiskError> {
-        let key = folder_of(bucket_id) + name;
-        let failed = |error: ObjectError| self.failed(DiskOp::Write, error.into());
+        let key = bucket_folder(bucket_id) + name;
+        let failed = |error: ObjectError| self.record_failure(DiskOp::Write, error.into());
         if let Some(bytes) = bytes {
             self.objects.put(&key, bytes, Precondition::Any).await.map_err(failed)?;
         } else if self.objects.get(&key, None).await.map_err(failed)?.is_some() {
@@ -195,8 +195,8 @@ impl ObjectMirror {
         Err(BackupError::Undeleted { count: state.undeleted.len(), cause: error.to_string() })
     }
 
-    /// Keeps `cause` for [`explain`], and returns an error that no reader mistakes for corruption.
-    fn failed(&self, op: DiskOp, cause: BackupError) -> DiskError {
+    /// Keeps `cause` for [`resolve_error`], and returns an error that no reader mistakes for corruption.
+    fn record_failure(&self, op: DiskOp, cause: BackupError) -> DiskError {
         self.state().failure = Some(cause);
         DiskError {
             op,
@@ -207,7 +207,7 @@ impl ObjectMirror {
         }
     }
 
-    fn random(&self) -> u64 {
+    fn random_u64(&self) -> u64 {
         let mut bytes = [0; 8];
         self.io.entropy().fill_secret(&mut bytes);
         u64::from_le_bytes(bytes)
@@ -215,7 +215,7 @@ impl ObjectMirror {
 }
 
 /// Replaces a disk error that stands for a failure of the object store with that failure.
-pub(super) fn explain(objects: Option<&ObjectMirror>, error: BackupError) -> BackupError {
+pub(super) fn resolve_error(objects: Option<&ObjectMirror>, error: BackupError) -> BackupError {
     let objects =
         objects.filter(|it| matches!(&error, BackupError::Disk(error) if error.path == it.url));
     objects.and_then(|it| it.state().failure.take()).unwrap_or(error)

@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use sierradb_io::{mutant, site};
 
-use super::copy::{Copied, Needs};
+use super::copy::{CopyEnd, Requirements};
 use super::error::BackupError;
 use super::files::LogFiles;
 use super::origin::{Moment, Origin};
 use super::pruning_state::PruningState;
 use super::report::Report;
 use super::rewrite::prune_segment;
-use super::run::Run;
+use super::run::BackupRun;
 use crate::base::features::Feature;
 use crate::base::knobs::PRUNE_SAVE_EVENTS;
 use crate::base::limits::{PRUNE_FIRST_SEGMENTS, PRUNE_SHARE_PERCENT};
 
-impl<O: Origin> Run<'_, O> {
+impl<O: Origin> BackupRun<'_, O> {
     /// Prepares a run that compresses segments. On a nearly full disk it also prunes, so that the copy has room.
     pub(super) async fn prepare_pruning(
         &mut self,
@@ -33,8 +33,11 @@ impl<O: Origin> Run<'_, O> {
             return Ok(());
         }
         // Release 0.5.0 cannot read compacted segments, and refuses format 2.
-        if self.catalog.require(Needs { is_format_2: true, ..Needs::default() }) {
-            self.save_both().await?;
+        if self
+            .catalog
+            .require_features(Requirements { is_format_2: true, ..Requirements::default() })
+        {
+            self.save_with_spare().await?;
         }
         if self.io.disk().space(self.dir).await?.free_bytes
             < PRUNE_FIRST_SEGMENTS * now.segment_size_bytes
@@ -51,22 +54,22 @@ impl<O: Origin> Run<'_, O> {
         let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
         let snapshots = self.catalog.remove_before(now_ms.saturating_sub(keep_ms));
         if !mutant!(self.io, pruned_before_catalog) {
-            self.save_both().await?;
+            self.save_with_spare().await?;
         }
         if snapshots > 0 {
             (self.on_report)(Report::SnapshotsRemoved { snapshots });
         }
         let oldest = if mutant!(self.io, pruned_to_newest_snapshot) {
-            self.catalog.moments().next_back()
+            self.catalog.snapshots().next_back()
         } else if self.disk.has_skipped_sync() {
             self.oldest_at_start.clone() // a power loss may bring back the earlier catalog
         } else {
-            self.catalog.moments().next()
+            self.catalog.snapshots().next()
         };
         let Some(oldest) = oldest else { return Ok(()) };
         // The logs include what an interrupted run has copied, so that a repair keeps it.
-        for (end, events) in self.catalog.ends().into_iter().zip(&oldest.events) {
-            let log = self.files(end);
+        for (end, events) in self.catalog.log_ends().into_iter().zip(&oldest.events) {
+            let log = self.log_files(end);
             let mut state = PruningState::load(&log, &oldest, *events).await;
             if self.catalog.needs.removals.contains(Feature::Trim) && end.last_segment() > 1 {
                 self.read_trims(&log, &mut state, *events).await?;
@@ -86,7 +89,7 @@ impl<O: Origin> Run<'_, O> {
         let (mut repaired, first, mut saved) = (0, state.position(), state.clone());
         let size = log.end.segment.header().segment_size_bytes;
         let total_bytes =
-            log.end.place().bytes_before(size).saturating_sub(first.bytes_before(size));
+            log.end.position().bytes_before(size).saturating_sub(first.bytes_before(size));
         while state.trims.events < events {
             let goal = events.min(state.trims.events + PRUNE_SAVE_EVENTS.get());
             let on_report = &mut *self.on_report;
@@ -101,7 +104,7 @@ impl<O: Origin> Run<'_, O> {
                     // The frames that were read may have come from a file of another log.
                     *state = saved.clone();
                 }
-                Err(error) => return Err(log.blame(self.dir, error)),
+                Err(error) => return Err(log.attribute_error(self.dir, error)),
                 // Only the link from the second segment proves that the first one belongs to this log.
                 Ok(()) if state.position().segment == 1 => {}
                 Ok(()) => {
@@ -119,10 +122,10 @@ impl<O: Origin> Run<'_, O> {
         log: &LogFiles<'_>,
         state: &mut PruningState,
     ) -> Result<(), BackupError> {
-        let (expired, mut due) = (state.trims.expired(), Vec::new());
+        let (expired, mut due) = (state.trims.expired_events(), Vec::new());
         let listed = self.catalog.logs.get(usize::from(log.bucket_id()));
-        for number in 1..listed.map_or(0, Copied::last_segment) {
-            let bytes = state.most_bytes(number, &expired);
+        for number in 1..listed.map_or(0, CopyEnd::last_segment) {
+            let bytes = state.max_event_bytes(number, &expired);
             if log
                 .compacted_len(number)
                 .await?
@@ -143,7 +146,7 @@ impl<O: Origin> Run<'_, O> {
             state.set_dropped(number, &expired);
             // New pieces count only once the catalog lists them, which must happen before `state` is stored.
             if self.is_save_due() || due.last() == Some(&number) {
-                self.save().await?;
+                self.save_catalog().await?;
                 state.store(log).await?;
             }
         }

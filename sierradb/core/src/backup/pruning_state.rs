@@ -14,16 +14,16 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::copy::Copied;
+use super::copy::CopyEnd;
 use super::error::BackupError;
 use super::files::LogFiles;
 use super::origin::{LogPlace, Moment};
-use super::ranges::Ranges;
-use super::trims::Trims;
+use super::ranges::SequenceRanges;
+use super::trims::TrimReplay;
 use crate::base::limits::MAX_SEGMENT_NUMBER;
 use crate::base::{envelope, varint};
 use crate::index::removed::{EventSet, RemovalState};
-use crate::segment::event_codec::event_keys;
+use crate::segment::event_codec::decode_events;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 use crate::segment::frame::Frame;
 
@@ -37,14 +37,14 @@ pub(crate) struct PruningState {
     /// The end of the prefix.
     end: ActiveSegment,
     segments: BTreeMap<u64, SegmentSummary>,
-    pub(super) trims: Trims,
+    pub(super) trims: TrimReplay,
 }
 
 #[derive(Clone, Default)]
 struct SegmentSummary {
     /// Element `n` is the total size of the events that have at least `2^n` and fewer than `2^(n+1)` bytes.
     bytes_by_size: [u64; 32],
-    ranges: Ranges,
+    ranges: SequenceRanges,
 }
 
 impl PruningState {
@@ -54,13 +54,13 @@ impl PruningState {
             database,
             end: ActiveSegment::new(header),
             segments: BTreeMap::new(),
-            trims: Trims::default(),
+            trims: TrimReplay::default(),
         }
     }
 
     /// Returns the saved state of `log` if it covers at most `events` events, and otherwise the empty state.
     pub(super) async fn load(log: &LogFiles<'_>, moment: &Moment, events: u64) -> Self {
-        let start = Copied::nothing(moment, log.end.place().bucket_id);
+        let start = CopyEnd::empty(moment, log.end.position().bucket_id);
         let empty = Self::new(moment.database, *start.segment.header());
         let saved = log.read_hint(NAME, usize::MAX).await.and_then(|bytes| empty.decode(&bytes));
         saved.filter(|it| it.trims.events <= events).unwrap_or(empty)
@@ -84,7 +84,7 @@ impl PruningState {
         let visit = &mut |number, frame: &Frame| {
             let summary = self.segments.entry(number).or_default();
             summary.ranges.add(&frame.header);
-            for event in event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten()) {
+            for event in decode_events(frame).into_iter().flat_map(|(_, events)| events.flatten()) {
                 let len = event.encoded_len();
                 if let Some(bytes) = summary.bytes_by_size.get_mut(len.ilog2() as usize) {
                     *bytes += u64::from(len);
@@ -97,7 +97,7 @@ impl PruningState {
     }
 
     /// Returns an upper bound on the bytes that `events` take in a segment.
-    pub(super) fn most_bytes(&self, number: u64, events: &EventSet) -> u64 {
+    pub(super) fn max_event_bytes(&self, number: u64, events: &EventSet) -> u64 {
         let Some(summary) = self.segments.get(&number) else { return 0 };
         // For any size, the events take at most that size each, plus the bytes of all events that are as large.
         let (count, mut larger, mut bound) = (summary.ranges.count(events), 0_u64, u64::MAX);
@@ -111,14 +111,14 @@ impl PruningState {
     /// Records that a segment no longer has the content of `events`.
     pub(super) fn set_dropped(&mut self, number: u64, events: &EventSet) {
         if let Some(summary) = self.segments.get(&number) {
-            self.trims.compacted.unite(events.within(&summary.ranges.0));
+            self.trims.compacted.merge(events.within_ranges(&summary.ranges.0));
         }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
         let (place, LogEnd { last_term, chain, .. }) = (self.position(), self.end.end());
         let LogPlace { bucket_id, segment, offset, index } = place;
-        envelope::wrap(MAGIC, |out| {
+        envelope::encode(MAGIC, |out| {
             out.extend(self.database.as_bytes());
             let numbers = [
                 bucket_id.into(),
@@ -134,16 +134,16 @@ impl PruningState {
                 let summary = self.segments.get(&number).cloned().unwrap_or_default();
                 summary.bytes_by_size.iter().for_each(|bytes| varint::put(out, *bytes));
                 varint::put(out, summary.ranges.0.len() as u64);
-                summary.ranges.numbers().for_each(|number| varint::put(out, number));
+                summary.ranges.to_numbers().for_each(|number| varint::put(out, number));
             }
-            self.trims.compacted.put(out);
+            self.trims.compacted.encode(out);
             out.extend(self.trims.state.encode());
         })
     }
 
     /// Decodes a state of the same log as this one.
     pub(crate) fn decode(&self, bytes: &[u8]) -> Option<Self> {
-        let rest = &mut envelope::open(MAGIC, bytes)?.strip_prefix(self.database.as_bytes())?;
+        let rest = &mut envelope::decode(MAGIC, bytes)?.strip_prefix(self.database.as_bytes())?;
         let numbers: Option<Vec<u64>> = (0..7).map(|_| varint::take(rest)).collect();
         let [
             bucket_id,
@@ -165,11 +165,11 @@ impl PruningState {
             for bytes in &mut bytes_by_size {
                 *bytes = varint::take(rest)?;
             }
-            (0..varint::take(rest)?).try_for_each(|_| ranges.take(rest))?;
+            (0..varint::take(rest)?).try_for_each(|_| ranges.decode_partition(rest))?;
             segments.insert(number, SegmentSummary { bytes_by_size, ranges });
         }
-        let compacted = EventSet::take(rest)?;
-        let trims = Trims { state: RemovalState::decode(rest)?, compacted, events };
+        let compacted = EventSet::decode(rest)?;
+        let trims = TrimReplay { state: RemovalState::decode(rest)?, compacted, events };
         (bucket_id == u64::from(self.position().bucket_id)).then_some(Self {
             database: self.database,
             end,

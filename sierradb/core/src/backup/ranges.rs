@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::error::BackupError;
-use super::files::{Goal, LogFiles};
+use super::files::{ExpectedEnd, LogFiles};
 use crate::base::limits::MAX_RANGES_BYTES;
 use crate::base::{envelope, varint};
 use crate::index::removed::EventSet;
@@ -22,9 +22,9 @@ pub(crate) const MAGIC: [u8; 8] = *b"SIERRSQ1";
 
 /// The sequences of each partition in one segment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Ranges(pub(super) BTreeMap<u16, Range<u64>>);
+pub(crate) struct SequenceRanges(pub(super) BTreeMap<u16, Range<u64>>);
 
-impl Ranges {
+impl SequenceRanges {
     /// Adds the next frame of the segment.
     pub(super) fn add(&mut self, header: &FrameHeader) {
         if header.kind.has_events() {
@@ -42,52 +42,54 @@ impl Ranges {
     }
 
     /// Returns each partition's number, first sequence and event count.
-    pub(super) fn numbers(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn to_numbers(&self) -> impl Iterator<Item = u64> {
         self.0
             .iter()
             .flat_map(|(partition, it)| [u64::from(*partition), it.start, it.end - it.start])
     }
 
-    /// Decodes the [numbers](Self::numbers) of one more partition.
-    pub(super) fn take(&mut self, rest: &mut &[u8]) -> Option<()> {
+    /// Decodes the [numbers](Self::to_numbers) of one more partition.
+    pub(super) fn decode_partition(&mut self, rest: &mut &[u8]) -> Option<()> {
         let (partition, first) = (varint::take(rest)?.try_into().ok()?, varint::take(rest)?);
         self.0.insert(partition, first..first.checked_add(varint::take(rest)?)?);
         Some(())
     }
 
-    pub(crate) fn encode(&self, end: Goal) -> Bytes {
-        let numbers = [end.next_index, end.chain.into()].into_iter().chain(self.numbers());
-        envelope::wrap(MAGIC, |out| numbers.for_each(|number| varint::put(out, number)))
+    pub(crate) fn encode(&self, end: ExpectedEnd) -> Bytes {
+        let numbers = [end.next_index, end.chain.into()].into_iter().chain(self.to_numbers());
+        envelope::encode(MAGIC, |out| numbers.for_each(|number| varint::put(out, number)))
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, Goal)> {
-        let rest = &mut envelope::open(MAGIC, bytes)?;
-        let end =
-            Goal { next_index: varint::take(rest)?, chain: varint::take(rest)?.try_into().ok()? };
+    pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, ExpectedEnd)> {
+        let rest = &mut envelope::decode(MAGIC, bytes)?;
+        let end = ExpectedEnd {
+            next_index: varint::take(rest)?,
+            chain: varint::take(rest)?.try_into().ok()?,
+        };
         let mut ranges = Self::default();
         while !rest.is_empty() {
-            ranges.take(rest)?;
+            ranges.decode_partition(rest)?;
         }
         Some((ranges, end))
     }
 
     /// Reads the `.seq` file of a segment. Returns `None` if the file is missing, corrupt or stale.
     pub(super) async fn load(log: &LogFiles<'_>, number: u64) -> Option<Self> {
-        let bytes = log.read_hint(&name(number), MAX_RANGES_BYTES).await?;
+        let bytes = log.read_hint(&file_name(number), MAX_RANGES_BYTES).await?;
         let (ranges, end) = Self::decode(&bytes)?;
-        (log.goal_of(number).await.ok()?? == end).then_some(ranges)
+        (log.expected_end(number).await.ok()?? == end).then_some(ranges)
     }
 
     pub(super) async fn store(
         &self,
         log: &LogFiles<'_>,
         number: u64,
-        end: Goal,
+        end: ExpectedEnd,
     ) -> Result<(), BackupError> {
-        log.write_hint(&name(number), self.encode(end)).await
+        log.write_hint(&file_name(number), self.encode(end)).await
     }
 }
 
-fn name(number: u64) -> String {
+fn file_name(number: u64) -> String {
     format!("{number:010}.seq")
 }

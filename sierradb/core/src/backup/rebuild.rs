@@ -8,34 +8,34 @@
 use bytes::Bytes;
 use sierradb_io::DiskError;
 
-use super::copy::{Needs, Paced, Sink};
+use super::copy::{Requirements, SegmentSink, ThrottledOrigin};
 use super::error::BackupError;
-use super::files::{Goal, LogFiles, follow, shortfall};
+use super::files::{ExpectedEnd, LogFiles, advance_past_frames, end_mismatch};
 use super::origin::{LogPlace, Origin};
-use super::source::len_of;
+use super::source::frame_size;
 use crate::index::removed::EventSet;
 use crate::index::removed::frames::compacted_sequences;
-use crate::segment::around::Unreadable;
-use crate::segment::compacted::Waste;
-use crate::segment::event_codec::{EventFlags, event_keys};
+use crate::segment::compacted::RemovedContent;
+use crate::segment::event_codec::{EventFlags, decode_events};
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, Frame};
-use crate::segment::window::Window;
+use crate::segment::scan_buffer::ScanBuffer;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The preferred source of frames when rebuilding a segment. A frame that is corrupt in the preferred source is read
 /// from the other source.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Guide {
+pub(super) enum PreferredSource {
     Mirror,
     /// Prefer the source database, because the backup's segment file may be outdated or belong to another log.
     Origin,
 }
 
 /// The result of rebuilding a segment.
-pub(super) struct Rebuilt {
+pub(super) struct RebuiltSegment {
     pub(super) end: ActiveSegment,
-    pub(super) needs: Needs,
-    pub(super) waste: Waste,
+    pub(super) needs: Requirements,
+    pub(super) waste: RemovedContent,
     /// The number of events fetched from the source database whose content it had already removed by compaction.
     pub(super) compacted_events: u64,
     /// Whether a frame of a possibly outdated file was kept although the source has compacted events in it. The source's
@@ -43,7 +43,7 @@ pub(super) struct Rebuilt {
     pub(super) may_hold_erased: bool,
 }
 
-impl Rebuilt {
+impl RebuiltSegment {
     /// Writes the frames of the segment that begins with `start` to `sink`.
     ///
     /// # Errors
@@ -51,11 +51,11 @@ impl Rebuilt {
     /// fails on disk and origin errors.
     pub(super) async fn write(
         files: &LogFiles<'_>,
-        origin: &mut Paced<'_, impl Origin>,
+        origin: &mut ThrottledOrigin<'_, impl Origin>,
         start: ActiveSegment,
-        goal: Option<Goal>,
-        guide: Guide,
-        sink: &mut Sink<'_>,
+        goal: Option<ExpectedEnd>,
+        guide: PreferredSource,
+        sink: &mut SegmentSink<'_>,
     ) -> Result<Self, BackupError> {
         let (needs, waste) = Default::default();
         let mut rebuilt =
@@ -63,12 +63,12 @@ impl Rebuilt {
         let is_wanted = |index| goal.is_none_or(|goal| index < goal.next_index);
         let (mut reader, mut old) = (files.reader(), None);
         if let Some(view) = files.open(start.header().number).await? {
-            old = Some(Window::open(view).await?.with(Unreadable::IsDamage));
+            old = Some(ScanBuffer::open(view).await?.on_unreadable(OnUnreadable::Corrupt));
         }
         while is_wanted(rebuilt.end.end().next_index) {
             let place = LogPlace::end_of(&rebuilt.end);
             let mut own = None;
-            if guide == Guide::Mirror {
+            if guide == PreferredSource::Mirror {
                 own = reader.frames(place).await.ok().flatten();
             }
             let (frames, is_fetched) = match own {
@@ -86,13 +86,16 @@ impl Rebuilt {
             let mut bytes = Vec::with_capacity(frames.bytes.len());
             // Ignore frames past the segment's expected end. The source may send newer frames, which must not raise the
             // backup's format version.
-            for mut frame in frame::all(&frames.bytes).take_while(|it| is_wanted(it.header.index)) {
+            for mut frame in
+                frame::decode_all(&frames.bytes).take_while(|it| is_wanted(it.header.index))
+            {
                 if is_fetched {
                     let offset = place.offset + frame.offset;
                     let compacted = compacted_sequences(&frame).count() as u64;
-                    match old_copy(old.as_mut(), &frame, offset).await? {
+                    match existing_frame(old.as_mut(), &frame, offset).await? {
                         Some(copy) => {
-                            rebuilt.may_hold_erased |= guide == Guide::Origin && compacted > 0;
+                            rebuilt.may_hold_erased |=
+                                guide == PreferredSource::Origin && compacted > 0;
                             frame = copy;
                         }
                         None => rebuilt.compacted_events += compacted,
@@ -103,15 +106,15 @@ impl Rebuilt {
                 frame.put_stored(&mut bytes);
             }
             let mut bytes = Bytes::from(bytes);
-            follow(&mut rebuilt.end, &bytes, goal).map_err(|cause| place.lacks(cause))?;
+            advance_past_frames(&mut rebuilt.end, &bytes, goal)
+                .map_err(|cause| place.no_frame_error(cause))?;
             let followed = usize::try_from(rebuilt.end.end().end_offset - place.offset);
             bytes.truncate(followed.unwrap_or(usize::MAX));
             sink.write(bytes, place.offset).await?;
         }
-        match shortfall(&rebuilt.end, goal) {
-            Some(_) => {
-                Err(LogPlace::end_of(&rebuilt.end).lacks("its copy of the segment is different"))
-            }
+        match end_mismatch(&rebuilt.end, goal) {
+            Some(_) => Err(LogPlace::end_of(&rebuilt.end)
+                .no_frame_error("its copy of the segment is different")),
             None => Ok(rebuilt),
         }
     }
@@ -119,16 +122,16 @@ impl Rebuilt {
 
 /// Returns the backup's existing copy of `frame` if that copy is intact. Events that are erased in `frame` are redacted
 /// in the result.
-async fn old_copy(
-    old: Option<&mut Window>,
+async fn existing_frame(
+    old: Option<&mut ScanBuffer>,
     frame: &Frame,
     offset: u64,
 ) -> Result<Option<Frame>, DiskError> {
     let Some(old) = old.filter(|it| offset < it.len()) else { return Ok(None) };
-    let bytes = old.at_least(offset, len_of(&frame.header)).await?;
+    let bytes = old.read_at_least(offset, frame_size(&frame.header)).await?;
     let copy = frame::decode(bytes, offset).ok().filter(|it| it.header == frame.header);
     let mut erased = EventSet::default();
-    for event in event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten()) {
+    for event in decode_events(frame).into_iter().flat_map(|(_, events)| events.flatten()) {
         if event.flags.contains(EventFlags::REDACTED)
             && !event.flags.contains(EventFlags::COMPACTED)
         {

@@ -7,30 +7,30 @@ use std::sync::atomic::Ordering;
 use sierradb_io::{Fut, Io, mutant};
 use sierradb_protocol::{KeyRule, PartitionId};
 
-use super::copy::{Copied, LogWriter};
+use super::copy::{CopyEnd, LogWriter};
 use super::erasure::Tombstones;
 use super::error::BackupError;
 use super::files::LogFiles;
 use super::fork::Fork;
 use super::mirror::{Mirror, frames_after};
-use super::objects::{Location, explain};
+use super::objects::{Location, resolve_error};
 use super::origin::{LogPlace, Moment};
 use super::report::{OnReport, Progress, Report};
 use super::salvage;
 use super::split::{Split, SplitWriter};
-use super::staging::{self, Staging};
+use super::staging::{self, StagingDir};
 use super::target::TargetDisk;
-use super::trims::Trims;
+use super::trims::TrimReplay;
 use crate::base::error::OpenError;
 use crate::base::features::{Feature, Features};
 use crate::base::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
 use crate::base::note::NoteStream;
 use crate::base::options::{DatabaseOptions, Preallocate};
-use crate::bucket::running::Bucket;
+use crate::bucket::state::Bucket;
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::log_ends::files_of;
+use crate::directory::log_ends::list_dir;
 use crate::directory::manifest::{MANIFEST_NAME, Manifest};
-use crate::directory::state_file::{STATE_NAME, SlotState, Slots};
+use crate::directory::state_file::{PersistentState, STATE_NAME, StateFile};
 use crate::index::removed::EventSet;
 use crate::repair::{HoleLoss, RemovalLoss};
 use crate::replica::Membership;
@@ -88,7 +88,7 @@ pub struct Restored {
 }
 
 impl Restored {
-    fn complete(
+    fn without_loss(
         mirror: &Mirror<'_>,
         moment: Moment,
         key_rule: KeyRule,
@@ -105,7 +105,7 @@ impl Restored {
             user_notes: Vec::new(),
             erasures_until_ms: mirror
                 .catalog
-                .moments()
+                .snapshots()
                 .next_back()
                 .map_or(0, |newest| newest.time_ms),
             may_miss_erasures: false,
@@ -149,10 +149,10 @@ pub fn restore_split<'a>(
         if let Some(fault) = &mirror.catalog.fault {
             on_report(Report::SpareCatalogUsed(fault.clone()));
         }
-        let first_ms = mirror.catalog.moments().next().map_or(0, |first| first.time_ms);
+        let first_ms = mirror.catalog.snapshots().next().map_or(0, |first| first.time_ms);
         let is_early_enough =
             |it: &Moment| options.until_ms.is_none_or(|until| it.time_ms <= until);
-        let moment = mirror.catalog.moments().rfind(is_early_enough);
+        let moment = mirror.catalog.snapshots().rfind(is_early_enough);
         let moment = moment.ok_or(BackupError::TooEarly { first_ms })?;
         let mut sizes = moment.sizes();
         let split = split.filter(|it| it.bucket_count != sizes.bucket_count);
@@ -162,15 +162,17 @@ pub fn restore_split<'a>(
         }
         let restored = match staging::is_committed(&io, dir).await? {
             true => finish_committed(&io, dir, &mirror, moment, &sizes, on_report).await,
-            false => build(&io, &mirror, moment, dir, &sizes, options, split, on_report).await,
+            false => {
+                build_database(&io, &mirror, moment, dir, &sizes, options, split, on_report).await
+            }
         };
-        let restored = restored.map_err(|it| explain(mirror.objects.as_deref(), it))?;
-        disk.report(on_report);
+        let restored = restored.map_err(|it| resolve_error(mirror.objects.as_deref(), it))?;
+        disk.report_skipped_sync(on_report);
         Ok(restored)
     })
 }
 
-async fn build(
+async fn build_database(
     io: &Io,
     mirror: &Mirror<'_>,
     moment: Moment,
@@ -184,39 +186,42 @@ async fn build(
     if mutant!(io, history_kept) {
         manifest.incarnation = moment.database;
     }
-    let staging = Staging::begin(io, target, &manifest).await?;
+    let staging = StagingDir::begin(io, target, &manifest).await?;
     let dir = staging.dir.as_path();
     let mut progress = Progress { total_events: moment.event_count(), ..Progress::default() };
     on_report(Report::Copying(progress));
     let (mut corrupt_buckets, mut needs) = (Vec::new(), mirror.catalog.needs);
     let removals = read_removals(mirror, &moment, options, on_report).await?;
-    let (may_miss_erasures, trimmed_later) = summarize(&removals);
+    let (may_miss_erasures, trimmed_later) = summarize_removals(&removals);
     let logs = mirror.logs().into_iter().zip(moment.events.clone());
     let mut expected_events = 0_u64;
     let compresses = mirror.catalog.is_compressed(&moment);
     for ((source, events), (unapplied, trims)) in logs.zip(removals) {
-        needs.unite(unapplied.needs);
+        needs.merge(unapplied.needs);
         if let Some(split) = &mut split {
             let removed = trims.as_ref().map(|it| &it.state);
             let writer =
                 SplitWriter::open(&source, dir, &moment, split, removed, compresses).await?;
             let copied =
                 writer.copy(events, &unapplied.targets, &mut needs, &mut progress, on_report);
-            for end in Box::pin(copied).await.map_err(|error| source.blame(mirror.dir, error))? {
+            for end in
+                Box::pin(copied).await.map_err(|error| source.attribute_error(mirror.dir, error))?
+            {
                 expected_events += end.events;
                 store_state(io, dir, &end.segment, &manifest).await?;
             }
             continue;
         }
         expected_events = expected_events.saturating_add(events);
-        let bucket_id = source.end.place().bucket_id;
-        let mut writer = LogWriter::open(io, dir, Copied::nothing(&moment, bucket_id)).await?;
+        let bucket_id = source.end.position().bucket_id;
+        let mut writer = LogWriter::open(io, dir, CopyEnd::empty(&moment, bucket_id)).await?;
         let may_compact = trims.is_some() || compresses;
         writer.compresses = compresses;
         writer.removed = trims.unwrap_or_default().state;
         let copied =
-            copy(&source, &unapplied.targets, &mut writer, events, &mut progress, on_report).await;
-        needs.unite(writer.needs);
+            copy_log(&source, &unapplied.targets, &mut writer, events, &mut progress, on_report)
+                .await;
+        needs.merge(writer.needs);
         let end = match copied {
             Ok(()) => writer.log.segment,
             Err(BackupError::NoFrame { .. }) if options.accept_holes => {
@@ -226,7 +231,7 @@ async fn build(
                     mirror,
                     &source,
                     dir,
-                    salvage::Rest { good, events },
+                    salvage::RemainingLog { good, events },
                     may_compact.then_some(&removed),
                     &mut progress,
                     on_report,
@@ -235,7 +240,7 @@ async fn build(
                 corrupt_buckets.push((bucket_id, end, unapplied.targets));
                 end
             }
-            Err(error) => return Err(source.blame(mirror.dir, error)),
+            Err(error) => return Err(source.attribute_error(mirror.dir, error)),
         };
         store_state(io, dir, &end, &manifest).await?;
     }
@@ -265,7 +270,7 @@ async fn build(
         }
         database = open_indexed(io, dir, sizes, on_report).await?;
     }
-    let (events, fork) = (count_events(&database), fork_of(&database, &moment));
+    let (events, fork) = (count_events(&database), fork_record(&database, &moment));
     let (features, key_rule) = (database.needed_features().await, database.key_rule());
     let user_notes = read_user_notes(&database).await.unwrap_or_default();
     database.close().await;
@@ -284,7 +289,7 @@ async fn build(
         return Err(BackupError::Unrestored { dir: target.to_owned(), cause });
     }
     staging.commit(&manifest, &fork, &moment.events).await?;
-    let complete = Restored::complete(mirror, moment, key_rule, features);
+    let complete = Restored::without_loss(mirror, moment, key_rule, features);
     Ok(Restored {
         holes,
         removal_losses,
@@ -303,42 +308,42 @@ async fn read_removals(
     moment: &Moment,
     options: RestoreOptions,
     on_report: OnReport<'_>,
-) -> Result<Vec<(Tombstones, Option<Trims>)>, BackupError> {
+) -> Result<Vec<(Tombstones, Option<TrimReplay>)>, BackupError> {
     let (logs, mut removals, mut done_bytes) = (mirror.logs(), Vec::new(), 0);
     let bytes_before = |place: LogPlace| place.bytes_before(moment.segment_size_bytes);
-    let total_bytes = logs.iter().map(|log| bytes_before(log.end.place())).sum();
+    let total_bytes = logs.iter().map(|log| bytes_before(log.end.position())).sum();
     for (log, events) in logs.iter().zip(moment.events.clone()) {
-        let (unapplied, mut trims) = (mirror.unapplied(log.end).await?, None);
+        let (unapplied, mut trims) = (mirror.unapplied_tombstones(log.end).await?, None);
         if mirror.catalog.needs.removals.union(unapplied.needs.removals).contains(Feature::Trim) {
-            let start = Copied::nothing(moment, log.end.place().bucket_id);
+            let start = CopyEnd::empty(moment, log.end.position().bucket_id);
             let on_read = &mut |place| {
                 on_report(Report::Verifying {
                     bytes: done_bytes + bytes_before(place),
                     total_bytes,
                 });
             };
-            trims = Some(match Trims::read(log, start, events, on_read).await {
+            trims = Some(match TrimReplay::read(log, start, events, on_read).await {
                 Err(BackupError::NoFrame { .. }) if options.accept_holes => {
-                    Trims::read_past_holes(log, start, events).await?
+                    TrimReplay::read_past_holes(log, start, events).await?
                 }
-                read => read.map_err(|error| log.blame(mirror.dir, error))?,
+                read => read.map_err(|error| log.attribute_error(mirror.dir, error))?,
             });
         }
-        done_bytes += bytes_before(log.end.place());
+        done_bytes += bytes_before(log.end.position());
         removals.push((unapplied, trims));
     }
     Ok(removals)
 }
 
 /// Returns [`Restored::may_miss_erasures`] and [`Restored::trimmed_later`].
-fn summarize(removals: &[(Tombstones, Option<Trims>)]) -> (bool, u64) {
+fn summarize_removals(removals: &[(Tombstones, Option<TrimReplay>)]) -> (bool, u64) {
     let trims = removals.iter().filter_map(|(_, trims)| trims.as_ref());
-    (removals.iter().any(|(it, _)| it.is_incomplete), trims.map(Trims::trimmed_later).sum())
+    (removals.iter().any(|(it, _)| it.is_incomplete), trims.map(TrimReplay::trimmed_later).sum())
 }
 
 /// Copies one bucket's log until the copy contains `events` events, redacting the events in `erased`. Durable on
 /// return.
-async fn copy(
+async fn copy_log(
     source: &LogFiles<'_>,
     erased: &EventSet,
     writer: &mut LogWriter<'_>,
@@ -348,10 +353,10 @@ async fn copy(
 ) -> Result<(), BackupError> {
     let mut reader = source.reader();
     while writer.log.events < events {
-        let mut frames = frames_after(&mut reader, writer.log.place()).await?;
+        let mut frames = frames_after(&mut reader, writer.log.position()).await?;
         if !erased.is_empty() {
             let mut bytes = Vec::with_capacity(frames.bytes.len());
-            for frame in frame::all(&frames.bytes) {
+            for frame in frame::decode_all(&frames.bytes) {
                 erased.redact(&frame).map_or(frame, |it| it.frame).put_stored(&mut bytes);
             }
             frames.bytes = bytes.into();
@@ -376,7 +381,7 @@ async fn finish_committed(
     let not_empty = || BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.into() };
     let fork = Fork::load(io, dir).await.filter(|fork| fork.parent == moment.database);
     let fork = fork.ok_or_else(not_empty)?;
-    let database = match open(io, dir, sizes).await {
+    let database = match open_database(io, dir, sizes).await {
         Err(OpenError::Fixed { .. }) => return Err(not_empty()),
         database => database?,
     };
@@ -385,8 +390,10 @@ async fn finish_committed(
         true => count_events(&database).ok(),
         false => Fork::restored_snapshot(io, dir).await,
     };
-    let is_same = fork_of(&database, &moment) == fork && events.as_ref() == Some(&moment.events);
-    let mut restored = Restored::complete(mirror, moment, database.key_rule(), database.features());
+    let is_same =
+        fork_record(&database, &moment) == fork && events.as_ref() == Some(&moment.events);
+    let mut restored =
+        Restored::without_loss(mirror, moment, database.key_rule(), database.features());
     restored.user_notes = read_user_notes(&database).await.unwrap_or_default();
     database.close().await;
     if !is_same {
@@ -394,7 +401,7 @@ async fn finish_committed(
     }
     let options = RestoreOptions { accept_holes: true, ..RestoreOptions::default() };
     let removals = read_removals(mirror, &restored.moment, options, on_report).await?;
-    (restored.may_miss_erasures, restored.trimmed_later) = summarize(&removals);
+    (restored.may_miss_erasures, restored.trimmed_later) = summarize_removals(&removals);
     staging::finish(io, dir).await;
     Ok(restored)
 }
@@ -405,7 +412,11 @@ async fn read_user_notes(database: &Database) -> Option<Vec<EventRecord>> {
     Some(database.with_notes().read_stream(partition, &stream, range).await.ok()?.events)
 }
 
-async fn open(io: &Io, dir: &Path, sizes: &DatabaseOptions) -> Result<Database, OpenError> {
+async fn open_database(
+    io: &Io,
+    dir: &Path,
+    sizes: &DatabaseOptions,
+) -> Result<Database, OpenError> {
     let options =
         DatabaseOptions { preallocate: Preallocate::Reserve, min_free_bytes: 0, ..*sizes };
     Database::open_with(io.clone(), dir, options).await
@@ -419,7 +430,7 @@ async fn open_indexed(
     on_report: OnReport<'_>,
 ) -> Result<Database, OpenError> {
     let opened = async {
-        let database = open(io, dir, sizes).await?;
+        let database = open_database(io, dir, sizes).await?;
         // Startup leaves the newest full segments to be sealed in the background. If that fails, as on a full disk, the
         // server seals them later.
         let is_at_work = |bucket: &Bucket| {
@@ -449,7 +460,7 @@ async fn index_progress(io: &Io, dir: &Path, bucket_count: u16) -> Report {
     let (mut bytes, mut total_bytes) = (0, 0);
     for bucket_id in 0..bucket_count {
         // Ignore disk errors here, because the concurrent opening of the database reports them.
-        let entries = files_of(io, &bucket_dir(dir, bucket_id)).await.unwrap_or_default();
+        let entries = list_dir(io, &bucket_dir(dir, bucket_id)).await.unwrap_or_default();
         for entry in &entries {
             if let Some((SegmentFile::Log, number)) = SegmentFile::parse(&entry.name) {
                 let index = SegmentFile::Index.name(number);
@@ -466,7 +477,7 @@ fn count_events(database: &Database) -> Result<Vec<u64>, BackupError> {
     (0..database.bucket_count()).map(|bucket_id| Ok(database.count_events(bucket_id)?)).collect()
 }
 
-fn fork_of(database: &Database, moment: &Moment) -> Fork {
+fn fork_record(database: &Database, moment: &Moment) -> Fork {
     let next = |partition| database.store.feed.watermark(PartitionId::new(partition));
     Fork {
         parent: moment.database,
@@ -484,14 +495,14 @@ async fn store_state(
 ) -> Result<(), BackupError> {
     let (group, end) = (last.header().group, last.end());
     let (dir, last_index) = (bucket_dir(dir, group - 1), end.next_index - 1);
-    let state = SlotState {
+    let state = PersistentState {
         term: end.last_term,
         durable_commit: last_index,
         members: Membership { index: last_index, ..Membership::first(vec![1]) },
-        ..SlotState::solo(group, manifest.incarnation)
+        ..PersistentState::standalone(group, manifest.incarnation)
     };
     io.remove_if_present(&dir.join(STATE_NAME)).await?;
-    Slots::open(io, &dir, state).await?.promise(|_| {}).await?;
+    StateFile::open(io, &dir, state).await?.save_both_slots(|_| {}).await?;
     if mutant!(io, restored_state_not_synced) {
         return Ok(());
     }

@@ -8,22 +8,22 @@ use sierradb_io::{Io, OpenOptions, site};
 use super::LogPlace;
 use super::error::BackupError;
 use super::files::{LogFiles, MISSING, TOO_SHORT};
-use super::ranges::Ranges;
+use super::ranges::SequenceRanges;
 use crate::base::knobs::REDACTION_BATCH_EVENTS;
 use crate::directory::journal::Journal;
-use crate::directory::overwrite::{OverwriteError, overwrite, view_of};
+use crate::directory::overwrite::{OverwriteError, open_view, overwrite};
 use crate::index::removed::{EventSet, RemovalState};
-use crate::segment::around::Unreadable;
 use crate::segment::compacted::{CompactError, compact_file, compact_within};
 use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::{self, Frame};
 use crate::segment::patch::{FramePatch, overlapping};
 use crate::segment::redact::redact;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The result of [`redact_segment`].
 pub(super) struct RedactedSegment {
     /// The segment's sequence range for each partition.
-    pub(super) ranges: Ranges,
+    pub(super) ranges: SequenceRanges,
     pub(super) end: ActiveSegment,
     /// Whether the segment still held content of the erased events.
     pub(super) is_changed: bool,
@@ -40,16 +40,17 @@ pub(super) async fn redact_segment(
 ) -> Result<RedactedSegment, BackupError> {
     let max_events =
         log.io.knob(site!("backup.redaction_batch"), REDACTION_BATCH_EVENTS.get() as u64, 8);
-    let mut batch = Batch { log, number, erased, max_events, frames: Vec::new(), events: 0 };
+    let mut batch =
+        RedactionBatch { log, number, erased, max_events, frames: Vec::new(), events: 0 };
     let place_of = |frame: &Frame| LogPlace {
         segment: number,
         offset: frame.offset,
         index: frame.header.index,
-        ..log.end.place()
+        ..log.end.position()
     };
     // Verify the whole segment before the first write. This scan also collects the first batch of redactions, so only
     // later frames are read twice.
-    let (mut ranges, mut rest) = (Ranges::default(), None);
+    let (mut ranges, mut rest) = (SequenceRanges::default(), None);
     let scanned = log.scan(number, |frame| {
         ranges.add(&frame.header);
         if batch.is_full() {
@@ -62,9 +63,9 @@ pub(super) async fn redact_segment(
     let is_changed = batch.events > 0;
     let (mut reader, end_offset) = (log.reader(), end.end().end_offset);
     while let Some(place) = rest.as_mut().filter(|it| it.offset < end_offset) {
-        let frames = reader.frames(*place).await?.ok_or_else(|| place.lacks(TOO_SHORT))?;
+        let frames = reader.frames(*place).await?.ok_or_else(|| place.no_frame_error(TOO_SHORT))?;
         for frame in
-            frame::all(&frames.bytes).take_while(|it| it.header.index < end.end().next_index)
+            frame::decode_all(&frames.bytes).take_while(|it| it.header.index < end.end().next_index)
         {
             if batch.is_full() {
                 batch.flush().await?;
@@ -79,7 +80,7 @@ pub(super) async fn redact_segment(
 }
 
 /// A batch of redacted frames from one segment, which are written together in a single journaled overwrite.
-struct Batch<'a> {
+struct RedactionBatch<'a> {
     log: &'a LogFiles<'a>,
     number: u64,
     erased: &'a EventSet,
@@ -88,7 +89,7 @@ struct Batch<'a> {
     events: u64,
 }
 
-impl Batch<'_> {
+impl RedactionBatch<'_> {
     fn is_full(&self) -> bool {
         self.events >= self.max_events
     }
@@ -104,12 +105,15 @@ impl Batch<'_> {
         if std::mem::take(&mut self.events) == 0 {
             return Ok(());
         }
-        write(self.log, Journal { segment: self.number, frames: std::mem::take(&mut self.frames) })
-            .await
+        apply_journal(
+            self.log,
+            Journal { segment: self.number, frames: std::mem::take(&mut self.frames) },
+        )
+        .await
     }
 }
 
-async fn write(log: &LogFiles<'_>, journal: Journal) -> Result<(), BackupError> {
+async fn apply_journal(log: &LogFiles<'_>, journal: Journal) -> Result<(), BackupError> {
     if let Some(objects) = &log.objects {
         let patch = |start, frames: &Bytes| {
             let mut frames = frames.to_vec();
@@ -124,11 +128,11 @@ async fn write(log: &LogFiles<'_>, journal: Journal) -> Result<(), BackupError> 
     }
     let path = log.path(journal.segment);
     let file = log.io.disk().open(&path, OpenOptions::WRITE).await?;
-    let view = view_of(log.io, &log.dir, journal.segment, file, Unreadable::Fails).await?;
+    let view = open_view(log.io, &log.dir, journal.segment, file, OnUnreadable::Fail).await?;
     log.io.mark(site!("backup.segment_redacted"));
     overwrite(log.io, &log.dir, &view, journal).await.map_err(|error| match error {
         OverwriteError::Disk(error) | OverwriteError::Segment(error) => error.into(),
-        OverwriteError::Compacted(error) => failure(&path, error),
+        OverwriteError::Compacted(error) => to_backup_error(&path, error),
     })
 }
 
@@ -144,7 +148,7 @@ pub(super) async fn compact_segment(
     let flags_of = |partition, sequence| removed.final_flags(partition, sequence);
     let outcome = compact_file(io, dir, &name, number, flags_of).await;
     io.mark(site!("backup.segment_compacted"));
-    outcome.map_err(|error| failure(&dir.join(name), error))
+    outcome.map_err(|error| to_backup_error(&dir.join(name), error))
 }
 
 /// Like [`compact_segment`], but for any full segment of a backup, and however little that saves.
@@ -156,12 +160,12 @@ pub(super) async fn prune_segment(
     number: u64,
     removed: &RemovalState,
 ) -> Result<(), BackupError> {
-    let place = LogPlace { segment: number, offset: 0, ..log.end.place() };
+    let place = LogPlace { segment: number, offset: 0, ..log.end.position() };
     let flags_of = |partition, sequence| removed.final_flags(partition, sequence);
     if let Some(objects) = &log.objects {
         let prune = |_, frames: &Bytes| {
             let mut pruned = frames.to_vec();
-            for frame in frame::all(frames) {
+            for frame in frame::decode_all(frames) {
                 if let Ok(Some(redacted)) =
                     redact(&frame, |it| flags_of(frame.header.partition, it))
                 {
@@ -174,16 +178,16 @@ pub(super) async fn prune_segment(
     }
     let (name, source) = (
         SegmentFile::Log.name(number),
-        log.open(number).await?.ok_or_else(|| place.lacks(MISSING))?,
+        log.open(number).await?.ok_or_else(|| place.no_frame_error(MISSING))?,
     );
     let outcome = compact_within(log.io, &log.dir, &name, number, source, u64::MAX, flags_of).await;
     outcome.map_err(|error| match error {
-        CompactError::Header(_) | CompactError::Frames(_) => place.lacks(error),
-        error => failure(&log.path(number), error),
+        CompactError::Header(_) | CompactError::Frames(_) => place.no_frame_error(error),
+        error => to_backup_error(&log.path(number), error),
     })
 }
 
-fn failure(path: &Path, error: CompactError) -> BackupError {
+fn to_backup_error(path: &Path, error: CompactError) -> BackupError {
     match error {
         CompactError::Disk(error) => error.into(),
         error => BackupError::Compaction { path: path.to_owned(), cause: error.to_string() },

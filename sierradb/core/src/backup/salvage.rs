@@ -12,32 +12,32 @@ use std::path::Path;
 
 use sierradb_io::{Io, OpenOptions};
 
-use super::copy::{Copied, FileWriter, wide};
+use super::copy::{CopyEnd, FileWriter, to_u64};
 use super::error::BackupError;
-use super::files::{Goal, LogFiles};
+use super::files::{ExpectedEnd, LogFiles};
 use super::mirror::Mirror;
 use super::report::{OnReport, Progress, Report};
 use super::rewrite::{compact_segment, redact_segment};
-use super::source::{len_of, sound};
+use super::source::{frame_size, verified_header};
 use super::target;
 use crate::base::knobs::BACKUP_READ_BYTES;
-use crate::directory::damaged::{DAMAGED_NAME, delete_copies};
+use crate::directory::corrupt_copies::{COPIES_DIR_NAME, delete_copies};
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::log_ends::files_of;
+use crate::directory::log_ends::list_dir;
 use crate::directory::offline::{finish_overwrite, open_segment};
 use crate::index::removed::{EventSet, RemovalState};
 use crate::index::secondary::purge;
 use crate::repair::{HoleLoss, RemovalLoss, RepairError, accept_hole, find_hole_effects};
-use crate::segment::around::Unreadable;
+use crate::segment::bit_flip;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile, SegmentHeader};
-use crate::segment::flipped;
 use crate::segment::frame::{self, FRAME_ALIGN, FRAME_HEADER_LEN, FrameHeader};
 use crate::segment::reader::{FrameReader, read_segment_header};
-use crate::segment::window::Window;
+use crate::segment::scan_buffer::ScanBuffer;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The state of a scan through a corrupt log, just after a frame with an intact header.
 #[derive(Clone, Copy)]
-struct Step {
+struct ScanPosition {
     segment: ActiveSegment,
     /// How many times the chain of headers was broken before this frame.
     breaks: u64,
@@ -46,9 +46,9 @@ struct Step {
 }
 
 /// The part of a log that remains to be restored after corruption was found.
-pub(super) struct Rest {
+pub(super) struct RemainingLog {
     /// The end of the intact frames.
-    pub(super) good: Copied,
+    pub(super) good: CopyEnd,
     /// The number of events in the restored log.
     pub(super) events: u64,
 }
@@ -60,7 +60,7 @@ pub(super) async fn copy_rest(
     mirror: &Mirror<'_>,
     source: &LogFiles<'_>,
     dir: &Path,
-    Rest { good, events }: Rest,
+    RemainingLog { good, events }: RemainingLog,
     removed: Option<&RemovalState>,
     progress: &mut Progress,
     on_report: OnReport<'_>,
@@ -68,22 +68,22 @@ pub(super) async fn copy_rest(
     let Some(end) = find_end(source, good, events).await? else {
         let cause = format!(
             "bucket {} is corrupt in several places, so the end of this snapshot cannot be located; the newest snapshot can still be restored with --accept-hole",
-            good.place().bucket_id
+            good.position().bucket_id
         );
         return Err(BackupError::Damaged { dir: mirror.dir.to_owned(), cause });
     };
     let (io, last) = (source.io, end.header().number);
-    let dir = bucket_dir(dir, good.place().bucket_id);
-    for number in good.place().segment..=last {
+    let dir = bucket_dir(dir, good.position().bucket_id);
+    for number in good.position().segment..=last {
         let path = dir.join(SegmentFile::Log.name(number));
         io.remove_if_present(&path).await?;
-        let Some(mut window) = open(source, number).await? else { continue };
+        let Some(mut window) = open_window(source, number).await? else { continue };
         let len = window.len().min(if number == last { end.end().end_offset } else { u64::MAX });
         let (mut file, mut offset) = (FileWriter::create(io, &path).await?, 0);
         while offset < len {
-            let mut bytes = window.at_least(offset, BACKUP_READ_BYTES.get()).await?;
+            let mut bytes = window.read_at_least(offset, BACKUP_READ_BYTES.get()).await?;
             bytes.truncate(usize::try_from(len - offset).unwrap_or(usize::MAX));
-            let read = wide(bytes.len());
+            let read = to_u64(bytes.len());
             if read == 0 {
                 break; // the file has shrunk meanwhile
             }
@@ -125,10 +125,10 @@ pub(super) async fn fill_holes(
     let bucket = bucket_dir(dir, bucket_id);
     // Delete the copies of the corrupt segments that the repair has saved, because the backup still contains those
     // segments.
-    target::clear(io, &bucket.join(DAMAGED_NAME)).await?;
-    io.remove_if_present(&bucket.join(DAMAGED_NAME)).await?;
+    target::clear(io, &bucket.join(COPIES_DIR_NAME)).await?;
+    io.remove_if_present(&bucket.join(COPIES_DIR_NAME)).await?;
     let is_log = |name: &String| matches!(SegmentFile::parse(name), Some((SegmentFile::Log, _)));
-    let last = files_of(io, &bucket).await?.into_iter().map(|entry| entry.name).rfind(is_log);
+    let last = list_dir(io, &bucket).await?.into_iter().map(|entry| entry.name).rfind(is_log);
     let last = last.ok_or_else(|| failed(&"it has no segment files"))?;
     let file = open_segment(io, &bucket.join(last), OpenOptions::READ).await?;
     let header = read_segment_header(file.as_ref()).await.map_err(|error| failed(&error))?;
@@ -151,7 +151,7 @@ pub(super) async fn redact(
         io,
         dir,
         None,
-        Copied { segment: end, last_frame_offset: FIRST_FRAME_OFFSET, events: 0 },
+        CopyEnd { segment: end, last_frame_offset: FIRST_FRAME_OFFSET, events: 0 },
     );
     finish_overwrite(io, &log.dir).await?;
     purge::delete_files(io, &log.dir, |_| true).await?;
@@ -165,15 +165,15 @@ pub(super) async fn redact(
 /// inside one. Returns `None` if this cannot be determined.
 pub(super) async fn find_end(
     source: &LogFiles<'_>,
-    good: Copied,
+    good: CopyEnd,
     events: u64,
 ) -> Result<Option<ActiveSegment>, BackupError> {
     if events == source.end.events {
         return Ok(Some(source.end.segment));
     }
-    let first = Step { segment: good.segment, breaks: 0, events: good.events };
+    let first = ScanPosition { segment: good.segment, breaks: 0, events: good.events };
     let mut unbroken = first;
-    let last = walk(source, first, &mut |step| {
+    let last = visit_frames(source, first, &mut |step| {
         unbroken = if step.breaks == 0 { step } else { unbroken };
         if unbroken.events >= events { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })
@@ -181,33 +181,33 @@ pub(super) async fn find_end(
     if last.breaks == 0 {
         return Ok(Some(unbroken.segment));
     }
-    if Goal::of(&last.segment) != Goal::of(&source.end.segment) {
+    if ExpectedEnd::from_segment(&last.segment) != ExpectedEnd::from_segment(&source.end.segment) {
         return Ok(None);
     }
     let before_last_run = source.end.events.saturating_sub(last.events);
     if events <= before_last_run {
         return Ok((last.breaks == 1).then_some(unbroken.segment));
     }
-    let visit = &mut |step: Step| {
+    let visit = &mut |step: ScanPosition| {
         let is_end = step.breaks == last.breaks && before_last_run + step.events >= events;
         if is_end { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
-    Ok(Some(walk(source, first, visit).await?.segment))
+    Ok(Some(visit_frames(source, first, visit).await?.segment))
 }
 
 /// Visits every frame after `step` whose header is good or can be corrected, and returns the last one visited.
-async fn walk(
+async fn visit_frames(
     source: &LogFiles<'_>,
-    mut step: Step,
-    visit: &mut (dyn FnMut(Step) -> ControlFlow<()> + Send),
-) -> Result<Step, BackupError> {
+    mut step: ScanPosition,
+    visit: &mut (dyn FnMut(ScanPosition) -> ControlFlow<()> + Send),
+) -> Result<ScanPosition, BackupError> {
     let (first, first_offset) = (step.segment.header().number, step.segment.end().end_offset);
     for number in first..=source.end.last_segment() {
-        let Some(mut window) = open(source, number).await? else { continue };
+        let Some(mut window) = open_window(source, number).await? else { continue };
         let mut offset = if number == first { first_offset } else { FIRST_FRAME_OFFSET };
         while offset < source.used_len(number, window.len()) {
             window.load(offset, FRAME_HEADER_LEN).await?;
-            let (bytes, end) = (window.loaded(offset), step.segment.end());
+            let (bytes, end) = (window.buffered(offset), step.segment.end());
             let is_next = |it: &FrameHeader| (it.index, it.prev_crc) == (end.next_index, end.chain);
             // The later repair corrects a single flipped bit in the next frame's header, so count such a frame's events
             // here too.
@@ -215,7 +215,8 @@ async fn walk(
                 true => offset == end.end_offset,
                 false => offset == FIRST_FRAME_OFFSET,
             };
-            let corrected = || is_expected.then(|| flipped::header(bytes))?.filter(is_next);
+            let corrected =
+                || is_expected.then(|| bit_flip::correct_header(bytes))?.filter(is_next);
             let Some(header) = frame::decode_header(bytes).ok().or_else(corrected) else {
                 offset += FRAME_ALIGN;
                 continue;
@@ -223,7 +224,9 @@ async fn walk(
             if !is_next(&header) {
                 // Verify the whole frame, because this scan also passes over payload bytes, which could look like a
                 // valid header.
-                if sound(&window.at_least(offset, len_of(&header)).await?, 0).is_err() {
+                if verified_header(&window.read_at_least(offset, frame_size(&header)).await?, 0)
+                    .is_err()
+                {
                     offset += FRAME_ALIGN;
                     continue;
                 }
@@ -248,7 +251,10 @@ async fn walk(
 }
 
 /// Opens a segment, treating unreadable sectors as corruption. Returns `None` if the file is missing.
-async fn open(source: &LogFiles<'_>, number: u64) -> Result<Option<Window>, BackupError> {
+async fn open_window(
+    source: &LogFiles<'_>,
+    number: u64,
+) -> Result<Option<ScanBuffer>, BackupError> {
     let Some(file) = source.open(number).await? else { return Ok(None) };
-    Ok(Some(Window::open(file).await?.with(Unreadable::IsDamage)))
+    Ok(Some(ScanBuffer::open(file).await?.on_unreadable(OnUnreadable::Corrupt)))
 }

@@ -12,15 +12,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_io::{mutant, site};
 
-use super::copy::{Copied, Sink, wide};
+use super::copy::{CopyEnd, SegmentSink, to_u64};
 use super::error::BackupError;
-use super::files::{Goal, LogFiles, TOO_SHORT};
+use super::files::{ExpectedEnd, LogFiles, TOO_SHORT};
 use super::objects::PieceWriter;
 use super::origin::{LogPlace, Origin};
-use super::rebuild::{Guide, Rebuilt};
+use super::rebuild::{PreferredSource, RebuiltSegment};
 use super::report::{Corruption, Report};
 use super::rewrite::compact_segment;
-use super::run::Run;
+use super::run::BackupRun;
 use crate::base::limits::{BACKUP_REREAD_MIN_BYTES, BACKUP_REREAD_PERIOD};
 use crate::index::removed::RemovalState;
 use crate::segment::file::ActiveSegment;
@@ -28,9 +28,9 @@ use crate::store::folders::create_dirs;
 
 /// A segment that is to be verified.
 #[derive(Clone, Copy)]
-struct Job {
+struct VerifyJob {
     /// The end of the log that the segment belongs to.
-    log: Copied,
+    log: CopyEnd,
     number: u64,
     len: u64,
     /// Whether the segment was chosen by the round-robin re-read. If so, the next backup run continues re-reading after
@@ -38,18 +38,18 @@ struct Job {
     is_in_turn: bool,
 }
 
-impl<O: Origin> Run<'_, O> {
+impl<O: Origin> BackupRun<'_, O> {
     /// Verifies the segments that are missing, marked or of the wrong length, and repairs the corrupt ones.
     pub(super) async fn repair_suspects(&mut self) -> Result<(), BackupError> {
         let mut jobs = Vec::new();
-        for log in self.catalog.ends() {
-            let end = log.place();
-            let files = self.files(log);
+        for log in self.catalog.log_ends() {
+            let end = log.position();
+            let files = self.log_files(log);
             files.clean_up().await?;
             let listing = files.list().await?;
             for number in 1..=log.last_segment() {
                 let (len, expected) =
-                    (listing.lengths.get(&number), self.catalog.length(end.bucket_id, number));
+                    (listing.lengths.get(&number), self.catalog.segment_len(end.bucket_id, number));
                 let is_right = |len| match number == end.segment {
                     true => len >= end.offset,
                     false => expected.is_none_or(|expected| len == expected),
@@ -63,7 +63,12 @@ impl<O: Origin> Run<'_, O> {
                 let has_right_length = has_right_length
                     || (len.is_some() && mutant!(self.io, mirror_lengths_not_compared));
                 if !has_right_length || listing.marked.contains(&number) {
-                    jobs.push(Job { log, number, len: *len.unwrap_or(&0), is_in_turn: false });
+                    jobs.push(VerifyJob {
+                        log,
+                        number,
+                        len: *len.unwrap_or(&0),
+                        is_in_turn: false,
+                    });
                 }
             }
         }
@@ -72,30 +77,30 @@ impl<O: Origin> Run<'_, O> {
 
     /// Verifies a fraction of the segments that earlier backup runs copied, which end at `old_ends`. The fraction is
     /// proportional to the time since the previous snapshot.
-    pub(super) async fn reread(
+    pub(super) async fn reverify_old(
         &mut self,
-        old_ends: &[Copied],
+        old_ends: &[CopyEnd],
         elapsed_ms: u64,
     ) -> Result<(), BackupError> {
         let (mut jobs, mut known) = (Vec::new(), Vec::new());
-        for (old, log) in old_ends.iter().zip(self.catalog.ends()) {
-            let end = log.place();
+        for (old, log) in old_ends.iter().zip(self.catalog.log_ends()) {
+            let end = log.position();
             for number in 1..=old.last_segment() {
                 let last_len = (number == end.segment).then_some(end.offset);
-                match last_len.or(self.catalog.length(end.bucket_id, number)) {
-                    Some(len) => known.push(Job { log, number, len, is_in_turn: true }),
+                match last_len.or(self.catalog.segment_len(end.bucket_id, number)) {
+                    Some(len) => known.push(VerifyJob { log, number, len, is_in_turn: true }),
                     None => {
                         let len = log.segment.header().segment_size_bytes;
-                        jobs.push(Job { log, number, len, is_in_turn: false });
+                        jobs.push(VerifyJob { log, number, len, is_in_turn: false });
                     }
                 }
             }
         }
         let last = self.catalog.last_reread;
-        let next = known.partition_point(|job| (job.log.place().bucket_id, job.number) <= last);
+        let next = known.partition_point(|job| (job.log.position().bucket_id, job.number) <= last);
         known.rotate_left(next);
         let total_bytes = known.iter().map(|job| job.len).sum();
-        let share = share(total_bytes, Duration::from_millis(elapsed_ms));
+        let share = reread_budget(total_bytes, Duration::from_millis(elapsed_ms));
         let mut left = self.io.knob(site!("backup.reread_bytes"), share, 1);
         for job in known {
             if left == 0 {
@@ -110,14 +115,14 @@ impl<O: Origin> Run<'_, O> {
     /// Verifies one segment of `log`, and repairs it if it is corrupt.
     pub(super) async fn verify_segment(
         &mut self,
-        log: Copied,
+        log: CopyEnd,
         number: u64,
     ) -> Result<(), BackupError> {
         let len = log.segment.header().segment_size_bytes;
-        self.verify_all(vec![Job { log, number, len, is_in_turn: false }]).await
+        self.verify_all(vec![VerifyJob { log, number, len, is_in_turn: false }]).await
     }
 
-    async fn verify_all(&mut self, jobs: Vec<Job>) -> Result<(), BackupError> {
+    async fn verify_all(&mut self, jobs: Vec<VerifyJob>) -> Result<(), BackupError> {
         if jobs.is_empty() {
             return Ok(());
         }
@@ -126,13 +131,13 @@ impl<O: Origin> Run<'_, O> {
             self.verify(job, bytes, total_bytes).await?;
             bytes += job.len;
             if job.is_in_turn {
-                self.catalog.last_reread = (job.log.place().bucket_id, job.number);
+                self.catalog.last_reread = (job.log.position().bucket_id, job.number);
             }
             if self.is_save_due() {
-                self.save().await?;
+                self.save_catalog().await?;
             }
         }
-        self.save().await
+        self.save_catalog().await
     }
 
     /// Verifies a segment, and repairs it if it is corrupt. If its header is corrupt, also verifies the previous
@@ -140,14 +145,14 @@ impl<O: Origin> Run<'_, O> {
     /// to confirm where this segment ends.
     async fn verify(
         &mut self,
-        job: Job,
+        job: VerifyJob,
         done_bytes: u64,
         total_bytes: u64,
     ) -> Result<(), BackupError> {
-        let files = self.files(job.log);
+        let files = self.log_files(job.log);
         let mut number = job.number;
         let mut start = loop {
-            match files.start_of(number).await? {
+            match files.segment_start(number).await? {
                 Some(start) => break start,
                 None => number -= 1, // the start of segment 1 is always known
             }
@@ -156,7 +161,7 @@ impl<O: Origin> Run<'_, O> {
         loop {
             let on_report = &mut *self.on_report;
             let on_read = &mut |bytes: &Bytes, _| {
-                read_bytes += wide(bytes.len());
+                read_bytes += to_u64(bytes.len());
                 let bytes = done_bytes + job.len.min(read_bytes);
                 on_report(Report::Verifying { bytes, total_bytes });
             };
@@ -164,15 +169,15 @@ impl<O: Origin> Run<'_, O> {
             let (mut end, goal) = (verified.end, verified.goal);
             let mut fault = verified.frame_fault.or(verified.header_fault);
             let place = LogPlace::end_of(&end);
-            if fault.is_none() && goal.is_none() && self.has_origin_more(place).await? {
-                fault = Some(files.fault(number, place.offset, TOO_SHORT));
+            if fault.is_none() && goal.is_none() && self.origin_has_more(place).await? {
+                fault = Some(files.corruption_at(number, place.offset, TOO_SHORT));
             }
             if let Some(fault) = fault {
                 end = self.repair(&files, start, goal, fault).await?;
             }
-            files.unmark(number).await?;
+            files.unmark_corrupt(number).await?;
             if number < job.log.last_segment() {
-                self.catalog.set_length(LogPlace::end_of(&end));
+                self.catalog.set_segment_len(LogPlace::end_of(&end));
             }
             if number >= job.number && goal.is_some() {
                 return Ok(());
@@ -182,7 +187,7 @@ impl<O: Origin> Run<'_, O> {
     }
 
     /// Returns true if the source database's copy of the segment has, or may have, more frames after `place`.
-    async fn has_origin_more(&mut self, place: LogPlace) -> Result<bool, BackupError> {
+    async fn origin_has_more(&mut self, place: LogPlace) -> Result<bool, BackupError> {
         match self.origin.frames(place).await {
             Ok(frames) => Ok(frames.segment == place.segment),
             Err(BackupError::NoFrame { .. }) => Ok(true),
@@ -196,7 +201,7 @@ impl<O: Origin> Run<'_, O> {
         &mut self,
         files: &LogFiles<'_>,
         start: ActiveSegment,
-        goal: Option<Goal>,
+        goal: Option<ExpectedEnd>,
         fault: Corruption,
     ) -> Result<ActiveSegment, BackupError> {
         let (io, number) = (self.io, start.header().number);
@@ -205,47 +210,55 @@ impl<O: Origin> Run<'_, O> {
         if is_local {
             create_dirs(io, &files.dir).await?;
         }
-        files.mark(number).await?;
+        files.mark_corrupt(number).await?;
         let temporary = files.path(number).with_extension("tmp");
-        let mut guide = if fault.cause == TOO_SHORT { Guide::Origin } else { Guide::Mirror };
+        let mut guide = if fault.cause == TOO_SHORT {
+            PreferredSource::Origin
+        } else {
+            PreferredSource::Mirror
+        };
         let written = loop {
             let mut sink = match &files.objects {
-                Some(objects) => Sink::Pieces(PieceWriter::create(objects, *start.header())),
+                Some(objects) => SegmentSink::Pieces(PieceWriter::create(objects, *start.header())),
                 None => {
                     io.remove_if_present(&temporary).await?;
-                    Sink::create_file(io, &temporary, *start.header()).await?
+                    SegmentSink::create_file(io, &temporary, *start.header()).await?
                 }
             };
-            match Rebuilt::write(files, &mut self.origin, start, goal, guide, &mut sink).await {
-                Err(BackupError::NoFrame { .. }) if guide == Guide::Mirror => guide = Guide::Origin,
+            match RebuiltSegment::write(files, &mut self.origin, start, goal, guide, &mut sink)
+                .await
+            {
+                Err(BackupError::NoFrame { .. }) if guide == PreferredSource::Mirror => {
+                    guide = PreferredSource::Origin
+                }
                 written => break written.map(|rebuilt| (rebuilt, sink)),
             }
         };
-        let (Rebuilt { end, needs, waste, compacted_events, may_hold_erased }, sink) = match written
-        {
-            Ok(written) => written,
-            Err(error) => {
-                if is_local {
-                    io.remove_if_present(&temporary).await?;
+        let (RebuiltSegment { end, needs, waste, compacted_events, may_hold_erased }, sink) =
+            match written {
+                Ok(written) => written,
+                Err(error) => {
+                    if is_local {
+                        io.remove_if_present(&temporary).await?;
+                    }
+                    let BackupError::NoFrame { cause, .. } = error else { return Err(error) };
+                    let cause = format!(
+                        "{fault}. The server cannot supply this data either ({cause}): keep this backup, and back up into a new directory"
+                    );
+                    return Err(BackupError::Damaged { dir: self.dir.to_owned(), cause });
                 }
-                let BackupError::NoFrame { cause, .. } = error else { return Err(error) };
-                let cause = format!(
-                    "{fault}. The server cannot supply this data either ({cause}): keep this backup, and back up into a new directory"
-                );
-                return Err(BackupError::Damaged { dir: self.dir.to_owned(), cause });
-            }
-        };
-        self.require(needs).await?;
+            };
+        self.require_features(needs).await?;
         if may_hold_erased {
-            self.catalog.set_all_unapplied(files.end.place().bucket_id);
-            self.save().await?;
+            self.catalog.set_all_unapplied(files.end.position().bucket_id);
+            self.save_catalog().await?;
         }
         match sink {
-            Sink::Pieces(mut pieces) => {
+            SegmentSink::Pieces(mut pieces) => {
                 pieces.sync().await?;
-                self.save().await?;
+                self.save_catalog().await?;
             }
-            Sink::File(mut file) => {
+            SegmentSink::File(mut file) => {
                 if !mutant!(io, mirror_repair_not_synced) {
                     file.sync().await?;
                 }
@@ -260,7 +273,7 @@ impl<O: Origin> Run<'_, O> {
         }
         if is_local
             && number < files.end.last_segment()
-            && waste.is_worth_trying(end.end().end_offset)
+            && waste.is_worth_compacting(end.end().end_offset)
         {
             compact_segment(io, &files.dir, number, &RemovalState::default()).await?;
         }
@@ -270,7 +283,7 @@ impl<O: Origin> Run<'_, O> {
 
 /// Returns how many of the backup's `total_bytes` to re-read for verification, given the time since the previous backup
 /// run.
-fn share(total_bytes: u64, elapsed: Duration) -> u64 {
+fn reread_budget(total_bytes: u64, elapsed: Duration) -> u64 {
     let due = u128::from(total_bytes) * elapsed.as_millis() / BACKUP_REREAD_PERIOD.as_millis();
     u64::try_from(due).unwrap_or(u64::MAX).max(BACKUP_REREAD_MIN_BYTES)
 }
@@ -282,7 +295,7 @@ mod tests {
     #[test]
     fn daily_backups_reverify_all_old_data_within_a_week() {
         let (total_bytes, day) = (7 << 40, Duration::from_secs(86_400));
-        assert_eq!(share(total_bytes, day), 1 << 40);
-        assert_eq!(share(total_bytes, Duration::ZERO), BACKUP_REREAD_MIN_BYTES);
+        assert_eq!(reread_budget(total_bytes, day), 1 << 40);
+        assert_eq!(reread_budget(total_bytes, Duration::ZERO), BACKUP_REREAD_MIN_BYTES);
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use sierradb_io::Io;
 
-use super::report::only_copying;
+use super::report::forward_progress;
 use super::{
     BackedUp, BackupError, BackupOptions, Location, Moment, OnProgress, OnReport, Origin, Pace,
     RestoreOptions, Restored, back_up_to, restore_from,
@@ -19,7 +19,7 @@ pub async fn back_up(
     pace: Pace,
     on_progress: OnProgress<'_>,
 ) -> Result<BackedUp, BackupError> {
-    back_up_with(io, origin, dir, pace, &mut only_copying(on_progress)).await
+    back_up_with(io, origin, dir, pace, &mut forward_progress(on_progress)).await
 }
 
 /// Calls [`back_up_to`] for a directory, and keeps all snapshots.
@@ -43,7 +43,7 @@ pub async fn restore(
     on_progress: OnProgress<'_>,
 ) -> Result<Moment, BackupError> {
     let options = RestoreOptions { until_ms, ..RestoreOptions::default() };
-    Ok(restore_with(io, from, dir, options, &mut only_copying(on_progress)).await?.moment)
+    Ok(restore_with(io, from, dir, options, &mut forward_progress(on_progress)).await?.moment)
 }
 
 /// Calls [`restore_from`] for a directory.

@@ -10,8 +10,8 @@ use super::error::BackupError;
 use super::origin::{Frames, LogPlace, Moment, Origin};
 use crate::base::error::ReadError;
 use crate::base::knobs::BACKUP_READ_BYTES;
-use crate::bucket::running::Bucket;
-use crate::cache::fetch::read;
+use crate::bucket::state::Bucket;
+use crate::cache::cached_file::read;
 use crate::index::lookup::Segments;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 use crate::segment::frame::{self, Bugs, FrameError, FrameHeader};
@@ -33,7 +33,8 @@ impl Origin for Database {
         // Lock the segments of all buckets at once for a consistent count: events become visible under these locks
         // before they are acknowledged. No other code locks two buckets, so this cannot deadlock.
         let locked: Vec<_> = buckets.iter().map(|bucket| bucket.segment_set.read()).collect();
-        let events = buckets.iter().zip(&locked).map(|(bucket, it)| self.count(bucket, it));
+        let events =
+            buckets.iter().zip(&locked).map(|(bucket, it)| self.committed_events(bucket, it));
         Ok(self.moment_of(events.collect::<Result<_, _>>()?))
     }
 
@@ -64,7 +65,7 @@ impl Database {
     /// Fails with [`ReadError`] if the bucket is not open here, or corruption hides the end of its log.
     pub fn count_events(&self, bucket_id: u16) -> Result<u64, ReadError> {
         let bucket = self.open_bucket(bucket_id)?;
-        self.count(&bucket, &bucket.segment_set.read())
+        self.committed_events(&bucket, &bucket.segment_set.read())
     }
 
     /// Like [`Origin::frames`], limited to the frames that are visible on this node.
@@ -82,14 +83,16 @@ impl Database {
         };
         let (place, found) = match stretch(place.segment) {
             Some((_, end)) if end == place.offset => {
-                (place.of_next_segment(), stretch(place.segment.saturating_add(1)))
+                (place.next_segment_start(), stretch(place.segment.saturating_add(1)))
             }
             found => (place, found),
         };
-        let (file, end) = found.ok_or_else(|| place.lacks("the log ends before this position"))?;
+        let (file, end) =
+            found.ok_or_else(|| place.no_frame_error("the log ends before this position"))?;
         bucket.load_removals().await?;
         let frames =
-            read_reserved(file.raw.as_ref(), place, end, |len| file.data.reserve(len)).await?;
+            read_with_budget(file.raw.as_ref(), place, end, |len| file.data.reserve_memory(len))
+                .await?;
         Ok(Frames { bytes: bucket.stored_without_erased(frames.bytes), ..frames })
     }
 
@@ -98,9 +101,9 @@ impl Database {
         bucket.map(std::borrow::Cow::into_owned).ok_or(ReadError::NoLeader { bucket_id })
     }
 
-    fn count(&self, bucket: &Bucket, segments: &Segments) -> Result<u64, ReadError> {
-        if let Some(damage) = &segments.damage {
-            return Err(bucket.segment_set.damaged(damage));
+    fn committed_events(&self, bucket: &Bucket, segments: &Segments) -> Result<u64, ReadError> {
+        if let Some(corruption) = &segments.corruption {
+            return Err(bucket.segment_set.corruption_error(corruption));
         }
         let feed = &self.store.feed;
         let skips_notes = mutant!(self.store.io, moment_without_notes);
@@ -119,7 +122,7 @@ impl LogPlace {
     }
 
     /// Returns the equivalent position at the start of the next segment.
-    pub(super) fn of_next_segment(self) -> Self {
+    pub(super) fn next_segment_start(self) -> Self {
         Self { segment: self.segment.saturating_add(1), offset: FIRST_FRAME_OFFSET, ..self }
     }
 
@@ -128,7 +131,7 @@ impl LogPlace {
         (self.segment - 1) * segment_size_bytes + self.offset
     }
 
-    pub(super) fn lacks(self, cause: impl ToString) -> BackupError {
+    pub(super) fn no_frame_error(self, cause: impl ToString) -> BackupError {
         BackupError::NoFrame { place: self, cause: cause.to_string() }
     }
 }
@@ -140,11 +143,11 @@ pub(super) async fn read_frames(
     place: LogPlace,
     end: u64,
 ) -> Result<Frames, BackupError> {
-    read_reserved(file, place, end, |_| async {}).await
+    read_with_budget(file, place, end, |_| async {}).await
 }
 
 /// Like [`read_frames`], but holds the result of `reserve` while it reads a frame that exceeds the usual size of a read.
-async fn read_reserved<F: Future>(
+async fn read_with_budget<F: Future>(
     file: &dyn File,
     place: LogPlace,
     end: u64,
@@ -152,34 +155,35 @@ async fn read_reserved<F: Future>(
 ) -> Result<Frames, BackupError> {
     let left = usize::try_from(end.saturating_sub(place.offset)).unwrap_or(usize::MAX);
     if left == 0 {
-        return Err(place.lacks("the log ends before this position"));
+        return Err(place.no_frame_error("the log ends before this position"));
     }
     let mut bytes = read(file, place.offset, left.min(BACKUP_READ_BYTES.get())).await?;
-    let first = frame::decode_header(&bytes).map_err(|cause| place.lacks(cause))?;
+    let first = frame::decode_header(&bytes).map_err(|cause| place.no_frame_error(cause))?;
     if first.index != place.index {
-        return Err(place.lacks(format!("found entry {} instead", first.index)));
+        return Err(place.no_frame_error(format!("found entry {} instead", first.index)));
     }
-    if len_of(&first) > bytes.len() {
+    if frame_size(&first) > bytes.len() {
         drop(bytes);
-        let _memory = reserve(len_of(&first)).await;
-        bytes = read(file, place.offset, left.min(len_of(&first))).await?;
+        let _memory = reserve(frame_size(&first)).await;
+        bytes = read(file, place.offset, left.min(frame_size(&first))).await?;
     }
-    let mut len = len_of(&sound(&bytes, 0).map_err(|cause| place.lacks(cause))?);
-    while let Ok(header) = sound(&bytes, len) {
-        len += len_of(&header);
+    let mut len =
+        frame_size(&verified_header(&bytes, 0).map_err(|cause| place.no_frame_error(cause))?);
+    while let Ok(header) = verified_header(&bytes, len) {
+        len += frame_size(&header);
     }
     bytes.truncate(len);
     Ok(Frames { segment: place.segment, bytes })
 }
 
 /// Returns the header of the frame at offset `at`, if the frame is complete and its checksums match.
-pub(super) fn sound(bytes: &Bytes, at: usize) -> Result<FrameHeader, FrameError> {
+pub(super) fn verified_header(bytes: &Bytes, at: usize) -> Result<FrameHeader, FrameError> {
     let bytes = bytes.get(at..).unwrap_or_default();
     let header = frame::decode_header(bytes)?;
     frame::checked_body(&header, bytes, Bugs::default())?;
     Ok(header)
 }
 
-pub(super) fn len_of(header: &FrameHeader) -> usize {
+pub(super) fn frame_size(header: &FrameHeader) -> usize {
     usize::try_from(header.frame_len()).unwrap_or(usize::MAX)
 }

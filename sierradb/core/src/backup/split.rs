@@ -5,15 +5,15 @@
 //! sequences and its body; only its place in the log is new. [`notes`] handles the server's own records. No-op entries
 //! and membership changes are dropped, because they describe the old replicas.
 
+mod bucket_log;
 mod notes;
-mod part;
 
 use std::path::Path;
 
 use sierradb_io::{Io, mutant};
 
-use self::part::Part;
-use super::copy::{Copied, Needs};
+use self::bucket_log::SplitLog;
+use super::copy::{CopyEnd, Requirements};
 use super::error::BackupError;
 use super::files::LogFiles;
 use super::mirror::frames_after;
@@ -86,7 +86,7 @@ impl Split<'_> {
         let possible: Vec<u16> = (old..=MAX_BUCKET_COUNT).filter(is_possible).collect();
         if !possible.contains(&self.bucket_count) {
             let counts: Vec<_> = possible.iter().map(u16::to_string).collect();
-            return Err(self.refuse(format!(
+            return Err(self.split_error(format!(
                 "the backup has partition.count = {partitions} and bucket.count = {old}, which allows only these counts: {}. \
                  For any other count, use dump and import",
                 counts.join(", ")
@@ -95,12 +95,12 @@ impl Split<'_> {
         if options.accept_holes {
             let cause = "--accept-hole cannot change the bucket count; restore without --buckets, back up the restored server, \
                          and restore that backup with --buckets";
-            return Err(self.refuse(cause.to_owned()));
+            return Err(self.split_error(cause.to_owned()));
         }
         Ok(())
     }
 
-    fn refuse(&self, cause: String) -> BackupError {
+    fn split_error(&self, cause: String) -> BackupError {
         BackupError::Split { bucket_count: self.bucket_count, cause }
     }
 }
@@ -113,7 +113,7 @@ pub(super) struct SplitWriter<'a, 'b> {
     source: &'a LogFiles<'a>,
     old_count: u16,
     /// The new buckets in the order of their ids. The first one has the id of the old bucket.
-    parts: Vec<Part<'a>>,
+    parts: Vec<SplitLog<'a>>,
     /// The removals of the old bucket at the snapshot, if the backup uses trims.
     removed: Option<&'a RemovalState>,
     /// The append time of the last transaction that was read.
@@ -132,10 +132,10 @@ impl<'a, 'b> SplitWriter<'a, 'b> {
     ) -> Result<Self, BackupError> {
         let (io, old_count, mut parts) = (source.io, moment.sizes().bucket_count, Vec::new());
         for bucket_id in
-            (source.end.place().bucket_id..split.bucket_count).step_by(old_count.into())
+            (source.end.position().bucket_id..split.bucket_count).step_by(old_count.into())
         {
             parts.push(
-                Part::open(io, dir, Copied::nothing(moment, bucket_id), removed, compresses)
+                SplitLog::open(io, dir, CopyEnd::empty(moment, bucket_id), removed, compresses)
                     .await?,
             );
         }
@@ -148,23 +148,25 @@ impl<'a, 'b> SplitWriter<'a, 'b> {
         mut self,
         mut events: u64,
         erased: &EventSet,
-        needs: &mut Needs,
+        needs: &mut Requirements,
         progress: &mut Progress,
         on_report: OnReport<'_>,
-    ) -> Result<Vec<Copied>, BackupError> {
-        let mut segment = Copied::nothing(self.moment, self.source.end.place().bucket_id).segment;
+    ) -> Result<Vec<CopyEnd>, BackupError> {
+        let mut segment = CopyEnd::empty(self.moment, self.source.end.position().bucket_id).segment;
         let mut reader = self.source.reader();
         while events > 0 {
             let frames = frames_after(&mut reader, LogPlace::end_of(&segment)).await?;
             if frames.segment != segment.header().number {
                 segment = ActiveSegment::new(segment.roll().next_header());
             }
-            for frame in frame::all(&frames.bytes) {
+            for frame in frame::decode_all(&frames.bytes) {
                 let (place, count) = (LogPlace::end_of(&segment), frame.header.event_count.into());
-                segment.follow(&frame.header, place.offset).map_err(|it| place.lacks(it))?;
-                events = events
-                    .checked_sub(count)
-                    .ok_or_else(|| place.lacks("the snapshot ends inside this transaction"))?;
+                segment
+                    .advance_checked(&frame.header, place.offset)
+                    .map_err(|it| place.no_frame_error(it))?;
+                events = events.checked_sub(count).ok_or_else(|| {
+                    place.no_frame_error("the snapshot ends inside this transaction")
+                })?;
                 progress.events += count;
                 progress.bytes += frame.header.frame_len();
                 self.add(&erased.redact(&frame).map_or(frame, |it| it.frame), place).await?;
@@ -187,21 +189,25 @@ impl<'a, 'b> SplitWriter<'a, 'b> {
         match frame.header.kind {
             FrameKind::Transaction => {}
             FrameKind::NoOp | FrameKind::Membership => return Ok(()),
-            FrameKind::Control => return Err(self.unsupported("an unknown kind of log entry")),
+            FrameKind::Control => {
+                return Err(self.unsupported_error("an unknown kind of log entry"));
+            }
         }
         self.time_ns = append_time_ns(frame).unwrap_or(self.time_ns);
         // This also holds for the hidden partition, because the bucket count divides the partition count.
         let partition = frame.header.partition;
         if partition % self.old_count != place.bucket_id {
-            return Err(place.lacks(format!("partition {partition} belongs to another bucket")));
+            return Err(
+                place.no_frame_error(format!("partition {partition} belongs to another bucket"))
+            );
         }
         if has_notes(frame, self.moment.partition_count.into()) {
             return self.add_notes(frame, place).await;
         }
-        self.part_of(partition).push(frame.entry()).await
+        self.log_for(partition).push(frame.entry()).await
     }
 
-    fn part_of(&mut self, partition: u16) -> &mut Part<'a> {
+    fn log_for(&mut self, partition: u16) -> &mut SplitLog<'a> {
         let nth = usize::from(partition / self.old_count) % self.parts.len();
         self.parts.get_mut(nth).expect("a remainder is less than the length")
     }
@@ -212,19 +218,19 @@ impl<'a, 'b> SplitWriter<'a, 'b> {
         let Some(old) = self.removed else { return Ok(()) };
         let (mut trimmed, mut undoable) = (EventSet::default(), EventSet::default());
         for part in &self.parts {
-            trimmed.unite(part.removed.select(|it| it.trimmed.clone()));
-            undoable.unite(part.removed.select(|it| it.undoable.clone()));
+            trimmed.merge(part.removed.collect_events(|it| it.trimmed.clone()));
+            undoable.merge(part.removed.collect_events(|it| it.undoable.clone()));
         }
-        let is_same = trimmed == old.select(|it| it.trimmed.clone())
-            && undoable == old.select(|it| it.undoable.clone());
+        let is_same = trimmed == old.collect_events(|it| it.trimmed.clone())
+            && undoable == old.collect_events(|it| it.undoable.clone());
         if is_same || mutant!(self.io, split_keeps_elapsed_in_one_bucket) {
             return Ok(());
         }
-        Err(self.unsupported("trims whose grace periods would change"))
+        Err(self.unsupported_error("trims whose grace periods would change"))
     }
 
-    fn unsupported(&self, what: &str) -> BackupError {
-        let bucket_id = self.source.end.place().bucket_id;
-        self.split.refuse(format!("bucket {bucket_id} of the backup has {what}; {REMEDY}"))
+    fn unsupported_error(&self, what: &str) -> BackupError {
+        let bucket_id = self.source.end.position().bucket_id;
+        self.split.split_error(format!("bucket {bucket_id} of the backup has {what}; {REMEDY}"))
     }
 }

@@ -20,12 +20,12 @@ use super::fork::Fork;
 use super::target;
 use crate::base::error::OpenError;
 use crate::directory::data_dir::{BUCKETS_NAME, STAGING_NAME};
-use crate::directory::log_ends::{ENDS_NAME, files_of};
+use crate::directory::log_ends::{ENDS_NAME, list_dir};
 use crate::directory::manifest::{MANIFEST_NAME, Manifest};
 use crate::store::folders::create_dirs;
 
 /// The locked target directory of a restore in progress.
-pub(super) struct Staging<'a> {
+pub(super) struct StagingDir<'a> {
     io: &'a Io,
     target: &'a Path,
     /// The staging directory, in which the restored database is built.
@@ -33,7 +33,7 @@ pub(super) struct Staging<'a> {
     _lock: DirLock,
 }
 
-impl<'a> Staging<'a> {
+impl<'a> StagingDir<'a> {
     /// Locks the target directory, creates the staging directory, and writes a manifest that keeps servers from
     /// starting. Also removes the leftovers of an interrupted restore.
     pub(super) async fn begin(
@@ -41,7 +41,7 @@ impl<'a> Staging<'a> {
         target: &'a Path,
         manifest: &Manifest,
     ) -> Result<Self, BackupError> {
-        require_free(io, target).await?;
+        require_unused(io, target).await?;
         let dir = target.join(STAGING_NAME);
         // Make the parent directory durable even if it exists: an earlier restore may have created it and been killed
         // before syncing.
@@ -50,10 +50,10 @@ impl<'a> Staging<'a> {
         }
         // Create the target and staging directories with no sync in between. While the target is empty, a server could
         // create a new database in it.
-        create(io, target).await?;
-        create(io, &dir).await?;
+        ensure_dir(io, target).await?;
+        ensure_dir(io, &dir).await?;
         let lock = target::lock(io, target).await?;
-        require_free(io, target).await?; // the previous holder of the lock may have filled it
+        require_unused(io, target).await?; // the previous holder of the lock may have filled it
         match mutant!(io, manifest_before_logs) {
             true => manifest.store(io, target).await?,
             false => Manifest::begin_restore(io, target).await?,
@@ -91,7 +91,7 @@ impl<'a> Staging<'a> {
 
 /// Whether a restore into `target` has written the real manifest but not removed its staging directory.
 pub(super) async fn is_committed(io: &Io, target: &Path) -> Result<bool, BackupError> {
-    let has_staging = files_of(io, target).await?.iter().any(|entry| entry.name == STAGING_NAME);
+    let has_staging = list_dir(io, target).await?.iter().any(|entry| entry.name == STAGING_NAME);
     Ok(has_staging && matches!(Manifest::load(io, target).await, Ok(Some(_))))
 }
 
@@ -109,7 +109,7 @@ pub(super) async fn finish(io: &Io, target: &Path) {
 }
 
 /// Fails unless `target` is empty or holds a restore that was interrupted before it wrote the real manifest.
-async fn require_free(io: &Io, target: &Path) -> Result<(), BackupError> {
+async fn require_unused(io: &Io, target: &Path) -> Result<(), BackupError> {
     if let Err(OpenError::Restoring { .. }) = Manifest::load(io, target).await {
         return Ok(());
     }
@@ -118,7 +118,7 @@ async fn require_free(io: &Io, target: &Path) -> Result<(), BackupError> {
 }
 
 /// Creates a directory unless it exists, without a sync.
-async fn create(io: &Io, dir: &Path) -> Result<(), BackupError> {
+async fn ensure_dir(io: &Io, dir: &Path) -> Result<(), BackupError> {
     match io.disk().create_dir(dir).await {
         Err(error) if error.kind != DiskErrorKind::Exists => Err(error.into()),
         Ok(()) | Err(_) => Ok(()),

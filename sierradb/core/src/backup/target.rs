@@ -11,8 +11,8 @@ use sierradb_io::{
 use super::error::BackupError;
 use super::report::{OnReport, Report};
 use crate::base::error::OpenError;
-use crate::directory::data_dir::{LOCK_NAME, is_foreign};
-use crate::directory::log_ends::files_of;
+use crate::directory::data_dir::{LOCK_NAME, is_system_entry};
+use crate::directory::log_ends::list_dir;
 use crate::store::folders::{self, create_dirs};
 
 /// A disk wrapper that tolerates file systems which cannot sync directories, such as some network and FUSE mounts.
@@ -37,7 +37,7 @@ impl TargetDisk {
     }
 
     /// Emits `Report::DirectoriesNotSynced` if any directory sync was skipped.
-    pub(super) fn report(&self, on_report: OnReport<'_>) {
+    pub(super) fn report_skipped_sync(&self, on_report: OnReport<'_>) {
         if self.has_skipped_sync() {
             on_report(Report::DirectoriesNotSynced);
         }
@@ -121,9 +121,9 @@ pub(super) async fn require_empty(
     dir: &Path,
     allowed: &[&str],
 ) -> Result<(), BackupError> {
-    let is_foreign = |name: &str| is_foreign(name) && !mutant!(io, foreign_names_refused);
+    let is_foreign = |name: &str| is_system_entry(name) && !mutant!(io, foreign_names_refused);
     let is_harmless = |name: &str| name == LOCK_NAME || allowed.contains(&name) || is_foreign(name);
-    match files_of(io, dir).await?.into_iter().find(|entry| !is_harmless(&entry.name)) {
+    match list_dir(io, dir).await?.into_iter().find(|entry| !is_harmless(&entry.name)) {
         Some(entry) => Err(BackupError::NotEmpty { dir: dir.to_owned(), name: entry.name }),
         None => Ok(()),
     }
@@ -133,10 +133,10 @@ pub(super) async fn require_empty(
 pub(super) async fn clear(io: &Io, dir: &Path) -> Result<(), DiskError> {
     let (mut unlisted, mut emptied) = (vec![dir.to_owned()], Vec::new());
     while let Some(parent) = unlisted.pop() {
-        for entry in files_of(io, &parent).await? {
+        for entry in list_dir(io, &parent).await? {
             let path = parent.join(&entry.name);
             match entry.kind {
-                EntryKind::Dir if is_foreign(&entry.name) => {}
+                EntryKind::Dir if is_system_entry(&entry.name) => {}
                 EntryKind::Dir => {
                     unlisted.push(path.clone());
                     emptied.push(path);

@@ -9,7 +9,7 @@ use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
 use super::catalog::Catalog;
-use super::copy::{Copied, LogWriter};
+use super::copy::{CopyEnd, LogWriter};
 use super::*;
 use crate::base::limits::BACKUP_MOMENTS;
 use crate::segment::testing::TestSegment;
@@ -52,7 +52,10 @@ async fn run_into(io: &Io, database: &Database, dir: &str) -> Result<BackedUp, B
 }
 
 /// Backs up into `/mirror`, and returns the result with all reports.
-async fn reported(io: &Io, database: &Database) -> (Result<BackedUp, BackupError>, Vec<Report>) {
+async fn back_up_with_reports(
+    io: &Io,
+    database: &Database,
+) -> (Result<BackedUp, BackupError>, Vec<Report>) {
     fn sendable<T: Send>(future: T) -> T {
         future
     }
@@ -71,7 +74,7 @@ async fn restored(io: &Io, dir: &str, until_ms: Option<u64>) -> Result<u64, Back
 }
 
 /// Creates a database of 20 events, and a backup with snapshots after 8 and 20 events.
-async fn mirrored(host: &SimHost) -> (Io, Database, [Moment; 2]) {
+async fn backed_up_database(host: &SimHost) -> (Io, Database, [Moment; 2]) {
     let io = host.boot();
     let database = Database::open_with(io.clone(), Path::new("/data"), options()).await.unwrap();
     append(&database, 0..8).await;
@@ -86,7 +89,7 @@ async fn mirrored(host: &SimHost) -> (Io, Database, [Moment; 2]) {
 #[test]
 fn every_snapshot_of_a_backup_can_be_restored() {
     run(1, |host| async move {
-        let (io, database, moments) = mirrored(&host).await;
+        let (io, database, moments) = backed_up_database(&host).await;
         assert_eq!(check(&io, Path::new("/mirror"), &mut |_| {}).await.unwrap(), moments);
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
         assert_eq!(restored(&io, "/old", Some(moments[1].time_ms - 1)).await.unwrap(), 8);
@@ -101,7 +104,7 @@ fn every_snapshot_of_a_backup_can_be_restored() {
 fn a_resumed_copy_keeps_the_frames_before_the_first_event() {
     run(7, |host| async move {
         let (io, mut source) = (host.boot(), TestSegment::first(64 << 10));
-        let mut copied = Copied { segment: source.segment, last_frame_offset: 0, events: 0 };
+        let mut copied = CopyEnd { segment: source.segment, last_frame_offset: 0, events: 0 };
         for _ in 0..2 {
             let start = source.bytes.len();
             source.push(b"no events", 0);
@@ -119,7 +122,7 @@ fn a_resumed_copy_keeps_the_frames_before_the_first_event() {
 #[test]
 fn backup_and_restore_never_overwrite_unrelated_data() {
     run(2, |host| async move {
-        let (io, database, _) = mirrored(&host).await;
+        let (io, database, _) = backed_up_database(&host).await;
         let other = Database::open_with(io.clone(), Path::new("/other"), options()).await.unwrap();
         assert!(matches!(
             run_into(&io, &other, "/mirror").await,
@@ -147,7 +150,7 @@ fn backup_and_restore_never_overwrite_unrelated_data() {
 #[test]
 fn backup_corruption_is_detected_and_the_partial_restore_does_not_open() {
     run(3, |host| async move {
-        let (io, _database, [first, _]) = mirrored(&host).await;
+        let (io, _database, [first, _]) = backed_up_database(&host).await;
         host.flip_bit(SEGMENT, 40_000, 1);
         let checked = check(&io, Path::new("/mirror"), &mut |_| {}).await;
         assert!(matches!(checked, Err(BackupError::Damaged { .. })), "{checked:?}");
@@ -165,7 +168,7 @@ fn backup_corruption_is_detected_and_the_partial_restore_does_not_open() {
 #[test]
 fn an_incremental_backup_fails_if_the_source_log_has_diverged() {
     run(4, |host| async move {
-        let (io, database, [first, _]) = mirrored(&host).await;
+        let (io, database, [first, _]) = backed_up_database(&host).await;
         restored(&io, "/copy", Some(first.time_ms)).await.unwrap();
         // Simulate a file-level copy of the source database that then diverges: give `/copy` the source's database id,
         // and append different events to it.
@@ -193,7 +196,7 @@ fn a_directory_with_only_file_system_metadata_counts_as_empty() {
                 host.put_file(format!("{dir}/{name}"), b"not ours");
             }
         }
-        let (io, _database, _) = mirrored(&host).await;
+        let (io, _database, _) = backed_up_database(&host).await;
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
         assert_eq!(host.current_image("/new/.DS_Store").unwrap(), b"not ours");
     });
@@ -212,7 +215,7 @@ fn without_directory_sync_backups_work_but_databases_refuse_to_open() {
             let fault = Fault::On { op: DiskOp::SyncDir, target, after: 0, fault };
             (0..50).for_each(|_| host.inject(fault.clone()));
         }
-        let (done, reports) = reported(&io, &database).await;
+        let (done, reports) = back_up_with_reports(&io, &database).await;
         assert_eq!(done.unwrap().added.events, 8);
         assert_eq!(reports.last(), Some(&Report::DirectoriesNotSynced));
 
@@ -237,8 +240,8 @@ fn old_snapshots_are_thinned_out_but_the_first_is_kept() {
         events: vec![hours],
     };
     let mut catalog = Catalog::new(&at(0));
-    (1..=2_000).for_each(|hours| catalog.add(&at(hours)));
-    let hours: Vec<u64> = catalog.moments().map(|moment| moment.time_ms / HOUR_MS).collect();
+    (1..=2_000).for_each(|hours| catalog.add_snapshot(&at(hours)));
+    let hours: Vec<u64> = catalog.snapshots().map(|moment| moment.time_ms / HOUR_MS).collect();
     assert_eq!((hours.len(), hours[0]), (BACKUP_MOMENTS, 1));
     assert!(hours.ends_with(&(1_977..=2_000).collect::<Vec<_>>()), "{hours:?}");
     assert!(

@@ -4,7 +4,7 @@
 //! that they trim, so the restore reads each log twice: once here, and once to copy it. This first pass also finds
 //! events that the snapshot should show, but whose content the server had compacted away before the backup copied them.
 
-use super::copy::Copied;
+use super::copy::CopyEnd;
 use super::error::BackupError;
 use super::files::LogFiles;
 use super::mirror::frames_after;
@@ -18,7 +18,7 @@ use crate::segment::frame::{self, Frame};
 
 /// The erasure and trim state that results from replaying a prefix of one log.
 #[derive(Clone, Default)]
-pub(super) struct Trims {
+pub(super) struct TrimReplay {
     pub(super) state: RemovalState,
     /// The events whose content a compaction has dropped.
     pub(super) compacted: EventSet,
@@ -26,7 +26,7 @@ pub(super) struct Trims {
     pub(super) events: u64,
 }
 
-impl Trims {
+impl TrimReplay {
     /// Adds the next frame of `log`.
     pub(super) fn add(&mut self, log: &LogFiles<'_>, frame: &Frame) {
         self.state.replay(frame, log.end.segment.header().partition_count, 0);
@@ -38,13 +38,13 @@ impl Trims {
     /// away after a later trim.
     pub(super) fn trimmed_later(&self) -> u64 {
         let mut events = self.compacted.clone();
-        events.subtract(&self.state.select(|it| it.trimmed.clone()));
+        events.subtract(&self.state.collect_events(|it| it.trimmed.clone()));
         events.len()
     }
 
     /// Returns the events whose trims are final, but which still have their content.
-    pub(super) fn expired(&self) -> EventSet {
-        let mut events = self.state.select(|it| &it.trimmed - &it.undoable);
+    pub(super) fn expired_events(&self) -> EventSet {
+        let mut events = self.state.collect_events(|it| &it.trimmed - &it.undoable);
         events.subtract(&self.compacted);
         events
     }
@@ -56,7 +56,7 @@ impl Trims {
     /// Fails with [`BackupError::NoFrame`] if that part of the log is corrupt, or with a disk error.
     pub(super) async fn read(
         log: &LogFiles<'_>,
-        start: Copied,
+        start: CopyEnd,
         events: u64,
         on_read: &mut (dyn FnMut(LogPlace) + Send),
     ) -> Result<Self, BackupError> {
@@ -80,10 +80,12 @@ impl Trims {
             if frames.segment != segment.header().number {
                 *segment = ActiveSegment::new(segment.roll().next_header());
             }
-            for frame in frame::all(&frames.bytes) {
+            for frame in frame::decode_all(&frames.bytes) {
                 if self.events < events {
                     let place = LogPlace::end_of(segment);
-                    segment.follow(&frame.header, place.offset).map_err(|it| place.lacks(it))?;
+                    segment
+                        .advance_checked(&frame.header, place.offset)
+                        .map_err(|it| place.no_frame_error(it))?;
                     self.add(log, &frame);
                     visit(place.segment, &frame);
                 }
@@ -100,12 +102,12 @@ impl Trims {
     /// Fails on a disk error.
     pub(super) async fn read_past_holes(
         log: &LogFiles<'_>,
-        start: Copied,
+        start: CopyEnd,
         events: u64,
     ) -> Result<Self, BackupError> {
         let mut trims = Self::default();
         let Some(end) = find_end(log, start, events).await? else { return Ok(trims) };
-        let (mut next_index, mut chain) = (start.place().index, start.segment.end().chain);
+        let (mut next_index, mut chain) = (start.position().index, start.segment.end().chain);
         let mut is_foreign = false;
         for number in 1..=end.header().number {
             let Some(file) = log.open(number).await? else { continue };

@@ -13,7 +13,7 @@ use crate::base::extension::ExtensionError;
 /// The reason why a transaction is invalid. Nothing was written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum InvalidTransaction {
     #[error("a transaction needs at least one event")]
     Empty,
@@ -54,7 +54,7 @@ pub enum InvalidTransaction {
 /// attempt stored nothing and never will.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum AppendError {
     /// A stream is not at the expected version. Read it again before deciding whether to retry.
     #[error(
@@ -173,7 +173,7 @@ impl AppendError {
 /// The error of a failed read or subscription.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum ReadError {
     /// Stored data is corrupt or missing. Restore a backup or run `sierradb repair`. A cluster repairs it from another
     /// replica.
@@ -208,7 +208,7 @@ pub enum ReadError {
 /// No stored event was changed. Recovery may already have truncated a torn write or rebuilt an index.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum OpenError {
     /// The options are invalid.
     #[error("{rule}")]

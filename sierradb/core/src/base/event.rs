@@ -126,21 +126,21 @@ impl EventRef<'_> {
         if self.body.len() > SHARED_BUFFER_MAX_BYTES && self.data_len() < self.body.len() / 2 {
             return self.to_detached_record();
         }
-        self.record_with(|part| self.body.slice_ref(part))
+        self.build_record(|part| self.body.slice_ref(part))
     }
 
     /// Returns an owned event that keeps the read buffer alive only if the event itself is large.
     pub(crate) fn to_detached_record(self) -> EventRecord {
         if self.data_len() > COPIED_EVENT_MAX_BYTES {
-            return self.record_with(|part| self.body.slice_ref(part));
+            return self.build_record(|part| self.body.slice_ref(part));
         }
         let parts = [self.stream_id, self.event_name, self.metadata, self.payload, self.extensions];
         let mut joined = Bytes::from(parts.concat());
-        self.record_with(|part| joined.split_to(part.len()))
+        self.build_record(|part| joined.split_to(part.len()))
     }
 
     /// Builds a record, and calls `part` for its byte fields in the order of their declaration.
-    fn record_with(&self, mut part: impl FnMut(&[u8]) -> Bytes) -> EventRecord {
+    fn build_record(&self, mut part: impl FnMut(&[u8]) -> Bytes) -> EventRecord {
         EventRecord {
             event_id: self.event_id,
             partition_key: self.partition_key,

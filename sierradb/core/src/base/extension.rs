@@ -209,7 +209,7 @@ pub(crate) fn insert(extensions: &Bytes, extension: &Extension) -> Result<Bytes,
 ///
 /// # Errors
 /// Fails with [`ExtensionError`] if the extensions are corrupt.
-pub(crate) fn replaced(
+pub(crate) fn map_values(
     extensions: &[u8],
     replace: impl Fn(&[u8]) -> Vec<u8>,
 ) -> Result<Bytes, ExtensionError> {
@@ -417,7 +417,7 @@ impl<'a> Iterator for Entries<'a> {
 /// The reason why an event extension cannot be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum ExtensionError {
     #[error("extension type {kind:#06x} has {len} bytes, but must have {min} to {max}")]
     Length { kind: u16, len: usize, min: usize, max: usize },

@@ -20,7 +20,7 @@ use super::order::OrderClock;
 /// The watermarks of all partitions, and the other state that the buckets of a database share.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
-    partitions: Vec<Cell>,
+    partitions: Vec<PartitionState>,
     /// Wakes the tasks that watch all partitions.
     any: Notify,
     pub(crate) clock: Arc<OrderClock>,
@@ -35,17 +35,17 @@ pub(crate) struct Feed {
 }
 
 #[derive(Debug, Default)]
-struct Cell {
+struct PartitionState {
     next_sequence: AtomicU64,
     /// The highest watermark that another node has reported.
-    told: AtomicU64,
+    remote: AtomicU64,
     raised: Notify,
 }
 
 impl Feed {
     pub(crate) fn new(partition_count: u16) -> Self {
         Self {
-            partitions: (0..partition_count).map(|_| Cell::default()).collect(),
+            partitions: (0..partition_count).map(|_| PartitionState::default()).collect(),
             visible_count: partition_count,
             ..Self::default()
         }
@@ -69,7 +69,7 @@ impl Feed {
     }
 
     /// Waits until the enabled features satisfy `is_enough`.
-    pub(crate) async fn until_enabled(&self, is_enough: fn(Features) -> bool) {
+    pub(crate) async fn wait_for_features(&self, is_enough: fn(Features) -> bool) {
         loop {
             let noted = self.noted.notified();
             if is_enough(self.features()) {
@@ -91,29 +91,30 @@ impl Feed {
 
     /// Returns this node's watermark for `partition`, or 0 if the partition does not exist.
     pub(crate) fn watermark(&self, partition: PartitionId) -> u64 {
-        self.cell(partition).map_or(0, |cell| cell.next_sequence.load(Ordering::Acquire))
+        self.partition_state(partition).map_or(0, |cell| cell.next_sequence.load(Ordering::Acquire))
     }
 
     /// Returns the higher of the local watermark and the highest one reported by another node.
-    pub(crate) fn known(&self, partition: PartitionId) -> u64 {
-        let told = self.cell(partition).map_or(0, |cell| cell.told.load(Ordering::Acquire));
+    pub(crate) fn known_watermark(&self, partition: PartitionId) -> u64 {
+        let told =
+            self.partition_state(partition).map_or(0, |cell| cell.remote.load(Ordering::Acquire));
         told.max(self.watermark(partition))
     }
 
     /// Records that another node's watermark is `next_sequence`, and wakes the partition's watchers.
-    pub(crate) fn tell(&self, partition: PartitionId, next_sequence: u64) {
-        let Some(cell) = self.cell(partition) else { return };
-        if self.known(partition) < next_sequence {
-            cell.told.fetch_max(next_sequence, Ordering::AcqRel);
-            self.wake(partition);
-            self.wake_any();
+    pub(crate) fn set_remote_watermark(&self, partition: PartitionId, next_sequence: u64) {
+        let Some(cell) = self.partition_state(partition) else { return };
+        if self.known_watermark(partition) < next_sequence {
+            cell.remote.fetch_max(next_sequence, Ordering::AcqRel);
+            self.wake_watchers(partition);
+            self.wake_global_watchers();
         }
     }
 
     /// Stores the new watermark. Called under the index's write lock, so a reader that sees new events also sees the
     /// new watermark.
-    pub(crate) fn raise(&self, partition: PartitionId, next_sequence: u64) {
-        if let Some(cell) = self.cell(partition) {
+    pub(crate) fn raise_watermark(&self, partition: PartitionId, next_sequence: u64) {
+        if let Some(cell) = self.partition_state(partition) {
             let before = cell.next_sequence.swap(next_sequence, Ordering::AcqRel);
             assert!(
                 before <= next_sequence,
@@ -123,24 +124,24 @@ impl Feed {
     }
 
     /// Resets the local watermark after a partition has moved off this node. Watchers still see the old value.
-    pub(crate) fn forget(&self, partition: PartitionId) {
-        if let Some(cell) = self.cell(partition) {
-            cell.told.fetch_max(self.watermark(partition), Ordering::AcqRel);
+    pub(crate) fn reset_watermark(&self, partition: PartitionId) {
+        if let Some(cell) = self.partition_state(partition) {
+            cell.remote.fetch_max(self.watermark(partition), Ordering::AcqRel);
             cell.next_sequence.store(0, Ordering::Release);
         }
     }
 
-    /// Clears the watermark that `forget` or `tell` recorded for watchers. Used when this node's copy of the partition
+    /// Clears the watermark that `reset_watermark` or `set_remote_watermark` recorded for watchers. Used when this node's copy of the partition
     /// turns out to belong to a different database history.
-    pub(crate) fn disown(&self, partition: PartitionId) {
-        if let Some(cell) = self.cell(partition) {
-            cell.told.store(0, Ordering::Release);
+    pub(crate) fn clear_remote_watermark(&self, partition: PartitionId) {
+        if let Some(cell) = self.partition_state(partition) {
+            cell.remote.store(0, Ordering::Release);
         }
     }
 
     /// Wakes the watchers of `partition`. Called after the index lock is released.
-    pub(crate) fn wake(&self, partition: PartitionId) {
-        if let Some(cell) = self.cell(partition) {
+    pub(crate) fn wake_watchers(&self, partition: PartitionId) {
+        if let Some(cell) = self.partition_state(partition) {
             cell.raised.notify_waiters();
         }
         if partition.get() >= self.visible_count && self.features().allow_removals() {
@@ -149,7 +150,7 @@ impl Feed {
     }
 
     /// Wakes the tasks that watch all partitions. Called once per batch.
-    pub(crate) fn wake_any(&self) {
+    pub(crate) fn wake_global_watchers(&self) {
         self.any.notify_waiters();
     }
 
@@ -164,7 +165,7 @@ impl Feed {
         (bucket_id..count).step_by(usize::from(bucket_count).max(1)).map(PartitionId::new)
     }
 
-    fn cell(&self, partition: PartitionId) -> Option<&Cell> {
+    fn partition_state(&self, partition: PartitionId) -> Option<&PartitionState> {
         self.partitions.get(usize::from(partition.get()))
     }
 }
@@ -188,13 +189,13 @@ impl Watch {
 
     /// Returns the exclusive end of the visible sequences. In a cluster, this is the highest known value on any node.
     pub fn watermark(&self) -> u64 {
-        self.feed.known(self.partition)
+        self.feed.known_watermark(self.partition)
     }
 
     /// Waits until the watermark exceeds `sequence`, and returns it. Cancel-safe.
     pub async fn past(&self, sequence: u64) -> u64 {
         loop {
-            let Some(cell) = self.feed.cell(self.partition) else {
+            let Some(cell) = self.feed.partition_state(self.partition) else {
                 return std::future::pending().await;
             };
             let raised = cell.raised.notified();
@@ -222,7 +223,7 @@ impl WatchAll {
 
     /// Returns the watermark of `partition`. See [`Watch::watermark`].
     pub fn watermark(&self, partition: PartitionId) -> u64 {
-        self.feed.known(partition)
+        self.feed.known_watermark(partition)
     }
 
     /// Waits until `ready` returns `true`. It is called immediately and after each batch of commits. Cancel-safe.

@@ -37,12 +37,12 @@ pub(crate) fn event_id_hash(seed: u64, id: &Uuid) -> u64 {
 /// Hash of an idempotency key, which is unique in its partition: `xxh3_64(seed, 2 ‖ partition ‖ key)`.
 pub(crate) fn idempotency_hash(seed: u64, partition: u16, key: &[u8]) -> u64 {
     let [low, high] = partition.to_le_bytes();
-    joined(seed, [IDEMPOTENCY_KEY, low, high], key)
+    hash_concat(seed, [IDEMPOTENCY_KEY, low, high], key)
 }
 
 /// The kinds of values whose hashes the secondary index stores.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Term {
+pub(crate) enum TermKind {
     Name = 3,
     Category = 4,
     Tag = 5,
@@ -50,14 +50,14 @@ pub(crate) enum Term {
 }
 
 /// Hash of a value in the secondary index: `xxh3_64(seed, kind ‖ partition ‖ value)`.
-pub(crate) fn term_hash(seed: u64, kind: Term, partition: u16, value: &[u8]) -> u64 {
+pub(crate) fn term_hash(seed: u64, kind: TermKind, partition: u16, value: &[u8]) -> u64 {
     let [low, high] = partition.to_le_bytes();
-    joined(seed, [kind as u8, low, high], value)
+    hash_concat(seed, [kind as u8, low, high], value)
 }
 
 /// Hash of a stream, which is the pair of partition and stream id: `xxh3_64(seed, partition ‖ id)`.
 pub(crate) fn stream_hash(seed: u64, partition: u16, stream_id: &[u8]) -> u64 {
-    joined(seed, partition.to_le_bytes(), stream_id)
+    hash_concat(seed, partition.to_le_bytes(), stream_id)
 }
 
 /// Returns an independent second hash of a stream, to distinguish streams whose first hashes collide.
@@ -69,19 +69,19 @@ pub(crate) fn second_hash(seed: u64, partition: u16, stream_id: &[u8]) -> u64 {
 /// upper half of `xxh3_64(second hash, key)`, and at least 1. Without a key they identify only the stream.
 pub(crate) fn check_word(second_hash: u64, key: Option<&Uuid>) -> u32 {
     let hash = xxh3_64_with_seed(key.map_or(&[], |key| key.as_bytes()), second_hash);
-    u32::try_from(hash >> 32).expect("32 bits are left").max(1)
+    u32::try_from(hash >> 32).expect("the value fits in 32 bits").max(1)
 }
 
 /// Hashes the concatenation of `first` and `rest`. Short inputs are joined on the stack, because streaming xxh3 is
 /// several times slower for them.
-fn joined<const N: usize>(seed: u64, first: [u8; N], rest: &[u8]) -> u64 {
-    let hash = joined_within::<N, SHORT_LEN>(seed, first, rest);
-    let hash = hash.or_else(|| joined_within::<N, STACK_LEN>(seed, first, rest));
+fn hash_concat<const N: usize>(seed: u64, first: [u8; N], rest: &[u8]) -> u64 {
+    let hash = hash_on_stack::<N, SHORT_LEN>(seed, first, rest);
+    let hash = hash.or_else(|| hash_on_stack::<N, STACK_LEN>(seed, first, rest));
     hash.unwrap_or_else(|| xxh3_64_with_seed(&[&first, rest].concat(), seed))
 }
 
 /// Hashes the concatenation in a stack buffer of `LEN` bytes. Returns `None` if it does not fit.
-fn joined_within<const N: usize, const LEN: usize>(
+fn hash_on_stack<const N: usize, const LEN: usize>(
     seed: u64,
     first: [u8; N],
     rest: &[u8],

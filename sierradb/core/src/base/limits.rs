@@ -13,10 +13,10 @@ pub(crate) const INDEX_REPAIRS_PER_READ: u32 = 16;
 pub(crate) const INDEX_REBUILD_ATTEMPTS: u32 = 8;
 
 /// How long opening a database waits for the directory lock.
-pub(crate) const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The interval between attempts to take the directory lock.
-pub(crate) const LOCK_AGAIN: Duration = Duration::from_millis(5);
+pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long a log writer waits before retrying when it is out of file handles.
 pub(crate) const HANDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -96,7 +96,7 @@ pub(crate) const BLOCK_BYTES: u64 = 4 << 10;
 
 /// The pause between writing two chunks of preallocated zeros, during which log writes can proceed. The pause limits
 /// preallocation to about 300 MB/s.
-pub(crate) const SPACE_PAUSE: Duration = Duration::from_millis(1);
+pub(crate) const PREALLOCATE_PAUSE: Duration = Duration::from_millis(1);
 
 /// More space is preallocated once less than this remains ahead of the log.
 pub const SPACE_AHEAD_BYTES: u64 = 8 << 20;
@@ -111,10 +111,10 @@ pub(crate) const ZERO_BELOW_BYTES_PER_WRITE: u64 = 16 << 10;
 
 /// When already reserved space is zeroed, this many bytes after the end of the log (at most 1/16 of a segment) are
 /// skipped, so that log writes can continue meanwhile.
-pub(crate) const SPACE_LEFT_BYTES: u64 = 64 << 10;
+pub(crate) const ZEROING_GAP_BYTES: u64 = 64 << 10;
 
 /// The minimum period over which a log's growth rate is measured.
-pub(crate) const SPACE_RATE_TIME: Duration = Duration::from_millis(100);
+pub(crate) const GROWTH_RATE_PERIOD: Duration = Duration::from_millis(100);
 
 /// The size of the first read in a frame scan. Later reads double, up to [`MAX_READ_AHEAD_BYTES`].
 pub const MIN_READ_AHEAD_BYTES: usize = 256 << 10;
@@ -173,7 +173,7 @@ pub(crate) const SMALLEST_EVENT_BYTES: u64 = 32;
 pub const MAX_MANIFEST_BYTES: usize = 64 << 10;
 
 /// The maximum number of bytes read from one of a data directory's small bookkeeping files.
-pub(crate) const MAX_NOTE_BYTES: usize = 256 << 10;
+pub(crate) const MAX_SMALL_FILE_BYTES: usize = 256 << 10;
 
 /// Unused. The size of the stream head cache is limited in bytes instead; see [`DEFAULT_HEAD_BYTES`].
 pub const HEAD_CACHE_ENTRIES: usize = 1 << 18;
@@ -373,7 +373,7 @@ pub const SEAL_ATTEMPTS: u32 = 16;
 pub const SPACE_BURST_BYTES: u64 = 128 << 20;
 
 /// Idle preallocation for one bucket is also limited to the free disk space divided by this.
-pub(crate) const SPACE_BURST_PART_OF_FREE: u64 = 64;
+pub(crate) const SPACE_BURST_DIVISOR: u64 = 64;
 
 /// The period over which log growth is measured to decide whether the database is idle. See `SPACE_QUIET_BYTES`.
 pub(crate) const SPACE_QUIET_TIME: Duration = Duration::from_millis(250);
@@ -395,7 +395,7 @@ pub const DEFAULT_SCRUB_BYTES_PER_SECOND: u64 = 16 << 20;
 pub(crate) const SCRUB_FIRST_PAUSE: Duration = Duration::from_secs(600);
 
 /// The minimum interval between saves of the scrub's progress. Unsaved work is repeated after a restart.
-pub(crate) const SCRUB_NOTE_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const SCRUB_SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long closing a database waits for in-flight appends.
 pub const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
@@ -419,7 +419,7 @@ pub(crate) const MARKER_PAUSE: Duration = Duration::from_millis(10);
 
 /// If a batch has more appends than this, the log writer yields before syncing, so that other buckets' writers on the
 /// same thread can issue their writes.
-pub(crate) const LONE_BATCH_APPENDS: usize = 1;
+pub(crate) const SMALL_BATCH_APPENDS: usize = 1;
 
 /// The time after which the writer stops yielding to collect more appends. If long scans share its thread, a single
 /// yield can take milliseconds.

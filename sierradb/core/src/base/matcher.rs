@@ -16,17 +16,17 @@ pub(crate) const MATCHER_WIDTH: usize = u64::BITS as usize;
 /// Up to [`MATCHER_WIDTH`] selectors, prepared for matching.
 #[derive(Debug)]
 pub(crate) struct Matcher {
-    names: Values,
-    prefixes: Values,
-    tags: Values,
+    names: PatternTable,
+    prefixes: PatternTable,
+    tags: PatternTable,
     /// The number of different tags of each selector.
     tag_counts: Vec<usize>,
 }
 
 /// The names, prefixes or tags of all selectors, sorted for binary search.
 #[derive(Debug, Default)]
-struct Values {
-    sorted: Vec<Value>,
+struct PatternTable {
+    sorted: Vec<Pattern>,
     /// A bitmask of the selectors that list no value in this table, and so accept any.
     unrestricted: u64,
     #[cfg(test)]
@@ -34,7 +34,7 @@ struct Values {
 }
 
 #[derive(Debug)]
-struct Value {
+struct Pattern {
     text: Bytes,
     /// A bitmask of the selectors that list this value. If the value is a stream prefix, the mask also includes the
     /// selectors that list a prefix of this value.
@@ -46,11 +46,11 @@ struct Value {
 impl Matcher {
     pub(crate) fn new(selectors: &[Selector]) -> Self {
         assert!(selectors.len() <= MATCHER_WIDTH, "{} selectors need more bits", selectors.len());
-        let tags = Values::new(selectors.iter().map(|it| &it.tags));
-        let count = |nth| tags.sorted.iter().filter(|it| it.has(nth)).count();
+        let tags = PatternTable::new(selectors.iter().map(|it| &it.tags));
+        let count = |nth| tags.sorted.iter().filter(|it| it.has_selector(nth)).count();
         Self {
-            names: Values::new(selectors.iter().map(|it| &it.names)),
-            prefixes: Values::new(selectors.iter().map(|it| &it.prefixes)).nested(),
+            names: PatternTable::new(selectors.iter().map(|it| &it.names)),
+            prefixes: PatternTable::new(selectors.iter().map(|it| &it.prefixes)).link_prefixes(),
             tag_counts: (0..selectors.len()).map(count).collect(),
             tags,
         }
@@ -64,15 +64,15 @@ impl Matcher {
         tags: impl Iterator<Item = &'a [u8]>,
         counts: impl Fn(usize) -> bool,
     ) -> bool {
-        let named = self.names.equal_to(name).map_or(0, |it| it.selectors);
+        let named = self.names.find_exact(name).map_or(0, |it| it.selectors);
         let mut left = self.names.unrestricted | named;
         if left != 0 {
             let prefixed = self.prefixes.longest_prefix_of(stream_id).map_or(0, |it| it.selectors);
             left &= self.prefixes.unrestricted | prefixed;
         }
-        let mut found: SmallVec<[&Value; 8]> = SmallVec::new();
+        let mut found: SmallVec<[&Pattern; 8]> = SmallVec::new();
         if left & !self.tags.unrestricted != 0 {
-            found.extend(tags.filter_map(|tag| self.tags.equal_to(tag)));
+            found.extend(tags.filter_map(|tag| self.tags.find_exact(tag)));
             // Deduplicate the matched tags, because an event can contain the same tag twice.
             found.sort_unstable_by_key(|it| &it.text);
             found.dedup_by(|one, other| one.text == other.text);
@@ -82,19 +82,19 @@ impl Matcher {
         left != 0
             && selectors.any(|(nth, needed)| {
                 left >> nth & 1 == 1
-                    && found.iter().filter(|it| it.has(nth)).count() == *needed
+                    && found.iter().filter(|it| it.has_selector(nth)).count() == *needed
                     && counts(nth)
             })
     }
 }
 
-impl Value {
-    fn has(&self, nth: usize) -> bool {
+impl Pattern {
+    fn has_selector(&self, nth: usize) -> bool {
         self.selectors >> nth & 1 == 1
     }
 }
 
-impl Values {
+impl PatternTable {
     /// Builds the table from one list of values per selector.
     fn new<'a>(lists: impl Iterator<Item = &'a Vec<Bytes>>) -> Self {
         let (mut values, mut listed) = (Self::default(), BTreeMap::<&Bytes, u64>::new());
@@ -102,17 +102,18 @@ impl Values {
             values.unrestricted |= u64::from(list.is_empty()) << nth;
             list.iter().for_each(|text| *listed.entry(text).or_default() |= 1 << nth);
         }
-        let value = |(text, selectors)| Value { text: Bytes::clone(text), selectors, parent: None };
+        let value =
+            |(text, selectors)| Pattern { text: Bytes::clone(text), selectors, parent: None };
         values.sorted = listed.into_iter().map(value).collect();
         values
     }
 
     /// Sets each value's `parent` to its longest prefix in the table, and adds the parent's selectors to its own. One
     /// pass is enough, because a parent sorts before its children.
-    fn nested(mut self) -> Self {
+    fn link_prefixes(mut self) -> Self {
         let count = self.sorted.len();
         for mut value in std::mem::replace(&mut self.sorted, Vec::with_capacity(count)) {
-            value.parent = self.prefix_among(self.sorted.len(), &value.text);
+            value.parent = self.longest_prefix_index(self.sorted.len(), &value.text);
             let parent = value.parent.and_then(|at| self.sorted.get(at));
             value.selectors |= parent.map_or(0, |it| it.selectors);
             self.sorted.push(value);
@@ -120,17 +121,17 @@ impl Values {
         self
     }
 
-    fn equal_to(&self, text: &[u8]) -> Option<&Value> {
+    fn find_exact(&self, text: &[u8]) -> Option<&Pattern> {
         self.sorted.get(self.count_up_to(text).checked_sub(1)?).filter(|it| it.text == text)
     }
 
-    fn longest_prefix_of(&self, text: &[u8]) -> Option<&Value> {
-        self.sorted.get(self.prefix_among(self.count_up_to(text), text)?)
+    fn longest_prefix_of(&self, text: &[u8]) -> Option<&Pattern> {
+        self.sorted.get(self.longest_prefix_index(self.count_up_to(text), text)?)
     }
 
     /// Returns the index of the longest value that is a prefix of `text`. `count` is the number of values `<= text`.
     /// Any matching value is also a prefix of value `count - 1`, so only that value and its ancestors are checked.
-    fn prefix_among(&self, count: usize, text: &[u8]) -> Option<usize> {
+    fn longest_prefix_index(&self, count: usize, text: &[u8]) -> Option<usize> {
         let mut at = count.checked_sub(1)?;
         let last = self.sorted.get(at)?;
         let common = last.text.iter().zip(text).take_while(|(own, other)| own == other).count();

@@ -11,8 +11,8 @@
 //! - `removal` encodes the notes that erase and trim events. `varint` and `envelope` are parts of binary formats.
 //! - `matcher` compares an event with all alternatives of a filter at once.
 //! - `membership` encodes the voters and learners of a bucket.
-//! - `hash` computes the seeded hashes that indexes use, `lines` is the checksummed text format of small files, and
-//!   `sorted` compares many items in less than quadratic time.
+//! - `hash` computes the seeded hashes that indexes use, `text_file` is the checksummed text format of small files, and
+//!   `intersection` compares many items in less than quadratic time.
 //!
 //! # Invariants
 //! - This is the lowest layer, so it uses no other module of the crate.
@@ -27,9 +27,9 @@ pub(crate) mod features;
 pub(crate) mod feed;
 pub(crate) mod hash;
 pub mod id;
+pub(crate) mod intersection;
 pub(crate) mod knobs;
 pub mod limits;
-pub(crate) mod lines;
 pub(crate) mod matcher;
 pub(crate) mod membership;
 pub mod note;
@@ -38,7 +38,7 @@ pub(crate) mod order;
 pub(crate) mod recompute;
 pub mod removal;
 pub(crate) mod search_query;
-pub(crate) mod sorted;
 pub(crate) mod stats;
+pub(crate) mod text_file;
 pub(crate) mod transaction;
 pub(crate) mod varint;

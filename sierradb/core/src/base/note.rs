@@ -20,11 +20,11 @@ use super::transaction::{EventDraft, IdOrigin, Transaction};
 
 /// The common prefix of the partition keys of notes (internal log records). The last two bytes of each key are the
 /// bucket id.
-const KEY_START: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
+const KEY_PREFIX: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
 
 /// The event name prefix of the log record that enables a feature. The feature's name follows the prefix instead of
 /// being in the payload, because debug bundles replace payloads.
-pub(crate) const ENABLED: &str = "enabled-";
+pub(crate) const ENABLED_PREFIX: &str = "enabled-";
 
 /// The event name of a barrier: an internal log record in [`NoteStream::Ticks`]. Once a barrier commits, every earlier
 /// append has either committed or failed for good.
@@ -89,13 +89,13 @@ pub(crate) fn count_with_hidden(partition_count: u16, bucket_count: u16) -> Opti
 
 /// Returns the partition key of a bucket's notes (internal log records).
 pub(crate) fn key_of(bucket_id: u16) -> Uuid {
-    Uuid::from_u128(KEY_START | u128::from(bucket_id))
+    Uuid::from_u128(KEY_PREFIX | u128::from(bucket_id))
 }
 
 /// Returns the id of the bucket whose internal log records use the partition key `key`. This is the inverse of
 /// `key_of`.
 pub(crate) fn bucket_of(key: Uuid) -> Option<u16> {
-    u16::try_from(key.as_u128() ^ KEY_START).ok()
+    u16::try_from(key.as_u128() ^ KEY_PREFIX).ok()
 }
 
 /// Returns the id of the hidden partition that stores a bucket's internal log records, or `None` if it exceeds 16 bits.
@@ -108,15 +108,15 @@ pub(crate) fn partition_of(bucket_id: u16, partition_count: u16) -> Option<Parti
 /// # Errors
 /// Returns the name of the first feature that this release does not know.
 pub fn enabled_by(notes: &[EventRecord]) -> Result<Features, &str> {
-    // Skip records whose name lacks the `ENABLED` prefix. They come from later releases or are placeholders for lost
+    // Skip records whose name lacks the `ENABLED_PREFIX` prefix. They come from later releases or are placeholders for lost
     // records.
     let names = notes.iter().filter_map(|note| str::from_utf8(&note.event_name).ok());
-    Features::named(names.filter_map(|name| name.strip_prefix(ENABLED)))
+    Features::named(names.filter_map(|name| name.strip_prefix(ENABLED_PREFIX)))
 }
 
 /// Builds the internal log record which states that all nodes have enabled `feature`.
 pub fn enabled(io: &Io, feature: Feature, expected: ExpectedVersion) -> Transaction {
-    let name = format!("{ENABLED}{}", feature.name());
+    let name = format!("{ENABLED_PREFIX}{}", feature.name());
     new(io, (0, NoteStream::Features), (&name, Bytes::new()), expected)
 }
 

@@ -21,7 +21,7 @@ impl Preallocate {
     /// Returns the mode for the next preallocation: `Reserve` if a growth of `grown_bytes` within `elapsed` is too fast
     /// for zeroing, and otherwise `self`.
     #[must_use]
-    pub(crate) fn at_rate(self, grown_bytes: u64, elapsed: Duration) -> Self {
+    pub(crate) fn for_growth_rate(self, grown_bytes: u64, elapsed: Duration) -> Self {
         let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
         let is_slow =
             grown_bytes.saturating_mul(1000) / millis <= ZERO_BELOW_BYTES_PER_SECOND.get();
@@ -149,9 +149,9 @@ mod tests {
     #[test]
     fn a_fast_growing_log_is_preallocated_without_zeroing() {
         let second = Duration::from_secs(1);
-        assert_eq!(Preallocate::Zero.at_rate(32 << 20, second), Preallocate::Zero);
-        assert_eq!(Preallocate::Zero.at_rate(33 << 20, second), Preallocate::Reserve);
-        assert_eq!(Preallocate::Reserve.at_rate(0, Duration::ZERO), Preallocate::Reserve);
+        assert_eq!(Preallocate::Zero.for_growth_rate(32 << 20, second), Preallocate::Zero);
+        assert_eq!(Preallocate::Zero.for_growth_rate(33 << 20, second), Preallocate::Reserve);
+        assert_eq!(Preallocate::Reserve.for_growth_rate(0, Duration::ZERO), Preallocate::Reserve);
     }
 
     #[test]

@@ -58,9 +58,9 @@ impl Removal {
     /// Panics if the target sequences are not ascending or exceed `MAX_NOTE_TARGETS`.
     pub fn encode(&self) -> (&'static str, Bytes) {
         let (name, numbers) = match self {
-            Self::Erase(targets) => ("erased", targets.numbers()),
-            Self::Trim(targets) => (TRIM_NOTE_NAME, targets.numbers()),
-            Self::Restore(targets) => ("restored", targets.numbers()),
+            Self::Erase(targets) => ("erased", targets.to_numbers()),
+            Self::Trim(targets) => (TRIM_NOTE_NAME, targets.to_numbers()),
+            Self::Restore(targets) => ("restored", targets.to_numbers()),
             Self::Elapsed { elapsed_ms, grace_ms } => ("elapsed", vec![*elapsed_ms, *grace_ms]),
         };
         let mut payload = Vec::new();
@@ -86,7 +86,7 @@ impl Removal {
 }
 
 impl Targets {
-    fn numbers(&self) -> Vec<u64> {
+    fn to_numbers(&self) -> Vec<u64> {
         assert!(self.sequences.is_sorted_by(|a, b| a < b), "the targets of a note are ascending");
         assert!(self.sequences.len() <= MAX_NOTE_TARGETS, "a note has too many targets");
         let previous = [0].iter().chain(&self.sequences);

@@ -75,7 +75,7 @@ impl Search {
     }
 
     /// Returns the lowest sequence that the filter alternative with index `alternative` can match.
-    pub(crate) fn start_of(&self, alternative: usize) -> u64 {
+    pub(crate) fn start_sequence(&self, alternative: usize) -> u64 {
         self.query.starts.get(alternative).copied().unwrap_or(0)
     }
 
@@ -105,7 +105,7 @@ impl Search {
     pub fn matches(&self, event: &EventRef<'_>) -> bool {
         let is_matched = |(chunk, matcher): (usize, &Matcher)| {
             let counts =
-                |nth| self.start_of(chunk * MATCHER_WIDTH + nth) <= event.partition_sequence;
+                |nth| self.start_sequence(chunk * MATCHER_WIDTH + nth) <= event.partition_sequence;
             let tags = extension::tags(event.extensions);
             matcher.matches(event.stream_id, event.event_name, tags, counts)
         };

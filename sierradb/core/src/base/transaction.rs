@@ -119,7 +119,7 @@ impl Arrival {
     }
 
     /// Caps the wall time at the largest valid timestamp.
-    pub(crate) fn within_limits(self) -> Self {
+    pub(crate) fn clamp_wall_time(self) -> Self {
         Self { wall_ns: self.wall_ns.min(MAX_TIMESTAMP_NS), ..self }
     }
 }
@@ -223,7 +223,7 @@ impl Transaction {
             if let Some(at) = event.timestamp_ns.filter(|at| *at > MAX_TIMESTAMP_NS) {
                 return Err(InvalidTransaction::Timestamp { timestamp_ns: at });
             }
-            if let Some((field, len)) = event.field_too_large() {
+            if let Some((field, len)) = event.oversized_field() {
                 return Err(InvalidTransaction::FieldTooLarge { field, len });
             }
             size_bytes = size_bytes.saturating_add(event.size_bytes());
@@ -343,14 +343,14 @@ impl Transaction {
 
     /// Copies the events out of any shared buffer. Otherwise a ten-byte payload would keep a whole receive buffer
     /// alive.
-    pub(crate) fn detach(&mut self) {
+    pub(crate) fn unshare_buffers(&mut self) {
         if !std::mem::replace(&mut self.is_detached, true) {
-            self.events.iter_mut().for_each(EventDraft::detach);
+            self.events.iter_mut().for_each(EventDraft::unshare_buffers);
         }
     }
 
     /// Whether the caller supplied any event id, in which case the transaction may be a retry of a stored one.
-    pub(crate) fn has_given_ids(&self) -> bool {
+    pub(crate) fn has_client_ids(&self) -> bool {
         self.events.iter().any(|event| event.id_origin == IdOrigin::Given)
     }
 
@@ -443,7 +443,7 @@ impl Transaction {
 
 impl EventDraft {
     /// Returns the name and length of the first field that is too large to encode, if any.
-    fn field_too_large(&self) -> Option<(&'static str, usize)> {
+    fn oversized_field(&self) -> Option<(&'static str, usize)> {
         if u32::try_from(self.payload.len()).is_err() {
             Some(("payload", self.payload.len()))
         } else if u32::try_from(self.metadata.len()).is_err() {
@@ -455,7 +455,7 @@ impl EventDraft {
         }
     }
 
-    fn detach(&mut self) {
+    fn unshare_buffers(&mut self) {
         self.stream_id = self.stream_id.detached();
         self.event_name = self.event_name.detached();
         for part in [&mut self.payload, &mut self.metadata, &mut self.extensions] {

@@ -20,7 +20,7 @@ impl Digest {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(super) async fn take(
+    pub(super) async fn update_at(
         &mut self,
         file: &dyn File,
         offset: u64,
@@ -70,7 +70,7 @@ mod tests {
     use xxhash_rust::xxh3::xxh3_128;
 
     use super::*;
-    use crate::segment::testing::{file, now};
+    use crate::segment::testing::{file, poll_once};
 
     #[test]
     fn gaps_between_supplied_ranges_are_read_from_the_file() {
@@ -79,15 +79,15 @@ mod tests {
         let mut digest = Digest::default();
         for part in [4096..5000, 5000..5000, 5000..7000, 7100..9000] {
             let offset = u64::try_from(part.start).unwrap();
-            now(digest.take(disk.as_ref(), offset, &bytes[part])).unwrap();
+            poll_once(digest.update_at(disk.as_ref(), offset, &bytes[part])).unwrap();
         }
-        let found = now(digest.finish(disk.as_ref(), 9500)).unwrap();
+        let found = poll_once(digest.finish(disk.as_ref(), 9500)).unwrap();
         assert_eq!(found, xxh3_128(&bytes[..9500]));
     }
 
     #[test]
     fn digest_fails_if_the_file_is_shorter_than_expected() {
-        let found = now(Digest::default().finish(file(vec![1; 100]).as_ref(), 101));
+        let found = poll_once(Digest::default().finish(file(vec![1; 100]).as_ref(), 101));
         assert!(matches!(found, Err(SealError::Length { expected: 101, found: 100 })));
     }
 }

@@ -11,11 +11,11 @@ use uuid::Uuid;
 
 use crate::base::error::ReadError;
 use crate::base::event::{EventPlace, EventRecord};
-use crate::bucket::running::Bucket;
-use crate::cache::opened::ReadFrame;
-use crate::index::lookup::WantedPartition;
-use crate::read::pick::record_of;
-use crate::read::visibility::Showing;
+use crate::bucket::state::Bucket;
+use crate::cache::parsed_frames::VerifiedFrame;
+use crate::index::lookup::PartitionScope;
+use crate::read::select_events::find_record;
+use crate::read::visibility::ReadMode;
 
 /// Looks for `event_id` in partition `hinted`, then in all other partitions.
 ///
@@ -25,17 +25,17 @@ pub(crate) async fn read_event(
     buckets: &[Arc<Bucket>],
     hinted: PartitionId,
     event_id: Uuid,
-    showing: Showing,
+    showing: ReadMode,
 ) -> Result<Option<EventRecord>, ReadError> {
     let count = buckets.first().map_or(1, |bucket| bucket.segment_set.bucket_count());
     let first = hinted.get().checked_rem(count).unwrap_or(0);
     let hinted_bucket = buckets.iter().filter(|bucket| bucket.id == first);
     let others = buckets.iter().filter(|bucket| bucket.id != first);
     let mut uncertain = None;
-    let mut lowest: Option<(&Bucket, ReadFrame)> = None;
+    let mut lowest: Option<(&Bucket, VerifiedFrame)> = None;
     for bucket in hinted_bucket.chain(others) {
         let segment_set = &bucket.segment_set;
-        let wanted = WantedPartition::Preferably(hinted.get());
+        let wanted = PartitionScope::Preferably(hinted.get());
         let found = match bucket.find_event(wanted, event_id).await {
             Ok(found) => found,
             // The event may still be found in another, healthy bucket.
@@ -47,18 +47,18 @@ pub(crate) async fn read_event(
         if let Some(frame) = found.frame {
             let partition = frame.header.partition;
             if partition == hinted.get() {
-                return record(bucket, &frame, event_id, showing).await;
+                return visible_record(bucket, &frame, event_id, showing).await;
             }
             if lowest.as_ref().is_none_or(|(_, known)| partition < known.header.partition) {
                 lowest = Some((bucket, frame));
             }
         }
-        if let Some(damage) = found.damage {
-            uncertain.get_or_insert(segment_set.damaged(&damage));
+        if let Some(corruption) = found.corruption {
+            uncertain.get_or_insert(segment_set.corruption_error(&corruption));
         }
     }
     match (lowest, uncertain) {
-        (Some((bucket, frame)), _) => record(bucket, &frame, event_id, showing).await,
+        (Some((bucket, frame)), _) => visible_record(bucket, &frame, event_id, showing).await,
         (None, Some(error)) => Err(error),
         (None, None) => Ok(None),
     }
@@ -74,23 +74,23 @@ pub(crate) async fn locate_events(
 ) -> Result<Vec<EventPlace>, ReadError> {
     let mut places = Vec::new();
     for bucket in buckets {
-        let found = bucket.find_event(WantedPartition::Every, event_id).await?;
-        if let Some(damage) = found.damage {
-            return Err(bucket.segment_set.damaged(&damage));
+        let found = bucket.find_event(PartitionScope::Every, event_id).await?;
+        if let Some(corruption) = found.corruption {
+            return Err(bucket.segment_set.corruption_error(&corruption));
         }
         places.extend(found.places);
     }
     Ok(places)
 }
 
-async fn record(
+async fn visible_record(
     bucket: &Bucket,
-    frame: &ReadFrame,
+    frame: &VerifiedFrame,
     event_id: Uuid,
-    showing: Showing,
+    showing: ReadMode,
 ) -> Result<Option<EventRecord>, ReadError> {
     let visibility = bucket.visibility(PartitionId::new(frame.header.partition), showing).await?;
-    record_of(frame, event_id, &visibility).map_err(|error| ReadError::Damaged {
+    find_record(frame, event_id, &visibility).map_err(|error| ReadError::Damaged {
         bucket_id: bucket.id,
         segment: 0,
         offset: frame.offset,

@@ -12,49 +12,50 @@ use std::sync::Arc;
 use sierradb_io::{DiskErrorKind, File};
 
 use super::digest::Digest;
-use super::seal::{Request, SealError};
+use super::seal::{SealError, SealRequest};
 use crate::base::extension::idempotency_key;
 use crate::base::knobs::RECALLED_FRAMES;
 use crate::checkpoint::delta::LogPosition;
-use crate::index::file::build::{BuildOptions, EventFact, FrameFact, IndexBuilder, LostEventFact};
+use crate::index::file::build::{BuildOptions, EventInfo, FrameInfo, IndexBuilder, LostEventInfo};
 use crate::index::file::footer::Format;
 use crate::index::lookup::{LiveSegment, SegmentSet};
-use crate::index::memory::recall::KnownFrame;
-use crate::segment::event_codec::{EventError, append_time_ns, timed_event_keys};
+use crate::index::memory::reconstruct::IndexedFrame;
+use crate::segment::event_codec::{EventError, append_time_ns, decode_timed_events};
 use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::frame::{Frame, FrameHeader};
 use crate::segment::reader::{FrameReader, ReadFrameError, ScanError, read_frame};
 
 /// A handle to the in-memory index of a full segment that is being sealed. That index no longer changes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Memory<'a> {
+pub(crate) struct LiveIndexHandle<'a> {
     pub(crate) segment_set: &'a SegmentSet,
     /// Number of the segment.
     pub(crate) segment: u64,
 }
 
-impl Memory<'_> {
-    fn ask<T>(&self, question: impl FnOnce(&LiveSegment) -> Option<T>) -> Option<T> {
+impl LiveIndexHandle<'_> {
+    fn with_segment<T>(&self, question: impl FnOnce(&LiveSegment) -> Option<T>) -> Option<T> {
         let segments = self.segment_set.read();
         question(segments.live.iter().find(|segment| segment.file.number == self.segment)?)
     }
 
     fn next_frame(&self, offset: u64) -> Option<u64> {
-        self.ask(|segment| segment.index.next_frame(offset))
+        self.with_segment(|segment| segment.index.next_frame(offset))
     }
 
-    fn recall(&self, offsets: RangeInclusive<u64>) -> Vec<KnownFrame> {
-        self.ask(|segment| Some(segment.index.recall(offsets))).unwrap_or_default()
+    fn reconstruct_frames(&self, offsets: RangeInclusive<u64>) -> Vec<IndexedFrame> {
+        self.with_segment(|segment| Some(segment.index.reconstruct_frames(offsets)))
+            .unwrap_or_default()
     }
 
     /// How many events the segment has.
-    fn events(&self) -> usize {
-        let events = self.ask(|segment| usize::try_from(segment.index.len()).ok());
+    fn event_count(&self) -> usize {
+        let events = self.with_segment(|segment| usize::try_from(segment.index.len()).ok());
         events.unwrap_or_default()
     }
 
     fn end(&self) -> Option<LogPosition> {
-        self.ask(|segment| segment.end)
+        self.with_segment(|segment| segment.end)
     }
 }
 
@@ -68,18 +69,18 @@ struct Hole {
 }
 
 /// Scans a segment to collect its index entries.
-pub(super) struct IndexEntries<'a> {
-    request: &'a Request<'a>,
+pub(super) struct EntryCollector<'a> {
+    request: &'a SealRequest<'a>,
     builder: IndexBuilder,
     position: ActiveSegment,
     append_time_ns: Option<u64>,
     digest: Digest,
     /// Whether the scan has skipped unreadable frames.
-    is_damaged: bool,
+    is_corrupt: bool,
 }
 
 /// The result of scanning a segment.
-pub(super) struct Collected {
+pub(super) struct CollectedEntries {
     pub(super) builder: IndexBuilder,
     /// The end of the segment's frames.
     pub(super) end: LogEnd,
@@ -87,8 +88,8 @@ pub(super) struct Collected {
     pub(super) digest: Option<u128>,
 }
 
-impl<'a> IndexEntries<'a> {
-    pub(super) fn new(request: &'a Request<'a>, format: Format) -> Self {
+impl<'a> EntryCollector<'a> {
+    pub(super) fn new(request: &'a SealRequest<'a>, format: Format) -> Self {
         let header = request.header;
         let builder = IndexBuilder::new(BuildOptions {
             format,
@@ -96,20 +97,20 @@ impl<'a> IndexEntries<'a> {
             segment_number: header.number,
             first_index: header.first_index,
             segment_size: header.segment_size_bytes,
-            expected_events: request.memory.map_or(0, |memory| memory.events()),
+            expected_events: request.memory.map_or(0, |memory| memory.event_count()),
         });
         let position = ActiveSegment::new(header);
         let digest = Digest::default();
-        Self { request, builder, position, append_time_ns: None, digest, is_damaged: false }
+        Self { request, builder, position, append_time_ns: None, digest, is_corrupt: false }
     }
 
     /// Scans all frames, and returns their index entries and end position.
     ///
     /// # Errors
     /// Fails with [`SealError`] on a disk error, or on corruption that the in-memory index cannot make up for.
-    pub(super) async fn collect(mut self) -> Result<Collected, SealError> {
-        while let Some(error) = self.read_on().await? {
-            if !self.pass(&error).await? {
+    pub(super) async fn collect(mut self) -> Result<CollectedEntries, SealError> {
+        while let Some(error) = self.index_readable().await? {
+            if !self.skip_unreadable(&error).await? {
                 return Err(match error {
                     ScanError::Disk(source) if source.is_unreadable() => {
                         SealError::Unreadable { offset: self.position.end().end_offset, source }
@@ -121,15 +122,15 @@ impl<'a> IndexEntries<'a> {
         }
         let end = self.position.end();
         let mut digest = None;
-        if !self.is_damaged {
+        if !self.is_corrupt {
             let file = self.request.file.as_ref();
             digest = Some(self.digest.finish(file, end.end_offset).await?);
         }
-        Ok(Collected { builder: self.builder, end, digest })
+        Ok(CollectedEntries { builder: self.builder, end, digest })
     }
 
     /// Indexes frames until the segment ends (`None`) or a frame cannot be read (its error).
-    async fn read_on(&mut self) -> Result<Option<ScanError>, SealError> {
+    async fn index_readable(&mut self) -> Result<Option<ScanError>, SealError> {
         let file: &Arc<dyn File> = &self.request.file;
         let mut reader = FrameReader::open(file.clone(), self.position).await?;
         loop {
@@ -142,13 +143,13 @@ impl<'a> IndexEntries<'a> {
                 Ok(None) => return Ok(None),
                 Err(error) => return Ok(Some(error)),
             }
-            let taken = self.take_loaded(&mut reader);
+            let taken = self.index_buffered(&mut reader);
             self.position = *reader.segment();
             if let Some(error) = taken? {
                 return Ok(Some(error));
             }
-            if !self.is_damaged {
-                self.digest.take(file.as_ref(), begin, reader.passed(begin)).await?;
+            if !self.is_corrupt {
+                self.digest.update_at(file.as_ref(), begin, reader.consumed_since(begin)).await?;
             }
         }
     }
@@ -160,10 +161,10 @@ impl<'a> IndexEntries<'a> {
     }
 
     /// Indexes the frames that `reader` has already buffered.
-    fn take_loaded(&mut self, reader: &mut FrameReader) -> Result<Option<ScanError>, SealError> {
+    fn index_buffered(&mut self, reader: &mut FrameReader) -> Result<Option<ScanError>, SealError> {
         while !self.is_end(reader.segment().end()) {
             match reader.next_loaded() {
-                Ok(Some(frame)) => self.take(&frame.header, frame.offset, &frame.body)?,
+                Ok(Some(frame)) => self.index_frame(&frame.header, frame.offset, &frame.body)?,
                 Ok(None) => return Ok(None),
                 Err(error) => return Ok(Some(error)),
             }
@@ -171,8 +172,13 @@ impl<'a> IndexEntries<'a> {
         Ok(None)
     }
 
-    fn take(&mut self, header: &FrameHeader, offset: u64, body: &[u8]) -> Result<(), SealError> {
-        let mut fact = FrameFact {
+    fn index_frame(
+        &mut self,
+        header: &FrameHeader,
+        offset: u64,
+        body: &[u8],
+    ) -> Result<(), SealError> {
+        let mut fact = FrameInfo {
             offset,
             index: header.index,
             term: header.term,
@@ -182,18 +188,18 @@ impl<'a> IndexEntries<'a> {
             header_crc: header.header_crc,
         };
         if !header.kind.has_events() {
-            self.builder.frame(fact);
+            self.builder.add_frame(fact);
             return Ok(());
         }
         let failed = |error: EventError| SealError::Events { offset, cause: error.to_string() };
         let (partition_key, append_time_ns, events) =
-            timed_event_keys(header, body).map_err(failed)?;
+            decode_timed_events(header, body).map_err(failed)?;
         fact.append_time_ns = append_time_ns;
         self.append_time_ns = Some(append_time_ns);
-        self.builder.frame(fact);
+        self.builder.add_frame(fact);
         for event in events {
             let event = event.map_err(failed)?;
-            self.builder.event(EventFact {
+            self.builder.add_event(EventInfo {
                 event_id: &event.event_id,
                 partition_key: &partition_key,
                 stream_id: event.stream_id,
@@ -205,7 +211,7 @@ impl<'a> IndexEntries<'a> {
     }
 
     /// Skips unreadable frames, taking their entries from the in-memory index. Returns `false` if that is not possible.
-    async fn pass(&mut self, error: &ScanError) -> Result<bool, SealError> {
+    async fn skip_unreadable(&mut self, error: &ScanError) -> Result<bool, SealError> {
         let Some(memory) = self.request.memory else { return Ok(false) };
         let is_damage = match error {
             ScanError::Bad(_) => true,
@@ -215,29 +221,29 @@ impl<'a> IndexEntries<'a> {
         if !is_damage || memory.next_frame(before.end_offset) != Some(before.end_offset) {
             return Ok(false);
         }
-        let Some(hole) = self.measure(memory).await? else { return Ok(false) };
+        let Some(hole) = self.find_hole(memory).await? else { return Ok(false) };
         if hole.lost.is_empty() {
             // The frame itself is intact. Only the read-ahead beyond it hit unreadable data.
             let Some(frame) = hole.next else { return Ok(false) };
-            let fits = self.position.follow(&frame.header, frame.offset).is_ok();
+            let fits = self.position.advance_checked(&frame.header, frame.offset).is_ok();
             if fits {
-                self.take(&frame.header, frame.offset, &frame.body)?;
+                self.index_frame(&frame.header, frame.offset, &frame.body)?;
             }
             return Ok(fits);
         }
-        let Some(after) = self.end_of(&hole, memory) else { return Ok(false) };
-        if !self.fill(&hole, after.chain, memory) {
+        let Some(after) = self.hole_end(&hole, memory) else { return Ok(false) };
+        if !self.fill_hole(&hole, after.chain, memory) {
             return Ok(false);
         }
-        memory.segment_set.note_damage(memory.segment, before.end_offset, &error.to_string());
-        self.is_damaged = true;
+        memory.segment_set.record_corruption(memory.segment, before.end_offset, &error.to_string());
+        self.is_corrupt = true;
         self.position = ActiveSegment::resume(*self.position.header(), after);
         Ok(true)
     }
 
     /// Finds the consecutive unreadable frames at the current position. Returns `None` if the next intact frame does
     /// not have the expected log index and term.
-    async fn measure(&self, memory: Memory<'_>) -> Result<Option<Hole>, SealError> {
+    async fn find_hole(&self, memory: LiveIndexHandle<'_>) -> Result<Option<Hole>, SealError> {
         let before = self.position.end();
         let mut lost = Vec::new();
         let mut place = Some(before.end_offset);
@@ -260,7 +266,7 @@ impl<'a> IndexEntries<'a> {
     }
 
     /// Returns the log position after a hole.
-    fn end_of(&self, hole: &Hole, memory: Memory<'_>) -> Option<LogEnd> {
+    fn hole_end(&self, hole: &Hole, memory: LiveIndexHandle<'_>) -> Option<LogEnd> {
         let before = self.position.end();
         let count = u64::try_from(hole.lost.len()).ok()?;
         let next_index = before.next_index.checked_add(count)?;
@@ -279,7 +285,7 @@ impl<'a> IndexEntries<'a> {
 
     /// Copies the index entries of the frames in `hole` from the in-memory index. `chain` is the header checksum of the
     /// hole's last frame. Returns `false` if the in-memory index lacks any of the frames.
-    fn fill(&mut self, hole: &Hole, chain: u32, memory: Memory<'_>) -> bool {
+    fn fill_hole(&mut self, hole: &Hole, chain: u32, memory: LiveIndexHandle<'_>) -> bool {
         let before = self.position.end();
         // The lost frames' append times are unknown, so use a neighbouring frame's time. Append times never decrease
         // along a log, so the index's time bounds stay correct.
@@ -288,12 +294,12 @@ impl<'a> IndexEntries<'a> {
         let mut index = before.next_index;
         for lost in hole.lost.chunks(RECALLED_FRAMES.get()) {
             let (Some(first), Some(last)) = (lost.first(), lost.last()) else { continue };
-            let known = memory.recall(*first..=*last);
+            let known = memory.reconstruct_frames(*first..=*last);
             if !known.iter().map(|frame| frame.offset).eq(lost.iter().copied()) {
                 return false;
             }
             for frame in &known {
-                self.builder.frame(FrameFact {
+                self.builder.add_frame(FrameInfo {
                     offset: frame.offset,
                     index,
                     term: before.last_term,
@@ -304,7 +310,7 @@ impl<'a> IndexEntries<'a> {
                 });
                 index += 1;
                 for event in &frame.events {
-                    self.builder.lost_event(LostEventFact {
+                    self.builder.add_lost_event(LostEventInfo {
                         stream_id: &event.stream_id,
                         stream_version: event.version,
                         hashes: &event.hashes,

@@ -19,20 +19,20 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, File, mutant, site};
 
-use super::running::Bucket;
-use crate::append::health::{Health, stops_bucket};
+use super::state::Bucket;
+use crate::append::health::{Health, is_fatal};
 use crate::base::knobs::SYNCS_PER_MARKER;
 use crate::base::limits::{GROUP_COMMIT_MARK, HANDLE_CHECK_INTERVAL, SPACE_CHECK_INTERVAL};
 use crate::cache::block_cache::BlockCache;
 use crate::checkpoint::sync_marker::{DurableEnd, SyncMarkers};
 use crate::directory::log_space::LogSpace;
-use crate::directory::state_file::Slots;
+use crate::directory::state_file::StateFile;
 use crate::index::lookup::DataFile;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile};
 use crate::segment::view::SegmentView;
 
 /// The open log of a bucket, as recovery hands it to the writer.
-pub(crate) struct Log {
+pub(crate) struct OpenLog {
     pub(crate) dir: PathBuf,
     /// The segment that is being written, including the position at which the log ends.
     pub(crate) active: ActiveSegment,
@@ -40,7 +40,7 @@ pub(crate) struct Log {
     /// Whether the segment's header is on disk. It is written together with the first entry.
     pub(crate) has_header: bool,
     pub(crate) space: Arc<LogSpace>,
-    pub(crate) slots: Slots,
+    pub(crate) slots: StateFile,
     pub(crate) cache: Arc<BlockCache>,
     pub(crate) term: u64,
     pub(crate) hash_seed: u64,
@@ -49,19 +49,19 @@ pub(crate) struct Log {
 /// Appends batches to a log.
 pub(crate) struct LogWriter {
     bucket: Arc<Bucket>,
-    pub(crate) log: Log,
+    pub(crate) log: OpenLog,
     pub(crate) markers: SyncMarkers,
     /// Syncs completed since the last sync marker.
     unmarked: u32,
     /// The resources that the writer waits for when they run out.
-    patience: Patience,
+    waits_for: WaitPolicy,
     /// Whether writes are paused for lack of a resource, and a warning has been logged.
     is_waiting: bool,
 }
 
 /// The resources that a log writer waits for. Running out of any other resource rejects the appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum WaitPolicy {
     /// Wait only for file handles.
     Handles,
     /// Wait for file handles and for disk space. A replica can afford to wait, because the other replicas commit
@@ -71,7 +71,7 @@ pub(crate) enum Patience {
 
 /// The reason why a log write failed.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum WriteFailure {
     /// The disk is full. Nothing was written.
     NoSpace(DiskError),
     /// Writing the entries would have used the reserved free disk space, so they were not written.
@@ -86,9 +86,9 @@ pub(crate) enum Failure {
     Closed { cause: String },
 }
 
-impl Failure {
+impl WriteFailure {
     /// Returns the failure for a bucket that no longer accepts appends.
-    fn of_health(health: Health) -> Self {
+    fn from_health(health: Health) -> Self {
         match health {
             Health::ReadOnly { cause } => Self::Stopped { cause },
             _ => Self::Poisoned,
@@ -96,17 +96,17 @@ impl Failure {
     }
 }
 
-impl From<DiskError> for Failure {
+impl From<DiskError> for WriteFailure {
     fn from(error: DiskError) -> Self {
         Self::Disk(error)
     }
 }
 
 impl LogWriter {
-    pub(crate) fn new(bucket: Arc<Bucket>, log: Log, patience: Patience) -> Self {
+    pub(crate) fn new(bucket: Arc<Bucket>, log: OpenLog, waits_for: WaitPolicy) -> Self {
         log.space.set_end(log.active.end().end_offset);
         let markers = SyncMarkers::new(bucket.io.clone(), log.dir.clone(), log.hash_seed);
-        Self { bucket, log, markers, unmarked: 0, patience, is_waiting: false }
+        Self { bucket, log, markers, unmarked: 0, waits_for, is_waiting: false }
     }
 
     /// Returns the index of the log's last entry.
@@ -118,27 +118,27 @@ impl LogWriter {
     /// to a block boundary.
     ///
     /// # Errors
-    /// Fails with [`Failure`] if the space cannot be allocated. No entry has been written then.
-    pub(crate) async fn make_room(
+    /// Fails with [`WriteFailure`] if the space cannot be allocated. No entry has been written then.
+    pub(crate) async fn allocate_space(
         &mut self,
         end_offset: u64,
         last_index: u64,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Bytes, WriteFailure> {
         loop {
             let missing_bytes = self.log.space.missing_bytes(end_offset).await;
             if missing_bytes > 0 && !mutant!(self.bucket.io, log_uses_reserve) {
-                Box::pin(self.respect_reserve(missing_bytes, last_index)).await?;
+                Box::pin(self.wait_for_space(missing_bytes, last_index)).await?;
             }
-            match self.log.space.reach(end_offset).await {
-                Ok(true) => return Ok(self.log.space.rest_of_block(end_offset)),
-                Ok(false) => return Err(Failure::Poisoned),
-                Err(error) => self.wait_out(error).await?,
+            match self.log.space.preallocate_to(end_offset).await {
+                Ok(true) => return Ok(self.log.space.block_padding(end_offset)),
+                Ok(false) => return Err(WriteFailure::Poisoned),
+                Err(error) => self.wait_before_retry(error).await?,
             }
         }
     }
 
     /// Waits until the log can grow by `bytes` without using the disk reserve, or is allowed to use it.
-    async fn respect_reserve(&mut self, bytes: u64, last_index: u64) -> Result<(), Failure> {
+    async fn wait_for_space(&mut self, bytes: u64, last_index: u64) -> Result<(), WriteFailure> {
         let bucket = Arc::clone(&self.bucket);
         let (io, reserve) = (&bucket.io, &bucket.reserve);
         loop {
@@ -148,7 +148,7 @@ impl LogWriter {
                 // Update the bucket's disk-full state now: a fast-growing log could use up the reserve before the next
                 // periodic free space check.
                 if reserve.free_bytes() < reserve.bytes() {
-                    bucket.follow_free_space();
+                    bucket.check_free_space();
                 }
                 return Ok(());
             }
@@ -157,15 +157,15 @@ impl LogWriter {
                 io.mark(site!("space.reserve_used"));
                 return Ok(());
             }
-            if self.patience == Patience::Handles {
-                return Err(Failure::Reserved);
+            if self.waits_for == WaitPolicy::Handles {
+                return Err(WriteFailure::Reserved);
             }
             io.mark(site!("replica.waits_at_reserve"));
             let pause = io.timeout(SPACE_CHECK_INTERVAL, changed);
             if bucket.closing.run_until_cancelled(pause).await.is_none() {
-                return Err(Failure::Closed { cause: "the disk is nearly full".to_owned() });
+                return Err(WriteFailure::Closed { cause: "the disk is nearly full".to_owned() });
             }
-            self.may_go_on()?;
+            self.check_not_poisoned()?;
         }
     }
 
@@ -173,9 +173,9 @@ impl LogWriter {
     /// space cannot be freed until they are written.
     fn may_use_reserve(&self, last_index: u64) -> bool {
         let admission = self.bucket.admission();
-        match self.patience {
-            Patience::Handles => admission.is_urgent_after(self.last_index()),
-            Patience::HandlesAndSpace => {
+        match self.waits_for {
+            WaitPolicy::Handles => admission.may_use_reserve_after(self.last_index()),
+            WaitPolicy::HandlesAndSpace => {
                 last_index <= admission.space.last_granted_index
                     && last_index > self.bucket.known_commit.load(Ordering::Relaxed)
             }
@@ -185,10 +185,14 @@ impl LogWriter {
     /// Writes `buffers` at `offset` and syncs the file.
     ///
     /// # Errors
-    /// Fails with [`Failure`] on a disk error or if the bucket is poisoned. The data may or may not be on disk then.
-    pub(crate) async fn store(&self, buffers: Vec<Bytes>, offset: u64) -> Result<(), Failure> {
+    /// Fails with [`WriteFailure`] on a disk error or if the bucket is poisoned. The data may or may not be on disk then.
+    pub(crate) async fn write_and_sync(
+        &self,
+        buffers: Vec<Bytes>,
+        offset: u64,
+    ) -> Result<(), WriteFailure> {
         self.log.file.write_all_at(buffers, offset).await?;
-        self.may_go_on()?;
+        self.check_not_poisoned()?;
         match self.log.file.sync_data().await {
             Err(_) if mutant!(self.bucket.io, retry_sync) => self.log.file.sync_data().await?,
             synced => synced?,
@@ -197,12 +201,12 @@ impl LogWriter {
     }
 
     /// Records that a batch of `count` entries was synced, so the log is durable up to the end of `active`.
-    pub(crate) fn stored(&mut self, active: ActiveSegment, count: usize) {
+    pub(crate) fn record_synced(&mut self, active: ActiveSegment, count: usize) {
         self.bucket.syncs.fetch_add(1, Ordering::Relaxed);
         self.log.active = active;
         self.log.has_header = true;
         let LogEnd { next_index, end_offset, .. } = active.end();
-        self.log.space.wrote(end_offset);
+        self.log.space.record_write(end_offset);
         let (b, segment) = (u64::from(self.bucket.id), active.header().number);
         let fields =
             [("b", b), ("segment", segment), ("index", next_index - 1), ("end", end_offset)];
@@ -220,10 +224,10 @@ impl LogWriter {
     /// later entry may be acknowledged.
     ///
     /// # Errors
-    /// Fails with [`Failure::Poisoned`].
-    pub(crate) fn may_go_on(&self) -> Result<(), Failure> {
+    /// Fails with [`WriteFailure::Poisoned`].
+    pub(crate) fn check_not_poisoned(&self) -> Result<(), WriteFailure> {
         if self.bucket.admission().health().is_poisoned() {
-            return Err(Failure::Poisoned);
+            return Err(WriteFailure::Poisoned);
         }
         Ok(())
     }
@@ -232,11 +236,11 @@ impl LogWriter {
     /// when connections close.
     ///
     /// # Errors
-    /// Fails with [`Failure`] if this writer does not wait for that kind of error, or the bucket is closed or poisoned.
-    pub(crate) async fn wait_out(&mut self, error: DiskError) -> Result<(), Failure> {
-        let is_full = error.kind == DiskErrorKind::NoSpace && !stops_bucket(&error);
+    /// Fails with [`WriteFailure`] if this writer does not wait for that kind of error, or the bucket is closed or poisoned.
+    pub(crate) async fn wait_before_retry(&mut self, error: DiskError) -> Result<(), WriteFailure> {
+        let is_full = error.kind == DiskErrorKind::NoSpace && !is_fatal(&error);
         let waits_for_space =
-            self.patience == Patience::HandlesAndSpace && !error.exceeds_file_size();
+            self.waits_for == WaitPolicy::HandlesAndSpace && !error.exceeds_file_size();
         let pause = if error.lacks_handles() {
             self.bucket.io.mark(site!("append.waits_for_handle"));
             HANDLE_CHECK_INTERVAL
@@ -244,30 +248,34 @@ impl LogWriter {
             self.bucket.io.mark(site!("replica.waits_for_space"));
             SPACE_CHECK_INTERVAL
         } else {
-            return Err(if is_full { Failure::NoSpace(error) } else { Failure::Disk(error) });
+            return Err(if is_full {
+                WriteFailure::NoSpace(error)
+            } else {
+                WriteFailure::Disk(error)
+            });
         };
         if !std::mem::replace(&mut self.is_waiting, true) {
             tracing::warn!(bucket = self.bucket.id, %error, "log writes are paused and resume automatically; free disk space or raise the open file limit (ulimit -n)");
         }
         if self.bucket.io.timeout(pause, self.bucket.closing.cancelled()).await.is_some() {
-            return Err(Failure::Closed { cause: error.to_string() });
+            return Err(WriteFailure::Closed { cause: error.to_string() });
         }
-        self.may_go_on()
+        self.check_not_poisoned()
     }
 
     /// Starts the next segment and returns its file. The old segment needs no further sync, because each batch was
     /// synced when it was written.
     ///
     /// # Errors
-    /// On [`Failure`], the old segment stays active.
-    pub(crate) async fn roll(&mut self) -> Result<Arc<DataFile>, Failure> {
-        self.bucket.wait_for_sealing().await.map_err(Failure::of_health)?;
+    /// On [`WriteFailure`], the old segment stays active.
+    pub(crate) async fn roll(&mut self) -> Result<Arc<DataFile>, WriteFailure> {
+        self.bucket.wait_for_sealing().await.map_err(WriteFailure::from_health)?;
         self.bucket.io.mark(site!("segment.roll"));
         let header = self.log.active.roll().next_header();
         let space = loop {
-            match self.log.space.advance(header.number).await {
-                Ok(space) => break space.ok_or(Failure::Poisoned)?,
-                Err(error) => self.wait_out(error).await?,
+            match self.log.space.switch_to_next(header.number).await {
+                Ok(space) => break space.ok_or(WriteFailure::Poisoned)?,
+                Err(error) => self.wait_before_retry(error).await?,
             }
         };
         let raw = space.file().clone();
@@ -285,23 +293,23 @@ impl LogWriter {
     }
 
     /// Whether any sync has completed since the last sync marker.
-    pub(crate) fn has_unmarked(&self) -> bool {
+    pub(crate) fn has_unmarked_sync(&self) -> bool {
         self.unmarked > 0
     }
 
     /// Writes a sync marker (a record of how far the log is synced) after `SYNCS_PER_MARKER` syncs, or when the writer
     /// is idle. Appends are acknowledged without waiting for the marker.
-    pub(crate) async fn mark_if_due(&mut self, is_idle: bool) {
+    pub(crate) async fn write_marker_if_due(&mut self, is_idle: bool) {
         if self.unmarked >= SYNCS_PER_MARKER.get() || (is_idle && self.unmarked > 0) {
             self.unmarked = 0;
             let LogEnd { next_index, end_offset, chain, .. } = self.log.active.end();
             let end = DurableEnd { index: next_index - 1, end_offset, chain };
-            self.markers.note(self.log.active.header(), end).await;
+            self.markers.record(self.log.active.header(), end).await;
         }
     }
 
     /// Poisons the bucket and stops preallocation, so that the log is no longer modified.
-    pub(crate) fn fail(&self, cause: &str) {
+    pub(crate) fn poison(&self, cause: &str) {
         self.bucket.poison(cause);
         self.log.space.stop();
     }

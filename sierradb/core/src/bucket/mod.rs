@@ -1,13 +1,13 @@
 //! A running bucket: one log, its indexes, and the path from a planned append to its commit.
 //!
 //! # How it works
-//! - `running` defines `Bucket`, which connects admission, the indexes and the watermarks. `open_buckets` lists the buckets
+//! - `state` defines `Bucket`, which connects admission, the indexes and the watermarks. `open_buckets` lists the buckets
 //!   of a store.
 //! - `writer` is the write loop of a single node. It takes everything that was planned during the previous sync as one batch.
 //! - `log_writer` obtains space, writes, syncs and rolls segments, both for `writer` and for a replica's writer.
 //! - `apply` commits a durable batch: it updates the index, raises the watermarks and wakes the waiting appends.
 //! - `seal` finalises a rolled segment and builds its index file, using `index_entries` and `digest`.
-//! - `space` stops and resumes appends according to the free disk space.
+//! - `disk_space` stops and resumes appends according to the free disk space.
 //! - `find_event` looks up an event by its id.
 //!
 //! # Invariants
@@ -19,8 +19,10 @@
 //! `append` validates and numbers appends, `maintain` decides when to seal, and `recovery` opens the log. In a cluster,
 //! `replica` takes the place of `writer`, and consensus decides what is committed.
 
+pub(crate) mod append_times;
 pub(crate) mod apply;
 mod digest;
+mod disk_space;
 pub(crate) mod find_event;
 pub(crate) mod index_entries;
 pub(crate) mod log_writer;
@@ -29,8 +31,6 @@ mod partition_search;
 #[cfg(feature = "recompute")]
 mod recompute;
 mod removals;
-pub(crate) mod running;
 pub(crate) mod seal;
-mod space;
-pub(crate) mod times;
+pub(crate) mod state;
 pub(crate) mod writer;

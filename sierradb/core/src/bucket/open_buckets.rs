@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use sierradb_io::Shutdown;
 
-use super::running::Bucket;
+use super::state::Bucket;
 use crate::directory::log_space::LogSpace;
 
 /// An open bucket and its files. Every task that writes those files keeps an `Arc<OpenBucket>`, so all writes have
@@ -54,7 +54,7 @@ impl OpenBuckets {
 
     /// Iterates lazily over the open buckets. Only the current bucket is referenced, so slow work on it does not
     /// prevent other buckets from closing.
-    pub(crate) fn each(&self) -> impl Iterator<Item = Arc<OpenBucket>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Arc<OpenBucket>> {
         let mut last = None;
         std::iter::from_fn(move || {
             let open = self.read();

@@ -6,21 +6,21 @@ use std::collections::BTreeMap;
 use sierradb_io::site;
 use sierradb_protocol::PartitionId;
 
-use super::running::Bucket;
-use crate::append::planner::conditions::{SearchNeed, Searched};
+use super::state::Bucket;
+use crate::append::planner::conditions::{ConditionSearch, SearchOutcome};
 use crate::base::error::ReadError;
 use crate::base::event::{EventRecord, ReadRange};
 use crate::base::limits::CONDITION_WORK;
 use crate::base::search_query::{Matches, Search};
 use crate::read;
-use crate::read::visibility::Showing;
+use crate::read::visibility::ReadMode;
 
 impl Bucket {
     /// Runs [`read::filtered_scan::search`] on a partition, and retries after a corrupt index file has been rebuilt.
     pub(crate) async fn search(
         &self,
         partition: PartitionId,
-        showing: Showing,
+        showing: ReadMode,
         search: &Search,
         range: ReadRange,
         work: u64,
@@ -37,7 +37,8 @@ impl Bucket {
             )
             .await
             {
-                Err(error) if Box::pin(self.is_mended(&error, &mut attempts)).await => {}
+                Err(error) if Box::pin(self.wait_for_index_repair(&error, &mut attempts)).await => {
+                }
                 outcome => return outcome,
             }
         }
@@ -48,8 +49,8 @@ impl Bucket {
     pub(super) async fn search_for_conditions(
         &self,
         partition: PartitionId,
-        needs: &BTreeMap<usize, SearchNeed>,
-    ) -> Result<BTreeMap<usize, Searched>, ReadError> {
+        needs: &BTreeMap<usize, ConditionSearch>,
+    ) -> Result<BTreeMap<usize, SearchOutcome>, ReadError> {
         let Some(earliest) = needs.values().min_by_key(|need| need.start) else {
             return Ok(BTreeMap::new());
         };
@@ -58,18 +59,20 @@ impl Bucket {
         let search = earliest.key.clone().into_iter().fold(search, Search::with_key);
         let work = self.io.knob(site!("search.condition_work"), CONDITION_WORK, 16);
         let range = ReadRange::from(earliest.start, 1);
-        let found = self.search(partition, Showing::Visible, &search, range, work).await?;
-        let result = |need: &SearchNeed| match found.events.first() {
-            Some(event) if breaks(event, need) => Searched::Match(event.partition_sequence),
-            Some(event) => Searched::ClearUntil(need.start.max(event.partition_sequence)),
-            None => Searched::ClearUntil(need.start.max(found.next)),
+        let found = self.search(partition, ReadMode::Visible, &search, range, work).await?;
+        let result = |need: &ConditionSearch| match found.events.first() {
+            Some(event) if violates_condition(event, need) => {
+                SearchOutcome::Match(event.partition_sequence)
+            }
+            Some(event) => SearchOutcome::ClearUntil(need.start.max(event.partition_sequence)),
+            None => SearchOutcome::ClearUntil(need.start.max(found.next)),
         };
         Ok(needs.iter().map(|(nth, need)| (*nth, result(need))).collect())
     }
 }
 
 /// Whether `event`, which must have the transaction's partition key, violates the condition of `need`.
-fn breaks(event: &EventRecord, need: &SearchNeed) -> bool {
+fn violates_condition(event: &EventRecord, need: &ConditionSearch) -> bool {
     let has_tag = |tag: &[u8]| event.tags().any(|it| it == tag);
     event.partition_sequence >= need.start
         && need.selector.matches(&event.stream_id, &event.event_name, has_tag)

@@ -9,11 +9,11 @@ use sierradb_protocol::StreamId;
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
 
-use super::running::Bucket;
-use crate::base::hash::{Term, check_word, event_id_hash, term_hash};
+use super::state::Bucket;
+use crate::base::hash::{TermKind, check_word, event_id_hash, term_hash};
 use crate::base::recompute::LoggedEvent;
 use crate::index::lookup::{LiveSegment, Segments, live_hash};
-use crate::index::memory::live::{EventAt, LiveIndex};
+use crate::index::memory::live::{EventOffset, LiveIndex};
 use crate::index::secondary::rows::{PrefixQuery, RowQuery};
 use crate::index::secondary::terms::class_hash;
 
@@ -22,7 +22,8 @@ impl Bucket {
         let committed = self.next_sequences();
         self.admission().recompute(&committed);
         let (segments, count) = (self.segment_set.read(), committed.iter().sum::<u64>());
-        let Some(active) = segments.live.last().filter(|_| segments.damage.is_none() && count > 0)
+        let Some(active) =
+            segments.live.last().filter(|_| segments.corruption.is_none() && count > 0)
         else {
             return;
         };
@@ -53,17 +54,21 @@ impl Bucket {
                 continue;
             }
             let query = RowQuery {
-                names: vec![class_hash(seed, Term::Name, &event.name)],
+                names: vec![class_hash(seed, TermKind::Name, &event.name)],
                 prefixes: vec![PrefixQuery::new(seed, &event.stream_id)],
                 since_ns: event.timestamp_ns,
             };
-            let has_row = index.by_rows(partition, &query, sequence).contains(&sequence);
+            let has_row = index.find_by_rows(partition, &query, sequence).contains(&sequence);
             assert!(has_row, "recomputed secondary index: no row for {partition}:{sequence}");
-            let mut hashes = event.tags.iter().map(|it| term_hash(seed, Term::Tag, partition, it));
+            let mut hashes =
+                event.tags.iter().map(|it| term_hash(seed, TermKind::Tag, partition, it));
             let has_tags =
-                hashes.all(|it| index.by_term(partition, it, sequence).contains(&sequence));
-            let is_erased =
-                || self.removals.of(partition).is_some_and(|it| it.erased.contains(sequence));
+                hashes.all(|it| index.find_by_term(partition, it, sequence).contains(&sequence));
+            let is_erased = || {
+                self.removals
+                    .for_partition(partition)
+                    .is_some_and(|it| it.erased.contains(sequence))
+            };
             assert!(
                 has_tags || is_erased(),
                 "recomputed secondary index: no tag for {partition}:{sequence}"
@@ -93,9 +98,9 @@ impl Bucket {
             {
                 continue;
             }
-            let wanted = set.wanted(last.partition, &id, Uuid::from_u128(last.partition_key));
+            let wanted = set.stream_query(last.partition, &id, Uuid::from_u128(last.partition_key));
             let with_key = set
-                .remembered_head(sealed, &wanted)
+                .try_sealed_head(sealed, &wanted)
                 .map(|it| it.map_or(0, |head| head.next_version));
             let without_key = set.heads.get(wanted.hash, check_word(wanted.second_hash, None));
             for next_version in with_key.into_iter().chain(without_key) {
@@ -135,7 +140,8 @@ fn recompute_live(index: &LiveIndex, events: &[LoggedEvent]) {
         if let Some(span) = index.stream(event.partition, &event.stream_id) {
             index.stream_offsets(span.stream, event.version, 1, &mut found);
         }
-        let expected = [event.sequence, event.version].map(|position| EventAt { position, offset });
+        let expected =
+            [event.sequence, event.version].map(|position| EventOffset { position, offset });
         assert_eq!(found, expected, "recomputed live index: the places of {id}");
     }
 }

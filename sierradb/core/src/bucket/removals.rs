@@ -14,20 +14,20 @@ use bytes::Bytes;
 use sierradb_protocol::{PartitionId, StreamId};
 use tokio::task::yield_now;
 
-use super::running::Bucket;
+use super::state::Bucket;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRecord, ReadRange};
 use crate::base::knobs::{SCAN_CHUNK_EVENTS, SCAN_TURN_BYTES};
 use crate::base::note::{self, NoteStream};
 use crate::read::scan::visit_stream;
-use crate::read::visibility::{Showing, Visibility};
+use crate::read::visibility::{ReadMode, Visibility};
 use crate::segment::frame::{self, Frame};
 use crate::segment::redact::redact;
 
 impl Bucket {
     /// If the bucket's hidden partition may contain removal records that are not loaded yet, returns its id and
     /// watermark.
-    fn unloaded(&self) -> Option<(PartitionId, u64)> {
+    fn unloaded_removals(&self) -> Option<(PartitionId, u64)> {
         let hidden = self.removals.hidden.filter(|_| self.feed.features().allow_removals())?;
         let watermark = self.feed.watermark(hidden);
         (watermark != self.removals.loaded_at.load(Ordering::Acquire))
@@ -39,14 +39,14 @@ impl Bucket {
     pub(crate) fn try_visibility(
         &self,
         partition: PartitionId,
-        showing: Showing,
+        showing: ReadMode,
     ) -> Option<Visibility> {
         if !self.feed.features().allow_removals() || self.removals.hidden == Some(partition) {
             return Some(Visibility { removed: None, showing });
         }
-        self.unloaded()
+        self.unloaded_removals()
             .is_none()
-            .then(|| Visibility { removed: self.removals.of(partition.get()), showing })
+            .then(|| Visibility { removed: self.removals.for_partition(partition.get()), showing })
     }
 
     /// Loads any new removal records from the log, and returns the `Visibility` that hides removed events from a read
@@ -57,13 +57,13 @@ impl Bucket {
     pub(crate) async fn visibility(
         &self,
         partition: PartitionId,
-        showing: Showing,
+        showing: ReadMode,
     ) -> Result<Visibility, ReadError> {
         if let Some(visibility) = self.try_visibility(partition, showing) {
             return Ok(visibility);
         }
         Box::pin(self.load_removals()).await?;
-        Ok(Visibility { removed: self.removals.of(partition.get()), showing })
+        Ok(Visibility { removed: self.removals.for_partition(partition.get()), showing })
     }
 
     /// Updates the bitmaps of removed events with the removal records that are committed on this node.
@@ -71,10 +71,10 @@ impl Bucket {
     /// # Errors
     /// Fails if a record cannot be read.
     pub(crate) async fn load_removals(&self) -> Result<(), ReadError> {
-        let Some((hidden, watermark)) = self.unloaded() else { return Ok(()) };
+        let Some((hidden, watermark)) = self.unloaded_removals() else { return Ok(()) };
         let mut attempts = 0;
         while let Err(error) = self.load_notes(hidden).await {
-            if !self.is_mended(&error, &mut attempts).await {
+            if !self.wait_for_index_repair(&error, &mut attempts).await {
                 return Err(error);
             }
         }
@@ -92,7 +92,7 @@ impl Bucket {
             }
             segments.sealed.clone()
         };
-        let wanted = self.segment_set.wanted(hidden, stream_id, note::key_of(self.id));
+        let wanted = self.segment_set.stream_query(hidden, stream_id, note::key_of(self.id));
         Ok(self
             .segment_set
             .sealed_head(&sealed, &wanted)
@@ -133,7 +133,7 @@ impl Bucket {
     /// Returns a copy of `frame` with its erased events redacted, or `None` if the loaded tombstones leave nothing to
     /// redact in it.
     pub(crate) fn without_erased(&self, frame: &Frame) -> Option<Frame> {
-        let removed = self.removals.of(frame.header.partition)?;
+        let removed = self.removals.for_partition(frame.header.partition)?;
         let redacted = redact(frame, |sequence| removed.erasure_flags(sequence));
         redacted.ok().flatten().map(|it| it.frame)
     }
@@ -144,7 +144,7 @@ impl Bucket {
             return frames;
         }
         let mut out = Vec::with_capacity(frames.len());
-        frame::all(&frames)
+        frame::decode_all(&frames)
             .for_each(|frame| self.without_erased(&frame).unwrap_or(frame).put_stored(&mut out));
         assert_eq!(out.len(), frames.len(), "the frames were verified");
         out.into()
@@ -152,9 +152,9 @@ impl Bucket {
 
     /// Returns `frame` without erased or permanently trimmed content. The result is compared with an incoming append to
     /// decide whether that append is a retry.
-    pub(super) async fn for_comparison(&self, frame: &Frame) -> Result<Frame, ReadError> {
+    pub(super) async fn redact_for_comparison(&self, frame: &Frame) -> Result<Frame, ReadError> {
         let removed = self
-            .visibility(PartitionId::new(frame.header.partition), Showing::Stored)
+            .visibility(PartitionId::new(frame.header.partition), ReadMode::Stored)
             .await?
             .removed;
         let redacted = removed

@@ -17,17 +17,17 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, Io, Shutdown, mutant, site};
 
-use super::index_entries::{Collected, IndexEntries, Memory};
-use super::running::Bucket;
+use super::index_entries::{CollectedEntries, EntryCollector, LiveIndexHandle};
+use super::state::Bucket;
 use crate::cache::block_cache::BlockCache;
 use crate::index::file::build::{BuildError, SegmentEnd};
 use crate::index::file::footer::Format;
 use crate::index::file::index_file;
-use crate::index::file::page::Keys;
-use crate::index::file::pages::IndexError;
+use crate::index::file::page::KeyKind;
+use crate::index::file::page_reader::IndexError;
 use crate::index::file::run::Span;
-use crate::index::file::sealed::{Expect, SealedIndex};
-use crate::index::lookup::sources::Source;
+use crate::index::file::sealed::{ExpectedSegment, SealedIndex};
+use crate::index::lookup::sources::IndexSource;
 use crate::index::lookup::{DataFile, SealedSegment};
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::reader::{ReadHeaderError, ScanError, read_segment_header};
@@ -36,7 +36,7 @@ use crate::segment::reader::{ReadHeaderError, ScanError, read_segment_header};
 pub(crate) const NO_DIGEST: u128 = 0;
 
 /// A segment to be indexed.
-pub(crate) struct Request<'a> {
+pub(crate) struct SealRequest<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) file: Arc<dyn File>,
     pub(crate) header: SegmentHeader,
@@ -46,16 +46,16 @@ pub(crate) struct Request<'a> {
     /// The log index and `prev_crc` of the entry after the segment. This marks the end when `used_len` is unknown.
     pub(crate) next: Option<(u64, u32)>,
     /// The segment's in-memory index, which supplies the entries of corrupt frames.
-    pub(crate) memory: Option<Memory<'a>>,
+    pub(crate) memory: Option<LiveIndexHandle<'a>>,
 }
 
 /// An encoded index file that has not been written yet.
-pub(crate) struct Laid {
+pub(crate) struct EncodedIndex {
     pub(crate) pages: Vec<bytes::Bytes>,
     /// The log position after the segment's last frame.
     end: LogEnd,
     /// Whether some frames were corrupt, so that their entries came from the in-memory index.
-    is_damaged: bool,
+    is_corrupt: bool,
 }
 
 /// An error from sealing a segment or building its index file.
@@ -83,7 +83,7 @@ pub(crate) enum SealError {
 }
 
 impl SealError {
-    fn of_header(error: ReadHeaderError) -> Self {
+    fn from_header_error(error: ReadHeaderError) -> Self {
         match error {
             ReadHeaderError::Disk(error) => Self::Disk(error),
             error => Self::Header { cause: error.to_string() },
@@ -91,23 +91,23 @@ impl SealError {
     }
 
     /// Whether this is a possibly transient disk error, rather than a problem with the segment's content.
-    pub(crate) fn may_pass(&self) -> bool {
-        self.of_the_moment().is_some()
+    pub(crate) fn is_transient(&self) -> bool {
+        self.disk_error().is_some()
     }
 
     /// Whether the error is caused by corrupt frames, so that rewriting them would fix it.
-    pub(crate) fn is_in_frames(&self) -> bool {
+    pub(crate) fn is_frame_corruption(&self) -> bool {
         matches!(self, Self::Scan(ScanError::Bad(_)) | Self::Events { .. })
     }
 
     /// Whether the error is a lack of disk space or file handles, which is worth waiting out indefinitely.
-    pub(crate) fn is_shortage(&self) -> bool {
+    pub(crate) fn is_out_of_resources(&self) -> bool {
         let is_shortage =
             |error: &DiskError| error.kind == DiskErrorKind::NoSpace || error.lacks_handles();
-        self.of_the_moment().is_some_and(is_shortage)
+        self.disk_error().is_some_and(is_shortage)
     }
 
-    fn of_the_moment(&self) -> Option<&DiskError> {
+    fn disk_error(&self) -> Option<&DiskError> {
         match self {
             Self::Disk(error)
             | Self::Unreadable { source: error, .. }
@@ -123,7 +123,7 @@ impl SealError {
     }
 
     /// Returns the offset of the corruption, if corruption caused this error.
-    fn damage(&self) -> Option<u64> {
+    fn corrupt_offset(&self) -> Option<u64> {
         match self {
             Self::Scan(ScanError::Bad(bad)) => Some(bad.offset),
             Self::Events { offset, .. } | Self::Unreadable { offset, .. } => Some(*offset),
@@ -138,13 +138,13 @@ impl SealError {
 ///
 /// # Errors
 /// Fails with [`SealError`]. The segment is not modified.
-pub(crate) async fn build(
+pub(crate) async fn build_index(
     io: &Io,
-    request: Request<'_>,
+    request: SealRequest<'_>,
     format: Format,
 ) -> Result<Vec<bytes::Bytes>, SealError> {
-    let Laid { pages, is_damaged, .. } = pages(&request, format).await?;
-    if is_damaged {
+    let EncodedIndex { pages, is_corrupt, .. } = encode_index(&request, format).await?;
+    if is_corrupt {
         io.mark(site!("segment.sealed_around_damage"));
     }
     index_file::write(io, request.dir, request.header.number, pages.clone()).await?;
@@ -155,8 +155,12 @@ pub(crate) async fn build(
 ///
 /// # Errors
 /// Fails with [`SealError`] if the segment is unreadable, corrupt or of the wrong length.
-pub(crate) async fn pages(request: &Request<'_>, format: Format) -> Result<Laid, SealError> {
-    let Collected { builder, end, digest } = IndexEntries::new(request, format).collect().await?;
+pub(crate) async fn encode_index(
+    request: &SealRequest<'_>,
+    format: Format,
+) -> Result<EncodedIndex, SealError> {
+    let CollectedEntries { builder, end, digest } =
+        EntryCollector::new(request, format).collect().await?;
     if let Some(expected) = request.used_len.filter(|expected| *expected != end.end_offset) {
         return Err(SealError::Length { expected, found: end.end_offset });
     }
@@ -166,7 +170,7 @@ pub(crate) async fn pages(request: &Request<'_>, format: Format) -> Result<Laid,
         end_chain: end.chain,
         segment_digest: digest.unwrap_or(NO_DIGEST),
     })?;
-    Ok(Laid { pages, end, is_damaged: digest.is_none() })
+    Ok(EncodedIndex { pages, end, is_corrupt: digest.is_none() })
 }
 
 /// Seals a rolled segment at startup and returns its length. `next` is the log position at which the following segment
@@ -175,8 +179,12 @@ pub(crate) async fn pages(request: &Request<'_>, format: Format) -> Result<Laid,
 ///
 /// # Errors
 /// Fails with [`SealError`]. After [`SealError::Cut`], the segment file must not be written or synced again.
-pub(crate) async fn finish(io: &Io, request: Request<'_>, next: &LogEnd) -> Result<u64, SealError> {
-    let Laid { pages, end, .. } = pages(&request, Format::V2).await?;
+pub(crate) async fn seal_at_startup(
+    io: &Io,
+    request: SealRequest<'_>,
+    next: &LogEnd,
+) -> Result<u64, SealError> {
+    let EncodedIndex { pages, end, .. } = encode_index(&request, Format::V2).await?;
     if (end.next_index, end.chain) != (next.next_index, next.chain) {
         let (expected, found) = (next.next_index, end.next_index);
         return Err(BuildError::End { field: "next index", expected, found }.into());
@@ -188,9 +196,9 @@ pub(crate) async fn finish(io: &Io, request: Request<'_>, next: &LogEnd) -> Resu
 }
 
 /// Records the corruption, if any, that prevented a segment from being indexed.
-pub(crate) fn note(bucket: &Bucket, segment: u64, error: &SealError) {
-    if let Some(offset) = error.damage() {
-        bucket.segment_set.note_damage(segment, offset, &error.to_string());
+pub(crate) fn record_corruption(bucket: &Bucket, segment: u64, error: &SealError) {
+    if let Some(offset) = error.corrupt_offset() {
+        bucket.segment_set.record_corruption(segment, offset, &error.to_string());
     }
 }
 
@@ -219,7 +227,7 @@ pub(crate) async fn seal_next(
     };
     let Some((file, used_len)) = oldest else { return Ok(false) };
     let raw = file.raw.clone();
-    let header = read_segment_header(raw.as_ref()).await.map_err(SealError::of_header)?;
+    let header = read_segment_header(raw.as_ref()).await.map_err(SealError::from_header_error)?;
     raw.set_len(used_len).await.map_err(|error| match error.op {
         DiskOp::Open => SealError::Disk(error), // the file was closed while idle, and is unchanged
         _ => SealError::Cut(error),
@@ -228,24 +236,24 @@ pub(crate) async fn seal_next(
         raw.sync_data().await.map_err(SealError::Cut)?;
     }
     let hash_seed = bucket.segment_set.hash_seed();
-    let memory = Some(Memory { segment_set: &bucket.segment_set, segment: file.number });
+    let memory = Some(LiveIndexHandle { segment_set: &bucket.segment_set, segment: file.number });
     let (raw, used_len) = (raw.clone(), Some(used_len));
-    let request = Request { dir, file: raw, header, hash_seed, used_len, next: None, memory };
-    let pages = build(io, request, Format::V2).await?;
+    let request = SealRequest { dir, file: raw, header, hash_seed, used_len, next: None, memory };
+    let pages = build_index(io, request, Format::V2).await?;
     let path = dir.join(SegmentFile::Index.name(file.number));
-    let expect: Option<Expect> = None; // just written from these very frames
+    let expect: Option<ExpectedSegment> = None; // just written from these very frames
     let index = SealedIndex::open(io, &path, expect, cache.clone()).await?;
     let sealed = Arc::new(SealedSegment { file: file.clone(), index });
     store_secondary(bucket, &sealed).await;
-    let mut source = Source::of_segment(&sealed);
-    for keys in Keys::ALL {
+    let mut source = IndexSource::from_segment(&sealed);
+    for keys in KeyKind::ALL {
         // Load the index filter now, because every append to a new stream checks it. Enforcing the memory budget and
         // retrying a failed read are left to the filter maintenance task.
         source.set_filter(keys, source.index.read_filter(keys).await.ok());
     }
     let refreshed = if mutant!(io, head_not_refreshed) { &[] } else { pages.as_slice() };
     bucket.segment_set.refresh_heads(file.number, refreshed);
-    publish(bucket, &file, source);
+    publish_index(bucket, &file, source);
     io.mark(site!("segment.sealed"));
     let checkpoint = dir.join(SegmentFile::Checkpoint.name(file.number));
     if let Err(error) = io.disk().remove(&checkpoint).await {
@@ -275,7 +283,7 @@ async fn store_secondary(bucket: &Bucket, segment: &Arc<SealedSegment>) {
 ///
 /// # Errors
 /// Fails with [`SealError`] on a disk error or if the frames are corrupt too. The old index then stays in use.
-pub(crate) async fn mend(
+pub(crate) async fn rebuild_index(
     bucket: &Bucket,
     dir: &Path,
     cache: &Arc<BlockCache>,
@@ -287,24 +295,24 @@ pub(crate) async fn mend(
         return Ok(()); // not sealed: it has no index file
     };
     let (file, raw) = (segment.file.clone(), segment.file.raw.clone());
-    let header = read_segment_header(raw.as_ref()).await.map_err(SealError::of_header)?;
+    let header = read_segment_header(raw.as_ref()).await.map_err(SealError::from_header_error)?;
     let hash_seed = bucket.segment_set.hash_seed();
     let request =
-        Request { dir, file: raw, header, hash_seed, used_len: None, next: None, memory: None };
+        SealRequest { dir, file: raw, header, hash_seed, used_len: None, next: None, memory: None };
     // Rebuild in the index file's original format. The new file is then identical to the original, so merged index
     // files that were built from the original stay valid.
-    build(io, request, segment.index.footer().format).await?;
+    build_index(io, request, segment.index.footer().format).await?;
     let path = dir.join(SegmentFile::Index.name(number));
     let index = SealedIndex::open(io, &path, None, cache.clone()).await?;
     let mended = Arc::new(SealedSegment { file, index });
-    bucket.segment_set.change_sealed(|sealed| sealed.replace(&mended));
+    bucket.segment_set.update_sealed(|sealed| sealed.replace(&mended));
     bucket.segment_set.sources_changed.notify_waiters();
     io.mark(site!("index.rebuilt_while_serving"));
     Ok(())
 }
 
 /// Atomically switches readers from the segment's in-memory index to its index file.
-fn publish(bucket: &Bucket, file: &DataFile, source: Source) {
+fn publish_index(bucket: &Bucket, file: &DataFile, source: IndexSource) {
     file.data.raise_stable_end(u64::MAX);
     let mut segments = bucket.segment_set.write();
     Arc::make_mut(&mut segments.sealed).add(source);

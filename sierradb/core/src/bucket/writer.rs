@@ -19,15 +19,15 @@ use bytes::Bytes;
 use sierradb_io::{DirLock, DiskError, DurableWrite, Io, Task, TaskName, mutant, site};
 use tokio::sync::oneshot;
 
-use super::apply::Applied;
-use super::log_writer::{Failure, Log, LogWriter, Patience};
-use super::running::Bucket;
-use crate::append::frames::{Batch, BatchPlace, Frames, Made};
+use super::apply::AppliedBatch;
+use super::log_writer::{LogWriter, OpenLog, WaitPolicy, WriteFailure};
+use super::state::Bucket;
+use crate::append::frames::{Batch, BatchPosition, FinalizedBatch, PendingFrames};
 use crate::append::health::Health;
 use crate::append::planner::PlanStart;
 use crate::base::knobs::{GATHER_TURNS, LARGE_BATCH_APPENDS, LONE_BATCH_BYTES};
-use crate::base::limits::{GATHER_TIME, LONE_BATCH_APPENDS};
-use crate::directory::data_dir::locked;
+use crate::base::limits::{GATHER_TIME, SMALL_BATCH_APPENDS};
+use crate::directory::data_dir::holding_lock;
 use crate::segment::file::ActiveSegment;
 
 /// Writes one bucket's log.
@@ -43,56 +43,56 @@ pub(crate) struct Writer {
 struct PlannedWrite {
     bucket: Arc<Bucket>,
     batch: Option<Batch>,
-    made: Option<Made>,
-    applied: Option<Applied>,
-    tell: Option<oneshot::Sender<Stored>>,
+    made: Option<FinalizedBatch>,
+    applied: Option<AppliedBatch>,
+    tell: Option<oneshot::Sender<StoredBatch>>,
 }
 
 /// A batch that is durable, and visible unless the bucket was poisoned meanwhile.
-struct Stored {
+struct StoredBatch {
     active: ActiveSegment,
-    applied: Option<Applied>,
+    applied: Option<AppliedBatch>,
 }
 
 impl Writer {
-    pub(crate) fn new(bucket: Arc<Bucket>, log: Log, active_writers: ActiveWriters) -> Self {
+    pub(crate) fn new(bucket: Arc<Bucket>, log: OpenLog, active_writers: ActiveWriters) -> Self {
         let io = bucket.io.clone();
-        let writer = LogWriter::new(Arc::clone(&bucket), log, Patience::Handles);
+        let writer = LogWriter::new(Arc::clone(&bucket), log, WaitPolicy::Handles);
         Self { bucket, io, writer, active_writers }
     }
 
     /// Runs the write loop until the bucket is closed and all planned entries are written, or until a write fails.
     pub(crate) async fn run(mut self) {
-        while self.bucket.work_for_writer().await {
-            let at_work = self.active_writers.join();
-            self.gather(&at_work).await;
+        while self.bucket.wait_for_entries().await {
+            let at_work = self.active_writers.enter();
+            self.gather_appends(&at_work).await;
             let frames = self.bucket.admission().take_batch();
             match self.write_all(frames, &at_work).await {
                 Ok(()) => {}
-                Err(Failure::NoSpace(error)) => self.refuse(&error).await,
-                Err(Failure::Reserved) => {
+                Err(WriteFailure::NoSpace(error)) => self.reject_unwritten(&error).await,
+                Err(WriteFailure::Reserved) => {
                     let reserve = &self.bucket.reserve;
                     let (free_bytes, needed_bytes) = (reserve.free_bytes(), reserve.resume_bytes());
-                    self.bucket.refuse_unwritten(
-                        self.unwritten(),
+                    self.bucket.reject_unwritten(
+                        self.rollback_point(),
                         Health::Full { free_bytes, needed_bytes },
                     );
                 }
-                Err(Failure::Stopped { cause } | Failure::Closed { cause }) => {
-                    self.bucket.refuse_unwritten(self.unwritten(), Health::ReadOnly { cause });
+                Err(WriteFailure::Stopped { cause } | WriteFailure::Closed { cause }) => {
+                    self.bucket.reject_unwritten(self.rollback_point(), Health::ReadOnly { cause });
                 }
-                Err(Failure::Disk(error)) => return self.writer.fail(&error.to_string()),
-                Err(Failure::Poisoned) => return,
+                Err(WriteFailure::Disk(error)) => return self.writer.poison(&error.to_string()),
+                Err(WriteFailure::Poisoned) => return,
             }
             drop(at_work);
             // Yield so that the acknowledged clients can submit appends for the next batch, unless a large batch is
             // already waiting and can be synced meanwhile. A cancelled writer stops at this yield.
             let is_dropped = self.bucket.is_dropped.load(Ordering::Acquire);
-            if is_dropped || self.bucket.admission().untaken_count() < LARGE_BATCH_APPENDS.get() {
+            if is_dropped || self.bucket.admission().queued_count() < LARGE_BATCH_APPENDS.get() {
                 tokio::task::yield_now().await;
             }
-            let is_idle = self.bucket.admission().untaken_count() == 0;
-            self.writer.mark_if_due(is_idle).await;
+            let is_idle = self.bucket.admission().queued_count() == 0;
+            self.writer.write_marker_if_due(is_idle).await;
         }
         self.writer.finish(self.writer.last_index()).await;
     }
@@ -100,12 +100,12 @@ impl Writer {
     /// Lets the next batch grow by yielding while appends keep arriving. Only applies if appends are concurrent and the
     /// writer shares its thread: a larger batch costs little more to sync, and fewer syncs leave more CPU time for the
     /// thread's other tasks.
-    async fn gather(&self, at_work: &AtWork) {
+    async fn gather_appends(&self, at_work: &ActiveGuard) {
         if !self.io.spawner().syncs_share_thread() {
             return;
         }
-        let mut appends = self.bucket.admission().untaken_count();
-        if at_work.is_alone() && appends <= LONE_BATCH_APPENDS {
+        let mut appends = self.bucket.admission().queued_count();
+        if at_work.is_only_writer() && appends <= SMALL_BATCH_APPENDS {
             return;
         }
         // Each yield lets every other task run once. On an idle thread it returns immediately.
@@ -118,7 +118,7 @@ impl Writer {
             }
             tokio::task::yield_now().await;
             let before = appends;
-            appends = self.bucket.admission().untaken_count();
+            appends = self.bucket.admission().queued_count();
             if appends <= before {
                 return;
             }
@@ -126,7 +126,11 @@ impl Writer {
     }
 
     /// Writes and commits the frames, using one batch per segment.
-    async fn write_all(&mut self, mut frames: Frames, at_work: &AtWork) -> Result<(), Failure> {
+    async fn write_all(
+        &mut self,
+        mut frames: PendingFrames,
+        at_work: &ActiveGuard,
+    ) -> Result<(), WriteFailure> {
         while let Some(first_len) = frames.first_len() {
             if !self.writer.log.active.fits(first_len) {
                 let file = self.writer.roll().await?;
@@ -134,55 +138,62 @@ impl Writer {
             }
             let log = &self.writer.log;
             let place =
-                BatchPlace { before: log.active, has_header: log.has_header, term: log.term };
-            let mut batch = Batch::take(&mut frames, place);
-            batch.fill_up(self.writer.make_room(batch.end_offset(), batch.last_index()).await?);
+                BatchPosition { before: log.active, has_header: log.has_header, term: log.term };
+            let mut batch = Batch::take_from(&mut frames, place);
+            batch.set_padding(
+                self.writer.allocate_space(batch.end_offset(), batch.last_index()).await?,
+            );
             self.write(batch, at_work).await?;
         }
         Ok(())
     }
 
     /// Writes a batch at the end of the log, syncs it and acknowledges it.
-    async fn write(&mut self, batch: Batch, at_work: &AtWork) -> Result<(), Failure> {
+    async fn write(&mut self, batch: Batch, at_work: &ActiveGuard) -> Result<(), WriteFailure> {
         // From here on, the outcome of the batch's entries is unknown until they are synced.
         if !self.bucket.admission().begin_write(batch.last_index()) {
-            return Err(Failure::Poisoned);
+            return Err(WriteFailure::Poisoned);
         }
         let count = batch.len();
-        let is_small = count <= LONE_BATCH_APPENDS && batch.bytes() <= LONE_BATCH_BYTES.get();
-        let Stored { active, applied } = self.store(batch, is_small && at_work.is_alone()).await?;
-        self.writer.stored(active, count);
+        let is_small = count <= SMALL_BATCH_APPENDS && batch.bytes() <= LONE_BATCH_BYTES.get();
+        let StoredBatch { active, applied } =
+            self.write_and_sync(batch, is_small && at_work.is_only_writer()).await?;
+        self.writer.record_synced(active, count);
         if let Some(applied) = applied {
-            self.bucket.answer(applied);
+            self.bucket.acknowledge(applied);
         }
         Ok(())
     }
 
     /// Writes and syncs a batch. The I/O runs inline if the writer has its own thread, or if `is_lone` (one small
     /// append, and no other writer is active). Otherwise it runs on another thread.
-    async fn store(&self, batch: Batch, is_lone: bool) -> Result<Stored, Failure> {
+    async fn write_and_sync(
+        &self,
+        batch: Batch,
+        is_lone: bool,
+    ) -> Result<StoredBatch, WriteFailure> {
         let offset = batch.offset();
         let bucket = Arc::clone(&self.bucket);
         let mut write =
             PlannedWrite { bucket, batch: Some(batch), made: None, applied: None, tell: None };
         if is_lone || !self.io.spawner().syncs_share_thread() {
-            self.writer.store(write.make(), offset).await?;
+            self.writer.write_and_sync(write.make(), offset).await?;
             write.stored();
-            return Ok(write.end().expect("what was written was made before"));
+            return Ok(write.take_result().expect("a written batch was finalized"));
         }
         self.io.mark(site!("append.sync_aside"));
         let (tell, mut told) = oneshot::channel();
         write.tell = Some(tell);
         let stored = self.writer.log.file.begin_durable_write(Box::new(write), offset).await;
         if let Err(error) = stored {
-            self.writer.may_go_on()?;
+            self.writer.check_not_poisoned()?;
             return Err(error.into());
         }
-        Ok(told.try_recv().expect("what was written was made before"))
+        Ok(told.try_recv().expect("a written batch was finalized"))
     }
 
     /// Rolls back and rejects the planned entries after the log could not be extended.
-    async fn refuse(&mut self, error: &DiskError) {
+    async fn reject_unwritten(&mut self, error: &DiskError) {
         tracing::warn!(bucket = self.bucket.id, %error, "failed to extend the log; free disk space, or raise the file size limit (ulimit -f) and restart");
         self.io.mark(site!("append.refused_full"));
         let health = if error.exceeds_file_size() {
@@ -192,11 +203,11 @@ impl Writer {
             let free_bytes = space.map_or(0, |space| space.free_bytes);
             Health::Full { free_bytes, needed_bytes: self.writer.log.space.step_bytes() }
         };
-        self.bucket.refuse_unwritten(self.unwritten(), health);
+        self.bucket.reject_unwritten(self.rollback_point(), health);
     }
 
     /// Returns the position at which planning resumes after the unwritten entries are rolled back.
-    fn unwritten(&self) -> PlanStart {
+    fn rollback_point(&self) -> PlanStart {
         PlanStart {
             last_index: self.writer.last_index(),
             next_sequences: self.bucket.next_sequences(),
@@ -225,14 +236,14 @@ pub(crate) fn start_writers(
             let work = async move {
                 futures_util::future::join_all(group.into_iter().map(Writer::run)).await;
             };
-            io.spawner().syncing(TaskName { role: "writer", key }, locked(lock, work))
+            io.spawner().syncing(TaskName { role: "writer", key }, holding_lock(lock, work))
         })
         .collect()
 }
 
 impl DurableWrite for PlannedWrite {
     fn make(&mut self) -> Vec<Bytes> {
-        let mut made = self.batch.take().expect("a batch is made once").make();
+        let mut made = self.batch.take().expect("a batch is finalized once").finalize();
         let buffers = std::mem::take(&mut made.buffers);
         if mutant!(self.bucket.io, index_before_data) {
             self.applied = self.bucket.apply(&made.written);
@@ -249,16 +260,16 @@ impl DurableWrite for PlannedWrite {
 }
 
 impl PlannedWrite {
-    fn end(&mut self) -> Option<Stored> {
+    fn take_result(&mut self) -> Option<StoredBatch> {
         let made = self.made.take()?;
-        Some(Stored { active: made.after, applied: self.applied.take() })
+        Some(StoredBatch { active: made.after, applied: self.applied.take() })
     }
 }
 
 impl Drop for PlannedWrite {
     fn drop(&mut self) {
         if let Some(tell) = self.tell.take()
-            && let Some(stored) = self.end()
+            && let Some(stored) = self.take_result()
         {
             drop(tell.send(stored)); // fails harmlessly if the writer was cancelled
         }
@@ -271,23 +282,23 @@ pub(crate) struct ActiveWriters(Arc<AtomicUsize>);
 
 /// A guard that counts a writer as active, from taking a batch until acknowledging it.
 #[derive(Debug)]
-pub(crate) struct AtWork(Arc<AtomicUsize>);
+pub(crate) struct ActiveGuard(Arc<AtomicUsize>);
 
 impl ActiveWriters {
-    pub(crate) fn join(&self) -> AtWork {
+    pub(crate) fn enter(&self) -> ActiveGuard {
         self.0.fetch_add(1, Ordering::Relaxed); // the counter guards no other memory
-        AtWork(Arc::clone(&self.0))
+        ActiveGuard(Arc::clone(&self.0))
     }
 }
 
-impl AtWork {
+impl ActiveGuard {
     /// Whether no other writer is active.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub(crate) fn is_only_writer(&self) -> bool {
         self.0.load(Ordering::Relaxed) == 1
     }
 }
 
-impl Drop for AtWork {
+impl Drop for ActiveGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -300,11 +311,11 @@ mod tests {
     #[test]
     fn is_alone_is_true_only_while_exactly_one_writer_is_active() {
         let active = ActiveWriters::default();
-        let first = active.join();
-        assert!(first.is_alone());
-        let second = active.clone().join();
-        assert!(!first.is_alone() && !second.is_alone());
+        let first = active.enter();
+        assert!(first.is_only_writer());
+        let second = active.clone().enter();
+        assert!(!first.is_only_writer() && !second.is_only_writer());
         drop(first);
-        assert!(second.is_alone());
+        assert!(second.is_only_writer());
     }
 }

@@ -9,7 +9,7 @@
 //! little.
 //!
 //! The cache is sharded. Each shard has one lock, which is never held across I/O or an await, and evicts by
-//! [CLOCK](super::clock).
+//! [CLOCK](super::clock_map).
 //!
 //! *Single flight.* The first reader to miss a block loads it, and concurrent readers wait for the same bytes. If the
 //! loader fails or is dropped, one of the waiters takes over.
@@ -25,8 +25,8 @@ use bytes::Bytes;
 use sierradb_io::{Map, map};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
-use super::clock::{Clock, ENTRY_OVERHEAD};
-use super::opened::OpenedFrames;
+use super::clock_map::{ClockMap, ENTRY_OVERHEAD};
+use super::parsed_frames::ParsedFrameCache;
 use crate::base::knobs::{LONG_READS, MAX_CACHE_SHARDS};
 use crate::base::limits::{DEFAULT_BLOCK_BYTES, DEFAULT_CACHE_BYTES};
 
@@ -96,7 +96,7 @@ pub(crate) struct BlockCache {
     /// Incremented whenever a file is invalidated, so that `offer` can reject data that was read earlier.
     epoch: AtomicU64,
     /// A separate cache of parsed frames, for frames that are too long for the block cache or slow to scan.
-    pub(super) opened: OpenedFrames,
+    pub(super) opened: ParsedFrameCache,
     /// Limits concurrent long reads that bypass the cache. A read allocates its buffer only once it has a permit.
     pub(super) long_reads: Semaphore,
     /// The bytes that one permit of `long_reads` stands for.
@@ -115,7 +115,7 @@ impl BlockCache {
         let shards = (0..count).map(|_| Mutex::new(Shard::new(share))).collect();
         let (next_file, long_reads) = (AtomicU64::new(0), Semaphore::new(LONG_READS.get()));
         let (epoch, opened) =
-            (AtomicU64::new(0), OpenedFrames::beside_cache(options.capacity_bytes));
+            (AtomicU64::new(0), ParsedFrameCache::for_block_cache(options.capacity_bytes));
         let long_read_permit_bytes =
             (options.capacity_bytes / 2).max(LONG_READS_MIN_BYTES) / LONG_READS.get() as u64;
         Self { shards, block_len, next_file, epoch, opened, long_reads, long_read_permit_bytes }
@@ -140,26 +140,26 @@ impl BlockCache {
 
     /// Returns the block if it is cached.
     pub(crate) fn get(&self, key: BlockKey) -> Option<Bytes> {
-        self.shard(key).hit(key)
+        self.shard(key).get(key)
     }
 
     /// Looks up a block. On a miss, the caller either becomes its loader or waits for the load in progress.
-    pub(crate) fn enter(&self, key: BlockKey) -> Entered<'_> {
+    pub(crate) fn get_or_claim(&self, key: BlockKey) -> BlockLookup<'_> {
         let mut shard = self.shard(key);
-        if let Some(bytes) = shard.hit(key) {
-            return Entered::Hit(bytes);
+        if let Some(bytes) = shard.get(key) {
+            return BlockLookup::Hit(bytes);
         }
         if let Some(load) = shard.loading.get_mut(&key) {
             let (sender, receiver) = oneshot::channel();
             load.waiters.push(sender);
             shard.joins += 1;
-            return Entered::Wait(receiver);
+            return BlockLookup::Wait(receiver);
         }
         let ticket = shard.next_ticket;
         shard.next_ticket += 1;
         shard.misses += 1;
-        shard.loading.insert(key, Load { ticket, waiters: Vec::new() });
-        Entered::Load(Flight { cache: self, key, ticket })
+        shard.loading.insert(key, PendingLoad { ticket, waiters: Vec::new() });
+        BlockLookup::Load(LoadGuard { cache: self, key, ticket })
     }
 
     /// Returns a block, calling `load` at most once if it is neither cached nor being loaded.
@@ -175,16 +175,16 @@ impl BlockCache {
         F: Future<Output = Result<Bytes, E>>,
     {
         loop {
-            match self.enter(key) {
-                Entered::Hit(bytes) => return Ok(bytes),
-                Entered::Wait(arrival) => {
+            match self.get_or_claim(key) {
+                BlockLookup::Hit(bytes) => return Ok(bytes),
+                BlockLookup::Wait(arrival) => {
                     if let Ok(bytes) = arrival.await {
                         return Ok(bytes);
                     }
                 }
-                Entered::Load(flight) => {
+                BlockLookup::Load(flight) => {
                     let bytes = load().await?;
-                    flight.land(bytes.clone());
+                    flight.complete(bytes.clone());
                     return Ok(bytes);
                 }
             }
@@ -223,7 +223,7 @@ impl BlockCache {
         for shard in &self.shards {
             lock(shard).invalidate(file);
         }
-        self.opened.forget(file);
+        self.opened.remove_file(file);
     }
 
     /// Returns the statistics, summed over all shards.
@@ -247,7 +247,7 @@ impl BlockCache {
         // offsets, which are multiples of 8.
         let mixed = (key.file.0.wrapping_mul(SPREAD_FILE) ^ key.block).wrapping_mul(SPREAD_BLOCK);
         let at = usize::try_from(((mixed >> 32) * self.shards.len() as u64) >> 32).unwrap_or(0);
-        lock(self.shards.get(at).expect("at is below the number of shards, which is not 0"))
+        lock(self.shards.get(at).expect("the shard index is in range"))
     }
 }
 
@@ -262,26 +262,26 @@ fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The result of [`BlockCache::enter`].
-pub(crate) enum Entered<'a> {
+/// The result of [`BlockCache::get_or_claim`].
+pub(crate) enum BlockLookup<'a> {
     /// The block was cached.
     Hit(Bytes),
     /// Another reader is loading the block. The receiver gets its bytes, or an error if that load is abandoned.
     Wait(oneshot::Receiver<Bytes>),
-    /// The caller must load the block and pass it to [`Flight::land`].
-    Load(Flight<'a>),
+    /// The caller must load the block and pass it to [`LoadGuard::complete`].
+    Load(LoadGuard<'a>),
 }
 
 /// A guard held by the reader that loads a block. Dropping it lets a waiting reader take over.
-pub(crate) struct Flight<'a> {
+pub(crate) struct LoadGuard<'a> {
     cache: &'a BlockCache,
     key: BlockKey,
     ticket: u64,
 }
 
-impl Flight<'_> {
+impl LoadGuard<'_> {
     /// Stores the block and hands it to everyone waiting.
-    pub(crate) fn land(self, bytes: Bytes) {
+    pub(crate) fn complete(self, bytes: Bytes) {
         let waiters = {
             let mut shard = self.cache.shard(self.key);
             let Some(load) = shard.take_load(self.key, self.ticket) else {
@@ -297,7 +297,7 @@ impl Flight<'_> {
     }
 }
 
-impl Drop for Flight<'_> {
+impl Drop for LoadGuard<'_> {
     fn drop(&mut self) {
         let load = self.cache.shard(self.key).take_load(self.key, self.ticket);
         drop(load); // outside the lock: waking a waiter may run its code
@@ -305,15 +305,15 @@ impl Drop for Flight<'_> {
 }
 
 /// A block load in progress, with the readers that wait for it.
-struct Load {
+struct PendingLoad {
     ticket: u64,
     waiters: Vec<oneshot::Sender<Bytes>>,
 }
 
 /// A part of the cache under one lock.
 pub(super) struct Shard {
-    pub(super) blocks: Clock<BlockKey>,
-    loading: Map<BlockKey, Load>,
+    pub(super) blocks: ClockMap<BlockKey>,
+    loading: Map<BlockKey, PendingLoad>,
     next_ticket: u64,
     hits: u64,
     misses: u64,
@@ -322,17 +322,17 @@ pub(super) struct Shard {
 
 impl Shard {
     fn new(capacity: u64) -> Self {
-        let (blocks, loading) = (Clock::new(capacity), map(SPREAD_BLOCK));
+        let (blocks, loading) = (ClockMap::new(capacity), map(SPREAD_BLOCK));
         Self { blocks, loading, next_ticket: 0, hits: 0, misses: 0, joins: 0 }
     }
 
-    fn hit(&mut self, key: BlockKey) -> Option<Bytes> {
-        let bytes = self.blocks.hit(&key)?;
+    fn get(&mut self, key: BlockKey) -> Option<Bytes> {
+        let bytes = self.blocks.get(&key)?;
         self.hits += 1;
         Some(bytes)
     }
 
-    fn take_load(&mut self, key: BlockKey, ticket: u64) -> Option<Load> {
+    fn take_load(&mut self, key: BlockKey, ticket: u64) -> Option<PendingLoad> {
         let mine = self.loading.get(&key).is_some_and(|load| load.ticket == ticket);
         mine.then(|| self.loading.swap_remove(&key)).flatten()
     }

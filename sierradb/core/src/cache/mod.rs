@@ -4,11 +4,11 @@
 //! - `block_cache` holds blocks of segments, single frames and index pages within a memory budget. It is sharded, and
 //!   lets concurrent misses on one block share a read.
 //! - `streams` holds the events of recently read streams, each stream's next to each other.
-//! - `clock` is the bounded map that both of them use.
-//! - `fetch` reads a byte range of a file. It tries the block cache, then the kernel's page cache without blocking, and
+//! - `clock_map` is the bounded map that both of them use.
+//! - `cached_file` reads a byte range of a file. It tries the block cache, then the kernel's page cache without blocking, and
 //!   then the disk. Very long ranges bypass the block cache.
-//! - `decoded` reads single frames of compacted segments, and caches their decoded blocks.
-//! - `opened` keeps recently used large frames together with the position of each event, so that paging through a large
+//! - `decoded_blocks` reads single frames of compacted segments, and caches their decoded blocks.
+//! - `parsed_frames` keeps recently used large frames together with the position of each event, so that paging through a large
 //!   transaction does not decode it again for every page.
 //!
 //! # Invariants
@@ -17,14 +17,14 @@
 //! - No shard's lock is held across I/O or an await.
 //! - Eviction never invalidates bytes that a reader already holds.
 //!
-//! `fetch` does not verify checksums: `index` verifies its pages and `read` its frames. The newest frames of a log, the
+//! `cached_file` does not verify checksums: `index` verifies its pages and `read` its frames. The newest frames of a log, the
 //! filters and the stream heads are cached in `index`.
 
 pub(crate) mod block_cache;
-mod clock;
-mod decoded;
-pub(crate) mod fetch;
-pub(crate) mod opened;
+pub(crate) mod cached_file;
+mod clock_map;
+mod decoded_blocks;
+pub(crate) mod parsed_frames;
 #[cfg(feature = "recompute")]
 mod recompute;
 pub(crate) mod streams;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::hash::Hash;
 
 use super::block_cache::BlockCache;
-use super::clock::{Clock, ENTRY_OVERHEAD};
+use super::clock_map::{ClockMap, ENTRY_OVERHEAD};
 use super::streams::{Entry, StreamCache};
 use crate::base::recompute::LoggedEvent;
 
-impl<K: Hash + Eq> Clock<K> {
+impl<K: Hash + Eq> ClockMap<K> {
     fn recompute(&self) {
         let bytes =
             self.entries.values().map(|it| it.bytes.len() as u64 + ENTRY_OVERHEAD).sum::<u64>();

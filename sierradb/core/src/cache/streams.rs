@@ -2,7 +2,7 @@
 //! read for each event.
 //!
 //! A stream's versions are divided into ranges of 64. An [`Entry`] holds consecutive events of one such range, up to 64 KiB.
-//! Reads [add](Fill) the events that they have fetched from the log, and commits extend entries that end just before them.
+//! Reads [add](FillBuffer) the events that they have fetched from the log, and commits extend entries that end just before them.
 //!
 //! Invariants:
 //! - An entry holds only verified, committed events. Readers hide those that were erased or trimmed since.
@@ -23,9 +23,9 @@ use sierradb_io::{Io, MutantFlag, mutant_flag, site};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::entry::Entry;
-use self::entry::{Owner, versions_of};
-pub(crate) use self::fill::Fill;
-use super::clock::Clock;
+use self::entry::{StreamIdentity, decode_versions};
+pub(crate) use self::fill::FillBuffer;
+use super::clock_map::ClockMap;
 use crate::base::knobs::UNREAD_EXTENSIONS_MAX;
 use crate::base::limits::{STREAM_CACHE_SHARDS, STREAM_ENTRY_VERSIONS};
 use crate::base::stats::StreamCacheStats;
@@ -43,7 +43,7 @@ pub(crate) struct StreamName<'a> {
 type Key = (u64, u64);
 
 pub(super) struct Shard {
-    pub(super) entries: Clock<Key>,
+    pub(super) entries: ClockMap<Key>,
     hits: u64,
 }
 
@@ -75,7 +75,9 @@ pub(crate) struct StreamCache {
 impl Default for StreamCache {
     fn default() -> Self {
         Self {
-            shards: std::array::from_fn(|_| Mutex::new(Shard { entries: Clock::new(0), hits: 0 })),
+            shards: std::array::from_fn(|_| {
+                Mutex::new(Shard { entries: ClockMap::new(0), hits: 0 })
+            }),
             entry_versions: STREAM_ENTRY_VERSIONS,
             is_enabled: AtomicBool::new(false),
             is_used: AtomicBool::new(false),
@@ -119,8 +121,8 @@ impl StreamCache {
     pub(crate) fn get(&self, name: StreamName<'_>, version: u64) -> Option<Entry> {
         let key = self.key(name, version);
         let mut shard = self.shard(key);
-        let entry = Entry(shard.entries.hit(&key)?);
-        let Owner { partition, stream_id, .. } = entry.owner();
+        let entry = Entry(shard.entries.get(&key)?);
+        let StreamIdentity { partition, stream_id, .. } = entry.identity();
         let is_hit = entry.versions().contains(&version)
             && stream_id == name.stream_id
             && (partition == name.partition || self.bugs.ignores_partition.is_on());
@@ -135,12 +137,12 @@ impl StreamCache {
 
     /// Returns true if a newly committed event at `version` should be cached, because a recently read cache entry for
     /// this stream hash ends at the previous version. A hash collision can give a false positive.
-    pub(crate) fn awaits(&self, hash: u64, version: u64) -> bool {
+    pub(crate) fn should_extend(&self, hash: u64, version: u64) -> bool {
         let Some(previous) = version.checked_sub(1) else { return false };
-        let key = (hash, self.number_of(previous));
+        let key = (hash, self.entry_number(previous));
         let shard = self.shard(key);
         let entry = shard.entries.peek_if_read(&key, UNREAD_EXTENSIONS_MAX.get());
-        let end = entry.map(|bytes| versions_of(bytes).end);
+        let end = entry.map(|bytes| decode_versions(bytes).end);
         end.is_some_and(|end| end == version || self.bugs.extends_over_gap.is_on())
     }
 
@@ -168,13 +170,13 @@ impl StreamCache {
     fn add(
         &self,
         name: StreamName<'_>,
-        owner: Owner<'_>,
+        owner: StreamIdentity<'_>,
         mut versions: Range<u64>,
         events: &[&[u8]],
     ) {
         let key = self.key(name, versions.start);
         let old = self.shard(key).entries.peek(&key).cloned().map(Entry);
-        let old = old.filter(|old| old.owner() == owner);
+        let old = old.filter(|old| old.identity() == owner);
         let held = old.as_ref().map_or(0..0, Entry::versions);
         if self.bugs.extends_over_gap.is_on() && !held.is_empty() && held.end < versions.start {
             versions = held.end..held.end + (versions.end - versions.start);
@@ -197,7 +199,7 @@ impl StreamCache {
     }
 
     /// Returns the number, within a stream, of the cache entry that covers `version`.
-    fn number_of(&self, version: u64) -> u64 {
+    fn entry_number(&self, version: u64) -> u64 {
         version / self.entry_versions
     }
 
@@ -205,14 +207,14 @@ impl StreamCache {
     pub(crate) fn key(&self, name: StreamName<'_>, version: u64) -> Key {
         let hash =
             if self.bugs.ignores_partition.is_on() { xxh3_64(name.stream_id) } else { name.hash };
-        (hash, self.number_of(version))
+        (hash, self.entry_number(version))
     }
 
     /// Locks the shard of a key. A long stream's entries are spread over all shards, so that it can use the whole
     /// budget.
     fn shard(&self, (hash, number): Key) -> MutexGuard<'_, Shard> {
         let at = usize::try_from(hash.wrapping_add(number) % STREAM_CACHE_SHARDS as u64);
-        lock(self.shards.get(at.unwrap_or(0)).expect("at is below the number of shards"))
+        lock(self.shards.get(at.unwrap_or(0)).expect("the shard index is in range"))
     }
 }
 

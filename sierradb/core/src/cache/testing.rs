@@ -50,7 +50,7 @@ impl MemFile {
         change(&mut self.bytes.lock().unwrap());
     }
 
-    pub(crate) fn spoil(&self, pages: impl IntoIterator<Item = u64>) {
+    pub(crate) fn make_unreadable(&self, pages: impl IntoIterator<Item = u64>) {
         self.unreadable.lock().unwrap().extend(pages);
     }
 
@@ -140,7 +140,7 @@ pub(crate) struct MemDisk {
 }
 
 impl MemDisk {
-    fn note(&self, text: String) {
+    fn record(&self, text: String) {
         self.journal.lock().unwrap().push(text);
     }
 
@@ -166,7 +166,7 @@ impl Disk for MemDisk {
                 Ok(file)
             }
         };
-        self.note(format!("open {}", path.display()));
+        self.record(format!("open {}", path.display()));
         Box::pin(async { opened.map(|file| -> Arc<dyn File> { file }) })
     }
 
@@ -187,12 +187,12 @@ impl Disk for MemDisk {
     }
 
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
-        self.note(format!("sync_dir {}", dir.display()));
+        self.record(format!("sync_dir {}", dir.display()));
         Box::pin(async { Ok(()) })
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFut<'a, ()> {
-        self.note(format!("rename {} {}", from.display(), to.display()));
+        self.record(format!("rename {} {}", from.display(), to.display()));
         let mut files = self.files.lock().unwrap();
         let file = files.remove(from).unwrap();
         files.insert(to.to_owned(), file);
@@ -200,7 +200,7 @@ impl Disk for MemDisk {
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> DiskFut<'a, ()> {
-        self.note(format!("remove {}", path.display()));
+        self.record(format!("remove {}", path.display()));
         let removed = self.files.lock().unwrap().remove(path);
         Box::pin(async move {
             removed.map(drop).ok_or_else(|| error(DiskOp::Remove, path, DiskErrorKind::NotFound))

@@ -28,7 +28,7 @@ use uuid::Uuid;
 use super::PAGE_LEN;
 use super::marker_ring::RING_OFFSET;
 use crate::base::varint;
-use crate::index::memory::live::{LastFrame, LiveFrame, LiveIndex, RecalledEvent, RecalledStream};
+use crate::index::memory::live::{DeltaEvent, DeltaStream, LastFrame, LiveFrame, LiveIndex};
 use crate::index::memory::streams::{NewStream, StreamRef};
 
 /// File offset of the first delta, after the header and the ring of sync markers.
@@ -134,7 +134,7 @@ impl DeltaBuilder {
     pub(crate) fn finish(&mut self, end: LogPosition) -> Bytes {
         let (first_ordinal, events) = (self.first_ordinal, self.events);
         let mut bytes = Vec::with_capacity(self.encoded_len());
-        bytes.extend(Delta { first_ordinal, events, end, body: &self.body }.header());
+        bytes.extend(Delta { first_ordinal, events, end, body: &self.body }.encode_header());
         bytes.append(&mut self.body);
         self.first_ordinal += self.events;
         self.events = 0;
@@ -150,7 +150,7 @@ impl DeltaBuilder {
         varint::put(&mut self.body, u64::from(partition));
         self.body.put_u8(u8::try_from(id.len()).expect("checked by the index"));
         self.body.extend_from_slice(id);
-        let key = index.chosen_key(stream);
+        let key = index.explicit_key(stream);
         let first_version = index.first_version(stream).expect("the frame was pushed");
         put_flagged(&mut self.body, first_version, key.is_some());
         if let Some(key) = key {
@@ -210,7 +210,7 @@ impl<'a> Delta<'a> {
     }
 
     /// Encodes the delta's header.
-    fn header(&self) -> Vec<u8> {
+    fn encode_header(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_LEN);
         bytes.put_u32_le(u32::try_from(self.body.len()).expect("a delta is far below 4 GiB"));
         let aligned = |offset: u64| {
@@ -229,8 +229,8 @@ impl<'a> Delta<'a> {
     }
 
     /// Encodes the delta's header, with `chain` as the checksum of the last frame.
-    pub(crate) fn header_with(&self, chain: u32) -> Vec<u8> {
-        Self { end: LogPosition { chain, ..self.end }, ..*self }.header()
+    pub(crate) fn header_with_chain(&self, chain: u32) -> Vec<u8> {
+        Self { end: LogPosition { chain, ..self.end }, ..*self }.encode_header()
     }
 
     /// Bytes from the start of this delta to the next one.
@@ -243,17 +243,17 @@ impl<'a> Delta<'a> {
     /// # Errors
     /// Fails if the delta is inconsistent with the index. The index may then be partly updated, so discard it and scan
     /// the segment.
-    pub(crate) fn apply(&self, Recall(index): &mut Recall) -> Result<(), DeltaError> {
+    pub(crate) fn apply(&self, IndexLoader(index): &mut IndexLoader) -> Result<(), DeltaError> {
         if self.first_ordinal != index.len() {
             let (found, expected) = (self.first_ordinal, index.len());
             return Err(DeltaError::Order { found, expected });
         }
-        let mut reader = Reader { left: self.body, index, last_frame: 0 };
+        let mut reader = DeltaReader { left: self.body, index, last_frame: 0 };
         let mut events = Vec::new();
         while !reader.left.is_empty() {
-            let frame = reader.frame(&mut events)?;
+            let frame = reader.read_frame(&mut events)?;
             reader.require(frame.offset <= self.end.last_frame_offset, "a frame past the end")?;
-            reader.index.push_recalled(frame, &events);
+            reader.index.push_delta_frame(frame, &events);
         }
         let read = reader.index.len() - self.first_ordinal;
         reader.require(read == self.events, "wrong event count")?;
@@ -266,9 +266,9 @@ impl<'a> Delta<'a> {
 
 /// An in-memory index that is being rebuilt from deltas.
 #[derive(Debug)]
-pub(crate) struct Recall(LiveIndex);
+pub(crate) struct IndexLoader(LiveIndex);
 
-impl Recall {
+impl IndexLoader {
     /// Creates an empty index. `hash_seed` comes from the manifest.
     pub(crate) const fn new(hash_seed: u64) -> Self {
         Self(LiveIndex::new(hash_seed))
@@ -280,23 +280,23 @@ impl Recall {
     /// Fails if the deltas contradict each other. The caller must then scan the segment.
     pub(crate) fn finish(mut self) -> Result<LiveIndex, DeltaError> {
         let twice = DeltaError::Content { what: "a known stream marked as new", left: 0 };
-        self.0.end_recall().then_some(self.0).ok_or(twice)
+        self.0.finish_loading().then_some(self.0).ok_or(twice)
     }
 }
 
 /// Decodes the frames of a delta. Input that would fail an assertion in the index is returned as an error.
-struct Reader<'a, 'i> {
+struct DeltaReader<'a, 'i> {
     left: &'a [u8],
     index: &'i mut LiveIndex,
     last_frame: u64,
 }
 
-impl<'a> Reader<'a, '_> {
-    fn frame(&mut self, events: &mut Vec<RecalledEvent<'a>>) -> Result<LiveFrame, DeltaError> {
+impl<'a> DeltaReader<'a, '_> {
+    fn read_frame(&mut self, events: &mut Vec<DeltaEvent<'a>>) -> Result<LiveFrame, DeltaError> {
         events.clear();
-        let (distance, more) = self.flagged()?;
-        let offset = self.offset(distance)?;
-        let (shape, has_key) = if more { self.flagged()? } else { (2, false) };
+        let (distance, more) = self.read_flagged()?;
+        let offset = self.read_offset(distance)?;
+        let (shape, has_key) = if more { self.read_flagged()? } else { (2, false) };
         let (count, is_new_partition) = (shape / 2, shape % 2 == 1);
         self.require((1..=u64::from(u16::MAX)).contains(&count), "a frame without events")?;
         let given_sequence = if is_new_partition { Some(self.varint()?) } else { None };
@@ -305,11 +305,11 @@ impl<'a> Reader<'a, '_> {
         let mut next_stream = self.index.stream_count();
         for _ in 0..count {
             let id_hash = self.u32()?;
-            let stream = self.stream(&mut partition, next_stream)?;
-            if let RecalledStream::New(_) = stream {
+            let stream = self.read_stream(&mut partition, next_stream)?;
+            if let DeltaStream::New(_) = stream {
                 next_stream += 1;
             }
-            events.push(RecalledEvent { id_hash, stream, key_hash: key_hash.take() });
+            events.push(DeltaEvent { id_hash, stream, key_hash: key_hash.take() });
         }
         let partition = partition.ok_or_else(|| self.error("no partition"))?;
         let span = self.index.partition_span(partition);
@@ -323,7 +323,7 @@ impl<'a> Reader<'a, '_> {
         Ok(LiveFrame { offset, partition, first_sequence, partition_key: Uuid::nil() })
     }
 
-    fn offset(&mut self, distance: u64) -> Result<u64, DeltaError> {
+    fn read_offset(&mut self, distance: u64) -> Result<u64, DeltaError> {
         self.last_frame = self.last_frame.saturating_add(distance);
         let offset = self.last_frame.saturating_mul(FRAME_ALIGN);
         let before = self.index.len().checked_sub(1).and_then(|last| self.index.frame_offset(last));
@@ -333,11 +333,11 @@ impl<'a> Reader<'a, '_> {
     }
 
     /// Decodes the stream of the next event. If the stream is new in the segment, it gets the number `next_stream`.
-    fn stream(
+    fn read_stream(
         &mut self,
         partition: &mut Option<u16>,
         next_stream: u32,
-    ) -> Result<RecalledStream<'a>, DeltaError> {
+    ) -> Result<DeltaStream<'a>, DeltaError> {
         let (stream, in_partition) = match self.varint()?.checked_sub(1) {
             Some(number) => {
                 let stream = u32::try_from(number).ok().filter(|number| *number < next_stream);
@@ -345,11 +345,11 @@ impl<'a> Reader<'a, '_> {
                 // The index does not yet know a stream that first appeared earlier in this frame. Use the frame's
                 // partition for it, which was checked at the stream's first event.
                 let known = self.index.stream_name(stream).map(|(partition, _)| partition);
-                (RecalledStream::Known(stream), known.or(*partition))
+                (DeltaStream::Known(stream), known.or(*partition))
             }
             None => {
-                let new = self.new_stream()?;
-                (RecalledStream::New(new), Some(new.partition))
+                let new = self.read_new_stream()?;
+                (DeltaStream::New(new), Some(new.partition))
             }
         };
         self.require(
@@ -360,20 +360,20 @@ impl<'a> Reader<'a, '_> {
         Ok(stream)
     }
 
-    fn new_stream(&mut self) -> Result<NewStream<'a>, DeltaError> {
+    fn read_new_stream(&mut self) -> Result<NewStream<'a>, DeltaError> {
         let partition = self.varint()?;
         let partition =
             u16::try_from(partition).map_err(|_| self.error("a partition above 65535"))?;
         let [id_len] = self.array()?;
         let id = self.bytes(usize::from(id_len))?;
         self.require(!id.is_empty(), "an empty stream id")?;
-        let (first_version, has_key) = self.flagged()?;
+        let (first_version, has_key) = self.read_flagged()?;
         self.require(first_version <= MAX_FIRST, "a version out of range")?;
         let chosen_key = if has_key { Some(Uuid::from_bytes(self.array()?)) } else { None };
         Ok(NewStream { partition, id, first_version, chosen_key })
     }
 
-    fn flagged(&mut self) -> Result<(u64, bool), DeltaError> {
+    fn read_flagged(&mut self) -> Result<(u64, bool), DeltaError> {
         let value = self.varint()?;
         Ok((value >> 1, value & 1 == 1))
     }

@@ -8,7 +8,7 @@ use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
 
 use crate::base::limits::MAX_CHECKPOINT_BYTES;
 use crate::checkpoint::PAGE_LEN;
-use crate::checkpoint::delta::{Delta, DeltaError, FIRST_OFFSET, LogPosition, Recall};
+use crate::checkpoint::delta::{Delta, DeltaError, FIRST_OFFSET, IndexLoader, LogPosition};
 use crate::checkpoint::header::CheckpointHeader;
 use crate::checkpoint::marker_ring::{RING_OFFSET, SyncMarker};
 use crate::index::memory::live::LiveIndex;
@@ -16,7 +16,7 @@ use crate::segment::file::{SegmentFile, SegmentHeader};
 
 /// The state that was loaded from a checkpoint file.
 #[derive(Debug)]
-pub(crate) struct Recalled {
+pub(crate) struct LoadedCheckpoint {
     /// The restored in-memory index, which covers the segment's frames up to `end`.
     pub(crate) index: LiveIndex,
     /// The last frame that the index covers; `None` if it covers none.
@@ -27,16 +27,16 @@ pub(crate) struct Recalled {
     pub(crate) marker: Option<SyncMarker>,
 }
 
-impl Recalled {
+impl LoadedCheckpoint {
     /// Returns the state of a segment without a checkpoint.
-    fn nothing(hash_seed: u64) -> Self {
+    fn empty(hash_seed: u64) -> Self {
         let index = LiveIndex::new(hash_seed);
         Self { index, end: None, next_delta_offset: FIRST_OFFSET, marker: None }
     }
 
     /// Decodes a checkpoint file with the `expected` header. Missing or corrupt parts are treated as never written.
     pub(crate) fn from_file(bytes: &[u8], expected: CheckpointHeader) -> Self {
-        let nothing = Self::nothing(expected.hash_seed);
+        let nothing = Self::empty(expected.hash_seed);
         if CheckpointHeader::decode(bytes) != Ok(expected) {
             return nothing;
         }
@@ -50,7 +50,7 @@ impl Recalled {
 
     /// Applies the deltas of a file, stopping at the first corrupt one.
     fn from_deltas(bytes: &[u8], hash_seed: u64) -> Result<Self, DeltaError> {
-        let (mut recall, mut end) = (Recall::new(hash_seed), None);
+        let (mut recall, mut end) = (IndexLoader::new(hash_seed), None);
         let mut next_delta_offset = FIRST_OFFSET;
         loop {
             let at = usize::try_from(next_delta_offset).unwrap_or(usize::MAX);
@@ -64,24 +64,24 @@ impl Recalled {
     }
 }
 
-/// Reads the checkpoint of a segment; see [`Recalled::from_file`].
-pub(crate) async fn recall(
+/// Reads the checkpoint of a segment; see [`LoadedCheckpoint::from_file`].
+pub(crate) async fn load_checkpoint(
     io: &Io,
     dir: &Path,
     header: &SegmentHeader,
     hash_seed: u64,
-) -> Recalled {
+) -> LoadedCheckpoint {
     if mutant!(io, checkpoint_ignored) {
-        return Recalled::nothing(hash_seed);
+        return LoadedCheckpoint::empty(hash_seed);
     }
-    let Some(bytes) = read_whole(io, dir, header.number).await else {
-        return Recalled::nothing(hash_seed);
+    let Some(bytes) = read_file(io, dir, header.number).await else {
+        return LoadedCheckpoint::empty(hash_seed);
     };
-    let expected = CheckpointHeader::of(header, hash_seed);
-    Recalled::from_file(&bytes, expected)
+    let expected = CheckpointHeader::for_segment(header, hash_seed);
+    LoadedCheckpoint::from_file(&bytes, expected)
 }
 
-async fn read_whole(io: &Io, dir: &Path, number: u64) -> Option<Bytes> {
+async fn read_file(io: &Io, dir: &Path, number: u64) -> Option<Bytes> {
     let path = dir.join(SegmentFile::Checkpoint.name(number));
     let file = io.disk().open(&path, OpenOptions::READ).await.ok()?;
     let len = usize::try_from(file.len().await.ok()?).ok()?.min(MAX_CHECKPOINT_BYTES);

@@ -56,7 +56,7 @@ pub(crate) enum CheckpointHeaderError {
 
 impl CheckpointHeader {
     /// Returns the header of the checkpoint that belongs to a segment.
-    pub(crate) fn of(segment: &SegmentHeader, hash_seed: u64) -> Self {
+    pub(crate) fn for_segment(segment: &SegmentHeader, hash_seed: u64) -> Self {
         let SegmentHeader { group, number, first_index, .. } = *segment;
         Self { group, segment: number, first_index, hash_seed }
     }

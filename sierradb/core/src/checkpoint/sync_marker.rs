@@ -27,11 +27,11 @@ pub(crate) struct SyncMarkers {
     io: Io,
     dir: PathBuf,
     hash_seed: u64,
-    ring: Option<Ring>,
+    ring: Option<MarkerRing>,
 }
 
 /// The open marker ring of one segment.
-struct Ring {
+struct MarkerRing {
     segment: u64,
     file: Arc<dyn File>,
     next_count: u32,
@@ -55,7 +55,7 @@ impl SyncMarkers {
     }
 
     /// Records that the segment with this header is durable up to `end`. A failure is only logged.
-    pub(crate) async fn note(&mut self, header: &SegmentHeader, end: DurableEnd) {
+    pub(crate) async fn record(&mut self, header: &SegmentHeader, end: DurableEnd) {
         if let Err(error) = self.write(header, end).await {
             tracing::debug!(dir = %self.dir.display(), %error, "failed to write a sync marker");
             self.ring = None;
@@ -67,7 +67,7 @@ impl SyncMarkers {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn forget(&mut self, segment: u64) -> Result<(), DiskError> {
+    pub(crate) async fn erase_segment(&mut self, segment: u64) -> Result<(), DiskError> {
         self.ring = None;
         let path = self.dir.join(SegmentFile::Checkpoint.name(segment));
         match self.clear(&path).await {
@@ -107,15 +107,15 @@ impl SyncMarkers {
         Ok(())
     }
 
-    async fn open(&self, header: &SegmentHeader) -> Result<Ring, DiskError> {
+    async fn open(&self, header: &SegmentHeader) -> Result<MarkerRing, DiskError> {
         let path = self.dir.join(SegmentFile::Checkpoint.name(header.number));
         let file = self.io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
-        let checkpoint = CheckpointHeader::of(header, self.hash_seed);
+        let checkpoint = CheckpointHeader::for_segment(header, self.hash_seed);
         file.write_all_at(vec![Bytes::from(checkpoint.encode())], 0).await?;
         // Number new markers above all markers already in the file, because recovery treats the highest count as the
         // newest.
         let next_count = super::file::next_marker_count(file.as_ref()).await;
-        Ok(Ring { segment: header.number, file, next_count })
+        Ok(MarkerRing { segment: header.number, file, next_count })
     }
 }
 
@@ -134,13 +134,13 @@ mod tests {
             let mut markers = SyncMarkers::new(io.clone(), dir.to_owned(), 7);
             let header = SegmentHeader::first(1, 1 << 20, 4);
             let end = DurableEnd { index: 3, end_offset: 8_192, chain: 5 };
-            markers.note(&header, end).await;
+            markers.record(&header, end).await;
             let target = Target::Suffix(".ckp".to_owned());
             host.inject(Fault::On { op: DiskOp::Write, target, after: 0, fault: OpFault::Eio });
-            markers.note(&header, end).await; // tolerated, and the file is not written to again
-            markers.forget(header.number).await.unwrap();
+            markers.record(&header, end).await; // tolerated, and the file is not written to again
+            markers.erase_segment(header.number).await.unwrap();
             assert!(host.files().iter().all(|(path, _)| path.extension().is_none()));
-            markers.forget(header.number).await.unwrap();
+            markers.erase_segment(header.number).await.unwrap();
         });
     }
 }

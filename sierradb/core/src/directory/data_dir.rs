@@ -26,7 +26,7 @@ pub(crate) const STAGING_NAME: &str = "restore.partial";
 
 /// Whether `name` is an entry that file systems, storage appliances or file managers create, such as `lost+found`. A
 /// directory with only such entries is treated as empty. All dotfiles match, because SierraDB creates none.
-pub(crate) fn is_foreign(name: &str) -> bool {
+pub(crate) fn is_system_entry(name: &str) -> bool {
     const KNOWN: [&str; 9] = [
         "lost+found",
         "aquota.user",
@@ -47,7 +47,7 @@ pub(crate) fn is_foreign(name: &str) -> bool {
 ///
 /// # Errors
 /// Fails with [`OpenError::Backup`] or a disk error.
-pub(crate) async fn refuse_backup(io: &Io, dir: &Path) -> Result<(), OpenError> {
+pub(crate) async fn require_not_backup(io: &Io, dir: &Path) -> Result<(), OpenError> {
     let is_catalog = |entry: &Entry| entry.name == CATALOG_NAME && entry.kind == EntryKind::File;
     match io.disk().list(dir).await?.iter().any(is_catalog) {
         true => Err(OpenError::Backup { dir: dir.to_owned() }),
@@ -76,7 +76,11 @@ pub(crate) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, DiskError> {
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(crate) async fn hold_buckets(io: &Io, dir: &Path, lock: DirLock) -> Result<DirLock, DiskError> {
+pub(crate) async fn lock_buckets_dir(
+    io: &Io,
+    dir: &Path,
+    lock: DirLock,
+) -> Result<DirLock, DiskError> {
     match io.disk().hold_dir(&dir.join(BUCKETS_NAME)).await {
         Ok(held) => Ok(DirLock::new(Box::new((held, lock)))),
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(lock), // this node has no buckets
@@ -85,7 +89,7 @@ pub(crate) async fn hold_buckets(io: &Io, dir: &Path, lock: DirLock) -> Result<D
 }
 
 /// Wraps a writing task so that it holds the directory lock until it ends, even if the store is dropped first.
-pub(crate) fn locked(
+pub(crate) fn holding_lock(
     lock: &Arc<DirLock>,
     work: impl Future<Output = ()> + Send + 'static,
 ) -> Fut<'static, ()> {

@@ -17,10 +17,10 @@ use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, File, Io};
 
 use crate::base::limits::{MAX_JOURNAL_BYTES, MAX_SEGMENT_NUMBER, MAX_SEGMENT_SIZE_BYTES};
-use crate::base::{envelope, lines, varint};
-use crate::segment::around::Unreadable;
+use crate::base::{envelope, text_file, varint};
 use crate::segment::frame::FRAME_HEADER_LEN;
 use crate::segment::patch::{FramePatch, Patch};
+use crate::segment::tolerant_read::OnUnreadable;
 
 pub(crate) const JOURNAL_NAME: &str = "redaction";
 
@@ -36,7 +36,7 @@ pub(crate) struct Journal {
 
 impl Journal {
     pub(crate) fn encode(&self) -> Bytes {
-        envelope::wrap(MAGIC, |out| {
+        envelope::encode(MAGIC, |out| {
             varint::put(out, self.segment);
             for FramePatch { place, patches } in &self.frames {
                 for number in [place.start, place.end - place.start, patches.len() as u64] {
@@ -53,7 +53,7 @@ impl Journal {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let rest = &mut envelope::open(MAGIC, bytes)?;
+        let rest = &mut envelope::decode(MAGIC, bytes)?;
         let segment = varint::take(rest).filter(|it| (1..=MAX_SEGMENT_NUMBER).contains(it))?;
         let number =
             |rest: &mut &[u8]| varint::take(rest).filter(|it| *it <= MAX_SEGMENT_SIZE_BYTES);
@@ -82,10 +82,10 @@ impl Journal {
     pub(crate) async fn load(
         io: &Io,
         dir: &Path,
-        unreadable: Unreadable,
+        unreadable: OnUnreadable,
     ) -> Result<Option<Self>, DiskError> {
-        match lines::read(io, dir, JOURNAL_NAME, MAX_JOURNAL_BYTES).await {
-            Err(error) if error.is_unreadable() && unreadable == Unreadable::IsDamage => Ok(None),
+        match text_file::read(io, dir, JOURNAL_NAME, MAX_JOURNAL_BYTES).await {
+            Err(error) if error.is_unreadable() && unreadable == OnUnreadable::Corrupt => Ok(None),
             bytes => Ok(bytes?.and_then(|bytes| Self::decode(&bytes))),
         }
     }
@@ -94,20 +94,20 @@ impl Journal {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn fitting(
+    pub(crate) async fn valid_patches(
         self,
         file: &dyn File,
-        unreadable: Unreadable,
+        unreadable: OnUnreadable,
     ) -> Result<Vec<FramePatch>, DiskError> {
         let (file_len, mut fitting) = (file.len().await?, Vec::new());
         for frame in self.frames {
             let len =
                 usize::try_from(frame.place.end.min(file_len).saturating_sub(frame.place.start));
             match file.read_at(BytesMut::zeroed(len.unwrap_or(0)), frame.place.start).await {
-                (_, Err(error)) if !error.is_unreadable() || unreadable == Unreadable::Fails => {
+                (_, Err(error)) if !error.is_unreadable() || unreadable == OnUnreadable::Fail => {
                     return Err(error);
                 }
-                (stored, Ok(_)) if frame.completes(&stored) => fitting.push(frame),
+                (stored, Ok(_)) if frame.yields_valid_frame(&stored) => fitting.push(frame),
                 _ => {}
             }
         }

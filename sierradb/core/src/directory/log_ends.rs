@@ -19,14 +19,14 @@ use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, Entry, Io, mutant, site};
 
 use crate::base::error::OpenError;
-use crate::base::limits::MAX_NOTE_BYTES;
-use crate::base::lines::{self, LinesError};
+use crate::base::limits::MAX_SMALL_FILE_BYTES;
+use crate::base::text_file::{self, TextFileError};
 use crate::directory::data_dir::REPLACING_NAME;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::manifest::Manifest;
-use crate::directory::state_file::{STATE_NAME, Slots, SlotsRead};
-use crate::segment::around::Unreadable;
+use crate::directory::state_file::{LoadedState, STATE_NAME, StateFile};
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// File name inside the data directory.
 pub(crate) const ENDS_NAME: &str = "ends";
@@ -34,7 +34,7 @@ const FORMAT: &str = "1";
 
 /// A recorded end of a bucket's log. The log may have grown since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct SavedEnd {
     /// The segment number and byte offset after the last entry.
     pub(crate) place: (u64, u64),
     /// The number of events before `place`, or 0 if unknown.
@@ -43,22 +43,22 @@ pub(crate) struct End {
 
 /// Where the logs of a directory ended, by bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Ends {
-    by_bucket: BTreeMap<u16, End>,
+pub(crate) struct LogEnds {
+    by_bucket: BTreeMap<u16, SavedEnd>,
 }
 
 /// An error from decoding the `ends` file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-enum EndsError {
+enum LogEndsError {
     #[error(transparent)]
-    Lines(#[from] LinesError),
+    Lines(#[from] TextFileError),
     #[error("unknown file format")]
     Format,
     #[error("value '{value}' of {key} is not valid")]
     Value { key: String, value: String },
 }
 
-impl fmt::Display for End {
+impl fmt::Display for SavedEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { place: (segment, offset), events } = self;
         write!(f, "byte {offset} of segment {segment}")?;
@@ -69,14 +69,14 @@ impl fmt::Display for End {
     }
 }
 
-impl Ends {
+impl LogEnds {
     /// Loads the `ends` file of `dir`. `held` lists the buckets that `dir` should contain. A missing or corrupt file is
     /// not an error.
     ///
     /// # Errors
     /// Fails if a bucket directory cannot be listed.
     pub(crate) async fn load(io: &Io, dir: &Path, held: &[u16]) -> Result<Self, DiskError> {
-        let read = lines::read(io, dir, ENDS_NAME, MAX_NOTE_BYTES).await;
+        let read = text_file::read(io, dir, ENDS_NAME, MAX_SMALL_FILE_BYTES).await;
         let decoded = match &read {
             Ok(Some(bytes)) => Self::decode(bytes).map_err(|error| error.to_string()),
             Ok(None) => Ok(Self::default()),
@@ -86,7 +86,7 @@ impl Ends {
             tracing::warn!(cause, "failed to read file `{ENDS_NAME}`; it will be rebuilt. No events are affected, but this startup may not detect missing segment files");
             Self::default()
         });
-        ends.infer(io, dir, held).await?;
+        ends.detect_lost_buckets(io, dir, held).await?;
         Ok(ends)
     }
 
@@ -95,14 +95,18 @@ impl Ends {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn look(io: &Io, dir: &Path, manifest: &Manifest) -> Result<Self, DiskError> {
+    pub(crate) async fn load_offline(
+        io: &Io,
+        dir: &Path,
+        manifest: &Manifest,
+    ) -> Result<Self, DiskError> {
         for bucket_id in 0..manifest.bucket_count {
             let path = bucket_dir(dir, bucket_id);
-            let has_state = files_of(io, &path).await?.iter().any(|it| it.name == STATE_NAME);
+            let has_state = list_dir(io, &path).await?.iter().any(|it| it.name == STATE_NAME);
             if has_state
-                && let SlotsRead::State(state) =
-                    Slots::read(io, &path, Unreadable::IsDamage).await?
-                && !state.is_alone()
+                && let LoadedState::State(state) =
+                    StateFile::read(io, &path, OnUnreadable::Corrupt).await?
+                && !state.is_sole_member()
             {
                 return Self::load(io, dir, &[]).await; // buckets without files may be held elsewhere
             }
@@ -114,11 +118,16 @@ impl Ends {
     /// Detects buckets that have lost all their files. Every bucket gets a state file before the first event is stored,
     /// so once any bucket has events, no bucket directory may be empty. For each empty directory, this records a log
     /// end in segment 1, so that the loss is reported.
-    async fn infer(&mut self, io: &Io, dir: &Path, held: &[u16]) -> Result<(), DiskError> {
+    async fn detect_lost_buckets(
+        &mut self,
+        io: &Io,
+        dir: &Path,
+        held: &[u16],
+    ) -> Result<(), DiskError> {
         let mut emptied = Vec::new();
         let mut has_events = !self.by_bucket.is_empty();
         for bucket_id in held.iter().filter(|id| !self.by_bucket.contains_key(id)) {
-            let entries = files_of(io, &bucket_dir(dir, *bucket_id)).await?;
+            let entries = list_dir(io, &bucket_dir(dir, *bucket_id)).await?;
             has_events |= entries.iter().any(|entry| {
                 let kind = SegmentFile::parse(&entry.name).map(|(kind, _)| kind);
                 matches!(kind, Some(SegmentFile::Index | SegmentFile::Checkpoint))
@@ -128,31 +137,31 @@ impl Ends {
             }
         }
         if has_events {
-            let end = End { place: (1, FIRST_FRAME_OFFSET), events: 0 };
+            let end = SavedEnd { place: (1, FIRST_FRAME_OFFSET), events: 0 };
             self.by_bucket.extend(emptied.into_iter().map(|bucket_id| (bucket_id, end)));
         }
         Ok(())
     }
 
     /// Returns the recorded end of a bucket's log, or `None` if the log was empty or its end is unknown.
-    pub(crate) fn of(&self, bucket_id: u16) -> Option<End> {
+    pub(crate) fn get(&self, bucket_id: u16) -> Option<SavedEnd> {
         self.by_bucket.get(&bucket_id).copied()
     }
 
     /// Returns the recorded end of a bucket's log if it is after `place`.
-    pub(crate) fn behind(&self, bucket_id: u16, place: (u64, u64)) -> Option<End> {
-        self.of(bucket_id).filter(|end| end.place > place)
+    pub(crate) fn end_beyond(&self, bucket_id: u16, place: (u64, u64)) -> Option<SavedEnd> {
+        self.get(bucket_id).filter(|end| end.place > place)
     }
 
     /// Records the end of a log, unless a later end is already recorded.
-    pub(crate) fn raise(&mut self, bucket_id: u16, end: End) {
-        if self.of(bucket_id).is_none_or(|known| known.place < end.place) {
+    pub(crate) fn raise(&mut self, bucket_id: u16, end: SavedEnd) {
+        if self.get(bucket_id).is_none_or(|known| known.place < end.place) {
             self.by_bucket.insert(bucket_id, end);
         }
     }
 
     /// Removes a bucket's recorded log end, and returns whether there was one.
-    pub(crate) fn forget(&mut self, bucket_id: u16) -> bool {
+    pub(crate) fn remove(&mut self, bucket_id: u16) -> bool {
         self.by_bucket.remove(&bucket_id).is_some()
     }
 
@@ -165,17 +174,18 @@ impl Ends {
     }
 
     fn encode(&self) -> Bytes {
-        let line = |(bucket_id, End { place: (segment, offset), events }): (&u16, &End)| {
-            format!("bucket.{bucket_id} = {segment} {offset} {events}\n")
-        };
+        let line =
+            |(bucket_id, SavedEnd { place: (segment, offset), events }): (&u16, &SavedEnd)| {
+                format!("bucket.{bucket_id} = {segment} {offset} {events}\n")
+            };
         let buckets: String = self.by_bucket.iter().map(line).collect();
-        lines::encode(&format!("format = {FORMAT}\n{buckets}"))
+        text_file::encode(&format!("format = {FORMAT}\n{buckets}"))
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, EndsError> {
-        let mut fields = lines::decode(bytes)?;
+    fn decode(bytes: &[u8]) -> Result<Self, LogEndsError> {
+        let mut fields = text_file::decode(bytes)?;
         if fields.remove("format") != Some(FORMAT) {
-            return Err(EndsError::Format);
+            return Err(LogEndsError::Format);
         }
         let mut ends = Self::default();
         for (key, value) in fields {
@@ -183,9 +193,10 @@ impl Ends {
             let numbers: Vec<u64> = value.split(' ').map_while(|it| it.parse().ok()).collect();
             let (Some(bucket_id), [segment, offset, events]) = (bucket_id, numbers.as_slice())
             else {
-                return Err(EndsError::Value { key: key.to_owned(), value: value.to_owned() });
+                return Err(LogEndsError::Value { key: key.to_owned(), value: value.to_owned() });
             };
-            ends.by_bucket.insert(bucket_id, End { place: (*segment, *offset), events: *events });
+            ends.by_bucket
+                .insert(bucket_id, SavedEnd { place: (*segment, *offset), events: *events });
         }
         Ok(ends)
     }
@@ -195,9 +206,9 @@ impl Ends {
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(crate) async fn has_notes(io: &Io, dir: &Path) -> Result<bool, DiskError> {
-    let bytes = lines::read(io, dir, ENDS_NAME, MAX_NOTE_BYTES).await?;
-    let ends = bytes.and_then(|bytes| Ends::decode(&bytes).ok());
+pub(crate) async fn has_records(io: &Io, dir: &Path) -> Result<bool, DiskError> {
+    let bytes = text_file::read(io, dir, ENDS_NAME, MAX_SMALL_FILE_BYTES).await?;
+    let ends = bytes.and_then(|bytes| LogEnds::decode(&bytes).ok());
     Ok(ends.is_some_and(|ends| !ends.by_bucket.is_empty()))
 }
 
@@ -205,16 +216,16 @@ pub(crate) async fn has_notes(io: &Io, dir: &Path) -> Result<bool, DiskError> {
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(crate) async fn forget(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), DiskError> {
-    let read = match lines::read(io, dir, ENDS_NAME, MAX_NOTE_BYTES).await {
+pub(crate) async fn remove_bucket(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), DiskError> {
+    let read = match text_file::read(io, dir, ENDS_NAME, MAX_SMALL_FILE_BYTES).await {
         // Replace the unreadable `ends` file with an empty one. If it became readable again, it would report the
         // outdated log end.
-        Err(error) if error.is_unreadable() => return Ends::default().store(io, dir).await,
+        Err(error) if error.is_unreadable() => return LogEnds::default().store(io, dir).await,
         read => read?,
     };
     let Some(bytes) = read else { return Ok(()) };
     // A corrupt file is ignored anyway, so there is no record to remove.
-    let Ok(mut ends) = Ends::decode(&bytes) else { return Ok(()) };
+    let Ok(mut ends) = LogEnds::decode(&bytes) else { return Ok(()) };
     match ends.by_bucket.remove(&bucket_id) {
         Some(_) => ends.store(io, dir).await,
         None => Ok(()),
@@ -228,12 +239,12 @@ pub(crate) async fn forget(io: &Io, dir: &Path, bucket_id: u16) -> Result<(), Di
 pub(crate) async fn check(
     io: &Io,
     dir: &Path,
-    ends: &Ends,
+    ends: &LogEnds,
     alone: impl Iterator<Item = u16>,
 ) -> Result<(), OpenError> {
     for bucket_id in alone {
-        let Some(end) = ends.of(bucket_id) else { continue };
-        let entries = files_of(io, &bucket_dir(dir, bucket_id)).await?;
+        let Some(end) = ends.get(bucket_id) else { continue };
+        let entries = list_dir(io, &bucket_dir(dir, bucket_id)).await?;
         if entries.iter().any(|entry| entry.name == REPLACING_NAME) {
             continue; // opening the bucket reports the interrupted repair
         }
@@ -268,7 +279,7 @@ fn last_segment(entries: &[Entry], noted: u64) -> u64 {
 }
 
 /// Lists `dir`. A missing directory is treated as empty.
-pub(crate) async fn files_of(io: &Io, dir: &Path) -> Result<Vec<Entry>, DiskError> {
+pub(crate) async fn list_dir(io: &Io, dir: &Path) -> Result<Vec<Entry>, DiskError> {
     match io.disk().list(dir).await {
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(Vec::new()),
         entries => entries,
@@ -281,10 +292,10 @@ mod tests {
 
     use super::*;
 
-    fn sample() -> Ends {
-        let mut ends = Ends::default();
-        ends.raise(0, End { place: (3, 9_000), events: 120 });
-        ends.raise(7, End { place: (1, 4_200), events: 1 });
+    fn sample() -> LogEnds {
+        let mut ends = LogEnds::default();
+        ends.raise(0, SavedEnd { place: (3, 9_000), events: 120 });
+        ends.raise(7, SavedEnd { place: (1, 4_200), events: 1 });
         ends
     }
 
@@ -293,7 +304,7 @@ mod tests {
         let expected = "format = 1\nbucket.0 = 3 9000 120\nbucket.7 = 1 4200 1\ncrc32c = ";
         let encoded = sample().encode();
         assert!(encoded.starts_with(expected.as_bytes()), "{encoded:?}");
-        assert_eq!(Ends::decode(&encoded), Ok(sample()));
+        assert_eq!(LogEnds::decode(&encoded), Ok(sample()));
     }
 
     #[test]
@@ -303,23 +314,23 @@ mod tests {
             host.put_file(dir.join(ENDS_NAME), &sample().encode());
             let path = dir.join(ENDS_NAME);
             host.inject(sierradb_io::sim::Fault::LatentSector { path, offset: 0 });
-            assert_eq!(forget(&io, dir, 0).await, Ok(()));
-            assert_eq!(has_notes(&io, dir).await, Ok(false));
+            assert_eq!(remove_bucket(&io, dir, 0).await, Ok(()));
+            assert_eq!(has_records(&io, dir).await, Ok(false));
         });
     }
 
     #[test]
     fn a_recorded_log_end_never_decreases() {
         let mut ends = sample();
-        ends.raise(0, End { place: (2, 10_000), events: 500 });
+        ends.raise(0, SavedEnd { place: (2, 10_000), events: 500 });
         assert_eq!(ends, sample());
-        ends.raise(0, End { place: (3, 9_100), events: 121 });
+        ends.raise(0, SavedEnd { place: (3, 9_100), events: 121 });
         assert_eq!(
-            ends.behind(0, (3, 9_000)).unwrap().to_string(),
+            ends.end_beyond(0, (3, 9_000)).unwrap().to_string(),
             "byte 9100 of segment 3, with 121 events"
         );
-        assert_eq!(ends.behind(0, (3, 9_100)), None);
-        assert_eq!(ends.behind(1, (1, 0)), None);
+        assert_eq!(ends.end_beyond(0, (3, 9_100)), None);
+        assert_eq!(ends.end_beyond(1, (1, 0)), None);
     }
 
     proptest! {
@@ -328,12 +339,12 @@ mod tests {
         fn ends_file_with_any_flipped_bit_is_rejected(bit in 0usize..sample().encode().len() * 8) {
             let mut bytes = sample().encode().to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(Ends::decode(&bytes).is_err());
+            prop_assert!(LogEnds::decode(&bytes).is_err());
         }
 
         #[test]
         fn decoding_an_ends_file_with_arbitrary_lines_never_panics(lines in "(format = 1\n)?[a-z.0-9]{0,9} = [0-9 ]{0,50}\n") {
-            drop(Ends::decode(&lines::encode(&lines)));
+            drop(LogEnds::decode(&text_file::encode(&lines)));
         }
     }
 }

@@ -21,12 +21,12 @@ use crate::base::knobs::{
     SPACE_BURST_BYTES, SPACE_STEP_BYTES, SPACE_URGENT_BYTES, ZERO_STEP_BYTES,
 };
 use crate::base::limits::{
-    BLOCK_BYTES, SPACE_BURST_PART_OF_FREE, SPACE_LEFT_BYTES, SPACE_RATE_TIME,
-    ZERO_BELOW_BYTES_PER_WRITE,
+    BLOCK_BYTES, GROWTH_RATE_PERIOD, SPACE_BURST_DIVISOR, ZERO_BELOW_BYTES_PER_WRITE,
+    ZEROING_GAP_BYTES,
 };
 use crate::base::options::Preallocate;
 use crate::segment::file::SegmentFile;
-use crate::segment::space::{Haste, SegmentSpace, StopSign, zeros};
+use crate::segment::preallocate::{SegmentSpace, StopFlag, WriterActivity, zeros};
 
 /// The preallocated space of the active segment and of the next one.
 pub(crate) struct LogSpace {
@@ -40,16 +40,16 @@ pub(crate) struct LogSpace {
     grown: AtomicU64,
     writes: AtomicU64,
     /// The part of the active segment that the writer has claimed for its writes. Lock order: `spaces` before `claim`.
-    claim: std::sync::Mutex<Claim>,
+    claim: std::sync::Mutex<WriterClaim>,
     /// Wakes the preallocation task, which all buckets share.
     wanted: Arc<Notify>,
-    stop: StopSign,
-    spaces: Mutex<Spaces>,
+    stop: StopFlag,
+    spaces: Mutex<SegmentSpaces>,
 }
 
 /// The range of the active segment that the writer has claimed, and a cached end of the preallocated space. With these,
 /// the space check before each batch need not lock `spaces`.
-struct Claim {
+struct WriterClaim {
     /// The end of the preallocated space at the last check.
     ready: u64,
     /// The end of the range that the writer has claimed. All writes that are in progress or about to start end at or
@@ -57,25 +57,25 @@ struct Claim {
     end_offset: u64,
 }
 
-struct Spaces {
+struct SegmentSpaces {
     active_number: u64,
     active: SegmentSpace,
     next: Option<SegmentSpace>,
-    growth: Growth,
+    growth: GrowthMeter,
 }
 
 /// Measures the log's growth rate to choose the preallocation mode.
-struct Growth {
+struct GrowthMeter {
     mode: Preallocate,
     /// The start of the current measurement period.
-    since: Progress,
+    since: GrowthSample,
     /// The average write size from which space is no longer zeroed.
     long_write_bytes: u64,
 }
 
 /// The total bytes and writes of a log at one point in time.
 #[derive(Clone, Copy)]
-struct Progress {
+struct GrowthSample {
     at: Mono,
     bytes: u64,
     writes: u64,
@@ -91,13 +91,13 @@ impl LogSpace {
         active: SegmentSpace,
         wanted: Arc<Notify>,
     ) -> Self {
-        let stop = StopSign::default();
+        let stop = StopFlag::default();
         let active = active.with_stop(stop.clone());
-        let ready = active.mark().get();
-        let since = Progress { at: io.clock().now(), bytes: 0, writes: 0 };
+        let ready = active.allocated_end().get();
+        let since = GrowthSample { at: io.clock().now(), bytes: 0, writes: 0 };
         let long_write_bytes = io.knob(site!("space.long_write"), ZERO_BELOW_BYTES_PER_WRITE, 1);
-        let growth = Growth { mode, since, long_write_bytes };
-        let spaces = Spaces { active_number, active, next: None, growth };
+        let growth = GrowthMeter { mode, since, long_write_bytes };
+        let spaces = SegmentSpaces { active_number, active, next: None, growth };
         Self {
             io,
             dir,
@@ -106,7 +106,7 @@ impl LogSpace {
             end_offset: AtomicU64::new(0),
             grown: AtomicU64::new(0),
             writes: AtomicU64::new(0),
-            claim: std::sync::Mutex::new(Claim { ready, end_offset: ready }),
+            claim: std::sync::Mutex::new(WriterClaim { ready, end_offset: ready }),
             wanted,
             stop,
             spaces: Mutex::new(spaces),
@@ -116,11 +116,11 @@ impl LogSpace {
     /// Stops preallocation after a failed write or sync. The caller must already have reported the failure to the
     /// bucket.
     pub(crate) fn stop(&self) {
-        self.stop.raise();
+        self.stop.set();
     }
 
     /// Records a write that extended the log to `end_offset`.
-    pub(crate) fn wrote(&self, end_offset: u64) {
+    pub(crate) fn record_write(&self, end_offset: u64) {
         let before = self.end_offset.load(Ordering::Acquire);
         self.grown.fetch_add(end_offset.saturating_sub(before), Ordering::Relaxed);
         self.writes.fetch_add(1, Ordering::Relaxed);
@@ -148,7 +148,7 @@ impl LogSpace {
 
     /// Returns the zeros that pad a write from `end_offset` to the end of its block, if that space is preallocated.
     /// Writing the whole block saves the file system from reading it first.
-    pub(crate) fn rest_of_block(&self, end_offset: u64) -> Bytes {
+    pub(crate) fn block_padding(&self, end_offset: u64) -> Bytes {
         let block_end = end_offset.next_multiple_of(BLOCK_BYTES);
         let is_ready = self.try_claim(block_end);
         let len = usize::try_from(block_end - end_offset).unwrap_or_default();
@@ -157,37 +157,39 @@ impl LogSpace {
 
     /// Claims the space up to `end_offset` for the writer, and returns whether it is already preallocated.
     fn try_claim(&self, end_offset: u64) -> bool {
-        let mut claim = self.claim();
+        let mut claim = self.lock_claim();
         claim.end_offset = claim.end_offset.max(end_offset);
         claim.ready >= end_offset
     }
 
-    fn claim(&self) -> MutexGuard<'_, Claim> {
+    fn lock_claim(&self) -> MutexGuard<'_, WriterClaim> {
         self.claim.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the mode for the next preallocation step.
-    fn next_mode(&self, spaces: &mut Spaces) -> Preallocate {
+    fn next_mode(&self, spaces: &mut SegmentSpaces) -> Preallocate {
         let (bytes, writes) = (self.grown_bytes(), self.writes.load(Ordering::Relaxed));
-        spaces.growth.mode(self.mode, Progress { at: self.io.clock().now(), bytes, writes })
+        spaces
+            .growth
+            .choose_mode(self.mode, GrowthSample { at: self.io.clock().now(), bytes, writes })
     }
 
-    /// Returns how many bytes [`Self::reach`] would have to allocate to preallocate up to `end_offset`.
+    /// Returns how many bytes [`Self::preallocate_to`] would have to allocate to preallocate up to `end_offset`.
     pub(crate) async fn missing_bytes(&self, end_offset: u64) -> u64 {
-        if self.claim().ready >= end_offset {
+        if self.lock_claim().ready >= end_offset {
             return 0;
         }
-        let ready = self.spaces.lock().await.active.mark().get();
+        let ready = self.spaces.lock().await.active.allocated_end().get();
         let goal =
             end_offset.next_multiple_of(SPACE_URGENT_BYTES.get()).min(self.segment_size_bytes);
         if ready >= end_offset { 0 } else { goal.saturating_sub(ready) }
     }
 
-    /// Whether [`Self::prepare`] would allocate space.
+    /// Whether [`Self::preallocate_step`] would allocate space.
     pub(crate) async fn is_step_due(&self) -> bool {
         let spaces = self.spaces.lock().await;
         let end_offset = self.end_offset.load(Ordering::Acquire);
-        spaces.active.wants_step(end_offset) || spaces.wants_next(end_offset)
+        spaces.active.needs_space(end_offset) || spaces.next_needs_space(end_offset)
     }
 
     /// Ensures that the active segment is preallocated up to `end_offset`. Returns `false` if preallocation was
@@ -195,20 +197,20 @@ impl LogSpace {
     ///
     /// # Errors
     /// Fails on a disk error. The log's content is unchanged.
-    pub(crate) async fn reach(&self, end_offset: u64) -> Result<bool, DiskError> {
+    pub(crate) async fn preallocate_to(&self, end_offset: u64) -> Result<bool, DiskError> {
         if self.try_claim(end_offset) {
             return Ok(true);
         }
         let mut spaces = self.spaces.lock().await;
-        while spaces.active.mark().get() < end_offset {
-            if self.stop.is_raised() {
+        while spaces.active.allocated_end().get() < end_offset {
+            if self.stop.is_set() {
                 return Ok(false);
             }
             self.io.mark(site!("append.space_not_ready"));
             let mode = self.next_mode(&mut spaces);
-            spaces.active.step(mode, Haste::WriterWaits).await?;
+            spaces.active.preallocate_step(mode, WriterActivity::Waiting).await?;
         }
-        self.claim().ready = spaces.active.mark().get();
+        self.lock_claim().ready = spaces.active.allocated_end().get();
         Ok(true)
     }
 
@@ -216,9 +218,12 @@ impl LogSpace {
     ///
     /// # Errors
     /// Fails on a disk error, leaving the active segment unchanged.
-    pub(crate) async fn advance(&self, number: u64) -> Result<Option<SegmentSpace>, DiskError> {
+    pub(crate) async fn switch_to_next(
+        &self,
+        number: u64,
+    ) -> Result<Option<SegmentSpace>, DiskError> {
         let mut spaces = self.spaces.lock().await;
-        if self.stop.is_raised() {
+        if self.stop.is_set() {
             return Ok(None);
         }
         assert_eq!(number, spaces.active_number + 1, "segments follow each other");
@@ -226,11 +231,11 @@ impl LogSpace {
             Some(next) => next,
             None => {
                 self.io.mark(site!("segment.roll_before_ready"));
-                self.create(number).await?
+                self.create_segment(number).await?
             }
         };
         (spaces.active_number, spaces.active) = (number, next.clone());
-        *self.claim() = Claim { ready: next.mark().get(), end_offset: 0 };
+        *self.lock_claim() = WriterClaim { ready: next.allocated_end().get(), end_offset: 0 };
         Ok(Some(next))
     }
 
@@ -239,9 +244,12 @@ impl LogSpace {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn retreat(&self, number: u64) -> Result<Option<SegmentSpace>, DiskError> {
+    pub(crate) async fn switch_back_to(
+        &self,
+        number: u64,
+    ) -> Result<Option<SegmentSpace>, DiskError> {
         let mut spaces = self.spaces.lock().await;
-        if self.stop.is_raised() {
+        if self.stop.is_set() {
             return Ok(None);
         }
         assert!(number < spaces.active_number, "there is no way back to segment {number}");
@@ -253,8 +261,8 @@ impl LogSpace {
         // reopened when the log reaches them.
         spaces.next = (spaces.active_number == number + 1).then_some(left);
         spaces.active_number = number;
-        let ready = space.mark().get();
-        *self.claim() = Claim { ready, end_offset: ready };
+        let ready = space.allocated_end().get();
+        *self.lock_claim() = WriterClaim { ready, end_offset: ready };
         Ok(Some(space))
     }
 
@@ -280,33 +288,38 @@ impl LogSpace {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn prepare(&self) -> Result<bool, DiskError> {
+    pub(crate) async fn preallocate_step(&self) -> Result<bool, DiskError> {
         let mut spaces = self.spaces.lock().await;
         let end_offset = self.end_offset.load(Ordering::Acquire);
-        if spaces.active.wants_step(end_offset) {
-            let ready = spaces.active.mark().get().saturating_sub(end_offset);
+        if spaces.active.needs_space(end_offset) {
+            let ready = spaces.active.allocated_end().get().saturating_sub(end_offset);
             let is_urgent = ready < SPACE_URGENT_BYTES.get();
-            let haste = if is_urgent { Haste::NobodyWrites } else { Haste::WriterWrites(&self.io) };
+            let haste =
+                if is_urgent { WriterActivity::Idle } else { WriterActivity::Writing(&self.io) };
             let mode = self.next_mode(&mut spaces);
-            spaces.active.step(mode, haste).await?;
+            spaces.active.preallocate_step(mode, haste).await?;
         }
         // Check `stop` again: the writer may have hit an I/O error while this task was waiting.
-        if spaces.wants_next(end_offset) && !self.stop.is_raised() {
+        if spaces.next_needs_space(end_offset) && !self.stop.is_set() {
             let mode = self.next_mode(&mut spaces);
-            self.step_next(&mut spaces, mode).await?;
+            self.preallocate_next(&mut spaces, mode).await?;
         }
         let end_offset = self.end_offset.load(Ordering::Acquire);
-        let is_due = spaces.active.wants_step(end_offset) || spaces.wants_next(end_offset);
-        Ok(is_due && !self.stop.is_raised())
+        let is_due = spaces.active.needs_space(end_offset) || spaces.next_needs_space(end_offset);
+        Ok(is_due && !self.stop.is_set())
     }
 
     /// Preallocates one step in the next segment, creating its file if needed.
-    async fn step_next(&self, spaces: &mut Spaces, mode: Preallocate) -> Result<(), DiskError> {
+    async fn preallocate_next(
+        &self,
+        spaces: &mut SegmentSpaces,
+        mode: Preallocate,
+    ) -> Result<(), DiskError> {
         let next = match spaces.next.take() {
             Some(next) => next,
-            None => self.create(spaces.active_number + 1).await?,
+            None => self.create_segment(spaces.active_number + 1).await?,
         };
-        let made = next.step(mode, Haste::NobodyWrites).await;
+        let made = next.preallocate_step(mode, WriterActivity::Idle).await;
         spaces.next = Some(next);
         made
     }
@@ -317,52 +330,51 @@ impl LogSpace {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn prepare_for_burst(&self, free_bytes: u64) -> Result<bool, DiskError> {
+    pub(crate) async fn preallocate_for_burst(&self, free_bytes: u64) -> Result<bool, DiskError> {
         let mut spaces = self.spaces.lock().await;
-        let is_taken_back = self.take_back_reserved(&mut spaces);
+        let is_taken_back = self.mark_for_zeroing(&mut spaces);
         let end_offset = self.end_offset.load(Ordering::Acquire);
         let is_in_first = spaces.active_number <= 1;
         let log_bytes = if is_in_first { end_offset } else { self.segment_size_bytes };
-        let wanted =
-            log_bytes.min(SPACE_BURST_BYTES.get()).min(free_bytes / SPACE_BURST_PART_OF_FREE);
-        let ready_before = spaces.ready_bytes(end_offset);
+        let wanted = log_bytes.min(SPACE_BURST_BYTES.get()).min(free_bytes / SPACE_BURST_DIVISOR);
+        let ready_before = spaces.preallocated_bytes(end_offset);
         if ready_before >= wanted {
             return Ok(is_taken_back);
         }
-        if spaces.active.mark().get() < self.segment_size_bytes {
-            let haste = Haste::WriterWrites(&self.io); // an append may come at any time
-            spaces.active.step(self.mode, haste).await?;
-        } else if !self.stop.is_raised() {
-            self.step_next(&mut spaces, self.mode).await?;
+        if spaces.active.allocated_end().get() < self.segment_size_bytes {
+            let haste = WriterActivity::Writing(&self.io); // an append may come at any time
+            spaces.active.preallocate_step(self.mode, haste).await?;
+        } else if !self.stop.is_set() {
+            self.preallocate_next(&mut spaces, self.mode).await?;
         }
-        Ok(spaces.ready_bytes(end_offset) > ready_before)
+        Ok(spaces.preallocated_bytes(end_offset) > ready_before)
     }
 
     /// Marks space that was reserved without zeroing (under heavy load) as unprepared, so that later steps zero it.
     /// Returns whether there was such space.
-    fn take_back_reserved(&self, spaces: &mut Spaces) -> bool {
+    fn mark_for_zeroing(&self, spaces: &mut SegmentSpaces) -> bool {
         if self.mode == Preallocate::Reserve {
             return false;
         }
         let (bytes, writes) = (self.grown_bytes(), self.writes.load(Ordering::Relaxed));
         spaces.growth.mode = self.mode;
-        spaces.growth.since = Progress { at: self.io.clock().now(), bytes, writes };
-        let mut claim = self.claim();
-        let left = SPACE_LEFT_BYTES.min(self.segment_size_bytes / 16);
+        spaces.growth.since = GrowthSample { at: self.io.clock().now(), bytes, writes };
+        let mut claim = self.lock_claim();
+        let left = ZEROING_GAP_BYTES.min(self.segment_size_bytes / 16);
         let mut from = (claim.end_offset + left).next_multiple_of(BLOCK_BYTES);
         if mutant!(self.io, claim_forgotten) {
             from = self.end_offset.load(Ordering::Acquire);
         }
-        let is_taken_back = spaces.active.take_back(from);
-        claim.ready = spaces.active.mark().get();
+        let is_taken_back = spaces.active.mark_for_zeroing(from);
+        claim.ready = spaces.active.allocated_end().get();
         if is_taken_back {
             self.io.mark(site!("space.taken_back"));
         }
-        is_taken_back | spaces.next.as_ref().is_some_and(|next| next.take_back(0))
+        is_taken_back | spaces.next.as_ref().is_some_and(|next| next.mark_for_zeroing(0))
     }
 
     /// Creates the file of segment `number`, or opens it if it was already preallocated before a crash.
-    async fn create(&self, number: u64) -> Result<SegmentSpace, DiskError> {
+    async fn create_segment(&self, number: u64) -> Result<SegmentSpace, DiskError> {
         let created =
             SegmentSpace::create(&self.io, &self.dir, number, self.segment_size_bytes).await;
         let space = match created {
@@ -375,29 +387,30 @@ impl LogSpace {
     }
 }
 
-impl Spaces {
+impl SegmentSpaces {
     /// Returns the preallocated bytes after `end_offset`, including those in the next segment.
-    fn ready_bytes(&self, end_offset: u64) -> u64 {
-        let next = self.next.as_ref().map_or(0, |next| next.mark().get());
-        self.active.mark().get().saturating_sub(end_offset) + next
+    fn preallocated_bytes(&self, end_offset: u64) -> u64 {
+        let next = self.next.as_ref().map_or(0, |next| next.allocated_end().get());
+        self.active.allocated_end().get().saturating_sub(end_offset) + next
     }
 
     /// Whether a log that ends at `end_offset` will soon roll, and its next segment needs more preallocated space.
-    fn wants_next(&self, end_offset: u64) -> bool {
-        let is_near = self.active.wants_successor(end_offset);
-        is_near && self.next.as_ref().is_none_or(|next| next.wants_step(0))
+    fn next_needs_space(&self, end_offset: u64) -> bool {
+        let is_near = self.active.needs_successor(end_offset);
+        is_near && self.next.as_ref().is_none_or(|next| next.needs_space(0))
     }
 }
 
-impl Growth {
+impl GrowthMeter {
     /// Returns the mode for the next step: `wanted`, unless the log grows fast or has large writes.
-    fn mode(&mut self, wanted: Preallocate, now: Progress) -> Preallocate {
+    fn choose_mode(&mut self, wanted: Preallocate, now: GrowthSample) -> Preallocate {
         let elapsed = now.at.since(self.since.at);
-        if elapsed >= SPACE_RATE_TIME {
+        if elapsed >= GROWTH_RATE_PERIOD {
             let grown = now.bytes - self.since.bytes;
             let write_bytes = grown / (now.writes - self.since.writes).max(1);
             let is_long = write_bytes >= self.long_write_bytes;
-            self.mode = if is_long { Preallocate::Reserve } else { wanted.at_rate(grown, elapsed) };
+            self.mode =
+                if is_long { Preallocate::Reserve } else { wanted.for_growth_rate(grown, elapsed) };
             self.since = now;
         }
         self.mode
@@ -435,9 +448,9 @@ mod tests {
             );
             log_space.set_end(SEGMENT_SIZE_BYTES);
             log_space.stop();
-            log_space.prepare().await.unwrap();
-            assert!(!log_space.reach(SEGMENT_SIZE_BYTES).await.unwrap());
-            assert!(log_space.advance(2).await.unwrap().is_none());
+            log_space.preallocate_step().await.unwrap();
+            assert!(!log_space.preallocate_to(SEGMENT_SIZE_BYTES).await.unwrap());
+            assert!(log_space.switch_to_next(2).await.unwrap().is_none());
             let names = io.disk().list(&dir).await.unwrap();
             assert_eq!((names.len(), names[0].len), (1, 0), "{names:?}");
         });
@@ -448,10 +461,10 @@ mod tests {
         sierradb_io::sim::run(1, |host| async move {
             let io = host.boot();
             host.make_dir("/log");
-            let log_space = large_room(&io, 1, SEGMENT_SIZE_BYTES + 100).await;
-            let len = |end_offset| log_space.rest_of_block(end_offset).len();
+            let log_space = reserve_only_space(&io, 1, SEGMENT_SIZE_BYTES + 100).await;
+            let len = |end_offset| log_space.block_padding(end_offset).len();
             assert_eq!(len(1), 0, "nothing is ready");
-            log_space.reach(SEGMENT_SIZE_BYTES + 1).await.unwrap();
+            log_space.preallocate_to(SEGMENT_SIZE_BYTES + 1).await.unwrap();
             let end = SEGMENT_SIZE_BYTES;
             assert_eq!([end, end - 1, end - 4_095, end - 4_096].map(len), [0, 1, 4_095, 0]);
             assert_eq!(len(end + 1), 0, "the segment ends before the block");
@@ -459,7 +472,7 @@ mod tests {
     }
 
     /// Creates a `LogSpace` that only reserves space, because zeroing large segments would slow the test down.
-    async fn large_room(io: &Io, number: u64, segment_size_bytes: u64) -> LogSpace {
+    async fn reserve_only_space(io: &Io, number: u64, segment_size_bytes: u64) -> LogSpace {
         let dir = PathBuf::from("/log");
         let space = SegmentSpace::create(io, &dir, number, segment_size_bytes).await.unwrap();
         let wanted = Arc::new(Notify::new());
@@ -475,15 +488,15 @@ mod tests {
     }
 
     /// Runs idle preallocation to completion, and returns the preallocated bytes after `end_offset`.
-    async fn ready_in_quiet_times(log_space: &LogSpace, end_offset: u64, free_bytes: u64) -> u64 {
+    async fn preallocate_idle(log_space: &LogSpace, end_offset: u64, free_bytes: u64) -> u64 {
         log_space.set_end(end_offset);
-        log_space.reach(end_offset).await.unwrap();
+        log_space.preallocate_to(end_offset).await.unwrap();
         for _ in 0..20 {
-            log_space.prepare().await.unwrap();
+            log_space.preallocate_step().await.unwrap();
         }
         for _ in 0..20 {
-            if !log_space.prepare_for_burst(free_bytes).await.unwrap() {
-                return log_space.spaces.lock().await.ready_bytes(end_offset);
+            if !log_space.preallocate_for_burst(free_bytes).await.unwrap() {
+                return log_space.spaces.lock().await.preallocated_bytes(end_offset);
             }
         }
         panic!("it ends nowhere");
@@ -494,7 +507,7 @@ mod tests {
         sierradb_io::sim::run(1, |host| async move {
             let io = host.boot();
             host.make_dir("/log");
-            let first = large_room(&io, 1, 128 * MIB).await;
+            let first = reserve_only_space(&io, 1, 128 * MIB).await;
             for (end, ready) in [
                 (0, 16), // an empty log gets only the regular first step
                 (17, 31),
@@ -503,7 +516,7 @@ mod tests {
                 (90, 38 + 64), // to the end of the file, and four steps of its successor
                 (100, 28 + 80),
             ] {
-                let found = ready_in_quiet_times(&first, end * MIB, u64::MAX).await;
+                let found = preallocate_idle(&first, end * MIB, u64::MAX).await;
                 assert_eq!(found / MIB, ready, "in front of {end} MiB");
             }
         });
@@ -517,7 +530,7 @@ mod tests {
         sierradb_io::os::wait(async move {
             let io = Io::os();
             let space = SegmentSpace::create(&io, &dir, 1, segment_size_bytes).await.unwrap();
-            let mark = space.mark();
+            let mark = space.allocated_end();
             let log_space = LogSpace::new(
                 io,
                 dir,
@@ -530,23 +543,25 @@ mod tests {
             log_space.spaces.lock().await.growth.since.at = Mono(u64::MAX); // disable the rate measurement
             for (end, steps) in [(0, &[2, 4, 6, 8][..]), (1, &[10]), (24, &[26, 28, 30, 32])] {
                 log_space.set_end(end * MIB);
-                log_space.reach(end * MIB).await.unwrap();
+                log_space.preallocate_to(end * MIB).await.unwrap();
                 for ready in steps {
-                    let is_due = log_space.prepare().await.unwrap();
+                    let is_due = log_space.preallocate_step().await.unwrap();
                     assert_eq!(mark.get() / MIB, *ready, "in front of {end} MiB");
                     assert!(is_due || ready == steps.last().unwrap());
                 }
             }
-            let next =
-                async || log_space.spaces.lock().await.next.as_ref().unwrap().mark().get() / MIB;
+            let next = async || {
+                log_space.spaces.lock().await.next.as_ref().unwrap().allocated_end().get() / MIB
+            };
             assert_eq!(next().await, 8, "and then in the next segment");
         });
     }
 
     #[test]
     fn the_preallocation_mode_follows_growth_rate_and_write_size() {
-        let (since, long_write_bytes) = (Progress { at: Mono(0), bytes: 0, writes: 0 }, MIB / 64);
-        let mut growth = Growth { mode: Preallocate::Zero, since, long_write_bytes };
+        let (since, long_write_bytes) =
+            (GrowthSample { at: Mono(0), bytes: 0, writes: 0 }, MIB / 64);
+        let mut growth = GrowthMeter { mode: Preallocate::Zero, since, long_write_bytes };
         for (millis, end, writes, mode) in [
             (50, 40, 10_000, Preallocate::Zero), // too early to measure
             (100, 40, 10_000, Preallocate::Reserve),
@@ -555,8 +570,8 @@ mod tests {
             (2_100, 60, 11_281, Preallocate::Reserve), // the same rate, but larger writes
             (3_100, 60, 11_281, Preallocate::Zero),
         ] {
-            let now = Progress { at: Mono(millis * 1_000_000), bytes: end * MIB, writes };
-            assert_eq!(growth.mode(Preallocate::Zero, now), mode, "after {millis} ms");
+            let now = GrowthSample { at: Mono(millis * 1_000_000), bytes: end * MIB, writes };
+            assert_eq!(growth.choose_mode(Preallocate::Zero, now), mode, "after {millis} ms");
         }
     }
 
@@ -575,15 +590,15 @@ mod tests {
                 bytes.iter().position(|byte| *byte == 0)
             };
             noise().await.unwrap();
-            log_space.wrote(ZERO_BELOW_BYTES_PER_WRITE);
-            io.sleep(SPACE_RATE_TIME).await;
-            assert!(log_space.reach(100_000).await.unwrap()); // claim space for a write in progress
+            log_space.record_write(ZERO_BELOW_BYTES_PER_WRITE);
+            io.sleep(GROWTH_RATE_PERIOD).await;
+            assert!(log_space.preallocate_to(100_000).await.unwrap()); // claim space for a write in progress
             assert_eq!(first_zero().await, None);
-            assert!(log_space.prepare_for_burst(0).await.unwrap());
+            assert!(log_space.preallocate_for_burst(0).await.unwrap());
             assert!(!log_space.try_claim(MIB), "the writer waits for the zeros");
-            log_space.prepare().await.unwrap();
+            log_space.preallocate_step().await.unwrap();
             assert_eq!(first_zero().await, Some(164 << 10));
-            assert!(!log_space.prepare_for_burst(0).await.unwrap());
+            assert!(!log_space.preallocate_for_burst(0).await.unwrap());
         });
     }
 
@@ -598,13 +613,13 @@ mod tests {
             let file = space.file().clone();
             let log_space =
                 LogSpace::new(io, dir, size, Preallocate::Zero, 1, space, Arc::new(Notify::new()));
-            log_space.reach(SPACE_STEP_BYTES.get()).await.unwrap();
+            log_space.preallocate_to(SPACE_STEP_BYTES.get()).await.unwrap();
             log_space.set_end(SPACE_STEP_BYTES.get() + 1);
             for step in [0, 1] {
                 let at = SPACE_STEP_BYTES.get() + step * ZERO_STEP_BYTES.get();
                 let noise = bytes::Bytes::from_static(&[7]);
                 file.write_all_at(vec![noise], at).await.unwrap();
-                assert!(log_space.prepare_for_burst(u64::MAX).await.unwrap());
+                assert!(log_space.preallocate_for_burst(u64::MAX).await.unwrap());
                 let found = file.read_at(bytes::BytesMut::zeroed(1), at).await;
                 assert_eq!(found.0[..], [0], "only reserved");
             }
@@ -616,16 +631,13 @@ mod tests {
         sierradb_io::sim::run(2, |host| async move {
             let io = host.boot();
             host.make_dir("/log");
-            let log_space = large_room(&io, 2, 256 * MIB).await;
+            let log_space = reserve_only_space(&io, 2, 256 * MIB).await;
             let tight = 64 * 16 * MIB;
-            assert_eq!(ready_in_quiet_times(&log_space, 0, tight).await, 16 * MIB);
-            assert_eq!(ready_in_quiet_times(&log_space, 0, tight + 64).await, 32 * MIB);
-            assert_eq!(
-                ready_in_quiet_times(&log_space, 0, u64::MAX).await,
-                SPACE_BURST_BYTES.get()
-            );
+            assert_eq!(preallocate_idle(&log_space, 0, tight).await, 16 * MIB);
+            assert_eq!(preallocate_idle(&log_space, 0, tight + 64).await, 32 * MIB);
+            assert_eq!(preallocate_idle(&log_space, 0, u64::MAX).await, SPACE_BURST_BYTES.get());
             log_space.stop();
-            assert!(!log_space.prepare_for_burst(u64::MAX).await.unwrap());
+            assert!(!log_space.preallocate_for_burst(u64::MAX).await.unwrap());
         });
     }
 }

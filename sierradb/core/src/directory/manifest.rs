@@ -1,7 +1,7 @@
 //! The manifest: a small text file with the identity and the fixed settings of a data directory.
 //!
 //! It holds the format version, the database id, the partition and bucket counts, the segment size, the hash seed and
-//! the largest transaction size ever allowed. It is written when the directory is created, in the format of [`lines`].
+//! the largest transaction size ever allowed. It is written when the directory is created, in the format of [`text_file`].
 //! Readers ignore unknown keys. They refuse another major version, and accept any minor version if they know every
 //! feature listed in `requires`.
 //!
@@ -21,8 +21,8 @@ use uuid::Uuid;
 use crate::base::error::OpenError;
 use crate::base::features::Features;
 use crate::base::limits::MAX_MANIFEST_BYTES;
-use crate::base::lines::{self, LinesError};
 use crate::base::options::DatabaseOptions;
+use crate::base::text_file::{self, TextFileError};
 use crate::segment::file::SegmentHeader;
 
 /// File name inside the data directory.
@@ -57,7 +57,7 @@ pub(crate) struct Manifest {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ManifestError {
     #[error(transparent)]
-    Lines(#[from] LinesError),
+    Lines(#[from] TextFileError),
     #[error("key {key} is missing")]
     Missing { key: &'static str },
     #[error("value '{value}' of {key} is not valid")]
@@ -106,19 +106,19 @@ impl Manifest {
             self.max_transaction_bytes,
             self.writer_version,
         );
-        lines::encode(&body)
+        text_file::encode(&body)
     }
 
     /// Decodes and validates a manifest file.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
-        let fields = lines::decode(bytes)?;
-        let format = text_of(&fields, "format")?;
+        let fields = text_file::decode(bytes)?;
+        let format = text_field(&fields, "format")?;
         let unknown = |needs: String| Err(ManifestError::Format { needs });
         let (major, minor) = format.split_once('.').unwrap_or((format, ""));
         if major.parse() != Ok(FORMAT_MAJOR) {
             return unknown(format.to_owned());
         }
-        let requires = text_of(&fields, "requires")?;
+        let requires = text_field(&fields, "requires")?;
         if requires == RESTORING {
             return Err(ManifestError::Restoring);
         }
@@ -127,18 +127,18 @@ impl Manifest {
             Err(name) => return unknown(format!("{major}.{minor} with '{name}'")),
         };
         let manifest = Self {
-            database_uuid: number_of(&fields, "database_uuid")?,
-            incarnation: number_of(&fields, "incarnation")?,
-            created_ms: number_of(&fields, "created_ms")?,
-            partition_count: number_of(&fields, "partition_count")?,
-            bucket_count: number_of(&fields, "bucket_count")?,
-            segment_size_bytes: number_of(&fields, "segment_size_bytes")?,
-            hash_seed: number_of(&fields, "hash_seed")?,
-            max_transaction_bytes: number_of(&fields, "max_transaction_bytes")?,
-            writer_version: text_of(&fields, "writer_version")?.to_owned(),
+            database_uuid: number_field(&fields, "database_uuid")?,
+            incarnation: number_field(&fields, "incarnation")?,
+            created_ms: number_field(&fields, "created_ms")?,
+            partition_count: number_field(&fields, "partition_count")?,
+            bucket_count: number_field(&fields, "bucket_count")?,
+            segment_size_bytes: number_field(&fields, "segment_size_bytes")?,
+            hash_seed: number_field(&fields, "hash_seed")?,
+            max_transaction_bytes: number_field(&fields, "max_transaction_bytes")?,
+            writer_version: text_field(&fields, "writer_version")?.to_owned(),
             requires,
         };
-        match manifest.sizes().validate() {
+        match manifest.to_options().validate() {
             Ok(()) => Ok(manifest),
             Err(rule) => Err(ManifestError::Sizes { rule: rule.to_string() }),
         }
@@ -150,7 +150,7 @@ impl Manifest {
     }
 
     /// Returns default options with this manifest's partition count, bucket count and size limits.
-    pub(crate) fn sizes(&self) -> DatabaseOptions {
+    pub(crate) fn to_options(&self) -> DatabaseOptions {
         DatabaseOptions {
             partition_count: self.partition_count,
             bucket_count: self.bucket_count,
@@ -174,7 +174,7 @@ impl Manifest {
     /// Fails on a disk error.
     pub(crate) async fn begin_restore(io: &Io, dir: &Path) -> Result<(), OpenError> {
         let body = format!("format = {FORMAT_MAJOR}.{FORMAT_MINOR}\nrequires = {RESTORING}\n");
-        Ok(io.replace_file(dir, MANIFEST_NAME, lines::encode(&body)).await?)
+        Ok(io.replace_file(dir, MANIFEST_NAME, text_file::encode(&body)).await?)
     }
 
     /// Reads the manifest, or returns `None` if the directory has none.
@@ -182,7 +182,7 @@ impl Manifest {
     /// # Errors
     /// Fails with [`OpenError::Manifest`] if it is corrupt, or [`OpenError::Format`] if its format is unsupported.
     pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, OpenError> {
-        let bytes = match lines::read(io, dir, MANIFEST_NAME, MAX_MANIFEST_BYTES).await {
+        let bytes = match text_file::read(io, dir, MANIFEST_NAME, MAX_MANIFEST_BYTES).await {
             Err(error) if error.is_unreadable() => {
                 return Err(OpenError::Manifest { dir: dir.to_owned(), cause: error.to_string() });
             }
@@ -206,7 +206,7 @@ impl Manifest {
     ///
     /// # Errors
     /// Fails with [`OpenError::Fixed`] if the partition count or the bucket count differs.
-    pub(crate) fn check(&self, options: &DatabaseOptions) -> Result<(), OpenError> {
+    pub(crate) fn check_options(&self, options: &DatabaseOptions) -> Result<(), OpenError> {
         let pairs = [
             ("partition.count", options.partition_count, self.partition_count),
             ("bucket.count", options.bucket_count, self.bucket_count),
@@ -262,18 +262,18 @@ fn random_uuid(io: &Io) -> Uuid {
     uuid::Builder::from_random_bytes(bytes).into_uuid()
 }
 
-fn text_of<'a>(
+fn text_field<'a>(
     fields: &BTreeMap<&str, &'a str>,
     key: &'static str,
 ) -> Result<&'a str, ManifestError> {
     fields.get(key).copied().ok_or(ManifestError::Missing { key })
 }
 
-fn number_of<T: std::str::FromStr>(
+fn number_field<T: std::str::FromStr>(
     fields: &BTreeMap<&str, &str>,
     key: &'static str,
 ) -> Result<T, ManifestError> {
-    let value = text_of(fields, key)?;
+    let value = text_field(fields, key)?;
     value.parse().map_err(|_| ManifestError::Value { key, value: value.to_owned() })
 }
 

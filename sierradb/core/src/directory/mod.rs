@@ -8,7 +8,7 @@
 //! - `log_space` shares a log's preallocated space between the writer and the background task that extends it.
 //! - `reserve` defines the free space that appends must leave.
 //! - `offline` opens segments for tools that work without a running store.
-//! - `damaged` saves copies of data that is removed from a log.
+//! - `corrupt_copies` saves copies of data that is removed from a log.
 //!
 //! # Invariants
 //! - Every task that writes holds the directory lock until it ends.
@@ -19,7 +19,7 @@
 //!
 //! `store` and `recovery` decide what to do with these files at startup, and `maintain` schedules the background writes.
 
-pub(crate) mod damaged;
+pub(crate) mod corrupt_copies;
 pub(crate) mod data_dir;
 pub(crate) mod journal;
 pub(crate) mod log_ends;

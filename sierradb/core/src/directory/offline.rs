@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, Io, OpenOptions};
 
-use super::log_ends::files_of;
-use super::overwrite::{finish, view_of};
+use super::log_ends::list_dir;
+use super::overwrite::{finish_interrupted, open_view};
 use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
-use crate::segment::around::Unreadable;
 use crate::segment::compacted::expand;
 use crate::segment::file::SegmentFile;
+use crate::segment::tolerant_read::OnUnreadable;
 use crate::segment::view::SegmentView;
 
 /// Opens a segment file, which may be a renamed copy. Frames are read at their original offsets even if the segment is
@@ -23,7 +23,7 @@ pub(crate) async fn open_segment(
     path: &Path,
     options: OpenOptions,
 ) -> Result<Arc<SegmentView>, DiskError> {
-    open_with(io, path, options, Unreadable::IsDamage).await
+    open_with(io, path, options, OnUnreadable::Corrupt).await
 }
 
 /// Opens a segment for writing. A compacted segment is expanded first, so that the file can be truncated or extended.
@@ -48,15 +48,15 @@ pub(crate) async fn open_expanded(
 /// # Errors
 /// Fails on a disk error.
 pub(crate) async fn finish_overwrite(io: &Io, dir: &Path) -> Result<(), DiskError> {
-    let entries = files_of(io, dir).await?;
-    with_retries(io, |unreadable| finish(io, dir, &entries, unreadable)).await
+    let entries = list_dir(io, dir).await?;
+    with_retries(io, |unreadable| finish_interrupted(io, dir, &entries, unreadable)).await
 }
 
 async fn open_with(
     io: &Io,
     path: &Path,
     options: OpenOptions,
-    unreadable: Unreadable,
+    unreadable: OnUnreadable,
 ) -> Result<Arc<SegmentView>, DiskError> {
     let file = io.disk().open(path, options).await?;
     // Assume segment 1 if the file name has no segment number. A wrong number is harmless, because the redaction
@@ -65,20 +65,20 @@ async fn open_with(
         .file_name()
         .and_then(|name| SegmentFile::parse(name.to_str()?))
         .map_or(1, |(_, number)| number);
-    view_of(io, path.parent().unwrap_or(path), number, file, unreadable).await
+    open_view(io, path.parent().unwrap_or(path), number, file, unreadable).await
 }
 
 /// Runs `attempt`, and retries it after read errors. Only the final attempt treats unreadable data as corruption.
 async fn with_retries<T, F: Future<Output = Result<T, DiskError>>>(
     io: &Io,
-    attempt: impl Fn(Unreadable) -> F,
+    attempt: impl Fn(OnUnreadable) -> F,
 ) -> Result<T, DiskError> {
     for _ in 0..START_READ_ATTEMPTS {
-        match attempt(Unreadable::Fails).await {
+        match attempt(OnUnreadable::Fail).await {
             Err(error) if error.is_unreadable() => {}
             outcome => return outcome,
         }
         io.sleep(START_READ_PAUSE).await;
     }
-    attempt(Unreadable::IsDamage).await
+    attempt(OnUnreadable::Corrupt).await
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use sierradb_io::{DiskError, DiskErrorKind, Entry, File, Io, OpenOptions, mutant, site};
 
 use super::journal::{JOURNAL_NAME, Journal};
-use crate::segment::around::Unreadable;
-use crate::segment::compacted::{CompactError, CompactedFile, remove_draft, rewrite};
+use crate::segment::compacted::{CompactError, CompactedFile, remove_temp_file, rewrite};
 use crate::segment::file::SegmentFile;
 use crate::segment::patch::FramePatch;
+use crate::segment::tolerant_read::OnUnreadable;
 use crate::segment::view::SegmentView;
 
 /// The reason why frames could not be overwritten.
@@ -22,7 +22,7 @@ pub(crate) enum OverwriteError {
     #[error(transparent)]
     Compacted(#[from] CompactError),
     /// A write or sync of the segment failed. No segment of the bucket may be changed until the process has restarted
-    /// and run [`finish`].
+    /// and run [`finish_interrupted`].
     #[error(transparent)]
     Segment(DiskError),
 }
@@ -43,7 +43,7 @@ pub(crate) async fn overwrite(
             Ok(replacement) => replacement.install(view).await.map_err(Into::into),
             Err(error) => Err(error.into()),
         };
-        remove_draft(io, dir, journal.segment).await?;
+        remove_temp_file(io, dir, journal.segment).await?;
         return outcome;
     }
     if !mutant!(io, overwrite_before_journal)
@@ -56,13 +56,13 @@ pub(crate) async fn overwrite(
     }
     io.mark(site!("redaction.journal_written"));
     let frames: Arc<[FramePatch]> = journal.frames.into();
-    view.show(Arc::clone(&frames));
-    write(io, view, &frames).await.map_err(OverwriteError::Segment)?;
-    view.show(Arc::default());
+    view.set_patches(Arc::clone(&frames));
+    write_patches(io, view, &frames).await.map_err(OverwriteError::Segment)?;
+    view.set_patches(Arc::default());
     Ok(io.remove_if_present(&dir.join(JOURNAL_NAME)).await?)
 }
 
-async fn write(io: &Io, file: &dyn File, frames: &[FramePatch]) -> Result<(), DiskError> {
+async fn write_patches(io: &Io, file: &dyn File, frames: &[FramePatch]) -> Result<(), DiskError> {
     for frame in frames {
         for (offset, bytes) in frame.writes() {
             file.write_all_at(vec![bytes], offset).await?;
@@ -77,17 +77,17 @@ async fn write(io: &Io, file: &dyn File, frames: &[FramePatch]) -> Result<(), Di
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(crate) async fn finish(
+pub(crate) async fn finish_interrupted(
     io: &Io,
     dir: &Path,
     entries: &[Entry],
-    unreadable: Unreadable,
+    unreadable: OnUnreadable,
 ) -> Result<(), DiskError> {
     for entry in entries {
         if let Some((SegmentFile::Log, number)) =
             entry.name.strip_suffix(".tmp").and_then(SegmentFile::parse)
         {
-            remove_draft(io, dir, number).await?;
+            remove_temp_file(io, dir, number).await?;
         }
     }
     if entries.iter().all(|entry| entry.name != JOURNAL_NAME) {
@@ -104,7 +104,12 @@ pub(crate) async fn finish(
             .await
         {
             Ok(file) => {
-                write(io, file.as_ref(), &journal.fitting(file.as_ref(), unreadable).await?).await?
+                write_patches(
+                    io,
+                    file.as_ref(),
+                    &journal.valid_patches(file.as_ref(), unreadable).await?,
+                )
+                .await?
             }
             Err(error) if error.kind == DiskErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -118,17 +123,17 @@ pub(crate) async fn finish(
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(crate) async fn view_of(
+pub(crate) async fn open_view(
     io: &Io,
     dir: &Path,
     number: u64,
     file: Arc<dyn File>,
-    unreadable: Unreadable,
+    unreadable: OnUnreadable,
 ) -> Result<Arc<SegmentView>, DiskError> {
     let view = SegmentView::new(Arc::clone(&file));
     let compacted = match CompactedFile::open(file, &dir.join(SegmentFile::Log.name(number))).await
     {
-        Err(error) if error.is_unreadable() && unreadable == Unreadable::IsDamage => None,
+        Err(error) if error.is_unreadable() && unreadable == OnUnreadable::Corrupt => None,
         compacted => compacted?,
     };
     if let Some(compacted) = compacted {
@@ -136,7 +141,7 @@ pub(crate) async fn view_of(
     } else if let Some(journal) = Journal::load(io, dir, unreadable).await?
         && journal.segment == number
     {
-        view.show(journal.fitting(view.as_ref(), unreadable).await?.into());
+        view.set_patches(journal.valid_patches(view.as_ref(), unreadable).await?.into());
     }
     Ok(view)
 }

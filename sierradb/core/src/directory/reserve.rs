@@ -105,7 +105,7 @@ impl Reserve {
     ///
     /// # Errors
     /// Fails on a disk error, or if the data directory was moved.
-    pub(crate) async fn measure(&self, io: &Io) -> Result<u64, DiskError> {
+    pub(crate) async fn measure_free(&self, io: &Io) -> Result<u64, DiskError> {
         let free_bytes = io.disk().space(&self.dir).await?.free_bytes;
         self.free_bytes.store(free_bytes, Ordering::Relaxed);
         Ok(free_bytes)
@@ -115,11 +115,11 @@ impl Reserve {
     /// returns `true`, so the allocation is attempted and reports any error itself.
     pub(crate) async fn has_room(&self, io: &Io, bytes: u64, floor_bytes: u64) -> bool {
         let is_enough = |free_bytes| free_bytes >= floor_bytes.saturating_add(bytes);
-        self.configured_bytes == 0 || self.measure(io).await.ok().is_none_or(is_enough)
+        self.configured_bytes == 0 || self.measure_free(io).await.ok().is_none_or(is_enough)
     }
 
     /// Records whether any sealed segment is still uncompacted, in which case the reserve may be raised.
-    pub(crate) fn set_plain_segment(&self, exists: bool) {
+    pub(crate) fn set_has_uncompacted(&self, exists: bool) {
         self.has_plain_segment.store(exists, Ordering::Relaxed);
     }
 
@@ -128,7 +128,7 @@ impl Reserve {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn record_room(&self, io: &Io) -> Result<(), DiskError> {
+    pub(crate) async fn update_marker(&self, io: &Io) -> Result<(), DiskError> {
         if self.raised_bytes() == self.configured_bytes || self.has_had_room.load(Ordering::Relaxed)
         {
             return Ok(());
@@ -165,10 +165,10 @@ mod tests {
                 host.inject(Fault::Free);
                 host.inject(Fault::Fill { free_bytes: free * MIB });
                 let restarted = Reserve::new("/data".into(), 64 * MIB, 256 * MIB);
-                restarted.measure(&io).await.unwrap();
-                restarted.record_room(&io).await.unwrap();
+                restarted.measure_free(&io).await.unwrap();
+                restarted.update_marker(&io).await.unwrap();
                 assert_eq!(restarted.bytes(), 64 * MIB, "there is nothing to compact");
-                restarted.set_plain_segment(true);
+                restarted.set_has_uncompacted(true);
                 assert_eq!(restarted.bytes(), reserve * MIB, "with {free} MiB free");
             }
         });

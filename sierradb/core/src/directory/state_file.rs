@@ -23,7 +23,7 @@ use sierradb_io::{DiskError, DiskErrorKind, File, Io, OpenOptions};
 use uuid::Uuid;
 
 use crate::base::membership::Membership;
-use crate::segment::around::{Around, Unreadable};
+use crate::segment::tolerant_read::{OnUnreadable, TolerantReader};
 
 /// File name inside a bucket's directory.
 pub(crate) const STATE_NAME: &str = "state";
@@ -48,7 +48,7 @@ pub(crate) const FLAG_SOLO: u16 = 4;
 
 /// The persistent Raft state of a bucket, as stored in one slot of its state file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SlotState {
+pub(crate) struct PersistentState {
     pub(crate) group: u16,
     pub(crate) flags: u16,
     pub(crate) generation: u64,
@@ -82,9 +82,9 @@ pub(crate) enum SlotError {
     Members { count: usize },
 }
 
-impl SlotState {
+impl PersistentState {
     /// The state of a new bucket with this process as its only voter.
-    pub(crate) fn solo(group: u16, incarnation: Uuid) -> Self {
+    pub(crate) fn standalone(group: u16, incarnation: Uuid) -> Self {
         Self {
             group,
             flags: FLAG_SOLO,
@@ -103,7 +103,7 @@ impl SlotState {
     }
 
     /// Whether this replica is the only member, with no other voters or learners.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub(crate) fn is_sole_member(&self) -> bool {
         let mut all = self.members_before.iter().chain([&self.members]);
         self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.replicas().eq([self.replica_id]))
     }
@@ -122,12 +122,12 @@ impl SlotState {
 
     /// Returns true if the saved membership change is not known to be committed and its log index is above `last`. A
     /// log that ends at index `last` then lacks that change.
-    pub(crate) fn has_change_behind(&self, last: u64) -> bool {
+    pub(crate) fn has_change_after(&self, last: u64) -> bool {
         self.members_before.is_some() && last < self.members.index
     }
 
     /// Reverts the last membership change, because it never reached the log or was truncated.
-    pub(crate) fn take_change_back(&mut self) {
+    pub(crate) fn revert_change(&mut self) {
         if let Some(before) = self.members_before.take() {
             self.members = before;
         }
@@ -234,26 +234,26 @@ impl SlotState {
 }
 
 /// The open state file.
-pub(crate) struct Slots {
+pub(crate) struct StateFile {
     file: Arc<dyn File>,
     path: PathBuf,
     /// The state in the newest valid slot.
-    current: SlotState,
+    current: PersistentState,
 }
 
 /// The result of reading both slots at startup.
-pub(crate) enum SlotsRead {
+pub(crate) enum LoadedState {
     /// No state was ever written, so the bucket is new.
     Nothing,
     /// The state in the newest valid slot. The other slot may be corrupt.
-    State(SlotState),
+    State(PersistentState),
     /// Both slots were written once and neither is readable.
-    BothDamaged,
+    BothCorrupt,
     /// Reading one slot failed with an I/O error, and the other is not valid either.
     Unreadable(DiskError),
 }
 
-impl Slots {
+impl StateFile {
     /// Reads the state file of the bucket in `dir`.
     ///
     /// # Errors
@@ -261,33 +261,33 @@ impl Slots {
     pub(crate) async fn read(
         io: &Io,
         dir: &Path,
-        unreadable: Unreadable,
-    ) -> Result<SlotsRead, DiskError> {
+        unreadable: OnUnreadable,
+    ) -> Result<LoadedState, DiskError> {
         let path = dir.join(STATE_NAME);
         let file = match io.disk().open(&path, OpenOptions::READ).await {
-            Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(SlotsRead::Nothing),
+            Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(LoadedState::Nothing),
             file => file?,
         };
-        let mut around = Around::again();
+        let mut around = TolerantReader::for_rescan();
         let bytes = match unreadable {
-            Unreadable::Fails => {
+            OnUnreadable::Fail => {
                 let (bytes, read) = file.read_at(BytesMut::zeroed(2 * SLOT_LEN), 0).await;
                 read.map(|_| bytes.freeze())?
             }
-            Unreadable::IsDamage => around.bytes(file.as_ref(), 0, 2 * SLOT_LEN).await?,
+            OnUnreadable::Corrupt => around.read_bytes(file.as_ref(), 0, 2 * SLOT_LEN).await?,
         };
         let (first, second) = bytes.split_at_checked(SLOT_LEN).unwrap_or((&bytes, &[]));
         let newest = [first, second]
             .into_iter()
-            .filter_map(|slot| SlotState::decode(slot).ok())
+            .filter_map(|slot| PersistentState::decode(slot).ok())
             .max_by_key(|state| state.generation);
         Ok(match newest {
-            Some(state) => SlotsRead::State(state),
+            Some(state) => LoadedState::State(state),
             None if let Some(error) = around.error_in(0, u64::MAX) => {
-                SlotsRead::Unreadable(error.clone())
+                LoadedState::Unreadable(error.clone())
             }
-            None if bytes.iter().all(|byte| *byte == 0) => SlotsRead::Nothing,
-            None => SlotsRead::BothDamaged,
+            None if bytes.iter().all(|byte| *byte == 0) => LoadedState::Nothing,
+            None => LoadedState::BothCorrupt,
         })
     }
 
@@ -295,7 +295,11 @@ impl Slots {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn open(io: &Io, dir: &Path, current: SlotState) -> Result<Self, DiskError> {
+    pub(crate) async fn open(
+        io: &Io,
+        dir: &Path,
+        current: PersistentState,
+    ) -> Result<Self, DiskError> {
         let path = dir.join(STATE_NAME);
         let file = io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
         Ok(Self { file, path, current })
@@ -307,7 +311,7 @@ impl Slots {
     /// Fails on a disk error, leaving the current state unchanged.
     pub(crate) async fn save(
         &mut self,
-        change: impl FnOnce(&mut SlotState),
+        change: impl FnOnce(&mut PersistentState),
     ) -> Result<(), DiskError> {
         let mut next = self.current.clone();
         change(&mut next);
@@ -324,21 +328,21 @@ impl Slots {
     ///
     /// # Errors
     /// Fails like [`Self::save`].
-    pub(crate) async fn promise(
+    pub(crate) async fn save_both_slots(
         &mut self,
-        change: impl FnOnce(&mut SlotState),
+        change: impl FnOnce(&mut PersistentState),
     ) -> Result<(), DiskError> {
         self.save(change).await?;
         self.save(|_| {}).await
     }
 
     /// Returns the state in the newest slot.
-    pub(crate) fn current(&self) -> &SlotState {
+    pub(crate) fn current(&self) -> &PersistentState {
         &self.current
     }
 }
 
-impl std::fmt::Debug for Slots {
+impl std::fmt::Debug for StateFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Slots").field("path", &self.path).field("current", &self.current).finish()
     }
@@ -350,8 +354,8 @@ mod tests {
 
     use super::*;
 
-    fn sample() -> SlotState {
-        SlotState {
+    fn sample() -> PersistentState {
+        PersistentState {
             vote: 3,
             generation: 9,
             members: Membership {
@@ -368,19 +372,19 @@ mod tests {
                 table_index: 33,
                 ..Membership::first(vec![1, 2, 3, 4])
             }),
-            ..SlotState::solo(5, Uuid::from_u128(0x0102))
+            ..PersistentState::standalone(5, Uuid::from_u128(0x0102))
         }
     }
 
     #[test]
     fn a_state_slot_round_trips() {
-        assert_eq!(SlotState::decode(&sample().encode()), Ok(sample()));
+        assert_eq!(PersistentState::decode(&sample().encode()), Ok(sample()));
         assert_eq!(sample().encode().len(), SLOT_LEN);
     }
 
     #[test]
     fn the_state_slot_encoding_is_stable() {
-        let encoded = SlotState::solo(5, Uuid::from_u128(0x0102)).encode();
+        let encoded = PersistentState::standalone(5, Uuid::from_u128(0x0102)).encode();
         let head: String = encoded[..120].iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
             head,
@@ -396,12 +400,12 @@ mod tests {
         fn state_slot_with_any_flipped_bit_is_rejected(bit in 0usize..SLOT_LEN * 8) {
             let mut bytes = sample().encode().to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(SlotState::decode(&bytes).is_err());
+            prop_assert!(PersistentState::decode(&bytes).is_err());
         }
 
         #[test]
         fn decoding_arbitrary_bytes_as_a_state_slot_fails_without_panicking(bytes in proptest::collection::vec(any::<u8>(), 0..5000)) {
-            prop_assert!(SlotState::decode(&bytes).is_err());
+            prop_assert!(PersistentState::decode(&bytes).is_err());
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, File};
 
-use super::frames::Links;
+use super::frames::CrcChanges;
 use crate::base::limits::MAX_CHECKPOINT_BYTES;
 use crate::checkpoint::PAGE_LEN;
 use crate::checkpoint::delta::{Delta, FIRST_OFFSET};
@@ -30,20 +30,21 @@ impl Checkpoint {
     }
 
     /// Returns the end offsets of the frames whose checksums the checkpoint contains.
-    pub(super) fn wanted(&self) -> Links {
-        let markers = self.slots().filter_map(SyncMarker::decode).map(|marker| marker.end_offset);
+    pub(super) fn referenced_frames(&self) -> CrcChanges {
+        let markers =
+            self.marker_slots().filter_map(SyncMarker::decode).map(|marker| marker.end_offset);
         let deltas = self.deltas().map(|(_, delta)| delta.end.end_offset);
         markers.chain(deltas).map(|end_offset| (end_offset, None)).collect()
     }
 
     /// Returns the file with its frame checksums replaced according to `links`.
-    pub(super) fn with(self, links: &Links) -> Bytes {
+    pub(super) fn with_checksums(self, links: &CrcChanges) -> Bytes {
         let new_chain = |end_offset: u64, old: u32| {
             let link = links.get(&end_offset).copied().flatten().filter(|link| link.old == old);
             link.map(|link| link.new)
         };
         let mut changes: Vec<(usize, Vec<u8>)> = Vec::new();
-        for (nth, slot) in self.slots().enumerate() {
+        for (nth, slot) in self.marker_slots().enumerate() {
             let Some(marker) = SyncMarker::decode(slot) else { continue };
             if let Some(chain) = new_chain(marker.end_offset, marker.chain) {
                 let slot = SyncMarker { chain, ..marker }.encode();
@@ -52,7 +53,7 @@ impl Checkpoint {
         }
         for (offset, delta) in self.deltas() {
             if let Some(chain) = new_chain(delta.end.end_offset, delta.end.chain) {
-                changes.push((offset, delta.header_with(chain)));
+                changes.push((offset, delta.header_with_chain(chain)));
             }
         }
         let mut bytes = self.bytes;
@@ -63,7 +64,7 @@ impl Checkpoint {
         bytes.freeze()
     }
 
-    fn slots(&self) -> impl Iterator<Item = &[u8; SLOT_LEN]> {
+    fn marker_slots(&self) -> impl Iterator<Item = &[u8; SLOT_LEN]> {
         let ring = self.bytes.get(ring_start()..).unwrap_or_default();
         let ring = ring.get(..PAGE_LEN).unwrap_or(ring);
         ring.as_chunks::<SLOT_LEN>().0.iter()

@@ -24,16 +24,16 @@ impl Filler {
         if content.iter().all(|byte| *byte == 0) {
             return content.to_vec();
         }
-        self.letters(xxh3_64(content), content.len())
+        self.generate_letters(xxh3_64(content), content.len())
     }
 
     /// Returns the hash of the filler for some content, given only that content's hash and length.
     pub fn hash_of(&self, content_xxh3: u64, len: usize) -> u64 {
         let is_zeros = content_xxh3 == xxh3_64(&vec![0; len]);
-        if is_zeros { content_xxh3 } else { xxh3_64(&self.letters(content_xxh3, len)) }
+        if is_zeros { content_xxh3 } else { xxh3_64(&self.generate_letters(content_xxh3, len)) }
     }
 
-    fn letters(&self, content_xxh3: u64, len: usize) -> Vec<u8> {
+    fn generate_letters(&self, content_xxh3: u64, len: usize) -> Vec<u8> {
         let mut letters = Vec::with_capacity(len.next_multiple_of(size_of::<u64>()));
         let mut block = 0_u64;
         while letters.len() < len {
@@ -50,12 +50,12 @@ impl Filler {
 
 /// Returns letters to replace a secret of this length. They do not depend on the secret, so they need no key.
 pub(super) fn letters_for_secret(len: usize) -> Vec<u8> {
-    Filler::new(0).letters(0, len)
+    Filler::new(0).generate_letters(0, len)
 }
 
 /// Overwrites all non-zero bytes of unidentified data with `#`. Zeros are kept, because recovery uses them to
 /// distinguish a torn write from corruption.
-pub(super) fn blacken(bytes: &mut [u8]) {
+pub(super) fn mask_nonzero(bytes: &mut [u8]) {
     bytes.iter_mut().filter(|byte| **byte != 0).for_each(|byte| *byte = b'#');
 }
 
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn blacken_overwrites_only_nonzero_bytes() {
         let mut bytes = *b"a\0bc\0\0";
-        blacken(&mut bytes);
+        mask_nonzero(&mut bytes);
         assert_eq!(&bytes, b"#\0##\0\0");
     }
 }

@@ -4,16 +4,16 @@ use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, File};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::frames::Link;
+use super::frames::CrcChange;
 use crate::base::knobs::DIGEST_READ_BYTES;
 use crate::index::file::footer::Footer;
-use crate::index::file::page::{HEADER_LEN, PagePlace};
+use crate::index::file::page::{HEADER_LEN, PageId};
 
 /// The old and new checksums of a rewritten segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Rewritten {
+pub(super) struct SegmentChecksums {
     /// The checksums of the segment's last frame.
-    pub(super) last: Link,
+    pub(super) last: CrcChange,
     /// The digest of the original segment.
     pub(super) old_digest: u128,
     /// The digest of the rewritten segment.
@@ -23,9 +23,9 @@ pub(super) struct Rewritten {
 /// Updates the end checksum and segment digest in the footer `page` of an index file with `pages` pages. Corruption is
 /// preserved: a value that was wrong for the original segment stays wrong, and an undecodable page is returned
 /// unchanged.
-pub(super) fn footer_for(page: Bytes, pages: u32, segment: Rewritten) -> Bytes {
+pub(super) fn update_footer(page: Bytes, pages: u32, segment: SegmentChecksums) -> Bytes {
     let Ok(mut footer) = Footer::decode(&page, pages) else { return page };
-    let Rewritten { last, old_digest, new_digest } = segment;
+    let SegmentChecksums { last, old_digest, new_digest } = segment;
     if footer.end_chain == last.old {
         footer.end_chain = last.new;
     }
@@ -40,7 +40,7 @@ pub(crate) fn with_footer(page: &[u8], pages: u32, footer: &Footer) -> Bytes {
     let mut bytes = page.to_vec();
     let fields = bytes.get_mut(HEADER_LEN..).unwrap_or_default();
     fields.iter_mut().zip(footer.encode()).for_each(|(byte, new)| *byte = new);
-    PagePlace { segment_number: footer.segment_number, page: pages - 1 }.seal(&mut bytes);
+    PageId { segment_number: footer.segment_number, page: pages - 1 }.write_checksum(&mut bytes);
     bytes.into()
 }
 

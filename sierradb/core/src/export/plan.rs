@@ -10,26 +10,26 @@ use std::path::Path;
 use sierradb_io::{DiskError, DiskErrorKind, Entry, EntryKind, Io};
 
 use super::ExportDepth;
-use crate::directory::damaged::DAMAGED_NAME;
+use crate::directory::corrupt_copies::COPIES_DIR_NAME;
 use crate::directory::data_dir::BUCKETS_NAME;
 use crate::directory::log_ends::ENDS_NAME;
 use crate::directory::manifest::MANIFEST_NAME;
 use crate::directory::state_file::STATE_NAME;
-use crate::index::lookup::damage_notes::DAMAGE_LIST_NAME;
+use crate::index::lookup::corruption_file::CORRUPTION_FILE_NAME;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::segment::file::SegmentFile;
 
 /// A file, or part of a file, to export.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Job {
+pub(super) struct ExportJob {
     /// Path inside the data directory, with `/`.
     pub(super) file: String,
-    pub(super) take: Take,
+    pub(super) take: ExportMode,
 }
 
 /// The part of a file to export, and how to process it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Take {
+pub(super) enum ExportMode {
     /// The whole file, which contains no events.
     Whole,
     /// Only the first page.
@@ -45,42 +45,44 @@ pub(super) enum Take {
     /// An index file. The previous job exported its segment.
     Index,
     /// A copy of data that recovery or repair removed from a segment, starting at `offset`.
-    Damaged { offset: u64 },
+    CorruptCopy { offset: u64 },
 }
 
 /// Lists the export jobs for `dir` at `depth`. Also returns the errors of subdirectories that cannot be listed.
 ///
 /// # Errors
 /// Fails if `dir` itself cannot be listed.
-pub(super) async fn jobs(
+pub(super) async fn list_jobs(
     io: &Io,
     dir: &Path,
     depth: ExportDepth,
-) -> Result<(VecDeque<Job>, Vec<DiskError>), DiskError> {
+) -> Result<(VecDeque<ExportJob>, Vec<DiskError>), DiskError> {
     let (mut jobs, mut unread) = (VecDeque::new(), Vec::new());
     let top = io.disk().list(dir).await?;
     // Export the `ends` file before the logs. Logs may grow during the export, and the recorded ends must not lie
     // beyond the exported logs.
     let is_taken = |name: &&str| name.starts_with(MANIFEST_NAME) || *name == ENDS_NAME;
     jobs.extend(
-        files(&top).filter(is_taken).map(|name| Job { file: name.to_owned(), take: Take::Whole }),
+        file_names(&top)
+            .filter(is_taken)
+            .map(|name| ExportJob { file: name.to_owned(), take: ExportMode::Whole }),
     );
-    let buckets = list(io, &dir.join(BUCKETS_NAME), &mut unread).await;
+    let buckets = list_dir(io, &dir.join(BUCKETS_NAME), &mut unread).await;
     for bucket in buckets.iter().filter(|entry| entry.kind == EntryKind::Dir) {
         let place = dir.join(BUCKETS_NAME).join(&bucket.name);
-        let inside = list(io, &place, &mut unread).await;
+        let inside = list_dir(io, &place, &mut unread).await;
         let path = format!("{BUCKETS_NAME}/{}", bucket.name);
-        of_bucket(&path, &inside, depth, &mut jobs);
-        let has_copies = inside.iter().any(|entry| entry.name == DAMAGED_NAME);
+        add_bucket_jobs(&path, &inside, depth, &mut jobs);
+        let has_copies = inside.iter().any(|entry| entry.name == COPIES_DIR_NAME);
         if has_copies && depth != ExportDepth::Meta {
-            let copies = list(io, &place.join(DAMAGED_NAME), &mut unread).await;
-            of_copies(&format!("{path}/{DAMAGED_NAME}"), &copies, &mut jobs);
+            let copies = list_dir(io, &place.join(COPIES_DIR_NAME), &mut unread).await;
+            add_copy_jobs(&format!("{path}/{COPIES_DIR_NAME}"), &copies, &mut jobs);
         }
     }
     Ok((jobs, unread))
 }
 
-async fn list(io: &Io, dir: &Path, unread: &mut Vec<DiskError>) -> Vec<Entry> {
+async fn list_dir(io: &Io, dir: &Path, unread: &mut Vec<DiskError>) -> Vec<Entry> {
     match io.disk().list(dir).await {
         Ok(entries) => entries,
         Err(error) => {
@@ -92,20 +94,26 @@ async fn list(io: &Io, dir: &Path, unread: &mut Vec<DiskError>) -> Vec<Entry> {
     }
 }
 
-fn files(entries: &[Entry]) -> impl Iterator<Item = &str> {
+fn file_names(entries: &[Entry]) -> impl Iterator<Item = &str> {
     entries.iter().filter(|entry| entry.kind == EntryKind::File).map(|entry| entry.name.as_str())
 }
 
-fn of_bucket(path: &str, inside: &[Entry], depth: ExportDepth, jobs: &mut VecDeque<Job>) {
-    let mut push = |name: &str, take| jobs.push_back(Job { file: format!("{path}/{name}"), take });
-    for name in
-        files(inside).filter(|name| [STATE_NAME, DAMAGE_LIST_NAME, REMOVALS_NAME].contains(name))
+fn add_bucket_jobs(
+    path: &str,
+    inside: &[Entry],
+    depth: ExportDepth,
+    jobs: &mut VecDeque<ExportJob>,
+) {
+    let mut push =
+        |name: &str, take| jobs.push_back(ExportJob { file: format!("{path}/{name}"), take });
+    for name in file_names(inside)
+        .filter(|name| [STATE_NAME, CORRUPTION_FILE_NAME, REMOVALS_NAME].contains(name))
     {
-        push(name, Take::Whole);
+        push(name, ExportMode::Whole);
     }
-    let has = |kind: SegmentFile, number| files(inside).any(|name| name == kind.name(number));
+    let has = |kind: SegmentFile, number| file_names(inside).any(|name| name == kind.name(number));
     // The listing is sorted by name, which gives ascending segment numbers because they are zero-padded.
-    for (kind, number) in files(inside).filter_map(SegmentFile::parse) {
+    for (kind, number) in file_names(inside).filter_map(SegmentFile::parse) {
         if kind != SegmentFile::Log {
             continue;
         }
@@ -118,20 +126,23 @@ fn of_bucket(path: &str, inside: &[Entry], depth: ExportDepth, jobs: &mut VecDeq
             ExportDepth::Full => true,
         };
         if takes_frames && has_checkpoint {
-            push(&SegmentFile::Checkpoint.name(number), Take::Checkpoint);
+            push(&SegmentFile::Checkpoint.name(number), ExportMode::Checkpoint);
         }
-        push(&name, if takes_frames { Take::Frames } else { Take::FirstPage });
+        push(&name, if takes_frames { ExportMode::Frames } else { ExportMode::FirstPage });
         if is_sealed {
-            let take = if takes_frames { Take::Index } else { Take::LastPage };
+            let take = if takes_frames { ExportMode::Index } else { ExportMode::LastPage };
             push(&SegmentFile::Index.name(number), take);
         }
     }
 }
 
-fn of_copies(path: &str, copies: &[Entry], jobs: &mut VecDeque<Job>) {
-    for name in files(copies) {
+fn add_copy_jobs(path: &str, copies: &[Entry], jobs: &mut VecDeque<ExportJob>) {
+    for name in file_names(copies) {
         if let Some(offset) = offset_of_copy(name) {
-            jobs.push_back(Job { file: format!("{path}/{name}"), take: Take::Damaged { offset } });
+            jobs.push_back(ExportJob {
+                file: format!("{path}/{name}"),
+                take: ExportMode::CorruptCopy { offset },
+            });
         }
     }
 }
@@ -154,7 +165,7 @@ mod tests {
     fn jobs_of(names: &[&str], depth: ExportDepth) -> Vec<String> {
         let entry = |name: &&str| Entry { name: (*name).to_owned(), kind: EntryKind::File, len: 1 };
         let mut jobs = VecDeque::new();
-        of_bucket("b", &names.iter().map(entry).collect::<Vec<_>>(), depth, &mut jobs);
+        add_bucket_jobs("b", &names.iter().map(entry).collect::<Vec<_>>(), depth, &mut jobs);
         jobs.iter().map(|job| format!("{} {:?}", job.file, job.take)).collect()
     }
 

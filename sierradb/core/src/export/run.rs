@@ -8,11 +8,11 @@ use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, Io, OpenOptions, mutant};
 
 use super::checkpoint::Checkpoint;
-use super::erased;
+use super::erased_events;
 use super::filler::Filler;
-use super::frames::{Link, Links, Rewriter};
-use super::index::{Rewritten, digest, footer_for};
-use super::plan::{self, Job, Take};
+use super::frames::{CrcChange, CrcChanges, Rewriter};
+use super::index::{SegmentChecksums, digest, update_footer};
+use super::plan::{self, ExportJob, ExportMode};
 use super::users::SharedUsers;
 use crate::base::knobs::EXPORT_PIECE_BYTES;
 use crate::checkpoint::PAGE_LEN;
@@ -76,20 +76,20 @@ pub struct Export {
     erased: Arc<EventSet>,
     /// The path of the file being exported, if it contains frames that are copied without redaction.
     plain_frames: Option<PathBuf>,
-    jobs: VecDeque<Job>,
-    body: Body,
+    jobs: VecDeque<ExportJob>,
+    body: PartSource,
     /// The checkpoint that is held back until its segment has been rewritten.
     checkpoint: Option<Checkpoint>,
     /// The old and new checksum of the last frame in the most recently rewritten segment. The next two fields describe
     /// that segment too: `links` has the old and new checksums of the frames in its checkpoint, and `digest` is its new
     /// digest.
-    last: Option<Link>,
-    links: Links,
+    last: Option<CrcChange>,
+    links: CrcChanges,
     digest: u128,
 }
 
 /// The source of the current part's bytes.
-enum Body {
+enum PartSource {
     Nothing,
     /// The file's bytes up to `end`, followed by `rest`.
     Copy {
@@ -111,20 +111,20 @@ impl Export {
         dir: &Path,
         options: ExportOptions,
     ) -> Result<(Self, Vec<DiskError>), DiskError> {
-        let (mut jobs, unread) = plan::jobs(io, dir, options.depth).await?;
-        let users = SharedUsers::find(io, dir, jobs.make_contiguous()).await;
+        let (mut jobs, unread) = plan::list_jobs(io, dir, options.depth).await?;
+        let users = SharedUsers::detect(io, dir, jobs.make_contiguous()).await;
         let export = Self {
             io: io.clone(),
             dir: dir.to_owned(),
             filler: options.filler,
             users,
-            erased: Arc::new(erased::find(io, dir, jobs.make_contiguous()).await),
+            erased: Arc::new(erased_events::find(io, dir, jobs.make_contiguous()).await),
             plain_frames: None,
             jobs,
-            body: Body::Nothing,
+            body: PartSource::Nothing,
             checkpoint: None,
             last: None,
-            links: Links::new(),
+            links: CrcChanges::new(),
             digest: 0,
         };
         Ok((export, unread))
@@ -145,13 +145,13 @@ impl Export {
     /// # Errors
     /// Fails with [`ExportError`] if a file cannot be read. The caller can continue with the next part.
     pub async fn next(&mut self) -> Result<Option<ExportedPart>, ExportError> {
-        if let Body::Frames(frames) = std::mem::replace(&mut self.body, Body::Nothing) {
+        if let PartSource::Frames(frames) = std::mem::replace(&mut self.body, PartSource::Nothing) {
             (self.last, self.links, self.digest) = frames.finish();
         }
         while let Some(job) = self.jobs.pop_front() {
             let begun = match (self.rewrites_frames(), job.take) {
-                (true, Take::Checkpoint) => self.put_off(&job).await.map(|()| None),
-                _ => self.begin(&job).await.map(Some),
+                (true, ExportMode::Checkpoint) => self.defer_checkpoint(&job).await.map(|()| None),
+                _ => self.begin_part(&job).await.map(Some),
             };
             match begun {
                 Ok(None) => {}
@@ -173,9 +173,9 @@ impl Export {
         // Recheck the manifest after each unredacted read. The `users` feature flag is durable before the first user
         // account is logged, so if the flag is still absent, the bytes just read contain no password hashes.
         if let Some(path) = self.plain_frames.clone().filter(|_| bytes.is_some()) {
-            self.users = SharedUsers::in_manifest(&self.io, &self.dir).await;
+            self.users = SharedUsers::from_manifest(&self.io, &self.dir).await;
             if self.users != SharedUsers::Absent {
-                self.body = Body::Nothing;
+                self.body = PartSource::Nothing;
                 let (op, kind) = (DiskOp::Read, DiskErrorKind::Other);
                 return Err(DiskError { op, path, offset: None, kind, errno: Some(EAGAIN) });
             }
@@ -185,9 +185,9 @@ impl Export {
 
     async fn read_body(&mut self) -> Result<Option<Bytes>, DiskError> {
         match &mut self.body {
-            Body::Nothing => Ok(None),
-            Body::Frames(frames) => frames.next().await,
-            Body::Copy { file, offset, end, rest } => {
+            PartSource::Nothing => Ok(None),
+            PartSource::Frames(frames) => frames.next().await,
+            PartSource::Copy { file, offset, end, rest } => {
                 let left = usize::try_from(*end - *offset).unwrap_or(usize::MAX);
                 if left == 0 {
                     return Ok(Some(std::mem::take(rest)).filter(|rest| !rest.is_empty()));
@@ -201,7 +201,7 @@ impl Export {
         }
     }
 
-    async fn file(&self, name: &str) -> Result<Arc<dyn File>, DiskError> {
+    async fn open_file(&self, name: &str) -> Result<Arc<dyn File>, DiskError> {
         let path = self.dir.join(name);
         if name.split('.').any(|part| part == "seg") {
             return Ok(open_segment(&self.io, &path, OpenOptions::READ).await?);
@@ -210,72 +210,85 @@ impl Export {
     }
 
     /// Reads a checkpoint now, but defers its output until after its segment, whose new checksums it needs.
-    async fn put_off(&mut self, job: &Job) -> Result<(), DiskError> {
-        let checkpoint = Checkpoint::read(self.file(&job.file).await?).await?;
-        self.links = checkpoint.wanted();
+    async fn defer_checkpoint(&mut self, job: &ExportJob) -> Result<(), DiskError> {
+        let checkpoint = Checkpoint::read(self.open_file(&job.file).await?).await?;
+        self.links = checkpoint.referenced_frames();
         self.checkpoint = Some(checkpoint);
         let place = self.jobs.len().min(1);
-        self.jobs.insert(place, Job { take: Take::Relinked, ..job.clone() });
+        self.jobs.insert(place, ExportJob { take: ExportMode::Relinked, ..job.clone() });
         Ok(())
     }
 
-    async fn begin(&mut self, job: &Job) -> Result<ExportedPart, DiskError> {
-        let file = self.file(&job.file).await?;
+    async fn begin_part(&mut self, job: &ExportJob) -> Result<ExportedPart, DiskError> {
+        let file = self.open_file(&job.file).await?;
         let file_len = file.len().await?;
         let page = to_u64(PAGE_LEN);
         let (offset, end) = match job.take {
-            Take::FirstPage => (0, page.min(file_len)),
-            Take::LastPage => (file_len.saturating_sub(page), file_len),
-            Take::Whole | Take::Index | Take::Checkpoint | Take::Relinked => (0, file_len),
-            Take::Frames | Take::Damaged { .. } => (0, used_len(file.as_ref(), file_len).await?),
+            ExportMode::FirstPage => (0, page.min(file_len)),
+            ExportMode::LastPage => (file_len.saturating_sub(page), file_len),
+            ExportMode::Whole
+            | ExportMode::Index
+            | ExportMode::Checkpoint
+            | ExportMode::Relinked => (0, file_len),
+            ExportMode::Frames | ExportMode::CorruptCopy { .. } => {
+                (0, used_len(file.as_ref(), file_len).await?)
+            }
         };
-        let is_complete = !matches!(job.take, Take::FirstPage | Take::LastPage);
+        let is_complete = !matches!(job.take, ExportMode::FirstPage | ExportMode::LastPage);
         let (name, len) = (job.file.clone(), end - offset);
         let mut part = ExportedPart { file: name, offset, len, file_len, is_complete };
         let links = std::mem::take(&mut self.links);
         let rewrites = self.rewrites_frames();
         let erased = Arc::clone(&self.erased);
-        let has_frames = matches!(job.take, Take::Frames | Take::Damaged { .. });
+        let has_frames = matches!(job.take, ExportMode::Frames | ExportMode::CorruptCopy { .. });
         self.plain_frames = (has_frames && !rewrites).then(|| self.dir.join(&job.file));
         self.body = match (rewrites, job.take) {
-            (true, Take::Frames) => Body::frames(
+            (true, ExportMode::Frames) => PartSource::frames(
                 Rewriter::open(file, 0, end, self.filler, erased, self.last, links).await?,
             ),
-            (true, Take::Damaged { offset }) if !mutant!(self.io, export_leaks_copies) => {
-                Body::frames(
+            (true, ExportMode::CorruptCopy { offset })
+                if !mutant!(self.io, export_leaks_copies) =>
+            {
+                PartSource::frames(
                     Rewriter::open(file, offset, end, self.filler, erased, None, links).await?,
                 )
             }
-            (true, Take::Index) if len >= page => {
-                let rest = self.footer(&job.file, file.as_ref(), file_len).await?;
-                Body::Copy { file, offset, end: end - page, rest }
+            (true, ExportMode::Index) if len >= page => {
+                let rest = self.updated_footer(&job.file, file.as_ref(), file_len).await?;
+                PartSource::Copy { file, offset, end: end - page, rest }
             }
-            (true, Take::Relinked) => {
-                let rest = self.checkpoint.take().map(|it| it.with(&links)).unwrap_or_default();
+            (true, ExportMode::Relinked) => {
+                let rest =
+                    self.checkpoint.take().map(|it| it.with_checksums(&links)).unwrap_or_default();
                 part.len = to_u64(rest.len());
-                Body::Copy { file, offset, end: offset, rest }
+                PartSource::Copy { file, offset, end: offset, rest }
             }
-            _ => Body::Copy { file, offset, end, rest: Bytes::new() },
+            _ => PartSource::Copy { file, offset, end, rest: Bytes::new() },
         };
         Ok(part)
     }
 
     /// Returns the footer page of index file `name`, updated for the segment that was just rewritten.
-    async fn footer(&self, name: &str, file: &dyn File, len: u64) -> Result<Bytes, DiskError> {
+    async fn updated_footer(
+        &self,
+        name: &str,
+        file: &dyn File,
+        len: u64,
+    ) -> Result<Bytes, DiskError> {
         let page = to_u64(PAGE_LEN);
         let (mut bytes, read) = file.read_at(BytesMut::zeroed(PAGE_LEN), len - page).await;
         bytes.truncate(read?);
         let (Some(last), Some(number)) = (self.last, name.strip_suffix(".idx")) else {
             return Ok(bytes.freeze());
         };
-        let segment = self.file(&format!("{number}.seg")).await?;
+        let segment = self.open_file(&format!("{number}.seg")).await?;
         let old_digest = digest(segment.as_ref()).await?;
-        let segment = Rewritten { last, old_digest, new_digest: self.digest };
-        Ok(footer_for(bytes.freeze(), u32::try_from(len / page).unwrap_or(u32::MAX), segment))
+        let segment = SegmentChecksums { last, old_digest, new_digest: self.digest };
+        Ok(update_footer(bytes.freeze(), u32::try_from(len / page).unwrap_or(u32::MAX), segment))
     }
 }
 
-impl Body {
+impl PartSource {
     fn frames(frames: Rewriter) -> Self {
         Self::Frames(Box::new(frames))
     }

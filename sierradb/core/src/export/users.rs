@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
 use uuid::Uuid;
 
-use super::plan::{Job, Take};
+use super::plan::{ExportJob, ExportMode};
 use crate::base::features::Feature;
 use crate::base::knobs::EXPORT_PIECE_BYTES;
 use crate::base::note::{self, NoteStream};
@@ -37,7 +37,7 @@ pub(super) enum SharedUsers {
 
 impl SharedUsers {
     /// Determines from the manifest's feature flags alone whether `dir` stores user accounts.
-    pub(super) async fn in_manifest(io: &Io, dir: &Path) -> Self {
+    pub(super) async fn from_manifest(io: &Io, dir: &Path) -> Self {
         match Manifest::load(io, dir).await {
             _ if mutant!(io, export_leaks_users) => Self::Absent,
             Ok(Some(manifest)) if manifest.requires.contains(Feature::Users) => Self::Present,
@@ -48,18 +48,20 @@ impl SharedUsers {
 
     /// Determines whether `dir` stores user accounts, from its manifest and by searching the log files that `jobs`
     /// export.
-    pub(super) async fn find(io: &Io, dir: &Path, jobs: &[Job]) -> Self {
-        let declared = Self::in_manifest(io, dir).await;
+    pub(super) async fn detect(io: &Io, dir: &Path, jobs: &[ExportJob]) -> Self {
+        let declared = Self::from_manifest(io, dir).await;
         if declared == Self::Present || mutant!(io, export_leaks_users) {
             return declared;
         }
         let bucket = bucket_dir(dir, BUCKET_ID);
-        for job in jobs.iter().filter(|job| matches!(job.take, Take::Frames | Take::Damaged { .. }))
+        for job in jobs
+            .iter()
+            .filter(|job| matches!(job.take, ExportMode::Frames | ExportMode::CorruptCopy { .. }))
         {
             let path = dir.join(&job.file);
             // Ignoring a read error is safe: the export reads the same chunks, so it stops at the same error and
             // reports it.
-            if path.starts_with(&bucket) && has_note(io, &path).await.unwrap_or(false) {
+            if path.starts_with(&bucket) && has_user_note(io, &path).await.unwrap_or(false) {
                 return Self::Present;
             }
         }
@@ -68,12 +70,12 @@ impl SharedUsers {
 }
 
 /// Returns true if an event with this partition key and stream id is an internal log record that stores user accounts.
-pub(super) fn is_note(partition_key: Uuid, stream_id: &[u8]) -> bool {
+pub(super) fn is_user_note(partition_key: Uuid, stream_id: &[u8]) -> bool {
     partition_key == note::key_of(BUCKET_ID) && stream_id == NoteStream::Users.id().as_bytes()
 }
 
 /// Returns true if the file at `path` contains the start of a user account record, in an intact or a corrupt frame.
-async fn has_note(io: &Io, path: &Path) -> Result<bool, DiskError> {
+async fn has_user_note(io: &Io, path: &Path) -> Result<bool, DiskError> {
     let file = open_segment(io, path, OpenOptions::READ).await?;
     let (key, stream_id) = (note::key_of(BUCKET_ID), NoteStream::Users.id());
     let len = STREAM_ID_AT + stream_id.as_bytes().len();

@@ -70,7 +70,7 @@ impl Follower {
                 tokio::select! {
                     biased; // deliver the remaining events before reporting the close
                     () = feed.until(|feed| sources.is_behind(|it| feed.watermark(it))) => continue,
-                    () = self.database.closed() => return Err(ReadError::Closed),
+                    () = self.database.wait_closed() => return Err(ReadError::Closed),
                 }
             };
             let Source { partition, subject, next, .. } = turn.source();

@@ -184,7 +184,7 @@ impl Sources {
     /// Picks the next source that may have unread events, and returns a handle for reading one batch from it. On
     /// `None`, the caller should check [`Sources::take_error`] and otherwise wait for `feed`.
     pub fn next_turn<'a>(&'a mut self, feed: &'a WatchAll) -> Option<Turn<'a>> {
-        let found = self.take_turn(|partition| feed.watermark(partition))?;
+        let found = self.next_lagging_index(|partition| feed.watermark(partition))?;
         let skips_overtaken = self.skips_overtaken;
         let source = self.all.get_mut(found)?;
         let seen = feed.watermark(source.partition);
@@ -205,11 +205,11 @@ impl Sources {
 
     /// Returns the next source in round-robin order that may have unread events.
     pub fn next_behind(&mut self, watermark: impl Fn(PartitionId) -> u64) -> Option<&mut Source> {
-        let found = self.take_turn(watermark)?;
+        let found = self.next_lagging_index(watermark)?;
         self.all.get_mut(found)
     }
 
-    fn take_turn(&mut self, watermark: impl Fn(PartitionId) -> u64) -> Option<usize> {
+    fn next_lagging_index(&mut self, watermark: impl Fn(PartitionId) -> u64) -> Option<usize> {
         let count = self.all.len();
         let behind =
             |source: &Source| !source.is_cut && source.is_behind(watermark(source.partition));

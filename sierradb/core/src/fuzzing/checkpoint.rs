@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::checkpoint::delta::{FIRST_OFFSET, HEADER_LEN};
-use crate::checkpoint::file::Recalled;
+use crate::checkpoint::file::LoadedCheckpoint;
 use crate::checkpoint::header::CheckpointHeader;
 use crate::index::memory::live::LiveIndex;
 use crate::index::memory::streams::StreamRef;
@@ -26,16 +26,16 @@ pub struct RecalledEvents {
 /// Decodes `bytes` twice: as a whole checkpoint file, and as a list of deltas whose checksums are first corrected.
 /// Returns the event counts of the index built from those deltas.
 pub fn recall_checkpoint(bytes: &[u8]) -> RecalledEvents {
-    drop(Recalled::from_file(bytes, HEADER));
+    drop(LoadedCheckpoint::from_file(bytes, HEADER));
     let mut file = HEADER.encode();
     file.resize(usize::try_from(FIRST_OFFSET).unwrap_or(0), 0);
-    seal(bytes, &mut file);
-    let recalled = Recalled::from_file(&file, HEADER);
-    count(&recalled.index)
+    append_valid_deltas(bytes, &mut file);
+    let recalled = LoadedCheckpoint::from_file(&file, HEADER);
+    count_events(&recalled.index)
 }
 
 /// Appends `deltas` to `file`, clamping each length to the available bytes and correcting each checksum.
-fn seal(mut deltas: &[u8], file: &mut Vec<u8>) {
+fn append_valid_deltas(mut deltas: &[u8], file: &mut Vec<u8>) {
     while let Some((header, rest)) = deltas.split_first_chunk::<HEADER_LEN>() {
         let [a, b, c, d, _, _, _, _, fields @ ..] = header;
         let claimed = usize::try_from(u32::from_le_bytes([*a, *b, *c, *d])).unwrap_or(usize::MAX);
@@ -48,7 +48,7 @@ fn seal(mut deltas: &[u8], file: &mut Vec<u8>) {
     }
 }
 
-fn count(index: &LiveIndex) -> RecalledEvents {
+fn count_events(index: &LiveIndex) -> RecalledEvents {
     let (mut by_stream, mut by_partition) = (0, 0);
     let (mut partitions, mut places) = (BTreeSet::new(), Vec::new());
     for stream in (0..index.stream_count()).map(StreamRef) {

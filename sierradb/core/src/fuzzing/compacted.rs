@@ -1,9 +1,9 @@
-//! The fuzzing entry point for compacted segments: their header (`Head`), block table and blocks.
+//! The fuzzing entry point for compacted segments: their header (`CompactedHeader`), block table and blocks.
 
 use super::FrameRow;
-use super::removal::{content_of, sealed};
+use super::removal::{strip_envelope, with_envelope};
 use crate::segment::compacted::format::{
-    Block, Head, MAGIC, TABLE_MAGIC, checksum, encode_block, encode_table,
+    Block, CompactedHeader, MAGIC, TABLE_MAGIC, checksum, encode_block, encode_table,
 };
 use crate::segment::compacted::{pack, unpack};
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentHeader};
@@ -18,7 +18,7 @@ pub fn check_compacted(bytes: &[u8]) -> [bool; 4] {
     let compressed = zstd::bulk::compress(bytes, 1).expect("there is enough memory");
     check_packed(bytes);
     let parts = [
-        check_head(bytes),
+        check_header(bytes),
         check_table(bytes),
         check_block(bytes, sample_frames().len()),
         check_block(&compressed, bytes.len()),
@@ -30,10 +30,10 @@ pub fn check_compacted(bytes: &[u8]) -> [bool; 4] {
 /// part.
 fn check_packed(bytes: &[u8]) {
     let frames = sample_frames();
-    let valid = pack(head_before(0).segment, &frames).expect("the frames are valid");
+    let valid = pack(sample_header(0).segment, &frames).expect("the frames are valid");
     assert_eq!(unpack(&valid, frames.len()).1, frames);
     let at = crc32c::crc32c(bytes) as usize % valid.len();
-    for (at, new) in [(0, bytes), (0, &sealed(MAGIC, bytes)), (at, bytes)] {
+    for (at, new) in [(0, bytes), (0, &with_envelope(MAGIC, bytes)), (at, bytes)] {
         let mut file = valid.clone();
         file.splice(at..valid.len().min(at + new.len()), new.iter().copied());
         assert_eq!(unpack(&file, frames.len()).1.len(), frames.len());
@@ -41,10 +41,10 @@ fn check_packed(bytes: &[u8]) {
     assert_eq!(unpack(bytes, 100).1.len(), 100);
 }
 
-fn check_head(content: &[u8]) -> Option<()> {
-    let head = Head::decode(&sealed(MAGIC, content))?;
-    assert_eq!(Head::decode(&head.encode()), Some(head));
-    let [first, second] = head.tables();
+fn check_header(content: &[u8]) -> Option<()> {
+    let head = CompactedHeader::decode(&with_envelope(MAGIC, content))?;
+    assert_eq!(CompactedHeader::decode(&head.encode()), Some(head));
+    let [first, second] = head.table_ranges();
     assert!(first.end <= second.start);
     Some(())
 }
@@ -57,7 +57,7 @@ fn check_table(content: &[u8]) -> Option<()> {
         .skip(1)
         .step_by(2)
         .map(|it| u64::from(u32::from_le_bytes(*it)));
-    let (head, table) = (head_before(stored_lens.sum()), sealed(TABLE_MAGIC, content));
+    let (head, table) = (sample_header(stored_lens.sum()), with_envelope(TABLE_MAGIC, content));
     let blocks = head.decode_table(&table)?;
     assert_eq!(encode_table(&blocks), table);
     assert!(blocks.iter().all(|it| !it.original.is_empty() && it.original.end <= head.segment.segment_size_bytes));
@@ -66,20 +66,20 @@ fn check_table(content: &[u8]) -> Option<()> {
 
 fn check_block(data: &[u8], original_len: usize) -> Option<()> {
     let stored = [&checksum(FIRST_FRAME_OFFSET, data).to_le_bytes(), data].concat();
-    let block = Block::after(None, original_len.max(1) as u64, stored.len() as u64);
+    let block = Block::new_after(None, original_len.max(1) as u64, stored.len() as u64);
     let frames = block.decode(&stored)?;
     assert_eq!(frames.len(), original_len);
-    assert_eq!(block.decode(&encoded(frames.clone())), Some(frames));
+    assert_eq!(block.decode(&compress_frames(frames.clone())), Some(frames));
     assert_eq!(
-        Block::after(Some(&block), original_len as u64, stored.len() as u64).decode(&stored),
+        Block::new_after(Some(&block), original_len as u64, stored.len() as u64).decode(&stored),
         None
     );
     Some(())
 }
 
 /// Returns the header of a compacted file whose blocks occupy `stored_len` bytes.
-fn head_before(stored_len: u64) -> Head {
-    Head {
+fn sample_header(stored_len: u64) -> CompactedHeader {
+    CompactedHeader {
         block_count: 2,
         table_offset: FIRST_FRAME_OFFSET + stored_len,
         filler_bytes: 80,
@@ -87,7 +87,7 @@ fn head_before(stored_len: u64) -> Head {
     }
 }
 
-fn encoded(mut frames: Vec<u8>) -> Vec<u8> {
+fn compress_frames(mut frames: Vec<u8>) -> Vec<u8> {
     let block = zstd::bulk::Compressor::new(1)
         .and_then(|mut zstd| encode_block(&mut zstd, &mut frames, FIRST_FRAME_OFFSET));
     block.expect("there is enough memory")
@@ -102,12 +102,12 @@ fn sample_frames() -> Vec<u8> {
 
 /// Returns named, valid sample inputs for [`check_compacted`].
 pub fn sample_compacted() -> Vec<(&'static str, Vec<u8>)> {
-    let first = Block::after(None, 4000, 300);
-    let blocks = [first.clone(), Block::after(Some(&first), 800, 200)];
+    let first = Block::new_after(None, 4000, 300);
+    let blocks = [first.clone(), Block::new_after(Some(&first), 800, 200)];
     vec![
-        ("head", content_of(&head_before(500).encode())),
-        ("table", content_of(&encode_table(&blocks))),
-        ("block", encoded(sample_frames()).split_off(size_of::<u32>())),
+        ("head", strip_envelope(&sample_header(500).encode())),
+        ("table", strip_envelope(&encode_table(&blocks))),
+        ("block", compress_frames(sample_frames()).split_off(size_of::<u32>())),
         ("frames", sample_frames()),
     ]
 }

@@ -8,8 +8,8 @@ use uuid::Uuid;
 
 use crate::base::hash::{event_id_hash, stream_hash};
 use crate::cache::block_cache::{BlockCache, CacheOptions};
-use crate::index::file::page::{Keys, PAGE_LEN, PageFault, PagePlace};
-use crate::index::file::pages::IndexError;
+use crate::index::file::page::{KeyKind, PAGE_LEN, PageError, PageId};
+use crate::index::file::page_reader::IndexError;
 use crate::index::file::sealed::SealedIndex;
 
 /// The byte range of the segment number in the footer page.
@@ -43,8 +43,8 @@ pub fn seal_index(file: &mut [u8]) {
         pages.last().and_then(|page| page.get(SEGMENT_NUMBER)?.first_chunk::<8>().copied());
     let segment_number = number.map_or(0, u64::from_le_bytes);
     for (page, bytes) in (0..).zip(pages) {
-        let place = PagePlace { segment_number, page };
-        if let Err(PageFault::Checksum { computed, .. }) = place.verify(bytes)
+        let place = PageId { segment_number, page };
+        if let Err(PageError::Checksum { computed, .. }) = place.verify(bytes)
             && let Some(stored) = bytes.first_chunk_mut::<4>()
         {
             *stored = computed.to_le_bytes();
@@ -60,18 +60,18 @@ pub async fn ask_index(io: &Io, path: &Path, questions: IndexQuestions<'_>) -> I
     };
     let seed = index.footer().hash_seed;
     let mut answers = Vec::new();
-    let filter = index.read_filter(Keys::Events).await;
+    let filter = index.read_filter(KeyKind::Events).await;
     for id in questions.event_ids {
         let hash = event_id_hash(seed, id);
         let found = index.event_offsets(hash).await.ok();
         // Mirror the append path, which skips the index lookup if the id's timestamp or the filter rules the id out.
-        let is_denied =
-            index.footer().id_times.lacks(id) || filter.as_ref().is_ok_and(|it| it.lacks(hash));
+        let is_denied = index.footer().id_times.excludes(id)
+            || filter.as_ref().is_ok_and(|it| it.excludes(hash));
         answers.push(if is_denied { Some(Vec::new()) } else { found });
     }
     for (partition, id) in questions.streams {
-        answers.push(stream(&index, seed, *partition, id.as_bytes()).await.ok());
-        answers.push(partition_of(&index, *partition).await.ok());
+        answers.push(stream_offsets(&index, seed, *partition, id.as_bytes()).await.ok());
+        answers.push(partition_offsets(&index, *partition).await.ok());
     }
     let footer = index.footer();
     for index_asked in [footer.first_index, footer.last_index] {
@@ -81,14 +81,14 @@ pub async fn ask_index(io: &Io, path: &Path, questions: IndexQuestions<'_>) -> I
     IndexAnswers { answers, is_sound: index.check().await.is_ok() }
 }
 
-async fn stream(
+async fn stream_offsets(
     index: &SealedIndex,
     seed: u64,
     partition: u16,
     id: &[u8],
 ) -> Result<Vec<u64>, IndexError> {
     let mut answer = Vec::new();
-    for entry in index.stream(stream_hash(seed, partition, id)).await? {
+    for entry in index.stream_entries(stream_hash(seed, partition, id)).await? {
         answer.extend([entry.first_version, entry.count.into()]);
         answer.extend(index.stream_offsets(&entry, 0, MAX_OFFSETS).await?);
         answer.extend(index.stream_offsets(&entry, entry.count / 2, MAX_OFFSETS).await?);
@@ -96,7 +96,7 @@ async fn stream(
     Ok(answer)
 }
 
-async fn partition_of(index: &SealedIndex, partition: u16) -> Result<Vec<u64>, IndexError> {
+async fn partition_offsets(index: &SealedIndex, partition: u16) -> Result<Vec<u64>, IndexError> {
     let Some(entry) = index.partition(partition) else { return Ok(Vec::new()) };
     let mut answer = vec![entry.first_sequence, entry.count.into()];
     answer.extend(index.partition_offsets(&entry, 0, MAX_OFFSETS).await?);

@@ -13,5 +13,5 @@ pub fn decode_manifest(bytes: &[u8]) -> Option<DatabaseOptions> {
     let line = format!("crc32c = {:08x}\n", crc32c::crc32c(bytes));
     let manifest = Manifest::decode(&[bytes, line.as_bytes()].concat()).ok()?;
     assert_eq!(Manifest::decode(&manifest.encode()).as_ref(), Ok(&manifest));
-    Some(manifest.sizes())
+    Some(manifest.to_options())
 }

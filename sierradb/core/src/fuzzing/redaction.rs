@@ -6,7 +6,7 @@ use uuid::Uuid;
 use crate::base::extension::{self, Extension, Salt};
 use crate::index::removed::frames::has_redacted;
 use crate::segment::event_codec::{
-    EventFlags, EventKeys, NewEventRef, check_events, event_keys, put_transaction,
+    DecodedEvent, EventFlags, NewEventRef, check_events, decode_events, put_transaction,
 };
 use crate::segment::file::{ActiveSegment, SegmentHeader};
 use crate::segment::frame::{self, Frame, LogEntry};
@@ -20,42 +20,42 @@ use crate::segment::redact::{FILLER, FIX_LEN, redact};
 /// other data.
 pub fn check_redaction(bytes: &[u8]) -> bool {
     let Some((&[count, erased, trimmed], body)) = bytes.split_first_chunk() else { return false };
-    let frame = frame_of(count.max(1).into(), Bytes::copy_from_slice(body));
+    let frame = build_frame(count.max(1).into(), Bytes::copy_from_slice(body));
     if check_events(&frame.header, &frame.body).is_err() {
         assert!(redact(&frame, |_| EventFlags::REDACTED).is_err());
         return false;
     }
-    let together = redacted(&frame, erased, trimmed);
+    let together = redact_and_check(&frame, erased, trimmed);
     // Fuzz input can set the redacted flag without having the form of a redacted event, so skip the checks below.
     if has_redacted(&frame) {
         return together != frame;
     }
-    assert_eq!(redacted(&redacted(&frame, erased, 0), 0, trimmed), together);
-    assert_eq!(redacted(&redacted(&frame, 0, trimmed), erased, 0), together);
-    assert_eq!(redacted(&together, erased, trimmed), together);
-    let events = |frame| event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten());
+    assert_eq!(redact_and_check(&redact_and_check(&frame, erased, 0), 0, trimmed), together);
+    assert_eq!(redact_and_check(&redact_and_check(&frame, 0, trimmed), erased, 0), together);
+    assert_eq!(redact_and_check(&together, erased, trimmed), together);
+    let events = |frame| decode_events(frame).into_iter().flat_map(|(_, events)| events.flatten());
     for (old, new) in events(&frame).zip(events(&together)) {
-        let EventKeys { flags, extensions, metadata, payload, salt, .. } = new;
-        if has(erased | trimmed, old.position.into()) {
-            assert_eq!(new, EventKeys { flags, extensions, metadata, payload, salt, ..old });
+        let DecodedEvent { flags, extensions, metadata, payload, salt, .. } = new;
+        if has_bit(erased | trimmed, old.position.into()) {
+            assert_eq!(new, DecodedEvent { flags, extensions, metadata, payload, salt, ..old });
             assert!(
                 metadata.iter().chain(payload).filter(|byte| **byte != FILLER).count() <= FIX_LEN
             );
             assert_eq!(extension::tags(extensions).count(), 0);
         } else {
-            assert_eq!(new, EventKeys { salt, ..old });
+            assert_eq!(new, DecodedEvent { salt, ..old });
         }
     }
     together != frame
 }
 
-fn has(set: u8, sequence: u64) -> bool {
+fn has_bit(set: u8, sequence: u64) -> bool {
     set >> (sequence % 8) & 1 == 1
 }
 
 /// Redacts a frame, and checks that patching its stored bytes gives the same, valid frame.
-fn redacted(frame: &Frame, erased: u8, trimmed: u8) -> Frame {
-    let flags_of = |sequence| match (has(erased, sequence), has(trimmed, sequence)) {
+fn redact_and_check(frame: &Frame, erased: u8, trimmed: u8) -> Frame {
+    let flags_of = |sequence| match (has_bit(erased, sequence), has_bit(trimmed, sequence)) {
         (_, true) => EventFlags::COMPACTED,
         (true, false) => EventFlags::REDACTED,
         (false, false) => EventFlags::NONE,
@@ -71,8 +71,8 @@ fn redacted(frame: &Frame, erased: u8, trimmed: u8) -> Frame {
     new
 }
 
-fn frame_of(event_count: u16, body: Bytes) -> Frame {
-    let place = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 2)).place(1);
+fn build_frame(event_count: u16, body: Bytes) -> Frame {
+    let place = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 2)).next_position(1);
     let header = frame::append(
         &LogEntry::transaction(1, event_count, 0, 0, body.clone()),
         place,
@@ -112,7 +112,7 @@ pub(super) fn sample_frame(salt: Option<Salt>) -> Frame {
         salt,
         [full, short, NewEventRef { payload: &[0; 720], ..short }],
     );
-    frame_of(3, body.into())
+    build_frame(3, body.into())
 }
 
 /// Returns named, valid sample inputs for [`check_redaction`].

@@ -6,7 +6,7 @@ use sierradb_protocol::PartitionId;
 
 use super::redaction::sample_frame;
 use crate::backup::pruning_state::{self, PruningState};
-use crate::backup::ranges::{self, Ranges};
+use crate::backup::ranges::{self, SequenceRanges};
 use crate::base::removal::{Removal, Targets};
 use crate::base::{envelope, varint};
 use crate::directory::journal::{self, Journal};
@@ -45,7 +45,7 @@ fn check_note(name: &str, payload: &[u8]) -> Option<()> {
 }
 
 fn check_journal(content: &[u8]) -> Option<()> {
-    let journal = Journal::decode(&sealed(journal::MAGIC, content))?;
+    let journal = Journal::decode(&with_envelope(journal::MAGIC, content))?;
     assert_eq!(Journal::decode(&journal.encode()).as_ref(), Some(&journal));
     for frame in &journal.frames {
         // Patching a buffer in chunks must give the same bytes as patching it at once.
@@ -61,12 +61,12 @@ fn check_journal(content: &[u8]) -> Option<()> {
 }
 
 fn check_state(content: &[u8]) -> Option<()> {
-    let state = RemovalState::decode(&sealed(file::MAGIC, content))?;
+    let state = RemovalState::decode(&with_envelope(file::MAGIC, content))?;
     assert_eq!(RemovalState::decode(&state.encode()).map(|it| it.status()), Some(state.status()));
     for removed in with_notes(state, &sample_notes()).partitions.values() {
         let visible = removed.skip_forward(0..1000);
         assert!(visible == 1000 || !removed.trimmed.contains(visible));
-        assert!(removed.count_final(0..1000) <= 1000);
+        assert!(removed.count_final_trims(0..1000) <= 1000);
     }
     Some(())
 }
@@ -74,7 +74,7 @@ fn check_state(content: &[u8]) -> Option<()> {
 fn check_pruning(content: &[u8]) -> Option<()> {
     // The file ends with a `removals` file, whose own checksum a fuzzer would hardly find.
     let content = [content, &RemovalState::default().encode()].concat();
-    let encoded = empty_pruning().decode(&sealed(pruning_state::MAGIC, &content))?.encode();
+    let encoded = empty_pruning().decode(&with_envelope(pruning_state::MAGIC, &content))?.encode();
     assert_eq!(empty_pruning().decode(&encoded).map(|it| it.encode()), Some(encoded));
     Some(())
 }
@@ -84,9 +84,9 @@ fn empty_pruning() -> PruningState {
 }
 
 fn check_ranges(content: &[u8]) -> Option<()> {
-    let (ranges, end) = Ranges::decode(&sealed(ranges::MAGIC, content))?;
+    let (ranges, end) = SequenceRanges::decode(&with_envelope(ranges::MAGIC, content))?;
     assert!(ranges.count(&sample_events()) <= sample_events().len());
-    assert_eq!(Ranges::decode(&ranges.encode(end)), Some((ranges, end)));
+    assert_eq!(SequenceRanges::decode(&ranges.encode(end)), Some((ranges, end)));
     Some(())
 }
 
@@ -126,10 +126,13 @@ pub fn sample_removal_formats() -> Vec<(&'static str, Vec<u8>)> {
         .concat()
         .into_iter()
         .for_each(|number| varint::put(&mut pruning, number));
-    sample_events().put(&mut pruning);
+    sample_events().encode(&mut pruning);
     let files = [
-        ("journal", content_of(&Journal { segment: 1, frames }.encode())),
-        ("removals", content_of(&with_notes(RemovalState::default(), &sample_notes()).encode())),
+        ("journal", strip_envelope(&Journal { segment: 1, frames }.encode())),
+        (
+            "removals",
+            strip_envelope(&with_notes(RemovalState::default(), &sample_notes()).encode()),
+        ),
         ("ranges", ranges),
         ("pruning", pruning),
     ];
@@ -138,12 +141,12 @@ pub fn sample_removal_formats() -> Vec<(&'static str, Vec<u8>)> {
     notes.into_iter().take(NOTE_NAMES.len()).chain(files).collect()
 }
 
-pub(super) fn sealed(magic: [u8; 8], content: &[u8]) -> Bytes {
-    envelope::wrap(magic, |out| out.extend_from_slice(content))
+pub(super) fn with_envelope(magic: [u8; 8], content: &[u8]) -> Bytes {
+    envelope::encode(magic, |out| out.extend_from_slice(content))
 }
 
-pub(super) fn content_of(file: &[u8]) -> Vec<u8> {
-    file.first_chunk().and_then(|magic| envelope::open(*magic, file)).unwrap_or_default().to_vec()
+pub(super) fn strip_envelope(file: &[u8]) -> Vec<u8> {
+    file.first_chunk().and_then(|magic| envelope::decode(*magic, file)).unwrap_or_default().to_vec()
 }
 
 #[cfg(test)]

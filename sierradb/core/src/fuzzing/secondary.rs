@@ -6,10 +6,10 @@ use std::sync::Arc;
 use sierradb_io::Io;
 
 use crate::cache::block_cache::{BlockCache, CacheOptions};
-use crate::index::file::index_file::Draft;
-use crate::index::file::page::{PAGE_LEN, PagePlace};
+use crate::index::file::index_file::TempIndexFile;
+use crate::index::file::page::{PAGE_LEN, PageId};
 use crate::index::file::run::Span;
-use crate::index::secondary::directory::Identity;
+use crate::index::secondary::directory::SourceHash;
 use crate::index::secondary::file::{SecondaryFile, file_name};
 use crate::index::secondary::rows::{PrefixQuery, RowQuery};
 
@@ -23,13 +23,13 @@ const SEQUENCES: [u64; 7] = [0, 1, 283, 284, 3_000, 1 << 48, u64::MAX - 1];
 /// # Panics
 /// Panics if a lookup returns a range that does not advance past the sequence it started from.
 pub async fn ask_secondary(io: &Io, dir: &Path, mut file: Vec<u8>) -> Option<usize> {
-    let (span, identity) = (Span::single(1), Identity::of(&[]));
+    let (span, identity) = (Span::single(1), SourceHash::from_segments(&[]));
     let (pages, _) = file.as_chunks_mut::<PAGE_LEN>();
     pages.last_mut()?.get_mut(IDENTITY)?.copy_from_slice(&identity.to_le_bytes());
     for (page, bytes) in (0..).zip(pages) {
-        PagePlace { segment_number: span.page_owner(), page }.seal(bytes);
+        PageId { segment_number: span.checksum_id(), page }.write_checksum(bytes);
     }
-    let mut draft = Draft::create(io.disk(), dir, &file_name(span)).await.ok()?;
+    let mut draft = TempIndexFile::create(io.disk(), dir, &file_name(span)).await.ok()?;
     draft.append(file.into()).await.ok()?;
     draft.finish(io.disk()).await.ok()?;
     let cache = Arc::new(BlockCache::new(CacheOptions::default()));
@@ -38,7 +38,7 @@ pub async fn ask_secondary(io: &Io, dir: &Path, mut file: Vec<u8>) -> Option<usi
     for next in SEQUENCES {
         let query =
             RowQuery { names: vec![0], prefixes: vec![PrefixQuery::new(0, b"\0")], since_ns: 0 };
-        for found in [file.by_term(0, 0, next).await, file.by_rows(0, &query, next).await]
+        for found in [file.find_by_term(0, 0, next).await, file.find_by_rows(0, &query, next).await]
             .into_iter()
             .flatten()
         {
@@ -56,21 +56,26 @@ mod tests {
 
     use super::*;
     use crate::index::secondary::memory::MemoryIndex;
-    use crate::index::secondary::terms::{Class, Terms};
-    use crate::index::secondary::write::pages_of;
+    use crate::index::secondary::terms::{EventClass, IndexTerms};
+    use crate::index::secondary::write::encode_pages;
 
     #[test]
     fn mutated_secondary_index_is_rejected_or_its_lookups_still_advance() {
         let mut index = MemoryIndex::default();
         for sequence in 0..3_100 {
-            let classes = [Class { name: u32::from(sequence % 9 == 0), ..Class::default() }].into();
+            let classes =
+                [EventClass { name: u32::from(sequence % 9 == 0), ..EventClass::default() }].into();
             index.push(
                 0,
                 sequence,
-                &Terms { classes, tags: vec![((sequence % 7) << 20, 0)], ..Terms::default() },
+                &IndexTerms {
+                    classes,
+                    tags: vec![((sequence % 7) << 20, 0)],
+                    ..IndexTerms::default()
+                },
             );
         }
-        let real = pages_of(&index, Span::single(1), Identity::of(&[])).concat();
+        let real = encode_pages(&index, Span::single(1), SourceHash::from_segments(&[])).concat();
         run(1, |host| async move {
             let (io, mut draws) = (host.boot(), Prng::new(1));
             assert_eq!(ask_secondary(&io, Path::new("/"), real.clone()).await, Some(10));

@@ -5,7 +5,7 @@
 //! that their filters do not rule out. Indexes store hashes, so a hit is only a candidate until a check word or the
 //! frame itself confirms it.
 //!
-//! Frames are verified when they are read. A corrupt frame is recorded in [`damages`] and fails the read. A corrupt
+//! Frames are verified when they are read. A corrupt frame is recorded in [`corruption_list`] and fails the read. A corrupt
 //! index page is recorded in [`repairs`], and the index is rebuilt from its segment.
 //!
 //! Invariants:
@@ -15,12 +15,12 @@
 //!   and committed frames never move.
 //! - Every unsealed segment is newer than every sealed one.
 
-pub(crate) mod damage_notes;
-pub(crate) mod damages;
+pub(crate) mod corruption_file;
+pub(crate) mod corruption_list;
 pub(crate) mod data_file;
 pub(crate) mod file_search;
-pub(crate) mod heads;
-pub(crate) mod identify;
+pub(crate) mod head_cache;
+pub(crate) mod identify_stream;
 pub(crate) mod new_streams;
 pub(crate) mod repairs;
 pub(crate) mod sealed_heads;
@@ -37,20 +37,20 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use uuid::Uuid;
 
-use super::file::pages::IndexError;
+use super::file::page_reader::IndexError;
 use super::file::run::Run;
-use super::lookup::damages::DamageList;
+use super::lookup::corruption_list::CorruptionList;
 pub(crate) use super::lookup::data_file::DataFile;
-use super::lookup::file_search::Search;
-use super::lookup::heads::{HeadCache, StreamHead};
-use super::lookup::identify::Wanted;
+use super::lookup::file_search::FileSearch;
+use super::lookup::head_cache::{HeadCache, StreamHead};
+use super::lookup::identify_stream::StreamQuery;
 use super::lookup::repairs::IndexRepairs;
 pub(crate) use super::lookup::segments::{
-    Damage, EventLocation, FoundStream, LiveSegment, Places, SealedSegment, Segments, StreamPlace,
-    overlap,
+    CorruptLocation, EventLocation, FoundStream, LiveSegment, Locations, SealedSegment, Segments,
+    StreamLocation, overlap,
 };
-use super::lookup::sources::Sealed;
-use super::secondary::files::SecondaryFiles;
+use super::lookup::sources::SealedSegments;
+use super::secondary::file_set::SecondaryFiles;
 use crate::base::error::ReadError;
 use crate::base::event::EventPlace;
 use crate::base::feed::Feed;
@@ -58,8 +58,8 @@ use crate::base::hash::{event_id_hash, stream_hash};
 use crate::base::knobs::INLINE_FILTERS;
 use crate::base::limits::PREFETCHED_FRAMES;
 use crate::base::stats::DamagedPlace;
-use crate::cache::fetch::{self, Keep};
-use crate::cache::opened::{OpenedFrame, ReadFrame, is_large};
+use crate::cache::cached_file::{self, CacheFill};
+use crate::cache::parsed_frames::{ParsedFrame, VerifiedFrame, is_large};
 use crate::cache::streams::StreamCache;
 use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameError};
 use crate::segment::reader::{ReadFailure, read_frame};
@@ -84,7 +84,7 @@ pub(crate) struct SegmentSet {
     /// The index files that were found to be corrupt while serving.
     pub(crate) repairs: IndexRepairs,
     /// The corrupt frames that were found while serving.
-    pub(crate) damages: DamageList,
+    pub(crate) corruptions: CorruptionList,
     pub(crate) bugs: Bugs,
 }
 
@@ -116,7 +116,7 @@ pub(crate) struct Bugs {
 
 impl Bugs {
     /// Returns the injected bugs that the simulator has enabled in `io`.
-    fn of(io: &Io) -> Self {
+    fn from_io(io: &Io) -> Self {
         Self {
             frame: frame::Bugs::of(io),
             ignores_check_word: mutant_flag!(io, check_word_ignored),
@@ -134,11 +134,11 @@ impl Bugs {
 
 /// The end of a stream, as a reader sees it.
 pub(crate) struct StreamEnd<'a> {
-    pub(crate) stream: Wanted<'a>,
+    pub(crate) stream: StreamQuery<'a>,
     /// The version after the stream's last event, or 0 if it has no events.
     pub(crate) next_version: u64,
     /// Corruption that may hide later events.
-    pub(crate) damage: Option<Damage>,
+    pub(crate) corruption: Option<CorruptLocation>,
 }
 
 impl SegmentSet {
@@ -162,14 +162,14 @@ impl SegmentSet {
             segments: RwLock::new(segments),
             sources_changed: Arc::default(),
             repairs: IndexRepairs::default(),
-            damages: DamageList::default(),
+            corruptions: CorruptionList::default(),
             bugs: Bugs::default(),
         }
     }
 
     /// Applies the tuning overrides and injected bugs that the simulator has set in `io`.
-    pub(crate) fn tune(&mut self, io: &Io) {
-        self.bugs = Bugs::of(io);
+    pub(crate) fn apply_knobs(&mut self, io: &Io) {
+        self.bugs = Bugs::from_io(io);
         self.streams = StreamCache::new(io);
         self.prefetched_frames = io.knob(site!("read.prefetched_frames"), PREFETCHED_FRAMES, 2);
     }
@@ -197,7 +197,7 @@ impl SegmentSet {
     }
 
     /// Modifies a copy of the list of sealed segments and publishes it. Readers keep the snapshot that they have.
-    pub(crate) fn change_sealed<T>(&self, change: impl FnOnce(&mut Sealed) -> T) -> T {
+    pub(crate) fn update_sealed<T>(&self, change: impl FnOnce(&mut SealedSegments) -> T) -> T {
         let mut segments = self.write();
         let old = Arc::clone(&segments.sealed);
         let outcome = change(Arc::make_mut(&mut segments.sealed));
@@ -208,9 +208,12 @@ impl SegmentSet {
 
     /// Returns the watermark of a partition, and the corruption at the end of the log (if any) that may hide later
     /// events.
-    pub(crate) fn end_of_partition(&self, partition: PartitionId) -> (u64, Option<Damage>) {
+    pub(crate) fn end_of_partition(
+        &self,
+        partition: PartitionId,
+    ) -> (u64, Option<CorruptLocation>) {
         let segments = self.read();
-        (self.feed.watermark(partition), segments.damage.clone())
+        (self.feed.watermark(partition), segments.corruption.clone())
     }
 
     /// Returns the watermark of a partition. `_segments` proves that the caller holds the segment lock, under which the
@@ -220,8 +223,8 @@ impl SegmentSet {
     }
 
     /// Records a corrupt location in the log, and logs an error the first time.
-    pub(crate) fn note_damage(&self, segment: u64, offset: u64, cause: &str) {
-        if self.damages.note(segment, offset, cause) {
+    pub(crate) fn record_corruption(&self, segment: u64, offset: u64, cause: &str) {
+        if self.corruptions.record(segment, offset, cause) {
             tracing::error!(
                 bucket = self.bucket_id,
                 segment,
@@ -234,7 +237,7 @@ impl SegmentSet {
     }
 
     /// Restores the corrupt locations that were saved before the restart, and logs a warning about them.
-    pub(crate) fn recall_damages(&self, places: Vec<DamagedPlace>) {
+    pub(crate) fn restore_corruptions(&self, places: Vec<DamagedPlace>) {
         if let Some(DamagedPlace { segment, offset, cause }) = places.first() {
             let (bucket, count) = (self.bucket_id, places.len());
             tracing::warn!(
@@ -247,13 +250,13 @@ impl SegmentSet {
                  node, restore a backup, or stop the server and run `sierradb repair`"
             );
         }
-        self.damages.recall(places);
+        self.corruptions.restore(places);
     }
 
     /// Returns all known corrupt locations of this bucket, without duplicates.
-    pub(crate) fn damaged_places(&self) -> Vec<DamagedPlace> {
-        let end = self.read().damage.clone();
-        let mut places = self.damages.places();
+    pub(crate) fn corrupt_locations(&self) -> Vec<DamagedPlace> {
+        let end = self.read().corruption.clone();
+        let mut places = self.corruptions.locations();
         places.retain(|place| {
             end.as_ref()
                 .is_none_or(|end| (end.segment, end.offset) != (place.segment, place.offset))
@@ -262,12 +265,12 @@ impl SegmentSet {
     }
 
     /// Returns the error for an operation that needs the corrupt part of the log.
-    pub(crate) fn damaged(&self, damage: &Damage) -> ReadError {
+    pub(crate) fn corruption_error(&self, corruption: &CorruptLocation) -> ReadError {
         ReadError::Damaged {
             bucket_id: self.bucket_id,
-            segment: damage.segment,
-            offset: damage.offset,
-            cause: damage.cause.clone(),
+            segment: corruption.segment,
+            offset: corruption.offset,
+            cause: corruption.cause.clone(),
         }
     }
 
@@ -277,21 +280,21 @@ impl SegmentSet {
         partition: u16,
         stream_id: &StreamId,
     ) -> Result<Option<StreamHead>, ReadError> {
-        let (sealed, damage) = {
+        let (sealed, corruption) = {
             let segments = self.read();
             if let Some(head) = segments.live_head(partition, stream_id) {
-                return match &segments.damage {
-                    Some(damage) => Err(self.damaged(damage)),
+                return match &segments.corruption {
+                    Some(corruption) => Err(self.corruption_error(corruption)),
                     None => Ok(Some(head)),
                 };
             }
-            (segments.sealed.clone(), segments.damage.clone())
+            (segments.sealed.clone(), segments.corruption.clone())
         };
-        match damage {
-            Some(damage) => Err(self.damaged(&damage)),
+        match corruption {
+            Some(corruption) => Err(self.corruption_error(&corruption)),
             None => {
                 let key = default_partition_key(stream_id.as_bytes());
-                self.sealed_head(&sealed, &self.wanted(partition, stream_id, key)).await
+                self.sealed_head(&sealed, &self.stream_query(partition, stream_id, key)).await
             }
         }
     }
@@ -305,7 +308,7 @@ impl SegmentSet {
     ) -> Option<u64> {
         let sealed = {
             let segments = self.read();
-            if segments.damage.is_some() {
+            if segments.corruption.is_some() {
                 return None;
             }
             if let Some(found) = segments.live_stream(partition, stream_id.as_bytes(), hash) {
@@ -313,12 +316,13 @@ impl SegmentSet {
             }
             segments.sealed.clone()
         };
-        let stream = self.wanted(partition, stream_id, default_partition_key(stream_id.as_bytes()));
-        self.remembered_next_version(&sealed, &stream)
+        let stream =
+            self.stream_query(partition, stream_id, default_partition_key(stream_id.as_bytes()));
+        self.cached_next_version(&sealed, &stream)
     }
 
     /// Like [`Self::known_end_of_stream`], but computes the stream hash itself.
-    pub(crate) fn known_len(&self, partition: u16, stream_id: &StreamId) -> Option<u64> {
+    pub(crate) fn known_stream_len(&self, partition: u16, stream_id: &StreamId) -> Option<u64> {
         let hash = stream_hash(self.hash_seed(), partition, stream_id.as_bytes());
         self.known_end_of_stream(partition, stream_id, hash)
     }
@@ -332,23 +336,24 @@ impl SegmentSet {
         stream_id: &'a StreamId,
         needs_all: bool,
     ) -> Result<StreamEnd<'a>, ReadError> {
-        let (sealed, damage) = {
+        let (sealed, corruption) = {
             let segments = self.read();
-            let damage = segments.damage.clone();
+            let corruption = segments.corruption.clone();
             if let Some(head) = segments.live_head(partition, stream_id) {
-                let stream = self.wanted(partition, stream_id, head.partition_key);
-                return Ok(StreamEnd { stream, next_version: head.next_version, damage });
+                let stream = self.stream_query(partition, stream_id, head.partition_key);
+                return Ok(StreamEnd { stream, next_version: head.next_version, corruption });
             }
-            (segments.sealed.clone(), damage)
+            (segments.sealed.clone(), corruption)
         };
-        let stream = self.wanted(partition, stream_id, default_partition_key(stream_id.as_bytes()));
+        let stream =
+            self.stream_query(partition, stream_id, default_partition_key(stream_id.as_bytes()));
         let next_version = self.sealed_next_version(&sealed, &stream, needs_all).await?;
-        Ok(StreamEnd { stream, next_version, damage })
+        Ok(StreamEnd { stream, next_version, corruption })
     }
 
     /// Returns true if in-memory filters and time ranges prove that no sealed segment contains `event_id`. Does no I/O,
     /// so `false` means that the id may or may not be present.
-    pub(crate) fn rules_out_event(&self, sealed: &Sealed, event_id: Uuid) -> bool {
+    pub(crate) fn rules_out_event(&self, sealed: &SealedSegments, event_id: Uuid) -> bool {
         let (hash, sources) = (event_id_hash(self.hash_seed, &event_id), sealed.sources());
         sources.len() <= INLINE_FILTERS.get()
             && sources.iter().rev().all(|source| source.lacks_event(&event_id, hash))
@@ -358,17 +363,22 @@ impl SegmentSet {
     /// unreadable data, and returns an error only if the event is not found elsewhere.
     pub(crate) async fn find_event(
         &self,
-        wanted: WantedPartition,
+        wanted: PartitionScope,
         event_id: Uuid,
     ) -> Result<EventLookup, ReadError> {
         let hash = event_id_hash(self.hash_seed, &event_id);
-        let (candidates, sealed, damage) = {
+        let (candidates, sealed, corruption) = {
             let segments = self.read();
-            (segments.candidates(live_hash(hash)), segments.sealed.clone(), segments.damage.clone())
+            (
+                segments.candidate_frames(live_hash(hash)),
+                segments.sealed.clone(),
+                segments.corruption.clone(),
+            )
         };
-        let mut found = EventLookup { frame: None, places: Vec::new(), seen: Vec::new(), damage };
+        let mut found =
+            EventLookup { frame: None, places: Vec::new(), seen: Vec::new(), corruption };
         let mut unread = None;
-        for Places { file, frames } in candidates {
+        for Locations { file, frames } in candidates {
             for place in frames {
                 let offset = place.offset;
                 let frame = match place.bytes {
@@ -382,16 +392,16 @@ impl SegmentSet {
                         continue;
                     }
                 };
-                if self.examine(&file, frame, wanted, event_id, &mut found)? {
+                if self.check_candidate(&file, frame, wanted, event_id, &mut found)? {
                     return Ok(found);
                 }
                 found.seen.push((file.number, offset));
             }
         }
-        let mut search = Search::new(self, &sealed);
+        let mut search = FileSearch::new(self, &sealed);
         while let Some(frames) = search.next_frames(&event_id, hash).await.transpose() {
             let looked = match frames {
-                Ok(frames) => self.find_among(&frames, wanted, event_id, &mut found).await,
+                Ok(frames) => self.search_candidates(&frames, wanted, event_id, &mut found).await,
                 Err(error) => Err(error),
             };
             match looked {
@@ -409,10 +419,10 @@ impl SegmentSet {
     }
 
     /// Checks candidate frames in sealed segments, continuing past corrupt ones. Returns `true` if the search can end.
-    async fn find_among(
+    async fn search_candidates(
         &self,
         frames: &[(&SealedSegment, u64)],
-        wanted: WantedPartition,
+        wanted: PartitionScope,
         event_id: Uuid,
         found: &mut EventLookup,
     ) -> Result<bool, ReadError> {
@@ -425,7 +435,7 @@ impl SegmentSet {
                     continue;
                 }
             };
-            if self.examine(&segment.file, frame, wanted, event_id, found)? {
+            if self.check_candidate(&segment.file, frame, wanted, event_id, found)? {
                 return Ok(true);
             }
         }
@@ -433,21 +443,21 @@ impl SegmentSet {
     }
 
     /// Adds a candidate frame to `found` if it holds the event; `true` if the search can end.
-    fn examine(
+    fn check_candidate(
         &self,
         file: &DataFile,
-        frame: ReadFrame,
-        wanted: WantedPartition,
+        frame: VerifiedFrame,
+        wanted: PartitionScope,
         event_id: Uuid,
         found: &mut EventLookup,
     ) -> Result<bool, ReadError> {
         let offset = frame.offset;
         let malformed = |error| self.frame_error(file, offset, &error);
-        if wanted == WantedPartition::Every {
-            found.places.extend(frame.place_of(event_id).map_err(malformed)?);
+        if wanted == PartitionScope::Every {
+            found.places.extend(frame.locate_event(event_id).map_err(malformed)?);
             return Ok(false);
         }
-        Ok(frame.has_event(event_id).map_err(malformed)? && found.is_enough(frame, wanted))
+        Ok(frame.has_event(event_id).map_err(malformed)? && found.record_match(frame, wanted))
     }
 
     /// Returns the verified frame at `place`. Uses `place.bytes` if they contain the whole frame, and reads `file`
@@ -456,7 +466,7 @@ impl SegmentSet {
         &self,
         file: &DataFile,
         place: EventLocation,
-    ) -> Result<ReadFrame, ReadError> {
+    ) -> Result<VerifiedFrame, ReadError> {
         match place.bytes.map(|bytes| self.decode(file, bytes, place.offset)) {
             Some(Ok(frame)) => Ok(frame),
             // Box this future, which would otherwise enlarge the future of every read.
@@ -472,8 +482,8 @@ impl SegmentSet {
         &self,
         file: &DataFile,
         offset: u64,
-    ) -> Result<ReadFrame, ReadError> {
-        let bytes = file.data.frames(offset..=offset, Keep::Yes).await;
+    ) -> Result<VerifiedFrame, ReadError> {
+        let bytes = file.data.frames(offset..=offset, CacheFill::Yes).await;
         self.frame(file, EventLocation { offset, position: 0, bytes }).await
     }
 
@@ -482,38 +492,39 @@ impl SegmentSet {
         &self,
         file: &DataFile,
         offset: u64,
-    ) -> Result<ReadFrame, ReadError> {
-        if let Some(bytes) = file.data.try_from(offset) {
+    ) -> Result<VerifiedFrame, ReadError> {
+        if let Some(bytes) = file.data.try_get_from(offset) {
             match self.decode(file, bytes, offset) {
                 Ok(frame) => return Ok(frame),
                 Err(FrameError::Short { .. }) => {} // the frame extends past the available bytes
                 Err(error) => return Err(self.frame_error(file, offset, &error)),
             }
         }
-        let header = self.bytes(file, offset, FRAME_HEADER_LEN).await?;
+        let header = self.read_bytes(file, offset, FRAME_HEADER_LEN).await?;
         let header = frame::decode_header_with(&header, self.bugs.frame);
         let header = header.map_err(|error| self.frame_error(file, offset, &error))?;
-        let cached = || is_large(&header).then(|| file.data.opened(offset, &header)).flatten();
+        let cached =
+            || is_large(&header).then(|| file.data.parsed_frame(offset, &header)).flatten();
         if let Some(opened) = cached() {
-            return Ok(ReadFrame::Opened(opened));
+            return Ok(VerifiedFrame::Parsed(opened));
         }
         let len = usize::try_from(header.frame_len()).unwrap_or(usize::MAX);
-        let memory = file.data.reserve(len).await;
+        let memory = file.data.reserve_memory(len).await;
         // Another reader may have loaded the frame during the wait.
         if let Some(opened) = memory.as_ref().and_then(|_| cached()) {
-            return Ok(ReadFrame::Opened(opened));
+            return Ok(VerifiedFrame::Parsed(opened));
         }
         let epoch = file.data.epoch();
         let bytes = match file.data.try_get(offset, len) {
             Some(bytes) => bytes,
-            None => self.bytes(file, offset, len).await?,
+            None => self.read_bytes(file, offset, len).await?,
         };
         if is_large(&header) {
             yield_now().await; // reading, verifying and parsing a large frame each take milliseconds
         }
         let decoded = self.decode(file, bytes, offset);
         if is_large(&header) {
-            file.data.forget_opened_since(epoch);
+            file.data.drop_stale_parsed(epoch);
         }
         let error = match decoded {
             Ok(frame) => return Ok(frame),
@@ -523,7 +534,7 @@ impl SegmentSet {
         if file.view.generation() > 0
             && let Ok(frame) = Box::pin(read_frame(file.raw.as_ref(), offset)).await
         {
-            return Ok(ReadFrame::Plain(frame));
+            return Ok(VerifiedFrame::Plain(frame));
         }
         Err(self.frame_error(file, offset, &error))
     }
@@ -539,34 +550,44 @@ impl SegmentSet {
     }
 
     /// Decodes the frame at the start of `bytes`. A large frame is also indexed and cached.
-    fn decode(&self, file: &DataFile, bytes: Bytes, offset: u64) -> Result<ReadFrame, FrameError> {
+    fn decode(
+        &self,
+        file: &DataFile,
+        bytes: Bytes,
+        offset: u64,
+    ) -> Result<VerifiedFrame, FrameError> {
         let header = frame::decode_header_with(&bytes, self.bugs.frame)?;
         if !is_large(&header) {
             return frame::decode_body_with(header, bytes, offset, self.bugs.frame)
-                .map(ReadFrame::Plain);
+                .map(VerifiedFrame::Plain);
         }
-        if let Some(opened) = file.data.opened(offset, &header) {
-            return Ok(ReadFrame::Opened(opened));
+        if let Some(opened) = file.data.parsed_frame(offset, &header) {
+            return Ok(VerifiedFrame::Parsed(opened));
         }
         let frame = frame::decode_body_with(header, bytes, offset, self.bugs.frame)?;
         // If the events cannot be parsed, return the plain frame. The caller gets the error when it reads them.
-        let Ok(opened) = OpenedFrame::new(frame.clone(), self.hash_seed) else {
-            return Ok(ReadFrame::Plain(frame));
+        let Ok(opened) = ParsedFrame::new(frame.clone(), self.hash_seed) else {
+            return Ok(VerifiedFrame::Plain(frame));
         };
         let opened = Arc::new(opened);
-        file.data.keep_open(offset, &opened);
-        Ok(ReadFrame::Opened(opened))
+        file.data.cache_parsed(offset, &opened);
+        Ok(VerifiedFrame::Parsed(opened))
     }
 
-    async fn bytes(&self, file: &DataFile, offset: u64, len: usize) -> Result<Bytes, ReadError> {
+    async fn read_bytes(
+        &self,
+        file: &DataFile,
+        offset: u64,
+        len: usize,
+    ) -> Result<Bytes, ReadError> {
         let mut bytes = file.data.get(offset, len).await;
         if bytes.as_ref().is_err_and(|error| error.kind == DiskErrorKind::Io) {
             // Reading the whole block failed. Retry with the exact range, which may avoid the unreadable sector.
-            bytes = fetch::read(file.raw.as_ref(), offset, len).await;
+            bytes = cached_file::read(file.raw.as_ref(), offset, len).await;
         }
         bytes.map_err(|source| {
             if source.kind == DiskErrorKind::Io {
-                self.note_damage(file.number, offset, &source.to_string());
+                self.record_corruption(file.number, offset, &source.to_string());
             }
             ReadError::Disk { bucket_id: self.bucket_id, source }
         })
@@ -579,8 +600,8 @@ impl SegmentSet {
         offset: u64,
         cause: &dyn std::error::Error,
     ) -> ReadError {
-        self.note_damage(file.number, offset, &cause.to_string());
-        self.unreadable(file, offset, cause)
+        self.record_corruption(file.number, offset, &cause.to_string());
+        self.unreadable_error(file, offset, cause)
     }
 
     /// Like [`Self::frame_error`], unless the read failed for lack of file descriptors.
@@ -590,15 +611,15 @@ impl SegmentSet {
         offset: u64,
         cause: &dyn ReadFailure,
     ) -> ReadError {
-        self.shortage_error(cause).unwrap_or_else(|| self.frame_error(file, offset, cause))
+        self.fd_limit_error(cause).unwrap_or_else(|| self.frame_error(file, offset, cause))
     }
 
-    fn shortage_error(&self, cause: &dyn ReadFailure) -> Option<ReadError> {
-        Some(ReadError::Disk { bucket_id: self.bucket_id, source: cause.shortage()?.clone() })
+    fn fd_limit_error(&self, cause: &dyn ReadFailure) -> Option<ReadError> {
+        Some(ReadError::Disk { bucket_id: self.bucket_id, source: cause.fd_limit_error()?.clone() })
     }
 
     /// Returns the error for unreadable data at `offset` of a file, without recording it as log corruption.
-    pub(crate) fn unreadable(
+    pub(crate) fn unreadable_error(
         &self,
         file: &DataFile,
         offset: u64,
@@ -610,16 +631,16 @@ impl SegmentSet {
 
     /// Requests a rebuild of a segment's index after a page failed, and returns the read error.
     pub(crate) fn index_error(&self, file: &DataFile, cause: &IndexError) -> ReadError {
-        self.shortage_error(cause).unwrap_or_else(|| {
-            self.repairs.want(file.number);
-            self.unreadable(file, 0, cause)
+        self.fd_limit_error(cause).unwrap_or_else(|| {
+            self.repairs.request(file.number);
+            self.unreadable_error(file, 0, cause)
         })
     }
 
     /// Records a read error in a merged index file. Unless the error may be transient, the file is marked as failed,
     /// and lookups use the per-segment indexes until it is rebuilt.
-    pub(crate) fn run_failed(&self, run: &Run, error: &IndexError) {
-        if error.shortage().is_none() && run.fail_for(error) {
+    pub(crate) fn record_run_error(&self, run: &Run, error: &IndexError) {
+        if error.fd_limit_error().is_none() && run.record_error(error) {
             let error = error as &dyn std::error::Error;
             tracing::warn!(bucket = self.bucket_id, segments = %run.span, error, "failed to read a merged index; using the segment indexes until it is rebuilt. No events are affected");
             self.sources_changed.notify_waiters();
@@ -630,18 +651,18 @@ impl SegmentSet {
 /// Result of a search for an event id.
 #[derive(Debug)]
 pub(crate) struct EventLookup {
-    pub(crate) frame: Option<ReadFrame>,
-    /// The locations of all matching events. Filled instead of `frame` for [`WantedPartition::Every`].
+    pub(crate) frame: Option<VerifiedFrame>,
+    /// The locations of all matching events. Filled instead of `frame` for [`PartitionScope::Every`].
     pub(crate) places: Vec<EventPlace>,
     /// The (segment, offset) of each candidate frame in unsealed segments that was read but was not a definitive match.
     pub(crate) seen: Vec<(u64, u64)>,
     /// Corruption that hides the end of the log. If set, "not found" is uncertain.
-    pub(crate) damage: Option<Damage>,
+    pub(crate) corruption: Option<CorruptLocation>,
 }
 
 /// Selects the partitions in which to find an event id. The same id can occur once in each partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WantedPartition {
+pub(crate) enum PartitionScope {
     /// Only this partition.
     Only(u16),
     /// This partition if it has the event, otherwise the lowest one that does.
@@ -653,18 +674,16 @@ pub(crate) enum WantedPartition {
 impl EventLookup {
     /// Keeps `frame`, which holds the id, if it is the best match so far. Returns `true` if no better match is
     /// possible.
-    fn is_enough(&mut self, frame: ReadFrame, wanted: WantedPartition) -> bool {
+    fn record_match(&mut self, frame: VerifiedFrame, wanted: PartitionScope) -> bool {
         let partition = frame.header.partition;
         match wanted {
-            WantedPartition::Every => false,
-            WantedPartition::Only(only) if partition != only => false,
-            WantedPartition::Only(best) | WantedPartition::Preferably(best)
-                if partition == best =>
-            {
+            PartitionScope::Every => false,
+            PartitionScope::Only(only) if partition != only => false,
+            PartitionScope::Only(best) | PartitionScope::Preferably(best) if partition == best => {
                 self.frame = Some(frame);
                 true
             }
-            WantedPartition::Only(_) | WantedPartition::Preferably(_) => {
+            PartitionScope::Only(_) | PartitionScope::Preferably(_) => {
                 let lowest = self.frame.as_ref().map_or(u16::MAX, |it| it.header.partition);
                 if self.frame.is_none() || partition < lowest {
                     self.frame = Some(frame);
@@ -677,5 +696,5 @@ impl EventLookup {
 
 /// Returns the upper 32 bits of an id hash, which is the part that in-memory indexes store.
 pub(crate) fn live_hash(hash: u64) -> u32 {
-    u32::try_from(hash >> 32).expect("32 bits remain")
+    u32::try_from(hash >> 32).expect("the value fits in 32 bits")
 }

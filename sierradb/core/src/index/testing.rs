@@ -9,11 +9,11 @@ use sierradb_io::Prng;
 use uuid::Uuid;
 
 use super::file::build::{
-    BuildError, BuildOptions, EventFact, FrameFact, IndexBuilder, SegmentEnd,
+    BuildError, BuildOptions, EventInfo, FrameInfo, IndexBuilder, SegmentEnd,
 };
 use super::file::footer::Format;
-use super::file::pages::IndexError;
-use super::file::sealed::{Expect, SealedIndex};
+use super::file::page_reader::IndexError;
+use super::file::sealed::{ExpectedSegment, SealedIndex};
 use crate::base::hash::{event_id_hash, idempotency_hash};
 use crate::cache::block_cache::{BlockCache, CacheOptions};
 use crate::cache::testing::{MemDisk, MemFile};
@@ -44,7 +44,7 @@ pub(super) struct SampleEvent {
 #[derive(Debug, Clone)]
 pub(super) struct Sample {
     pub(super) options: BuildOptions,
-    pub(super) frames: Vec<(FrameFact, Vec<SampleEvent>)>,
+    pub(super) frames: Vec<(FrameInfo, Vec<SampleEvent>)>,
     pub(super) end: SegmentEnd,
 }
 
@@ -66,7 +66,7 @@ impl Sample {
                 if prng.chance(1, 20) { 0 } else { prng.between(1, shape.events_per_frame) };
             let start = prng.below(1 << 30);
             let sequence = sequences.entry(partition).or_insert(start);
-            let fact = FrameFact {
+            let fact = FrameInfo {
                 offset,
                 index,
                 term,
@@ -110,9 +110,9 @@ impl Sample {
     pub(super) fn try_build(&self) -> Result<Vec<u8>, BuildError> {
         let mut builder = IndexBuilder::new(self.options);
         for (frame, events) in &self.frames {
-            builder.frame(*frame);
+            builder.add_frame(*frame);
             for event in events {
-                builder.event(EventFact {
+                builder.add_event(EventInfo {
                     event_id: &event.id,
                     partition_key: &KEY,
                     stream_id: &event.stream,
@@ -128,8 +128,8 @@ impl Sample {
         self.try_build().unwrap()
     }
 
-    pub(super) fn expect(&self) -> Expect {
-        Expect {
+    pub(super) fn expected_segment(&self) -> ExpectedSegment {
+        ExpectedSegment {
             segment_number: SEGMENT,
             hash_seed: SEED,
             used_len: self.end.used_len,
@@ -183,7 +183,7 @@ impl Sample {
 }
 
 /// Runs a future that must complete without waiting.
-pub(super) fn now<T>(future: impl Future<Output = T>) -> T {
+pub(super) fn poll_once<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("a file in memory never waits")
 }
 
@@ -194,10 +194,11 @@ pub(super) fn cache(capacity_bytes: u64) -> Arc<BlockCache> {
 /// Stores `bytes` as an in-memory index file and opens it. Returns the file and the result of opening.
 pub(super) fn open(
     bytes: Vec<u8>,
-    expect: Option<Expect>,
+    expect: Option<ExpectedSegment>,
 ) -> (Arc<MemFile>, Result<SealedIndex, IndexError>) {
     let disk = MemDisk::default();
     let file = disk.put(PATH, bytes);
-    let opened = now(SealedIndex::open_on(&disk, Path::new(PATH), expect, cache(64 << 20)));
+    let opened =
+        poll_once(SealedIndex::open_from_disk(&disk, Path::new(PATH), expect, cache(64 << 20)));
     (file, opened)
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use sierradb_io::site;
 
-use crate::bucket::running::Bucket;
+use crate::bucket::state::Bucket;
 use crate::checkpoint::file::append_delta;
 use crate::checkpoint::header::CheckpointHeader;
 use crate::segment::reader::read_segment_header;
@@ -14,11 +14,11 @@ use crate::segment::reader::read_segment_header;
 pub(crate) async fn extend_checkpoint(bucket: &Bucket, dir: &Path, is_idle: bool) {
     let due = {
         let mut segments = bucket.segment_set.write();
-        if segments.damage.is_some() {
+        if segments.corruption.is_some() {
             return; // keep the old checkpoint as evidence of frames that are now unreadable
         }
         let Some(active) = segments.live.last_mut() else { return };
-        let is_due = active.wants_delta() || (is_idle && active.delta.len() > 0);
+        let is_due = active.needs_checkpoint() || (is_idle && active.delta.len() > 0);
         match active.end.filter(|_| is_due) {
             Some(end) => {
                 let delta = active.delta.finish(end);
@@ -32,7 +32,7 @@ pub(crate) async fn extend_checkpoint(bucket: &Bucket, dir: &Path, is_idle: bool
     };
     let Some((file, delta, offset)) = due else { return };
     let Ok(header) = read_segment_header(file.raw.as_ref()).await else { return };
-    let header = CheckpointHeader::of(&header, bucket.segment_set.hash_seed());
+    let header = CheckpointHeader::for_segment(&header, bucket.segment_set.hash_seed());
     match append_delta(&bucket.io, dir, header, delta, offset).await {
         Ok(()) => bucket.io.mark(site!("checkpoint.extended")),
         // A failed write leaves a gap in the checkpoint file. The next startup ignores the deltas after the gap and

@@ -30,19 +30,19 @@ use crate::base::limits::{
     REMOVAL_CHECK_INTERVAL,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
-use crate::bucket::running::Bucket;
+use crate::bucket::state::Bucket;
 use crate::index::file::run::Span;
 use crate::index::lookup::SealedSegment;
-use crate::index::removed::Removed;
-use crate::segment::compacted::{CompactError, Compactor, remove_draft};
+use crate::index::removed::RemovedEvents;
+use crate::segment::compacted::{CompactError, Compactor, remove_temp_file};
 use crate::segment::event_codec::EventFlags;
 use crate::segment::reader::ScanError;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Runs the compaction loop until `stop`. Stays idle until erasure, trimming or compression is first enabled.
 /// `sealed` wakes the loop when a segment is sealed.
-pub(crate) async fn keep_compacting(
+pub(crate) async fn run_compaction(
     io: Io,
     feed: Arc<Feed>,
     buckets: Arc<OpenBuckets>,
@@ -51,20 +51,23 @@ pub(crate) async fn keep_compacting(
     stop: Shutdown,
 ) {
     let has_work = |it: Features| it.allow_removals() || it.contains(Feature::Compression);
-    stop.run_until_cancelled(feed.until_enabled(has_work)).await;
-    let mut surveys: BTreeMap<u16, Survey> = BTreeMap::new();
+    stop.run_until_cancelled(feed.wait_for_features(has_work)).await;
+    let mut surveys: BTreeMap<u16, CompactionState> = BTreeMap::new();
     while !stop.is_cancelled() {
         let (next_sealed, mut has_worked) = (sealed.notified(), false);
         let now_ns = io.clock().wall().0.saturating_mul(1_000_000);
         let old_until_ns = now_ns
             .checked_sub(compress_after_ns.load(Ordering::Relaxed))
             .filter(|_| feed.features().contains(Feature::Compression));
-        for open in buckets.each().filter(|open| !open.bucket.is_read_only()) {
+        for open in buckets.iter().filter(|open| !open.bucket.is_read_only()) {
             let survey = surveys.entry(open.bucket.id).or_default();
             if !survey.bucket.ptr_eq(&Arc::downgrade(&open.bucket)) {
-                *survey = Survey { bucket: Arc::downgrade(&open.bucket), ..Survey::default() };
+                *survey = CompactionState {
+                    bucket: Arc::downgrade(&open.bucket),
+                    ..CompactionState::default()
+                };
             }
-            has_worked |= survey.take_turn(&open, old_until_ns).await;
+            has_worked |= survey.compact_next(&open, old_until_ns).await;
         }
         if !has_worked {
             stop.run_until_cancelled(io.timeout(REMOVAL_CHECK_INTERVAL, next_sealed)).await;
@@ -74,10 +77,10 @@ pub(crate) async fn keep_compacting(
 
 /// The compaction task's state for one bucket: its gain estimates and its progress through the sealed segments.
 #[derive(Default)]
-struct Survey {
+struct CompactionState {
     bucket: Weak<Bucket>,
     /// The latest estimate of the compaction gain, by segment number.
-    examined: BTreeMap<u64, Examined>,
+    examined: BTreeMap<u64, GainEstimate>,
     /// For each segment that has changed since it was examined, the time when the change was first seen.
     changed_at: BTreeMap<u64, Mono>,
     /// The index, in the list of sealed segments, of the next segment to examine.
@@ -90,7 +93,7 @@ struct Survey {
 /// The estimated space saving from compacting a segment. The estimate is valid until the file is rewritten
 /// (`generation`), more of its events are permanently trimmed (`final_count`), or it reaches the age for compression.
 #[derive(Clone, Copy)]
-struct Examined {
+struct GainEstimate {
     final_count: u64,
     generation: u64,
     is_old: bool,
@@ -100,24 +103,30 @@ struct Examined {
 }
 
 /// The result of an attempt to compact a segment.
-enum Outcome {
+enum CompactOutcome {
     Done,
-    GaveWay,
+    Preempted,
     NoRoom,
 }
 
-impl Survey {
+impl CompactionState {
     /// Examines the next segment that has changed, and compacts it if that frees enough space. Returns whether more
     /// segments may need compaction.
-    async fn take_turn(&mut self, open: &OpenBucket, old_until_ns: Option<u64>) -> bool {
+    async fn compact_next(&mut self, open: &OpenBucket, old_until_ns: Option<u64>) -> bool {
         let bucket = &open.bucket;
         let sealed = bucket.segment_set.read().sealed.clone();
-        let mut removed = bucket.removals.with_preview();
+        let mut removed = bucket.removals.removed_with_preview();
         if mutant!(bucket.io, undoable_compacted) {
             removed.values_mut().for_each(|it| Arc::make_mut(it).undoable.clear());
         }
-        let jobs =
-            || sealed.iter().map(|segment| Job { open, segment, removed: &removed, old_until_ns });
+        let jobs = || {
+            sealed.iter().map(|segment| CompactionJob {
+                open,
+                segment,
+                removed: &removed,
+                old_until_ns,
+            })
+        };
         for job in jobs().skip(self.next).take_while(|_| !open.stop.is_cancelled()) {
             self.next += 1;
             let (number, span) = (job.segment.file.number, Span::single(job.segment.file.number));
@@ -126,13 +135,13 @@ impl Survey {
             }
             let now = bucket.io.clock().now();
             let waited = now.since(*self.changed_at.entry(number).or_insert(now));
-            if job.is_early(waited) || !self.retries.may_try(bucket.id, span, now) {
+            if job.should_postpone(waited) || !self.retries.may_try(bucket.id, span, now) {
                 continue;
             }
-            let backlog = || jobs().filter(Job::is_mostly_trimmed).count();
-            if let Err(error) = self.run(&job, backlog).await {
+            let backlog = || jobs().filter(CompactionJob::is_mostly_trimmed).count();
+            if let Err(error) = self.run_job(&job, backlog).await {
                 bucket.io.mark(site!("compaction.failed"));
-                if self.retries.failed(bucket.id, span, bucket.io.clock().now()) {
+                if self.retries.record_failure(bucket.id, span, bucket.io.clock().now()) {
                     tracing::warn!(bucket = bucket.id, segment = number, %error, "failed to compact a segment; retrying. No events are affected");
                 }
             }
@@ -144,36 +153,40 @@ impl Survey {
         std::mem::take(&mut self.has_worked)
     }
 
-    fn valid_estimate(&self, job: &Job<'_>) -> Option<Examined> {
-        let state = (job.final_count(), job.segment.file.view.generation(), job.is_old());
+    fn valid_estimate(&self, job: &CompactionJob<'_>) -> Option<GainEstimate> {
+        let state = (job.final_trim_count(), job.segment.file.view.generation(), job.is_old());
         let examined = self.examined.get(&job.segment.file.number).copied();
         examined.filter(|it| (it.final_count, it.generation, it.is_old) == state)
     }
 
-    async fn run(&mut self, job: &Job<'_>, backlog: impl Fn() -> usize) -> Result<(), Failure> {
+    async fn run_job(
+        &mut self,
+        job: &CompactionJob<'_>,
+        backlog: impl Fn() -> usize,
+    ) -> Result<(), BoxError> {
         let (OpenBucket { bucket, dir, stop, .. }, file) = (job.open, &job.segment.file);
-        let (final_count, generation) = (job.final_count(), file.view.generation());
+        let (final_count, generation) = (job.final_trim_count(), file.view.generation());
         let (is_old, estimate) = (job.is_old(), job.gain_percent());
         let Some(gain_percent) = stop.run_until_cancelled(estimate).await.transpose()? else {
             return Ok(());
         };
         let mut examined =
-            Examined { final_count, generation, is_old, gain_percent, too_little_bytes: None };
+            GainEstimate { final_count, generation, is_old, gain_percent, too_little_bytes: None };
         if job.is_due(examined) {
-            let _turn = file.rewrite_turn().await;
+            let _turn = file.lock_for_rewrite().await;
             let outcome = job.compact(backlog()).await;
-            remove_draft(&bucket.io, dir, file.number).await?;
-            let free_bytes = bucket.reserve.measure(&bucket.io).await?;
+            remove_temp_file(&bucket.io, dir, file.number).await?;
+            let free_bytes = bucket.reserve.measure_free(&bucket.io).await?;
             bucket.reserve.changed.notify_waiters();
             match outcome? {
-                Outcome::Done => {
+                CompactOutcome::Done => {
                     (examined.generation, examined.gain_percent) = (file.view.generation(), 0);
                 }
-                Outcome::GaveWay => {
+                CompactOutcome::Preempted => {
                     bucket.io.mark(site!("compaction.gave_way"));
                     return Ok(());
                 }
-                Outcome::NoRoom => {
+                CompactOutcome::NoRoom => {
                     bucket.io.mark(site!("compaction.no_room"));
                     let before = self.examined.get(&file.number);
                     if before.is_none_or(|it| it.too_little_bytes.is_none()) {
@@ -195,15 +208,15 @@ impl Survey {
 }
 
 /// The compaction of one segment.
-struct Job<'a> {
+struct CompactionJob<'a> {
     open: &'a OpenBucket,
     segment: &'a SealedSegment,
-    removed: &'a BTreeMap<u16, Arc<Removed>>,
+    removed: &'a BTreeMap<u16, Arc<RemovedEvents>>,
     /// Segments without a later append are compressed. `None` if compression is off.
     old_until_ns: Option<u64>,
 }
 
-impl Job<'_> {
+impl CompactionJob<'_> {
     fn sequences(&self, partition: u16) -> Range<u64> {
         self.segment.index.partition(partition).map_or(0..0, |entry| entry.sequences())
     }
@@ -212,7 +225,7 @@ impl Job<'_> {
         Some(self.segment.index.footer().max_append_ns) <= self.old_until_ns
     }
 
-    async fn gain_percent(&self) -> Result<u64, Failure> {
+    async fn gain_percent(&self) -> Result<u64, BoxError> {
         let (bucket, mut percent) = (&self.open.bucket, 0);
         if bucket.feed.features().allow_removals() {
             percent = gain_percent(bucket, self.segment, self.removed).await?;
@@ -224,8 +237,11 @@ impl Job<'_> {
         Ok(percent)
     }
 
-    fn final_count(&self) -> u64 {
-        self.removed.iter().map(|(partition, it)| it.count_final(self.sequences(*partition))).sum()
+    fn final_trim_count(&self) -> u64 {
+        self.removed
+            .iter()
+            .map(|(partition, it)| it.count_final_trims(self.sequences(*partition)))
+            .sum()
     }
 
     /// Returns the number of the segment's events, counting only partitions that have erased or trimmed events.
@@ -236,10 +252,11 @@ impl Job<'_> {
     /// Whether the segment is uncompacted and over half of `event_count` is permanently trimmed. Such segments form the
     /// compaction backlog.
     fn is_mostly_trimmed(&self) -> bool {
-        self.segment.file.view.compacted().is_none() && 2 * self.final_count() > self.event_count()
+        self.segment.file.view.compacted().is_none()
+            && 2 * self.final_trim_count() > self.event_count()
     }
 
-    fn is_due(&self, examined: Examined) -> bool {
+    fn is_due(&self, examined: GainEstimate) -> bool {
         let Bucket { io, reserve, .. } = &*self.open.bucket;
         let mut percent = io.knob(site!("compaction.share_percent"), COMPACTION_SHARE_PERCENT, 1);
         if reserve.is_reached() {
@@ -255,9 +272,9 @@ impl Job<'_> {
     /// Whether to postpone the compaction because many of the segment's trimmed events are still in their grace period,
     /// and would soon require another compaction. A file that has only one intact copy of its head or block table never
     /// waits, because further corruption would lose the whole segment.
-    fn is_early(&self, waited: Duration) -> bool {
+    fn should_postpone(&self, waited: Duration) -> bool {
         let Bucket { io, reserve, .. } = &*self.open.bucket;
-        let undoable_of = |(partition, it): (&u16, &Arc<Removed>)| {
+        let undoable_of = |(partition, it): (&u16, &Arc<RemovedEvents>)| {
             it.undoable.range_cardinality(self.sequences(*partition))
         };
         let undoable: u64 = self.removed.iter().map(undoable_of).sum();
@@ -266,10 +283,10 @@ impl Job<'_> {
             if waited < Duration::from_millis(wait_ms) { 0 } else { COMPACTION_WAIT_PERCENT };
         !reserve.is_reached()
             && !self.segment.file.lacks_copy.load(Ordering::Acquire)
-            && 100 * undoable > percent * (self.event_count() - self.final_count())
+            && 100 * undoable > percent * (self.event_count() - self.final_trim_count())
     }
 
-    async fn compact(&self, backlog: usize) -> Result<Outcome, Failure> {
+    async fn compact(&self, backlog: usize) -> Result<CompactOutcome, BoxError> {
         let (OpenBucket { bucket, dir, stop, .. }, file) = (self.open, &self.segment.file);
         let (io, reserve) = (&bucket.io, &bucket.reserve);
         let flags_of = |partition, sequence| {
@@ -278,18 +295,18 @@ impl Job<'_> {
         let step_bytes = COMPACTION_STEP_BYTES.get().min(reserve.segment_size_bytes());
         let mut compactor = Compactor::begin(io, dir, file.number, Arc::clone(&file.raw)).await?;
         loop {
-            if reserve.measure(io).await? < reserve.rewrite_floor_bytes() + step_bytes {
-                return Ok(Outcome::NoRoom);
+            if reserve.measure_free(io).await? < reserve.rewrite_floor_bytes() + step_bytes {
+                return Ok(CompactOutcome::NoRoom);
             }
             let began = io.clock().now();
             let stepped = compactor.step(flags_of).await;
             if let Err(CompactError::Frames(ScanError::Bad(bad))) = &stepped {
-                bucket.segment_set.note_damage(file.number, bad.offset, &bad.told());
+                bucket.segment_set.record_corruption(file.number, bad.offset, &bad.message());
             }
             let is_done = stepped?;
             io.chaos(site!("compaction.step")).await;
-            if stop.is_cancelled() || file.is_turn_wanted() || bucket.is_read_only() {
-                return Ok(Outcome::GaveWay);
+            if stop.is_cancelled() || file.has_rewrite_waiter() || bucket.is_read_only() {
+                return Ok(CompactOutcome::Preempted);
             }
             if is_done {
                 break;
@@ -309,7 +326,7 @@ impl Job<'_> {
         io.mark(site!("compaction.done"));
         let bytes = file.view.compacted().map(|it| it.stored_len());
         tracing::info!(bucket = bucket.id, segment = file.number, bytes, "compacted a segment");
-        Ok(Outcome::Done)
+        Ok(CompactOutcome::Done)
     }
 }
 

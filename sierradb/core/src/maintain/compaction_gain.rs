@@ -10,19 +10,19 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use crate::base::limits::{COMPACTED_BLOCK_BYTES, COMPACTION_SAMPLES};
-use crate::bucket::running::Bucket;
-use crate::cache::fetch::read;
+use crate::bucket::state::Bucket;
+use crate::cache::cached_file::read;
 use crate::index::lookup::SealedSegment;
-use crate::index::removed::Removed;
-use crate::read::locate::frame_of;
+use crate::index::removed::RemovedEvents;
+use crate::read::locate::sequence_frame;
 use crate::segment::compacted::format::ZSTD_LEVEL;
-use crate::segment::event_codec::{EventFlags, TRANSACTION_HEADER_LEN, event_keys};
+use crate::segment::event_codec::{EventFlags, TRANSACTION_HEADER_LEN, decode_events};
 use crate::segment::file::FIRST_FRAME_OFFSET;
 use crate::segment::frame::{FRAME_HEADER_LEN, Frame};
 use crate::segment::reader::read_frame;
 use crate::segment::redact::redact;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Returns the percentage of a segment's file that dropping its removed events would free.
 ///
@@ -31,8 +31,8 @@ type Failure = Box<dyn Error + Send + Sync>;
 pub(super) async fn gain_percent(
     bucket: &Bucket,
     segment: &SealedSegment,
-    removed: &BTreeMap<u16, Arc<Removed>>,
-) -> Result<u64, Failure> {
+    removed: &BTreeMap<u16, Arc<RemovedEvents>>,
+) -> Result<u64, BoxError> {
     let (mut trimmed, mut others) = (Vec::new(), Vec::new());
     for partition in bucket.feed.partitions_of(bucket.id, bucket.segment_set.bucket_count()) {
         let (partition, mut all) = (partition.get(), RoaringTreemap::new());
@@ -45,7 +45,7 @@ pub(super) async fn gain_percent(
         trimmed.push((partition, gone));
     }
     let stored_len = segment.file.view.compacted().map(|it| it.stored_len());
-    let trial = Trial { bucket, is_compacted: stored_len.is_some() };
+    let trial = GainSampler { bucket, is_compacted: stored_len.is_some() };
     let mut gain = trial.gain_bytes(&trimmed, EventFlags::COMPACTED).await?;
     // Also estimate the gain from the events that are not permanently trimmed. Those that were erased, or compacted on
     // another replica, contain filler bytes, which shrink when the file is first compressed.
@@ -59,10 +59,10 @@ pub(super) async fn gain_percent(
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(super) async fn compression_percent(segment: &SealedSegment) -> Result<u64, Failure> {
+pub(super) async fn compression_percent(segment: &SealedSegment) -> Result<u64, BoxError> {
     let end = segment.index.footer().used_len;
     let stride = usize::try_from((end / COMPACTION_SAMPLES).max(COMPACTED_BLOCK_BYTES))?;
-    let (mut before, mut after) = (0, Blocks::default());
+    let (mut before, mut after) = (0, SizeEstimator::default());
     for offset in (FIRST_FRAME_OFFSET..end).step_by(stride) {
         let bytes =
             read(segment.file.raw.as_ref(), offset, COMPACTED_BLOCK_BYTES.try_into()?).await?;
@@ -72,30 +72,31 @@ pub(super) async fn compression_percent(segment: &SealedSegment) -> Result<u64, 
     Ok(100 * before.saturating_sub(after.finish()?) / before.max(1))
 }
 
-struct Trial<'a> {
+struct GainSampler<'a> {
     bucket: &'a Bucket,
     /// Whether the segment is compressed already.
     is_compacted: bool,
 }
 
-impl Trial<'_> {
+impl GainSampler<'_> {
     /// Estimates the bytes freed by redacting `events` with `flags` and compressing them. With `EventFlags::NONE`, only
     /// events that are already redacted contribute.
     async fn gain_bytes(
         &self,
         events: &[(u16, RoaringTreemap)],
         flags: EventFlags,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, BoxError> {
         let total: u64 = events.iter().map(|(_, set)| set.len()).sum();
         let samples = total.min(COMPACTION_SAMPLES);
-        let (mut before, mut after) = (Blocks::default(), Blocks::default());
+        let (mut before, mut after) = (SizeEstimator::default(), SizeEstimator::default());
         // Pick each sample at a random position, because evenly spaced samples could be biased by a repeating pattern
         // of events.
         let mut prng = sierradb_io::Prng::new(total);
         for nth in 0..samples {
             let rank = prng.between(nth * total / samples, (nth + 1) * total / samples - 1);
-            let (partition, sequence) = select(events, rank).ok_or("a sample is out of range")?;
-            let old = self.read(partition, sequence).await?;
+            let (partition, sequence) =
+                nth_event(events, rank).ok_or("a sample is out of range")?;
+            let old = self.read_frame(partition, sequence).await?;
             let flags_of = |it| if it == sequence { flags } else { EventFlags::NONE };
             let new = redact(&old, flags_of)?.map_or_else(|| old.clone(), |it| it.frame);
             let (bytes, is_redacted) = stored_event(&new, sequence)?;
@@ -108,10 +109,11 @@ impl Trial<'_> {
         Ok(gain.saturating_mul(total).checked_div(samples).unwrap_or(0))
     }
 
-    async fn read(&self, partition: u16, sequence: u64) -> Result<Frame, Failure> {
+    async fn read_frame(&self, partition: u16, sequence: u64) -> Result<Frame, BoxError> {
         let segments = &self.bucket.segment_set;
-        let (file, offset) =
-            frame_of(segments, partition, sequence).await?.ok_or("an event is in no index")?;
+        let (file, offset) = sequence_frame(segments, partition, sequence)
+            .await?
+            .ok_or("an event is in no index")?;
         let frame = read_frame(file.raw.as_ref(), offset).await;
         Ok(frame.map_err(|error| segments.read_error(&file, offset, &error))?)
     }
@@ -119,12 +121,12 @@ impl Trial<'_> {
 
 /// Adds up the stored size of data, part of which is compressed in blocks.
 #[derive(Default)]
-struct Blocks {
+struct SizeEstimator {
     block: Vec<u8>,
     size_bytes: u64,
 }
 
-impl Blocks {
+impl SizeEstimator {
     fn add(&mut self, bytes: &[u8], is_compressed: bool) -> std::io::Result<()> {
         if !is_compressed {
             self.size_bytes += bytes.len() as u64;
@@ -148,9 +150,9 @@ impl Blocks {
 
 /// Returns the on-disk bytes of the event at `sequence`, and whether the event is redacted. For the first event of a
 /// frame, the bytes include the frame and transaction headers.
-fn stored_event(frame: &Frame, sequence: u64) -> Result<(Vec<u8>, bool), Failure> {
+fn stored_event(frame: &Frame, sequence: u64) -> Result<(Vec<u8>, bool), BoxError> {
     let (mut start, mut end) = (0, FRAME_HEADER_LEN + TRANSACTION_HEADER_LEN);
-    for (event, own) in event_keys(frame)?.1.zip(frame.header.first_sequence..) {
+    for (event, own) in decode_events(frame)?.1.zip(frame.header.first_sequence..) {
         let event = event?;
         end += event.encoded_len() as usize;
         if own == sequence {
@@ -165,7 +167,7 @@ fn stored_event(frame: &Frame, sequence: u64) -> Result<(Vec<u8>, bool), Failure
 }
 
 /// Returns the partition and sequence of the event at zero-based position `rank` in the concatenated `events` sets.
-fn select(events: &[(u16, RoaringTreemap)], mut rank: u64) -> Option<(u16, u64)> {
+fn nth_event(events: &[(u16, RoaringTreemap)], mut rank: u64) -> Option<(u16, u64)> {
     events.iter().find_map(|(partition, set)| {
         let found = set.select(rank);
         rank = rank.saturating_sub(set.len());
@@ -179,7 +181,7 @@ mod tests {
 
     #[test]
     fn compressed_data_counts_with_its_compressed_size() {
-        let mut blocks = Blocks::default();
+        let mut blocks = SizeEstimator::default();
         blocks.add(&[7; 1_000], true).unwrap();
         assert!((1..100).contains(&blocks.finish().unwrap()));
     }

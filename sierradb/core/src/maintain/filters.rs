@@ -5,23 +5,23 @@ use std::sync::atomic::Ordering;
 
 use sierradb_io::{Mono, site};
 
-use super::indexes::{Indexes, report};
+use super::indexes::{IndexManager, request_rebuild};
 use super::retries::Retries;
-use crate::bucket::running::Bucket;
-use crate::index::file::page::Keys;
+use crate::bucket::state::Bucket;
+use crate::index::file::page::KeyKind;
 
 /// The number of filters installed at once. They are batched because each update copies the bucket's list of index
 /// files.
 const BATCH_FILTERS: usize = 64;
 
 /// Loads and evicts index filters whenever the set of index files or the memory budget changes. Never returns.
-pub(super) async fn keep(indexes: &Indexes) {
+pub(super) async fn run_loader(indexes: &IndexManager) {
     let (mut retries, mut has_warned) = (Retries::default(), false);
     loop {
         let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
         let is_set = indexes.is_filter_memory_set.load(Ordering::Acquire);
         let max_bytes = indexes.filter_max_bytes.load(Ordering::Relaxed);
-        let wanted: Vec<u64> = indexes.buckets.each().map(|it| wanted_by(&it.bucket)).collect();
+        let wanted: Vec<u64> = indexes.buckets.iter().map(|it| needed_bytes(&it.bucket)).collect();
         let wanted_bytes: u64 = wanted.iter().sum();
         // A budget of 0 turns the filters off on purpose.
         let is_short = is_set && max_bytes > 0 && wanted_bytes > max_bytes;
@@ -35,17 +35,21 @@ pub(super) async fn keep(indexes: &Indexes) {
         }
         has_warned = is_short;
         let share = fair_share(wanted, max_bytes);
-        for open in indexes.buckets.each() {
-            fit(&open.bucket, share, &mut retries, now).await;
+        for open in indexes.buckets.iter() {
+            fit_to_budget(&open.bucket, share, &mut retries, now).await;
         }
-        indexes.wait(changed, retries.next_after(now)).await;
+        indexes.wait_for_change(changed, retries.next_after(now)).await;
     }
 }
 
 /// Returns the memory that all filters of `bucket` need.
-fn wanted_by(bucket: &Bucket) -> u64 {
+fn needed_bytes(bucket: &Bucket) -> u64 {
     let sealed = bucket.segment_set.read().sealed.clone();
-    sealed.sources().iter().flat_map(|it| Keys::ALL.map(|keys| it.index.filter_bytes(keys))).sum()
+    sealed
+        .sources()
+        .iter()
+        .flat_map(|it| KeyKind::ALL.map(|keys| it.index.filter_bytes(keys)))
+        .sum()
 }
 
 /// Returns the limit per bucket with which buckets that need `wanted` bytes share `max_bytes`. If their sum fits, the
@@ -65,11 +69,11 @@ fn fair_share(mut wanted: Vec<u64>, max_bytes: u64) -> u64 {
 
 /// Selects the bucket's highest-priority filters that fit into `room` bytes. Unloads all other filters, then loads the
 /// selected ones.
-async fn fit(bucket: &Bucket, max_bytes: u64, retries: &mut Retries, now: Mono) {
+async fn fit_to_budget(bucket: &Bucket, max_bytes: u64, retries: &mut Retries, now: Mono) {
     let (segment_set, mut room) = (&bucket.segment_set, max_bytes);
     let (mut missing, mut dropped) = (Vec::new(), Vec::new());
     let sealed = segment_set.read().sealed.clone();
-    for keys in Keys::ALL {
+    for keys in KeyKind::ALL {
         for source in sealed.sources().iter().rev() {
             let left = room.checked_sub(source.index.filter_bytes(keys));
             room = left.unwrap_or(room);
@@ -83,12 +87,12 @@ async fn fit(bucket: &Bucket, max_bytes: u64, retries: &mut Retries, now: Mono) 
     drop(sealed); // this reference would keep evicted filters alive
     if !dropped.is_empty() {
         bucket.io.mark(site!("index.filter_dropped"));
-        segment_set.change_sealed(|sealed| {
+        segment_set.update_sealed(|sealed| {
             dropped.iter().for_each(|(index, keys)| sealed.set_filter(index, *keys, None));
         });
     }
     #[cfg(feature = "recompute")]
-    bucket.io.recompute(|_| super::recompute::sources(&segment_set.read().sealed, max_bytes));
+    bucket.io.recompute(|_| super::recompute::check_sources(&segment_set.read().sealed, max_bytes));
     missing.retain(|(index, _)| retries.may_try(bucket.id, index.span(), now));
     for batch in missing.chunks(BATCH_FILTERS) {
         let mut read = Vec::new();
@@ -96,12 +100,12 @@ async fn fit(bucket: &Bucket, max_bytes: u64, retries: &mut Retries, now: Mono) 
             match index.read_filter(*keys).await {
                 Ok(filter) => read.push((index, *keys, filter)),
                 Err(error) => {
-                    retries.failed(bucket.id, index.span(), bucket.io.clock().now());
-                    report(bucket, index, &error);
+                    retries.record_failure(bucket.id, index.span(), bucket.io.clock().now());
+                    request_rebuild(bucket, index, &error);
                 }
             }
         }
-        segment_set.change_sealed(|sealed| {
+        segment_set.update_sealed(|sealed| {
             read.into_iter().for_each(|(index, keys, it)| sealed.set_filter(index, keys, Some(it)));
         });
     }

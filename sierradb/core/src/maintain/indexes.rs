@@ -15,16 +15,16 @@ use crate::base::limits::{
 };
 use crate::base::stats::{IndexStats, StreamCacheStats};
 use crate::bucket::open_buckets::OpenBuckets;
-use crate::bucket::running::Bucket;
+use crate::bucket::state::Bucket;
 use crate::cache::block_cache::BlockCache;
-use crate::index::file::page::Keys;
-use crate::index::file::pages::IndexError;
-use crate::index::lookup::sources::Index;
+use crate::index::file::page::KeyKind;
+use crate::index::file::page_reader::IndexError;
+use crate::index::lookup::sources::IndexFile;
 use crate::segment::reader::ReadFailure;
 
 /// The shared state of the task that maintains the indexes of sealed segments in all buckets.
 #[derive(Debug)]
-pub(crate) struct Indexes {
+pub(crate) struct IndexManager {
     pub(super) io: Io,
     pub(super) buckets: Arc<OpenBuckets>,
     pub(super) cache: Arc<BlockCache>,
@@ -43,7 +43,7 @@ pub(crate) struct Indexes {
     merge_retries: Mutex<Retries>,
 }
 
-impl Indexes {
+impl IndexManager {
     pub(crate) fn new(
         io: Io,
         buckets: Arc<OpenBuckets>,
@@ -85,20 +85,20 @@ impl Indexes {
     pub(crate) fn set_head_memory(&self, max_bytes: u64) {
         let max_bytes = self.io.knob(site!("index.head_bytes"), max_bytes, 0);
         self.head_max_bytes.store(max_bytes, Ordering::Relaxed);
-        self.share_memory();
+        self.distribute_memory();
     }
 
     pub(crate) fn set_stream_memory(&self, max_bytes: u64) {
         let max_bytes = self.io.knob(site!("streams.max_bytes"), max_bytes, 0);
         self.stream_max_bytes.store(max_bytes, Ordering::Relaxed);
-        self.share_memory();
+        self.distribute_memory();
     }
 
     /// Divides the budgets of the head cache and the stream cache among the buckets.
-    fn share_memory(&self) {
+    fn distribute_memory(&self) {
         let [heads, streams] = [&self.head_max_bytes, &self.stream_max_bytes]
-            .map(|max_bytes| self.share_of(max_bytes.load(Ordering::Relaxed)));
-        for open in self.buckets.each() {
+            .map(|max_bytes| self.bucket_share(max_bytes.load(Ordering::Relaxed)));
+        for open in self.buckets.iter() {
             open.bucket.segment_set.heads.set_max_bytes(heads);
             open.bucket.segment_set.streams.set_max_bytes(streams);
         }
@@ -107,29 +107,28 @@ impl Indexes {
     pub(crate) fn stream_cache_stats(&self) -> StreamCacheStats {
         let max_bytes = self.stream_max_bytes.load(Ordering::Relaxed);
         let mut stats = StreamCacheStats { max_bytes, ..StreamCacheStats::default() };
-        self.buckets.each().for_each(|open| open.bucket.segment_set.streams.add_stats(&mut stats));
+        self.buckets.iter().for_each(|open| open.bucket.segment_set.streams.add_stats(&mut stats));
         stats
     }
 
     /// Redistributes the memory budgets after a bucket was opened or closed.
-    pub(crate) fn buckets_changed(&self) {
-        self.share_memory();
+    pub(crate) fn on_buckets_changed(&self) {
+        self.distribute_memory();
         self.changed.notify_waiters();
     }
 
     /// Opens the merged index files that exist at startup, then merges indexes, loads filters and builds secondary
     /// indexes until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
-        for open in self.buckets.each() {
-            merge::adopt_runs(&self, &open).await;
+        for open in self.buckets.iter() {
+            merge::open_existing_runs(&self, &open).await;
         }
         // Run all five loops concurrently, since one merge may take an hour. `filters`, `failed` and `live` write no
         // files, so they can be cancelled at any point.
-        let filters = stop.run_until_cancelled(filters::keep(&self));
+        let filters = stop.run_until_cancelled(filters::run_loader(&self));
         let failed = stop.run_until_cancelled(merge::drop_failed_runs(&self));
-        let live = stop.run_until_cancelled(live_secondary::keep_restoring(&self));
-        let (runs, files) =
-            (merge::keep_merging(&self, &stop), secondary::keep_files(&self, &stop));
+        let live = stop.run_until_cancelled(live_secondary::run_restores(&self));
+        let (runs, files) = (merge::run_merges(&self, &stop), secondary::run_builds(&self, &stop));
         futures_util::future::join5(failed, filters, runs, live, files).await;
     }
 
@@ -140,11 +139,11 @@ impl Indexes {
             head_max_bytes: self.head_max_bytes.load(Ordering::Relaxed),
             ..IndexStats::default()
         };
-        for open in self.buckets.each() {
+        for open in self.buckets.iter() {
             let bucket = &open.bucket;
             let sealed = bucket.segment_set.read().sealed.clone();
             stats.sources = stats.sources.max(sealed.sources().len() as u64);
-            stats.merges_due += sealed.due_runs(self.run_inputs).count() as u64;
+            stats.merges_due += sealed.mergeable_spans(self.run_inputs).count() as u64;
             stats.pinned_bytes +=
                 sealed.iter().map(|it| it.index.pinned_bytes() as u64).sum::<u64>();
             for run in sealed.runs() {
@@ -153,7 +152,7 @@ impl Indexes {
                 stats.pinned_bytes += run.pinned_bytes() as u64;
             }
             for (source, keys) in
-                sealed.sources().iter().flat_map(|it| Keys::ALL.map(|keys| (it, keys)))
+                sealed.sources().iter().flat_map(|it| KeyKind::ALL.map(|keys| (it, keys)))
             {
                 let bytes = source.index.filter_bytes(keys);
                 stats.filter_wanted_bytes += bytes;
@@ -171,12 +170,12 @@ impl Indexes {
     }
 
     /// Returns each bucket's share of a budget.
-    fn share_of(&self, bytes: u64) -> u64 {
+    fn bucket_share(&self, bytes: u64) -> u64 {
         bytes / self.buckets.len().max(1) as u64
     }
 
     /// Waits until `changed` is notified, or until the time `retry` if one is given.
-    pub(super) async fn wait(&self, changed: Notified<'_>, retry: Option<Mono>) {
+    pub(super) async fn wait_for_change(&self, changed: Notified<'_>, retry: Option<Mono>) {
         let Some(retry) = retry else { return changed.await };
         tokio::select! {
             biased; // the order does not matter
@@ -187,12 +186,12 @@ impl Indexes {
 }
 
 /// Schedules the rebuild of an unreadable index file, as a failed read would.
-pub(super) fn report(bucket: &Bucket, index: &Index, error: &IndexError) {
+pub(super) fn request_rebuild(bucket: &Bucket, index: &IndexFile, error: &IndexError) {
     match index {
-        Index::Run(run) => bucket.segment_set.run_failed(run, error),
-        Index::Segment(_) if error.shortage().is_some() => {}
-        Index::Segment(segment) => {
-            bucket.segment_set.repairs.want(segment.file.number);
+        IndexFile::Run(run) => bucket.segment_set.record_run_error(run, error),
+        IndexFile::Segment(_) if error.fd_limit_error().is_some() => {}
+        IndexFile::Segment(segment) => {
+            bucket.segment_set.repairs.request(segment.file.number);
             bucket.maintain_wake.notify_one();
         }
     }

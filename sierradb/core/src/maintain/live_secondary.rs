@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use sierradb_io::{Shutdown, mutant, site};
 
-use super::indexes::Indexes;
+use super::indexes::IndexManager;
 use super::retries::Retries;
-use super::secondary::note_failure;
+use super::secondary::record_failure;
 use crate::base::limits::SECONDARY_SAVE_BYTES;
 use crate::bucket::open_buckets::OpenBucket;
-use crate::bucket::running::Bucket;
+use crate::bucket::state::Bucket;
 use crate::index::file::run::Span;
 use crate::index::lookup::LiveSegment;
-use crate::index::secondary::builds::Claim;
+use crate::index::secondary::builds::BuildGuard;
 use crate::index::secondary::scan::{ScanFailure, scan_from};
 use crate::index::secondary::unsealed;
 
@@ -42,7 +42,7 @@ pub(super) async fn save(bucket: &Bucket, dir: &Path, is_closing: bool) {
     let pages = unsealed::encode(&index, number, end, bucket.segment_set.hash_seed());
     drop(index); // otherwise the next commit would copy it
     bucket.io.chaos(site!("secondary.saving")).await;
-    with_segment(bucket, number, |live| live.secondary.resume());
+    with_segment(bucket, number, |live| live.secondary.resume_updates());
     match unsealed::store(bucket.io.disk(), dir, pages).await {
         Ok(()) => bucket.io.mark(site!("secondary.saved")),
         Err(error) => {
@@ -52,11 +52,11 @@ pub(super) async fn save(bucket: &Bucket, dir: &Path, is_closing: bool) {
 }
 
 /// Restores the secondary index of each unsealed segment that lacks one. Never returns.
-pub(super) async fn keep_restoring(indexes: &Indexes) {
+pub(super) async fn run_restores(indexes: &IndexManager) {
     let (mut retries, clock) = (Retries::default(), indexes.io.clock());
     loop {
         let (changed, now) = (indexes.changed.notified(), clock.now());
-        for open in indexes.buckets.each() {
+        for open in indexes.buckets.iter() {
             let missing: Vec<_> = {
                 let segments = open.bucket.segment_set.read();
                 let missing = segments.live.iter().filter(|it| it.secondary.index().is_none());
@@ -69,23 +69,23 @@ pub(super) async fn keep_restoring(indexes: &Indexes) {
                     && let Some(Err(error)) =
                         stop.run_until_cancelled(restore(indexes, &open, span.first)).await
                 {
-                    note_failure(&open.bucket, span, &error, &mut retries);
+                    record_failure(&open.bucket, span, &error, &mut retries);
                 }
             }
         }
-        indexes.wait(changed, retries.next_after(now)).await;
+        indexes.wait_for_change(changed, retries.next_after(now)).await;
     }
 }
 
 /// Restores the secondary index of unsealed segment `number`: loads the saved index, then indexes the frames written
 /// since the save.
 async fn restore(
-    indexes: &Indexes,
+    indexes: &IndexManager,
     OpenBucket { bucket, dir, .. }: &OpenBucket,
     number: u64,
 ) -> Result<(), ScanFailure> {
     let begun = with_segment(bucket, number, |live| {
-        live.secondary.defer();
+        live.secondary.defer_updates();
         (Arc::clone(&live.file), live.used_len)
     });
     let Some((file, used_len)) = begun else { return Ok(()) };
@@ -99,7 +99,7 @@ async fn restore(
     let scanned = scan_from(&file.raw, saved, used_len, seed).await;
     let restored = with_segment(bucket, number, |live| {
         let restored = scanned.map(|index| live.secondary.restore(index, saved_len));
-        live.secondary.resume();
+        live.secondary.resume_updates();
         restored
     });
     restored.unwrap_or(Ok(()))
@@ -115,6 +115,6 @@ fn with_segment<T>(
     bucket.segment_set.write().live.iter_mut().find(|live| live.file.number == number).map(change)
 }
 
-fn begin_build<'a>(bucket: &'a Bucket, span: Span, cancel: &Shutdown) -> Option<Claim<'a>> {
+fn begin_build<'a>(bucket: &'a Bucket, span: Span, cancel: &Shutdown) -> Option<BuildGuard<'a>> {
     bucket.segment_set.secondary.as_ref()?.builds.begin(span, cancel)
 }

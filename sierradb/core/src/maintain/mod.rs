@@ -1,12 +1,12 @@
 //! The background work of a store. Six tasks serve all buckets, each on its own thread.
 //!
 //! # How it works
-//! - `run` ([`Maintenance`]) seals rolled segments and rebuilds corrupt index files. It also extends checkpoints
-//!   (`checkpoint`), and saves the ends of the logs and the lists of corrupt positions (`notes`).
-//! - `space` ([`SpaceWatch`]) checks the free disk space, and preallocates space ahead of each log.
-//! - `indexes` ([`Indexes`]) merges index files into runs (`merge`) and keeps filters in memory (`filters`). It also
+//! - `sealing` ([`Maintenance`]) seals rolled segments and rebuilds corrupt index files. It also extends checkpoints
+//!   (`checkpoint`), and saves the ends of the logs and the lists of corrupt positions (`log_status`).
+//! - `disk_space` ([`SpaceMonitor`]) checks the free disk space, and preallocates space ahead of each log.
+//! - `indexes` ([`IndexManager`]) merges index files into runs (`merge`) and keeps filters in memory (`filters`). It also
 //!   builds missing secondary indexes (`secondary`). `retries` provides the backoff after failures.
-//! - `live_secondary` saves the secondary index of unsealed segments for `run`, and restores it for `indexes`.
+//! - `live_secondary` saves the secondary index of unsealed segments for `sealing`, and restores it for `indexes`.
 //! - `scrub` ([`Scrub`]) slowly reads all stored data to find bit rot.
 //! - `redaction` overwrites erased content, and `compaction` frees the space of erased and trimmed events
 //!   where `compaction_gain` expects enough of it.
@@ -24,24 +24,24 @@
 mod checkpoint;
 mod compaction;
 mod compaction_gain;
+mod disk_space;
 mod filters;
 mod indexes;
 mod live_secondary;
+mod log_status;
 mod merge;
-mod notes;
 #[cfg(feature = "recompute")]
 mod recompute;
 mod redaction;
 mod retries;
-mod run;
 mod scrub;
+mod sealing;
 mod secondary;
-mod space;
 
-pub(crate) use compaction::keep_compacting;
-pub(crate) use indexes::Indexes;
-pub(crate) use notes::Notes;
-pub(crate) use redaction::keep_redacting;
-pub(crate) use run::Maintenance;
+pub(crate) use compaction::run_compaction;
+pub(crate) use disk_space::SpaceMonitor;
+pub(crate) use indexes::IndexManager;
+pub(crate) use log_status::LogStatusFiles;
+pub(crate) use redaction::run_redaction;
 pub(crate) use scrub::Scrub;
-pub(crate) use space::SpaceWatch;
+pub(crate) use sealing::Maintenance;

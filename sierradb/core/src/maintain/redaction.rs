@@ -19,53 +19,55 @@ use sierradb_io::{Io, Mono, Shutdown, mutant, site};
 use crate::base::extension;
 use crate::base::features::Features;
 use crate::base::feed::Feed;
-use crate::base::hash::{Term, stream_hash, term_hash};
+use crate::base::hash::{TermKind, stream_hash, term_hash};
 use crate::base::knobs::REDACTION_BATCH_EVENTS;
 use crate::base::limits::{
     REDACTION_BYTES_PER_SECOND, REDACTION_RETRY_MAX, REMOVAL_CHECK_INTERVAL,
     REMOVALS_SAVE_BYTES_PER_SECOND, REMOVALS_SAVE_PAUSE_MAX, REMOVALS_SAVE_PAUSE_PER_NOTE,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
-use crate::bucket::running::Bucket;
+use crate::bucket::state::Bucket;
 use crate::cache::streams::StreamName;
-use crate::directory::damaged::delete_copies;
+use crate::directory::corrupt_copies::delete_copies;
 use crate::directory::journal::Journal;
 use crate::directory::overwrite::{OverwriteError, overwrite};
 use crate::index::lookup::DataFile;
 use crate::index::removed::EventSet;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::index::secondary::purge::RemovedTags;
-use crate::read::locate::frame_of;
-use crate::segment::compacted::{CompactError, remove_draft};
-use crate::segment::event_codec::{EventFlags, event_keys};
+use crate::read::locate::sequence_frame;
+use crate::segment::compacted::{CompactError, remove_temp_file};
+use crate::segment::event_codec::{EventFlags, decode_events};
 use crate::segment::frame::Frame;
 use crate::segment::reader::read_frame;
 use crate::segment::redact::redact;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Runs the redaction loop until `stop`. Stays idle until erasure or trimming is first enabled.
-pub(crate) async fn keep_redacting(
+pub(crate) async fn run_redaction(
     io: Io,
     feed: Arc<Feed>,
     buckets: Arc<OpenBuckets>,
     stop: Shutdown,
 ) {
-    if stop.run_until_cancelled(feed.until_enabled(Features::allow_removals)).await.is_none() {
+    if stop.run_until_cancelled(feed.wait_for_features(Features::allow_removals)).await.is_none() {
         return;
     }
-    let mut schedules: BTreeMap<u16, Schedule> = BTreeMap::new();
+    let mut schedules: BTreeMap<u16, RedactionSchedule> = BTreeMap::new();
     loop {
         let (noted, is_closing) = (feed.noted.notified(), stop.is_cancelled());
         let mut has_worked = false;
-        for open in buckets.each().filter(|open| !open.bucket.is_read_only()) {
+        for open in buckets.iter().filter(|open| !open.bucket.is_read_only()) {
             let schedule = schedules.entry(open.bucket.id).or_default();
             if !schedule.bucket.ptr_eq(&Arc::downgrade(&open.bucket)) {
-                *schedule =
-                    Schedule { bucket: Arc::downgrade(&open.bucket), ..Schedule::default() };
+                *schedule = RedactionSchedule {
+                    bucket: Arc::downgrade(&open.bucket),
+                    ..RedactionSchedule::default()
+                };
             }
-            has_worked |= !is_closing && schedule.redact(&open).await;
-            schedule.save(&open, is_closing).await;
+            has_worked |= !is_closing && schedule.redact_batch(&open).await;
+            schedule.save_bitmaps(&open, is_closing).await;
         }
         if is_closing {
             return;
@@ -78,7 +80,7 @@ pub(crate) async fn keep_redacting(
 
 /// Tracks when to redact a bucket's next batch of erased events, and when to save its removal bitmaps.
 #[derive(Default)]
-struct Schedule {
+struct RedactionSchedule {
     bucket: Weak<Bucket>,
     /// The time of the next attempt and the current backoff delay, if redacting the last batch failed.
     retry: Option<(Mono, Duration)>,
@@ -90,16 +92,16 @@ struct Schedule {
     next_save: Option<Mono>,
 }
 
-impl Schedule {
+impl RedactionSchedule {
     /// Redacts one batch of erased events, unless backing off after a failure. Returns `true` if it redacted events
     /// without an error.
-    async fn redact(&mut self, open: &OpenBucket) -> bool {
+    async fn redact_batch(&mut self, open: &OpenBucket) -> bool {
         let (bucket, clock) = (&open.bucket, open.bucket.io.clock());
         if self.retry.is_some_and(|(at, _)| clock.now() < at) {
             return false;
         }
         let (batch, done) = Default::default();
-        let mut round = Round { open, batch, done, failure: None, bytes: 0 };
+        let mut round = RedactionRound { open, batch, done, failure: None, bytes: 0 };
         let outcome = round.run(self.skipped).await;
         let failed = usize::try_from(round.batch.len() - round.done.len()).unwrap_or(0);
         self.skipped = if round.batch.len() == REDACTION_BATCH_EVENTS.get() as u64 {
@@ -122,9 +124,13 @@ impl Schedule {
         !round.done.is_empty()
     }
 
-    async fn save(&mut self, OpenBucket { bucket, dir, .. }: &OpenBucket, is_closing: bool) {
+    async fn save_bitmaps(
+        &mut self,
+        OpenBucket { bucket, dir, .. }: &OpenBucket,
+        is_closing: bool,
+    ) {
         let (removals, now) = (&bucket.removals, bucket.io.clock().now());
-        let current = (removals.state().notes, removals.rounds());
+        let current = (removals.state().notes, removals.redaction_rounds());
         if current == self.saved || (Some(now) < self.next_save && !is_closing) {
             return;
         }
@@ -146,19 +152,19 @@ impl Schedule {
 }
 
 /// The redaction of one batch of events.
-struct Round<'a> {
+struct RedactionRound<'a> {
     open: &'a OpenBucket,
     batch: EventSet,
     done: EventSet,
     /// The first error that prevented an event in the batch from being redacted.
-    failure: Option<Failure>,
+    failure: Option<BoxError>,
     /// The bytes of the frames that were overwritten since the last pause.
     bytes: u64,
 }
 
 /// The events to redact in one segment, with their tags and cache keys.
 #[derive(Default)]
-struct Targets {
+struct RedactionTargets {
     events: EventSet,
     tags: RemovedTags,
     /// The stream cache keys of `events`.
@@ -166,15 +172,15 @@ struct Targets {
 }
 
 /// A segment file, and the offsets of its frames that contain events to redact.
-type Frames = (Arc<DataFile>, BTreeSet<u64>);
+type SegmentFrames = (Arc<DataFile>, BTreeSet<u64>);
 
-impl Round<'_> {
-    async fn run(&mut self, skipped: usize) -> Result<(), Failure> {
+impl RedactionRound<'_> {
+    async fn run(&mut self, skipped: usize) -> Result<(), BoxError> {
         let OpenBucket { bucket, dir, stop, .. } = self.open;
         let loaded = stop.run_until_cancelled(bucket.load_removals()).await;
         self.failure = loaded.and_then(Result::err).map(Into::into);
         let (notes, count) = self.take_batch(skipped);
-        let segments = stop.run_until_cancelled(self.locate()).await.unwrap_or_default();
+        let segments = stop.run_until_cancelled(self.locate_frames()).await.unwrap_or_default();
         for frames in segments.into_values() {
             // Apply the rate limit before each segment instead of after it, so that a small erasure is reported as done
             // without a pause.
@@ -222,10 +228,10 @@ impl Round<'_> {
         (state.notes, state.unredacted.len())
     }
 
-    async fn locate(&mut self) -> BTreeMap<u64, Frames> {
-        let (bucket, mut segments) = (&self.open.bucket, BTreeMap::<u64, Frames>::new());
+    async fn locate_frames(&mut self) -> BTreeMap<u64, SegmentFrames> {
+        let (bucket, mut segments) = (&self.open.bucket, BTreeMap::<u64, SegmentFrames>::new());
         for (partition, sequence) in self.batch.iter().collect::<Vec<_>>() {
-            match frame_of(&bucket.segment_set, partition, sequence).await {
+            match sequence_frame(&bucket.segment_set, partition, sequence).await {
                 Ok(Some((file, offset))) => {
                     _ = segments
                         .entry(file.number)
@@ -245,16 +251,16 @@ impl Round<'_> {
         segments
     }
 
-    async fn redact_segment(&mut self, (file, offsets): Frames) -> Result<(), Failure> {
+    async fn redact_segment(&mut self, (file, offsets): SegmentFrames) -> Result<(), BoxError> {
         let OpenBucket { bucket, dir, stop, .. } = self.open;
         let (io, segment_set) = (&bucket.io, &bucket.segment_set);
         let is_unguarded = mutant!(io, redaction_lost_in_compaction);
-        let _turn = if is_unguarded { None } else { Some(file.rewrite_turn().await) };
+        let _turn = if is_unguarded { None } else { Some(file.lock_for_rewrite().await) };
         if !is_unguarded {
-            remove_draft(io, dir, file.number).await?;
+            remove_temp_file(io, dir, file.number).await?;
         }
         let mut journal = Journal { segment: file.number, frames: Vec::new() };
-        let mut targets = Targets::default();
+        let mut targets = RedactionTargets::default();
         for offset in offsets {
             let Some(frame) = stop.run_until_cancelled(read_frame(file.raw.as_ref(), offset)).await
             else {
@@ -282,7 +288,9 @@ impl Round<'_> {
             if let Some(len) = file.view.compacted().map(|it| it.stored_len()) {
                 // Redacting a compacted segment rewrites the whole file. Like a compaction, the rewrite may use the
                 // disk space reserve.
-                if bucket.reserve.measure(io).await? < bucket.reserve.rewrite_floor_bytes() + len {
+                if bucket.reserve.measure_free(io).await?
+                    < bucket.reserve.rewrite_floor_bytes() + len
+                {
                     return Err(format!(
                         "not enough free disk space to rewrite segment {}",
                         file.number
@@ -306,20 +314,23 @@ impl Round<'_> {
         }
         segment_set.drop_cached_frames(&file);
         segment_set.streams.remove(targets.cached);
-        self.done.unite(targets.events);
+        self.done.merge(targets.events);
         Ok(())
     }
 
     /// Adds the events of `frame` that belong to the batch to `targets`.
-    fn list_targets(&self, frame: &Frame, targets: &mut Targets) -> Result<(), Failure> {
+    fn list_targets(&self, frame: &Frame, targets: &mut RedactionTargets) -> Result<(), BoxError> {
         let (segment_set, partition) = (&self.open.bucket.segment_set, frame.header.partition);
-        for (event, sequence) in event_keys(frame)?.1.flatten().zip(frame.header.first_sequence..) {
+        for (event, sequence) in
+            decode_events(frame)?.1.flatten().zip(frame.header.first_sequence..)
+        {
             if self.batch.contains(partition, sequence) {
                 let hash = stream_hash(segment_set.hash_seed(), partition, event.stream_id);
                 let name = StreamName { partition, stream_id: event.stream_id, hash };
                 targets.cached.push(segment_set.streams.key(name, event.stream_version));
                 targets.events.insert(partition, sequence);
-                let hash_of = |tag| term_hash(segment_set.hash_seed(), Term::Tag, partition, tag);
+                let hash_of =
+                    |tag| term_hash(segment_set.hash_seed(), TermKind::Tag, partition, tag);
                 targets
                     .tags
                     .extend(extension::tags(event.extensions).map(|tag| (hash_of(tag), sequence)));
@@ -328,7 +339,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    async fn write(&self, file: &DataFile, journal: Journal) -> Result<(), Failure> {
+    async fn write(&self, file: &DataFile, journal: Journal) -> Result<(), BoxError> {
         let OpenBucket { bucket, dir, space, .. } = self.open;
         // The bucket may be read-only because an overwrite failed. Starting another would replace the journal that the
         // next startup needs.
@@ -343,7 +354,7 @@ impl Round<'_> {
         if let Err(OverwriteError::Compacted(CompactError::Block { offset, source })) = &outcome
             && !source.lacks_handles()
         {
-            bucket.segment_set.note_damage(file.number, *offset, &source.to_string());
+            bucket.segment_set.record_corruption(file.number, *offset, &source.to_string());
         }
         Ok(outcome?)
     }

@@ -17,7 +17,7 @@ impl Retries {
     }
 
     /// Records a failure, and returns whether it is the first.
-    pub(super) fn failed(&mut self, bucket_id: u16, span: Span, now: Mono) -> bool {
+    pub(super) fn record_failure(&mut self, bucket_id: u16, span: Span, now: Mono) -> bool {
         // Drop old entries: work that has not failed again for this long has succeeded or is no longer needed.
         self.0.retain(|key, (_, not_before)| {
             *key == (bucket_id, span) || now < *not_before + INDEX_RETRY_MAX
@@ -44,7 +44,7 @@ mod tests {
             (Retries::default(), Span { first: 1, last: 16 }, Mono(0));
         for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600] {
             now = now + INDEX_RETRY_MAX * 5;
-            assert_eq!(retries.failed(0, span, now), seconds == 1);
+            assert_eq!(retries.record_failure(0, span, now), seconds == 1);
             assert_eq!(retries.next_after(now).unwrap().since(now).as_secs(), seconds);
             assert!(!retries.may_try(0, span, now) && retries.may_try(1, span, now));
         }

@@ -19,24 +19,24 @@ use std::time::Duration;
 use sierradb_io::{DiskError, Io, Mono, Shutdown, mutant, site};
 use tokio::sync::Notify;
 
-use super::indexes::report;
+use super::indexes::request_rebuild;
 use crate::base::knobs::SCRUB_PIECE_BYTES;
 use crate::base::limits::{
-    DEFAULT_SCRUB_BYTES_PER_SECOND, DEFAULT_SCRUB_INTERVAL, MAX_NOTE_BYTES, MAX_SCRUB_INTERVAL,
-    SCRUB_FIRST_PAUSE, SCRUB_NOTE_INTERVAL,
+    DEFAULT_SCRUB_BYTES_PER_SECOND, DEFAULT_SCRUB_INTERVAL, MAX_SCRUB_INTERVAL,
+    MAX_SMALL_FILE_BYTES, SCRUB_FIRST_PAUSE, SCRUB_SAVE_INTERVAL,
 };
-use crate::base::lines;
 use crate::base::stats::ScrubStats;
+use crate::base::text_file;
 use crate::bucket::open_buckets::OpenBuckets;
-use crate::bucket::running::Bucket;
 use crate::bucket::seal::NO_DIGEST;
+use crate::bucket::state::Bucket;
 use crate::index::file::page::PAGE_LEN;
-use crate::index::file::pages::IndexError;
-use crate::index::lookup::sources::Index;
+use crate::index::file::page_reader::IndexError;
+use crate::index::lookup::sources::IndexFile;
 use crate::index::lookup::{DataFile, SealedSegment};
-use crate::segment::around::Unreadable;
 use crate::segment::file::ActiveSegment;
 use crate::segment::reader::{FrameReader, ReadFailure, ScanError, read_segment_header};
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The name of the file in the data directory that stores the scrub's progress.
 const SCRUB_NAME: &str = "scrub";
@@ -63,14 +63,14 @@ struct ScrubState {
     /// The last segment that this pass reads in the current bucket. It is fixed in advance, or the pass might never
     /// finish a log that grows faster than it is scrubbed.
     last_in_bucket: Option<u64>,
-    haste: Haste,
+    request: ScrubRequest,
     passes: u64,
     read_bytes: u64,
 }
 
 /// Whether an operator has requested an immediate scrub of all segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Haste {
+enum ScrubRequest {
     No,
     /// A scrub was requested, and starts when the current segment has been read.
     Wanted,
@@ -86,7 +86,7 @@ struct Position {
 }
 
 /// A segment to scrub. It contains at least one committed frame.
-struct Target {
+struct ScrubTarget {
     bucket: Arc<Bucket>,
     file: Arc<DataFile>,
     /// The end of the committed frames.
@@ -101,7 +101,7 @@ impl Scrub {
             bytes_per_second: DEFAULT_SCRUB_BYTES_PER_SECOND,
             next: Position::default(),
             last_in_bucket: None,
-            haste: Haste::No,
+            request: ScrubRequest::No,
             passes: 0,
             read_bytes: 0,
         });
@@ -118,50 +118,61 @@ impl Scrub {
 
     /// Requests a scrub of all segments without pauses between them. Does nothing if a requested scrub is already
     /// running.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn request_full_pass(&self) {
         let mut state = self.state();
-        if state.haste == Haste::No {
-            state.haste = Haste::Wanted;
+        if state.request == ScrubRequest::No {
+            state.request = ScrubRequest::Wanted;
         }
         drop(state);
         self.changed.notify_one();
     }
 
     pub(crate) fn stats(&self) -> ScrubStats {
-        let ScrubState { next, haste, passes, read_bytes, .. } = *self.state();
-        let next = if haste == Haste::Wanted { Position::default() } else { next };
+        let ScrubState { next, request, passes, read_bytes, .. } = *self.state();
+        let next = if request == ScrubRequest::Wanted { Position::default() } else { next };
         let (mut segments, mut segments_read) = (0, 0);
-        for open in self.buckets.each() {
+        for open in self.buckets.iter() {
             let bucket = &open.bucket;
             let last = last_segment(bucket);
             segments += last;
-            segments_read += next.first_in(bucket.id).map_or(last, |first| last.min(first - 1));
+            segments_read +=
+                next.first_segment_in(bucket.id).map_or(last, |first| last.min(first - 1));
         }
-        ScrubStats { segments, segments_read, is_hurried: haste != Haste::No, passes, read_bytes }
+        ScrubStats {
+            segments,
+            segments_read,
+            is_hurried: request != ScrubRequest::No,
+            passes,
+            read_bytes,
+        }
     }
 
     /// Reads segment after segment until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
         let mut noted_at = self.io.clock().now();
         // Keep the first pause short, or a process that restarts often would never scrub anything.
-        let first_pause = self.pause(noted_at, SCRUB_FIRST_PAUSE);
+        let first_pause = self.wait_until_due(noted_at, SCRUB_FIRST_PAUSE);
         if stop.run_until_cancelled(first_pause).await.is_none() {
             return;
         }
         if !mutant!(self.io, scrub_forgets_position) {
-            self.recall().await;
+            self.load_position().await;
         }
         loop {
             let begun = self.io.clock().now();
-            if stop.run_until_cancelled(self.step()).await.is_none() {
+            if stop.run_until_cancelled(self.scrub_next()).await.is_none() {
                 return;
             }
             let now = self.io.clock().now();
-            if now.since(noted_at) >= SCRUB_NOTE_INTERVAL {
-                self.note().await;
+            if now.since(noted_at) >= SCRUB_SAVE_INTERVAL {
+                self.save_position().await;
                 noted_at = now;
             }
-            if stop.run_until_cancelled(self.pause(begun, MAX_SCRUB_INTERVAL)).await.is_none() {
+            if stop
+                .run_until_cancelled(self.wait_until_due(begun, MAX_SCRUB_INTERVAL))
+                .await
+                .is_none()
+            {
                 return;
             }
         }
@@ -169,10 +180,10 @@ impl Scrub {
 
     /// Waits until the next segment is due. The delay after `begun` is the scrub interval divided by the number of
     /// segments, but at most `longest`.
-    async fn pause(&self, begun: Mono, longest: Duration) {
+    async fn wait_until_due(&self, begun: Mono, longest: Duration) {
         loop {
-            let ScrubState { interval, haste, .. } = *self.state();
-            if haste != Haste::No {
+            let ScrubState { interval, request, .. } = *self.state();
+            if request != ScrubRequest::No {
                 return;
             }
             let segments = u32::try_from(self.stats().segments.max(1)).unwrap_or(u32::MAX);
@@ -190,37 +201,38 @@ impl Scrub {
     }
 
     /// Scrubs the next segment. After the last segment, records the pass as finished and resets the position.
-    async fn step(&self) {
+    async fn scrub_next(&self) {
         let mut next = {
             let mut state = self.state();
-            if state.haste == Haste::Wanted {
-                (state.haste, state.next) = (Haste::Begun, Position::default());
+            if state.request == ScrubRequest::Wanted {
+                (state.request, state.next) = (ScrubRequest::Begun, Position::default());
                 state.last_in_bucket = None;
             }
             state.next
         };
-        if let Some(target) = self.target(next) {
+        if let Some(target) = self.next_target(next) {
             if !mutant!(self.io, scrub_reads_nothing)
-                && let Err(error) = self.read(&target).await
+                && let Err(error) = self.verify_segment(&target).await
             {
                 tracing::warn!(%error, "failed to scrub a segment; retrying. No events are affected, but raise the limit on open files");
                 return;
             }
-            next = self.behind(&target);
+            next = self.position_after(&target);
         }
-        let is_over = self.target(next).is_none();
+        let is_over = self.next_target(next).is_none();
         let mut state = self.state();
         state.next = if is_over { Position::default() } else { next };
         if is_over {
             (state.passes, state.last_in_bucket) = (state.passes + 1, None);
-            state.haste = if state.haste == Haste::Begun { Haste::No } else { state.haste };
+            state.request =
+                if state.request == ScrubRequest::Begun { ScrubRequest::No } else { state.request };
             drop(state);
             tracing::info!("scrub pass finished");
         }
     }
 
     /// Returns the position at which the scrub continues after the given segment.
-    fn behind(&self, Target { bucket, file, .. }: &Target) -> Position {
+    fn position_after(&self, ScrubTarget { bucket, file, .. }: &ScrubTarget) -> Position {
         let newest = last_segment(bucket);
         let mut state = self.state();
         if file.number < *state.last_in_bucket.get_or_insert(newest) {
@@ -231,19 +243,24 @@ impl Scrub {
     }
 
     /// Returns the first segment at or after `next`.
-    fn target(&self, next: Position) -> Option<Target> {
-        self.buckets.each().find_map(|open| {
+    fn next_target(&self, next: Position) -> Option<ScrubTarget> {
+        self.buckets.iter().find_map(|open| {
             let bucket = Arc::clone(&open.bucket);
-            let first = next.first_in(bucket.id)?;
+            let first = next.first_segment_in(bucket.id)?;
             let segments = open.bucket.segment_set.read();
             let older = segments.sealed.partition_point(|it| it.file.number < first);
             if let Some(sealed) = segments.sealed.get(older) {
                 let (file, end_offset) = (sealed.file.clone(), sealed.index.footer().used_len);
-                return Some(Target { bucket, file, end_offset, sealed: Some(sealed.clone()) });
+                return Some(ScrubTarget {
+                    bucket,
+                    file,
+                    end_offset,
+                    sealed: Some(sealed.clone()),
+                });
             }
             let live =
                 segments.live.iter().find(|it| it.file.number >= first && it.end.is_some())?;
-            Some(Target {
+            Some(ScrubTarget {
                 bucket,
                 file: live.file.clone(),
                 end_offset: live.used_len,
@@ -253,24 +270,25 @@ impl Scrub {
     }
 
     /// Verifies a segment and its indexes, and reports their corruption. Fails for lack of file descriptors.
-    async fn read(&self, target: &Target) -> Result<(), DiskError> {
-        let Target { bucket, file, sealed, .. } = target;
-        if let Err(Finding { offset, cause, shortage }) = self.read_frames(target).await {
+    async fn verify_segment(&self, target: &ScrubTarget) -> Result<(), DiskError> {
+        let ScrubTarget { bucket, file, sealed, .. } = target;
+        if let Err(Finding { offset, cause, shortage }) = self.verify_frames(target).await {
             shortage.map_or(Ok(()), Err)?;
             self.io.mark(site!("scrub.damage_found"));
-            bucket.segment_set.damages.remind(file.number, offset);
-            bucket.segment_set.note_damage(file.number, offset, &cause);
+            bucket.segment_set.corruptions.requeue_repair(file.number, offset);
+            bucket.segment_set.record_corruption(file.number, offset, &cause);
         } else if sealed.as_ref().is_some_and(|it| it.index.footer().segment_digest == NO_DIGEST) {
             // The segment was sealed with corruption that has since been repaired, but a shutdown prevented the index
             // rebuild.
             bucket.rebuild_index(file.number).await;
         }
         if let Some(sealed) = sealed
-            && let Err(error) =
-                self.read_pages(sealed.index.footer().pages, |it| sealed.index.check_page(it)).await
+            && let Err(error) = self
+                .verify_pages(sealed.index.footer().pages, |it| sealed.index.check_page(it))
+                .await
         {
-            error.shortage().cloned().map_or(Ok(()), Err)?;
-            report(bucket, &Index::Segment(Arc::clone(sealed)), &error);
+            error.fd_limit_error().cloned().map_or(Ok(()), Err)?;
+            request_rebuild(bucket, &IndexFile::Segment(Arc::clone(sealed)), &error);
         }
         if let Some(compacted) = file.view.compacted()
             && compacted.has_intact_copies().await == Ok(false)
@@ -283,27 +301,27 @@ impl Scrub {
             file.lacks_copy.store(true, Ordering::Release);
         }
         if sealed.is_some() {
-            self.read_secondary(bucket, file.number).await;
+            self.verify_secondary(bucket, file.number).await;
         }
         Ok(())
     }
 
     /// Verifies the secondary index file of segment `number`, and each merged secondary index whose range ends at that
     /// segment.
-    async fn read_secondary(&self, bucket: &Bucket, number: u64) {
+    async fn verify_secondary(&self, bucket: &Bucket, number: u64) {
         let Some(files) = &bucket.segment_set.secondary else { return };
         let sealed = bucket.segment_set.read().sealed.clone();
-        for span in files.spans_around(number, number).filter(|span| files.has(*span)) {
+        for span in files.spans_covering(number, number).filter(|span| files.is_usable(*span)) {
             if let Some(file) = files.get(&sealed, span).await
                 && let Err(error) =
-                    self.read_pages(file.page_count(), |it| file.check_page(it)).await
+                    self.verify_pages(file.page_count(), |it| file.check_page(it)).await
             {
-                files.failed(span, &error);
+                files.mark_failed(span, &error);
             }
         }
     }
 
-    async fn read_pages<F>(&self, pages: u32, check: impl Fn(u32) -> F) -> Result<(), IndexError>
+    async fn verify_pages<F>(&self, pages: u32, check: impl Fn(u32) -> F) -> Result<(), IndexError>
     where
         F: Future<Output = Result<(), IndexError>>,
     {
@@ -312,27 +330,29 @@ impl Scrub {
             check(page).await?;
             unpaid += PAGE_LEN as u64;
             if unpaid >= SCRUB_PIECE_BYTES.get() {
-                self.pay(std::mem::take(&mut unpaid)).await;
+                self.throttle(std::mem::take(&mut unpaid)).await;
             }
         }
-        self.pay(unpaid).await;
+        self.throttle(unpaid).await;
         Ok(())
     }
 
     /// Verifies frames up to the first corrupt one. Only a repair or `verify` looks for intact frames after it.
-    async fn read_frames(&self, target: &Target) -> Result<(), Finding> {
+    async fn verify_frames(&self, target: &ScrubTarget) -> Result<(), Finding> {
         let file = &target.file.raw;
-        let header =
-            read_segment_header(file.as_ref()).await.map_err(|it| Finding::of_read(0, &it))?;
+        let header = read_segment_header(file.as_ref())
+            .await
+            .map_err(|it| Finding::from_read_error(0, &it))?;
         let reader = FrameReader::open(Arc::clone(file), ActiveSegment::new(header)).await;
-        let mut reader =
-            reader.map_err(|it| Finding::of_read(0, &it))?.where_unreadable(Unreadable::IsDamage);
+        let mut reader = reader
+            .map_err(|it| Finding::from_read_error(0, &it))?
+            .on_unreadable(OnUnreadable::Corrupt);
         let mut paid = 0;
         loop {
             let offset = reader.segment().end().end_offset;
             let is_at_end = offset >= target.end_offset;
             if is_at_end || offset - paid >= SCRUB_PIECE_BYTES.get() {
-                self.pay(offset - std::mem::replace(&mut paid, offset)).await;
+                self.throttle(offset - std::mem::replace(&mut paid, offset)).await;
             }
             if is_at_end {
                 let last_index = reader.segment().end().next_index - 1;
@@ -342,14 +362,16 @@ impl Scrub {
             match reader.next().await {
                 Ok(Some(_)) => {}
                 Ok(None) => return Err(Finding::at(offset, "unexpected end of file")),
-                Err(ScanError::Bad(bad)) => return Err(Finding::at(offset, bad.told())),
-                Err(ScanError::Disk(error)) => return Err(Finding::of_read(offset, &error)),
+                Err(ScanError::Bad(bad)) => return Err(Finding::at(offset, bad.message())),
+                Err(ScanError::Disk(error)) => {
+                    return Err(Finding::from_read_error(offset, &error));
+                }
             }
         }
     }
 
     /// Counts `bytes` as read, and sleeps long enough to stay within the rate limit.
-    async fn pay(&self, bytes: u64) {
+    async fn throttle(&self, bytes: u64) {
         let bytes_per_second = {
             let mut state = self.state();
             state.read_bytes += bytes;
@@ -360,16 +382,16 @@ impl Scrub {
     }
 
     /// Restores the saved position. If it is missing or unreadable, a new pass starts.
-    async fn recall(&self) {
-        let bytes = lines::read(&self.io, &self.dir, SCRUB_NAME, MAX_NOTE_BYTES).await;
+    async fn load_position(&self) {
+        let bytes = text_file::read(&self.io, &self.dir, SCRUB_NAME, MAX_SMALL_FILE_BYTES).await;
         let noted = bytes.ok().flatten().and_then(|bytes| Position::decode(&bytes));
         self.state().next = noted.unwrap_or_default();
     }
 
-    async fn note(&self) {
+    async fn save_position(&self) {
         let Position { bucket, segment } = self.state().next;
         let text = format!("format = {FORMAT}\nbucket = {bucket}\nsegment = {segment}\n");
-        let stored = self.io.replace_file(&self.dir, SCRUB_NAME, lines::encode(&text)).await;
+        let stored = self.io.replace_file(&self.dir, SCRUB_NAME, text_file::encode(&text)).await;
         if let Err(error) = stored {
             tracing::warn!(%error, "failed to save scrub progress; after a restart the scrub may repeat some segments");
         }
@@ -382,13 +404,14 @@ impl Scrub {
 
 impl Position {
     /// Returns the first segment of `bucket` at or after this position, or `None` if the position is past that bucket.
-    fn first_in(self, bucket: u16) -> Option<u64> {
+    fn first_segment_in(self, bucket: u16) -> Option<u64> {
         let first = if bucket == self.bucket { self.segment.max(1) } else { 1 };
         (bucket >= self.bucket).then_some(first)
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let fields = lines::decode(bytes).ok().filter(|it| it.get("format") == Some(&FORMAT))?;
+        let fields =
+            text_file::decode(bytes).ok().filter(|it| it.get("format") == Some(&FORMAT))?;
         let (bucket, segment) = (fields.get("bucket")?, fields.get("segment")?);
         Some(Self { bucket: bucket.parse().ok()?, segment: segment.parse().ok()? })
     }
@@ -407,8 +430,8 @@ impl Finding {
         Self { offset, cause: cause.to_string(), shortage: None }
     }
 
-    fn of_read(offset: u64, error: &dyn ReadFailure) -> Self {
-        Self { shortage: error.shortage().cloned(), ..Self::at(offset, error) }
+    fn from_read_error(offset: u64, error: &dyn ReadFailure) -> Self {
+        Self { shortage: error.fd_limit_error().cloned(), ..Self::at(offset, error) }
     }
 }
 

@@ -9,31 +9,31 @@ use std::time::Duration;
 
 use sierradb_io::{DiskErrorKind, Shutdown, site};
 
-use super::indexes::Indexes;
-use super::merge::{Merger, Paced};
+use super::indexes::IndexManager;
+use super::merge::{Merger, ThrottledOutput};
 use super::retries::Retries;
 use crate::base::limits::MERGE_BYTES_PER_SECOND;
 use crate::bucket::open_buckets::OpenBucket;
-use crate::bucket::running::Bucket;
-use crate::index::file::index_file::Draft;
+use crate::bucket::state::Bucket;
+use crate::index::file::index_file::TempIndexFile;
 use crate::index::file::page::PAGE_LEN;
 use crate::index::file::run::{MergeError, Span};
-use crate::index::lookup::sources::Sealed;
-use crate::index::secondary::directory::Identity;
-use crate::index::secondary::file::{file_name, span_of};
-use crate::index::secondary::files::SecondaryFiles;
+use crate::index::lookup::sources::SealedSegments;
+use crate::index::secondary::directory::SourceHash;
+use crate::index::secondary::file::{file_name, parse_file_name};
+use crate::index::secondary::file_set::SecondaryFiles;
 use crate::index::secondary::scan::scan;
 use crate::index::secondary::write::merge;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Builds missing secondary index files until `stop`, visiting the buckets round-robin.
-pub(super) async fn keep_files(indexes: &Indexes, stop: &Shutdown) {
+pub(super) async fn run_builds(indexes: &IndexManager, stop: &Shutdown) {
     let mut retries = Retries::default();
     while !stop.is_cancelled() {
         let (changed, now) = (indexes.changed.notified(), indexes.io.clock().now());
         let mut has_worked = false;
-        for open in indexes.buckets.each().take_while(|_| !stop.is_cancelled()) {
+        for open in indexes.buckets.iter().take_while(|_| !stop.is_cancelled()) {
             let OpenBucket { bucket, dir, stop, .. } = &*open;
             let Some(files) = &bucket.segment_set.secondary else { continue };
             // A redaction cancels this token to abort an index build that covers the segment being redacted.
@@ -42,19 +42,20 @@ pub(super) async fn keep_files(indexes: &Indexes, stop: &Shutdown) {
             has_worked |= builder.build_next(&mut retries).await;
         }
         if !has_worked {
-            stop.run_until_cancelled(indexes.wait(changed, retries.next_after(now))).await;
+            stop.run_until_cancelled(indexes.wait_for_change(changed, retries.next_after(now)))
+                .await;
         }
     }
 }
 
-pub(super) fn note_failure(
+pub(super) fn record_failure(
     bucket: &Bucket,
     span: Span,
     error: &(dyn Error + 'static),
     retries: &mut Retries,
 ) {
     bucket.io.mark(site!("secondary.build_failed"));
-    if retries.failed(bucket.id, span, bucket.io.clock().now()) {
+    if retries.record_failure(bucket.id, span, bucket.io.clock().now()) {
         tracing::warn!(bucket = bucket.id, segments = %span, error, "failed to build a secondary index; retrying. Filters and conditions are slower until then");
     }
 }
@@ -75,8 +76,9 @@ impl Builder<'_> {
         }
         let may_try = |span: &Span| retries.may_try(bucket.id, *span, now);
         let all = Span { first: 0, last: 0 };
-        let (span, outcome) = if self.files.stored().is_some() {
-            let mut due = self.files.due(sealed.last_number()).into_iter().filter(may_try);
+        let (span, outcome) = if self.files.stored_spans().is_some() {
+            let mut due =
+                self.files.buildable_spans(sealed.last_number()).into_iter().filter(may_try);
             let Some((span, _build)) =
                 due.find_map(|span| Some((span, self.files.builds.begin(span, stop)?)))
             else {
@@ -91,26 +93,27 @@ impl Builder<'_> {
                 },
             )
         } else if may_try(&all) {
-            (all, self.list(sealed.last_number()).await)
+            (all, self.list_files(sealed.last_number()).await)
         } else {
             return false;
         };
         match outcome {
             Ok(()) => self.remove_unused(sealed.last_number()).await,
             Err(_) if stop.is_cancelled() => {}
-            Err(error) => note_failure(bucket, span, error.as_ref(), retries),
+            Err(error) => record_failure(bucket, span, error.as_ref(), retries),
         }
         true
     }
 
     /// Records the secondary index files that exist in the bucket directory, and deletes leftover temporary files.
-    async fn list(&self, last_sealed: u64) -> Result<(), Failure> {
+    async fn list_files(&self, last_sealed: u64) -> Result<(), BoxError> {
         let Merger { bucket, dir, .. } = self.merger;
         let entries = bucket.io.disk().list(dir).await?;
-        self.files.set_listed(entries.iter().filter_map(|entry| span_of(&entry.name)));
+        self.files
+            .set_stored_spans(entries.iter().filter_map(|entry| parse_file_name(&entry.name)));
         for entry in entries {
             // Keep the temporary file of a segment that is not sealed yet, because a concurrent seal may be writing it.
-            let draft = entry.name.strip_suffix(Draft::SUFFIX).and_then(span_of);
+            let draft = entry.name.strip_suffix(TempIndexFile::SUFFIX).and_then(parse_file_name);
             if draft.is_some_and(|span| span.count() > 1 || span.last <= last_sealed) {
                 self.remove(&entry.name).await;
             }
@@ -118,15 +121,15 @@ impl Builder<'_> {
         Ok(())
     }
 
-    async fn rebuild(&self, sealed: &Sealed, span: Span) -> Result<(), Failure> {
+    async fn rebuild(&self, sealed: &SealedSegments, span: Span) -> Result<(), BoxError> {
         let Merger { bucket, stop, .. } = self.merger;
-        let Some([segment]) = sealed.segments_of(span) else {
+        let Some([segment]) = sealed.segments_in(span) else {
             return Err("the segment is missing".into());
         };
         let footer = segment.index.footer();
         self.merger.check_space(u64::from(footer.pages) * PAGE_LEN as u64, 0).await?;
         if let Some(outdated) = self.files.take_outdated(span.first)
-            && let Some(index) = outdated.update().await
+            && let Some(index) = outdated.into_updated().await
         {
             bucket.io.mark(site!("secondary.updated"));
             return Ok(self.files.store(segment, &index).await?);
@@ -144,31 +147,35 @@ impl Builder<'_> {
         Ok(())
     }
 
-    async fn merge(&self, sealed: &Sealed, span: Span) -> Result<(), Failure> {
+    async fn merge(&self, sealed: &SealedSegments, span: Span) -> Result<(), BoxError> {
         let Merger { bucket, dir, .. } = self.merger;
         let mut inputs = Vec::new();
-        for part in self.files.parts_of(span) {
+        for part in self.files.input_spans(span) {
             match self.files.get(sealed, part).await {
                 Some(file) => inputs.push(file),
-                None if self.files.has(part) => return Err("an input cannot be opened".into()),
+                None if self.files.is_usable(part) => {
+                    return Err("an input cannot be opened".into());
+                }
                 None => return Ok(()), // the missing input must be built first
             }
         }
-        let identity = Identity::of(sealed.segments_of(span).ok_or("a segment is missing")?);
+        let identity =
+            SourceHash::from_segments(sealed.segments_in(span).ok_or("a segment is missing")?);
         let expected_bytes = inputs.iter().map(|file| file.postings_bytes()).sum();
         self.merger.check_space(expected_bytes, 0).await?;
-        let draft = Draft::create(bucket.io.disk(), dir, &file_name(span)).await?;
-        let mut output = Paced { merger: &self.merger, draft, expected_bytes, synced_len: 0 };
+        let draft = TempIndexFile::create(bucket.io.disk(), dir, &file_name(span)).await?;
+        let mut output =
+            ThrottledOutput { merger: &self.merger, draft, expected_bytes, synced_len: 0 };
         let merged = merge(&inputs, span, identity, &mut output).await;
         if let Err(MergeError::Input { span, source }) = &merged {
-            self.files.failed(*span, source);
+            self.files.mark_failed(*span, source);
         }
         if merged.is_err() {
-            self.remove(&format!("{}{}", file_name(span), Draft::SUFFIX)).await;
+            self.remove(&format!("{}{}", file_name(span), TempIndexFile::SUFFIX)).await;
         }
         merged?;
         output.draft.finish(bucket.io.disk()).await?;
-        self.files.changed(span, true);
+        self.files.set_exists(span, true);
         bucket.io.mark(site!("secondary.merged"));
         Ok(())
     }
@@ -176,14 +183,18 @@ impl Builder<'_> {
     /// Deletes merged secondary index files that are superseded by a wider one, or whose segment range is not valid for
     /// this log.
     async fn remove_unused(&self, last_sealed: u64) {
-        for span in
-            self.files.stored().unwrap_or_default().into_iter().filter(|span| span.count() > 1)
+        for span in self
+            .files
+            .stored_spans()
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|span| span.count() > 1)
         {
-            let mut around = self.files.spans_around(span.first.max(1), last_sealed);
-            if around.find(|it| self.files.has(*it) || *it == span) != Some(span)
+            let mut around = self.files.spans_covering(span.first.max(1), last_sealed);
+            if around.find(|it| self.files.is_usable(*it) || *it == span) != Some(span)
                 && self.remove(&file_name(span)).await
             {
-                self.files.changed(span, false);
+                self.files.set_exists(span, false);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Uses the secondary index to find the sequences of a partition that may match a search (the candidates).
 //!
-//! Each value in a filter becomes a [`Probe`]: an index query that caches its last result. A sequence is a candidate if
+//! Each value in a filter becomes a [`QueryCursor`]: an index query that caches its last result. A sequence is a candidate if
 //! it matches the probe for the partition key and all probes of at least one filter alternative. A search must query
 //! sequences in ascending order.
 
@@ -10,24 +10,24 @@ use sierradb_io::MutantFlag;
 use sierradb_protocol::{PartitionId, Selector};
 use tokio::task::yield_now;
 
-use super::own_stream::OwnStream;
-use crate::base::hash::{Term, term_hash};
+use super::stream_cursor::StreamCursor;
+use crate::base::hash::{TermKind, term_hash};
 use crate::base::knobs::SEARCH_TURN_WORK;
 use crate::base::search_query::Search;
 use crate::index::file::run::Span;
 use crate::index::lookup::SegmentSet;
 use crate::index::secondary::rows::{CHUNK_ROWS, PrefixQuery, RowQuery};
-use crate::index::secondary::terms::{category_of, class_hash, may_be_default};
+use crate::index::secondary::terms::{category_of, class_hash, may_be_default_key};
 
 /// The work budget of a search, and how much of it is spent.
-pub(super) struct Work {
+pub(super) struct WorkBudget {
     limit: u64,
     done: u64,
     /// The value of `done` when the search last yielded.
     yielded_at: u64,
 }
 
-impl Work {
+impl WorkBudget {
     pub(super) fn new(limit: u64) -> Self {
         Self { limit, done: 0, yielded_at: 0 }
     }
@@ -37,7 +37,7 @@ impl Work {
     }
 
     /// Adds `units` of work, and periodically yields to other tasks.
-    pub(super) async fn add(&mut self, units: u64) {
+    pub(super) async fn spend(&mut self, units: u64) {
         self.done += units;
         if self.done - self.yielded_at >= SEARCH_TURN_WORK.get() {
             self.yielded_at = self.done;
@@ -48,22 +48,22 @@ impl Work {
 
 /// Whether a search must read or may skip the sequences from its current position up to an exclusive end.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Step {
+pub(super) enum ScanStep {
     /// The events up to this sequence (exclusive) may match, so the search must read them.
     Read(u64),
     /// No event up to this sequence (exclusive) matches, so the search can skip them.
     Skip(u64),
 }
 
-impl Step {
-    fn of(candidates: &Range<u64>, position: u64) -> Self {
+impl ScanStep {
+    fn from_candidates(candidates: &Range<u64>, position: u64) -> Self {
         match candidates.start > position {
             true => Self::Skip(candidates.start),
             false => Self::Read(candidates.end),
         }
     }
 
-    fn or(self, other: Self) -> Self {
+    fn union(self, other: Self) -> Self {
         match (self, other) {
             (Self::Read(own), Self::Read(other)) => Self::Read(own.max(other)),
             (Self::Skip(own), Self::Skip(other)) => Self::Skip(own.min(other)),
@@ -79,13 +79,13 @@ pub(super) struct Candidates<'a> {
     /// The two lookups for the searched partition key, whose results are combined: an index query, and a cursor over
     /// the stream whose id the key is derived from. The cursor is needed because that stream's events are not indexed
     /// by key.
-    key: Option<(Probe, Option<OwnStream<'a>>)>,
+    key: Option<(QueryCursor, Option<StreamCursor<'a>>)>,
     /// The sequence from which the search also looks up the partition key in the index. Before it, only filter
     /// alternatives with tags apply, and their tag lookups narrow the search enough.
     key_start: u64,
     /// For each filter alternative: the first sequence that it can match, and the index probes that a candidate must
     /// all satisfy.
-    alternatives: Vec<(u64, Vec<Probe>)>,
+    alternatives: Vec<(u64, Vec<QueryCursor>)>,
 }
 
 impl<'a> Candidates<'a> {
@@ -96,7 +96,7 @@ impl<'a> Candidates<'a> {
     ) -> Self {
         let seed = segment_set.hash_seed();
         let term = |kind, value: &[u8]| {
-            Probe::new(Question::Term(term_hash(seed, kind, partition.get(), value)))
+            QueryCursor::new(IndexQuery::Term(term_hash(seed, kind, partition.get(), value)))
         };
         let everything = [Selector::new()];
         let selectors = match search.filter().alternatives.as_slice() {
@@ -113,52 +113,55 @@ impl<'a> Candidates<'a> {
             {
                 rows.prefixes.clear();
             }
-            let rows = (rows != RowQuery::default()).then(|| Probe::new(Question::Rows(rows)));
-            selector.tags.iter().map(|tag| term(Term::Tag, tag)).chain(rows).collect()
+            let rows =
+                (rows != RowQuery::default()).then(|| QueryCursor::new(IndexQuery::Rows(rows)));
+            selector.tags.iter().map(|tag| term(TermKind::Tag, tag)).chain(rows).collect()
         };
         let untagged = selectors.iter().enumerate().filter(|(_, it)| it.tags.is_empty());
-        let key_start = untagged.map(|(nth, _)| search.start_of(nth)).min().unwrap_or(u64::MAX);
+        let key_start =
+            untagged.map(|(nth, _)| search.start_sequence(nth)).min().unwrap_or(u64::MAX);
         // Do not use the key index if the key might be the default key of a stream whose name is unknown. That stream's
         // events are not indexed by key, and would be missed.
         let key = search.partition_key().filter(|key| {
-            key_start < u64::MAX && (search.key_name().is_some() || !may_be_default(*key))
+            key_start < u64::MAX && (search.key_name().is_some() || !may_be_default_key(*key))
         });
-        let own_stream = search.key_name().map(|name| OwnStream::new(segment_set, partition, name));
-        let key = key.map(|key| (term(Term::Key, key.as_bytes()), own_stream));
-        let starts = (0..).map(|nth| search.start_of(nth));
+        let own_stream =
+            search.key_name().map(|name| StreamCursor::new(segment_set, partition, name));
+        let key = key.map(|key| (term(TermKind::Key, key.as_bytes()), own_stream));
+        let starts = (0..).map(|nth| search.start_sequence(nth));
         let alternatives = starts.zip(selectors.iter().map(probes)).collect();
         Self { segment_set, partition, key, key_start, alternatives }
     }
 
     /// Returns whether the search must read or may skip the events from sequence `position`, and up to which sequence.
     /// The event at `position` must be committed.
-    pub(super) async fn step(&mut self, position: u64, work: &mut Work) -> Step {
+    pub(super) async fn next_step(&mut self, position: u64, work: &mut WorkBudget) -> ScanStep {
         let partition = self.partition.get();
         let mut key_end = u64::MAX;
         if position < self.key_start {
             key_end = self.key_start;
         } else if let Some((postings, own_stream)) = &mut self.key {
-            let mut step = postings.step(self.segment_set, partition, position, work).await;
+            let mut step = postings.next_step(self.segment_set, partition, position, work).await;
             if let Some(own_stream) = own_stream {
-                step = step.or(own_stream.step(position, work).await);
+                step = step.union(own_stream.next_step(position, work).await);
             }
             match step {
-                Step::Read(end) => key_end = end,
-                Step::Skip(_) => return step,
+                ScanStep::Read(end) => key_end = end,
+                ScanStep::Skip(_) => return step,
             }
         }
-        let mut any = Step::Skip(u64::MAX);
+        let mut any = ScanStep::Skip(u64::MAX);
         for (start, probes) in &mut self.alternatives {
-            let mut all = Step::of(&(*start..key_end), position);
+            let mut all = ScanStep::from_candidates(&(*start..key_end), position);
             for probe in probes {
-                let Step::Read(end) = all else { break };
-                all = match probe.step(self.segment_set, partition, position, work).await {
-                    Step::Read(own) => Step::Read(own.min(end)),
-                    skip @ Step::Skip(_) => skip,
+                let ScanStep::Read(end) = all else { break };
+                all = match probe.next_step(self.segment_set, partition, position, work).await {
+                    ScanStep::Read(own) => ScanStep::Read(own.min(end)),
+                    skip @ ScanStep::Skip(_) => skip,
                 };
             }
-            any = any.or(all);
-            if matches!(any, Step::Read(end) if end == key_end) {
+            any = any.union(all);
+            if matches!(any, ScanStep::Read(end) if end == key_end) {
                 break; // no other alternative can add to it
             }
         }
@@ -167,44 +170,44 @@ impl<'a> Candidates<'a> {
 }
 
 fn row_query(seed: u64, selector: &Selector, since_ns: u64) -> RowQuery {
-    let names = selector.names.iter().map(|name| class_hash(seed, Term::Name, name)).collect();
+    let names = selector.names.iter().map(|name| class_hash(seed, TermKind::Name, name)).collect();
     let prefixes = selector.prefixes.iter().map(|it| PrefixQuery::new(seed, it)).collect();
     RowQuery { names, prefixes, since_ns }
 }
 
-enum Question {
+enum IndexQuery {
     /// A lookup of the tag or partition key with this hash.
     Term(u64),
     Rows(RowQuery),
 }
 
 /// An index query and its last result.
-struct Probe {
-    question: Question,
+struct QueryCursor {
+    question: IndexQuery,
     known: Range<u64>,
 }
 
-impl Probe {
-    fn new(question: Question) -> Self {
+impl QueryCursor {
+    fn new(question: IndexQuery) -> Self {
         Self { question, known: 0..0 }
     }
 
-    async fn step(
+    async fn next_step(
         &mut self,
         segment_set: &SegmentSet,
         partition: u16,
         position: u64,
-        work: &mut Work,
-    ) -> Step {
+        work: &mut WorkBudget,
+    ) -> ScanStep {
         if position >= self.known.end {
             self.known = self.question.look_up(segment_set, partition, position).await;
-            work.add(1).await;
+            work.spend(1).await;
         }
-        Step::of(&self.known, position)
+        ScanStep::from_candidates(&self.known, position)
     }
 }
 
-impl Question {
+impl IndexQuery {
     async fn look_up(&self, segment_set: &SegmentSet, partition: u16, position: u64) -> Range<u64> {
         let bugs = &segment_set.bugs;
         let unless =
@@ -213,8 +216,8 @@ impl Question {
             let segments = segment_set.read();
             if let Some(part) = segments.live_secondary(partition, position) {
                 let found = match self {
-                    Self::Term(hash) => part.by_term(partition, *hash, position),
-                    Self::Rows(query) => part.by_rows(partition, query, position),
+                    Self::Term(hash) => part.find_by_term(partition, *hash, position),
+                    Self::Rows(query) => part.find_by_rows(partition, query, position),
                 };
                 return unless(bugs.skips_unsealed, found);
             }
@@ -227,21 +230,21 @@ impl Question {
             segments.sealed.clone()
         };
         // If no segment contains `position`, return it as a candidate, so that reading it reports the error.
-        let found = sealed.with_sequence(partition, position).zip(segment_set.secondary.as_ref());
+        let found = sealed.find_sequence(partition, position).zip(segment_set.secondary.as_ref());
         let Some(((segment, entry), files)) = found else { return position..position + 1 };
         let number = segment.file.number;
-        for span in files.spans_around(number, sealed.last_number()) {
+        for span in files.spans_covering(number, sealed.last_number()) {
             if matches!(self, Self::Rows(_)) && span != Span::single(number) {
                 continue;
             }
             let Some(file) = files.get(&sealed, span).await else { continue };
             let found = match self {
-                Self::Term(hash) => Box::pin(file.by_term(partition, *hash, position)).await,
+                Self::Term(hash) => Box::pin(file.find_by_term(partition, *hash, position)).await,
                 Self::Rows(query) => {
                     if !query.prefixes.is_empty() && file.lacks_id_ranges() {
                         files.request_upgrade(span);
                     }
-                    let found = Box::pin(file.by_rows(partition, query, position)).await;
+                    let found = Box::pin(file.find_by_rows(partition, query, position)).await;
                     let is_missed = |it: &Range<u64>| {
                         bugs.misses_chunk_end.is_on() && it.end == entry.sequences().end
                     };
@@ -252,7 +255,7 @@ impl Question {
             };
             match found {
                 Ok(found) => return found,
-                Err(error) => files.failed(span, &error),
+                Err(error) => files.mark_failed(span, &error),
             }
         }
         unless(bugs.skips_unindexed, position..entry.sequences().end)

@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use sierradb_protocol::PartitionId;
 
-use super::candidates::{Candidates, Step, Work};
-use super::pick::Source;
+use super::candidates::{Candidates, ScanStep, WorkBudget};
 use super::scan::scan;
+use super::select_events::ScanSource;
 use super::visibility::Visibility;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRef, EventVisitor, ReadRange};
@@ -32,24 +32,25 @@ pub(crate) async fn search(
     range: ReadRange,
     work: u64,
 ) -> Result<Matches, ReadError> {
-    let (watermark, damage) = segment_set.end_of_partition(partition);
+    let (watermark, corruption) = segment_set.end_of_partition(partition);
     let end = watermark.min(range.end.saturating_add(1));
     // If the readable log ends at corruption, more events may exist beyond it. A search that reaches the corruption
     // must not be reported as complete.
-    let hides_more = damage.filter(|_| range.end >= watermark && range.start <= range.end);
-    if let Some(damage) = hides_more.as_ref().filter(|_| range.start >= end) {
-        return Err(segment_set.damaged(damage));
+    let hides_more = corruption.filter(|_| range.end >= watermark && range.start <= range.end);
+    if let Some(corruption) = hides_more.as_ref().filter(|_| range.start >= end) {
+        return Err(segment_set.corruption_error(corruption));
     }
     let mut candidates = Candidates::new(segment_set, partition, search);
-    let (mut found, mut work) = (Collector::new(search, range), Work::new(work));
+    let (mut found, mut work) = (MatchCollector::new(search, range), WorkBudget::new(work));
     // Start with a small batch of candidates and double it each time, because a search for a few events usually finds
     // them early.
     let mut run_events = range.max_events.clamp(1, SCAN_CHUNK_EVENTS.get());
-    let first = visibility.skip(range.start..end);
+    let first = visibility.first_visible(range.start..end);
     found.matches.next = first;
     while found.matches.next < end && !found.is_full && !work.is_spent() {
         let (run, after) =
-            next_run(&mut candidates, found.matches.next..end, run_events as u64, &mut work).await;
+            next_range(&mut candidates, found.matches.next..end, run_events as u64, &mut work)
+                .await;
         let covered = after - found.matches.next;
         let is_scattered = covered / SEARCH_SCATTER_FACTOR.get() >= run.end - run.start;
         found.matches.next = run.start;
@@ -57,7 +58,7 @@ pub(crate) async fn search(
         let read = match run.is_empty() {
             true => Ok(()),
             false => {
-                Box::pin(read_run(
+                Box::pin(read_range(
                     segment_set,
                     partition,
                     visibility,
@@ -74,10 +75,10 @@ pub(crate) async fn search(
             Err(error) if found.matches.next == first => return Err(error),
             Ok(()) | Err(_) => break,
         }
-        found.matches.next = visibility.skip(found.matches.next..end);
+        found.matches.next = visibility.first_visible(found.matches.next..end);
         run_events = (2 * run_events).min(SCAN_CHUNK_EVENTS.get());
     }
-    let next = visibility.skip(found.matches.next..end);
+    let next = visibility.first_visible(found.matches.next..end);
     let trimmed =
         visibility.trims().map_or(0, |it| it.trimmed.range_cardinality(range.start..next));
     Ok(Matches { next, has_more: next < end || hides_more.is_some(), trimmed, ..found.matches })
@@ -85,20 +86,20 @@ pub(crate) async fn search(
 
 /// Returns the next range of candidate sequences to read, which may be empty, and the sequence at which the search
 /// continues. No event between the end of the range and that sequence can match.
-async fn next_run(
+async fn next_range(
     candidates: &mut Candidates<'_>,
     left: Range<u64>,
     max_events: u64,
-    work: &mut Work,
+    work: &mut WorkBudget,
 ) -> (Range<u64>, u64) {
     let (mut run, mut position) = (left.start..left.start, left.start);
     loop {
-        match candidates.step(position, work).await {
-            Step::Read(end) => {
+        match candidates.next_step(position, work).await {
+            ScanStep::Read(end) => {
                 position = end.min(left.end).min(run.start + max_events);
                 run.end = position;
             }
-            Step::Skip(end) => {
+            ScanStep::Skip(end) => {
                 position = end.min(left.end);
                 if run.is_empty() {
                     run = position..position;
@@ -115,19 +116,19 @@ async fn next_run(
 
 /// Reads the events from `found.matches.next` up to `end` and collects the matches, until the result page is full or
 /// the work budget is spent.
-async fn read_run(
+async fn read_range(
     segment_set: &SegmentSet,
     partition: PartitionId,
     visibility: &Visibility,
     end: u64,
     is_scattered: bool,
-    found: &mut Collector<'_>,
-    work: &mut Work,
+    found: &mut MatchCollector<'_>,
+    work: &mut WorkBudget,
 ) -> Result<(), ReadError> {
     while found.matches.next < end {
         let part = ReadRange::from(found.matches.next, SCAN_CHUNK_EVENTS.get());
         let part = ReadRange { end: end - 1, max_bytes: SCAN_TURN_BYTES.get(), ..part };
-        let source = Source::Partition { partition: partition.get(), is_scattered };
+        let source = ScanSource::Partition { partition: partition.get(), is_scattered };
         let visited = scan(
             segment_set,
             source,
@@ -140,7 +141,7 @@ async fn read_run(
         if !visited.has_more && !found.is_full {
             found.matches.next = end; // the last events may be trimmed
         }
-        work.add(std::mem::take(&mut found.work)).await;
+        work.spend(std::mem::take(&mut found.work)).await;
         if found.is_full || work.is_spent() {
             break;
         }
@@ -149,7 +150,7 @@ async fn read_run(
 }
 
 /// A visitor that collects the events matching a search. `matches.next` is the sequence at which the search continues.
-struct Collector<'a> {
+struct MatchCollector<'a> {
     search: &'a Search,
     range: ReadRange,
     matches: Matches,
@@ -159,14 +160,14 @@ struct Collector<'a> {
     work: u64,
 }
 
-impl<'a> Collector<'a> {
+impl<'a> MatchCollector<'a> {
     fn new(search: &'a Search, range: ReadRange) -> Self {
         let matches = Matches { next: range.start, ..Matches::default() };
         Self { search, range, matches, bytes: 0, is_full: range.max_events == 0, work: 0 }
     }
 }
 
-impl EventVisitor for Collector<'_> {
+impl EventVisitor for MatchCollector<'_> {
     fn expect(&mut self, _events: usize) {}
 
     fn event(&mut self, event: &EventRef<'_>) {

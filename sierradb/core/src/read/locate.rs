@@ -14,44 +14,46 @@ use std::sync::Arc;
 use crate::base::error::ReadError;
 use crate::base::event::Direction;
 use crate::base::knobs::PREFETCHED_INDEX_PAGES;
-use crate::index::lookup::file_search::{Part, Search};
-use crate::index::lookup::identify::Wanted;
-use crate::index::lookup::sources::Sealed;
-use crate::index::lookup::{DataFile, EventLocation, Places, SealedSegment, SegmentSet, overlap};
+use crate::index::lookup::file_search::{FileSearch, StreamPart};
+use crate::index::lookup::identify_stream::StreamQuery;
+use crate::index::lookup::sources::SealedSegments;
+use crate::index::lookup::{
+    DataFile, EventLocation, Locations, SealedSegment, SegmentSet, overlap,
+};
 
 /// The initial capacity of the list of a stream's per-segment index entries, which usually avoids reallocation.
 const USUAL_PARTS: usize = 16;
 
 /// Locates the `wanted` versions of a stream. The result is empty if no index contains the first version to be read.
-pub(super) async fn of_stream(
+pub(super) async fn stream_frames(
     segment_set: &SegmentSet,
-    stream: &Wanted<'_>,
+    stream: &StreamQuery<'_>,
     wanted: RangeInclusive<u64>,
     direction: Direction,
-) -> Result<Vec<Places>, ReadError> {
+) -> Result<Vec<Locations>, ReadError> {
     let (mut live, sealed) = {
         let segments = segment_set.read();
-        (segments.live_stream_places(stream, &wanted).collect::<Vec<_>>(), segments.sealed.clone())
+        (segments.locate_live_stream(stream, &wanted).collect::<Vec<_>>(), segments.sealed.clone())
     };
     let first_live = live.first().and_then(|places| places.frames.first());
     let mut left = *wanted.start()..first_live.map_or(wanted.end() + 1, |place| place.position);
     if direction == Direction::Backward && !live.is_empty() {
-        return Ok(live.into_iter().rev().map(|places| in_order(places, direction)).collect());
+        return Ok(live.into_iter().rev().map(|places| in_scan_order(places, direction)).collect());
     }
     if left.is_empty() {
         return Ok(live);
     }
     let mut parts = Vec::with_capacity(USUAL_PARTS);
-    let mut outcome = collect(segment_set, &sealed, stream, &left, &mut parts).await;
+    let mut outcome = collect_parts(segment_set, &sealed, stream, &left, &mut parts).await;
     if parts.len() > 1 {
-        for Part { segment, entry } in parts.iter().take(PREFETCHED_INDEX_PAGES.get()) {
+        for StreamPart { segment, entry } in parts.iter().take(PREFETCHED_INDEX_PAGES.get()) {
             segment.index.prefetch_stream_offsets(entry);
         }
     }
     let mut located = Vec::with_capacity(parts.len() + live.len());
     while !left.is_empty() {
         let rest = left.start..=left.end - 1;
-        let places = match in_part(segment_set, &parts, stream, rest, direction).await {
+        let places = match locate_in_part(segment_set, &parts, stream, rest, direction).await {
             Ok(Some(places)) => places,
             other => {
                 outcome = other.and(outcome);
@@ -62,7 +64,7 @@ pub(super) async fn of_stream(
             Direction::Forward => left.start += places.frames.len() as u64,
             Direction::Backward => left.end -= places.frames.len() as u64,
         }
-        located.push(in_order(places, direction));
+        located.push(in_scan_order(places, direction));
     }
     if left.is_empty() {
         located.append(&mut live);
@@ -74,45 +76,46 @@ pub(super) async fn of_stream(
 
 /// Locates the `wanted` sequences of a partition, within one segment. The result is empty if no index contains the
 /// first sequence to be read.
-pub(super) async fn of_partition(
+pub(super) async fn partition_frames(
     segment_set: &SegmentSet,
     partition: u16,
     wanted: RangeInclusive<u64>,
     direction: Direction,
-) -> Result<Vec<Places>, ReadError> {
-    let anchor = anchor(&wanted, direction);
+) -> Result<Vec<Locations>, ReadError> {
+    let anchor = first_position(&wanted, direction);
     let sealed = {
         let segments = segment_set.read();
-        if let Some(places) = segments.live_partition_places(partition, anchor, wanted.clone()) {
-            return Ok(vec![in_order(places, direction)]);
+        if let Some(places) = segments.locate_live_partition(partition, anchor, wanted.clone()) {
+            return Ok(vec![in_scan_order(places, direction)]);
         }
         segments.sealed.clone()
     };
-    let Some((segment, entry)) = sealed.with_sequence(partition, anchor) else { return Ok(vec![]) };
-    let Some((start, nth, count)) = nth_of(entry.sequences(), anchor, &wanted) else {
+    let Some((segment, entry)) = sealed.find_sequence(partition, anchor) else { return Ok(vec![]) };
+    let Some((start, nth, count)) = overlap_with_index(entry.sequences(), anchor, &wanted) else {
         return Ok(vec![]);
     };
     let offsets = segment.index.partition_offsets(&entry, nth, count).await;
     let offsets = offsets.map_err(|error| segment_set.index_error(&segment.file, &error))?;
-    Ok(vec![in_order(sealed_places(segment, start, &offsets), direction)])
+    Ok(vec![in_scan_order(sealed_locations(segment, start, &offsets), direction)])
 }
 
 /// Returns the segment and the offset of the frame that holds a sequence.
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub(crate) async fn frame_of(
+pub(crate) async fn sequence_frame(
     segment_set: &SegmentSet,
     partition: u16,
     sequence: u64,
 ) -> Result<Option<(Arc<DataFile>, u64)>, ReadError> {
-    let places =
-        of_partition(segment_set, partition, sequence..=sequence, Direction::Forward).await?.pop();
-    Ok(places.and_then(|Places { file, frames }| Some((file, frames.first()?.offset))))
+    let places = partition_frames(segment_set, partition, sequence..=sequence, Direction::Forward)
+        .await?
+        .pop();
+    Ok(places.and_then(|Locations { file, frames }| Some((file, frames.first()?.offset))))
 }
 
 /// Returns the version or sequence of `wanted` that a scan in `direction` reads first.
-pub(super) fn anchor(wanted: &RangeInclusive<u64>, direction: Direction) -> u64 {
+pub(super) fn first_position(wanted: &RangeInclusive<u64>, direction: Direction) -> u64 {
     match direction {
         Direction::Forward => *wanted.start(),
         Direction::Backward => *wanted.end(),
@@ -121,14 +124,14 @@ pub(super) fn anchor(wanted: &RangeInclusive<u64>, direction: Direction) -> u64 
 
 /// Collects into `parts` the per-segment index entries that may contain any of the stream's `versions`, newest first.
 /// Stops with an error at the first unreadable index file.
-async fn collect<'a>(
+async fn collect_parts<'a>(
     segment_set: &'a SegmentSet,
-    sealed: &'a Sealed,
-    stream: &Wanted<'_>,
+    sealed: &'a SealedSegments,
+    stream: &StreamQuery<'_>,
     versions: &Range<u64>,
-    parts: &mut Vec<Part<'a>>,
+    parts: &mut Vec<StreamPart<'a>>,
 ) -> Result<(), ReadError> {
-    let mut search = Search::new(segment_set, sealed);
+    let mut search = FileSearch::new(segment_set, sealed);
     // A read that starts above version 0 rarely needs old index files, so prefetch them in growing groups of 1, 2, 4
     // and so on.
     let mut together = if versions.start == 0 { PREFETCHED_INDEX_PAGES.get() } else { 1 };
@@ -150,7 +153,8 @@ async fn collect<'a>(
             parts.push(*part);
             // If the stream id cannot be verified, keep searching. The read that reaches the corrupt frame reports it.
             if held.start <= versions.start
-                && let Ok(Some(_)) = segment_set.identify(part, stream, Some(versions.start)).await
+                && let Ok(Some(_)) =
+                    segment_set.identify_stream(part, stream, Some(versions.start)).await
             {
                 return Ok(());
             }
@@ -160,43 +164,45 @@ async fn collect<'a>(
 
 /// Finds the segment with the first `wanted` version in reading order, and locates all `wanted` versions in that
 /// segment. The returned locations are ascending and never empty.
-async fn in_part(
+async fn locate_in_part(
     segment_set: &SegmentSet,
-    parts: &[Part<'_>],
-    stream: &Wanted<'_>,
+    parts: &[StreamPart<'_>],
+    stream: &StreamQuery<'_>,
     wanted: RangeInclusive<u64>,
     direction: Direction,
-) -> Result<Option<Places>, ReadError> {
-    let anchor = anchor(&wanted, direction);
+) -> Result<Option<Locations>, ReadError> {
+    let anchor = first_position(&wanted, direction);
     let mut holder = None;
     for part in parts {
         if !part.entry.versions().contains(&anchor) {
             continue;
         }
-        if holder.is_none() || segment_set.identify(part, stream, Some(anchor)).await?.is_some() {
+        if holder.is_none()
+            || segment_set.identify_stream(part, stream, Some(anchor)).await?.is_some()
+        {
             holder = Some(part);
         }
     }
-    let Some(Part { segment, entry }) = holder else { return Ok(None) };
-    let Some((start, nth, count)) = nth_of(entry.versions(), anchor, &wanted) else {
+    let Some(StreamPart { segment, entry }) = holder else { return Ok(None) };
+    let Some((start, nth, count)) = overlap_with_index(entry.versions(), anchor, &wanted) else {
         return Ok(None);
     };
     if (nth, count) == (0, 1) {
-        return Ok(Some(sealed_places(segment, start, &[entry.first_offset])));
+        return Ok(Some(sealed_locations(segment, start, &[entry.first_offset])));
     }
     let offsets = segment.index.stream_offsets(entry, nth, count).await;
     let offsets = offsets.map_err(|error| segment_set.index_error(&segment.file, &error))?;
-    Ok(Some(sealed_places(segment, start, &offsets)))
+    Ok(Some(sealed_locations(segment, start, &offsets)))
 }
 
-fn sealed_places(segment: &SealedSegment, start: u64, offsets: &[u64]) -> Places {
+fn sealed_locations(segment: &SealedSegment, start: u64, offsets: &[u64]) -> Locations {
     let place = |(offset, position)| EventLocation { offset, position, bytes: None };
     let frames = offsets.iter().copied().zip(start..).map(place).collect();
-    Places { file: Arc::clone(&segment.file), frames }
+    Locations { file: Arc::clone(&segment.file), frames }
 }
 
 /// Reverses the ascending event locations in `places` if the scan runs backward.
-fn in_order(mut places: Places, direction: Direction) -> Places {
+fn in_scan_order(mut places: Locations, direction: Direction) -> Locations {
     if direction == Direction::Backward {
         places.frames.reverse();
     }
@@ -204,7 +210,11 @@ fn in_order(mut places: Places, direction: Direction) -> Places {
 }
 
 /// Like [`overlap`], but also returns the index of the overlap's start within `held`.
-fn nth_of(held: Range<u64>, anchor: u64, wanted: &RangeInclusive<u64>) -> Option<(u64, u32, u32)> {
+fn overlap_with_index(
+    held: Range<u64>,
+    anchor: u64,
+    wanted: &RangeInclusive<u64>,
+) -> Option<(u64, u32, u32)> {
     let (start, count) = overlap(held.clone(), anchor, wanted)?;
     Some((start, u32::try_from(start - held.start).ok()?, u32::try_from(count).ok()?))
 }

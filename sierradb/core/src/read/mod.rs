@@ -1,15 +1,15 @@
 //! Scans of a stream or a partition, forwards or backwards, in bounded batches.
 //!
 //! # How it works
-//! 1. `scan` determines the range to read, and repeats the other steps until the range ends or `outlet` reaches the
+//! 1. `scan` determines the range to read, and repeats the other steps until the range ends or `sink` reaches the
 //!    event or byte limit. It serves events from the stream cache where possible, and caches those that it reads from
 //!    the log.
 //! 2. `locate` asks the indexes for the frames that contain the next events.
-//! 3. `ahead` prefetches those frames, and combines neighbouring ones into one read.
-//! 4. `pick` finds the requested events within each frame.
+//! 3. `read_ahead` prefetches those frames, and combines neighbouring ones into one read.
+//! 4. `select_events` finds the requested events within each frame.
 //!
-//! `cached` is the fast path for a stream whose events are all in the stream cache, and `extend` adds newly committed
-//! events to that cache. `filtered_scan` reads only the sequences that `candidates` and `own_stream` cannot rule out.
+//! `from_cache` is the fast path for a stream whose events are all in the stream cache, and `extend_cache` adds newly committed
+//! events to that cache. `filtered_scan` reads only the sequences that `candidates` and `stream_cursor` cannot rule out.
 //! `frame_span` uses the indexes to determine which events a corrupt frame contains.
 //!
 //! # Invariants
@@ -22,16 +22,16 @@
 //! `cache` does the caching and file I/O, `bucket::find_event` looks up events by id, and `follow` waits for new
 //! events. In a cluster, the caller makes sure that this replica is up to date before it reads.
 
-pub(crate) mod ahead;
-pub(crate) mod cached;
 mod candidates;
-pub(crate) mod extend;
+pub(crate) mod extend_cache;
 pub(crate) mod filtered_scan;
 pub(crate) mod frame_span;
+pub(crate) mod from_cache;
 pub(crate) mod locate;
-mod outlet;
-mod own_stream;
-pub(crate) mod pick;
+pub(crate) mod read_ahead;
 pub(crate) mod scan;
-mod trimmed;
+pub(crate) mod select_events;
+mod sink;
+mod skip_trimmed;
+mod stream_cursor;
 pub(crate) mod visibility;

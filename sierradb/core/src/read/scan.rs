@@ -5,21 +5,23 @@
 
 use sierradb_protocol::{PartitionId, StreamId};
 
-use super::outlet::{Outlet, Window};
-use super::pick::{Picked, Refused, Source};
-use super::trimmed::{narrow_partition, narrow_stream};
-use super::visibility::{Showing, Visibility};
+use super::select_events::{ScanSource, SelectError, SelectedEvents};
+use super::sink::{ScanSink, ScanWindow};
+use super::skip_trimmed::{narrow_partition, narrow_stream};
+use super::visibility::{ReadMode, Visibility};
 use crate::base::error::ReadError;
 use crate::base::event::{Direction, EventVisitor, ReadRange, Visited};
 use crate::base::extension::{SALT_HEADER, SALT_LEN};
 use crate::base::knobs::SCAN_CHUNK_EVENTS;
-use crate::cache::fetch::Keep;
-use crate::cache::opened::ReadFrame;
-use crate::cache::streams::{Fill, StreamName};
-use crate::index::lookup::identify::Wanted;
-use crate::index::lookup::{Damage, DataFile, EventLocation, Places, SegmentSet, StreamEnd};
-use crate::read::ahead::{Allowance, fetch_ahead, read_neighbours};
+use crate::cache::cached_file::CacheFill;
+use crate::cache::parsed_frames::VerifiedFrame;
+use crate::cache::streams::{FillBuffer, StreamName};
+use crate::index::lookup::identify_stream::StreamQuery;
+use crate::index::lookup::{
+    CorruptLocation, DataFile, EventLocation, Locations, SegmentSet, StreamEnd,
+};
 use crate::read::locate;
+use crate::read::read_ahead::{ReadAheadBudget, fetch_ahead, read_neighbours};
 
 /// Visits the events of a stream by version. If it fails, no event was visited.
 pub(crate) async fn visit_stream(
@@ -31,10 +33,17 @@ pub(crate) async fn visit_stream(
     visitor: &mut dyn EventVisitor,
 ) -> Result<Visited, ReadError> {
     let needs_all = range.start == 0 && range.direction == Direction::Forward;
-    let StreamEnd { stream, next_version, damage } =
+    let StreamEnd { stream, next_version, corruption } =
         segment_set.end_of_stream(partition.get(), stream_id, needs_all).await?;
-    scan(segment_set, Source::Stream(&stream), (next_version, damage), range, visibility, visitor)
-        .await
+    scan(
+        segment_set,
+        ScanSource::Stream(&stream),
+        (next_version, corruption),
+        range,
+        visibility,
+        visitor,
+    )
+    .await
 }
 
 /// Visits the events of a partition by sequence. If it fails, no event was visited.
@@ -46,37 +55,39 @@ pub(crate) async fn visit_partition(
     visitor: &mut dyn EventVisitor,
 ) -> Result<Visited, ReadError> {
     let end = segment_set.end_of_partition(partition);
-    let source = Source::Partition { partition: partition.get(), is_scattered: false };
+    let source = ScanSource::Partition { partition: partition.get(), is_scattered: false };
     scan(segment_set, source, end, range, visibility, visitor).await
 }
 
 /// Visits the events of `source`, which ends before `next`. If it fails, no event was visited.
 pub(super) async fn scan(
     segment_set: &SegmentSet,
-    source: Source<'_>,
-    (next, damage): (u64, Option<Damage>),
+    source: ScanSource<'_>,
+    (next, corruption): (u64, Option<CorruptLocation>),
     range: ReadRange,
     visibility: &Visibility,
     visitor: &mut dyn EventVisitor,
 ) -> Result<Visited, ReadError> {
     let cache = &segment_set.streams;
     let name = match source {
-        Source::Stream(&Wanted { partition, id, hash, .. })
-            if damage.is_none() && cache.is_enabled() && visibility.showing != Showing::Stored =>
+        ScanSource::Stream(&StreamQuery { partition, id, hash, .. })
+            if corruption.is_none()
+                && cache.is_enabled()
+                && visibility.showing != ReadMode::Stored =>
         {
             Some(StreamName { partition, stream_id: id.as_bytes(), hash })
         }
-        Source::Stream(_) | Source::Partition { .. } => None,
+        ScanSource::Stream(_) | ScanSource::Partition { .. } => None,
     };
     // If corruption cut the log short, the requested range may have more events after it. A scan that reaches that
     // point must not be reported as complete.
-    let hides_more = damage.filter(|_| range.end >= next && range.start <= range.end);
-    let window = match (Window::of(range, next), visibility.trims(), source) {
+    let hides_more = corruption.filter(|_| range.end >= next && range.start <= range.end);
+    let window = match (ScanWindow::from_range(range, next), visibility.trims(), source) {
         (window, ..) if segment_set.bugs.counts_trimmed.is_on() => window,
-        (Some(window), Some(removed), Source::Partition { .. }) => {
+        (Some(window), Some(removed), ScanSource::Partition { .. }) => {
             narrow_partition(removed, window)
         }
-        (Some(window), Some(removed), Source::Stream(stream)) => {
+        (Some(window), Some(removed), ScanSource::Stream(stream)) => {
             Box::pin(narrow_stream(segment_set, stream, removed, window, range)).await
         }
         (window, ..) => window,
@@ -84,23 +95,23 @@ pub(super) async fn scan(
     let window = match (window, &hides_more) {
         // A backward scan must start at the newest event, which may be hidden by the corruption, so fail instead of
         // returning older events.
-        (Some(_), Some(damage)) if range.direction == Direction::Backward => {
-            return Err(segment_set.damaged(damage));
+        (Some(_), Some(corruption)) if range.direction == Direction::Backward => {
+            return Err(segment_set.corruption_error(corruption));
         }
         (Some(window), _) => window,
-        (None, Some(damage)) => return Err(segment_set.damaged(damage)),
+        (None, Some(corruption)) => return Err(segment_set.corruption_error(corruption)),
         (None, None) => return Ok(Visited { events: 0, has_more: false }),
     };
-    let mut out = Outlet::new(range, window, visibility, visitor);
+    let mut out = ScanSink::new(range, window, visibility, visitor);
     match read_window(segment_set, source, name, window, &mut out).await {
         Err(error) if out.events == 0 => return Err(error),
         Err(_) => return Ok(Visited { events: out.events, has_more: true }),
         Ok(()) => {}
     }
-    let visited = out.finish(window, matches!(source, Source::Stream(_)));
+    let visited = out.finish(window, matches!(source, ScanSource::Stream(_)));
     match hides_more {
-        Some(damage) if visited.events == 0 && !visited.has_more => {
-            Err(segment_set.damaged(&damage))
+        Some(corruption) if visited.events == 0 && !visited.has_more => {
+            Err(segment_set.corruption_error(&corruption))
         }
         Some(_) => Ok(Visited { has_more: true, ..visited }),
         None => Ok(visited),
@@ -111,26 +122,29 @@ pub(super) async fn scan(
 /// the stream's cache key, is given.
 async fn read_window(
     segment_set: &SegmentSet,
-    source: Source<'_>,
+    source: ScanSource<'_>,
     name: Option<StreamName<'_>>,
-    window: Window,
-    out: &mut Outlet<'_>,
+    window: ScanWindow,
+    out: &mut ScanSink<'_>,
 ) -> Result<(), ReadError> {
     let (cache, range) = (&segment_set.streams, out.range);
-    let mut fill = name.map(|name| Fill::new(cache, name));
+    let mut fill = name.map(|name| FillBuffer::new(cache, name));
     let mut left = Some(window);
     while let Some(window) = left.filter(|_| !out.is_full) {
-        if let Some(entry) = name.and_then(|name| cache.get(name, window.anchor(range.direction))) {
-            let part = window.within(&entry).take(out.room(), range.direction);
-            out.take_turn().await;
+        if let Some(entry) =
+            name.and_then(|name| cache.get(name, window.first_position(range.direction)))
+        {
+            let part = window.clamp_to(&entry).take(out.remaining_events(), range.direction);
+            out.maybe_yield().await;
             out.push_cached(&entry, part);
             left = window.skip(part.len(), range.direction);
             continue;
         }
-        let chunk = window.take(out.room().min(SCAN_CHUNK_EVENTS.get()), range.direction);
+        let chunk =
+            window.take(out.remaining_events().min(SCAN_CHUNK_EVENTS.get()), range.direction);
         let read = read_chunk(segment_set, source, chunk, out, fill.as_mut()).await?;
         left = window.skip(read, range.direction);
-        if let (Source::Partition { .. }, Some(removed)) = (source, out.visibility.trims()) {
+        if let (ScanSource::Partition { .. }, Some(removed)) = (source, out.visibility.trims()) {
             left = left.and_then(|left| narrow_partition(removed, left));
         }
     }
@@ -141,30 +155,30 @@ async fn read_window(
 /// the caller should advance by.
 async fn read_chunk(
     segment_set: &SegmentSet,
-    source: Source<'_>,
-    chunk: Window,
-    out: &mut Outlet<'_>,
-    mut fill: Option<&mut Fill<'_>>,
+    source: ScanSource<'_>,
+    chunk: ScanWindow,
+    out: &mut ScanSink<'_>,
+    mut fill: Option<&mut FillBuffer<'_>>,
 ) -> Result<u64, ReadError> {
-    let keep = if fill.is_some() { Keep::No } else { Keep::Yes };
+    let keep = if fill.is_some() { CacheFill::No } else { CacheFill::Yes };
     if fill.is_some() {
         segment_set.streams.count_miss();
     }
-    let mut located = places_of(segment_set, source, chunk, out.range.direction).await?;
+    let mut located = locate_chunk(segment_set, source, chunk, out.range.direction).await?;
     let mut trimmed = 0;
-    if let (Source::Partition { .. }, Some(removed)) = (source, out.visibility.trims()) {
-        for Places { frames, .. } in &mut located {
+    if let (ScanSource::Partition { .. }, Some(removed)) = (source, out.visibility.trims()) {
+        for Locations { frames, .. } in &mut located {
             let count = frames.len();
             frames.retain(|place| !removed.trimmed.contains(place.position));
             trimmed += (count - frames.len()) as u64;
         }
     }
-    let allowance = Allowance::new(segment_set.prefetched_frames, keep);
+    let allowance = ReadAheadBudget::new(segment_set.prefetched_frames, keep);
     let is_cut = fetch_ahead(source, &mut located, allowance);
-    for Places { file, frames } in &mut located {
+    for Locations { file, frames } in &mut located {
         let mut left = frames.as_mut_slice();
         while !out.is_full {
-            out.take_turn().await;
+            out.maybe_yield().await;
             if source.is_scattered() && matches!(left, [EventLocation { bytes: None, .. }, ..]) {
                 read_neighbours(file, left, keep).await;
             }
@@ -174,23 +188,29 @@ async fn read_chunk(
             let is_trusted = segment_set.bugs.keeps_recent.is_on()
                 && place.bytes.is_some()
                 && !file.data.is_cacheable(offset);
-            let named = |error| at(error, source, position);
+            let named = |error| add_context(error, source, position);
             let frame = segment_set.frame(file, place).await.map_err(named)?;
-            let picked = pick(segment_set, source, file, &frame).map_err(named)?;
+            let picked = select_from_frame(segment_set, source, file, &frame).map_err(named)?;
             // Take consecutive events of the same frame without reading the frame again.
             while let [next, ..] = left
                 && next.offset == offset
                 && !out.is_full
             {
-                let Some(mut event) = picked.at(next.position) else {
-                    return Err(misplaced(segment_set, source, file, offset, next.position));
+                let Some(mut event) = picked.get(next.position) else {
+                    return Err(wrong_frame_error(
+                        segment_set,
+                        source,
+                        file,
+                        offset,
+                        next.position,
+                    ));
                 };
                 if segment_set.bugs.shows_salt.is_on() {
                     let salt = event.body.windows(SALT_LEN).find(|it| it.starts_with(&SALT_HEADER));
                     event.extensions = salt.unwrap_or(event.extensions);
                 }
-                match is_trusted && out.visibility.show(&event).is_some() {
-                    true => out.pass_on(&event),
+                match is_trusted && out.visibility.apply(&event).is_some() {
+                    true => out.deliver(&event),
                     false => out.push(&event),
                 }
                 if let Some(fill) = &mut fill {
@@ -204,33 +224,33 @@ async fn read_chunk(
     Ok(located.iter().map(|places| places.frames.len() as u64).sum::<u64>() + trimmed + skipped)
 }
 
-fn pick<'a>(
+fn select_from_frame<'a>(
     segment_set: &SegmentSet,
-    source: Source<'a>,
+    source: ScanSource<'a>,
     file: &DataFile,
-    frame: &'a ReadFrame,
-) -> Result<Picked<'a>, ReadError> {
-    Picked::new(source, frame).map_err(|refused| match refused {
-        Refused::Malformed(error) => segment_set.frame_error(file, frame.offset, &error),
-        Refused::Unreadable(error) => segment_set.unreadable(file, frame.offset, &error),
+    frame: &'a VerifiedFrame,
+) -> Result<SelectedEvents<'a>, ReadError> {
+    SelectedEvents::new(source, frame).map_err(|refused| match refused {
+        SelectError::Malformed(error) => segment_set.frame_error(file, frame.offset, &error),
+        SelectError::Unreadable(error) => segment_set.unreadable_error(file, frame.offset, &error),
     })
 }
 
 /// Locates the first events of the chunk, in reading order. The result is never empty.
-async fn places_of(
+async fn locate_chunk(
     segment_set: &SegmentSet,
-    source: Source<'_>,
-    chunk: Window,
+    source: ScanSource<'_>,
+    chunk: ScanWindow,
     direction: Direction,
-) -> Result<Vec<Places>, ReadError> {
+) -> Result<Vec<Locations>, ReadError> {
     let wanted = chunk.first..=chunk.last;
-    let anchor = locate::anchor(&wanted, direction);
+    let anchor = locate::first_position(&wanted, direction);
     let located = match source {
-        Source::Stream(stream) => {
-            Box::pin(locate::of_stream(segment_set, stream, wanted, direction)).await?
+        ScanSource::Stream(stream) => {
+            Box::pin(locate::stream_frames(segment_set, stream, wanted, direction)).await?
         }
-        Source::Partition { partition, .. } => {
-            locate::of_partition(segment_set, partition, wanted, direction).await?
+        ScanSource::Partition { partition, .. } => {
+            locate::partition_frames(segment_set, partition, wanted, direction).await?
         }
     };
     if !located.is_empty() {
@@ -240,24 +260,27 @@ async fn places_of(
         bucket_id: segment_set.bucket_id(),
         segment: segment_set.read().last_sealed(),
         offset: 0,
-        cause: format!("no index has an entry for position {anchor} of {}", describe(source)),
+        cause: format!(
+            "no index has an entry for position {anchor} of {}",
+            describe_source(source)
+        ),
     })
 }
 
-fn describe(source: Source<'_>) -> String {
+fn describe_source(source: ScanSource<'_>) -> String {
     match source {
-        Source::Stream(Wanted { partition, id, .. }) => {
+        ScanSource::Stream(StreamQuery { partition, id, .. }) => {
             format!("stream '{}' of partition {partition}", id.as_str())
         }
-        Source::Partition { partition, .. } => format!("partition {partition}"),
+        ScanSource::Partition { partition, .. } => format!("partition {partition}"),
     }
 }
 
 /// Adds the scanned stream or partition, and the version or sequence being read, to a corruption error.
-fn at(error: ReadError, source: Source<'_>, position: u64) -> ReadError {
+fn add_context(error: ReadError, source: ScanSource<'_>, position: u64) -> ReadError {
     match error {
         ReadError::Damaged { bucket_id, segment, offset, cause } => {
-            let cause = format!("position {position} of {}: {cause}", describe(source));
+            let cause = format!("position {position} of {}: {cause}", describe_source(source));
             ReadError::Damaged { bucket_id, segment, offset, cause }
         }
         ReadError::Disk { .. }
@@ -268,14 +291,15 @@ fn at(error: ReadError, source: Source<'_>, position: u64) -> ReadError {
     }
 }
 
-fn misplaced(
+fn wrong_frame_error(
     segment_set: &SegmentSet,
-    source: Source<'_>,
+    source: ScanSource<'_>,
     file: &DataFile,
     offset: u64,
     position: u64,
 ) -> ReadError {
-    let cause = format!("the frame does not hold position {position} of {}", describe(source));
-    segment_set.note_damage(file.number, offset, &cause);
+    let cause =
+        format!("the frame does not hold position {position} of {}", describe_source(source));
+    segment_set.record_corruption(file.number, offset, &cause);
     ReadError::Damaged { bucket_id: segment_set.bucket_id(), segment: file.number, offset, cause }
 }

@@ -4,24 +4,24 @@ use std::sync::Arc;
 
 use sierradb_io::Io;
 
-use super::open::{RecoverySettings, alone, list_segments};
-use super::replay::{Mode, Replay};
+use super::open::{RecoverySettings, list_segments, require_sole_member};
+use super::replay::{Replay, ReplayMode};
 use crate::base::error::OpenError;
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::state_file::{SlotState, Slots, SlotsRead};
-use crate::index::lookup::sources::Sealed;
-use crate::index::lookup::{Damage, SegmentSet, Segments};
+use crate::directory::state_file::{LoadedState, PersistentState, StateFile};
+use crate::index::lookup::sources::SealedSegments;
+use crate::index::lookup::{CorruptLocation, SegmentSet, Segments};
 use crate::index::memory::live::LiveIndex;
-use crate::index::memory::recent::RecentFrames;
-use crate::segment::around::Unreadable;
+use crate::index::memory::recent_frames::RecentFrames;
 use crate::segment::file::ActiveSegment;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The state in which recovery would find a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Diagnosis {
-    pub(crate) state: SlotState,
+    pub(crate) state: PersistentState,
     /// The first corruption in the log, if any.
-    pub(crate) damage: Option<Damage>,
+    pub(crate) corruption: Option<CorruptLocation>,
     /// The log index of the last valid frame before the corruption, or 1 if there is no valid frame.
     pub(crate) last_index: u64,
     /// The next sequence of each partition.
@@ -37,14 +37,19 @@ pub(crate) async fn diagnose(
     bucket_id: u16,
     settings: &RecoverySettings,
 ) -> Result<Diagnosis, OpenError> {
-    let (state, walk) = look(io, bucket_id, settings).await?;
+    let (state, walk) = replay_read_only(io, bucket_id, settings).await?;
     let next_sequences = walk.partitions().zip(walk.next_sequences()).collect();
-    Ok(Diagnosis { state, damage: walk.damage, last_index: walk.last_index, next_sequences })
+    Ok(Diagnosis {
+        state,
+        corruption: walk.corruption,
+        last_index: walk.last_index,
+        next_sequences,
+    })
 }
 
 /// The state of the log before a corrupt segment, with everything needed to rewrite that segment.
-pub(crate) struct Before {
-    pub(crate) damage: Damage,
+pub(crate) struct IntactPrefix {
+    pub(crate) corruption: CorruptLocation,
     /// The segment to rewrite, with its header and no frames yet.
     pub(crate) segment: ActiveSegment,
     /// The segments before the corrupt one.
@@ -72,20 +77,23 @@ pub(crate) struct Before {
 ///
 /// # Errors
 /// Fails like [`recover`](super::open::recover).
-pub(crate) async fn before_damage(
+pub(crate) async fn find_intact_prefix(
     io: &Io,
     bucket_id: u16,
-    passed: Option<Damage>,
+    passed: Option<CorruptLocation>,
     settings: &RecoverySettings,
-) -> Result<Option<Before>, OpenError> {
-    let (state, mut walk) = look(io, bucket_id, settings).await?;
-    let damages = passed.into_iter().chain(walk.damage.take());
-    let Some(damage) = damages.min_by_key(|damage| damage.segment) else { return Ok(None) };
-    let own = walk.spans.iter().find(|span| span.header.number == damage.segment);
-    let header = own.map_or_else(|| walk.header_after(damage.segment), |span| span.header);
+) -> Result<Option<IntactPrefix>, OpenError> {
+    let (state, mut walk) = replay_read_only(io, bucket_id, settings).await?;
+    let damages = passed.into_iter().chain(walk.corruption.take());
+    let Some(corruption) = damages.min_by_key(|corruption| corruption.segment) else {
+        return Ok(None);
+    };
+    let own = walk.spans.iter().find(|span| span.header.number == corruption.segment);
+    let header =
+        own.map_or_else(|| walk.reconstruct_header(corruption.segment), |span| span.header);
     let mut known_sequences: Vec<_> = walk.partitions().zip(walk.next_sequences()).collect();
     let live = std::mem::take(&mut walk.live).into_iter();
-    let (live, lost): (Vec<_>, Vec<_>) = live.partition(|it| it.file.number < damage.segment);
+    let (live, lost): (Vec<_>, Vec<_>) = live.partition(|it| it.file.number < corruption.segment);
     walk.live = live;
     let lost = lost.into_iter().map(|live| live.index);
     let checkpoints: Vec<LiveIndex> = lost.chain(std::mem::take(&mut walk.unused)).collect();
@@ -95,8 +103,9 @@ pub(crate) async fn before_damage(
         *next_sequence = known.unwrap_or(0).max(*next_sequence);
     }
     let shelf_of = |live, sealed| {
-        let (recent, damage) = (RecentFrames::default(), None);
-        let segments = Segments { live, sealed: Arc::new(Sealed::new(sealed)), recent, damage };
+        let (recent, corruption) = (RecentFrames::default(), None);
+        let segments =
+            Segments { live, sealed: Arc::new(SealedSegments::new(sealed)), recent, corruption };
         SegmentSet::new(
             bucket_id,
             settings.manifest.bucket_count,
@@ -106,12 +115,12 @@ pub(crate) async fn before_damage(
         )
     };
     let sealed = shelf_of(Vec::new(), walk.sealed.clone());
-    walk.sealed.retain(|sealed| sealed.file.number < damage.segment);
+    walk.sealed.retain(|sealed| sealed.file.number < corruption.segment);
     let next_sequences = walk.partitions().zip(walk.next_sequences()).collect();
     let (last_append_time_ns, durable_index) = (walk.last_append_time_ns, walk.durable_index);
     let segment_set = shelf_of(walk.live, walk.sealed);
-    Ok(Some(Before {
-        damage,
+    Ok(Some(IntactPrefix {
+        corruption,
         segment: ActiveSegment::new(header),
         segment_set,
         next_sequences,
@@ -124,29 +133,33 @@ pub(crate) async fn before_damage(
     }))
 }
 
-async fn look<'a>(
+async fn replay_read_only<'a>(
     io: &'a Io,
     bucket_id: u16,
     settings: &'a RecoverySettings,
-) -> Result<(SlotState, Replay<'a>), OpenError> {
+) -> Result<(PersistentState, Replay<'a>), OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
-    let state = match Slots::read(io, &dir, Unreadable::IsDamage).await? {
-        SlotsRead::State(state) => state,
-        SlotsRead::Nothing | SlotsRead::BothDamaged | SlotsRead::Unreadable(_) => {
-            SlotState::solo(bucket_id + 1, settings.manifest.incarnation)
+    let state = match StateFile::read(io, &dir, OnUnreadable::Corrupt).await? {
+        LoadedState::State(state) => state,
+        LoadedState::Nothing | LoadedState::BothCorrupt | LoadedState::Unreadable(_) => {
+            PersistentState::standalone(bucket_id + 1, settings.manifest.incarnation)
         }
     };
-    let state = if state.is_sole_voter() { state } else { alone(state, bucket_id, settings)? };
+    let state = if state.is_sole_voter() {
+        state
+    } else {
+        require_sole_member(state, bucket_id, settings)?
+    };
     let mut walk =
-        Replay::new(io, bucket_id, settings, &state, Mode::LookOnly, Unreadable::IsDamage);
-    let candidates = list_segments(io, bucket_id, settings, Unreadable::IsDamage).await?;
+        Replay::new(io, bucket_id, settings, &state, ReplayMode::ReadOnly, OnUnreadable::Corrupt);
+    let candidates = list_segments(io, bucket_id, settings, OnUnreadable::Corrupt).await?;
     walk.run(candidates, state.first_segment).await?;
     if walk.sealed.is_empty()
         && walk.live.is_empty()
-        && walk.damage.is_none()
-        && (walk.durable_index > state.base_index || settings.ends.of(bucket_id).is_some())
+        && walk.corruption.is_none()
+        && (walk.durable_index > state.base_index || settings.ends.get(bucket_id).is_some())
     {
-        walk.damaged(state.first_segment, 0, "the segment file is missing");
+        walk.record_corruption(state.first_segment, 0, "the segment file is missing");
     }
     Ok((state, walk))
 }

@@ -8,19 +8,19 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, Entry, File, Io, OpenOptions, cold_sort_by_key, mutant, site};
 
-use super::verdict::{Later, Scene, Verdict, judge, max_frame_len};
+use super::verdict::{LaterSegments, TailEvidence, TailVerdict, classify_tail, max_frame_len};
 use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::checkpoint;
-use crate::checkpoint::file::Recalled;
+use crate::checkpoint::file::LoadedCheckpoint;
 use crate::directory::journal::JOURNAL_NAME;
-use crate::directory::log_ends::End;
+use crate::directory::log_ends::SavedEnd;
 use crate::directory::manifest::Manifest;
-use crate::directory::overwrite::view_of;
-use crate::recovery::tail_scan::{Nature, TailScan, holds_bytes, inspect};
-use crate::segment::around::Unreadable;
+use crate::directory::overwrite::open_view;
+use crate::recovery::tail_scan::{TailKind, TailScan, may_have_data, scan_tail};
 use crate::segment::compacted;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader, SegmentHeaderError};
 use crate::segment::reader::{ReadHeaderError, read_segment_header};
+use crate::segment::tolerant_read::OnUnreadable;
 use crate::segment::view::SegmentView;
 
 /// A segment file.
@@ -38,7 +38,7 @@ pub(crate) struct FoundSegment {
 
 /// The purpose for which segments are opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum OpenPurpose {
     /// Recovery, which needs write access and may read sealed segments from the page cache.
     Serve,
     /// Verification, which reads everything from the device.
@@ -58,8 +58,8 @@ pub(crate) async fn find_segments(
     io: &Io,
     dir: &Path,
     entries: &[Entry],
-    purpose: Purpose,
-    unreadable: Unreadable,
+    purpose: OpenPurpose,
+    unreadable: OnUnreadable,
 ) -> Result<Vec<FoundSegment>, DiskError> {
     let logs = entries.iter().filter_map(|entry| match SegmentFile::parse(&entry.name) {
         Some((SegmentFile::Log, number)) => Some((number, entry)),
@@ -78,7 +78,7 @@ pub(crate) async fn find_segments(
         }
         let path = dir.join(&entry.name);
         let device = OpenOptions { direct: true, ..OpenOptions::READ };
-        let (file, scanned) = if purpose == Purpose::Check {
+        let (file, scanned) = if purpose == OpenPurpose::Check {
             let file = io.disk().open_closable(&path, device).await?;
             (file.clone(), file)
         } else {
@@ -101,7 +101,7 @@ pub(crate) async fn find_segments(
         // Also try to open a file with a corrupt header as a compacted segment, because those store a second copy of
         // their header.
         if is_compacted || has_journal || (segment.header.is_err() && has_successor) {
-            let view = view_of(io, dir, number, segment.file, unreadable).await?;
+            let view = open_view(io, dir, number, segment.file, unreadable).await?;
             segment.file = view.clone();
             (segment.scanned, segment.len) = (segment.file.clone(), view.len().await?);
             (segment.header, segment.view) =
@@ -114,18 +114,18 @@ pub(crate) async fn find_segments(
     Ok(found)
 }
 
-/// Reads the header of a segment. With `Unreadable::IsDamage`, an I/O error is retried a few times and then reported as
+/// Reads the header of a segment. With `Unreadable::Corrupt`, an I/O error is retried a few times and then reported as
 /// a corrupt header instead of failing recovery.
 async fn read_header(
     io: &Io,
     file: &Arc<dyn File>,
-    unreadable: Unreadable,
+    unreadable: OnUnreadable,
 ) -> Result<Result<SegmentHeader, ReadHeaderError>, DiskError> {
     let mut attempts = 0;
     loop {
         match read_segment_header(file.as_ref()).await {
             Err(ReadHeaderError::Disk(error)) if !error.is_unreadable() => return Err(error),
-            Err(ReadHeaderError::Disk(error)) if unreadable == Unreadable::Fails => {
+            Err(ReadHeaderError::Disk(error)) if unreadable == OnUnreadable::Fail => {
                 return Err(error);
             }
             Err(ReadHeaderError::Disk(_)) if attempts < START_READ_ATTEMPTS => {
@@ -138,74 +138,74 @@ async fn read_header(
 }
 
 /// The information from outside a segment file that helps to classify the end of a log as clean, torn or corrupt.
-pub(crate) struct Evidence<'a> {
+pub(crate) struct TailContext<'a> {
     pub(crate) manifest: &'a Manifest,
     /// The highest log index known to have been durable on this node.
     pub(crate) durable_index: u64,
     /// Whether the log is replicated. If so, other nodes may have committed entries that were never durable here.
     pub(crate) is_replica: bool,
     /// The last saved end of the log. The log reached at least this far.
-    pub(crate) noted: Option<End>,
-    pub(crate) unreadable: Unreadable,
+    pub(crate) noted: Option<SavedEnd>,
+    pub(crate) unreadable: OnUnreadable,
 }
 
-impl Evidence<'_> {
+impl TailContext<'_> {
     /// Scans and classifies the position `expected`, where the valid frames of `segment` end. Offset 0 refers to the
     /// segment header.
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn judge(
+    pub(crate) async fn classify(
         &self,
         io: &Io,
         segment: &FoundSegment,
         expected: LogEnd,
         later: &[FoundSegment],
-    ) -> Result<(Verdict, TailScan), DiskError> {
-        let mut tail_scan = inspect(segment.scanned.clone(), expected, self.unreadable).await?;
+    ) -> Result<(TailVerdict, TailScan), DiskError> {
+        let mut tail_scan = scan_tail(segment.scanned.clone(), expected, self.unreadable).await?;
         if tail_scan.unreadable_end > expected.end_offset && mutant!(io, unread_as_unwritten) {
-            tail_scan.nature = Nature::Zeros;
+            tail_scan.nature = TailKind::Zeros;
         }
         if self.is_replica {
             tail_scan.commit_hint = 0;
         }
         let place = (segment.number, expected.end_offset);
         let went_on = self.noted.is_some_and(|noted| noted.place > place);
-        let scene = Scene {
+        let scene = TailEvidence {
             tail_scan,
             durable_index: self.durable_index.max(if went_on { expected.next_index } else { 0 }),
             max_frame_len: max_frame_len(self.manifest),
-            later: self.later(later).await?,
+            later: self.inspect_later(later).await?,
         };
-        Ok((judge(&scene), tail_scan))
+        Ok((classify_tail(&scene), tail_scan))
     }
 
-    async fn later(&self, segments: &[FoundSegment]) -> Result<Later, DiskError> {
+    async fn inspect_later(&self, segments: &[FoundSegment]) -> Result<LaterSegments, DiskError> {
         for segment in segments {
             if let Ok(header) = &segment.header {
-                return Ok(Later::Segment(*header));
+                return Ok(LaterSegments::Segment(*header));
             }
-            if holds_bytes(segment.scanned.clone(), self.unreadable).await? {
-                return Ok(Later::Unreadable);
+            if may_have_data(segment.scanned.clone(), self.unreadable).await? {
+                return Ok(LaterSegments::Unreadable);
             }
         }
-        Ok(Later::Nothing)
+        Ok(LaterSegments::Nothing)
     }
 }
 
 /// Loads the checkpoint of a segment that has lost its header and should begin with entry `first_index`. Also returns
 /// the highest index that the checkpoint proves durable.
-pub(crate) async fn recall_without_header(
+pub(crate) async fn load_orphan_checkpoint(
     io: &Io,
     dir: &Path,
     bucket_id: u16,
     manifest: &Manifest,
     number: u64,
     first_index: u64,
-) -> (Recalled, u64) {
+) -> (LoadedCheckpoint, u64) {
     let first = manifest.first_header(bucket_id);
     let lost = SegmentHeader { number, first_index, ..first };
-    let recalled = checkpoint::file::recall(io, dir, &lost, manifest.hash_seed).await;
+    let recalled = checkpoint::file::load_checkpoint(io, dir, &lost, manifest.hash_seed).await;
     let marked = recalled.marker.map_or(0, |marker| marker.index);
     // If the checkpoint covers any entry of the segment, then at least the segment's first entry was durable.
     let covered = if recalled.end.is_some() { first_index } else { 0 };

@@ -22,35 +22,37 @@ use sierradb_io::{DiskError, DiskErrorKind, Fut, Io, mutant, site};
 use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
-use super::found_segments::{FoundSegment, Purpose, find_segments};
-use super::replay::{Mode, Replay};
+use super::found_segments::{FoundSegment, OpenPurpose, find_segments};
+use super::replay::{Replay, ReplayMode};
 use crate::append::health::Health;
 use crate::append::planner::PlanStart;
 use crate::base::error::OpenError;
 use crate::base::feed::Feed;
 use crate::base::limits::{DEFAULT_CACHE_BYTES, START_READ_ATTEMPTS, START_READ_PAUSE};
 use crate::base::options::Preallocate;
-use crate::bucket::log_writer::Log;
+use crate::bucket::log_writer::OpenLog;
 use crate::cache::block_cache::{BlockCache, CacheOptions};
 use crate::directory::data_dir::{REPLACING_NAME, bucket_dir};
-use crate::directory::log_ends::{Ends, files_of};
+use crate::directory::log_ends::{LogEnds, list_dir};
 use crate::directory::log_space::LogSpace;
 use crate::directory::manifest::Manifest;
 use crate::directory::overwrite;
-use crate::directory::state_file::{FLAG_QUARANTINED, FLAG_REPAIRING, SlotState, Slots, SlotsRead};
-use crate::index::lookup::sources::Sealed;
-use crate::index::lookup::{Damage, LiveSegment, SegmentSet, Segments};
-use crate::index::memory::recent::RecentFrames;
+use crate::directory::state_file::{
+    FLAG_QUARANTINED, FLAG_REPAIRING, LoadedState, PersistentState, StateFile,
+};
+use crate::index::lookup::sources::SealedSegments;
+use crate::index::lookup::{CorruptLocation, LiveSegment, SegmentSet, Segments};
+use crate::index::memory::recent_frames::RecentFrames;
 use crate::index::removed::Removals;
 use crate::index::removed::file::REMOVALS_NAME;
-use crate::index::secondary::files::SecondaryFiles;
-use crate::recovery::terms::terms;
-use crate::replica::log::Mark;
+use crate::index::secondary::file_set::SecondaryFiles;
+use crate::recovery::terms::find_term_starts;
+use crate::replica::log::EntryPosition;
 use crate::replica::tail::{Tail, TailRun, TailSegment};
 use crate::replica::{LogStart, Members, Membership, ReplicaEntry, Standing};
-use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile, SegmentHeader};
-use crate::segment::space::SegmentSpace;
+use crate::segment::preallocate::SegmentSpace;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The settings and resources shared by the recovery of all buckets.
 #[derive(Debug, Clone)]
@@ -68,18 +70,18 @@ pub(crate) struct RecoverySettings {
     /// its replica id and voters from its state file. `None` on a single node.
     pub(crate) members: Option<Members>,
     /// The last saved log ends. Each log reached at least this far.
-    pub(crate) ends: Ends,
+    pub(crate) ends: LogEnds,
 }
 
 impl RecoverySettings {
     /// Returns the settings for a new replica, which gets its id from a leader and has no saved vote or log end.
     pub(crate) fn for_new_replica(&self) -> Self {
         let members = Some(Members { own: 0, voters: BTreeMap::new() });
-        Self { members, ends: Ends::default(), ..self.clone() }
+        Self { members, ends: LogEnds::default(), ..self.clone() }
     }
 
     /// Returns the settings for inspecting a directory offline.
-    pub(crate) fn to_look(dir: &Path, manifest: Manifest, ends: Ends) -> Self {
+    pub(crate) fn for_inspection(dir: &Path, manifest: Manifest, ends: LogEnds) -> Self {
         let cache = CacheOptions { capacity_bytes: DEFAULT_CACHE_BYTES, ..CacheOptions::default() };
         Self {
             dir: dir.to_owned(),
@@ -96,12 +98,12 @@ impl RecoverySettings {
 }
 
 /// A bucket ready to run.
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredBucket {
     pub(crate) segment_set: Arc<SegmentSet>,
     pub(crate) removals: Removals,
     pub(crate) start: PlanStart,
     pub(crate) health: Health,
-    pub(crate) log: Log,
+    pub(crate) log: OpenLog,
     /// The replication state, if the bucket is in a cluster.
     pub(crate) replica: Option<RecoveredReplica>,
 }
@@ -110,7 +112,7 @@ pub(crate) struct Recovered {
 pub(crate) struct RecoveredReplica {
     pub(crate) tail: Tail,
     /// The file positions of selected committed entries, including the first one of each unsealed segment.
-    pub(crate) marks: Vec<Mark>,
+    pub(crate) marks: Vec<EntryPosition>,
     pub(crate) start: LogStart,
     /// The membership in effect at the last known commit index.
     pub(crate) members: Membership,
@@ -126,11 +128,11 @@ pub(crate) fn recover<'a>(
     io: &'a Io,
     bucket_id: u16,
     settings: &'a RecoverySettings,
-) -> Fut<'a, Result<Recovered, OpenError>> {
+) -> Fut<'a, Result<RecoveredBucket, OpenError>> {
     // The future is boxed, so that other crates do not compile it again.
     Box::pin(async move {
         for _ in 1..START_READ_ATTEMPTS {
-            match recover_once(io, bucket_id, settings, Unreadable::Fails).await {
+            match recover_once(io, bucket_id, settings, OnUnreadable::Fail).await {
                 Err(OpenError::Disk(error)) if error.is_unreadable() => {
                     tracing::warn!(bucket = bucket_id, %error, "failed to read the log during recovery; retrying, which delays startup. Check the disk");
                     io.sleep(START_READ_PAUSE).await;
@@ -138,7 +140,7 @@ pub(crate) fn recover<'a>(
                 outcome => return outcome,
             }
         }
-        recover_once(io, bucket_id, settings, Unreadable::IsDamage).await
+        recover_once(io, bucket_id, settings, OnUnreadable::Corrupt).await
     })
 }
 
@@ -146,21 +148,22 @@ async fn recover_once(
     io: &Io,
     bucket_id: u16,
     settings: &RecoverySettings,
-    unreadable: Unreadable,
-) -> Result<Recovered, OpenError> {
+    unreadable: OnUnreadable,
+) -> Result<RecoveredBucket, OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
     let state = read_state(io, &dir, bucket_id, unreadable, settings).await?;
-    let mut walk = Replay::new(io, bucket_id, settings, &state, Mode::Repair, unreadable);
-    let entries = files_of(io, &dir).await?;
-    overwrite::finish(io, &dir, &entries, unreadable).await?;
+    let mut walk = Replay::new(io, bucket_id, settings, &state, ReplayMode::Repair, unreadable);
+    let entries = list_dir(io, &dir).await?;
+    overwrite::finish_interrupted(io, &dir, &entries, unreadable).await?;
     let candidates = list_segments(io, bucket_id, settings, unreadable).await?;
     walk.run(candidates, state.first_segment).await?;
     if walk.active.is_none() {
-        walk.begin(&state).await?;
+        walk.create_first_segment(&state).await?;
     }
-    walk.store_unproven().await?;
-    walk.settle();
-    let removals = walk.removals(entries.iter().any(|entry| entry.name == REMOVALS_NAME)).await?;
+    walk.rewrite_unsynced().await?;
+    walk.finish_tail();
+    let removals =
+        walk.load_removals(entries.iter().any(|entry| entry.name == REMOVALS_NAME)).await?;
     walk.finish(state, removals).await
 }
 
@@ -169,10 +172,10 @@ async fn read_state(
     io: &Io,
     dir: &Path,
     bucket_id: u16,
-    unreadable: Unreadable,
+    unreadable: OnUnreadable,
     settings: &RecoverySettings,
-) -> Result<SlotState, OpenError> {
-    let mut fresh = SlotState::solo(bucket_id + 1, settings.manifest.incarnation);
+) -> Result<PersistentState, OpenError> {
+    let mut fresh = PersistentState::standalone(bucket_id + 1, settings.manifest.incarnation);
     let listed = settings.members.as_ref().map(|it| (it.own, it.voters.get(&bucket_id)));
     match listed {
         None => {}
@@ -185,44 +188,44 @@ async fn read_state(
             fresh.members = Membership::default();
         }
     }
-    let is_shared = !fresh.is_alone();
+    let is_shared = !fresh.is_sole_member();
     let mut is_stored = false;
     // The state file is synced before the first segment is created. So if the bucket ever had a segment, it also had a
     // valid state file.
     let has_begun = async || {
-        Ok::<_, DiskError>(settings.ends.of(bucket_id).is_some() || has_segments(io, dir).await?)
+        Ok::<_, DiskError>(settings.ends.get(bucket_id).is_some() || has_segments(io, dir).await?)
     };
-    let found = match Slots::read(io, dir, unreadable).await? {
-        SlotsRead::BothDamaged if !has_begun().await? => SlotsRead::Nothing, // its first write was torn
+    let found = match StateFile::read(io, dir, unreadable).await? {
+        LoadedState::BothCorrupt if !has_begun().await? => LoadedState::Nothing, // its first write was torn
         found => found,
     };
     let state = match found {
-        SlotsRead::State(state) => {
+        LoadedState::State(state) => {
             is_stored = true;
             state
         }
-        SlotsRead::Nothing if is_shared && has_begun().await? => {
+        LoadedState::Nothing if is_shared && has_begun().await? => {
             tracing::error!(
                 bucket = bucket_id,
                 "the state file with this replica's votes is missing; the replica keeps its log and is suspended until the leader adds it back"
             );
-            SlotState { flags: FLAG_QUARANTINED, ..fresh }
+            PersistentState { flags: FLAG_QUARANTINED, ..fresh }
         }
-        SlotsRead::Nothing => {
+        LoadedState::Nothing => {
             if has_segments(io, dir).await? {
                 tracing::warn!(
                     bucket = bucket_id,
                     "the state file is missing; rebuilding it from the log. No action is needed"
                 );
             }
-            let mut slots = Slots::open(io, dir, fresh).await?;
+            let mut slots = StateFile::open(io, dir, fresh).await?;
             slots.save(|_| {}).await?;
             io.disk().sync_dir(dir).await?;
             slots.current().clone()
         }
         // Fail rather than forget this replica's vote: the next startup may be able to read it.
-        SlotsRead::Unreadable(error) if is_shared => return Err(error.into()),
-        SlotsRead::BothDamaged | SlotsRead::Unreadable(_) => {
+        LoadedState::Unreadable(error) if is_shared => return Err(error.into()),
+        LoadedState::BothCorrupt | LoadedState::Unreadable(_) => {
             tracing::warn!(
                 bucket = bucket_id,
                 "both copies in the state file are corrupt; rebuilding it from the log. In a cluster, the replica is suspended until the leader adds it back"
@@ -232,22 +235,24 @@ async fn read_state(
             fresh
         }
     };
-    let Some((own, voters)) = listed else { return alone(state, bucket_id, settings) };
+    let Some((own, voters)) = listed else {
+        return require_sole_member(state, bucket_id, settings);
+    };
     if voters.is_some_and(|voters| state.replica_id != own || state.members.voters != *voters) {
         let (dir, found, voters) = (settings.dir.clone(), state.replica_id, state.members.voters);
         return Err(OpenError::OtherMembers { dir, bucket_id, found, voters });
     }
-    if !is_stored || state.is_alone() {
+    if !is_stored || state.is_sole_member() {
         return Ok(state);
     }
     // Write the term and vote to both slots of the state file again. After a crash they may be in only one slot, and
     // after a failed sync they may be only in the page cache.
-    let mut slots = Slots::open(io, dir, state).await?;
-    slots.promise(|_| {}).await?;
+    let mut slots = StateFile::open(io, dir, state).await?;
+    slots.save_both_slots(|_| {}).await?;
     Ok(slots.current().clone())
 }
 
-fn describe(Damage { segment, offset, cause }: &Damage) -> String {
+fn describe_corruption(CorruptLocation { segment, offset, cause }: &CorruptLocation) -> String {
     format!("{cause} in segment {segment} at offset {offset}")
 }
 
@@ -257,12 +262,12 @@ async fn has_segments(io: &Io, dir: &Path) -> Result<bool, DiskError> {
     Ok(entries.iter().any(|entry| is_log(&entry.name)))
 }
 
-pub(super) fn alone(
-    state: SlotState,
+pub(super) fn require_sole_member(
+    state: PersistentState,
     bucket_id: u16,
     settings: &RecoverySettings,
-) -> Result<SlotState, OpenError> {
-    if !state.is_alone() {
+) -> Result<PersistentState, OpenError> {
+    if !state.is_sole_member() {
         let (dir, voters) = (settings.dir.clone(), state.members.voters.len());
         return Err(OpenError::Clustered { dir, bucket_id, voters });
     }
@@ -274,28 +279,28 @@ pub(super) async fn list_segments(
     io: &Io,
     bucket_id: u16,
     settings: &RecoverySettings,
-    unreadable: Unreadable,
+    unreadable: OnUnreadable,
 ) -> Result<Vec<FoundSegment>, OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
-    let entries = files_of(io, &dir).await?;
+    let entries = list_dir(io, &dir).await?;
     if entries.iter().any(|entry| entry.name == REPLACING_NAME) && !mutant!(io, half_repair_opens) {
         return Err(OpenError::Repairing { dir: settings.dir.clone(), bucket_id });
     }
-    Ok(find_segments(io, &dir, &entries, Purpose::Serve, unreadable).await?)
+    Ok(find_segments(io, &dir, &entries, OpenPurpose::Serve, unreadable).await?)
 }
 
 impl Replay<'_> {
     /// Creates the first segment of an empty bucket. A bucket whose log ends in corruption gets no writable segment.
-    async fn begin(&mut self, state: &SlotState) -> Result<(), OpenError> {
+    async fn create_first_segment(&mut self, state: &PersistentState) -> Result<(), OpenError> {
         let header = self.settings.manifest.first_header(self.bucket_id);
         let last = self.sealed.last().map(|segment| segment.file.clone());
         let last = self.live.last().map(|segment| segment.file.clone()).or(last);
         let had_entries = last.is_some()
             || self.durable_index > state.base_index
-            || self.settings.ends.of(self.bucket_id).is_some();
-        if self.damage.is_none() && had_entries {
+            || self.settings.ends.get(self.bucket_id).is_some();
+        if self.corruption.is_none() && had_entries {
             let number = last.as_ref().map_or(state.first_segment, |file| file.number + 1);
-            self.damaged(number, 0, "the segment file is missing");
+            self.record_corruption(number, 0, "the segment file is missing");
         }
         if let Some(file) = last {
             // This active segment is only a placeholder. It is never written, because the corruption makes the bucket
@@ -321,7 +326,10 @@ impl Replay<'_> {
     }
 
     /// Builds the replication state from the log as it was found, or returns `None` on a single node.
-    async fn replica(&mut self, state: &SlotState) -> Result<Option<RecoveredReplica>, OpenError> {
+    async fn replica_state(
+        &mut self,
+        state: &PersistentState,
+    ) -> Result<Option<RecoveredReplica>, OpenError> {
         let (Some(tail), Some((active, file))) = (self.tail.take(), &self.active) else {
             return Ok(None);
         };
@@ -334,19 +342,19 @@ impl Replay<'_> {
             Arc::new(TailSegment { header, file })
         });
         let unsealed = self.spans.iter().filter(|span| span.sealed.is_none());
-        let marks = unsealed.map(|span| Mark {
+        let marks = unsealed.map(|span| EntryPosition {
             index: span.header.first_index,
             segment: span.header.number,
             offset: FIRST_FRAME_OFFSET,
         });
         let committed = tail.committed().min(end.next_index - 1);
         // A segment without committed entries may be replaced by one that begins at another index.
-        let mut marks: Vec<Mark> = marks.filter(|mark| mark.index <= committed).collect();
+        let mut marks: Vec<EntryPosition> = marks.filter(|mark| mark.index <= committed).collect();
         let last = (end.next_index - 1, end.last_term);
-        let terms = terms(&self.spans, last).await?.unwrap_or_default();
-        let standing = match &self.damage {
+        let terms = find_term_starts(&self.spans, last).await?.unwrap_or_default();
+        let standing = match &self.corruption {
             _ if state.flags & FLAG_QUARANTINED != 0 => Standing::Forgotten,
-            Some(damage) => Standing::Damaged { cause: describe(damage) },
+            Some(corruption) => Standing::Damaged { cause: describe_corruption(corruption) },
             None if state.flags & FLAG_REPAIRING != 0 => {
                 Standing::Damaged { cause: "a repair was interrupted".to_owned() }
             }
@@ -355,8 +363,8 @@ impl Replay<'_> {
         // Remember the file offset of the last committed entry. Replication reads that entry first when it compares
         // logs, and would otherwise scan the whole segment to find it.
         let newest = self.live.iter().rev().find_map(|it| Some((it.file.number, it.end?)));
-        if let (Some((segment, end)), None) = (newest, &self.damage) {
-            marks.push(Mark { index: committed, segment, offset: end.last_frame_offset });
+        if let (Some((segment, end)), None) = (newest, &self.corruption) {
+            marks.push(EntryPosition { index: committed, segment, offset: end.last_frame_offset });
         }
         let members = state.members_at(committed).clone();
         let start = LogStart {
@@ -367,8 +375,8 @@ impl Replay<'_> {
             committed,
             open: tail
                 .runs()
-                .flat_map(TailRun::read_back)
-                .map(|it| ReplicaEntry::read(&it))
+                .flat_map(TailRun::to_frames)
+                .map(|it| ReplicaEntry::from_stored(&it))
                 .collect(),
             last,
             terms,
@@ -379,16 +387,16 @@ impl Replay<'_> {
 
     async fn finish(
         mut self,
-        state: SlotState,
+        state: PersistentState,
         removals: Removals,
-    ) -> Result<Recovered, OpenError> {
-        let replica = self.replica(&state).await?;
+    ) -> Result<RecoveredBucket, OpenError> {
+        let replica = self.replica_state(&state).await?;
         let Self { settings, bucket_id, io, .. } = self;
         let manifest = &settings.manifest;
         let (active, file) = self.active.take().ok_or(OpenError::Interrupted)?;
         let next_sequences = self.next_sequences();
         for (partition, next) in self.partitions().zip(&next_sequences) {
-            settings.feed.raise(PartitionId::new(partition), *next);
+            settings.feed.raise_watermark(PartitionId::new(partition), *next);
         }
         let start = PlanStart {
             last_index: active.end().next_index - 1,
@@ -398,8 +406,8 @@ impl Replay<'_> {
                 false => self.last_append_time_ns,
             },
         };
-        let health = match &self.damage {
-            Some(damage) => Health::ReadOnly { cause: describe(damage) },
+        let health = match &self.corruption {
+            Some(corruption) => Health::ReadOnly { cause: describe_corruption(corruption) },
             None => Health::Serving,
         };
         let number = active.header().number;
@@ -409,17 +417,17 @@ impl Replay<'_> {
         let wanted = settings.space_wanted.clone();
         let log_space =
             LogSpace::new(io.clone(), self.dir.clone(), size, mode, number, space, wanted);
-        let mut slots = Slots::open(io, &self.dir, state).await?;
-        if slots.current().has_change_behind(active.end().next_index - 1) {
+        let mut slots = StateFile::open(io, &self.dir, state).await?;
+        if slots.current().has_change_after(active.end().next_index - 1) {
             io.mark(site!("recovery.change_taken_back"));
-            slots.promise(SlotState::take_change_back).await?;
+            slots.save_both_slots(PersistentState::revert_change).await?;
         }
         let term = slots.current().term.max(active.end().last_term);
         let segments = Segments {
             live: std::mem::take(&mut self.live),
-            sealed: Arc::new(Sealed::new(std::mem::take(&mut self.sealed))),
+            sealed: Arc::new(SealedSegments::new(std::mem::take(&mut self.sealed))),
             recent: RecentFrames::default(),
-            damage: self.damage.take(),
+            corruption: self.corruption.take(),
         };
         let mut segment_set = SegmentSet::new(
             bucket_id,
@@ -428,11 +436,11 @@ impl Replay<'_> {
             settings.feed.clone(),
             segments,
         );
-        segment_set.tune(io);
+        segment_set.apply_knobs(io);
         segment_set.sources_changed = Arc::clone(&settings.sources_changed);
         let (cache, changed) = (settings.cache.clone(), settings.sources_changed.clone());
         segment_set.secondary = Some(SecondaryFiles::new(io, self.dir.clone(), cache, changed));
-        let log = Log {
+        let log = OpenLog {
             dir: self.dir,
             active,
             file,
@@ -443,7 +451,14 @@ impl Replay<'_> {
             term,
             hash_seed: manifest.hash_seed,
         };
-        Ok(Recovered { segment_set: Arc::new(segment_set), removals, start, health, log, replica })
+        Ok(RecoveredBucket {
+            segment_set: Arc::new(segment_set),
+            removals,
+            start,
+            health,
+            log,
+            replica,
+        })
     }
 
     pub(super) fn partitions(&self) -> impl Iterator<Item = u16> {

@@ -2,7 +2,7 @@
 //!
 //! A sealed segment is accepted on the strength of its index file, without reading its frames. For an unsealed segment,
 //! the replay loads the checkpoint, then verifies and indexes each later frame up to the first position that holds no
-//! valid frame. A [tail scan](super::tail_scan) and a [verdict](super::verdict) decide whether that position is the
+//! valid frame. A [tail scan](super::tail_scan) and a [verdict](super::classify_end) decide whether that position is the
 //! clean end of the segment, a torn write, or corruption. Along the way, the replay collects the evidence of how far
 //! the log was durable: the state file, index footers, checkpoints and sync markers.
 //!
@@ -10,11 +10,11 @@
 //! - Segment numbers are consecutive, and each header continues the log index and checksum chain of the segment before
 //!   it. Anything else is corruption.
 //! - The replay stops at the first corruption that it finds.
-//! - In [`Mode::LookOnly`], which `sierradb repair` uses for its diagnosis, nothing is written.
+//! - In [`ReplayMode::ReadOnly`], which `sierradb repair` uses for its diagnosis, nothing is written.
 
-mod open_end;
 mod sealed;
-mod unproven;
+mod uncommitted_tail;
+mod unsynced;
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -22,32 +22,32 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, File, Io, mutant, site};
 
-use self::unproven::Unproven;
-use super::found_segments::{Evidence, FoundSegment, recall_without_header};
+use self::unsynced::UnsyncedFrames;
+use super::found_segments::{FoundSegment, TailContext, load_orphan_checkpoint};
 use super::open::RecoverySettings;
-use super::verdict::Verdict;
+use super::verdict::TailVerdict;
 use crate::base::error::OpenError;
 use crate::base::limits::{MAX_TIME_PROBES, START_READ_ATTEMPTS, START_READ_PAUSE};
-use crate::cache::fetch::read;
+use crate::cache::cached_file::read;
 use crate::checkpoint;
 use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
-use crate::checkpoint::file::Recalled;
-use crate::directory::damaged;
+use crate::checkpoint::file::LoadedCheckpoint;
+use crate::directory::corrupt_copies;
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::state_file::SlotState;
-use crate::index::lookup::{Damage, DataFile, LiveSegment, SealedSegment};
+use crate::directory::state_file::PersistentState;
+use crate::index::lookup::{CorruptLocation, DataFile, LiveSegment, SealedSegment};
 use crate::index::memory::live::LiveIndex;
 use crate::index::secondary::live::LiveSecondary;
-use crate::recovery::tail_scan::{Nature, TailScan};
-use crate::recovery::terms::Span;
+use crate::recovery::tail_scan::{TailKind, TailScan};
+use crate::recovery::terms::TermSegment;
 use crate::replica::tail::{Tail, TailSegment};
-use crate::segment::around::Unreadable;
 use crate::segment::compacted::expand;
 use crate::segment::event_codec::append_time_ns;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentHeader};
 use crate::segment::frame::{Bugs, Frame};
-use crate::segment::reader::{BadCause, FrameReader, ScanError, read_frame};
-use crate::segment::space::SegmentSpace;
+use crate::segment::preallocate::SegmentSpace;
+use crate::segment::reader::{BadFrameCause, FrameReader, ScanError, read_frame};
+use crate::segment::tolerant_read::OnUnreadable;
 use crate::segment::view::SegmentView;
 
 /// The state of recovery while it replays the segments of one bucket.
@@ -64,31 +64,31 @@ pub(super) struct Replay<'a> {
     pub(super) active: Option<(ActiveSegment, Arc<dyn File>)>,
     /// Whether the active segment's header is on disk.
     pub(super) has_header: bool,
-    pub(super) damage: Option<Damage>,
+    pub(super) corruption: Option<CorruptLocation>,
     pub(super) last_append_time_ns: u64,
     /// Index of the last good frame.
     pub(super) last_index: u64,
     /// The end of the last replayed segment.
     end: Option<LogEnd>,
     /// The frames of the last replayed segment that may not have reached the disk.
-    unproven: Option<Unproven>,
-    /// The event indexes loaded from checkpoints whose frames are missing or corrupt. Only `Mode::LookOnly` collects
+    unproven: Option<UnsyncedFrames>,
+    /// The event indexes loaded from checkpoints whose frames are missing or corrupt. Only `ReplayMode::ReadOnly` collects
     /// them.
     pub(super) unused: Vec<LiveIndex>,
-    pub(super) mode: Mode,
-    pub(super) unreadable: Unreadable,
+    pub(super) mode: ReplayMode,
+    pub(super) unreadable: OnUnreadable,
     /// In a cluster, the uncommitted entries, which a leader may replace.
     pub(super) tail: Option<Tail>,
     /// The replayed segments, oldest first.
-    pub(super) spans: Vec<Span>,
+    pub(super) spans: Vec<TermSegment>,
 }
 
 /// Whether the replay may modify files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum ReplayMode {
     Repair,
     /// Nothing is written.
-    LookOnly,
+    ReadOnly,
 }
 
 impl<'a> Replay<'a> {
@@ -96,9 +96,9 @@ impl<'a> Replay<'a> {
         io: &'a Io,
         bucket_id: u16,
         settings: &'a RecoverySettings,
-        state: &SlotState,
-        mode: Mode,
-        unreadable: Unreadable,
+        state: &PersistentState,
+        mode: ReplayMode,
+        unreadable: OnUnreadable,
     ) -> Self {
         Self {
             io,
@@ -110,7 +110,7 @@ impl<'a> Replay<'a> {
             live: Vec::new(),
             active: None,
             has_header: true,
-            damage: None,
+            corruption: None,
             last_append_time_ns: 0,
             last_index: state.base_index,
             end: None,
@@ -133,29 +133,29 @@ impl<'a> Replay<'a> {
         let mut next_number = first_segment;
         while let Some((candidate, later)) = left.split_first() {
             if candidate.number != next_number {
-                self.damaged(next_number, 0, "the segment file is missing");
-                if self.tail.is_some() && self.mode == Mode::Repair {
+                self.record_corruption(next_number, 0, "the segment file is missing");
+                if self.tail.is_some() && self.mode == ReplayMode::Repair {
                     let size = self.settings.manifest.segment_size_bytes;
                     let space = SegmentSpace::create(self.io, &self.dir, next_number, size).await?;
-                    self.write_again(next_number, expected, space.file());
+                    self.prepare_rewrite(next_number, expected, space.file());
                 }
                 break;
             }
-            let header = match self.header(candidate, expected, later).await? {
+            let header = match self.check_header(candidate, expected, later).await? {
                 Some(header) => header,
                 None if self.tail.is_some() => return self.make_writable(candidate).await,
                 None => break,
             };
             self.unproven = None; // earlier segments were synced before this one began
-            let end = match self.sealed(candidate, header, later).await? {
+            let end = match self.load_sealed(candidate, header, later).await? {
                 Some(end) => Some(end),
                 None => {
                     self.make_writable(candidate).await?;
-                    self.unsealed(candidate, header, later).await?
+                    self.replay_unsealed(candidate, header, later).await?
                 }
             };
             let sealed = self.sealed.last().filter(|it| it.file.number == header.number).cloned();
-            self.spans.push(Span { header, file: candidate.file.clone(), sealed });
+            self.spans.push(TermSegment { header, file: candidate.file.clone(), sealed });
             let Some(end) = end else { break };
             (expected, self.end) = (Some(end), Some(end));
             next_number += 1;
@@ -166,7 +166,7 @@ impl<'a> Replay<'a> {
 
     /// Returns the header of `candidate` if that segment continues the log. Returns `None`, which ends the replay, if
     /// the segment is unused, torn or corrupt.
-    async fn header(
+    async fn check_header(
         &mut self,
         candidate: &FoundSegment,
         expected: Option<LogEnd>,
@@ -181,21 +181,21 @@ impl<'a> Replay<'a> {
             if fits {
                 return Ok(Some(*header));
             }
-            self.damaged(candidate.number, 0, "the segment does not continue the log");
-            self.write_again(candidate.number, expected, &candidate.file);
+            self.record_corruption(candidate.number, 0, "the segment does not continue the log");
+            self.prepare_rewrite(candidate.number, expected, &candidate.file);
             return Ok(None);
         }
         // There is no header: the file was preallocated and never used, or its first batch was torn.
         let scene_end = LogEnd { end_offset: 0, ..end };
-        let (verdict, nonzero_end) = self.verdict(candidate, scene_end, later).await?;
+        let (verdict, nonzero_end) = self.classify_end(candidate, scene_end, later).await?;
         match verdict {
-            Verdict::CleanEnd => {
+            TailVerdict::CleanEnd => {
                 self.io.mark(site!("recovery.prepared_segment_empty"));
             }
-            Verdict::Torn => self.cut(candidate, 0..nonzero_end).await?,
-            Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
-                self.damaged(candidate.number, 0, "the segment header is corrupt");
-                self.write_again(candidate.number, expected, &candidate.file);
+            TailVerdict::Torn => self.truncate_torn(candidate, 0..nonzero_end).await?,
+            TailVerdict::CorruptMiddle { .. } | TailVerdict::CorruptTail => {
+                self.record_corruption(candidate.number, 0, "the segment header is corrupt");
+                self.prepare_rewrite(candidate.number, expected, &candidate.file);
                 return Ok(None);
             }
         }
@@ -212,14 +212,15 @@ impl<'a> Replay<'a> {
 
     /// Replays an unsealed segment. Returns its end position if the log continues in the next segment, and `None` if
     /// the log ends here.
-    async fn unsealed(
+    async fn replay_unsealed(
         &mut self,
         candidate: &FoundSegment,
         header: SegmentHeader,
         later: &[FoundSegment],
     ) -> Result<Option<LogEnd>, OpenError> {
         let hash_seed = self.settings.manifest.hash_seed;
-        let mut recalled = checkpoint::file::recall(self.io, &self.dir, &header, hash_seed).await;
+        let mut recalled =
+            checkpoint::file::load_checkpoint(self.io, &self.dir, &header, hash_seed).await;
         if let Some(marker) = &recalled.marker {
             self.durable_index = self.durable_index.max(marker.index);
         }
@@ -231,21 +232,21 @@ impl<'a> Replay<'a> {
         }
         let is_marked = recalled.marker.is_some();
         let checkpointed = recalled.end.map_or(0, |end| end.end_offset);
-        let (mut live, position) = self.resume(candidate, header, recalled).await;
+        let (mut live, position) = self.resume_at_checkpoint(candidate, header, recalled).await;
         self.index_before_checkpoint(&mut live);
-        let scanned = self.scan(candidate, position, &mut live).await?;
+        let scanned = self.scan_frames(candidate, position, &mut live).await?;
         let mut active = scanned.0;
         let end = active.end();
         (self.last_index, self.end) = (end.next_index - 1, Some(end));
-        let is_rolled = if self.damage.is_some() {
+        let is_rolled = if self.corruption.is_some() {
             false
         } else {
             let cause =
-                scanned.1.map_or_else(|| "unexpected end of file".to_owned(), |bad| bad.told());
+                scanned.1.map_or_else(|| "unexpected end of file".to_owned(), |bad| bad.message());
             if end.end_offset < checkpointed {
                 self.durable_index = self.durable_index.max(end.next_index);
             }
-            self.is_rolled(candidate, end, later, &cause).await?
+            self.handle_segment_end(candidate, end, later, &cause).await?
                 && !self.is_before_sealed(candidate, end, later)
         };
         if self.tail.is_none() {
@@ -256,10 +257,10 @@ impl<'a> Replay<'a> {
         if is_rolled {
             return Ok(Some(end));
         }
-        if self.tail.is_some() && !is_marked && self.damage.is_none() {
+        if self.tail.is_some() && !is_marked && self.corruption.is_none() {
             // A replica erases its sync markers before truncating its log. So if there is no marker, a truncation may
             // have been interrupted before it was durable. Truncate again.
-            self.clear(candidate, end.end_offset).await?;
+            self.truncate(candidate, end.end_offset).await?;
         }
         if end.end_offset == FIRST_FRAME_OFFSET {
             active = ActiveSegment::new(*active.header());
@@ -269,31 +270,33 @@ impl<'a> Replay<'a> {
     }
 
     /// Classifies and handles the end of a segment's frames. Returns whether the log continues in the next segment.
-    async fn is_rolled(
+    async fn handle_segment_end(
         &mut self,
         candidate: &FoundSegment,
         end: LogEnd,
         later: &[FoundSegment],
         cause: &str,
     ) -> Result<bool, OpenError> {
-        let (verdict, nonzero_end) = self.verdict(candidate, end, later).await?;
+        let (verdict, nonzero_end) = self.classify_end(candidate, end, later).await?;
         match verdict {
-            Verdict::CleanEnd if later.first().is_some_and(|next| next.header.is_ok()) => Ok(true),
-            Verdict::CleanEnd => {
+            TailVerdict::CleanEnd if later.first().is_some_and(|next| next.header.is_ok()) => {
+                Ok(true)
+            }
+            TailVerdict::CleanEnd => {
                 self.clear_successors(candidate.number, end, later).await?;
                 Ok(false)
             }
-            Verdict::Torn => {
-                self.cut(candidate, end.end_offset..nonzero_end).await?;
-                self.empty(later).await?;
+            TailVerdict::Torn => {
+                self.truncate_torn(candidate, end.end_offset..nonzero_end).await?;
+                self.truncate_zero_files(later).await?;
                 Ok(false)
             }
-            Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
+            TailVerdict::CorruptMiddle { .. } | TailVerdict::CorruptTail => {
                 let place = (candidate.number, end.end_offset);
-                let noted = self.settings.ends.behind(self.bucket_id, place);
-                let noted = noted.filter(|_| verdict == Verdict::CorruptTail);
+                let noted = self.settings.ends.end_beyond(self.bucket_id, place);
+                let noted = noted.filter(|_| verdict == TailVerdict::CorruptTail);
                 let told = noted.map(|noted| format!("{cause}, but the log went up to {noted}"));
-                self.damaged(place.0, place.1, told.as_deref().unwrap_or(cause));
+                self.record_corruption(place.0, place.1, told.as_deref().unwrap_or(cause));
                 Ok(false)
             }
         }
@@ -311,32 +314,36 @@ impl<'a> Replay<'a> {
         while let Some((candidate, later)) = left.split_first() {
             left = later;
             let start = LogEnd { end_offset: 0, ..end };
-            let (verdict, nonzero_end) = self.verdict(candidate, start, later).await?;
+            let (verdict, nonzero_end) = self.classify_end(candidate, start, later).await?;
             match verdict {
-                Verdict::CleanEnd => {}
-                Verdict::Torn => self.cut(candidate, 0..nonzero_end).await?,
-                Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
+                TailVerdict::CleanEnd => {}
+                TailVerdict::Torn => self.truncate_torn(candidate, 0..nonzero_end).await?,
+                TailVerdict::CorruptMiddle { .. } | TailVerdict::CorruptTail => {
                     // `repair` begins at the reported segment, so it would leave an earlier gap in the files.
                     let is_missing = |number: &u64| all.iter().all(|it| it.number != *number);
                     match (last + 1..candidate.number).find(is_missing) {
                         Some(number) if self.tail.is_none() => {
-                            self.damaged(number, 0, "the segment file is missing");
+                            self.record_corruption(number, 0, "the segment file is missing");
                         }
-                        _ => self.damaged(candidate.number, 0, "the segment header is corrupt"),
+                        _ => self.record_corruption(
+                            candidate.number,
+                            0,
+                            "the segment header is corrupt",
+                        ),
                     }
                     return Ok(());
                 }
             }
         }
-        self.empty(all).await
+        self.truncate_zero_files(all).await
     }
 
     /// Restores a live segment from its checkpoint, and returns it with the position at which replay continues.
-    async fn resume(
+    async fn resume_at_checkpoint(
         &mut self,
         candidate: &FoundSegment,
         header: SegmentHeader,
-        recalled: Recalled,
+        recalled: LoadedCheckpoint,
     ) -> (LiveSegment, ActiveSegment) {
         let hash_seed = self.settings.manifest.hash_seed;
         let file = self.data_file(candidate.number, &candidate.file);
@@ -380,7 +387,7 @@ impl<'a> Replay<'a> {
             }
             None => {
                 self.io.mark(site!("recovery.checkpoint_beyond_log"));
-                if self.mode == Mode::LookOnly {
+                if self.mode == ReplayMode::ReadOnly {
                     self.unused.push(recalled.index);
                 }
                 (LiveSegment::empty(file, hash_seed), fresh)
@@ -389,18 +396,18 @@ impl<'a> Replay<'a> {
     }
 
     /// Reads and indexes frames until the end of the file or the first invalid frame.
-    async fn scan(
+    async fn scan_frames(
         &mut self,
         candidate: &FoundSegment,
         position: ActiveSegment,
         live: &mut LiveSegment,
     ) -> Result<(ActiveSegment, Option<crate::segment::reader::BadFrame>), OpenError> {
         let reader = FrameReader::open(candidate.scanned.clone(), position).await?;
-        let mut reader = reader.with(Bugs::of(self.io)).where_unreadable(self.unreadable);
+        let mut reader = reader.with_bugs(Bugs::of(self.io)).on_unreadable(self.unreadable);
         let header = *position.header();
         let segment = Arc::new(TailSegment { header, file: live.file.clone() });
-        if self.mode == Mode::Repair {
-            self.unproven = Some(Unproven::new(candidate.file.clone(), &position));
+        if self.mode == ReplayMode::Repair {
+            self.unproven = Some(UnsyncedFrames::new(candidate.file.clone(), &position));
         }
         loop {
             let term_before = reader.segment().end().last_term;
@@ -411,20 +418,20 @@ impl<'a> Replay<'a> {
                     if let Some(unproven) = &mut self.unproven {
                         let is_alone = self.tail.is_none();
                         let hint = if is_alone { frame.header.commit_hint } else { 0 };
-                        let bytes = reader.bytes_of(&frame);
+                        let bytes = reader.stored_bytes(&frame);
                         unproven
-                            .pass(frame.header.index, bytes, self.durable_index.max(hint))
+                            .push_frame(frame.header.index, bytes, self.durable_index.max(hint))
                             .await?;
                     }
-                    if let Err(cause) = self.take_frame(frame, &segment, term_before, live) {
-                        self.damaged(candidate.number, offset, &cause.to_string());
+                    if let Err(cause) = self.add_frame(frame, &segment, term_before, live) {
+                        self.record_corruption(candidate.number, offset, &cause.to_string());
                         return Ok((*reader.segment(), None));
                     }
                 }
                 Err(ScanError::Disk(error)) => return Err(error.into()),
                 Err(ScanError::Bad(bad)) => {
-                    if let BadCause::Unread(error) = &bad.cause {
-                        self.confirm(candidate, error).await?;
+                    if let BadFrameCause::Unread(error) = &bad.cause {
+                        self.confirm_unreadable(candidate, error).await?;
                     }
                     return Ok((*reader.segment(), Some(bad)));
                 }
@@ -433,46 +440,46 @@ impl<'a> Replay<'a> {
     }
 
     /// Classifies a position without a valid frame. Also returns the end of the non-zero bytes after it.
-    async fn verdict(
+    async fn classify_end(
         &mut self,
         candidate: &FoundSegment,
         expected: LogEnd,
         later: &[FoundSegment],
-    ) -> Result<(Verdict, u64), OpenError> {
+    ) -> Result<(TailVerdict, u64), OpenError> {
         if expected.end_offset == 0 {
-            self.recall_marker(candidate.number, expected.next_index).await;
+            self.load_durable_index(candidate.number, expected.next_index).await;
         }
-        let noted = self.settings.ends.of(self.bucket_id);
+        let noted = self.settings.ends.get(self.bucket_id);
         if noted.is_some_and(|noted| noted.place > (candidate.number, expected.end_offset)) {
             self.durable_index = self.durable_index.max(expected.next_index);
         }
-        let evidence = Evidence {
+        let evidence = TailContext {
             manifest: &self.settings.manifest,
             durable_index: self.durable_index,
             is_replica: self.tail.is_some(),
             noted,
             unreadable: self.unreadable,
         };
-        let (verdict, tail_scan) = evidence.judge(self.io, candidate, expected, later).await?;
+        let (verdict, tail_scan) = evidence.classify(self.io, candidate, expected, later).await?;
         tracing::debug!(
             bucket = self.bucket_id, segment = candidate.number, offset = expected.end_offset,
             ?verdict, nature = ?tail_scan.nature, "classified the end of the log"
         );
         if mutant!(self.io, cut_any_bad_tail)
-            && !matches!(tail_scan.nature, Nature::Zeros)
-            && matches!(verdict, Verdict::CorruptTail | Verdict::CorruptMiddle { .. })
+            && !matches!(tail_scan.nature, TailKind::Zeros)
+            && matches!(verdict, TailVerdict::CorruptTail | TailVerdict::CorruptMiddle { .. })
         {
-            return Ok((Verdict::Torn, tail_scan.nonzero_end));
+            return Ok((TailVerdict::Torn, tail_scan.nonzero_end));
         }
-        if verdict == Verdict::CleanEnd {
-            self.renew(candidate, &tail_scan).await?;
+        if verdict == TailVerdict::CleanEnd {
+            self.truncate_unreadable(candidate, &tail_scan).await?;
         }
         Ok((verdict, tail_scan.nonzero_end))
     }
 
     /// Decompresses a compacted segment on disk, because new frames may have to be appended to it.
     async fn make_writable(&self, segment: &FoundSegment) -> Result<(), OpenError> {
-        if let Some(view) = segment.view.as_ref().filter(|_| self.mode == Mode::Repair) {
+        if let Some(view) = segment.view.as_ref().filter(|_| self.mode == ReplayMode::Repair) {
             expand(self.io, &self.dir, segment.number, view).await?;
         }
         Ok(())
@@ -486,9 +493,9 @@ impl<'a> Replay<'a> {
 impl Replay<'_> {
     /// Loads the checkpoint of a segment whose header is lost, and raises `durable_index` to the highest log index that
     /// the checkpoint proves durable.
-    pub(super) async fn recall_marker(&mut self, number: u64, first_index: u64) {
+    pub(super) async fn load_durable_index(&mut self, number: u64, first_index: u64) {
         let manifest = &self.settings.manifest;
-        let (recalled, durable_index) = recall_without_header(
+        let (recalled, durable_index) = load_orphan_checkpoint(
             self.io,
             &self.dir,
             self.bucket_id,
@@ -498,18 +505,18 @@ impl Replay<'_> {
         )
         .await;
         self.durable_index = self.durable_index.max(durable_index);
-        if self.mode == Mode::LookOnly && recalled.end.is_some() {
+        if self.mode == ReplayMode::ReadOnly && recalled.end.is_some() {
             self.unused.push(recalled.index);
         }
     }
 
     /// Saves a copy of a torn write, then durably truncates it.
-    pub(super) async fn cut(
+    pub(super) async fn truncate_torn(
         &self,
         candidate: &FoundSegment,
         torn: Range<u64>,
     ) -> Result<(), OpenError> {
-        if self.mode == Mode::LookOnly {
+        if self.mode == ReplayMode::ReadOnly {
             return Ok(());
         }
         self.io.mark(site!("recovery.torn_tail_zeroed"));
@@ -520,15 +527,16 @@ impl Replay<'_> {
             offset,
             "discarding an incomplete write at the end of the log; this node never acknowledged it"
         );
-        damaged::keep_copy(self.io, &self.dir, candidate.number, &candidate.file, torn).await?;
-        self.clear(candidate, offset).await
+        corrupt_copies::save_copy(self.io, &self.dir, candidate.number, &candidate.file, torn)
+            .await?;
+        self.truncate(candidate, offset).await
     }
 
     /// Durably truncates a segment's file at `offset`. The space is preallocated again before the next write.
     ///
     /// Overwriting with zeros would be unsafe: if the sync failed, the next startup would see zeros in the page cache
     /// while the old bytes remained on disk. File lengths are journaled by the file system.
-    pub(super) async fn clear(
+    pub(super) async fn truncate(
         &self,
         candidate: &FoundSegment,
         offset: u64,
@@ -540,7 +548,7 @@ impl Replay<'_> {
 
     /// Confirms that a position is unreadable before it counts as corrupt. If a retry succeeds, this returns the
     /// original error, so that recovery starts over.
-    pub(super) async fn confirm(
+    pub(super) async fn confirm_unreadable(
         &self,
         candidate: &FoundSegment,
         error: &DiskError,
@@ -558,21 +566,21 @@ impl Replay<'_> {
 
     /// Truncates the unused space after the end of the log if part of it is unreadable. A partial write to an
     /// unreadable page would fail, but the disk remaps the page once all of it is rewritten.
-    pub(super) async fn renew(
+    pub(super) async fn truncate_unreadable(
         &self,
         candidate: &FoundSegment,
         found: &TailScan,
     ) -> Result<(), OpenError> {
         let end = found.expected.end_offset;
-        let is_unreadable = found.nature == Nature::Zeros && found.unreadable_end > end;
-        if !is_unreadable || self.mode == Mode::LookOnly {
+        let is_unreadable = found.nature == TailKind::Zeros && found.unreadable_end > end;
+        if !is_unreadable || self.mode == ReplayMode::ReadOnly {
             return Ok(());
         }
         self.io.mark(site!("recovery.unreadable_space_renewed"));
-        self.clear(candidate, end).await
+        self.truncate(candidate, end).await
     }
 
-    pub(super) fn damaged(&mut self, segment: u64, offset: u64, cause: &str) {
+    pub(super) fn record_corruption(&mut self, segment: u64, offset: u64, cause: &str) {
         tracing::error!(
             bucket = self.bucket_id,
             segment,
@@ -582,8 +590,8 @@ impl Replay<'_> {
              leader; on a single node the bucket is read-only until you restore a backup or run `sierradb repair`"
         );
         self.io.mark(site!("recovery.damage"));
-        let damage = Damage { segment, offset, cause: cause.to_owned() };
-        self.damage.get_or_insert(damage);
+        let corruption = CorruptLocation { segment, offset, cause: cause.to_owned() };
+        self.corruption.get_or_insert(corruption);
     }
 }
 

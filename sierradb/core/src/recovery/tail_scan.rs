@@ -1,6 +1,6 @@
 //! Scans a segment file from the first position that holds no valid frame to the end of the file.
 //!
-//! [`inspect`] collects the facts from which the [verdict](super::verdict) tells a clean end, a torn write and
+//! [`scan_tail`] collects the facts from which the [verdict](super::classify_end) tells a clean end, a torn write and
 //! corruption apart: what is at the bad position, where the non-zero bytes end, and which valid frames follow. It
 //! searches in steps of 8 bytes for frames that can belong to this log. Such a frame has a valid header, and an index
 //! above the missing one by no more than the number of frames that fit in between.
@@ -16,11 +16,11 @@ use std::sync::Arc;
 use sierradb_io::{DiskError, File};
 
 use crate::base::knobs::MIN_READ_AHEAD_BYTES;
-use crate::segment::around::Unreadable;
 use crate::segment::file::{LogEnd, SEGMENT_FIELDS_LEN};
 use crate::segment::frame::{self, FRAME_ALIGN, FRAME_HEADER_LEN, Frame, FrameHeader, SECTOR};
 use crate::segment::mask;
-use crate::segment::window::Window;
+use crate::segment::scan_buffer::ScanBuffer;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The length of the shortest possible frame: a header, an empty body and the padding.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
@@ -36,38 +36,38 @@ const _: () = assert!(ZERO_BLOCK.is_multiple_of(STEP));
 
 /// The kind of data at the first position without a valid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Nature {
+pub(crate) enum TailKind {
     /// Zeros up to the end of the file.
     Zeros,
     /// No valid frame header.
-    Header(Slices),
+    Header(ZeroSectors),
     /// A valid frame header, not necessarily the expected one, followed by an invalid body or padding.
-    Body(Slices),
+    Body(ZeroSectors),
     /// A valid frame that does not continue the log.
     Link,
     /// No valid segment header at offset 0.
-    SegmentHeader(Slices),
+    SegmentHeader(ZeroSectors),
 }
 
 /// Whether a bad frame is all zeros within some disk sector, which shows that this part (a slice) was never written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Slices {
+pub(crate) enum ZeroSectors {
     /// In at least one sector the frame is all zeros, like the preallocated space before the write.
     SomeZero,
     /// There is no sign of an unwritten sector: the frame has non-zero bytes in every sector, or its XOR mask is
-    /// `NONE_HELPS`, which means that even a written sector may be all zeros.
+    /// `UNMASKABLE`, which means that even a written sector may be all zeros.
     NoneZero,
 }
 
-impl Slices {
-    fn some_zero(is_some: impl Into<bool>) -> Self {
+impl ZeroSectors {
+    fn from_bool(is_some: impl Into<bool>) -> Self {
         if is_some.into() { Self::SomeZero } else { Self::NoneZero }
     }
 }
 
 /// Valid frames that follow each other without a gap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Run {
+pub(crate) struct FrameRun {
     /// The file offset of the first of the consecutive frames.
     pub(crate) offset: u64,
     /// The header of the first of the consecutive frames.
@@ -76,7 +76,7 @@ pub(crate) struct Run {
     pub(crate) end: LogEnd,
 }
 
-impl Run {
+impl FrameRun {
     /// Returns the state of the log before the first of these consecutive frames.
     pub(crate) fn start(&self) -> LogEnd {
         LogEnd {
@@ -87,8 +87,8 @@ impl Run {
         }
     }
 
-    fn of(frame: &Frame) -> Self {
-        Self { offset: frame.offset, first: frame.header, end: end_of(frame) }
+    fn from_frame(frame: &Frame) -> Self {
+        Self { offset: frame.offset, first: frame.header, end: end_after(frame) }
     }
 
     fn is_continued_by(&self, frame: &Frame) -> bool {
@@ -100,7 +100,7 @@ impl Run {
     }
 }
 
-fn end_of(frame: &Frame) -> LogEnd {
+fn end_after(frame: &Frame) -> LogEnd {
     LogEnd {
         next_index: frame.header.index.saturating_add(1),
         last_term: frame.header.term,
@@ -115,7 +115,7 @@ pub(crate) struct TailScan {
     /// The state of the log after its last valid frame. The scan starts at its `end_offset`.
     pub(crate) expected: LogEnd,
     /// The kind of data at the first offset without a valid frame.
-    pub(crate) nature: Nature,
+    pub(crate) nature: TailKind,
     /// The end offset of the last non-zero bytes, or the scan's start offset if it found only zeros.
     pub(crate) nonzero_end: u64,
     /// The end offset of the last unreadable page, or the scan's start offset if it found no such page.
@@ -125,7 +125,7 @@ pub(crate) struct TailScan {
     /// The highest log index among the valid frame headers that the scan found, or 0.
     pub(crate) last_index: u64,
     /// The last group of consecutive valid frames that the scan found.
-    pub(crate) last_run: Option<Run>,
+    pub(crate) last_run: Option<FrameRun>,
 }
 
 impl TailScan {
@@ -139,17 +139,17 @@ impl TailScan {
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(crate) async fn inspect(
+pub(crate) async fn scan_tail(
     file: Arc<dyn File>,
     expected: LogEnd,
-    unreadable: Unreadable,
+    unreadable: OnUnreadable,
 ) -> Result<TailScan, DiskError> {
-    let mut window = Window::open(file).await?.with(unreadable);
+    let mut window = ScanBuffer::open(file).await?.on_unreadable(unreadable);
     let start = expected.end_offset;
     if start == 0 {
-        window = window.at_first();
+        window = window.require_readable();
     }
-    let (nature, bad_len) = look(&mut window, start).await?;
+    let (nature, bad_len) = classify_at(&mut window, start).await?;
     let mut found = TailScan {
         expected,
         nature,
@@ -161,7 +161,7 @@ pub(crate) async fn inspect(
     };
     let mut offset = start;
     while offset < window.len() {
-        let bytes = window.at_least(offset, MIN_READ_AHEAD_BYTES.get()).await?;
+        let bytes = window.read_at_least(offset, MIN_READ_AHEAD_BYTES.get()).await?;
         let zeros = leading_zero_steps(&bytes);
         if zeros > 0 {
             offset += zeros;
@@ -183,18 +183,18 @@ pub(crate) async fn inspect(
             if let Some(frame) = frame {
                 found.last_run = match found.last_run {
                     Some(run) if run.is_continued_by(&frame) => {
-                        Some(Run { end: end_of(&frame), ..run })
+                        Some(FrameRun { end: end_after(&frame), ..run })
                     }
-                    Some(_) | None => Some(Run::of(&frame)),
+                    Some(_) | None => Some(FrameRun::from_frame(&frame)),
                 };
             }
             found.nonzero_end
         };
     }
     if found.nonzero_end == start {
-        found.nature = Nature::Zeros;
+        found.nature = TailKind::Zeros;
         if start == 0 && is_header_lost(&window) {
-            found.nature = Nature::SegmentHeader(Slices::NoneZero);
+            found.nature = TailKind::SegmentHeader(ZeroSectors::NoneZero);
             found.nonzero_end = FRAME_ALIGN;
         }
     }
@@ -206,14 +206,14 @@ pub(crate) async fn inspect(
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(crate) async fn holds_bytes(
+pub(crate) async fn may_have_data(
     file: Arc<dyn File>,
-    unreadable: Unreadable,
+    unreadable: OnUnreadable,
 ) -> Result<bool, DiskError> {
-    let mut window = Window::open(file).await?.with(unreadable).at_first();
+    let mut window = ScanBuffer::open(file).await?.on_unreadable(unreadable).require_readable();
     let mut offset = 0;
     while offset < window.len() {
-        let bytes = window.at_least(offset, 1).await?;
+        let bytes = window.read_at_least(offset, 1).await?;
         if bytes.is_empty() {
             break;
         }
@@ -240,24 +240,24 @@ pub(crate) fn leading_zero_steps(bytes: &[u8]) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-fn end_of_unreadable(window: &Window, offset: u64) -> Option<u64> {
-    window.around()?.end_of_unreadable(offset)
+fn end_of_unreadable(window: &ScanBuffer, offset: u64) -> Option<u64> {
+    window.unreadable_pages()?.end_of_unreadable(offset)
 }
 
 /// Returns whether both the segment header and the start of the first frame are unreadable. They are written together,
 /// so either one would show whether the segment was used.
-fn is_header_lost(window: &Window) -> bool {
+fn is_header_lost(window: &ScanBuffer) -> bool {
     end_of_unreadable(window, 0).and_then(|first| end_of_unreadable(window, first)).is_some()
 }
 
 /// If `offset` has a valid frame header whose index and term are plausible for this log, records its index and commit
 /// hint in `found`. Returns the frame if its body is valid too.
 async fn valid_frame_at(
-    window: &mut Window,
+    window: &mut ScanBuffer,
     offset: u64,
     found: &mut TailScan,
 ) -> Result<Option<Frame>, DiskError> {
-    let bytes = window.at_least(offset, FRAME_HEADER_LEN).await?;
+    let bytes = window.read_at_least(offset, FRAME_HEADER_LEN).await?;
     let Ok(header) = frame::decode_header(&bytes) else {
         return Ok(None);
     };
@@ -276,46 +276,46 @@ async fn valid_frame_at(
         return Ok(None);
     }
     let want = usize::try_from(header.frame_len()).unwrap_or(usize::MAX);
-    let bytes = window.at_least(offset, want).await?;
+    let bytes = window.read_at_least(offset, want).await?;
     Ok(frame::decode_body(header, bytes, offset).ok())
 }
 
 /// Returns the kind of data at `offset`, and how many of its bytes the search can skip.
-async fn look(window: &mut Window, offset: u64) -> Result<(Nature, u64), DiskError> {
+async fn classify_at(window: &mut ScanBuffer, offset: u64) -> Result<(TailKind, u64), DiskError> {
     if offset == 0 {
-        let bytes = window.at_least(0, SEGMENT_FIELDS_LEN).await?;
+        let bytes = window.read_at_least(0, SEGMENT_FIELDS_LEN).await?;
         let fields = bytes.get(..SEGMENT_FIELDS_LEN).unwrap_or(&bytes);
         let is_zero = fields.iter().all(|byte| *byte == 0);
-        return Ok((Nature::SegmentHeader(Slices::some_zero(is_zero)), 0));
+        return Ok((TailKind::SegmentHeader(ZeroSectors::from_bool(is_zero)), 0));
     }
-    let bytes = window.at_least(offset, FRAME_HEADER_LEN).await?;
+    let bytes = window.read_at_least(offset, FRAME_HEADER_LEN).await?;
     let Ok(header) = frame::decode_header(&bytes) else {
-        return Ok((Nature::Header(header_slices(&bytes, offset)), FRAME_ALIGN));
+        return Ok((TailKind::Header(header_zero_sectors(&bytes, offset)), FRAME_ALIGN));
     };
     let frame_len = header.frame_len();
     let want = usize::try_from(frame_len).unwrap_or(usize::MAX);
-    let bytes = window.at_least(offset, want).await?;
+    let bytes = window.read_at_least(offset, want).await?;
     if frame::decode_body(header, bytes.clone(), offset).is_ok() {
-        return Ok((Nature::Link, frame_len));
+        return Ok((TailKind::Link, frame_len));
     }
     let mut rest = bytes.get(FRAME_HEADER_LEN..).unwrap_or_default();
     rest = rest.get(..want.saturating_sub(FRAME_HEADER_LEN)).unwrap_or(rest);
     // Sectors beyond the end of the file also count as unwritten.
     let is_cut = offset.saturating_add(frame_len).next_multiple_of(SECTOR)
         > window.len().next_multiple_of(SECTOR);
-    let is_zero = header.mask != mask::NONE_HELPS && (is_cut || mask::has_zero_slice(rest, offset));
-    Ok((Nature::Body(Slices::some_zero(is_zero)), frame_len))
+    let is_zero = header.mask != mask::UNMASKABLE && (is_cut || mask::has_zero_slice(rest, offset));
+    Ok((TailKind::Body(ZeroSectors::from_bool(is_zero)), frame_len))
 }
 
 /// Checks whether the header at `offset` is all zeros within one of its sectors. Bytes beyond the end of the file count
 /// as zeros.
-fn header_slices(bytes: &[u8], offset: u64) -> Slices {
+fn header_zero_sectors(bytes: &[u8], offset: u64) -> ZeroSectors {
     let header = bytes.get(..FRAME_HEADER_LEN).unwrap_or(bytes);
     let in_sector = usize::try_from(SECTOR - offset % SECTOR).unwrap_or(usize::MAX);
     let is_zero = |slice: &[u8]| slice.iter().all(|byte| *byte == 0);
     let (first, second) = header.split_at_checked(in_sector).unwrap_or((header, &[]));
     let has_second = in_sector < FRAME_HEADER_LEN;
-    Slices::some_zero(is_zero(first) || (has_second && is_zero(second)))
+    ZeroSectors::from_bool(is_zero(first) || (has_second && is_zero(second)))
 }
 
 #[cfg(test)]

@@ -12,15 +12,15 @@ use crate::base::error::ReadError;
 use crate::index::lookup::SealedSegment;
 use crate::replica::LogStart;
 use crate::replica::log::ReplicaLog;
-use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, BASE_TERM, SegmentHeader};
 use crate::segment::reader::{BadFrame, FrameReader, ScanError, read_segment_header};
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The log index just before the first entry of every log.
 pub(crate) const BASE_INDEX: u64 = 1;
 
 /// A segment to search for term changes.
-pub(crate) struct Span {
+pub(crate) struct TermSegment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
     /// The segment with its index file, or `None` if it is not sealed.
@@ -28,20 +28,20 @@ pub(crate) struct Span {
 }
 
 /// An unreadable frame header of a committed entry, which prevents finding the log index at which a Raft term begins.
-pub(crate) struct Hidden {
+pub(crate) struct UnreadableHeader {
     pub(crate) segment: u64,
     pub(crate) bad: BadFrame,
 }
 
-/// Returns (first log index, term) for each Raft term in a log that ends at `last_index`, or `Hidden` if a corrupt
+/// Returns (first log index, term) for each Raft term in a log that ends at `last_index`, or `UnreadableHeader` if a corrupt
 /// frame prevents that.
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(crate) async fn terms(
-    spans: &[Span],
+pub(crate) async fn find_term_starts(
+    spans: &[TermSegment],
     (last_index, last_term): (u64, u64),
-) -> Result<Result<Vec<(u64, u64)>, Hidden>, DiskError> {
+) -> Result<Result<Vec<(u64, u64)>, UnreadableHeader>, DiskError> {
     let mut terms = vec![(BASE_INDEX, BASE_TERM)];
     for (nth, span) in spans.iter().enumerate() {
         let next = spans.get(nth + 1).map(|next| (next.header.first_index, next.header.prev_term));
@@ -49,13 +49,13 @@ pub(crate) async fn terms(
         if terms.last().is_none_or(|(_, term)| *term == end_term) {
             continue;
         }
-        if !by_index(span, next_index, end_term, &mut terms).await {
-            let read = by_frames(span, next_index, &mut terms).await;
+        if !terms_from_index(span, next_index, end_term, &mut terms).await {
+            let read = terms_from_frames(span, next_index, &mut terms).await;
             let is_known = terms.last().is_some_and(|(_, term)| *term == end_term);
             match read {
                 Err(ScanError::Disk(error)) => return Err(error),
                 Err(ScanError::Bad(bad)) if !is_known => {
-                    return Ok(Err(Hidden { segment: span.header.number, bad }));
+                    return Ok(Err(UnreadableHeader { segment: span.header.number, bad }));
                 }
                 Ok(()) | Err(ScanError::Bad(_)) => {}
             }
@@ -66,8 +66,8 @@ pub(crate) async fn terms(
 
 /// Finds the term changes in a segment by binary search of its index file. Returns `false` if that file is missing or
 /// unusable.
-async fn by_index(
-    span: &Span,
+async fn terms_from_index(
+    span: &TermSegment,
     next_index: u64,
     end_term: u64,
     terms: &mut Vec<(u64, u64)>,
@@ -102,14 +102,14 @@ async fn by_index(
 }
 
 /// Finds term changes by reading the frame headers before `next_index`. Bodies are ignored, since they may be corrupt.
-async fn by_frames(
-    span: &Span,
+async fn terms_from_frames(
+    span: &TermSegment,
     next_index: u64,
     terms: &mut Vec<(u64, u64)>,
 ) -> Result<(), ScanError> {
     let segment = ActiveSegment::new(span.header);
     let mut reader =
-        FrameReader::open(span.file.clone(), segment).await?.where_unreadable(Unreadable::IsDamage);
+        FrameReader::open(span.file.clone(), segment).await?.on_unreadable(OnUnreadable::Corrupt);
     while reader.segment().end().next_index < next_index {
         let Some(header) = reader.next_header().await? else { break };
         if terms.last().is_none_or(|(_, last)| *last < header.term) {
@@ -121,7 +121,7 @@ async fn by_frames(
 
 impl ReplicaLog {
     /// Searches again for the start of each term, after a corrupt entry prevented that at startup. The entry is
-    /// reported through [`damaged`](Self::damaged), and must be repaired first.
+    /// reported through [`record_corruption`](Self::record_corruption), and must be repaired first.
     ///
     /// # Errors
     /// [`ReadError`] until that entry is repaired.
@@ -137,13 +137,13 @@ impl ReplicaLog {
         for (file, sealed) in &files {
             let header = read_segment_header(file.raw.as_ref()).await;
             let header = header.map_err(|error| segment_set.read_error(file, 0, &error))?;
-            spans.push(Span { header, file: file.raw.clone(), sealed: sealed.clone() });
+            spans.push(TermSegment { header, file: file.raw.clone(), sealed: sealed.clone() });
         }
-        match terms(&spans, start.last).await.map_err(disk)? {
+        match find_term_starts(&spans, start.last).await.map_err(disk)? {
             Ok(terms) => Ok(terms),
-            Err(Hidden { segment, bad: BadFrame { offset, .. } }) => {
+            Err(UnreadableHeader { segment, bad: BadFrame { offset, .. } }) => {
                 let (bucket_id, cause) = (self.bucket_id(), "unreadable log entry term".to_owned());
-                segment_set.note_damage(segment, offset, &cause);
+                segment_set.record_corruption(segment, offset, &cause);
                 Err(ReadError::Damaged { bucket_id, segment, offset, cause })
             }
         }

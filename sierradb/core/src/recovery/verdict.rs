@@ -20,13 +20,13 @@
 
 use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::directory::manifest::Manifest;
-use crate::recovery::tail_scan::{Nature, Slices, TailScan};
+use crate::recovery::tail_scan::{TailKind, TailScan, ZeroSectors};
 use crate::segment::file::SegmentHeader;
 use crate::segment::frame::frame_len;
 
 /// The evidence for classifying the first position in a log that has no valid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Scene {
+pub(crate) struct TailEvidence {
     /// The result of scanning the segment file from the first offset without a valid frame.
     pub(crate) tail_scan: TailScan,
     /// The highest log index that was durable on this node, according to the state file, a sync marker or a checkpoint
@@ -35,7 +35,7 @@ pub(crate) struct Scene {
     /// Length of the largest frame that this database may hold.
     pub(crate) max_frame_len: u64,
     /// The contents of later segment files.
-    pub(crate) later: Later,
+    pub(crate) later: LaterSegments,
 }
 
 /// The allowance for the transaction header and padding, which the transaction size limit does not count.
@@ -49,7 +49,7 @@ pub(crate) fn max_frame_len(manifest: &Manifest) -> u64 {
 
 /// The contents of the segment files after the one being classified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Later {
+pub(crate) enum LaterSegments {
     /// There are no later files, or they contain only zeros.
     Nothing,
     /// The first valid header among the later files.
@@ -60,7 +60,7 @@ pub(crate) enum Later {
 
 /// The position at which valid frames resume after corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NextGood {
+pub(crate) enum ResumePoint {
     /// Valid frames resume later in the same segment file.
     Frame {
         /// The file offset of the first valid frame.
@@ -79,7 +79,7 @@ pub(crate) enum NextGood {
 
 /// The classification of a position without a valid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum TailVerdict {
     /// The log ends here, or goes on in the next segment.
     CleanEnd,
     /// A write that never became durable, and so was never acknowledged. The log is truncated here.
@@ -87,44 +87,44 @@ pub(crate) enum Verdict {
     /// Durable frames are corrupt or missing, but valid frames resume at `next`.
     CorruptMiddle {
         /// The first valid frame after the corruption.
-        next: NextGood,
+        next: ResumePoint,
     },
     /// Durable frames are corrupt or missing, and no valid frame follows.
     CorruptTail,
 }
 
 /// Classifies a position without a valid frame.
-pub(crate) fn judge(scene: &Scene) -> Verdict {
+pub(crate) fn classify_tail(scene: &TailEvidence) -> TailVerdict {
     let found = &scene.tail_scan;
-    if let Later::Segment(header) = &scene.later
+    if let LaterSegments::Segment(header) = &scene.later
         && found.is_in_frames()
         && (header.first_index, header.chain) == (found.expected.next_index, found.expected.chain)
     {
-        return Verdict::CleanEnd;
+        return TailVerdict::CleanEnd;
     }
     // The missing frame may be in the next file, which is classified separately.
-    let goes_on_unreadably = found.is_in_frames() && scene.later == Later::Unreadable;
+    let goes_on_unreadably = found.is_in_frames() && scene.later == LaterSegments::Unreadable;
     let was_durable = was_durable(scene);
     match found.nature {
-        Nature::Zeros if goes_on_unreadably => Verdict::CleanEnd,
-        Nature::Zeros if !was_durable => Verdict::CleanEnd,
-        Nature::Header(Slices::SomeZero)
-        | Nature::Body(Slices::SomeZero)
-        | Nature::SegmentHeader(Slices::SomeZero)
+        TailKind::Zeros if goes_on_unreadably => TailVerdict::CleanEnd,
+        TailKind::Zeros if !was_durable => TailVerdict::CleanEnd,
+        TailKind::Header(ZeroSectors::SomeZero)
+        | TailKind::Body(ZeroSectors::SomeZero)
+        | TailKind::SegmentHeader(ZeroSectors::SomeZero)
             if !was_durable =>
         {
-            Verdict::Torn
+            TailVerdict::Torn
         }
-        Nature::Zeros
-        | Nature::Header(_)
-        | Nature::Body(_)
-        | Nature::SegmentHeader(_)
-        | Nature::Link => corrupt(scene),
+        TailKind::Zeros
+        | TailKind::Header(_)
+        | TailKind::Body(_)
+        | TailKind::SegmentHeader(_)
+        | TailKind::Link => corrupt_verdict(scene),
     }
 }
 
 /// Whether the missing frame is known to have been durable.
-fn was_durable(scene: &Scene) -> bool {
+fn was_durable(scene: &TailEvidence) -> bool {
     let found = &scene.tail_scan;
     let missing = found.expected.next_index;
     let batch_end = found
@@ -134,27 +134,29 @@ fn was_durable(scene: &Scene) -> bool {
         .saturating_add(scene.max_frame_len);
     let is_beyond_batch = found.nonzero_end > batch_end
         || found.last_index >= missing.saturating_add(MAX_BATCH_FRAMES);
-    let is_in_later_file = scene.later != Later::Nothing;
+    let is_in_later_file = scene.later != LaterSegments::Nothing;
     scene.durable_index.max(found.commit_hint) >= missing || is_beyond_batch || is_in_later_file
 }
 
-fn corrupt(scene: &Scene) -> Verdict {
+fn corrupt_verdict(scene: &TailEvidence) -> TailVerdict {
     let run = scene.tail_scan.last_run;
     let next = match (&scene.later, run) {
-        (Later::Segment(header), Some(run))
+        (LaterSegments::Segment(header), Some(run))
             if (run.end.next_index, run.end.chain) == (header.first_index, header.chain) =>
         {
-            NextGood::Frame { offset: run.offset, index: run.first.index }
+            ResumePoint::Frame { offset: run.offset, index: run.first.index }
         }
-        (Later::Segment(header), _) => {
-            NextGood::Segment { number: header.number, first_index: header.first_index }
+        (LaterSegments::Segment(header), _) => {
+            ResumePoint::Segment { number: header.number, first_index: header.first_index }
         }
-        (Later::Nothing | Later::Unreadable, Some(run)) => {
-            NextGood::Frame { offset: run.offset, index: run.first.index }
+        (LaterSegments::Nothing | LaterSegments::Unreadable, Some(run)) => {
+            ResumePoint::Frame { offset: run.offset, index: run.first.index }
         }
-        (Later::Nothing | Later::Unreadable, None) => return Verdict::CorruptTail,
+        (LaterSegments::Nothing | LaterSegments::Unreadable, None) => {
+            return TailVerdict::CorruptTail;
+        }
     };
-    Verdict::CorruptMiddle { next }
+    TailVerdict::CorruptMiddle { next }
 }
 
 #[cfg(test)]

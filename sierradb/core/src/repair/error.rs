@@ -12,7 +12,7 @@ use crate::directory::data_dir::{self, BUCKETS_NAME};
 /// same repair can be retried.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum RepairError {
     #[error("{dir} contains no database; check the path", dir = dir.display())]
     NoDatabase { dir: PathBuf },

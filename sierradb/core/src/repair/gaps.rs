@@ -18,7 +18,7 @@ use crate::index::lookup::SegmentSet;
 use crate::index::memory::live::LiveIndex;
 use crate::index::removed::RemovalState;
 use crate::index::removed::frames::removals;
-use crate::segment::event_codec::{append_time_ns, event_keys, timed_event_keys};
+use crate::segment::event_codec::{append_time_ns, decode_events, decode_timed_events};
 use crate::segment::frame::{Frame, FrameHeader, FrameKind};
 
 /// The value of `Gap::at_index` for events that were lost after the last frame of the log.
@@ -68,17 +68,17 @@ impl LostRun {
 }
 
 /// Tracks sequences and versions through the surviving frames of a corrupt log, to work out which events are missing.
-pub(super) struct Ledger<'a> {
+pub(super) struct LossTracker<'a> {
     /// The segments before the corrupt one.
     segment_set: &'a SegmentSet,
     partition_count: u16,
     next_sequences: BTreeMap<u16, u64>,
     /// The log index of the last kept frame of each partition.
     last_indexes: BTreeMap<u16, u64>,
-    streams: BTreeMap<(u16, Bytes), Seen>,
+    streams: BTreeMap<(u16, Bytes), StreamState>,
     pub(super) gaps: Vec<Gap>,
     /// The streams and versions decoded from corrupt frames, which may be wrong.
-    hints: Vec<Hint>,
+    hints: Vec<LossHint>,
     pub(super) kept_events: u64,
     /// The append time of the first kept event.
     pub(super) first_time_ns: Option<u64>,
@@ -92,30 +92,30 @@ pub(super) struct Ledger<'a> {
 
 /// The state of a stream after the last of its events that the repair has scanned.
 #[derive(Debug, Clone, Copy, Default)]
-struct Seen {
+struct StreamState {
     next_version: u64,
     /// The stream's partition key, or `None` if it has no events yet.
     partition_key: Option<Uuid>,
-    /// The length of `Ledger::gaps` at the stream's last event. Its later lost events can only be in gaps from this
+    /// The length of `LossTracker::gaps` at the stream's last event. Its later lost events can only be in gaps from this
     /// index on.
     gaps: usize,
 }
 
 /// The range of versions that one stream has in a frame.
-struct Run {
+struct VersionRange {
     stream_id: Bytes,
     first_version: u64,
     next_version: u64,
 }
 
 /// Lost events of a stream, according to a corrupt frame or an index.
-struct Hint {
+struct LossHint {
     partition: u16,
     partition_key: Uuid,
-    run: Run,
+    run: VersionRange,
 }
 
-impl<'a> Ledger<'a> {
+impl<'a> LossTracker<'a> {
     pub(super) fn new(
         segment_set: &'a SegmentSet,
         partition_count: u16,
@@ -139,26 +139,31 @@ impl<'a> Ledger<'a> {
 
     /// Records the events of a frame with a corrupt body as lost. Returns false if the frame cannot continue the log,
     /// given that at most `max_lost` events can be missing in total.
-    pub(super) fn lose(&mut self, header: &FrameHeader, body: &[u8], max_lost: u64) -> bool {
+    pub(super) fn record_lost_frame(
+        &mut self,
+        header: &FrameHeader,
+        body: &[u8],
+        max_lost: u64,
+    ) -> bool {
         match header.kind {
             FrameKind::Transaction => {}
             FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => return true,
         }
-        if !self.can_pass(header, max_lost) {
+        if !self.is_plausible(header, max_lost) {
             return false;
         }
-        self.pass(header.index, header.partition, header.next_sequence());
+        self.record_gap(header.index, header.partition, header.next_sequence());
         let partition = header.partition;
-        if let Some((partition_key, runs)) = runs_of(header, body)
-            && self.is_key_of(partition_key, partition)
+        if let Some((partition_key, runs)) = version_ranges(header, body)
+            && self.is_partition_key(partition_key, partition)
         {
-            let hints = runs.into_iter().map(|run| Hint { partition, partition_key, run });
+            let hints = runs.into_iter().map(|run| LossHint { partition, partition_key, run });
             self.hints.extend(hints);
         }
         true
     }
 
-    fn is_key_of(&self, key: Uuid, partition: u16) -> bool {
+    fn is_partition_key(&self, key: Uuid, partition: u16) -> bool {
         match partition.checked_sub(self.partition_count) {
             Some(bucket_id) => key == note::key_of(bucket_id),
             None => PartitionId::of_key(key, self.partition_count).get() == partition,
@@ -170,15 +175,18 @@ impl<'a> Ledger<'a> {
     ///
     /// # Errors
     /// Fails if a stream cannot be looked up.
-    pub(super) async fn believe(&mut self, checkpoint: &LiveIndex) -> Result<(), RepairError> {
+    pub(super) async fn infer_from_checkpoint(
+        &mut self,
+        checkpoint: &LiveIndex,
+    ) -> Result<(), RepairError> {
         for (partition, stream_id, span) in checkpoint.streams() {
             let stream_id = Bytes::copy_from_slice(stream_id);
-            let seen = self.seen(partition, &stream_id).await?;
+            let seen = self.stream_state(partition, &stream_id).await?;
             let default_key = || default_partition_key(&stream_id);
             let partition_key = span.chosen_key.unwrap_or_else(default_key);
             let first_version = seen.next_version;
-            let run = Run { stream_id, first_version, next_version: span.next_version };
-            self.add_to_end(Hint { partition, partition_key, run }, seen);
+            let run = VersionRange { stream_id, first_version, next_version: span.next_version };
+            self.add_lost_versions(LossHint { partition, partition_key, run }, seen);
         }
         Ok(())
     }
@@ -186,36 +194,36 @@ impl<'a> Ledger<'a> {
     /// Uses the index files in `sealed` to identify the streams of lost events: a version that an index lists but the
     /// log lacks was lost. Index files only support lookups by name, so this checks only streams that the repair has
     /// already seen.
-    pub(super) async fn believe_sealed(&mut self, sealed: &SegmentSet) {
+    pub(super) async fn infer_from_indexes(&mut self, sealed: &SegmentSet) {
         let streams: Vec<_> = self.streams.iter().map(|(key, seen)| (key.clone(), *seen)).collect();
         for ((partition, stream_id), seen) in streams {
-            if self.room(partition, seen.gaps) == 0 {
+            if self.unassigned_count(partition, seen.gaps) == 0 {
                 continue;
             }
             let Ok(name) = StreamId::from_bytes(stream_id.clone()) else { continue };
             // If the lookup fails, the lost events stay unassigned.
             let Ok(Some(head)) = sealed.head(partition, &name).await else { continue };
             let (first_version, next_version) = (seen.next_version, head.next_version);
-            let run = Run { stream_id, first_version, next_version };
+            let run = VersionRange { stream_id, first_version, next_version };
             let partition_key = head.partition_key;
-            self.add_to_end(Hint { partition, partition_key, run }, seen);
+            self.add_lost_versions(LossHint { partition, partition_key, run }, seen);
         }
     }
 
     /// Records the versions in `hint` as lost events at the end of their stream. Does nothing if the partition has too
     /// few lost events with an unknown stream to account for them.
-    fn add_to_end(&mut self, hint: Hint, seen: Seen) {
-        let Hint { partition, partition_key, run } = hint;
+    fn add_lost_versions(&mut self, hint: LossHint, seen: StreamState) {
+        let LossHint { partition, partition_key, run } = hint;
         let count = run.next_version.saturating_sub(run.first_version);
-        if count == 0 || self.room(partition, seen.gaps) < count {
+        if count == 0 || self.unassigned_count(partition, seen.gaps) < count {
             return;
         }
         let first_version = run.first_version;
         let lost =
             LostRun { first_version, ..LostRun::new(run.stream_id.clone(), partition_key, count) };
-        let gaps = self.place(partition, seen.gaps, lost).unwrap_or(seen.gaps);
+        let gaps = self.assign_to_gaps(partition, seen.gaps, lost).unwrap_or(seen.gaps);
         let partition_key = Some(partition_key);
-        let now = Seen { next_version: run.next_version, partition_key, gaps };
+        let now = StreamState { next_version: run.next_version, partition_key, gaps };
         self.streams.insert((partition, run.stream_id), now);
     }
 
@@ -224,22 +232,23 @@ impl<'a> Ledger<'a> {
     ///
     /// # Errors
     /// Fails if a stream cannot be looked up.
-    pub(super) async fn place_lost_notes(&mut self) -> Result<(), RepairError> {
-        if let Some(hidden) = self.hidden().filter(|it| self.room(*it, 0) > 0) {
-            let seen = self.seen(hidden, &NoteStream::Removals.id().to_bytes()).await?;
-            self.may_lack_removal = self.room(hidden, seen.gaps) > 0;
+    pub(super) async fn assign_lost_notes(&mut self) -> Result<(), RepairError> {
+        if let Some(hidden) = self.hidden_partition().filter(|it| self.unassigned_count(*it, 0) > 0)
+        {
+            let seen = self.stream_state(hidden, &NoteStream::Removals.id().to_bytes()).await?;
+            self.may_lack_removal = self.unassigned_count(hidden, seen.gaps) > 0;
         }
         // A lost log record may have undone a trim. Put one placeholder into the removal stream, which keeps pending
         // trims from becoming permanent.
-        if self.place_notes(NoteStream::Removals, |_| 0).await? > 0 {
+        if self.assign_notes(NoteStream::Removals, |_| 0).await? > 0 {
             for stream in [NoteStream::Users, NoteStream::Removals] {
-                self.place_notes(stream, |known| known.min(1)).await?;
+                self.assign_notes(stream, |known| known.min(1)).await?;
             }
         }
         // Assign the remaining lost records to the user account stream first, because one of them may have revoked
         // access. Try the clock tick stream next, because nearly all internal records are ticks.
         for stream in NoteStream::ALL.into_iter().rev() {
-            self.place_notes(stream, |_| u64::MAX).await?;
+            self.assign_notes(stream, |_| u64::MAX).await?;
         }
         Ok(())
     }
@@ -249,20 +258,20 @@ impl<'a> Ledger<'a> {
     ///
     /// # Errors
     /// Fails if the stream of removal records cannot be looked up.
-    pub(super) async fn believe_removals(
+    pub(super) async fn infer_from_removals(
         &mut self,
         saved: &RemovalState,
     ) -> Result<(), RepairError> {
-        if let Some(hidden) = self.hidden() {
-            self.pass(AT_END, hidden, saved.next_sequence);
+        if let Some(hidden) = self.hidden_partition() {
+            self.record_gap(AT_END, hidden, saved.next_sequence);
         }
         for (partition, removed) in &saved.partitions {
             let last = removed.erased.max().max(removed.trimmed.max());
             if let Some(last) = last.filter(|_| self.next_sequences.contains_key(partition)) {
-                self.pass(AT_END, *partition, last + 1);
+                self.record_gap(AT_END, *partition, last + 1);
             }
         }
-        self.place_notes(NoteStream::Removals, |known| saved.notes.saturating_sub(known))
+        self.assign_notes(NoteStream::Removals, |known| saved.notes.saturating_sub(known))
             .await
             .map(drop)
     }
@@ -270,38 +279,41 @@ impl<'a> Ledger<'a> {
     /// Returns the id and the next sequence of the hidden partition that stores the bucket's notes (internal log
     /// records), if that partition exists.
     pub(super) fn end_of_notes(&self) -> Option<(u16, u64)> {
-        self.hidden().and_then(|hidden| Some((hidden, *self.next_sequences.get(&hidden)?)))
+        self.hidden_partition()
+            .and_then(|hidden| Some((hidden, *self.next_sequences.get(&hidden)?)))
     }
 
-    fn hidden(&self) -> Option<u16> {
+    fn hidden_partition(&self) -> Option<u16> {
         note::partition_of(self.segment_set.bucket_id(), self.partition_count).map(PartitionId::get)
     }
 
     /// Assigns up to `most(known)` lost notes (internal log records) to the end of `stream`, where `known` is the
     /// stream's length before the call. Returns `known`, or 0 if no lost note is left to assign.
-    async fn place_notes(
+    async fn assign_notes(
         &mut self,
         stream: NoteStream,
         most: impl Fn(u64) -> u64,
     ) -> Result<u64, RepairError> {
-        let Some(partition) = self.hidden().filter(|it| self.room(*it, 0) > 0) else {
+        let Some(partition) =
+            self.hidden_partition().filter(|it| self.unassigned_count(*it, 0) > 0)
+        else {
             return Ok(0);
         };
         let (stream_id, partition_key) =
             (stream.id().to_bytes(), note::key_of(self.segment_set.bucket_id()));
-        let seen = self.seen(partition, &stream_id).await?;
-        let (known, room) = (seen.next_version, self.room(partition, seen.gaps));
-        let run = Run {
+        let seen = self.stream_state(partition, &stream_id).await?;
+        let (known, room) = (seen.next_version, self.unassigned_count(partition, seen.gaps));
+        let run = VersionRange {
             stream_id,
             first_version: known,
             next_version: known.saturating_add(most(known).min(room)),
         };
-        self.add_to_end(Hint { partition, partition_key, run }, seen);
+        self.add_lost_versions(LossHint { partition, partition_key, run }, seen);
         Ok(known)
     }
 
     /// Frees the per-stream state once only the gaps are needed.
-    pub(super) fn forget_streams(&mut self) {
+    pub(super) fn free_streams(&mut self) {
         self.streams = BTreeMap::new();
     }
 
@@ -311,14 +323,14 @@ impl<'a> Ledger<'a> {
     ///
     /// # Errors
     /// Fails if a stream cannot be looked up.
-    pub(super) async fn believe_hints(&mut self) -> Result<(), RepairError> {
+    pub(super) async fn infer_from_hints(&mut self) -> Result<(), RepairError> {
         for hint in std::mem::take(&mut self.hints) {
-            let seen = self.seen(hint.partition, &hint.run.stream_id).await?;
+            let seen = self.stream_state(hint.partition, &hint.run.stream_id).await?;
             // The stream id is trusted if both the version and the partition key are the expected ones.
             let default_key = || default_partition_key(&hint.run.stream_id);
             let expected_key = seen.partition_key.unwrap_or_else(default_key);
             if hint.run.first_version == seen.next_version && hint.partition_key == expected_key {
-                self.add_to_end(hint, seen);
+                self.add_lost_versions(hint, seen);
             }
         }
         Ok(())
@@ -329,32 +341,38 @@ impl<'a> Ledger<'a> {
     ///
     /// # Errors
     /// Fails if a stream cannot be looked up, or if the frame skips more stream versions than events were lost.
-    pub(super) async fn take(&mut self, frame: &Frame, max_lost: u64) -> Result<bool, RepairError> {
+    pub(super) async fn record_intact_frame(
+        &mut self,
+        frame: &Frame,
+        max_lost: u64,
+    ) -> Result<bool, RepairError> {
         let header = &frame.header;
         match header.kind {
             FrameKind::Transaction => {}
             FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => return Ok(true),
         }
-        let Some((partition_key, runs)) = runs_of(header, &frame.body) else { return Ok(false) };
-        if !self.can_pass(header, max_lost) {
+        let Some((partition_key, runs)) = version_ranges(header, &frame.body) else {
+            return Ok(false);
+        };
+        if !self.is_plausible(header, max_lost) {
             return Ok(false);
         }
         let mut seen = Vec::with_capacity(runs.len());
         for run in &runs {
-            seen.push(self.seen(header.partition, &run.stream_id).await?);
+            seen.push(self.stream_state(header.partition, &run.stream_id).await?);
         }
         let mut versions = runs.iter().zip(&seen);
         if versions.any(|(run, seen)| run.first_version < seen.next_version) {
             return Ok(false);
         }
-        if !self.pass_targets(frame, max_lost) {
+        if !self.record_lost_targets(frame, max_lost) {
             return Ok(false);
         }
-        self.pass(header.index, header.partition, header.first_sequence);
+        self.record_gap(header.index, header.partition, header.first_sequence);
         for (run, seen) in runs.into_iter().zip(seen) {
             let count = run.first_version - seen.next_version;
             if count > 0 {
-                if self.room(header.partition, seen.gaps) < count {
+                if self.unassigned_count(header.partition, seen.gaps) < count {
                     let (index, first_version) = (header.index, run.first_version);
                     return Err(RepairError::Contradiction { index, first_version });
                 }
@@ -363,9 +381,9 @@ impl<'a> Ledger<'a> {
                     next_sequence: first_sequence_of(frame, &run.stream_id),
                     ..LostRun::new(run.stream_id.clone(), partition_key, count)
                 };
-                self.place(header.partition, seen.gaps, lost);
+                self.assign_to_gaps(header.partition, seen.gaps, lost);
             }
-            let now = Seen {
+            let now = StreamState {
                 next_version: run.next_version,
                 partition_key: Some(partition_key),
                 gaps: self.gaps.len(),
@@ -382,7 +400,7 @@ impl<'a> Ledger<'a> {
 
     /// If `frame` erases, trims or restores events that no earlier frame contained, records those events as lost.
     /// Returns `false` if their partition is unknown, or if more than `max_lost` events would be lost in total.
-    fn pass_targets(&mut self, frame: &Frame, max_lost: u64) -> bool {
+    fn record_lost_targets(&mut self, frame: &Frame, max_lost: u64) -> bool {
         for removal in removals(frame, self.partition_count.into()) {
             let (Removal::Erase(targets) | Removal::Trim(targets) | Removal::Restore(targets)) =
                 removal
@@ -396,12 +414,16 @@ impl<'a> Ledger<'a> {
             if missing.is_none_or(|missing| missing > max_lost.saturating_sub(self.lost_events)) {
                 return false;
             }
-            self.pass(frame.header.index, partition, upto);
+            self.record_gap(frame.header.index, partition, upto);
         }
         true
     }
 
-    async fn seen(&self, partition: u16, stream_id: &Bytes) -> Result<Seen, RepairError> {
+    async fn stream_state(
+        &self,
+        partition: u16,
+        stream_id: &Bytes,
+    ) -> Result<StreamState, RepairError> {
         if let Some(seen) = self.streams.get(&(partition, stream_id.clone())) {
             return Ok(*seen);
         }
@@ -410,7 +432,7 @@ impl<'a> Ledger<'a> {
             Ok(stream_id) => self.segment_set.head(partition, &stream_id).await?,
             Err(_) => None, // an invalid stream id from a corrupt frame
         };
-        Ok(Seen {
+        Ok(StreamState {
             next_version: head.map_or(0, |head| head.next_version),
             partition_key: head.map(|head| head.partition_key),
             gaps: 0,
@@ -419,7 +441,7 @@ impl<'a> Ledger<'a> {
 
     /// Returns whether a frame can belong to this log: its partition must be in this bucket, and the sequences that it
     /// skips must not raise the total of lost events above `max_lost`.
-    fn can_pass(&self, header: &FrameHeader, max_lost: u64) -> bool {
+    fn is_plausible(&self, header: &FrameHeader, max_lost: u64) -> bool {
         let next = self.next_sequences.get(&header.partition);
         let missing = next.and_then(|next| header.first_sequence.checked_sub(*next));
         missing.is_some_and(|missing| missing <= max_lost.saturating_sub(self.lost_events))
@@ -427,14 +449,14 @@ impl<'a> Ledger<'a> {
 
     /// Records as lost the events at the end of each partition that the indexes list (`next_sequences`) but no
     /// surviving frame contains.
-    pub(super) fn end(&mut self, next_sequences: &[(u16, u64)]) {
+    pub(super) fn record_lost_ends(&mut self, next_sequences: &[(u16, u64)]) {
         for (partition, next_sequence) in next_sequences {
-            self.pass(AT_END, *partition, *next_sequence);
+            self.record_gap(AT_END, *partition, *next_sequence);
         }
     }
 
     /// Records the unseen sequences of a partition below `upto` as lost.
-    fn pass(&mut self, at_index: u64, partition: u16, upto: u64) {
+    fn record_gap(&mut self, at_index: u64, partition: u16, upto: u64) {
         let next = self.next_sequences.entry(partition).or_default();
         let first_sequence = std::mem::replace(next, upto.max(*next));
         let count = upto.saturating_sub(first_sequence);
@@ -455,14 +477,19 @@ impl<'a> Ledger<'a> {
     }
 
     /// Returns how many lost events of `partition` in `gaps[first_gap..]` are not assigned to a stream yet.
-    fn room(&self, partition: u16, first_gap: usize) -> u64 {
+    fn unassigned_count(&self, partition: u16, first_gap: usize) -> u64 {
         let gaps = self.gaps.iter().skip(first_gap).filter(|gap| gap.partition == partition);
         gaps.map(|gap| gap.unknown).sum()
     }
 
     /// Assigns the stream's `lost` events to the earliest unassigned sequences in `gaps[first_gap..]`, since other
     /// streams may need the later sequences. Returns the index of the last gap used.
-    fn place(&mut self, partition: u16, first_gap: usize, mut lost: LostRun) -> Option<usize> {
+    fn assign_to_gaps(
+        &mut self,
+        partition: u16,
+        first_gap: usize,
+        mut lost: LostRun,
+    ) -> Option<usize> {
         let mut last = None;
         let gaps = self.gaps.iter_mut().enumerate().skip(first_gap);
         for (nth, gap) in gaps.filter(|(_, gap)| gap.partition == partition && gap.unknown > 0) {
@@ -480,13 +507,13 @@ impl<'a> Ledger<'a> {
 
 /// Returns the partition sequence of the stream's first event in `frame`.
 fn first_sequence_of(frame: &Frame, stream_id: &[u8]) -> Option<u64> {
-    let event = event_keys(frame).ok()?.1.flatten().find(|it| it.stream_id == stream_id)?;
+    let event = decode_events(frame).ok()?.1.flatten().find(|it| it.stream_id == stream_id)?;
     Some(frame.header.first_sequence + u64::from(event.position))
 }
 
 /// Returns a transaction's partition key and its events grouped by stream, or `None` if the body is invalid.
-fn runs_of(header: &FrameHeader, body: &[u8]) -> Option<(Uuid, Vec<Run>)> {
-    let (partition_key, _, events) = timed_event_keys(header, body).ok()?;
+fn version_ranges(header: &FrameHeader, body: &[u8]) -> Option<(Uuid, Vec<VersionRange>)> {
+    let (partition_key, _, events) = decode_timed_events(header, body).ok()?;
     let mut runs: BTreeMap<&[u8], (u64, u64)> = BTreeMap::new();
     for event in events {
         let event = event.ok()?;
@@ -494,7 +521,7 @@ fn runs_of(header: &FrameHeader, body: &[u8]) -> Option<(Uuid, Vec<Run>)> {
         let run = runs.entry(event.stream_id).or_insert((version, version));
         run.1 = if run.1 == version { version.checked_add(1)? } else { return None };
     }
-    let run = |(stream_id, (first_version, next_version)): (&[u8], _)| Run {
+    let run = |(stream_id, (first_version, next_version)): (&[u8], _)| VersionRange {
         stream_id: Bytes::copy_from_slice(stream_id),
         first_version,
         next_version,
@@ -510,10 +537,10 @@ mod tests {
     use super::*;
     use crate::base::feed::Feed;
     use crate::index::lookup::Segments;
-    use crate::index::memory::recent::RecentFrames;
+    use crate::index::memory::recent_frames::RecentFrames;
     use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
     use crate::segment::frame::LogEntry;
-    use crate::segment::testing::{TestSegment, now};
+    use crate::segment::testing::{TestSegment, poll_once};
 
     const KEY: Uuid = Uuid::from_u128(7);
 
@@ -543,13 +570,14 @@ mod tests {
             live: Vec::new(),
             sealed: Arc::default(),
             recent: RecentFrames::default(),
-            damage: None,
+            corruption: None,
         };
         let segment_set = SegmentSet::new(0, 1, 7, feed, segments);
-        let mut ledger = Ledger::new(&segment_set, 1, &[(0, 0)]);
+        let mut ledger = LossTracker::new(&segment_set, 1, &[(0, 0)]);
         let mut log = TestSegment::first(1 << 20);
         let mut takes = |first_sequence, versions| {
-            now(ledger.take(&frame(&mut log, first_sequence, versions), 10)).unwrap()
+            poll_once(ledger.record_intact_frame(&frame(&mut log, first_sequence, versions), 10))
+                .unwrap()
         };
         assert!(takes(0, 0..2));
         assert!(!takes(2, 1..2), "that version is there");

@@ -2,7 +2,7 @@
 //!
 //! Startup reads a bounded part of the log, and trusts index files and checkpoints for the rest. So it misses bit rot
 //! there, which reads run into later. This module checks every byte. The events in a hole are lost unless there is a
-//! copy elsewhere, but the hole can be [filled](super::fill) with placeholders.
+//! copy elsewhere, but the hole can be [filled](super::fill_gap) with placeholders.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,11 +16,11 @@ use crate::base::limits::MAX_LOST_FRAMES_LISTED;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::offline::open_segment;
 use crate::recovery::tail_scan::leading_zero_steps;
-use crate::segment::around::Unreadable;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 use crate::segment::frame::{self, FRAME_ALIGN, FrameError, FrameHeader, FrameKind};
 use crate::segment::reader::read_segment_header;
-use crate::segment::window::Window;
+use crate::segment::scan_buffer::ScanBuffer;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The unreadable ranges (holes) within the part of a bucket's log that startup recovery accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,13 +56,13 @@ pub struct Hole {
 /// Fails if the bucket cannot be inspected. A log without holes is not an error.
 pub async fn find_holes(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, RepairError> {
     let _lock = lock(io, dir).await?;
-    find(io, dir, bucket_id).await
+    find_locked(io, dir, bucket_id).await
 }
 
 /// Like `find_holes`, for a caller that already holds the directory lock.
-pub(super) async fn find(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, RepairError> {
+pub(super) async fn find_locked(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, RepairError> {
     let diagnosis = tail::diagnose(io, dir, bucket_id).await?;
-    let mut search = Search {
+    let mut search = HoleSearch {
         found: Holes { bucket_id, holes: Vec::new(), hole_count: 0, partitions: Vec::new() },
         next_sequences: BTreeMap::new(),
         next_index: 0,
@@ -84,17 +84,21 @@ pub(super) async fn find(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, R
         let last_index = next.unwrap_or(diagnosis.last_index).min(diagnosis.last_index);
         search.next_index = *first_index;
         search
-            .look(*number, Window::open(file.clone()).await?.with(Unreadable::IsDamage), last_index)
+            .scan_segment(
+                *number,
+                ScanBuffer::open(file.clone()).await?.on_unreadable(OnUnreadable::Corrupt),
+                last_index,
+            )
             .await?;
     }
     for (partition_id, next) in diagnosis.next_sequences {
-        search.passed(partition_id, next, next);
+        search.record_sequences(partition_id, next, next);
     }
     Ok(search.found)
 }
 
 /// The state of a scan for the unreadable ranges of a log.
-struct Search {
+struct HoleSearch {
     found: Holes,
     /// The next expected sequence of each partition.
     next_sequences: BTreeMap<u16, u64>,
@@ -102,37 +106,37 @@ struct Search {
     next_index: u64,
 }
 
-impl Search {
+impl HoleSearch {
     /// Scans a segment up to the frame with `last_index`.
-    async fn look(
+    async fn scan_segment(
         &mut self,
         segment: u64,
-        mut window: Window,
+        mut window: ScanBuffer,
         last_index: u64,
     ) -> Result<(), RepairError> {
         let mut offset = FIRST_FRAME_OFFSET;
         let mut open: Option<Hole> = None;
         while offset < window.len() && self.next_index <= last_index {
-            let bytes = window.at_least(offset, MIN_READ_AHEAD_BYTES.get()).await?;
+            let bytes = window.read_at_least(offset, MIN_READ_AHEAD_BYTES.get()).await?;
             let first_index = self.next_index;
             let hole = |cause| Hole { segment, offset, first_index, last_index, cause };
             let header = match frame::decode_header(&bytes) {
                 Ok(header) if (first_index..=last_index).contains(&header.index) => header,
                 other => {
-                    open.get_or_insert_with(|| hole(not_here(other)));
+                    open.get_or_insert_with(|| hole(describe_bad_header(other)));
                     offset += leading_zero_steps(&bytes).max(FRAME_ALIGN);
                     continue;
                 }
             };
             let want = usize::try_from(header.frame_len()).unwrap_or(usize::MAX);
-            let bytes = window.at_least(offset, want).await?;
+            let bytes = window.read_at_least(offset, want).await?;
             match frame::decode_body(header, bytes, offset) {
                 Ok(_) => {
                     if header.index > first_index {
                         open.get_or_insert_with(|| hole("frames are missing".to_owned()));
                     }
-                    self.close(open.take(), header.index - 1);
-                    self.take(&header);
+                    self.close_hole(open.take(), header.index - 1);
+                    self.record_frame(&header);
                     offset += header.frame_len();
                 }
                 Err(error) => {
@@ -149,22 +153,26 @@ impl Search {
         let first_index = self.next_index;
         let cause = "unexpected end of file".to_owned();
         let short = is_short.then_some(Hole { segment, offset, first_index, last_index, cause });
-        self.close(open.or(short), last_index);
+        self.close_hole(open.or(short), last_index);
         Ok(())
     }
 
-    fn take(&mut self, header: &FrameHeader) {
+    fn record_frame(&mut self, header: &FrameHeader) {
         self.next_index = header.index + 1;
         match header.kind {
             FrameKind::Transaction => {
-                self.passed(header.partition, header.first_sequence, header.next_sequence());
+                self.record_sequences(
+                    header.partition,
+                    header.first_sequence,
+                    header.next_sequence(),
+                );
             }
             FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => {}
         }
     }
 
     /// Records `hole`, if any, as ending with frame `last_index`.
-    fn close(&mut self, hole: Option<Hole>, last_index: u64) {
+    fn close_hole(&mut self, hole: Option<Hole>, last_index: u64) {
         let Some(hole) = hole else { return };
         self.found.hole_count += 1;
         if self.found.holes.len() < MAX_LOST_FRAMES_LISTED {
@@ -173,7 +181,7 @@ impl Search {
     }
 
     /// Records the sequences `first..next` of a partition as seen. Unseen sequences before `first` are lost.
-    fn passed(&mut self, partition_id: u16, first: u64, next: u64) {
+    fn record_sequences(&mut self, partition_id: u16, first: u64, next: u64) {
         let expected = self.next_sequences.insert(partition_id, next).unwrap_or(0);
         let Some(events) = first.checked_sub(expected).filter(|events| *events > 0) else { return };
         LostPartition::add(&mut self.found.partitions, partition_id, expected, events);
@@ -181,7 +189,7 @@ impl Search {
 }
 
 /// Describes why a header is invalid or unexpected at this position.
-fn not_here(header: Result<FrameHeader, FrameError>) -> String {
+fn describe_bad_header(header: Result<FrameHeader, FrameError>) -> String {
     match header {
         Ok(header) => format!("unexpected frame with index {}", header.index),
         Err(error) => error.to_string(),

@@ -18,14 +18,14 @@ use crate::checkpoint::header::CheckpointHeader;
 use crate::directory::data_dir::{BUCKETS_NAME, bucket_dir};
 use crate::directory::manifest::{MANIFEST_NAME, Manifest};
 use crate::directory::offline::open_segment;
-use crate::directory::state_file::{Slots, SlotsRead};
+use crate::directory::state_file::{LoadedState, StateFile};
 use crate::index::file::sealed::SealedIndex;
-use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
 use crate::segment::reader::read_segment_header;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The file name under which the corrupt manifest is kept.
-const DAMAGED_MANIFEST_NAME: &str = "manifest.damaged";
+const CORRUPT_MANIFEST_NAME: &str = "manifest.damaged";
 
 /// The contents of a rebuilt manifest. Its database id is new.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub struct ManifestPlan {
 /// [`RepairError::ManifestSound`] if the manifest is readable, or another error if the segments do not determine it.
 pub async fn find_manifest(io: &Io, dir: &Path) -> Result<ManifestPlan, RepairError> {
     let _lock = lock(io, dir).await?;
-    find(io, dir).await
+    plan_manifest(io, dir).await
 }
 
 /// Durably writes the manifest that `accepted` describes. The corrupt one is renamed to `manifest.damaged`.
@@ -63,7 +63,7 @@ pub async fn rebuild_manifest(
     accepted: &ManifestPlan,
 ) -> Result<(), RepairError> {
     let _lock = lock(io, dir).await?;
-    if find(io, dir).await? != *accepted {
+    if plan_manifest(io, dir).await? != *accepted {
         return Err(RepairError::Changed);
     }
     let options = DatabaseOptions {
@@ -85,7 +85,7 @@ pub async fn rebuild_manifest(
         manifest.requires = Feature::Notes.into();
     }
     manifest.requires = manifest.requires.union(removal_features(io, dir, &manifest).await?);
-    let kept = dir.join(DAMAGED_MANIFEST_NAME);
+    let kept = dir.join(CORRUPT_MANIFEST_NAME);
     match io.disk().rename(&dir.join(MANIFEST_NAME), &kept).await {
         // Without the sync, a power loss could keep the new manifest and undo the rename.
         Ok(()) => io.disk().sync_dir(dir).await?,
@@ -96,14 +96,14 @@ pub async fn rebuild_manifest(
     Ok(())
 }
 
-async fn find(io: &Io, dir: &Path) -> Result<ManifestPlan, RepairError> {
+async fn plan_manifest(io: &Io, dir: &Path) -> Result<ManifestPlan, RepairError> {
     match Manifest::load(io, dir).await {
         Ok(Some(_)) => return Err(RepairError::ManifestSound),
         Ok(None) | Err(OpenError::Manifest { .. }) => {}
         Err(error) => return Err(error.into()),
     }
     let bucket_count = count_buckets(io, dir).await?;
-    crate::directory::data_dir::refuse_backup(io, dir).await?;
+    crate::directory::data_dir::require_not_backup(io, dir).await?;
     let mut sizes = None;
     let (mut headers, mut hash_seed, mut incarnation) = (0, None, None);
     for bucket_id in 0..bucket_count {
@@ -112,13 +112,13 @@ async fn find(io: &Io, dir: &Path) -> Result<ManifestPlan, RepairError> {
             let path = bucket.join(&entry.name);
             let Some((kind, _)) = SegmentFile::parse(&entry.name) else { continue };
             if kind == SegmentFile::Log {
-                headers += u64::from(take_header(io, &path, bucket_id, &mut sizes).await?);
+                headers += u64::from(check_header(io, &path, bucket_id, &mut sizes).await?);
             } else if hash_seed.is_none() {
-                hash_seed = seed_of(io, &path, kind).await?;
+                hash_seed = read_hash_seed(io, &path, kind).await?;
             }
         }
-        if let (None, SlotsRead::State(state)) =
-            (incarnation, Slots::read(io, &bucket, Unreadable::IsDamage).await?)
+        if let (None, LoadedState::State(state)) =
+            (incarnation, StateFile::read(io, &bucket, OnUnreadable::Corrupt).await?)
         {
             incarnation = Some(state.incarnation);
         }
@@ -150,7 +150,7 @@ async fn count_buckets(io: &Io, dir: &Path) -> Result<u16, RepairError> {
 
 /// Returns whether the segment's header is readable. Fails if the header names another bucket, or if its segment size
 /// and partition count differ from `sizes`, which the first header sets.
-async fn take_header(
+async fn check_header(
     io: &Io,
     path: &Path,
     bucket_id: u16,
@@ -175,7 +175,11 @@ async fn take_header(
     Ok(true)
 }
 
-async fn seed_of(io: &Io, path: &Path, kind: SegmentFile) -> Result<Option<u64>, RepairError> {
+async fn read_hash_seed(
+    io: &Io,
+    path: &Path,
+    kind: SegmentFile,
+) -> Result<Option<u64>, RepairError> {
     if kind == SegmentFile::Checkpoint {
         let file = io.disk().open(path, OpenOptions::READ).await?;
         let (page, read) = file.read_at(BytesMut::zeroed(PAGE_LEN), 0).await;

@@ -24,28 +24,28 @@
 //!   [`finish_repair`] has run.
 
 mod error;
-mod fill;
+mod fill_holes;
+mod fragments;
 mod gaps;
 mod holes;
 mod identity;
-mod keep;
+mod lost_frames;
 mod manifest;
 mod new_log;
 mod notes;
+mod preserve;
 mod relink;
-mod remains;
 mod removals;
 mod replace;
-mod survey;
 mod tail;
 
 pub use error::RepairError;
-pub use fill::{HoleLoss, accept_hole, find_hole_effects, find_hole_loss, finish_repair};
+pub use fill_holes::{HoleLoss, accept_hole, find_hole_effects, find_hole_loss, finish_repair};
+pub(crate) use fragments::visit_readable_frames;
 pub use holes::{Hole, Holes, find_holes};
 pub use identity::renew_identity;
 pub use manifest::{ManifestPlan, find_manifest, rebuild_manifest};
 pub use new_log::{LOST_EVENT_NAME, LOST_STREAM_PREFIX};
-pub(crate) use remains::visit_readable_frames;
 pub use removals::RemovalLoss;
 pub use tail::{
     LostFrame, LostPartition, TailLoss, accept_log_end, accept_tail_loss, find_tail_loss,

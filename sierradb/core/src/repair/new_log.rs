@@ -16,7 +16,7 @@ use crate::base::id::{uuid_to_partition_hash, uuid_v7_with_partition_hash_in};
 use crate::base::knobs::{MAX_STAND_INS_BYTES, REPAIR_COPY_BYTES};
 use crate::base::note::{self, NoteStream};
 use crate::base::removal::Removal;
-use crate::segment::compacted::{CompactError, Waste, compact_file};
+use crate::segment::compacted::{CompactError, RemovedContent, compact_file};
 use crate::segment::event_codec::{EventFlags, NewEventRef, append_time_ns, encode_transaction};
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 use crate::segment::frame::{self, Frame, FrameHeader, FrameKind, LogEntry};
@@ -47,7 +47,7 @@ pub(super) struct NewLog<'a> {
     pending: Vec<u8>,
     append_time_ns: u64,
     /// The space that removed events take up in the current segment.
-    waste: Waste,
+    waste: RemovedContent,
     /// The full segments that wait for [`Self::compact`], and whether many of their events are removed.
     to_compact: Vec<(u64, bool)>,
 }
@@ -63,7 +63,7 @@ impl<'a> NewLog<'a> {
         segment: ActiveSegment,
         append_time_ns: u64,
     ) -> Result<Self, DiskError> {
-        let file = create(io, dir, &segment).await?;
+        let file = create_file(io, dir, &segment).await?;
         let pending = segment.header().encode().to_vec();
         Ok(Self {
             io,
@@ -72,7 +72,7 @@ impl<'a> NewLog<'a> {
             file,
             pending,
             append_time_ns,
-            waste: Waste::default(),
+            waste: RemovedContent::default(),
             to_compact: Vec::new(),
         })
     }
@@ -95,7 +95,7 @@ impl<'a> NewLog<'a> {
             Err(ReadHeaderError::Header(_)) => return Err(RepairError::Unreadable { path }),
         };
         let mut reader = FrameReader::open(Arc::clone(&file), ActiveSegment::new(header)).await?;
-        let mut waste = Waste::default();
+        let mut waste = RemovedContent::default();
         while reader.segment().end().end_offset < len {
             match reader.next().await {
                 Ok(Some(frame)) => waste.add(&frame),
@@ -109,23 +109,23 @@ impl<'a> NewLog<'a> {
     }
 
     /// Returns the number of the segment being written.
-    pub(super) fn number(&self) -> u64 {
+    pub(super) fn segment_number(&self) -> u64 {
         self.active.header().number
     }
 
     /// Appends a frame of the old log. Frames before the first lost frame keep their offsets and bytes, so the files of
     /// learners that have copied that part of the log still match.
-    pub(super) async fn keep(&mut self, frame: &Frame) -> Result<(), DiskError> {
+    pub(super) async fn copy_frame(&mut self, frame: &Frame) -> Result<(), DiskError> {
         self.append_time_ns = append_time_ns(frame).unwrap_or(0).max(self.append_time_ns);
         let FrameHeader { index, term, prev_crc, kind, .. } = frame.header;
         if kind.has_events() {
-            self.make_room(frame.header.frame_len()).await?;
+            self.roll_if_full(frame.header.frame_len()).await?;
             self.waste.add(frame);
         }
         let end = self.active.end();
         if (end.next_index, end.chain) == (index, prev_crc) {
             // Copy the stored bytes, because encoding a redacted body again could choose a different mask.
-            self.make_room(frame.header.frame_len()).await?;
+            self.roll_if_full(frame.header.frame_len()).await?;
             frame.put_stored(&mut self.pending);
             return self.advance(&frame.header).await;
         }
@@ -151,14 +151,14 @@ impl<'a> NewLog<'a> {
     }
 
     /// Appends placeholders for lost events.
-    pub(super) async fn fill(&mut self, gap: &Gap) -> Result<(), DiskError> {
+    pub(super) async fn fill_gap(&mut self, gap: &Gap) -> Result<(), DiskError> {
         let mut sequence = gap.first_sequence;
         for run in &gap.runs {
             self.fill_run(gap.partition, sequence, run).await?;
             sequence += run.count;
         }
         if gap.unknown > 0 {
-            let run = unknown_run(self.io, gap.partition, gap.unknown);
+            let run = unknown_stream_run(self.io, gap.partition, gap.unknown);
             self.fill_run(gap.partition, sequence, &run).await?;
         }
         Ok(())
@@ -173,8 +173,9 @@ impl<'a> NewLog<'a> {
         let end = run.first_version + run.count;
         let mut version = run.first_version;
         while version < end {
-            let count = self.stand_ins_at_once(run).min(end - version);
-            let body = stand_ins(self.io, run, version..version + count, self.append_time_ns);
+            let count = self.placeholders_per_frame(run).min(end - version);
+            let body =
+                placeholder_body(self.io, run, version..version + count, self.append_time_ns);
             let events = u16::try_from(count).unwrap_or(u16::MAX);
             let entry = LogEntry::transaction(partition, events, sequence, 0, body);
             self.push(entry, self.active.end().last_term).await?;
@@ -224,8 +225,9 @@ impl<'a> NewLog<'a> {
         Ok(())
     }
 
-    fn stand_ins_at_once(&self, run: &LostRun) -> u64 {
-        let one = stand_in(run, &content_of(run), 0, Uuid::nil(), 0).encoded_len();
+    fn placeholders_per_frame(&self, run: &LostRun) -> u64 {
+        let one =
+            placeholder_event(run, &placeholder_content(run), 0, Uuid::nil(), 0).encoded_len();
         let room = MAX_STAND_INS_BYTES.get().min(self.active.header().segment_size_bytes / 4);
         (room / u64::try_from(one).unwrap_or(u64::MAX)).max(1)
     }
@@ -237,21 +239,21 @@ impl<'a> NewLog<'a> {
     }
 
     async fn write(&mut self, entry: LogEntry, term: u64) -> Result<(), DiskError> {
-        self.make_room(entry.frame_len()).await?;
-        let place = self.active.place(term.max(self.active.end().last_term));
+        self.roll_if_full(entry.frame_len()).await?;
+        let place = self.active.next_position(term.max(self.active.end().last_term));
         let header = frame::append(&entry, place, &mut self.pending);
         self.advance(&header).await
     }
 
-    async fn make_room(&mut self, len: u64) -> Result<(), DiskError> {
+    async fn roll_if_full(&mut self, len: u64) -> Result<(), DiskError> {
         if !self.active.fits(len) {
             self.flush().await?;
             self.file.sync_data().await?;
             let has_waste =
-                std::mem::take(&mut self.waste).is_worth_trying(self.active.end().end_offset);
-            self.to_compact.push((self.number(), has_waste));
+                std::mem::take(&mut self.waste).is_worth_compacting(self.active.end().end_offset);
+            self.to_compact.push((self.segment_number(), has_waste));
             self.active = ActiveSegment::new(self.active.roll().next_header());
-            self.file = create(self.io, self.dir, &self.active).await?;
+            self.file = create_file(self.io, self.dir, &self.active).await?;
             self.pending = self.active.header().encode().to_vec();
         }
         Ok(())
@@ -259,7 +261,7 @@ impl<'a> NewLog<'a> {
 
     async fn advance(&mut self, header: &FrameHeader) -> Result<(), DiskError> {
         self.active.push(header.header_crc, header.frame_len(), header.term);
-        if wide(self.pending.len()) >= REPAIR_COPY_BYTES.get() {
+        if to_u64(self.pending.len()) >= REPAIR_COPY_BYTES.get() {
             self.flush().await
         } else {
             Ok(())
@@ -269,7 +271,7 @@ impl<'a> NewLog<'a> {
     async fn flush(&mut self) -> Result<(), DiskError> {
         let bytes = Bytes::from(std::mem::take(&mut self.pending));
         let end = self.active.end().end_offset.max(FIRST_FRAME_OFFSET);
-        let offset = end - wide(bytes.len());
+        let offset = end - to_u64(bytes.len());
         self.file.write_all_at(vec![bytes], offset).await
     }
 }
@@ -281,7 +283,7 @@ fn no_op() -> LogEntry {
 
 /// Returns a `LostRun` that assigns `count` lost events, whose original stream is unknown, to a new stream with a
 /// unique name.
-pub(super) fn unknown_run(io: &Io, partition: u16, count: u64) -> LostRun {
+pub(super) fn unknown_stream_run(io: &Io, partition: u16, count: u64) -> LostRun {
     let partition_key = uuid_v7_with_partition_hash_in(io, partition);
     LostRun::new(format!("{LOST_STREAM_PREFIX}{partition_key}").into(), partition_key, count)
 }
@@ -295,24 +297,24 @@ pub(super) fn note_body(
     time_ns: u64,
 ) -> Bytes {
     let run = LostRun::new(NoteStream::Removals.id().to_bytes(), note::key_of(bucket_id), 1);
-    stand_ins(io, &LostRun { note: Some(removal), ..run }, version..version + 1, time_ns)
+    placeholder_body(io, &LostRun { note: Some(removal), ..run }, version..version + 1, time_ns)
 }
 
 /// Returns the event name and the payload to write in place of each lost event in `run`.
-fn content_of(run: &LostRun) -> (&'static str, Bytes) {
+fn placeholder_content(run: &LostRun) -> (&'static str, Bytes) {
     run.note.as_ref().map_or((LOST_EVENT_NAME, Bytes::new()), Removal::encode)
 }
 
-fn stand_ins(io: &Io, run: &LostRun, versions: std::ops::Range<u64>, time_ns: u64) -> Bytes {
-    let (hash, content) = (uuid_to_partition_hash(run.partition_key), content_of(run));
+fn placeholder_body(io: &Io, run: &LostRun, versions: std::ops::Range<u64>, time_ns: u64) -> Bytes {
+    let (hash, content) = (uuid_to_partition_hash(run.partition_key), placeholder_content(run));
     let event = |version| {
-        stand_in(run, &content, version, uuid_v7_with_partition_hash_in(io, hash), time_ns)
+        placeholder_event(run, &content, version, uuid_v7_with_partition_hash_in(io, hash), time_ns)
     };
     let events: Vec<_> = versions.map(event).collect();
     encode_transaction(run.partition_key, time_ns, &events)
 }
 
-fn stand_in<'a>(
+fn placeholder_event<'a>(
     run: &'a LostRun,
     (name, payload): &'a (&'static str, Bytes),
     version: u64,
@@ -333,13 +335,17 @@ fn stand_in<'a>(
 }
 
 /// Creates an empty file for a new segment, truncating any leftover from an earlier attempt.
-async fn create(io: &Io, dir: &Path, segment: &ActiveSegment) -> Result<Arc<dyn File>, DiskError> {
+async fn create_file(
+    io: &Io,
+    dir: &Path,
+    segment: &ActiveSegment,
+) -> Result<Arc<dyn File>, DiskError> {
     let path: PathBuf = dir.join(new_name(segment.header().number));
     let file = io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
     file.set_len(0).await?;
     Ok(file)
 }
 
-fn wide(len: usize) -> u64 {
+fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use sierradb_io::{Io, OpenOptions};
 
 use super::error::RepairError;
-use super::remains::visit_readable_frames;
+use super::fragments::visit_readable_frames;
 use super::tail::segments_from;
 use crate::base::features::Features;
 use crate::base::note;

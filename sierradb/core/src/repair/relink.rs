@@ -1,7 +1,7 @@
 //! Copies the intact segments after the last corruption into the new log, in steps of at most one segment.
 //!
 //! Copying changes only a frame's position in the log and in the checksum chain. That needs no knowledge of the
-//! corruption, so an interrupted copy can resume from a [`Rest`], and each old segment can be deleted once its frames
+//! corruption, so an interrupted copy can resume from a [`RemainingFrames`], and each old segment can be deleted once its frames
 //! are in the new log.
 
 use std::path::Path;
@@ -10,13 +10,13 @@ use bytes::Bytes;
 use sierradb_io::{DiskError, Io, OpenOptions};
 
 use super::error::RepairError;
+use super::fragments::{Fragment, FragmentScanner, LogState};
 use super::new_log::NewLog;
-use super::remains::{Known, Remain, Remains};
 use super::tail::segments_from;
-use crate::base::{envelope, lines};
+use crate::base::{envelope, text_file};
 use crate::directory::offline::open_segment;
 use crate::segment::file::{FIRST_FRAME_OFFSET, LogEnd, SegmentFile};
-use crate::segment::frame::{self, FramePlace, LogEntry};
+use crate::segment::frame::{self, FramePosition, LogEntry};
 
 /// The name of the file that stores, as frames, the entries to append after the last copied frame.
 pub(super) const ENDING_NAME: &str = "ending.new";
@@ -24,7 +24,7 @@ const ENDING_MAGIC: [u8; 8] = *b"SIERREND";
 
 /// The frames of the old log that are not copied yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Rest {
+pub(super) struct RemainingFrames {
     /// The number of the first intact segment after the corruption.
     pub(super) first_segment: u64,
     /// The segment, the offset and the log index of the next frame.
@@ -39,29 +39,29 @@ pub(super) struct Rest {
     pub(super) new_len: u64,
 }
 
-impl Rest {
+impl RemainingFrames {
     /// Copies frames until an old or a new segment ends, and appends `ending` after the last frame. Returns the frames
     /// still to copy. It syncs the new segments, but not the directory.
     ///
     /// # Errors
     /// Fails if a frame is no longer readable, or on a disk error.
-    pub(super) async fn step(
+    pub(super) async fn copy_step(
         mut self,
         io: &Io,
         dir: &Path,
         log: &mut NewLog<'_>,
         ending: &[LogEntry],
     ) -> Result<Option<Self>, RepairError> {
-        let (path, current) = (dir.join(SegmentFile::Log.name(self.segment)), log.number());
+        let (path, current) = (dir.join(SegmentFile::Log.name(self.segment)), log.segment_number());
         let file = open_segment(io, &path, OpenOptions::READ).await?;
         let end =
             LogEnd { next_index: self.index, last_term: 0, chain: 0, end_offset: self.offset };
-        let known = Known { end, lost_bytes: 0, is_credulous: false };
-        let mut remains = Remains::open(file, self.offset, known).await?;
-        while self.index < self.end_index && log.number() == current {
+        let known = LogState { end, lost_bytes: 0, is_credulous: false };
+        let mut remains = FragmentScanner::open(file, self.offset, known).await?;
+        while self.index < self.end_index && log.segment_number() == current {
             match remains.next().await? {
-                Some(Remain::Frame { frame, .. }) if frame.header.index == self.index => {
-                    log.keep(&frame).await?;
+                Some(Fragment::Frame { frame, .. }) if frame.header.index == self.index => {
+                    log.copy_frame(&frame).await?;
                     (self.offset, self.index) = (frame.end_offset(), self.index + 1);
                 }
                 Some(_) => return Err(RepairError::Unreadable { path }),
@@ -104,25 +104,25 @@ impl Rest {
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(super) async fn store_ending(
+pub(super) async fn store_final_entries(
     io: &Io,
     dir: &Path,
     ending: &[LogEntry],
 ) -> Result<(), DiskError> {
-    let place = FramePlace { index: 2, term: 1, prev_crc: 0, offset: FIRST_FRAME_OFFSET };
-    let bytes = envelope::wrap(ENDING_MAGIC, |out| {
+    let place = FramePosition { index: 2, term: 1, prev_crc: 0, offset: FIRST_FRAME_OFFSET };
+    let bytes = envelope::encode(ENDING_MAGIC, |out| {
         ending.iter().for_each(|entry| _ = frame::append(entry, place, out));
     });
     io.replace_file(dir, ENDING_NAME, bytes).await
 }
 
-/// Reads the entries that [`store_ending`] has saved.
+/// Reads the entries that [`store_final_entries`] has saved.
 ///
 /// # Errors
 /// Fails if their file is missing or corrupt, or on a disk error.
-pub(super) async fn load_ending(io: &Io, dir: &Path) -> Result<Vec<LogEntry>, RepairError> {
-    let file = lines::read(io, dir, ENDING_NAME, usize::MAX).await?.unwrap_or_default();
-    let frames = envelope::open(ENDING_MAGIC, &file).map(Bytes::copy_from_slice);
+pub(super) async fn load_final_entries(io: &Io, dir: &Path) -> Result<Vec<LogEntry>, RepairError> {
+    let file = text_file::read(io, dir, ENDING_NAME, usize::MAX).await?.unwrap_or_default();
+    let frames = envelope::decode(ENDING_MAGIC, &file).map(Bytes::copy_from_slice);
     let frames = frames.ok_or_else(|| RepairError::Unreadable { path: dir.join(ENDING_NAME) })?;
-    Ok(frame::all(&frames).map(|it| it.entry()).collect())
+    Ok(frame::decode_all(&frames).map(|it| it.entry()).collect())
 }

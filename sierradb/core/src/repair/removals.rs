@@ -11,7 +11,7 @@ use sierradb_io::Io;
 use sierradb_protocol::PartitionId;
 
 use super::gaps::{Gap, LostRun};
-use super::new_log::unknown_run;
+use super::new_log::unknown_stream_run;
 use crate::base::features::Feature;
 use crate::base::limits::{MAX_NOTE_TARGETS, NOTE_RESERVE_BYTES};
 use crate::base::note::NoteStream;
@@ -39,7 +39,7 @@ pub struct RemovalLoss {
 
 /// Replays a log's surviving erase and trim records into four `RemovalState`s, which differ in their starting point and
 /// in how they treat lost records. Comparing the states shows which records the repair must add.
-pub(super) struct Replays<'a> {
+pub(super) struct RemovalReplay<'a> {
     manifest: &'a Manifest,
     /// The number of removal log records that the `removals` file reflects.
     saved_notes: u64,
@@ -55,14 +55,14 @@ pub(super) struct Replays<'a> {
 
 /// The removal records that a repair adds to the new log, and the repair's effect on erasures and trims.
 #[derive(Default)]
-pub(super) struct Plan {
+pub(super) struct RemovalPlan {
     pub(super) loss: RemovalLoss,
     /// The removal records to append to the new log. Their stream versions start at `first_version`.
     pub(super) notes: Vec<Removal>,
     pub(super) first_version: u64,
 }
 
-impl<'a> Replays<'a> {
+impl<'a> RemovalReplay<'a> {
     /// Creates the initial states. `saved` is the content of the file `removals`, or empty if that file is unusable.
     pub(super) fn new(manifest: &'a Manifest, saved: RemovalState) -> Self {
         let (blanked, plain) = Default::default();
@@ -77,7 +77,7 @@ impl<'a> Replays<'a> {
     }
 
     /// Returns the four removal states, each with the stream version below which it treats lost log records as no-ops.
-    fn each(&mut self) -> [(&mut RemovalState, u64); 4] {
+    fn states_mut(&mut self) -> [(&mut RemovalState, u64); 4] {
         let Self { goal, unharmed, blanked, plain, saved_notes, .. } = self;
         [(goal, 0), (unharmed, u64::MAX), (blanked, *saved_notes), (plain, 0)]
     }
@@ -85,14 +85,14 @@ impl<'a> Replays<'a> {
     /// Applies the erase and trim records of the next surviving frame to all four removal states.
     pub(super) fn add(&mut self, frame: &Frame) {
         let partition_count = self.manifest.partition_count.into();
-        for (state, blank_below) in self.each() {
+        for (state, blank_below) in self.states_mut() {
             state.replay(frame, partition_count, blank_below);
         }
     }
 
     /// Decides what the repair writes in place of the lost events and log records in `gaps`, and which removal records
     /// it appends to the log.
-    pub(super) fn finish(mut self, io: &Io, bucket_id: u16, gaps: &mut [Gap]) -> Plan {
+    pub(super) fn finish(mut self, io: &Io, bucket_id: u16, gaps: &mut [Gap]) -> RemovalPlan {
         let (manifest, stream_id) = (self.manifest, NoteStream::Removals.id());
         let is_hidden = |gap: &Gap| gap.partition >= manifest.partition_count;
         let is_of_removals = |run: &LostRun| run.stream_id == stream_id.as_bytes();
@@ -102,12 +102,12 @@ impl<'a> Replays<'a> {
             let recovered = self.saved_notes.saturating_sub(run.first_version).min(run.count);
             loss.recovered_notes += recovered;
             loss.lost_notes += run.count - recovered;
-            for (state, blank_below) in self.each() {
-                state.lose_notes_before(run.first_version + run.count, blank_below);
+            for (state, blank_below) in self.states_mut() {
+                state.skip_lost_notes(run.first_version + run.count, blank_below);
             }
         }
-        let mut undone = self.unharmed.select(|it| it.trimmed.clone());
-        undone.subtract(&self.goal.select(|it| it.trimmed.clone()));
+        let mut undone = self.unharmed.collect_events(|it| it.trimmed.clone());
+        undone.subtract(&self.goal.collect_events(|it| it.trimmed.clone()));
         loss.undone_events = undone.len();
         // If a lost record undid a trim, replacing that record with a no-op could wrongly make the trim permanent,
         // which no later record can correct. Use placeholders instead in that case.
@@ -122,10 +122,10 @@ impl<'a> Replays<'a> {
             true => Removal::Restore(nothing),
             false => Removal::Erase(nothing),
         };
-        let trimmed = self.goal.select(|it| it.trimmed.clone());
+        let trimmed = self.goal.collect_events(|it| it.trimmed.clone());
         for gap in gaps.iter_mut() {
             if !is_hidden(gap) {
-                loss.trimmed_events += arrange(io, gap, &trimmed);
+                loss.trimmed_events += reorder_placeholders(io, gap, &trimmed);
                 continue;
             }
             for mut run in std::mem::take(&mut gap.runs) {
@@ -138,19 +138,19 @@ impl<'a> Replays<'a> {
             }
         }
         let notes = match gaps.iter().any(is_hidden) {
-            true => notes_between(replayed, &self.goal, capacity(manifest)),
+            true => notes_between(replayed, &self.goal, note_capacity(manifest)),
             false => Vec::new(),
         };
-        Plan { loss, notes, first_version: replayed.notes }
+        RemovalPlan { loss, notes, first_version: replayed.notes }
     }
 }
 
 fn final_trims(state: &RemovalState) -> EventSet {
-    state.select(|it| &it.trimmed - &it.undoable)
+    state.collect_events(|it| &it.trimmed - &it.undoable)
 }
 
 /// Returns the maximum number of sequences that one removal log record can list, at up to 10 bytes per sequence.
-fn capacity(manifest: &Manifest) -> usize {
+fn note_capacity(manifest: &Manifest) -> usize {
     let fitting = manifest.max_transaction_bytes.saturating_sub(NOTE_RESERVE_BYTES) / 10;
     usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, MAX_NOTE_TARGETS)
 }
@@ -158,19 +158,19 @@ fn capacity(manifest: &Manifest) -> usize {
 /// Returns the removal log records that turn the state `from` into `to`. Applying them restarts the grace period of
 /// trims that can still be undone.
 fn notes_between(from: &RemovalState, to: &RemovalState, capacity: usize) -> Vec<Removal> {
-    let mut erased = to.select(|it| it.erased.clone());
-    erased.subtract(&from.select(|it| it.erased.clone()));
-    let mut notes: Vec<_> = erased.targets(capacity).map(Removal::Erase).collect();
+    let mut erased = to.collect_events(|it| it.erased.clone());
+    erased.subtract(&from.collect_events(|it| it.erased.clone()));
+    let mut notes: Vec<_> = erased.to_target_lists(capacity).map(Removal::Erase).collect();
     let mut finals = final_trims(to);
     finals.subtract(&final_trims(from));
-    let [old, new] = [from, to].map(|state| state.select(|it| it.undoable.clone()));
+    let [old, new] = [from, to].map(|state| state.collect_events(|it| it.undoable.clone()));
     if !finals.is_empty() || old != new {
         // A grace period of zero makes all pending trims final. So undo the trims that must remain undoable first, and
         // redo them afterwards.
-        notes.extend(old.targets(capacity).map(Removal::Restore));
-        notes.extend(finals.targets(capacity).map(Removal::Trim));
+        notes.extend(old.to_target_lists(capacity).map(Removal::Restore));
+        notes.extend(finals.to_target_lists(capacity).map(Removal::Trim));
         notes.push(Removal::Elapsed { elapsed_ms: 0, grace_ms: 0 });
-        notes.extend(new.targets(capacity).map(Removal::Trim));
+        notes.extend(new.to_target_lists(capacity).map(Removal::Trim));
     }
     notes
 }
@@ -178,7 +178,7 @@ fn notes_between(from: &RemovalState, to: &RemovalState, capacity: usize) -> Vec
 /// Reorders the placeholders in `gap` so that trimmed sequences go to streams that were trimmed. Otherwise placeholders
 /// could be hidden in untrimmed streams and visible in trimmed streams. Returns the number of trimmed sequences in
 /// `gap`.
-fn arrange(io: &Io, gap: &mut Gap, trimmed: &EventSet) -> u64 {
+fn reorder_placeholders(io: &Io, gap: &mut Gap, trimmed: &EventSet) -> u64 {
     let (partition, mut sequences) =
         (gap.partition, gap.first_sequence..gap.first_sequence + gap.count);
     let count = trimmed.count_in(partition, sequences.clone());
@@ -186,7 +186,7 @@ fn arrange(io: &Io, gap: &mut Gap, trimmed: &EventSet) -> u64 {
         return count;
     }
     let mut left = std::mem::take(&mut gap.runs);
-    left.push(unknown_run(io, partition, std::mem::take(&mut gap.unknown)));
+    left.push(unknown_stream_run(io, partition, std::mem::take(&mut gap.unknown)));
     let visibility = |run: &LostRun| match run.next_sequence {
         Some(next) if trimmed.contains(partition, next) => 0,
         None => 1,

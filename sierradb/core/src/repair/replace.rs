@@ -11,21 +11,21 @@ use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions, site};
 
 use super::error::RepairError;
-use super::keep;
 use super::new_log::{NEW_SUFFIX, NewLog, new_name};
-use super::relink::{self, ENDING_NAME, Rest};
+use super::preserve;
+use super::relink::{self, ENDING_NAME, RemainingFrames};
 use super::tail::segments_from;
-use crate::cache::fetch::read;
+use crate::cache::cached_file::read;
 use crate::directory::data_dir::{REPLACING_NAME, bucket_dir};
-use crate::directory::log_ends::{self, files_of};
+use crate::directory::log_ends::{self, list_dir};
 use crate::directory::manifest::Manifest;
-use crate::directory::state_file::{SlotState, Slots, SlotsRead};
-use crate::index::lookup::damage_notes;
+use crate::directory::state_file::{LoadedState, PersistentState, StateFile};
+use crate::index::lookup::corruption_file;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::index::secondary::purge;
-use crate::recovery::tail_scan::holds_bytes;
-use crate::segment::around::Unreadable;
+use crate::recovery::tail_scan::may_have_data;
 use crate::segment::file::SegmentFile;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The contents of the marker file: which segments are being replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) struct Replacement {
     /// The log index of the last frame before the replaced segments.
     pub(super) kept_index: u64,
     /// The frames of the old log that have not been copied into the new segments yet.
-    pub(super) rest: Option<Rest>,
+    pub(super) rest: Option<RemainingFrames>,
 }
 
 /// The maximum length of the marker file in bytes: ten `u64` fields and a checksum.
@@ -67,7 +67,7 @@ impl Replacement {
         let (&[first, last, kept_index], rest) = words.split_first_chunk()?;
         let rest = match *rest {
             [first_segment, segment, offset, index, end_index, members_index, new_len, _] => {
-                Some(Rest {
+                Some(RemainingFrames {
                     first_segment,
                     segment,
                     offset,
@@ -87,25 +87,25 @@ impl Replacement {
     /// directory need not be.
     ///
     /// # Errors
-    /// Fails on a disk error. Then either nothing has changed, or [`finish`] completes the replacement.
-    pub(super) async fn make(
+    /// Fails on a disk error. Then either nothing has changed, or [`finish_interrupted`] completes the replacement.
+    pub(super) async fn execute(
         self,
         io: &Io,
         root: &Path,
         bucket_id: u16,
     ) -> Result<(), RepairError> {
         let dir = &bucket_dir(root, bucket_id);
-        if let Err(error) = self.begin(io, dir).await {
-            if !has(io, dir, REPLACING_NAME).await? {
-                clear_new(io, dir).await?; // free the space, as the disk may be full
+        if let Err(error) = self.write_marker(io, dir).await {
+            if !file_exists(io, dir, REPLACING_NAME).await? {
+                delete_new_segments(io, dir).await?; // free the space, as the disk may be full
             }
             return Err(error.into());
         }
-        self.carry_out(io, root, bucket_id).await
+        self.swap_segments(io, root, bucket_id).await
     }
 
-    async fn begin(self, io: &Io, dir: &Path) -> Result<(), DiskError> {
-        keep::make_dir(io, dir).await?; // there may be no room for it later
+    async fn write_marker(self, io: &Io, dir: &Path) -> Result<(), DiskError> {
+        preserve::make_dir(io, dir).await?; // there may be no room for it later
         let path = dir.join(format!("{REPLACING_NAME}{NEW_SUFFIX}"));
         let file = io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
         file.set_len(0).await?;
@@ -123,7 +123,7 @@ impl Replacement {
     async fn copy_rest(&mut self, io: &Io, root: &Path, dir: &Path) -> Result<(), RepairError> {
         let Some(rest) = self.rest else { return Ok(()) };
         let features = Manifest::load(io, root).await?.map(|it| it.requires).unwrap_or_default();
-        let ending = relink::load_ending(io, dir).await?;
+        let ending = relink::load_final_entries(io, dir).await?;
         let mut log = NewLog::reopen(io, dir, self.last, rest.new_len).await?;
         loop {
             // The marker file now records the progress, so a resumed repair will not reread the copied old segments or
@@ -131,22 +131,27 @@ impl Replacement {
             rest.delete_before(io, dir, self.rest.map_or(u64::MAX, |it| it.segment)).await?;
             log.compact(features).await?;
             let Some(left) = self.rest else { return Ok(()) };
-            self.rest = left.step(io, dir, &mut log, &ending).await?;
-            self.last = log.number();
+            self.rest = left.copy_step(io, dir, &mut log, &ending).await?;
+            self.last = log.segment_number();
             io.mark(site!("repair.copied"));
-            self.begin(io, dir).await?;
+            self.write_marker(io, dir).await?;
         }
     }
 
-    async fn carry_out(mut self, io: &Io, root: &Path, bucket_id: u16) -> Result<(), RepairError> {
+    async fn swap_segments(
+        mut self,
+        io: &Io,
+        root: &Path,
+        bucket_id: u16,
+    ) -> Result<(), RepairError> {
         let dir = &bucket_dir(root, bucket_id);
-        log_ends::forget(io, root, bucket_id).await?; // the new log may be shorter
+        log_ends::remove_bucket(io, root, bucket_id).await?; // the new log may be shorter
         // Neither the state file nor a checkpoint may refer to entries of the replaced log.
-        if let SlotsRead::State(state) = Slots::read(io, dir, Unreadable::IsDamage).await? {
-            let mut slots = Slots::open(io, dir, state).await?;
+        if let LoadedState::State(state) = StateFile::read(io, dir, OnUnreadable::Corrupt).await? {
+            let mut slots = StateFile::open(io, dir, state).await?;
             for _ in 0..2 {
                 let kept = self.kept_index;
-                let change = |state: &mut SlotState| {
+                let change = |state: &mut PersistentState| {
                     state.durable_commit = state.durable_commit.min(kept);
                     // The new log may lack the entry of the last membership change. Treat the change as committed,
                     // because the only voter had stored it.
@@ -155,12 +160,12 @@ impl Replacement {
                 slots.save(change).await?;
             }
         }
-        damage_notes::forget_from(io, dir, (self.first, 0)).await?;
+        corruption_file::remove_from(io, dir, (self.first, 0)).await?;
         delete_tag_indexes(io, root, bucket_id, self.first).await?;
         // Delete the `removals` file, so that startup replays all erase and trim records. That also redacts erased
         // content in the frames that the repair made readable again.
         io.remove_if_present(&dir.join(REMOVALS_NAME)).await?;
-        for entry in files_of(io, dir).await? {
+        for entry in list_dir(io, dir).await? {
             match SegmentFile::parse(&entry.name) {
                 Some((SegmentFile::Checkpoint | SegmentFile::Index, number))
                     if number >= self.first =>
@@ -172,12 +177,12 @@ impl Replacement {
         }
         self.copy_rest(io, root, dir).await?;
         io.remove_if_present(&dir.join(ENDING_NAME)).await?;
-        let entries = files_of(io, dir).await?;
+        let entries = list_dir(io, dir).await?;
         for number in segments_from(io, dir, self.first).await?.into_iter().rev() {
             if number > self.last
                 || entries.binary_search_by(|it| it.name.cmp(&new_name(number))).is_ok()
             {
-                remove(io, dir, &SegmentFile::Log.name(number)).await?;
+                retire_segment(io, dir, &SegmentFile::Log.name(number)).await?;
             }
         }
         for number in self.first..=self.last {
@@ -198,12 +203,16 @@ impl Replacement {
 ///
 /// # Errors
 /// Fails on a disk error. The call can be retried.
-pub(super) async fn finish(io: &Io, root: &Path, bucket_id: u16) -> Result<bool, RepairError> {
+pub(super) async fn finish_interrupted(
+    io: &Io,
+    root: &Path,
+    bucket_id: u16,
+) -> Result<bool, RepairError> {
     let dir = &bucket_dir(root, bucket_id);
     let path = dir.join(REPLACING_NAME);
     let file = match io.disk().open(&path, OpenOptions::READ).await {
         Err(error) if error.kind == DiskErrorKind::NotFound => {
-            clear_new(io, dir).await?;
+            delete_new_segments(io, dir).await?;
             return Ok(false);
         }
         file => file?,
@@ -212,7 +221,7 @@ pub(super) async fn finish(io: &Io, root: &Path, bucket_id: u16) -> Result<bool,
     let replacement = Replacement::decode(&bytes).ok_or(RepairError::Interrupted { path })?;
     // The process that created the marker may have been killed before it synced the directory.
     io.disk().sync_dir(dir).await?;
-    replacement.carry_out(io, root, bucket_id).await?;
+    replacement.swap_segments(io, root, bucket_id).await?;
     Ok(true)
 }
 
@@ -220,8 +229,8 @@ pub(super) async fn finish(io: &Io, root: &Path, bucket_id: u16) -> Result<bool,
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(super) async fn clear_new(io: &Io, dir: &Path) -> Result<(), DiskError> {
-    for entry in files_of(io, dir).await? {
+pub(super) async fn delete_new_segments(io: &Io, dir: &Path) -> Result<(), DiskError> {
+    for entry in list_dir(io, dir).await? {
         if entry.name.ends_with(NEW_SUFFIX) {
             io.remove_if_present(&dir.join(&entry.name)).await?;
         }
@@ -247,17 +256,17 @@ pub(super) async fn delete_tag_indexes(
 }
 
 /// Moves an old segment to `damaged/`, or deletes it if it was preallocated and never used.
-async fn remove(io: &Io, dir: &Path, name: &str) -> Result<(), DiskError> {
+async fn retire_segment(io: &Io, dir: &Path, name: &str) -> Result<(), DiskError> {
     let path = dir.join(name);
     let file = io.disk().open(&path, OpenOptions::READ).await?;
-    match holds_bytes(file, Unreadable::IsDamage).await {
+    match may_have_data(file, OnUnreadable::Corrupt).await {
         Ok(false) => io.remove_if_present(&path).await,
         Err(error) if !error.is_unreadable() => Err(error),
-        Ok(true) | Err(_) => keep::put_aside(io, dir, name).await,
+        Ok(true) | Err(_) => preserve::move_file(io, dir, name).await,
     }
 }
 
-async fn has(io: &Io, dir: &Path, name: &str) -> Result<bool, DiskError> {
-    let entries = files_of(io, dir).await?;
+async fn file_exists(io: &Io, dir: &Path, name: &str) -> Result<bool, DiskError> {
+    let entries = list_dir(io, dir).await?;
     Ok(entries.iter().any(|entry| entry.name == name))
 }

@@ -6,21 +6,21 @@ use std::sync::Arc;
 use sierradb_io::{DiskErrorKind, File, Io, OpenOptions, mutant};
 
 use super::error::{RepairError, lock};
-use super::keep;
+use super::lost_frames::LostFrameScan;
+use super::preserve;
 use super::replace::delete_tag_indexes;
-use super::survey::Survey;
 use crate::base::error::OpenError;
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::log_ends::{self, Ends, files_of};
+use crate::directory::log_ends::{self, LogEnds, list_dir};
 use crate::directory::manifest::Manifest;
 use crate::directory::offline::{finish_overwrite, open_expanded, open_segment};
-use crate::directory::state_file::{SlotState, Slots, SlotsRead};
-use crate::index::lookup::damage_notes;
+use crate::directory::state_file::{LoadedState, PersistentState, StateFile};
+use crate::index::lookup::corruption_file;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::recovery::diagnosis::{self, Diagnosis};
 use crate::recovery::open::RecoverySettings;
-use crate::segment::around::Unreadable;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
+use crate::segment::tolerant_read::OnUnreadable;
 use crate::store::folders::create_dirs;
 
 /// The data that truncating a corrupt log would discard. Any of it may have been acknowledged.
@@ -110,7 +110,7 @@ impl LostPartition {
 }
 
 /// The analysis of a corrupt bucket.
-struct Case {
+struct TailAnalysis {
     loss: TailLoss,
     dir: PathBuf,
     diagnosis: Diagnosis,
@@ -124,7 +124,7 @@ struct Case {
 /// [`RepairError::LogSound`] if there is no corruption, or another error if the bucket cannot be inspected.
 pub async fn find_tail_loss(io: &Io, dir: &Path, bucket_id: u16) -> Result<TailLoss, RepairError> {
     let _lock = lock(io, dir).await?;
-    Ok(find(io, dir, bucket_id).await?.loss)
+    Ok(analyze(io, dir, bucket_id).await?.loss)
 }
 
 /// Copies the data that `accepted` describes to `damaged/`, and truncates the log before it. After the next startup,
@@ -134,18 +134,18 @@ pub async fn find_tail_loss(io: &Io, dir: &Path, bucket_id: u16) -> Result<TailL
 /// [`RepairError::Changed`] if the bucket no longer matches `accepted`, or another error if the disk fails.
 pub async fn accept_tail_loss(io: &Io, dir: &Path, accepted: &TailLoss) -> Result<(), RepairError> {
     let _lock = lock(io, dir).await?;
-    let case = find(io, dir, accepted.bucket_id).await?;
+    let case = analyze(io, dir, accepted.bucket_id).await?;
     if case.loss != *accepted {
         return Err(RepairError::Changed);
     }
     let (state, bucket_id) = (&case.diagnosis.state, accepted.bucket_id);
-    if !state.is_alone() {
+    if !state.is_sole_member() {
         // Truncating would remove the entries that added the bucket's learners.
         let (dir, voters) = (dir.to_owned(), state.members.voters.len());
         return Err(OpenError::Clustered { dir, bucket_id, voters }.into());
     }
-    cut(io, dir, &case).await?;
-    Ok(log_ends::forget(io, dir, accepted.bucket_id).await?)
+    truncate_log(io, dir, &case).await?;
+    Ok(log_ends::remove_bucket(io, dir, accepted.bucket_id).await?)
 }
 
 /// Returns whether the state file of a bucket lists this replica as the only voter. Changes nothing.
@@ -154,9 +154,9 @@ pub async fn accept_tail_loss(io: &Io, dir: &Path, accepted: &TailLoss) -> Resul
 /// Fails if the bucket cannot be inspected.
 pub async fn is_sole_voter(io: &Io, dir: &Path, bucket_id: u16) -> Result<bool, RepairError> {
     let _lock = lock(io, dir).await?;
-    settings(io, dir, bucket_id).await?; // checks that the bucket exists
-    let found = Slots::read(io, &bucket_dir(dir, bucket_id), Unreadable::IsDamage).await?;
-    Ok(matches!(found, SlotsRead::State(state) if state.is_sole_voter()))
+    load_settings(io, dir, bucket_id).await?; // checks that the bucket exists
+    let found = StateFile::read(io, &bucket_dir(dir, bucket_id), OnUnreadable::Corrupt).await?;
+    Ok(matches!(found, LoadedState::State(state) if state.is_sole_voter()))
 }
 
 /// Examines a bucket as recovery would.
@@ -165,12 +165,12 @@ pub(super) async fn diagnose(
     dir: &Path,
     bucket_id: u16,
 ) -> Result<Diagnosis, RepairError> {
-    let settings = settings(io, dir, bucket_id).await?;
+    let settings = load_settings(io, dir, bucket_id).await?;
     Ok(diagnosis::diagnose(io, bucket_id, &settings).await?)
 }
 
 /// Returns the settings for inspecting a bucket. Fails if the bucket does not exist.
-pub(super) async fn settings(
+pub(super) async fn load_settings(
     io: &Io,
     dir: &Path,
     bucket_id: u16,
@@ -182,34 +182,34 @@ pub(super) async fn settings(
     if bucket_id > last {
         return Err(RepairError::NoSuchBucket { bucket_id, last });
     }
-    let ends = Ends::look(io, dir, &manifest).await?;
-    Ok(RecoverySettings::to_look(dir, manifest, ends))
+    let ends = LogEnds::load_offline(io, dir, &manifest).await?;
+    Ok(RecoverySettings::for_inspection(dir, manifest, ends))
 }
 
-async fn find(io: &Io, dir: &Path, bucket_id: u16) -> Result<Case, RepairError> {
-    let settings = settings(io, dir, bucket_id).await?;
+async fn analyze(io: &Io, dir: &Path, bucket_id: u16) -> Result<TailAnalysis, RepairError> {
+    let settings = load_settings(io, dir, bucket_id).await?;
     let diagnosis = diagnosis::diagnose(io, bucket_id, &settings).await?;
-    let Some(mut damage) = diagnosis.damage.clone() else {
+    let Some(mut corruption) = diagnosis.corruption.clone() else {
         return Err(RepairError::LogSound { bucket_id });
     };
     let dir = bucket_dir(dir, bucket_id);
-    let mut survey = Survey::behind(diagnosis.last_index);
-    let start = damage.offset.max(FIRST_FRAME_OFFSET);
-    let nonzero_end = look(io, &dir, damage.segment, start, &mut survey).await?;
+    let mut survey = LostFrameScan::new(diagnosis.last_index);
+    let start = corruption.offset.max(FIRST_FRAME_OFFSET);
+    let nonzero_end = scan_segment(io, &dir, corruption.segment, start, &mut survey).await?;
     // For a missing file, only the saved log end indicates how much was lost.
-    let noted = settings.ends.behind(bucket_id, (damage.segment, damage.offset));
+    let noted = settings.ends.end_beyond(bucket_id, (corruption.segment, corruption.offset));
     if let Some(end) = noted.filter(|_| nonzero_end.is_none()) {
-        damage.cause = format!("{}, but the log went up to {end}", damage.cause);
+        corruption.cause = format!("{}, but the log went up to {end}", corruption.cause);
     }
-    let later_segments = segments_from(io, &dir, damage.segment.saturating_add(1)).await?;
+    let later_segments = segments_from(io, &dir, corruption.segment.saturating_add(1)).await?;
     for segment in &later_segments {
-        look(io, &dir, *segment, FIRST_FRAME_OFFSET, &mut survey).await?;
+        scan_segment(io, &dir, *segment, FIRST_FRAME_OFFSET, &mut survey).await?;
     }
     let loss = TailLoss {
         bucket_id,
-        segment: damage.segment,
-        offset: damage.offset,
-        cause: damage.cause,
+        segment: corruption.segment,
+        offset: corruption.offset,
+        cause: corruption.cause,
         last_index: diagnosis.last_index,
         frames: survey.frames,
         frame_count: survey.frame_count,
@@ -217,19 +217,19 @@ async fn find(io: &Io, dir: &Path, bucket_id: u16) -> Result<Case, RepairError> 
         unnamed_bytes: survey.unnamed_bytes,
         later_segments,
     };
-    Ok(Case { loss, dir, diagnosis, nonzero_end })
+    Ok(TailAnalysis { loss, dir, diagnosis, nonzero_end })
 }
 
-async fn look(
+async fn scan_segment(
     io: &Io,
     dir: &Path,
     segment: u64,
     start: u64,
-    survey: &mut Survey,
+    survey: &mut LostFrameScan,
 ) -> Result<Option<u64>, RepairError> {
     let path = dir.join(SegmentFile::Log.name(segment));
     match open_segment(io, &path, OpenOptions::READ).await {
-        Ok(file) => Ok(Some(survey.look(segment, file, start).await?)),
+        Ok(file) => Ok(Some(survey.scan_file(segment, file, start).await?)),
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(None),
         Err(error) => Err(error.into()),
     }
@@ -241,7 +241,7 @@ pub(super) async fn segments_from(
     dir: &Path,
     first: u64,
 ) -> Result<Vec<u64>, RepairError> {
-    let entries = files_of(io, dir).await?;
+    let entries = list_dir(io, dir).await?;
     let found = entries.iter().filter_map(|entry| match SegmentFile::parse(&entry.name) {
         Some((SegmentFile::Log, number)) if number >= first => Some(number),
         Some(_) | None => None,
@@ -253,14 +253,14 @@ pub(super) async fn segments_from(
 
 /// Truncates the log. After a crash, either the truncation is complete, or the bucket is still read-only with the same
 /// corruption and perhaps less data after it.
-async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
-    let Case { loss, dir, diagnosis, nonzero_end } = case;
+async fn truncate_log(io: &Io, root: &Path, case: &TailAnalysis) -> Result<(), RepairError> {
+    let TailAnalysis { loss, dir, diagnosis, nonzero_end } = case;
     if nonzero_end.is_none() {
         create_dirs(io, dir).await?; // the bucket's directory may be missing too
     }
     finish_overwrite(io, dir).await?;
     delete_tag_indexes(io, root, loss.bucket_id, loss.segment).await?;
-    damage_notes::forget_from(io, dir, (loss.segment, loss.offset)).await?;
+    corruption_file::remove_from(io, dir, (loss.segment, loss.offset)).await?;
     let file: Option<Arc<dyn File>> = match nonzero_end {
         Some(_) => Some(open_expanded(io, dir, loss.segment).await?),
         None => None,
@@ -268,10 +268,10 @@ async fn cut(io: &Io, root: &Path, case: &Case) -> Result<(), RepairError> {
     if let (Some(file), Some(end)) = (&file, nonzero_end)
         && !mutant!(io, repair_keeps_no_copy)
     {
-        keep::copy(io, dir, loss.segment, file, loss.offset, *end).await?;
+        preserve::copy_range(io, dir, loss.segment, file, loss.offset, *end).await?;
     }
     for segment in loss.later_segments.iter().rev() {
-        keep::put_aside(io, dir, &SegmentFile::Log.name(*segment)).await?;
+        preserve::move_file(io, dir, &SegmentFile::Log.name(*segment)).await?;
         io.remove_if_present(&dir.join(SegmentFile::Index.name(*segment))).await?;
     }
     io.remove_if_present(&dir.join(SegmentFile::Index.name(loss.segment))).await?;
@@ -305,9 +305,9 @@ pub async fn accept_log_end(
     last_index: u64,
 ) -> Result<(), RepairError> {
     let (_lock, dir) = (lock(io, root).await?, bucket_dir(root, bucket_id));
-    log_ends::forget(io, root, bucket_id).await?;
-    match Slots::read(io, &dir, Unreadable::IsDamage).await? {
-        SlotsRead::State(state) => lower_commit(io, &dir, state, last_index).await,
+    log_ends::remove_bucket(io, root, bucket_id).await?;
+    match StateFile::read(io, &dir, OnUnreadable::Corrupt).await? {
+        LoadedState::State(state) => lower_commit(io, &dir, state, last_index).await,
         _ => Ok(()),
     }
 }
@@ -316,10 +316,10 @@ pub async fn accept_log_end(
 async fn lower_commit(
     io: &Io,
     dir: &Path,
-    state: SlotState,
+    state: PersistentState,
     last_index: u64,
 ) -> Result<(), RepairError> {
-    let mut slots = Slots::open(io, dir, state).await?;
+    let mut slots = StateFile::open(io, dir, state).await?;
     for _ in 0..2 {
         slots.save(|state| state.durable_commit = state.durable_commit.min(last_index)).await?;
     }

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use sierradb_io::sim::{CrashKind, CrashPoint, Metadata, SimConfig, SimHost, Survival};
+use sierradb_io::sim::{CrashKind, CrashPoint, MetadataOrder, SimConfig, SimHost, SurvivalRate};
 use sierradb_io::{Io, os};
 use uuid::Uuid;
 
@@ -67,7 +67,7 @@ fn flip(path: &Path, at: usize) {
 }
 
 /// Corrupts the first frame of the last segment, and deletes its checkpoint so that startup reads that frame.
-fn damage_early(dir: &Path) {
+fn corrupt_first_frame(dir: &Path) {
     std::fs::remove_file(file(dir, "0000000003.ckp")).unwrap();
     flip(&file(dir, "0000000003.seg"), 4096 + 100);
 }
@@ -135,15 +135,15 @@ fn corrupt_last_frame_is_reported_copied_and_truncated() {
     assert_eq!((partition.first_sequence, partition.last_sequence, partition.events), (49, 49, 1));
     let copy = file(dir.path(), "damaged").join(format!("0000000003-{}.bin", loss.offset));
     let offset = usize::try_from(loss.offset).unwrap();
-    let mut damaged = bytes[offset..=used].to_vec();
-    damaged[used - 100 - offset] ^= 1;
-    assert!(std::fs::read(copy).unwrap().starts_with(&damaged));
+    let mut corrupt = bytes[offset..=used].to_vec();
+    corrupt[used - 100 - offset] ^= 1;
+    assert!(std::fs::read(copy).unwrap().starts_with(&corrupt));
 }
 
 #[test]
 fn truncation_report_lists_the_intact_frames_after_a_corrupt_frame() {
     let (dir, before) = filled();
-    damage_early(dir.path());
+    corrupt_first_frame(dir.path());
     let (loss, left) = accept(dir.path(), &before);
     assert_eq!((loss.segment, loss.offset), (3, 4096));
     let lost = 50 - left as u64;
@@ -179,7 +179,7 @@ fn repair_by_truncation_discards_the_segments_after_a_missing_segment() {
 fn truncation_is_refused_if_the_data_loss_differs_from_the_report_the_caller_accepted() {
     let (dir, _) = filled();
     let path = file(dir.path(), "0000000003.seg");
-    damage_early(dir.path());
+    corrupt_first_frame(dir.path());
     let (io, at) = (Io::os(), dir.path().to_owned());
     let bytes = os::wait(async move {
         let loss = find_tail_loss(&io, &at, 0).await.unwrap();
@@ -287,7 +287,7 @@ async fn check_and_finish(host: &SimHost, loss: &HoleLoss, case: &str) {
         assert!(matches!(refused, Err(crate::OpenError::Incomplete { .. })), "{case}");
         accept_hole(&io, dir, loss).await.expect(case);
     }
-    assert!(!crate::directory::log_ends::has_notes(&io, dir).await.unwrap(), "{case}");
+    assert!(!crate::directory::log_ends::has_records(&io, dir).await.unwrap(), "{case}");
     let db = Database::open_with(io, dir, options()).await.expect(case);
     let stream = StreamId::new("s").unwrap();
     db.append(&stream, crate::EventData::new("E", "new")).await.expect(case);
@@ -319,8 +319,8 @@ fn crash_during_a_repair_never_hides_the_data_loss() {
 #[test]
 fn power_loss_during_a_resumed_repair_never_hides_the_data_loss() {
     for operation in 1..=30 {
-        let survival = Survival::Permille(0);
-        let config = SimConfig { metadata: Metadata::Loose, survival, ..SimConfig::default() };
+        let survival = SurvivalRate::Permille(0);
+        let config = SimConfig { metadata: MetadataOrder::Loose, survival, ..SimConfig::default() };
         sierradb_io::sim::run_with(operation, config, |host| async move {
             let (io, loss) = lose_all_files(&host).await;
             let dir = Path::new("/data");

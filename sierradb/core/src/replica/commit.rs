@@ -5,12 +5,12 @@ use std::borrow::Cow;
 use sierradb_io::mutant;
 use sierradb_protocol::PartitionId;
 
-use super::log::{Mark, ReplicaLog, Shared};
+use super::log::{EntryPosition, ReplicaLog, SharedLog};
 use super::tail::{TailFrame, TailRun};
 use crate::base::knobs::MARKED_ENTRIES;
-use crate::bucket::apply::note_end;
+use crate::bucket::apply::set_partition_end;
 use crate::index::lookup::Segments;
-use crate::read::extend::extend_streams_of_replica;
+use crate::read::extend_cache::extend_replica_cache;
 
 impl ReplicaLog {
     /// Commits the entries up to `index`: makes them visible to readers, and acknowledges the appends that this node
@@ -35,7 +35,7 @@ impl ReplicaLog {
     }
 }
 
-impl Shared {
+impl SharedLog {
     /// Indexes committed entries, which must all be in one segment, and makes them visible to readers.
     fn publish(&self, runs: &[TailRun]) {
         let last = runs.last().and_then(|run| run.frames.last());
@@ -49,7 +49,7 @@ impl Shared {
         let frames: Vec<(&TailFrame, Cow<'_, [u8]>)> =
             runs.iter().flat_map(TailRun::bodies).collect();
         let is_late = mutant!(bucket.io, follower_shows_late)
-            && bucket.admission().entry(last.header.index).is_none();
+            && bucket.admission().in_flight_entry(last.header.index).is_none();
         let mut ends: Vec<(PartitionId, u64)> = Vec::new();
         let last_append_time_ns;
         {
@@ -57,39 +57,39 @@ impl Shared {
             let Segments { live, recent, .. } = &mut *segments;
             let active = live.last_mut().expect("a bucket has an active segment");
             let taken = active
-                .take_bodies(frames.iter().map(|(it, body)| (&it.header, it.offset, &**body)));
+                .index_bodies(frames.iter().map(|(it, body)| (&it.header, it.offset, &**body)));
             last_append_time_ns = taken.expect("an entry is checked before it is stored");
             for (TailFrame { header, .. }, _) in &frames {
                 if header.kind.has_events() {
                     let partition = PartitionId::new(header.partition);
-                    note_end(&mut ends, partition, header.next_sequence());
+                    set_partition_end(&mut ends, partition, header.next_sequence());
                 }
             }
             bucket.record_commit_time(last_append_time_ns, &ends);
             for (partition, next_sequence) in &ends {
-                bucket.feed.raise(*partition, *next_sequence - u64::from(is_late));
+                bucket.feed.raise_watermark(*partition, *next_sequence - u64::from(is_late));
             }
-            for (offset, bytes) in runs.iter().filter_map(TailRun::stretch) {
+            for (offset, bytes) in runs.iter().filter_map(TailRun::written_bytes) {
                 recent.push(number, offset, bytes);
             }
             active.file.data.raise_stable_end(active.used_len);
         }
         if bucket.segment_set.streams.is_used() {
             for (it, body) in &frames {
-                extend_streams_of_replica(&bucket.segment_set, it.header, it.offset, body);
+                extend_replica_cache(&bucket.segment_set, it.header, it.offset, body);
             }
         }
-        self.note(runs, last_append_time_ns);
-        self.answer(last.header.index, number);
+        self.record_positions(runs, last_append_time_ns);
+        self.acknowledge(last.header.index, number);
         for (partition, _) in ends {
-            bucket.feed.wake(partition);
+            bucket.feed.wake_watchers(partition);
         }
-        bucket.feed.wake_any();
+        bucket.feed.wake_global_watchers();
         bucket.maintain_if_due();
     }
 
     /// Records the file positions of entries, so that they can be fetched for other nodes.
-    fn note(&self, runs: &[TailRun], last_append_time_ns: u64) {
+    fn record_positions(&self, runs: &[TailRun], last_append_time_ns: u64) {
         let last_sealed = self.bucket.segment_set.read().last_sealed();
         let mut state = self.lock();
         state.last_append_time_ns = state.last_append_time_ns.max(last_append_time_ns);
@@ -103,7 +103,7 @@ impl Shared {
                 mark.segment != segment || mark.index + MARKED_ENTRIES.get() <= index
             });
             if is_due {
-                state.marks.push(Mark { index, segment, offset });
+                state.marks.push(EntryPosition { index, segment, offset });
             }
         }
         #[cfg(feature = "recompute")]
@@ -111,7 +111,7 @@ impl Shared {
     }
 
     /// Acknowledges the appends up to `index`, whose entries are now indexed in `segment`.
-    fn answer(&self, index: u64, segment: u64) {
+    fn acknowledge(&self, index: u64, segment: u64) {
         let mut planned = Vec::new();
         self.bucket.admission().take_committed(index, &mut planned);
         if planned.is_empty() {
@@ -119,8 +119,8 @@ impl Shared {
         }
         let now_ns = self.bucket.io.clock().wall_ns();
         self.bucket.with_admission(|admission, view, answers| {
-            admission.release(&planned, segment, answers);
-            admission.resume(view, now_ns, answers)
+            admission.release_applied(&planned, segment, answers);
+            admission.replan_waiting(view, now_ns, answers)
         });
     }
 }

@@ -9,7 +9,7 @@ use crate::base::membership::{MAX_CHANGED_MEMBERS, Membership};
 use crate::segment::event_codec::{EventError, check_events};
 use crate::segment::file::FIRST_FRAME_OFFSET;
 use crate::segment::frame::{
-    self, Bugs, Frame, FrameError, FrameHeader, FrameKind, FramePlace, LogEntry,
+    self, Bugs, Frame, FrameError, FrameHeader, FrameKind, FramePosition, LogEntry,
 };
 
 /// A validated entry of a bucket's log, with its index and term. Cloning does not copy the content.
@@ -26,7 +26,7 @@ pub struct ReplicaEntry {
 /// The reason why a frame received from another node is not a valid log entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum EntryError {
     #[error("rejected a corrupt log entry from another node and stored nothing: {cause}")]
     Damaged { cause: String },
@@ -68,7 +68,7 @@ impl ReplicaEntry {
         let (index, body) = (members.index, [&members.encode(), table].concat());
         let entry = LogEntry::without_events(FrameKind::Membership, index - 1, body.into());
         // The offset and previous checksum are dummy values. Each replica re-encodes the frame for its actual position.
-        let place = FramePlace { index, term, prev_crc: 0, offset: FIRST_FRAME_OFFSET };
+        let place = FramePosition { index, term, prev_crc: 0, offset: FIRST_FRAME_OFFSET };
         let mut frame = Vec::new();
         frame::append(&entry, place, &mut frame);
         Self { index, term, frame: frame.into() }
@@ -85,7 +85,7 @@ impl ReplicaEntry {
     /// Returns the members and the encoded cluster table (possibly empty) of a membership entry, or `None` for other
     /// entries.
     pub fn members(&self) -> Option<(Membership, Vec<u8>)> {
-        members_in(&self.frame)
+        decode_members(&self.frame)
     }
 
     /// Validates a [frame](Self::frame) and returns its entry. An empty frame is a no-op.
@@ -123,7 +123,7 @@ impl ReplicaEntry {
     }
 
     /// Returns the entry for a frame that was read from disk.
-    pub(crate) fn read(frame: &Frame) -> Self {
+    pub(crate) fn from_stored(frame: &Frame) -> Self {
         let FrameHeader { index, term, kind, .. } = frame.header;
         match kind {
             FrameKind::NoOp => return Self::no_op(index, term),
@@ -150,21 +150,21 @@ impl ReplicaEntry {
     }
 
     /// Appends the frame to `out`, re-encoding it if it was encoded for a position other than `place`.
-    pub(crate) fn put(&self, place: FramePlace, out: &mut Vec<u8>) -> FrameHeader {
-        if let Some(header) = frame::header_at(&self.frame, place) {
+    pub(crate) fn encode_at(&self, place: FramePosition, out: &mut Vec<u8>) -> FrameHeader {
+        if let Some(header) = frame::reusable_header(&self.frame, place) {
             out.extend_from_slice(&self.frame);
             return header;
         }
-        frame::append(&self.content(), place, out)
+        frame::append(&self.to_log_entry(), place, out)
     }
 
     /// Returns the part of the entry that does not depend on its position.
-    fn content(&self) -> LogEntry {
+    fn to_log_entry(&self) -> LogEntry {
         if self.frame.is_empty() {
             return LogEntry::without_events(FrameKind::NoOp, 0, Bytes::new());
         }
         let frame = frame::decode(self.frame.clone(), 0);
-        frame.expect("an entry is checked when it comes").entry()
+        frame.expect("entries are validated on receipt").entry()
     }
 }
 
@@ -178,7 +178,7 @@ fn check_membership(header: &FrameHeader, mut body: &[u8]) -> Result<(), EntryEr
 }
 
 /// Like [`ReplicaEntry::members`], but takes an encoded frame that has already been validated.
-pub(super) fn members_in(frame: &[u8]) -> Option<(Membership, Vec<u8>)> {
+pub(super) fn decode_members(frame: &[u8]) -> Option<(Membership, Vec<u8>)> {
     if !ReplicaEntry::is_change(frame) {
         return None;
     }
@@ -199,7 +199,7 @@ pub(super) fn stored_len(frame_len: usize) -> u64 {
 /// Log entries queued for the writer, copied into one owned buffer. The writer can write most entries directly from
 /// this buffer, without contending with other threads for reference counts.
 #[derive(Debug, Default)]
-pub(super) struct Packed {
+pub(super) struct PackedEntries {
     /// The index of the first entry.
     pub(super) first: u64,
     /// The term and frame length of each entry. The length is 0 if the frame is not encoded yet.
@@ -207,7 +207,7 @@ pub(super) struct Packed {
     pub(super) frames: Vec<u8>,
 }
 
-impl Packed {
+impl PackedEntries {
     /// Copies the frames of `entries` into one buffer.
     ///
     /// # Panics

@@ -7,14 +7,14 @@ use sierradb_protocol::PartitionId;
 use uuid::Uuid;
 
 use super::entry::ReplicaEntry;
-use super::log::{Mark, ReplicaLog};
+use super::log::{EntryPosition, ReplicaLog};
 use crate::base::error::ReadError;
 use crate::base::knobs::MARKED_ENTRIES;
-use crate::index::lookup::{DataFile, WantedPartition};
-use crate::segment::around::Unreadable;
+use crate::index::lookup::{DataFile, PartitionScope};
 use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::frame::Frame;
 use crate::segment::reader::{FrameReader, ReadFrameError, ScanError, read_frame};
+use crate::segment::tolerant_read::OnUnreadable;
 
 impl ReplicaLog {
     /// Returns whether an event with this id is visible in `partition`.
@@ -27,10 +27,10 @@ impl ReplicaLog {
         event_id: Uuid,
     ) -> Result<bool, ReadError> {
         let bucket = &self.shared.bucket;
-        let wanted = WantedPartition::Only(partition.get());
+        let wanted = PartitionScope::Only(partition.get());
         let found = bucket.find_event(wanted, event_id).await?;
-        match (found.frame, found.damage) {
-            (None, Some(damage)) => Err(bucket.segment_set.damaged(&damage)),
+        match (found.frame, found.corruption) {
+            (None, Some(corruption)) => Err(bucket.segment_set.corruption_error(&corruption)),
             (frame, _) => Ok(frame.is_some()),
         }
     }
@@ -64,7 +64,7 @@ impl ReplicaLog {
         range: Range<u64>,
         max_bytes: u64,
     ) -> Result<Vec<ReplicaEntry>, ReadError> {
-        let (file, offset) = self.place_of(range.start).await?;
+        let (file, offset) = self.locate_entry(range.start).await?;
         let mut start = (offset, None);
         loop {
             let fetched = self.fetch_from(&file, start, range.clone(), max_bytes).await;
@@ -107,7 +107,7 @@ impl ReplicaLog {
         let mut reader = FrameReader::open(file.raw.clone(), segment)
             .await
             .map_err(disk)?
-            .where_unreadable(Unreadable::IsDamage);
+            .on_unreadable(OnUnreadable::Corrupt);
         let (mut found, mut bytes) = (Vec::new(), 0);
         loop {
             let frame = match reader.next().await {
@@ -126,7 +126,7 @@ impl ReplicaLog {
             if frame.header.index >= end || (bytes > max_bytes && !found.is_empty()) {
                 let (index, offset) = (frame.header.index, frame.offset);
                 if index < end {
-                    self.mark(Mark { index, segment: file.number, offset });
+                    self.cache_position(EntryPosition { index, segment: file.number, offset });
                 }
                 return Ok(found);
             }
@@ -138,7 +138,7 @@ impl ReplicaLog {
     /// same offset, so this works even where earlier corruption stops [`fetch`](Self::fetch). The entry need not be
     /// committed.
     pub async fn entry_at(&self, segment: u64, offset: u64) -> Option<ReplicaEntry> {
-        self.frame_at(segment, offset).await.map(|frame| ReplicaEntry::read(&frame))
+        self.frame_at(segment, offset).await.map(|frame| ReplicaEntry::from_stored(&frame))
     }
 
     async fn frame_at(&self, segment: u64, offset: u64) -> Option<Frame> {
@@ -160,7 +160,7 @@ impl ReplicaLog {
 
     /// Remembers the file position of the entry at which the next fetch will begin. After startup, few entry positions
     /// in an unsealed segment are known, so each fetch would otherwise scan from the start of the segment.
-    fn mark(&self, mark: Mark) {
+    fn cache_position(&self, mark: EntryPosition) {
         let is_sealed = mark.segment <= self.shared.bucket.segment_set.read().last_sealed();
         let marks = &mut self.shared.lock().marks;
         let at = marks.partition_point(|known| known.index <= mark.index);
@@ -172,7 +172,7 @@ impl ReplicaLog {
     }
 
     /// Returns the position of a frame at or shortly before entry `index`.
-    pub(super) async fn place_of(&self, index: u64) -> Result<(Arc<DataFile>, u64), ReadError> {
+    pub(super) async fn locate_entry(&self, index: u64) -> Result<(Arc<DataFile>, u64), ReadError> {
         let segment_set = &self.shared.bucket.segment_set;
         let sealed = segment_set.read().sealed.clone();
         let after = sealed.partition_point(|it| it.index.footer().last_index < index);
@@ -189,7 +189,9 @@ impl ReplicaLog {
             after.checked_sub(1).and_then(|at| state.marks.get(at)).copied()
         };
         let segments = segment_set.read();
-        let of = |mark: Mark| segments.live.iter().find(|live| live.file.number == mark.segment);
+        let of = |mark: EntryPosition| {
+            segments.live.iter().find(|live| live.file.number == mark.segment)
+        };
         match mark.and_then(|mark| Some((of(mark)?.file.clone(), mark.offset))) {
             Some(place) => Ok(place),
             // The segment was sealed a moment ago, or the entry was lost to corruption.

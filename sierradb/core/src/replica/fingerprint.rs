@@ -8,10 +8,10 @@ use std::ops::RangeInclusive;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::log::ReplicaLog;
-use crate::segment::around::Unreadable;
 use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameHeader, FrameKind};
 use crate::segment::reader::{FrameReader, read_segment_header};
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The term and hashes of one log entry, for comparison with another replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
-    fn of(header: &FrameHeader) -> Self {
+    fn from_header(header: &FrameHeader) -> Self {
         // Nodes of different releases compare these hashes, so the value of an existing kind must not change.
         let kind = match header.kind {
             FrameKind::NoOp | FrameKind::Transaction | FrameKind::Control => 0,
@@ -56,7 +56,7 @@ impl ReplicaLog {
             if first > state.tail.committed() {
                 let headers = state.tail.runs().flat_map(|run| &run.frames).map(|it| &it.header);
                 let wanted = headers.skip_while(|header| header.index != first).take(count);
-                return wanted.map(Fingerprint::of).collect();
+                return wanted.map(Fingerprint::from_header).collect();
             }
             state.tail.committed()
         };
@@ -66,7 +66,7 @@ impl ReplicaLog {
             && reader.segment().end().next_index <= committed
             && let Ok(Some(header)) = reader.next_header().await
         {
-            found.extend((header.index >= first).then(|| Fingerprint::of(&header)));
+            found.extend((header.index >= first).then(|| Fingerprint::from_header(&header)));
         }
         found
     }
@@ -80,14 +80,14 @@ impl ReplicaLog {
 
     /// Opens a reader at the committed entry `index`, or shortly before it.
     async fn reader_before(&self, index: u64) -> Option<FrameReader> {
-        let (file, end_offset) = self.place_of(index).await.ok()?;
+        let (file, end_offset) = self.locate_entry(index).await.ok()?;
         let segment = read_segment_header(file.raw.as_ref()).await.ok()?;
         let bytes =
-            crate::cache::fetch::read(file.raw.as_ref(), end_offset, FRAME_HEADER_LEN).await;
+            crate::cache::cached_file::read(file.raw.as_ref(), end_offset, FRAME_HEADER_LEN).await;
         let FrameHeader { index: next_index, term: last_term, prev_crc: chain, .. } =
             frame::decode_header(&bytes.ok()?).ok().filter(|header| header.index <= index)?;
         let end = LogEnd { next_index, last_term, chain, end_offset };
         let reader = FrameReader::open(file.raw.clone(), ActiveSegment::resume(segment, end)).await;
-        Some(reader.ok()?.where_unreadable(Unreadable::IsDamage))
+        Some(reader.ok()?.on_unreadable(OnUnreadable::Corrupt))
     }
 }

@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use super::entry::{Packed, ReplicaEntry};
+use super::entry::{PackedEntries, ReplicaEntry};
 use super::start::LogStart;
 use super::tail::Tail;
-use crate::append::admission::Wakes;
+use crate::append::admission::Wakeups;
 use crate::append::health::Health;
 use crate::append::planner::PlanStart;
 use crate::base::features::Feature;
@@ -16,7 +16,7 @@ use crate::base::feed::WatchAll;
 use crate::base::limits::ORDER_LEASE_NS;
 use crate::base::membership::Membership;
 use crate::bucket::open_buckets::OpenBucket;
-use crate::bucket::running::Bucket;
+use crate::bucket::state::Bucket;
 use crate::segment::file::ActiveSegment;
 
 /// Index of the first entry of any log.
@@ -46,12 +46,12 @@ pub struct Order {
 /// durable until [`ReplicaLog::stored`] reports it, or visible until [`ReplicaLog::commit`].
 #[derive(Debug, Clone)]
 pub struct ReplicaLog {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
 }
 
 /// The state shared by the log's owner and its writer task.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedLog {
     pub(crate) bucket: Arc<Bucket>,
     /// The bucket's files, which are not deleted while this reference exists.
     pub(super) files: Arc<OpenBucket>,
@@ -66,8 +66,8 @@ pub(crate) struct Shared {
 
 #[derive(Debug)]
 pub(super) struct ReplicaLogState {
-    /// The queued write requests. Each request's entries have been moved from the `Order` into the `Packed`.
-    pub(super) orders: VecDeque<(Order, Packed)>,
+    /// The queued write requests. Each request's entries have been moved from the `Order` into the `PackedEntries`.
+    pub(super) orders: VecDeque<(Order, PackedEntries)>,
     /// The ticket of the last completed write request.
     pub(super) stored: u64,
     /// The error that stopped the writer, if any.
@@ -81,13 +81,13 @@ pub(super) struct ReplicaLogState {
     /// The last term in which this replica has led, or 0.
     led_term: u64,
     /// The file positions of some committed entries in unsealed segments, from which a fetch can start scanning.
-    pub(super) marks: Vec<Mark>,
+    pub(super) marks: Vec<EntryPosition>,
     start: Option<LogStart>,
 }
 
 /// The file position of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct EntryPosition {
     pub(crate) index: u64,
     pub(crate) segment: u64,
     pub(crate) offset: u64,
@@ -98,14 +98,14 @@ impl ReplicaLog {
         files: Arc<OpenBucket>,
         tail: Tail,
         end: ActiveSegment,
-        marks: Vec<Mark>,
+        marks: Vec<EntryPosition>,
         start: LogStart,
         members: Membership,
         last_append_time_ns: u64,
     ) -> Self {
         let bucket = Arc::clone(&files.bucket);
         if members.replicas().count() > 1 {
-            bucket.segment_set.damages.expect_mender();
+            bucket.segment_set.corruptions.register_repairer();
         }
         let state = ReplicaLogState {
             orders: VecDeque::new(),
@@ -121,7 +121,7 @@ impl ReplicaLog {
         };
         let (ordered, carried_out) = (Notify::new(), Notify::new());
         let state = Mutex::new(state);
-        Self { shared: Arc::new(Shared { bucket, files, members, state, ordered, carried_out }) }
+        Self { shared: Arc::new(SharedLog { bucket, files, members, state, ordered, carried_out }) }
     }
 
     /// Returns the id of this log's bucket.
@@ -156,7 +156,7 @@ impl ReplicaLog {
 
     /// Records that other nodes now replicate this log, so corruption can be repaired from their copies.
     pub fn expect_mender(&self) {
-        self.shared.bucket.segment_set.damages.expect_mender();
+        self.shared.bucket.segment_set.corruptions.register_repairer();
     }
 
     /// Queues a write request for the writer task.
@@ -166,10 +166,10 @@ impl ReplicaLog {
             let decode =
                 |entry: &ReplicaEntry| crate::segment::frame::decode(entry.frame().clone(), 0);
             for frame in order.entries.iter().flat_map(decode) {
-                crate::read::extend::extend_streams(&bucket.segment_set, &frame, false);
+                crate::read::extend_cache::extend_stream_cache(&bucket.segment_set, &frame, false);
             }
         }
-        let packed = Packed::new(std::mem::take(&mut order.entries));
+        let packed = PackedEntries::new(std::mem::take(&mut order.entries));
         self.shared.lock().orders.push_back((order, packed));
         self.shared.ordered.notify_one();
     }
@@ -235,22 +235,22 @@ impl ReplicaLog {
                 last_append_time_ns: state.last_append_time_ns,
             }
         };
-        bucket.admission().lead(term, start);
+        bucket.admission().become_leader(term, start);
     }
 
     /// Stops accepting appends, because this node is no longer the leader. In-flight appends fail with
     /// [`AppendError::NotLeader`](crate::AppendError::NotLeader), even if their entries are committed later.
     pub fn follow(&self) {
         self.shared.bucket.with_admission(|admission, _, answers| {
-            admission.follow(answers);
-            Wakes::default()
+            admission.step_down(answers);
+            Wakeups::default()
         });
-        self.shared.bucket.feed.wake_any(); // an ordered read may be waiting for these entries
+        self.shared.bucket.feed.wake_global_watchers(); // an ordered read may be waiting for these entries
     }
 
     /// Returns whether any planned entries are waiting for `take_planned`.
     pub fn has_planned(&self) -> bool {
-        self.shared.bucket.admission().untaken_count() > 0
+        self.shared.bucket.admission().queued_count() > 0
     }
 
     /// Waits until all appends that are now in flight are committed and visible. May never return if this node loses
@@ -259,7 +259,7 @@ impl ReplicaLog {
         let bucket = &self.shared.bucket;
         let Some(last) = bucket.admission().last_in_flight() else { return };
         WatchAll::new(Arc::clone(&bucket.feed))
-            .until(|_| bucket.admission().entry(last).is_none())
+            .until(|_| bucket.admission().in_flight_entry(last).is_none())
             .await;
     }
 
@@ -268,7 +268,7 @@ impl ReplicaLog {
     pub async fn planned(&self, count: usize) {
         loop {
             let woken = self.shared.bucket.writer_wake.notified();
-            if self.shared.bucket.admission().has_untaken(count) {
+            if self.shared.bucket.admission().has_queued(count) {
                 return;
             }
             woken.await;
@@ -281,7 +281,7 @@ impl ReplicaLog {
         let mut batches = Vec::new();
         {
             let mut admission = self.shared.bucket.admission();
-            while admission.untaken_count() > 0 {
+            while admission.queued_count() > 0 {
                 let batch = admission.take_batch();
                 if !batch.last_index().is_some_and(|last| admission.begin_write(last)) {
                     break; // a disk error has already failed these appends
@@ -291,7 +291,8 @@ impl ReplicaLog {
         }
         let mut segment = self.shared.lock().planned;
         let first = segment.end().next_index;
-        let frames = batches.into_iter().flat_map(|batch| batch.into_log(&mut segment, term));
+        let frames =
+            batches.into_iter().flat_map(|batch| batch.into_log_entries(&mut segment, term));
         let placed = frames.zip(first..);
         let entry = |(frame, index)| ReplicaEntry::from_checked_frame((index, term), frame);
         let planned = placed.map(entry).collect();
@@ -300,7 +301,7 @@ impl ReplicaLog {
     }
 }
 
-impl Shared {
+impl SharedLog {
     pub(super) fn lock(&self) -> MutexGuard<'_, ReplicaLogState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

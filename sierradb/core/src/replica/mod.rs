@@ -21,16 +21,16 @@
 //! Elections, quorums and networking belong to the `sierradb-cluster` crate.
 
 mod commit;
+mod disk_space;
 mod entry;
-mod erased;
 mod fetch;
 mod fingerprint;
 pub(crate) mod log;
 mod members;
 #[cfg(feature = "recompute")]
 mod recompute;
+mod redaction;
 mod repair;
-mod space;
 mod start;
 pub(crate) mod tail;
 mod writer;

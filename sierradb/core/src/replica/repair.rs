@@ -13,16 +13,16 @@ use super::log::ReplicaLog;
 use crate::base::error::ReadError;
 use crate::base::limits::MAX_UNPROVEN_BYTES;
 use crate::bucket::seal::NO_DIGEST;
-use crate::cache::fetch::read;
-use crate::directory::damaged::keep_copy;
+use crate::cache::cached_file::read;
+use crate::directory::corrupt_copies::save_copy;
 use crate::index::lookup::DataFile;
-use crate::segment::around::{PAGE_BYTES, Unreadable};
 use crate::segment::compacted::expand;
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, FRAME_HEADER_LEN};
+use crate::segment::preallocate::zeros;
 use crate::segment::reader::{FrameReader, ScanError, read_segment_header};
 use crate::segment::redact::filler_len;
-use crate::segment::space::zeros;
+use crate::segment::tolerant_read::{OnUnreadable, PAGE_BYTES};
 
 /// Repairs one segment from other nodes' copies. It scans the segment, and asks the caller for a replacement of each
 /// unreadable committed entry.
@@ -44,7 +44,7 @@ pub struct Mender {
 /// The reason why a corrupt entry could not be repaired from another node's copy.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum MendError {
     #[error(
         "another node's copy of entry {index} does not match the adjacent entries in segment {segment}"
@@ -60,7 +60,7 @@ impl ReplicaLog {
     pub async fn damaged(&self) -> Mender {
         let segment_set = &self.shared.bucket.segment_set;
         loop {
-            let number = segment_set.damages.next_segment().await;
+            let number = segment_set.corruptions.next_to_repair().await;
             if let Some(mender) = self.mender(number).await {
                 return mender;
             }
@@ -117,7 +117,7 @@ impl Mender {
         let bucket = &self.log.shared.bucket;
         let disk = |source| ReadError::Disk { bucket_id: bucket.id, source };
         let reader = FrameReader::open(self.file.raw.clone(), self.whole).await;
-        let mut reader = reader.map_err(disk)?.where_unreadable(Unreadable::IsDamage);
+        let mut reader = reader.map_err(disk)?.on_unreadable(OnUnreadable::Corrupt);
         while self.whole.end().end_offset < self.end {
             let read = reader.next().await;
             self.whole = *reader.segment();
@@ -133,11 +133,11 @@ impl Mender {
             return Ok(None);
         }
         self.file.data.invalidate(); // cached blocks may still be corrupt
-        let was_hopeless = bucket.segment_set.repairs.revive(self.file.number);
+        let was_hopeless = bucket.segment_set.repairs.allow_again(self.file.number);
         if was_hopeless || self.is_index_suspect() {
             bucket.rebuild_index(self.file.number).await;
         }
-        bucket.segment_set.damages.mended(self.file.number);
+        bucket.segment_set.corruptions.mark_repaired(self.file.number);
         Ok(None)
     }
 
@@ -151,11 +151,13 @@ impl Mender {
         let before = self.segment.end();
         let is_next = entry.index == before.next_index && entry.term >= before.last_term;
         if is_next && entry.stored_len() <= self.end.saturating_sub(before.end_offset) {
-            let (start, place) = (self.pending.len(), self.segment.place(entry.term));
-            let header_crc = entry.put(place, &mut self.pending).header_crc;
+            let (start, place) = (self.pending.len(), self.segment.next_position(entry.term));
+            let header_crc = entry.encode_at(place, &mut self.pending).header_crc;
             self.segment.push(header_crc, entry.stored_len(), entry.term);
-            match self.is_proven(start, before.end_offset).await? {
-                Some(true) if let Some(pad) = self.pad().await? => return self.store(pad).await,
+            match self.matches_original(start, before.end_offset).await? {
+                Some(true) if let Some(pad) = self.padding_len().await? => {
+                    return self.write_pending(pad).await;
+                }
                 Some(true) | None if self.pending.len() <= MAX_UNPROVEN_BYTES => return Ok(()),
                 None | Some(_) => {}
             }
@@ -179,7 +181,7 @@ impl Mender {
     /// Returns whether the replacement frame at `pending[start..]` matches the original frame at file offset `offset`.
     /// Compares it with the original's header if that is intact, and otherwise with the next frame's `prev_crc`.
     /// Returns `None` if neither header is readable.
-    async fn is_proven(&self, start: usize, offset: u64) -> Result<Option<bool>, DiskError> {
+    async fn matches_original(&self, start: usize, offset: u64) -> Result<Option<bool>, DiskError> {
         let file = self.file.raw.as_ref();
         let old = header_bytes(file, offset).await?;
         if frame::decode_header(&old).is_ok() {
@@ -194,7 +196,7 @@ impl Mender {
         Ok(frame::decode_header(&next).ok().map(|next| next.prev_crc == end.chain))
     }
 
-    async fn store(&mut self, pad: u64) -> Result<(), MendError> {
+    async fn write_pending(&mut self, pad: u64) -> Result<(), MendError> {
         if self.is_dry_run {
             self.pending.clear();
             self.whole = self.segment;
@@ -205,19 +207,19 @@ impl Mender {
         let (start, end) = (self.whole.end().end_offset, self.segment.end().end_offset);
         // Ignore errors: if an erase record is unreadable, its events are redacted later, once that record is repaired.
         shared.bucket.load_removals().await.unwrap_or_default();
-        let _turn = self.file.rewrite_turn().await;
+        let _turn = self.file.lock_for_rewrite().await;
         expand(io, &shared.files.dir, self.file.number, &self.file.view).await?;
         if !start.is_multiple_of(PAGE_BYTES) {
             read(file.as_ref(), start - 1, 1).await?; // a partly written page must be readable
         }
-        keep_copy(io, &shared.files.dir, self.file.number, file, start..end).await?;
+        save_copy(io, &shared.files.dir, self.file.number, file, start..end).await?;
         // Redact the copied entries before writing them, because the sending node may not have redacted the same events
         // as this node.
         let mut frames = Bytes::from(std::mem::take(&mut self.pending));
         if !mutant!(io, mend_restores_content) {
             frames = shared.bucket.stored_without_erased(frames);
         }
-        let has_filler = frame::all(&frames).any(|frame| filler_len(&frame) > 0);
+        let has_filler = frame::decode_all(&frames).any(|frame| filler_len(&frame) > 0);
         let _pause = if has_filler {
             shared.bucket.segment_set.purge_tags(self.file.number).await?
         } else {
@@ -240,7 +242,7 @@ impl Mender {
     ///
     /// A partial write to a page makes the kernel read that page. If the last page is unreadable, the write must cover
     /// all of it, either with the following entries or, at the end of the file, with zeros.
-    async fn pad(&self) -> Result<Option<u64>, DiskError> {
+    async fn padding_len(&self) -> Result<Option<u64>, DiskError> {
         let (file, end) = (&self.file.raw, self.segment.end().end_offset);
         if end.is_multiple_of(PAGE_BYTES) {
             return Ok(Some(0));

@@ -22,7 +22,7 @@ pub(crate) struct TailSegment {
 #[derive(Debug, Clone)]
 pub(crate) struct TailRun {
     pub(crate) segment: Arc<TailSegment>,
-    pub(crate) content: Content,
+    pub(crate) content: RunBytes,
     pub(crate) frames: Vec<TailFrame>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct TailFrame {
 
 /// The in-memory bytes of the entries in a `TailRun`.
 #[derive(Debug, Clone)]
-pub(crate) enum Content {
+pub(crate) enum RunBytes {
     /// The file offset and the bytes of frames that were written together.
     Written(u64, Bytes),
     /// The body of a single frame that was read from disk.
@@ -46,10 +46,10 @@ pub(crate) enum Content {
 
 impl TailRun {
     /// Creates a `TailRun` from a single frame that was read from disk.
-    pub(crate) fn read(frame: Frame, segment: Arc<TailSegment>, term_before: u64) -> Self {
+    pub(crate) fn from_frame(frame: Frame, segment: Arc<TailSegment>, term_before: u64) -> Self {
         let Frame { header, offset, body } = frame;
         let frames = vec![TailFrame { header, offset, term_before }];
-        Self { segment, content: Content::Read(body), frames }
+        Self { segment, content: RunBytes::Read(body), frames }
     }
 
     fn last_index(&self) -> u64 {
@@ -59,8 +59,8 @@ impl TailRun {
     /// Returns the unmasked body of the entry `of`, which must be in `self.frames`.
     pub(crate) fn body(&self, of: &TailFrame) -> Cow<'_, [u8]> {
         match &self.content {
-            Content::Read(body) => Cow::Borrowed(body),
-            Content::Written(start, frames) => {
+            RunBytes::Read(body) => Cow::Borrowed(body),
+            RunBytes::Written(start, frames) => {
                 let skip = usize::try_from(of.offset - start).unwrap_or(usize::MAX);
                 frame::plain_body(&of.header, frames.get(skip..).unwrap_or_default())
             }
@@ -74,15 +74,15 @@ impl TailRun {
 
     /// Returns the file offset and the encoded bytes of these entries, or `None` if they were read from disk rather
     /// than written by this process.
-    pub(crate) fn stretch(&self) -> Option<(u64, Bytes)> {
-        let Content::Written(start, bytes) = &self.content else { return None };
+    pub(crate) fn written_bytes(&self) -> Option<(u64, Bytes)> {
+        let RunBytes::Written(start, bytes) = &self.content else { return None };
         let (first, last) = (self.frames.first()?, self.frames.last()?);
         let place = |offset: u64| usize::try_from(offset - start).unwrap_or(usize::MAX);
         Some((first.offset, bytes.slice(place(first.offset)..place(last.end_offset()))))
     }
 
     /// Returns these entries as decoded frames.
-    pub(crate) fn read_back(&self) -> impl Iterator<Item = Frame> {
+    pub(crate) fn to_frames(&self) -> impl Iterator<Item = Frame> {
         self.frames.iter().map(|it| {
             let body = Bytes::copy_from_slice(&self.body(it));
             Frame { header: it.header, offset: it.offset, body }
@@ -103,7 +103,7 @@ impl TailFrame {
     }
 
     /// Returns the end of the log before this entry.
-    pub(crate) fn before(&self) -> LogEnd {
+    pub(crate) fn previous_end(&self) -> LogEnd {
         LogEnd {
             next_index: self.header.index,
             last_term: self.term_before,
@@ -155,7 +155,7 @@ impl Tail {
     ///
     /// # Panics
     /// If one of them is committed.
-    pub(crate) fn cut(&mut self, index: u64) -> VecDeque<(Arc<TailSegment>, TailFrame)> {
+    pub(crate) fn truncate(&mut self, index: u64) -> VecDeque<(Arc<TailSegment>, TailFrame)> {
         assert!(index > self.committed, "entry {index} is committed and cannot be replaced");
         let placed = |run: TailRun| {
             let segment = run.segment;

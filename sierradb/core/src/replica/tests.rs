@@ -252,7 +252,7 @@ fn leader_is_woken_only_when_the_requested_number_of_new_entries_is_queued() {
     });
 }
 
-async fn cuts_twice(host: SimHost, first_cut: u64) {
+async fn truncates_twice(host: SimHost, first_cut: u64) {
     let io = host.boot();
     let (database, log) = open(&io, 1).await;
     log.lead(2);
@@ -273,7 +273,7 @@ async fn cuts_twice(host: SimHost, first_cut: u64) {
 #[test]
 fn log_recovers_after_truncating_to_a_segment_start_and_then_into_the_previous_segment() {
     for first_cut in 7..=9 {
-        simulated(async |host| cuts_twice(host, first_cut).await); // segment 2 begins at one of these indexes
+        simulated(async |host| truncates_twice(host, first_cut).await); // segment 2 begins at one of these indexes
     }
 }
 
@@ -358,9 +358,9 @@ fn writer_waiting_for_disk_space_does_not_delay_shutdown() {
         log.store(Order { ticket: 2, entries: entries[2..].to_vec(), ..Order::default() });
         io.sleep(Duration::from_millis(2_500)).await;
         assert!(host.mark_hits("replica.waits_for_space") > 1, "it waits");
-        let begun = host.world_time();
+        let begun = host.sim_time();
         database.close().await;
-        assert!(host.world_time() - begun < Duration::from_millis(500), "it waits for no space");
+        assert!(host.sim_time() - begun < Duration::from_millis(500), "it waits for no space");
         assert!(log.stored(1).await.is_err(), "nobody is told that it was stored");
         drop((database, log));
 
@@ -473,7 +473,7 @@ fn fetch_uses_another_replica_to_skip_corrupt_entries_before_its_range() {
     });
 }
 
-async fn mends_until_power_is_lost(host: SimHost, operation: u64) {
+async fn repair_until_power_loss(host: SimHost, operation: u64) {
     let io = host.boot();
     let (database, log) = open(&io, 1).await;
     log.lead(2);
@@ -505,7 +505,7 @@ async fn mends_until_power_is_lost(host: SimHost, operation: u64) {
 #[test]
 fn repair_survives_a_power_failure_at_any_point() {
     for operation in 1..16 {
-        simulated(|host| mends_until_power_is_lost(host, operation));
+        simulated(|host| repair_until_power_loss(host, operation));
     }
 }
 

@@ -9,22 +9,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, DiskErrorKind, Io, mutant, site};
 
-use super::entry::{Packed, ReplicaEntry, members_in, stored_len};
-use super::log::{Order, ReplicaLog, Shared};
-use super::tail::{Content, TailFrame, TailRun, TailSegment};
+use super::entry::{PackedEntries, ReplicaEntry, decode_members, stored_len};
+use super::log::{Order, ReplicaLog, SharedLog};
+use super::tail::{RunBytes, TailFrame, TailRun, TailSegment};
 use crate::base::limits::{MARKER_PAUSE, MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::base::membership::Membership;
-use crate::bucket::log_writer::{Failure, Log, LogWriter, Patience};
-use crate::directory::damaged::keep_copy;
-use crate::directory::state_file::{FLAG_REPAIRING, SlotState};
-use crate::segment::around::PAGE_BYTES;
+use crate::bucket::log_writer::{LogWriter, OpenLog, WaitPolicy, WriteFailure};
+use crate::directory::corrupt_copies::save_copy;
+use crate::directory::state_file::{FLAG_REPAIRING, PersistentState};
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile};
 use crate::segment::frame;
 use crate::segment::reader::{ReadHeaderError, read_segment_header};
+use crate::segment::tolerant_read::PAGE_BYTES;
 
 /// Writes the log of a replica.
 pub(crate) struct ReplicaWriter {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
     io: Io,
     writer: LogWriter,
     /// The active segment.
@@ -54,49 +54,49 @@ impl Batch {
 }
 
 /// Consecutive entries that are written without re-encoding.
-struct Run {
+struct VerbatimRun {
     /// The frames collected so far (the first `len` bytes), followed by the frames of later entries.
     bytes: Bytes,
     len: usize,
     frames: Vec<TailFrame>,
 }
 
-impl Run {
+impl VerbatimRun {
     /// Returns the frame of the next entry, which is `len` bytes long.
-    fn next(&self, len: usize) -> &[u8] {
+    fn next_frame(&self, len: usize) -> &[u8] {
         self.bytes.get(self.len..).and_then(|rest| rest.get(..len)).unwrap_or_default()
     }
 
     /// Removes and returns the bytes and headers of the entries collected so far. Collection restarts at the next
     /// entry.
-    fn end(&mut self) -> (Bytes, Vec<TailFrame>) {
+    fn take_collected(&mut self) -> (Bytes, Vec<TailFrame>) {
         (self.bytes.split_to(std::mem::take(&mut self.len)), std::mem::take(&mut self.frames))
     }
 }
 
 impl ReplicaWriter {
-    pub(crate) fn new(replica: &ReplicaLog, log: Log, segment: Arc<TailSegment>) -> Self {
+    pub(crate) fn new(replica: &ReplicaLog, log: OpenLog, segment: Arc<TailSegment>) -> Self {
         let shared = Arc::clone(&replica.shared);
         let io = shared.bucket.io.clone();
         let bucket = Arc::clone(&shared.bucket);
-        let writer = LogWriter::new(bucket, log, Patience::HandlesAndSpace);
+        let writer = LogWriter::new(bucket, log, WaitPolicy::HandlesAndSpace);
         Self { shared, io, writer, segment }
     }
 
     /// Executes write requests until the bucket is closed and the queue is empty, or until a request fails.
     pub(crate) async fn run(mut self) {
-        while let Some(orders) = self.next_orders().await {
-            if let Err(failure) = self.carry_out(orders).await {
+        while let Some(orders) = self.next_requests().await {
+            if let Err(failure) = self.execute(orders).await {
                 self.fail(failure);
                 return;
             }
-            self.writer.mark_if_due(false).await;
+            self.writer.write_marker_if_due(false).await;
         }
         self.finish().await;
     }
 
     /// Waits for write requests. While idle, writes a sync marker that records how far the log is durable.
-    async fn next_orders(&mut self) -> Option<Vec<(Order, Packed)>> {
+    async fn next_requests(&mut self) -> Option<Vec<(Order, PackedEntries)>> {
         let shared = Arc::clone(&self.shared);
         loop {
             let woken = shared.ordered.notified();
@@ -109,23 +109,27 @@ impl ReplicaWriter {
                     return None;
                 }
             }
-            if !self.writer.has_unmarked() {
+            if !self.writer.has_unmarked_sync() {
                 woken.await;
             } else if self.io.timeout(MARKER_PAUSE, woken).await.is_none() {
-                self.writer.mark_if_due(true).await;
+                self.writer.write_marker_if_due(true).await;
             }
         }
     }
 
-    async fn carry_out(&mut self, orders: Vec<(Order, Packed)>) -> Result<(), Failure> {
+    async fn execute(&mut self, orders: Vec<(Order, PackedEntries)>) -> Result<(), WriteFailure> {
         let (mut entries, mut ticket) = (Vec::new(), 0);
         let is_cut = orders.iter().any(|(order, _)| order.cut_from.is_some());
         for (order, packed) in orders {
             if order.clears_damage {
                 if !mutant!(self.io, repair_not_noted) {
-                    self.writer.log.slots.promise(|state| state.flags |= FLAG_REPAIRING).await?;
+                    self.writer
+                        .log
+                        .slots
+                        .save_both_slots(|state| state.flags |= FLAG_REPAIRING)
+                        .await?;
                 }
-                self.clear_damage().await?;
+                self.clear_corruption().await?;
             }
             if order.vote.is_some() || order.cut_from.is_some() {
                 self.write(std::mem::take(&mut entries)).await?;
@@ -133,21 +137,21 @@ impl ReplicaWriter {
             if let Some((term, vote)) = order.vote {
                 let committed = self.shared.lock().tail.committed();
                 let durable = self.writer.log.active.end().next_index - 1;
-                let change = |state: &mut SlotState| {
+                let change = |state: &mut PersistentState| {
                     (state.term, state.vote) = (term, vote);
                     state.durable_commit = state.durable_commit.max(committed.min(durable));
                 };
                 if !mutant!(self.io, vote_not_synced) {
-                    self.writer.log.slots.promise(change).await?;
+                    self.writer.log.slots.save_both_slots(change).await?;
                 }
             }
             if let Some(index) = order.cut_from {
-                self.cut(index).await?;
-                if self.writer.log.slots.current().has_change_behind(index - 1)
+                self.truncate(index).await?;
+                if self.writer.log.slots.current().has_change_after(index - 1)
                     && !mutant!(self.io, cut_change_kept)
                 {
                     self.io.mark(site!("replica.change_cut"));
-                    self.writer.log.slots.promise(SlotState::take_change_back).await?;
+                    self.writer.log.slots.save_both_slots(PersistentState::revert_change).await?;
                 }
             }
             entries.push((order.ticket, packed));
@@ -174,13 +178,13 @@ impl ReplicaWriter {
     ///
     /// Completed requests are reported after each batch, so that their entries can commit. A later batch may have to
     /// wait for disk space, which compaction can only reclaim from committed entries.
-    async fn write(&mut self, entries: Vec<(u64, Packed)>) -> Result<(), Failure> {
+    async fn write(&mut self, entries: Vec<(u64, PackedEntries)>) -> Result<(), WriteFailure> {
         if let Some((_, len)) = entries.iter().find_map(|(_, packed)| packed.places.first()) {
-            self.settle_boundary(stored_len(*len)).await?;
+            self.undo_roll_if_fits(stored_len(*len)).await?;
         }
         let (mut batch, mut completed) = (self.new_batch(), None);
-        for (ticket, Packed { first, places, frames }) in entries {
-            let mut run = Run {
+        for (ticket, PackedEntries { first, places, frames }) in entries {
+            let mut run = VerbatimRun {
                 bytes: Bytes::from(frames),
                 len: 0,
                 frames: Vec::with_capacity(places.len()),
@@ -188,24 +192,24 @@ impl ReplicaWriter {
             for ((term, len), index) in places.into_iter().zip(first..) {
                 let stored_len = stored_len(len);
                 let is_rolled = !self.writer.log.active.fits(stored_len);
-                let change = members_in(run.next(len));
+                let change = decode_members(run.next_frame(len));
                 if is_rolled || !batch.has_room(stored_len) || change.is_some() {
-                    batch.add(run.end());
+                    batch.add(run.take_collected());
                     self.flush(batch).await?;
                     if let Some(ticket) = completed.take() {
                         self.report_stored(ticket);
                     }
                     if let Some((members, _)) = change {
-                        self.note_change(members).await?;
+                        self.save_membership(members).await?;
                     }
                     if is_rolled {
                         self.roll().await?;
                     }
                     batch = self.new_batch();
                 }
-                self.place(&mut batch, &mut run, index, term, len);
+                self.add_to_batch(&mut batch, &mut run, index, term, len);
             }
-            batch.add(run.end());
+            batch.add(run.take_collected());
             completed = Some(ticket);
         }
         self.flush(batch).await
@@ -214,36 +218,43 @@ impl ReplicaWriter {
     /// Durably saves a membership change in the state file before its log entry is written, so that startup need not
     /// search the log. Keeps the previous membership as the fallback: it must be committed, or the leader would not
     /// have proposed this change.
-    async fn note_change(&mut self, members: Membership) -> Result<(), Failure> {
+    async fn save_membership(&mut self, members: Membership) -> Result<(), WriteFailure> {
         let slots = &mut self.writer.log.slots;
         if members.index <= slots.current().members.index || mutant!(self.io, change_not_noted) {
             return Ok(());
         }
-        let change = |state: &mut SlotState| {
+        let change = |state: &mut PersistentState| {
             state.members_before = Some(std::mem::replace(&mut state.members, members));
         };
-        slots.promise(change).await?;
+        slots.save_both_slots(change).await?;
         self.io.mark(site!("replica.change_noted"));
         Ok(())
     }
 
     /// Adds the next entry of `run` to `batch`, and advances the end of the log past it. Re-encodes the frame if it was
     /// encoded for another position.
-    fn place(&mut self, batch: &mut Batch, run: &mut Run, index: u64, term: u64, len: usize) {
-        let place = self.writer.log.active.place(term);
+    fn add_to_batch(
+        &mut self,
+        batch: &mut Batch,
+        run: &mut VerbatimRun,
+        index: u64,
+        term: u64,
+        len: usize,
+    ) {
+        let place = self.writer.log.active.next_position(term);
         assert_eq!(place.index, index, "entries are stored in order");
         let term_before = self.writer.log.active.end().last_term;
         let at = |header| TailFrame { header, offset: place.offset, term_before };
-        let header = if let Some(header) = frame::header_at(run.next(len), place) {
+        let header = if let Some(header) = frame::reusable_header(run.next_frame(len), place) {
             run.len += len;
             run.frames.push(at(header));
             header
         } else {
-            batch.add(run.end());
+            batch.add(run.take_collected());
             let entry = run.bytes.split_to(len);
             let mut made = Vec::new();
             let entry = ReplicaEntry::from_checked_frame((index, term), entry);
-            let header = entry.put(place, &mut made);
+            let header = entry.encode_at(place, &mut made);
             batch.add((made.into(), vec![at(header)]));
             header
         };
@@ -257,58 +268,62 @@ impl ReplicaWriter {
         Batch { offset, bytes: 0, count: 0, pieces: Vec::new() }
     }
 
-    async fn flush(&mut self, batch: Batch) -> Result<(), Failure> {
+    async fn flush(&mut self, batch: Batch) -> Result<(), WriteFailure> {
         let Batch { offset, count, pieces, .. } = batch;
         if pieces.is_empty() {
             return Ok(());
         }
         let active = self.writer.log.active;
-        let rest =
-            self.writer.make_room(active.end().end_offset, active.end().next_index - 1).await?;
-        self.writer.may_go_on()?;
+        let rest = self
+            .writer
+            .allocate_space(active.end().end_offset, active.end().next_index - 1)
+            .await?;
+        self.writer.check_not_poisoned()?;
         let header = (!self.writer.log.has_header).then(|| active.header().encode());
         let at = if header.is_some() { 0 } else { offset };
         let bodies = pieces.iter().map(|(bytes, _)| bytes.clone());
-        self.writer.store(header.into_iter().chain(bodies).chain([rest]).collect(), at).await?;
-        self.writer.stored(active, usize::try_from(count).unwrap_or(usize::MAX));
+        self.writer
+            .write_and_sync(header.into_iter().chain(bodies).chain([rest]).collect(), at)
+            .await?;
+        self.writer.record_synced(active, usize::try_from(count).unwrap_or(usize::MAX));
         let mut state = self.shared.lock();
         state.end = self.writer.log.active;
         for (bytes, frames) in pieces {
             let start = frames.first().map_or(offset, |first| first.offset);
-            let (segment, content) = (Arc::clone(&self.segment), Content::Written(start, bytes));
+            let (segment, content) = (Arc::clone(&self.segment), RunBytes::Written(start, bytes));
             state.tail.push(TailRun { segment, content, frames });
         }
         Ok(())
     }
 
     /// Begins the next segment.
-    async fn roll(&mut self) -> Result<(), Failure> {
+    async fn roll(&mut self) -> Result<(), WriteFailure> {
         let file = self.writer.roll().await?;
         self.segment = Arc::new(TailSegment { header: *self.writer.log.active.header(), file });
         Ok(())
     }
 
     /// Saves a copy of the bytes after the last valid entry, then durably clears them so that the log can be rewritten.
-    async fn clear_damage(&mut self) -> Result<(), Failure> {
+    async fn clear_corruption(&mut self) -> Result<(), WriteFailure> {
         let (number, dir) = (self.segment.header.number, self.writer.log.dir.clone());
         let start =
             if self.writer.log.has_header { self.writer.log.active.end().end_offset } else { 0 };
         let len = self.writer.log.file.len().await?;
-        keep_copy(&self.io, &dir, number, &self.writer.log.file, start..len).await?;
+        save_copy(&self.io, &dir, number, &self.writer.log.file, start..len).await?;
         // Zero up to a page boundary, because a partial write fails if the last page is unreadable.
         let end = len.max(start).next_multiple_of(PAGE_BYTES);
         self.writer.log.file.zero_range(start, end - start).await?;
         self.writer.log.file.sync_data().await?;
-        while let Err(error) = self.remove_behind(number).await {
-            self.writer.wait_out(error).await?;
+        while let Err(error) = self.remove_segments_after(number).await {
+            self.writer.wait_before_retry(error).await?;
         }
-        self.shared.bucket.heal();
+        self.shared.bucket.clear_corruption();
         self.io.mark(site!("replica.damage_cleared"));
         Ok(())
     }
 
     /// Durably removes the segments after `number`, and the stale index files and checkpoints from `number` on.
-    async fn remove_behind(&self, number: u64) -> Result<(), DiskError> {
+    async fn remove_segments_after(&self, number: u64) -> Result<(), DiskError> {
         let dir = &self.writer.log.dir;
         self.writer.log.space.remove_successors().await?;
         for entry in self.io.disk().list(dir).await? {
@@ -322,8 +337,8 @@ impl ReplicaWriter {
     }
 
     /// Durably truncates the entries from `index` on.
-    async fn cut(&mut self, index: u64) -> Result<(), Failure> {
-        let cut = self.shared.lock().tail.cut(index);
+    async fn truncate(&mut self, index: u64) -> Result<(), WriteFailure> {
+        let cut = self.shared.lock().tail.truncate(index);
         let Some((segment, first)) = cut.front().cloned() else {
             let next = self.writer.log.active.end().next_index;
             assert_eq!(next, index, "what is to be cut is not here");
@@ -332,8 +347,8 @@ impl ReplicaWriter {
         self.io.mark(site!("replica.cut"));
         let last = self.segment.header.number;
         for number in segment.header.number..=last {
-            while let Err(error) = self.writer.markers.forget(number).await {
-                self.writer.wait_out(error).await?;
+            while let Err(error) = self.writer.markers.erase_segment(number).await {
+                self.writer.wait_before_retry(error).await?;
             }
         }
         let mut end = self.writer.log.active.end().end_offset;
@@ -361,18 +376,22 @@ impl ReplicaWriter {
                 end = left.peek().map_or(0, |(_, next)| next.end_offset());
             }
         }
-        self.go_back_to(segment, first.before()).await
+        self.rewind_to(segment, first.previous_end()).await
     }
 
     /// Moves the write position back to `end` in `segment`.
-    async fn go_back_to(&mut self, segment: Arc<TailSegment>, end: LogEnd) -> Result<(), Failure> {
+    async fn rewind_to(
+        &mut self,
+        segment: Arc<TailSegment>,
+        end: LogEnd,
+    ) -> Result<(), WriteFailure> {
         let header = segment.header;
         if header.number != self.writer.log.active.header().number {
             self.io.mark(site!("replica.cut_across_segments"));
             let space = loop {
-                match self.writer.log.space.retreat(header.number).await {
-                    Ok(space) => break space.ok_or(Failure::Poisoned)?,
-                    Err(error) => self.writer.wait_out(error).await?,
+                match self.writer.log.space.switch_back_to(header.number).await {
+                    Ok(space) => break space.ok_or(WriteFailure::Poisoned)?,
+                    Err(error) => self.writer.wait_before_retry(error).await?,
                 }
             };
             self.writer.log.file = space.file().clone();
@@ -385,18 +404,18 @@ impl ReplicaWriter {
         Ok(())
     }
 
-    fn fail(&self, failure: Failure) {
+    fn fail(&self, failure: WriteFailure) {
         let cause = match failure {
-            Failure::Closed { cause } => Some(cause),
-            Failure::NoSpace(error) | Failure::Disk(error) => {
-                self.writer.fail(&error.to_string());
+            WriteFailure::Closed { cause } => Some(cause),
+            WriteFailure::NoSpace(error) | WriteFailure::Disk(error) => {
+                self.writer.poison(&error.to_string());
                 None
             }
-            Failure::Stopped { cause } => {
-                self.writer.fail(&cause);
+            WriteFailure::Stopped { cause } => {
+                self.writer.poison(&cause);
                 None
             }
-            Failure::Poisoned | Failure::Reserved => None,
+            WriteFailure::Poisoned | WriteFailure::Reserved => None,
         };
         let known = || self.shared.bucket.admission().health().cause();
         self.shared.lock().failure = Some(cause.unwrap_or_else(known));
@@ -407,7 +426,7 @@ impl ReplicaWriter {
     async fn finish(&mut self) {
         let committed = self.shared.lock().tail.committed();
         if !self.shared.bucket.is_read_only() {
-            self.writer.mark_if_due(true).await;
+            self.writer.write_marker_if_due(true).await;
         }
         self.writer.finish(committed.min(self.writer.last_index())).await;
     }
@@ -420,12 +439,12 @@ impl ReplicaWriter {
     /// Segment boundaries depend only on the log's contents, so that all replicas have identical files: a new segment
     /// begins with the first entry that does not fit. If that entry is truncated or lost in a crash, a shorter one may
     /// replace it, and the log must then continue in the previous segment.
-    async fn settle_boundary(&mut self, stored_len: u64) -> Result<(), Failure> {
+    async fn undo_roll_if_fits(&mut self, stored_len: u64) -> Result<(), WriteFailure> {
         let active = self.writer.log.active;
         if active.end().end_offset != FIRST_FRAME_OFFSET || mutant!(self.io, boundary_kept) {
             return Ok(());
         }
-        let Some((segment, end_offset)) = self.segment_before().await? else { return Ok(()) };
+        let Some((segment, end_offset)) = self.previous_segment().await? else { return Ok(()) };
         let LogEnd { next_index, last_term, chain, .. } = active.end();
         let end = LogEnd { next_index, last_term, chain, end_offset };
         let before = ActiveSegment::resume(segment.header, end);
@@ -433,17 +452,17 @@ impl ReplicaWriter {
             return Ok(());
         }
         self.io.mark(site!("replica.boundary_moved"));
-        while let Err(error) = self.writer.markers.forget(active.header().number).await {
-            self.writer.wait_out(error).await?;
+        while let Err(error) = self.writer.markers.erase_segment(active.header().number).await {
+            self.writer.wait_before_retry(error).await?;
         }
         let len = self.writer.log.file.len().await?;
         self.writer.log.file.zero_range(0, len.min(FIRST_FRAME_OFFSET)).await?;
         self.writer.log.file.sync_data().await?;
-        self.go_back_to(segment, end).await
+        self.rewind_to(segment, end).await
     }
 
     /// Returns the segment before the active one and the end of its frames, or `None` if it is missing or not writable.
-    async fn segment_before(&self) -> Result<Option<(Arc<TailSegment>, u64)>, Failure> {
+    async fn previous_segment(&self) -> Result<Option<(Arc<TailSegment>, u64)>, WriteFailure> {
         let number = self.writer.log.active.header().number - 1;
         let last = {
             let state = self.shared.lock();

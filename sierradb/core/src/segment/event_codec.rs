@@ -13,7 +13,7 @@
 //! | | | | | 44 | 2 | flags |
 //! | | | | | 46 | … | stream id, name, extensions, metadata, payload |
 //!
-//! Little endian. Event i has sequence `first_sequence + i` of the frame. Two ways to read: [`event_keys`], which
+//! Little endian. Event i has sequence `first_sequence + i` of the frame. Two ways to read: [`decode_events`], which
 //! borrows, and [`TransactionView`] with [`EventView`]s whose parts are slices of the frame's body, to be kept. Neither
 //! looks inside the parts; text is checked before it is written, and the checksum vouches for it since.
 
@@ -178,7 +178,7 @@ fn put_event(event: &NewEventRef<'_>, salt: Option<Salt>, out: &mut Vec<u8>) {
 
 /// A decoded event that borrows from its frame, so that indexing and recovery avoid reference counting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct EventKeys<'a> {
+pub(crate) struct DecodedEvent<'a> {
     /// The event's position in its frame, starting at 0.
     pub(crate) position: u16,
     pub(crate) event_id: Uuid,
@@ -197,7 +197,7 @@ pub(crate) struct EventKeys<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-impl EventKeys<'_> {
+impl DecodedEvent<'_> {
     /// Returns the encoded size of the event in bytes.
     pub(crate) fn encoded_len(&self) -> u32 {
         let parts = [self.stream_id, self.name, self.extensions, self.metadata, self.payload];
@@ -208,13 +208,13 @@ impl EventKeys<'_> {
 
 /// An iterator over the encoded events after a transaction's header.
 #[derive(Debug, Clone)]
-struct Events<'a> {
+struct EventDecoder<'a> {
     rest: &'a [u8],
     next_position: u16,
     event_count: u16,
 }
 
-impl<'a> Events<'a> {
+impl<'a> EventDecoder<'a> {
     fn take(&mut self, len: usize) -> Result<&'a [u8], EventError> {
         let Some((part, rest)) = self.rest.split_at_checked(len) else {
             let (position, available) = (self.next_position, self.rest.len());
@@ -224,7 +224,7 @@ impl<'a> Events<'a> {
         Ok(part)
     }
 
-    fn read_event(&mut self) -> Result<EventKeys<'a>, EventError> {
+    fn read_event(&mut self) -> Result<DecodedEvent<'a>, EventError> {
         let mut fields = self.take(EVENT_HEADER_LEN)?;
         let event_id = Uuid::from_u128(fields.get_u128());
         let (stream_version, timestamp_ns) = (fields.get_u64_le(), fields.get_u64_le());
@@ -239,7 +239,7 @@ impl<'a> Events<'a> {
         // A length that overflows `usize` saturates, and then fails the bounds check.
         let metadata_len = usize::try_from(metadata_len).unwrap_or(usize::MAX);
         let payload_len = usize::try_from(payload_len).unwrap_or(usize::MAX);
-        let mut event = EventKeys {
+        let mut event = DecodedEvent {
             position: self.next_position,
             event_id,
             stream_version,
@@ -263,8 +263,8 @@ impl<'a> Events<'a> {
     }
 }
 
-impl<'a> Iterator for Events<'a> {
-    type Item = Result<EventKeys<'a>, EventError>;
+impl<'a> Iterator for EventDecoder<'a> {
+    type Item = Result<DecodedEvent<'a>, EventError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.next_position < self.event_count {
@@ -282,7 +282,7 @@ impl<'a> Iterator for Events<'a> {
 fn split_header<'a>(
     header: &FrameHeader,
     body: &'a [u8],
-) -> Result<(Uuid, u64, Events<'a>), EventError> {
+) -> Result<(Uuid, u64, EventDecoder<'a>), EventError> {
     match header.kind {
         FrameKind::Transaction => {}
         kind @ (FrameKind::NoOp | FrameKind::Membership | FrameKind::Control) => {
@@ -293,25 +293,25 @@ fn split_header<'a>(
         return Err(EventError::Header { available: body.len() });
     };
     let (partition_key, append_time_ns) = (Uuid::from_u128(fields.get_u128()), fields.get_u64_le());
-    let events = Events { rest, next_position: 0, event_count: header.event_count };
+    let events = EventDecoder { rest, next_position: 0, event_count: header.event_count };
     Ok((partition_key, append_time_ns, events))
 }
 
-/// Like [`event_keys`], but takes a header and a body, and also returns the append time.
+/// Like [`decode_events`], but takes a header and a body, and also returns the append time.
 ///
 /// # Errors
-/// As [`event_keys`].
-pub(crate) fn timed_event_keys<'a>(
+/// As [`decode_events`].
+pub(crate) fn decode_timed_events<'a>(
     header: &FrameHeader,
     body: &'a [u8],
-) -> Result<(Uuid, u64, impl Iterator<Item = Result<EventKeys<'a>, EventError>>), EventError> {
+) -> Result<(Uuid, u64, impl Iterator<Item = Result<DecodedEvent<'a>, EventError>>), EventError> {
     split_header(header, body)
 }
 
 /// Checks that all events of a transaction can be decoded.
 ///
 /// # Errors
-/// As [`event_keys`], for the first invalid event.
+/// As [`decode_events`], for the first invalid event.
 pub(crate) fn check_events(header: &FrameHeader, body: &[u8]) -> Result<(), EventError> {
     let (.., mut events) = split_header(header, body)?;
     events.try_for_each(|event| event.map(drop))
@@ -321,29 +321,29 @@ pub(crate) fn check_events(header: &FrameHeader, body: &[u8]) -> Result<(), Even
 ///
 /// # Errors
 /// [`EventError`] if the frame is not a transaction. The iterator fails if an event extends beyond the body.
-pub(crate) fn event_keys(
+pub(crate) fn decode_events(
     frame: &Frame,
-) -> Result<(Uuid, impl Iterator<Item = Result<EventKeys<'_>, EventError>>), EventError> {
+) -> Result<(Uuid, impl Iterator<Item = Result<DecodedEvent<'_>, EventError>>), EventError> {
     let (partition_key, _, events) = split_header(&frame.header, &frame.body)?;
     Ok((partition_key, events))
 }
 
 /// Returns the offset of the first event in a transaction body.
-pub(crate) fn first_event_at() -> u32 {
-    u32::try_from(TRANSACTION_HEADER_LEN).expect("24 bytes")
+pub(crate) fn first_event_offset() -> u32 {
+    u32::try_from(TRANSACTION_HEADER_LEN).expect("the header has 24 bytes")
 }
 
 /// Decodes event number `position`, which begins at offset `start` of `body`.
 ///
 /// # Errors
-/// As [`event_keys`], for this event.
+/// As [`decode_events`], for this event.
 pub(crate) fn event_at(
     body: &[u8],
     start: u32,
     position: u16,
-) -> Result<EventKeys<'_>, EventError> {
+) -> Result<DecodedEvent<'_>, EventError> {
     let rest = usize::try_from(start).ok().and_then(|start| body.get(start..)).unwrap_or_default();
-    Events { rest, next_position: position, event_count: u16::MAX }.read_event()
+    EventDecoder { rest, next_position: position, event_count: u16::MAX }.read_event()
 }
 
 /// Returns the stream id of each of the `event_count` events in `body`, which this process has just encoded.
@@ -352,8 +352,8 @@ pub(crate) fn event_at(
 /// If the body is malformed.
 pub(crate) fn stream_ids(body: &[u8], event_count: u16) -> impl Iterator<Item = &[u8]> {
     let rest = body.get(TRANSACTION_HEADER_LEN..).unwrap_or_default();
-    let events = Events { rest, next_position: 0, event_count };
-    events.map(|event| event.expect("a body that was just encoded").stream_id)
+    let events = EventDecoder { rest, next_position: 0, event_count };
+    events.map(|event| event.expect("the body was just encoded").stream_id)
 }
 
 /// Returns the append time of the transaction in `frame`, in nanoseconds since the Unix epoch on the leader's clock.
@@ -369,7 +369,7 @@ pub(crate) fn append_time_of_body(body: &[u8]) -> Option<u64> {
 
 /// Whether the body of a transaction has a salt.
 pub(crate) fn is_salted(body: &[u8]) -> bool {
-    event_at(body, first_event_at(), 0).is_ok_and(|first| first.salt.is_some())
+    event_at(body, first_event_offset(), 0).is_ok_and(|first| first.salt.is_some())
 }
 
 /// A transaction in a verified frame.
@@ -389,7 +389,7 @@ impl TransactionView<'_> {
     /// Returns the events in order, ending after the first error. Trailing bytes after the last event are an error too.
     pub(crate) fn events(&self) -> impl Iterator<Item = Result<EventView, EventError>> {
         let rest = self.body.get(TRANSACTION_HEADER_LEN..).unwrap_or_default();
-        let events = Events { rest, next_position: 0, event_count: self.header.event_count };
+        let events = EventDecoder { rest, next_position: 0, event_count: self.header.event_count };
         events.map(|event| event.map(|event| EventView::new(&event, self.body)))
     }
 }
@@ -422,7 +422,7 @@ pub(crate) struct EventView {
 }
 
 impl EventView {
-    fn new(event: &EventKeys<'_>, body: &Bytes) -> Self {
+    fn new(event: &DecodedEvent<'_>, body: &Bytes) -> Self {
         Self {
             position: event.position,
             event_id: event.event_id,

@@ -19,7 +19,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::frame::{FrameHeader, FramePlace};
+use super::frame::{FrameHeader, FramePosition};
 use crate::base::limits::MAX_SEGMENT_NUMBER;
 
 /// The size of a segment header in bytes. The first frame follows it.
@@ -269,9 +269,9 @@ impl ActiveSegment {
     ///
     /// # Panics
     /// Panics if `term` is lower than the last entry's term.
-    pub(crate) fn place(&self, term: u64) -> FramePlace {
+    pub(crate) fn next_position(&self, term: u64) -> FramePosition {
         assert!(term >= self.end.last_term, "term {term} after {}", self.end.last_term);
-        FramePlace {
+        FramePosition {
             index: self.end.next_index,
             term,
             prev_crc: self.end.chain,
@@ -279,7 +279,7 @@ impl ActiveSegment {
         }
     }
 
-    /// Advances the end of the log past a new frame, which was encoded for the position that [`Self::place`] returned.
+    /// Advances the end of the log past a new frame, which was encoded for the position that [`Self::next_position`] returned.
     pub(crate) fn push(&mut self, header_crc: u32, frame_len: u64, term: u64) {
         self.advance(term, header_crc, frame_len);
     }
@@ -289,7 +289,11 @@ impl ActiveSegment {
     /// # Errors
     /// [`LinkError`] if the frame does not continue this log: it has the wrong index, a lower term or a broken chain,
     /// or it crosses the size limit.
-    pub(crate) fn follow(&mut self, header: &FrameHeader, offset: u64) -> Result<(), LinkError> {
+    pub(crate) fn advance_checked(
+        &mut self,
+        header: &FrameHeader,
+        offset: u64,
+    ) -> Result<(), LinkError> {
         if header.index != self.end.next_index {
             return Err(LinkError::Index { expected: self.end.next_index, found: header.index });
         }

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::event_codec::{EventFlags, NewEventRef, decode_transaction, encode_transaction};
 use super::frame::{Frame, FrameKind, LogEntry};
 use super::reader::{FrameReader, read_segment_header};
-use super::testing::{TestSegment, file, now};
+use super::testing::{TestSegment, file, poll_once};
 use crate::base::extension::{self, Extension};
 
 const FILE: &[u8] = include_bytes!("../../tests/fixtures/v1/0000000001.seg");
@@ -51,10 +51,13 @@ fn segment_encoding_matches_the_format_1_0_fixture() {
 #[test]
 fn format_1_0_fixture_decodes_to_the_expected_frames_and_events() {
     let disk = file(FILE.to_vec());
-    assert_eq!(now(read_segment_header(disk.as_ref())).as_ref(), Ok(written().segment.header()));
+    assert_eq!(
+        poll_once(read_segment_header(disk.as_ref())).as_ref(),
+        Ok(written().segment.header())
+    );
     let start = TestSegment::first(64 << 10).segment;
-    let mut reader = now(FrameReader::open(disk, start)).unwrap();
-    let frames: Vec<Frame> = std::iter::from_fn(|| now(reader.next()).unwrap()).collect();
+    let mut reader = poll_once(FrameReader::open(disk, start)).unwrap();
+    let frames: Vec<Frame> = std::iter::from_fn(|| poll_once(reader.next()).unwrap()).collect();
     let kinds: Vec<_> = frames.iter().map(|frame| frame.header.kind).collect();
     assert_eq!(kinds, [FrameKind::NoOp, FrameKind::Transaction, FrameKind::Transaction]);
     assert_eq!((frames[2].header.mask, frames[2].header.term), (1, 3));

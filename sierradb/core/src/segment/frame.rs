@@ -90,7 +90,7 @@ fn check_body(body: &[u8], stored: u32) -> Result<(), FrameError> {
 
 /// The position of an entry in the log, which each node derives for itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FramePlace {
+pub(crate) struct FramePosition {
     /// Log index.
     pub(crate) index: u64,
     /// Term, from 1.
@@ -103,7 +103,7 @@ pub(crate) struct FramePlace {
 
 /// The checksums and the mask of a newly encoded frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Appended {
+pub(crate) struct FrameChecksums {
     /// The CRC of this frame's header. The next frame stores it as `prev_crc`.
     pub(crate) header_crc: u32,
     /// CRC of the body before masking.
@@ -116,11 +116,11 @@ pub(crate) struct Appended {
 ///
 /// # Panics
 /// If the body no longer matches its checksum (memory corruption), or `place` is invalid.
-pub(crate) fn append(entry: &LogEntry, place: FramePlace, out: &mut Vec<u8>) -> FrameHeader {
+pub(crate) fn append(entry: &LogEntry, place: FramePosition, out: &mut Vec<u8>) -> FrameHeader {
     let start = out.len();
-    open(out, |out| out.extend_from_slice(&entry.body));
+    begin(out, |out| out.extend_from_slice(&entry.body));
     let frame = out.get_mut(start..).unwrap_or_default();
-    let made = close(&entry.fields, place, frame, entry.body_len());
+    let made = finalize(&entry.fields, place, frame, entry.body_len());
     // Check the copy rather than the original, because the copy is what gets written.
     let is_intact = made.body_crc == entry.body_crc;
     assert!(is_intact, "body of index {} changed in memory", place.index);
@@ -141,9 +141,9 @@ pub(crate) fn append(entry: &LogEntry, place: FramePlace, out: &mut Vec<u8>) -> 
     }
 }
 
-/// Appends an unfinished frame to `out`: a zeroed header, the body that `put_body` writes, and padding. Call [`close`]
+/// Appends an unfinished frame to `out`: a zeroed header, the body that `put_body` writes, and padding. Call [`finalize`]
 /// to fill in the header.
-pub(crate) fn open(out: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn begin(out: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[0; FRAME_HEADER_LEN]);
     let start = out.len();
     put_body(out);
@@ -154,7 +154,7 @@ pub(crate) fn open(out: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
 ///
 /// # Panics
 /// Panics if the frame is too short for `body_len`.
-pub(crate) fn open_body(frame: &[u8], body_len: u32) -> &[u8] {
+pub(crate) fn stored_body(frame: &[u8], body_len: u32) -> &[u8] {
     let end = usize::try_from(body_len).ok().and_then(|len| len.checked_add(FRAME_HEADER_LEN));
     let body = end.and_then(|end| frame.get(FRAME_HEADER_LEN..end));
     body.expect("an open frame has a header, a body and a pad")
@@ -164,23 +164,23 @@ pub(crate) fn open_body(frame: &[u8], body_len: u32) -> &[u8] {
 ///
 /// # Panics
 /// If the length of `frame` does not match `body_len`, or `place` is invalid.
-pub(crate) fn close(
+pub(crate) fn finalize(
     fields: &EntryFields,
-    place: FramePlace,
+    place: FramePosition,
     frame: &mut [u8],
     body_len: u32,
-) -> Appended {
+) -> FrameChecksums {
     let is_whole = u64::try_from(frame.len()) == Ok(frame_len(body_len));
     assert!(is_whole, "a frame of {} bytes with a body of {body_len}", frame.len());
     let (header, rest) = frame.split_first_chunk_mut().expect("a frame has a header");
     let (body, _pad) = rest.split_at_mut(usize::try_from(body_len).unwrap_or(usize::MAX));
     let body_crc = crc32c::crc32c(body);
     let mask = mask::choose(body, place.offset);
-    if !matches!(mask, mask::NO_MASK | mask::NONE_HELPS) {
+    if !matches!(mask, mask::NO_MASK | mask::UNMASKABLE) {
         mask::apply(mask, body);
     }
     let header_crc = put_header(header, fields, body_crc, body_len, mask, place);
-    Appended { header_crc, body_crc, mask }
+    FrameChecksums { header_crc, body_crc, mask }
 }
 
 /// Fills the header of a frame, and returns its checksum.
@@ -190,7 +190,7 @@ fn put_header(
     body_crc: u32,
     body_len: u32,
     mask: u8,
-    place: FramePlace,
+    place: FramePosition,
 ) -> u32 {
     assert!(place.offset.is_multiple_of(FRAME_ALIGN), "frame at offset {}", place.offset);
     assert!(place.term > 0, "index {} in term 0", place.index);
@@ -218,7 +218,7 @@ fn put_header(
 
 /// Returns the header of `frame` if it was encoded for `place`, and so can be written unchanged. A matching `prev_crc`
 /// implies the same preceding log, and thus the same offset.
-pub(crate) fn header_at(frame: &[u8], place: FramePlace) -> Option<FrameHeader> {
+pub(crate) fn reusable_header(frame: &[u8], place: FramePosition) -> Option<FrameHeader> {
     let header = decode_header(frame).ok()?;
     let (of, at) = ((header.index, header.term), (place.index, place.term));
     (of == at && header.prev_crc == place.prev_crc).then_some(header)
@@ -229,7 +229,7 @@ pub(crate) fn header_at(frame: &[u8], place: FramePlace) -> Option<FrameHeader> 
 /// # Panics
 /// If `frame` is shorter than its header says.
 pub(crate) fn plain_body<'a>(header: &FrameHeader, frame: &'a [u8]) -> Cow<'a, [u8]> {
-    unmasked(header, open_body(frame, header.body_len))
+    unmask_body(header, stored_body(frame, header.body_len))
 }
 
 /// Rewrites the header of a frame with the corrupt body `stored` for a new `place`, and returns the header checksum.
@@ -237,14 +237,14 @@ pub(crate) fn plain_body<'a>(header: &FrameHeader, frame: &'a [u8]) -> Cow<'a, [
 ///
 /// # Panics
 /// If `header` is too short, or `place` is invalid.
-pub(crate) fn relink_damaged(
+pub(crate) fn relink_corrupt(
     header: &mut [u8],
     fields: &FrameHeader,
-    place: FramePlace,
+    place: FramePosition,
     stored: &[u8],
 ) -> u32 {
-    let header = header.first_chunk_mut().expect("a header that was decoded");
-    let wrong_crc = !crc32c::crc32c(&unmasked(fields, stored));
+    let header = header.first_chunk_mut().expect("the header was decoded");
+    let wrong_crc = !crc32c::crc32c(&unmask_body(fields, stored));
     put_header(header, &fields.fields(), wrong_crc, fields.body_len, fields.mask, place)
 }
 
@@ -310,7 +310,7 @@ pub(crate) fn decode_header(bytes: &[u8]) -> Result<FrameHeader, FrameError> {
 /// Like [`decode_header`], for the readers in which the simulator can plant a bug.
 pub(crate) fn decode_header_with(bytes: &[u8], bugs: Bugs) -> Result<FrameHeader, FrameError> {
     let Some(header) = bytes.first_chunk::<FRAME_HEADER_LEN>() else {
-        return Err(FrameError::short(FRAME_HEADER_LEN, bytes.len()));
+        return Err(FrameError::too_short(FRAME_HEADER_LEN, bytes.len()));
     };
     let mut fields = header.as_slice();
     let magic = fields.get_u32_le().to_le_bytes();
@@ -335,7 +335,7 @@ pub(crate) fn decode_header_with(bytes: &[u8], bugs: Bugs) -> Result<FrameHeader
     if codec != CODEC_NONE || raw_len != 0 {
         return Err(FrameError::Codec { codec, raw_len });
     }
-    if !(mask <= mask::PATTERNS || mask == mask::NONE_HELPS) {
+    if !(mask <= mask::PATTERNS || mask == mask::UNMASKABLE) {
         return Err(FrameError::Mask { found: mask });
     }
     if term == 0 {
@@ -379,10 +379,10 @@ impl Frame {
     pub(crate) fn put_stored(&self, out: &mut Vec<u8>) {
         let FrameHeader { body_crc, body_len, mask, index, term, prev_crc, .. } = self.header;
         let (mut header, place) =
-            ([0; FRAME_HEADER_LEN], FramePlace { index, term, prev_crc, offset: self.offset });
+            ([0; FRAME_HEADER_LEN], FramePosition { index, term, prev_crc, offset: self.offset });
         put_header(&mut header, &self.header.fields(), body_crc, body_len, mask, place);
         // Masking and unmasking are the same operation.
-        let parts = [&header, &*unmasked(&self.header, &self.body), pad_for(self.body.len())];
+        let parts = [&header, &*unmask_body(&self.header, &self.body), pad_for(self.body.len())];
         out.reserve(parts.iter().map(|part| part.len()).sum());
         parts.iter().for_each(|part| out.extend_from_slice(part));
     }
@@ -405,7 +405,7 @@ pub(crate) fn decode(bytes: Bytes, offset: u64) -> Result<Frame, FrameError> {
 
 /// Decodes the frames in `bytes`, stopping at the first invalid one. Their offsets are relative to the start of
 /// `bytes`.
-pub(crate) fn all(bytes: &Bytes) -> impl Iterator<Item = Frame> {
+pub(crate) fn decode_all(bytes: &Bytes) -> impl Iterator<Item = Frame> {
     let at = |offset: u64| decode(bytes.slice(usize::try_from(offset).ok()?..), offset).ok();
     std::iter::successors(at(0), move |frame| at(frame.end_offset()))
 }
@@ -454,7 +454,7 @@ pub(crate) fn checked_body<'a>(
     let rest = bytes.get(FRAME_HEADER_LEN..).ok_or_else(short)?;
     let (stored, rest) = rest.split_at_checked(body_len).ok_or_else(short)?;
     let found = rest.get(..pad.len()).ok_or_else(short)?;
-    let body = unmasked(header, stored);
+    let body = unmask_body(header, stored);
     if !bugs.no_body_crc.is_on() {
         // A corrupt body is more serious than corrupt padding, so it is reported first.
         check_body(&body, header.body_crc)?;
@@ -465,9 +465,9 @@ pub(crate) fn checked_body<'a>(
     Ok(body)
 }
 
-fn unmasked<'a>(header: &FrameHeader, stored: &'a [u8]) -> Cow<'a, [u8]> {
+fn unmask_body<'a>(header: &FrameHeader, stored: &'a [u8]) -> Cow<'a, [u8]> {
     match header.mask {
-        mask::NO_MASK | mask::NONE_HELPS => Cow::Borrowed(stored),
+        mask::NO_MASK | mask::UNMASKABLE => Cow::Borrowed(stored),
         pattern => {
             let mut plain = stored.to_vec();
             mask::apply(pattern, &mut plain);
@@ -580,7 +580,7 @@ pub(crate) enum FrameError {
 }
 
 impl FrameError {
-    pub(super) fn short(needed: usize, available: usize) -> Self {
+    pub(super) fn too_short(needed: usize, available: usize) -> Self {
         Self::Short { needed: u64::try_from(needed).unwrap_or(u64::MAX), available }
     }
 }

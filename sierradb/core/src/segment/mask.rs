@@ -7,10 +7,10 @@
 //! every slice is used, and the header records its number. The choice depends on the frame's file offset, which
 //! determines the sector boundaries.
 //!
-//! Each slice needs [`SOLID`] non-zero bytes, including padding. Then one corrupt byte cannot make a slice all zeros,
+//! Each slice needs [`MIN_NONZERO_BYTES`] non-zero bytes, including padding. Then one corrupt byte cannot make a slice all zeros,
 //! so bit rot is not mistaken for a torn write.
 //!
-//! If none of the patterns works, the body is stored unmasked and marked [`NONE_HELPS`]. Recovery never treats such a
+//! If none of the patterns works, the body is stored unmasked and marked [`UNMASKABLE`]. Recovery never treats such a
 //! body as torn.
 
 use super::frame::{FRAME_HEADER_LEN, SECTOR, pad_for};
@@ -20,10 +20,10 @@ pub(crate) const NO_MASK: u8 = 0;
 
 /// The mask value used when every XOR pattern would leave a sector of the body (nearly) all zeros. The body is stored
 /// unmasked, and recovery never classifies it as a torn write.
-pub(crate) const NONE_HELPS: u8 = 255;
+pub(crate) const UNMASKABLE: u8 = 255;
 
 /// The minimum number of non-zero bytes that a frame must have in each sector that it occupies.
-const SOLID: usize = 2;
+const MIN_NONZERO_BYTES: usize = 2;
 
 /// The number of XOR patterns, which are numbered from 1.
 pub(crate) const PATTERNS: u8 = 7;
@@ -40,7 +40,7 @@ fn pattern(mask: u8) -> [u8; 8] {
 }
 
 /// Returns the XOR pattern for a header's `mask` value, or `None` if the body is not masked.
-pub(super) fn key_of(mask: u8) -> Option<[u8; 8]> {
+pub(super) fn pattern_if_masked(mask: u8) -> Option<[u8; 8]> {
     (1..=PATTERNS).contains(&mask).then(|| pattern(mask))
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn apply(mask: u8, body: &mut [u8]) {
 
 /// Returns how many leading body bytes share a disk sector with the end of the header, for a frame at `offset`. These
 /// bytes need no masking, because the header already makes that sector non-zero.
-fn shielded_len(offset: u64) -> usize {
+fn len_in_header_sector(offset: u64) -> usize {
     let into_sector = offset % SECTOR;
     let start = usize::try_from(into_sector).unwrap_or(0) + FRAME_HEADER_LEN;
     let sector = usize::try_from(SECTOR).unwrap_or(usize::MAX);
@@ -67,51 +67,51 @@ fn shielded_len(offset: u64) -> usize {
 
 /// Splits `bytes`, which follow the header of a frame at `offset`, at sector boundaries. The part in the header's last
 /// sector is skipped.
-pub(crate) fn slices(bytes: &[u8], offset: u64) -> std::slice::Chunks<'_, u8> {
+pub(crate) fn sector_slices(bytes: &[u8], offset: u64) -> std::slice::Chunks<'_, u8> {
     let sector = usize::try_from(SECTOR).unwrap_or(usize::MAX);
-    bytes.get(shielded_len(offset)..).unwrap_or_default().chunks(sector)
+    bytes.get(len_in_header_sector(offset)..).unwrap_or_default().chunks(sector)
 }
 
 /// Returns whether the part of `bytes` in any one sector is all zeros. `bytes` follows the header of a frame at
 /// `offset`, and the sector that it shares with the header is ignored.
 pub(crate) fn has_zero_slice(bytes: &[u8], offset: u64) -> bool {
-    slices(bytes, offset).any(|slice| slice.iter().all(|byte| *byte == 0))
+    sector_slices(bytes, offset).any(|slice| slice.iter().all(|byte| *byte == 0))
 }
 
 /// Returns the first mask that gives `body`, in a frame at `offset`, enough non-zero bytes in every sector.
 pub(crate) fn choose(body: &[u8], offset: u64) -> u8 {
-    let leaves_solid = |mask: u8| is_solid(body, offset, pattern(mask));
-    if is_solid_as_it_is(body, offset) {
+    let leaves_solid = |mask: u8| has_enough_nonzero(body, offset, pattern(mask));
+    if needs_no_mask(body, offset) {
         return NO_MASK;
     }
-    (1..=PATTERNS).find(|mask| leaves_solid(*mask)).unwrap_or(NONE_HELPS)
+    (1..=PATTERNS).find(|mask| leaves_solid(*mask)).unwrap_or(UNMASKABLE)
 }
 
 /// Returns how many of the `slice_len` body bytes in one sector must be non-zero, taking any padding in that sector
 /// into account.
-fn needed_of(slice_len: usize, pad_len: usize) -> usize {
+fn nonzero_needed(slice_len: usize, pad_len: usize) -> usize {
     // The padding shares a sector with the end of the body, unless the body fills that sector.
     let has_pad = u64::try_from(slice_len).is_ok_and(|len| len < SECTOR);
-    if has_pad { SOLID.saturating_sub(pad_len) } else { SOLID }
+    if has_pad { MIN_NONZERO_BYTES.saturating_sub(pad_len) } else { MIN_NONZERO_BYTES }
 }
 
 /// Returns whether the unmasked `body` has enough non-zero bytes in every disk sector, as nearly all bodies do.
-fn is_solid_as_it_is(body: &[u8], offset: u64) -> bool {
+fn needs_no_mask(body: &[u8], offset: u64) -> bool {
     let pad_len = pad_for(body.len()).len();
-    slices(body, offset).all(|slice| {
-        let needed = needed_of(slice.len(), pad_len);
+    sector_slices(body, offset).all(|slice| {
+        let needed = nonzero_needed(slice.len(), pad_len);
         slice.iter().filter(|byte| **byte != 0).take(needed).count() == needed
     })
 }
 
 /// Returns whether `body` has enough non-zero bytes in every disk sector after it is XORed with `pattern`.
-fn is_solid(body: &[u8], offset: u64, pattern: [u8; 8]) -> bool {
+fn has_enough_nonzero(body: &[u8], offset: u64, pattern: [u8; 8]) -> bool {
     let pad_len = pad_for(body.len()).len();
-    let mut start = shielded_len(offset);
-    slices(body, offset).all(|slice| {
+    let mut start = len_in_header_sector(offset);
+    sector_slices(body, offset).all(|slice| {
         let keys = pattern.iter().cycle().skip(start % pattern.len());
         start += slice.len();
-        let needed = needed_of(slice.len(), pad_len);
+        let needed = nonzero_needed(slice.len(), pad_len);
         slice.iter().zip(keys).filter(|(byte, key)| byte != key).take(needed).count() == needed
     })
 }
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn body_is_marked_unmaskable_if_every_pattern_leaves_an_all_zero_sector() {
-        assert_eq!(choose(&cancels_up_to(PATTERNS), 4096 + 448), NONE_HELPS);
+        assert_eq!(choose(&cancels_up_to(PATTERNS), 4096 + 448), UNMASKABLE);
     }
 
     #[test]

@@ -7,9 +7,9 @@
 //! - `file` defines file names, the segment header, and the rule for rolling to the next segment.
 //! - `frame` encodes and verifies frames, and `event_codec` the transactions in them. `mask` keeps every written sector
 //!   from being all zero, so that recovery can recognise a torn write.
-//! - `reader` reads verified frames, in order or at an offset. `window` is its read buffer.
-//! - `space` creates segment files and preallocates them ahead of the writer.
-//! - `around` lets recovery, verification and repair skip unreadable pages. `flipped` corrects a single flipped bit.
+//! - `reader` reads verified frames, in order or at an offset. `scan_buffer` is its read buffer.
+//! - `preallocate` creates segment files and preallocates them ahead of the writer.
+//! - `tolerant_read` lets recovery, verification and repair skip unreadable pages. `bit_flip` corrects a single flipped bit.
 //! - `redact` replaces content with filler, with `crc_fix`, and describes the change as a `patch`. `compacted` compresses
 //!   sealed segments. `view` hides both kinds of change from readers.
 //!
@@ -21,21 +21,21 @@
 //! This layer only converts between values and bytes. `append` assigns versions and sequences, `bucket` and `replica`
 //! write and commit, and `recovery` decides what an invalid frame means.
 
-pub(crate) mod around;
+pub(crate) mod bit_flip;
 pub(crate) mod compacted;
 mod crc_fix;
 pub(crate) mod event_codec;
 pub(crate) mod file;
 #[cfg(test)]
 mod fixture;
-pub(crate) mod flipped;
 pub(crate) mod frame;
 pub(crate) mod mask;
 pub(crate) mod patch;
+pub(crate) mod preallocate;
 pub(crate) mod reader;
 pub(crate) mod redact;
-pub(crate) mod space;
+pub(crate) mod scan_buffer;
 #[cfg(test)]
 pub(crate) mod testing;
+pub(crate) mod tolerant_read;
 pub(crate) mod view;
-pub(crate) mod window;

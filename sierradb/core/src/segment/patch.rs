@@ -56,7 +56,7 @@ impl FramePatch {
     }
 
     /// Whether the patches turn `stored` into a valid frame.
-    pub(crate) fn completes(&self, stored: &[u8]) -> bool {
+    pub(crate) fn yields_valid_frame(&self, stored: &[u8]) -> bool {
         let mut bytes = stored.to_vec();
         self.apply(&mut bytes, self.place.start);
         frame::decode(bytes.into(), self.place.start)

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, File};
 
-use super::around::{Around, Unreadable};
 use super::file::{
     ActiveSegment, LinkError, SEGMENT_HEADER_LEN, SegmentHeader, SegmentHeaderError,
 };
 use super::frame::{self, FRAME_HEADER_LEN, Frame, FrameError, FrameHeader};
-use super::window::Window;
+use super::scan_buffer::ScanBuffer;
+use super::tolerant_read::{OnUnreadable, TolerantReader};
 
 /// The length of a frame with an empty body, including its header and padding.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
@@ -27,7 +27,7 @@ const SINGLE_READ_LEN: usize = 4096;
 /// Walks over the frames of one segment file.
 #[derive(Debug)]
 pub(crate) struct FrameReader {
-    window: Window,
+    window: ScanBuffer,
     segment: ActiveSegment,
     bugs: frame::Bugs,
 }
@@ -42,18 +42,18 @@ impl FrameReader {
         file: Arc<dyn File>,
         segment: ActiveSegment,
     ) -> Result<Self, DiskError> {
-        Ok(Self { window: Window::open(file).await?, segment, bugs: frame::Bugs::default() })
+        Ok(Self { window: ScanBuffer::open(file).await?, segment, bugs: frame::Bugs::default() })
     }
 
     /// Sets how unreadable pages are handled.
     #[must_use]
-    pub(crate) fn where_unreadable(self, unreadable: Unreadable) -> Self {
-        Self { window: self.window.with(unreadable), ..self }
+    pub(crate) fn on_unreadable(self, unreadable: OnUnreadable) -> Self {
+        Self { window: self.window.on_unreadable(unreadable), ..self }
     }
 
     /// Enables deliberate decoder bugs.
     #[must_use]
-    pub(crate) fn with(self, bugs: frame::Bugs) -> Self {
+    pub(crate) fn with_bugs(self, bugs: frame::Bugs) -> Self {
         Self { bugs, ..self }
     }
 
@@ -65,9 +65,13 @@ impl FrameReader {
     pub(crate) async fn next(&mut self) -> Result<Option<Frame>, ScanError> {
         let Some(header) = self.load().await? else { return Ok(None) };
         let offset = self.segment.end().end_offset;
-        let frame = frame::decode_body_with(header, self.window.share(offset), offset, self.bugs);
-        let frame = frame.map_err(|cause| self.bad_in(header.frame_len(), cause.into()))?;
-        self.segment.follow(&frame.header, offset).map_err(|cause| self.bad(cause.into()))?;
+        let frame =
+            frame::decode_body_with(header, self.window.buffered_bytes(offset), offset, self.bugs);
+        let frame =
+            frame.map_err(|cause| self.bad_range_error(header.frame_len(), cause.into()))?;
+        self.segment
+            .advance_checked(&frame.header, offset)
+            .map_err(|cause| self.bad_frame_error(cause.into()))?;
         Ok(Some(frame))
     }
 
@@ -82,26 +86,26 @@ impl FrameReader {
             return Ok(None);
         }
         self.window.load(offset, FRAME_HEADER_LEN).await?;
-        let header = frame::decode_header_with(self.window.loaded(offset), self.bugs);
-        let header = header.map_err(|cause| self.bad(cause.into()))?;
+        let header = frame::decode_header_with(self.window.buffered(offset), self.bugs);
+        let header = header.map_err(|cause| self.bad_frame_error(cause.into()))?;
         let frame_len = header.frame_len();
         let left = self.window.len().saturating_sub(offset);
         if frame_len > left {
-            return Err(self.short(frame_len, usize::try_from(left).unwrap_or(usize::MAX)));
+            return Err(self.short_error(frame_len, usize::try_from(left).unwrap_or(usize::MAX)));
         }
         let want = usize::try_from(frame_len).unwrap_or(usize::MAX);
         self.window.load(offset, want).await?;
         // If the frame was assembled from two reads and fails its checksum, read it again in one piece. A redaction may
         // have changed it between the reads.
-        if self.window.is_joined(offset)
-            && frame::checked_body(&header, self.window.loaded(offset), self.bugs).is_err()
+        if self.window.spans_reads(offset)
+            && frame::checked_body(&header, self.window.buffered(offset), self.bugs).is_err()
         {
-            self.window.forget();
+            self.window.clear();
             self.window.load(offset, want).await?;
         }
-        let available = self.window.loaded(offset).len();
+        let available = self.window.buffered(offset).len();
         if available < want {
-            return Err(self.short(frame_len, available)); // the file was cut meanwhile
+            return Err(self.short_error(frame_len, available)); // the file was cut meanwhile
         }
         Ok(Some(header))
     }
@@ -114,7 +118,9 @@ impl FrameReader {
     pub(crate) async fn next_header(&mut self) -> Result<Option<FrameHeader>, ScanError> {
         let Some(header) = self.load().await? else { return Ok(None) };
         let offset = self.segment.end().end_offset;
-        self.segment.follow(&header, offset).map_err(|cause| self.bad(cause.into()))?;
+        self.segment
+            .advance_checked(&header, offset)
+            .map_err(|cause| self.bad_frame_error(cause.into()))?;
         Ok(Some(header))
     }
 
@@ -124,34 +130,34 @@ impl FrameReader {
     /// As [`Self::next`].
     pub(crate) fn next_loaded(&mut self) -> Result<Option<LoadedFrame<'_>>, ScanError> {
         let offset = self.segment.end().end_offset;
-        let bytes = self.window.loaded(offset);
+        let bytes = self.window.buffered(offset);
         if bytes.len() < FRAME_HEADER_LEN {
             return Ok(None);
         }
-        let header =
-            frame::decode_header_with(bytes, self.bugs).map_err(|cause| self.bad(cause.into()))?;
+        let header = frame::decode_header_with(bytes, self.bugs)
+            .map_err(|cause| self.bad_frame_error(cause.into()))?;
         if usize::try_from(header.frame_len()).map_or(true, |len| bytes.len() < len) {
             return Ok(None);
         }
         let body = frame::checked_body(&header, bytes, self.bugs);
-        let body = body.map_err(|cause| self.bad_in(header.frame_len(), cause.into()))?;
-        if let Err(cause) = self.segment.follow(&header, offset) {
-            return Err(self.bad(cause.into()));
+        let body = body.map_err(|cause| self.bad_range_error(header.frame_len(), cause.into()))?;
+        if let Err(cause) = self.segment.advance_checked(&header, offset) {
+            return Err(self.bad_frame_error(cause.into()));
         }
         Ok(Some(LoadedFrame { header, offset, body }))
     }
 
     /// Returns the stored bytes from `offset` to the end of the last returned frame, or an empty slice if they are no
     /// longer buffered.
-    pub(crate) fn passed(&self, offset: u64) -> &[u8] {
+    pub(crate) fn consumed_since(&self, offset: u64) -> &[u8] {
         let len = self.segment.end().end_offset.saturating_sub(offset);
-        let loaded = self.window.loaded(offset);
+        let loaded = self.window.buffered(offset);
         usize::try_from(len).ok().and_then(|len| loaded.get(..len)).unwrap_or_default()
     }
 
     /// Returns the stored bytes of `frame`, which must be the last frame returned.
-    pub(crate) fn bytes_of(&self, frame: &Frame) -> Bytes {
-        let mut bytes = self.window.share(frame.offset);
+    pub(crate) fn stored_bytes(&self, frame: &Frame) -> Bytes {
+        let mut bytes = self.window.buffered_bytes(frame.offset);
         bytes.truncate(usize::try_from(frame.header.frame_len()).unwrap_or(usize::MAX));
         bytes
     }
@@ -162,21 +168,26 @@ impl FrameReader {
         &self.segment
     }
 
-    fn short(&self, needed: u64, available: usize) -> ScanError {
-        self.bad(FrameError::Short { needed, available }.into())
+    fn short_error(&self, needed: u64, available: usize) -> ScanError {
+        self.bad_frame_error(FrameError::Short { needed, available }.into())
     }
 
-    fn bad(&self, cause: BadCause) -> ScanError {
-        self.bad_in(MIN_FRAME_LEN, cause)
+    fn bad_frame_error(&self, cause: BadFrameCause) -> ScanError {
+        self.bad_range_error(MIN_FRAME_LEN, cause)
     }
 
     /// Builds the error for `len` invalid bytes at the current position. A disk error within them takes precedence over
     /// `cause`.
-    fn bad_in(&self, len: u64, cause: BadCause) -> ScanError {
+    fn bad_range_error(&self, len: u64, cause: BadFrameCause) -> ScanError {
         let end = self.segment.end();
         let (offset, index) = (end.end_offset, end.next_index);
-        let unread = self.window.around().and_then(|it| it.error_in(offset, len)).cloned();
-        ScanError::Bad(BadFrame { offset, index, cause: unread.map_or(cause, BadCause::Unread) })
+        let unread =
+            self.window.unreadable_pages().and_then(|it| it.error_in(offset, len)).cloned();
+        ScanError::Bad(BadFrame {
+            offset,
+            index,
+            cause: unread.map_or(cause, BadFrameCause::Unread),
+        })
     }
 }
 
@@ -195,19 +206,19 @@ pub(crate) struct LoadedFrame<'a> {
 /// # Errors
 /// [`ReadFrameError`]
 pub(crate) async fn read_frame(file: &dyn File, offset: u64) -> Result<Frame, ReadFrameError> {
-    let mut around = Around::default(); // the frame may be shorter than the read
-    let bytes = around.bytes(file, offset, SINGLE_READ_LEN).await?;
+    let mut around = TolerantReader::default(); // the frame may be shorter than the read
+    let bytes = around.read_bytes(file, offset, SINGLE_READ_LEN).await?;
     let cause = match frame::decode(bytes, offset) {
         Ok(frame) => return Ok(frame),
         Err(FrameError::Short { needed, available }) if available == SINGLE_READ_LEN => needed,
-        Err(cause) => return Err(ReadFrameError::of(&around, offset, cause)),
+        Err(cause) => return Err(ReadFrameError::new(&around, offset, cause)),
     };
     // The header's checksum matched, so its frame length can be trusted. The read is also capped at the end of the
     // file.
     let left = file.len().await?.saturating_sub(offset);
     let len = usize::try_from(cause.min(left)).unwrap_or(0);
-    let bytes = around.bytes(file, offset, len).await?;
-    frame::decode(bytes, offset).map_err(|cause| ReadFrameError::of(&around, offset, cause))
+    let bytes = around.read_bytes(file, offset, len).await?;
+    frame::decode(bytes, offset).map_err(|cause| ReadFrameError::new(&around, offset, cause))
 }
 
 /// Reads and verifies the header of a segment file.
@@ -240,22 +251,22 @@ pub(crate) struct BadFrame {
     /// Log index of the frame that was expected.
     pub(crate) index: u64,
     #[source]
-    pub(crate) cause: BadCause,
+    pub(crate) cause: BadFrameCause,
 }
 
 impl BadFrame {
     /// Returns a message for operators, which includes the disk error if that is the cause.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn message(&self) -> String {
         match &self.cause {
-            BadCause::Unread(error) => format!("{self}: {error}"),
-            BadCause::Frame(_) | BadCause::Link(_) => self.to_string(),
+            BadFrameCause::Unread(error) => format!("{self}: {error}"),
+            BadFrameCause::Frame(_) | BadFrameCause::Link(_) => self.to_string(),
         }
     }
 }
 
 /// The reason why there is no valid frame at a position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadCause {
+pub(crate) enum BadFrameCause {
     /// The bytes are not a valid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
@@ -283,7 +294,7 @@ pub(crate) enum ReadFrameError {
 }
 
 impl ReadFrameError {
-    fn of(around: &Around, offset: u64, cause: FrameError) -> Self {
+    fn new(around: &TolerantReader, offset: u64, cause: FrameError) -> Self {
         match around.error_in(offset, u64::MAX) {
             Some(error) => Self::Disk(error.clone()),
             None => Self::Frame { offset, cause },
@@ -305,24 +316,24 @@ pub(crate) enum ReadHeaderError {
 /// An error from reading a sealed file, which may have to be opened first.
 pub(crate) trait ReadFailure: std::error::Error {
     /// Returns the cause if the process was out of file descriptors, which is no sign of corruption.
-    fn shortage(&self) -> Option<&DiskError>;
+    fn fd_limit_error(&self) -> Option<&DiskError>;
 }
 
 impl ReadFailure for DiskError {
-    fn shortage(&self) -> Option<&DiskError> {
+    fn fd_limit_error(&self) -> Option<&DiskError> {
         self.lacks_handles().then_some(self)
     }
 }
 
 impl ReadFailure for ReadFrameError {
-    fn shortage(&self) -> Option<&DiskError> {
-        if let Self::Disk(error) = self { error.shortage() } else { None }
+    fn fd_limit_error(&self) -> Option<&DiskError> {
+        if let Self::Disk(error) = self { error.fd_limit_error() } else { None }
     }
 }
 
 impl ReadFailure for ReadHeaderError {
-    fn shortage(&self) -> Option<&DiskError> {
-        if let Self::Disk(error) = self { error.shortage() } else { None }
+    fn fd_limit_error(&self) -> Option<&DiskError> {
+        if let Self::Disk(error) = self { error.fd_limit_error() } else { None }
     }
 }
 

@@ -13,8 +13,8 @@ use smallvec::{SmallVec, smallvec};
 
 use super::crc_fix::fix_bytes;
 use super::event_codec::{
-    EVENT_HEADER_LEN, EVENT_LENGTHS_AT, EventError, EventFlags, EventKeys, TRANSACTION_HEADER_LEN,
-    event_keys,
+    DecodedEvent, EVENT_HEADER_LEN, EVENT_LENGTHS_AT, EventError, EventFlags,
+    TRANSACTION_HEADER_LEN, decode_events,
 };
 use super::frame::Frame;
 use super::mask;
@@ -29,7 +29,7 @@ pub(crate) const FIX_LEN: usize = 4;
 
 /// A frame after a redaction.
 #[derive(Debug)]
-pub(crate) struct Redacted {
+pub(crate) struct RedactedFrame {
     pub(crate) frame: Frame,
     /// Whether the redaction removed any event tags. Secondary indexes may still contain those tags.
     pub(crate) had_tags: bool,
@@ -37,10 +37,10 @@ pub(crate) struct Redacted {
     patches: Vec<Patch>,
 }
 
-impl Redacted {
+impl RedactedFrame {
     /// Returns the changes to the stored frame.
     pub(crate) fn into_patch(mut self) -> FramePatch {
-        if let Some(key) = mask::key_of(self.frame.header.mask) {
+        if let Some(key) = mask::pattern_if_masked(self.frame.header.mask) {
             for Patch { start, pattern, .. } in &mut self.patches {
                 let key =
                     key.iter().cycle().skip(*start % key.len()).take(pattern.len().max(key.len()));
@@ -66,14 +66,14 @@ pub(crate) fn content_len(extensions: &[u8], metadata: &[u8], payload: &[u8]) ->
 pub(crate) fn redact(
     frame: &Frame,
     flags_of: impl Fn(u64) -> EventFlags,
-) -> Result<Option<Redacted>, EventError> {
+) -> Result<Option<RedactedFrame>, EventError> {
     if !frame.header.kind.has_events() {
         return Ok(None);
     }
     let (mut patches, mut fix_at, mut end) = (Vec::new(), None, TRANSACTION_HEADER_LEN);
     let (mut is_salted, mut is_changed, mut had_tags, mut has_old_fix) =
         (false, false, false, false);
-    for event in event_keys(frame)?.1 {
+    for event in decode_events(frame)?.1 {
         let (event, start) = (event?, end);
         end += event.encoded_len() as usize;
         let holds_salt = event.position == 0 && event.salt.is_some();
@@ -100,7 +100,11 @@ pub(crate) fn redact(
             is_changed |= flags != event.flags;
             had_tags |= extension::tags(event.extensions).next().is_some();
             let salt = event.salt.map(|_| [0; FIX_LEN]);
-            patches.extend(patches_of(&EventKeys { flags, salt, ..event }, start, content_len));
+            patches.extend(event_patches(
+                &DecodedEvent { flags, salt, ..event },
+                start,
+                content_len,
+            ));
         }
     }
     let Some(fix_at) = fix_at.filter(|_| is_changed) else { return Ok(None) };
@@ -113,12 +117,12 @@ pub(crate) fn redact(
     fix.apply(&mut body, 0);
     patches.push(fix);
     let frame = Frame { header: frame.header, offset: frame.offset, body: body.into() };
-    Ok(Some(Redacted { frame, had_tags, patches }))
+    Ok(Some(RedactedFrame { frame, had_tags, patches }))
 }
 
 /// Returns the patches that redact `event`, which begins at offset `start` of the frame body.
-fn patches_of(
-    event: &EventKeys<'_>,
+fn event_patches(
+    event: &DecodedEvent<'_>,
     start: usize,
     content_len: usize,
 ) -> impl Iterator<Item = Patch> + use<> {
@@ -150,7 +154,7 @@ fn patches_of(
 
 /// Returns the total number of filler bytes in the redacted events of `frame`.
 pub(crate) fn filler_len(frame: &Frame) -> u64 {
-    let events = event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten());
+    let events = decode_events(frame).into_iter().flat_map(|(_, events)| events.flatten());
     events
         .filter(|event| event.flags.contains(EventFlags::REDACTED))
         .map(|event| event.payload.len() as u64)

@@ -39,7 +39,7 @@ impl TestSegment {
     }
 
     pub(crate) fn push_entry(&mut self, entry: &LogEntry) -> Frame {
-        let place = self.segment.place(self.term);
+        let place = self.segment.next_position(self.term);
         let mut bytes = Vec::new();
         let header_crc = frame::append(entry, place, &mut bytes).header_crc;
         self.segment.push(header_crc, entry.frame_len(), self.term);
@@ -61,7 +61,7 @@ pub(crate) fn file(bytes: Vec<u8>) -> Arc<dyn File> {
 }
 
 /// Polls `future` once and returns its output. Panics if it is not ready.
-pub(crate) fn now<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn poll_once<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("memory answers at once")
 }
 

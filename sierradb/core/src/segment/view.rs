@@ -55,19 +55,19 @@ impl SegmentView {
     }
 
     /// Replaces the redaction patches that all later reads apply to the file's bytes.
-    pub(crate) fn show(&self, patches: Arc<[FramePatch]>) {
-        self.change(|state| state.patches = patches);
+    pub(crate) fn set_patches(&self, patches: Arc<[FramePatch]>) {
+        self.update(|state| state.patches = patches);
     }
 
     pub(crate) fn switch_to_compacted(&self, file: Arc<CompactedFile>) {
-        self.change(|state| (state.compacted, state.file) = (Some(Arc::clone(&file)), file));
+        self.update(|state| (state.compacted, state.file) = (Some(Arc::clone(&file)), file));
     }
 
     pub(crate) fn switch_to_plain(&self, file: Arc<dyn File>) {
-        self.change(|state| (state.compacted, state.file) = (None, file));
+        self.update(|state| (state.compacted, state.file) = (None, file));
     }
 
-    fn change(&self, change: impl FnOnce(&mut ViewState)) {
+    fn update(&self, change: impl FnOnce(&mut ViewState)) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let mut new = ViewState { generation: state.generation + 1, ..ViewState::clone(&state) };
         change(&mut new);

@@ -36,13 +36,13 @@ use crate::base::options::DatabaseOptions;
 use crate::base::stats::{DamagedPlace, IndexStats, ScrubStats, Stats, StreamCacheStats};
 use crate::base::transaction::{Arrival, EventData, Transaction};
 use crate::bucket::find_event;
-use crate::bucket::running::Bucket;
+use crate::bucket::state::Bucket;
 use crate::directory::manifest::Manifest;
-use crate::read::cached::{self, Immediate};
+use crate::read::from_cache::{self, Immediate};
 use crate::read::scan;
-use crate::read::visibility::Showing;
+use crate::read::visibility::ReadMode;
 use crate::replica::{Members, Membership, ReplicaLog};
-use crate::store::{Holding, Store};
+use crate::store::{BucketSelection, Store};
 
 /// An open event store. Only one process at a time can open a data directory.
 ///
@@ -54,12 +54,12 @@ pub struct Database {
     pub(crate) store: Arc<Store>,
     /// Whether this handle may read the hidden partitions, which store notes (internal log records).
     pub(super) sees_notes: bool,
-    pub(super) showing: Showing,
+    pub(super) showing: ReadMode,
 }
 
 impl Database {
-    pub(super) fn of(store: Arc<Store>) -> Self {
-        Self { store, sees_notes: false, showing: Showing::Visible }
+    pub(super) fn from_store(store: Arc<Store>) -> Self {
+        Self { store, sees_notes: false, showing: ReadMode::Visible }
     }
 
     /// Opens the database in `dir` with default options, or creates it. Use [`DatabaseOptions::open`] for other options.
@@ -87,7 +87,7 @@ impl Database {
         dir: &Path,
         options: DatabaseOptions,
     ) -> Result<Self, OpenError> {
-        Ok(Self::of(Store::open(io, dir, options, Holding::Alone).await?))
+        Ok(Self::from_store(Store::open(io, dir, options, BucketSelection::Standalone).await?))
     }
 
     /// Appends one event to a stream, whatever the stream's version, and creates the stream if needed. The event is on
@@ -161,7 +161,7 @@ impl Database {
     /// Appends that one thread queues are checked in that order, and appends that wait together share an fsync. Dropping
     /// the future does not cancel the append.
     pub fn begin_append(&self, transaction: Transaction) -> PendingAppend {
-        self.begin(transaction, None, None)
+        self.submit_append(transaction, None, None)
     }
 
     /// Looks up an event by id. The partition that the id hashes to is searched first, then all others.
@@ -249,7 +249,7 @@ impl Database {
             )
             .await
             {
-                Err(error) if bucket.is_mended(&error, &mut attempts).await => {}
+                Err(error) if bucket.wait_for_index_repair(&error, &mut attempts).await => {}
                 outcome => return outcome,
             }
         }
@@ -285,7 +285,7 @@ impl Database {
             match scan::visit_partition(&bucket.segment_set, partition, range, &visibility, visitor)
                 .await
             {
-                Err(error) if bucket.is_mended(&error, &mut attempts).await => {}
+                Err(error) if bucket.wait_for_index_repair(&error, &mut attempts).await => {}
                 outcome => return outcome,
             }
         }
@@ -304,7 +304,7 @@ impl Database {
         let mut attempts = 0;
         let end = loop {
             match bucket.segment_set.end_of_stream(partition.get(), stream_id, false).await {
-                Err(error) if bucket.is_mended(&error, &mut attempts).await => {}
+                Err(error) if bucket.wait_for_index_repair(&error, &mut attempts).await => {}
                 outcome => break outcome?,
             }
         };
@@ -316,8 +316,8 @@ impl Database {
         {
             return Ok(None);
         }
-        match end.damage {
-            Some(damage) => Err(bucket.segment_set.damaged(&damage)),
+        match end.corruption {
+            Some(corruption) => Err(bucket.segment_set.corruption_error(&corruption)),
             None => Ok(end.next_version.checked_sub(1)),
         }
     }
@@ -329,7 +329,7 @@ impl Database {
     pub fn partition_sequence(&self, partition: PartitionId) -> Result<Option<u64>, ReadError> {
         let bucket = self.bucket_or_error(partition)?;
         match bucket.segment_set.end_of_partition(partition) {
-            (_, Some(damage)) => Err(bucket.segment_set.damaged(&damage)),
+            (_, Some(corruption)) => Err(bucket.segment_set.corruption_error(&corruption)),
             (next, None) => Ok(next.checked_sub(1)),
         }
     }
@@ -347,8 +347,8 @@ impl Database {
     }
 
     /// Waits until the database is closed.
-    pub(crate) async fn closed(&self) {
-        self.store.closed().await;
+    pub(crate) async fn wait_closed(&self) {
+        self.store.wait_closed().await;
     }
 
     /// Watches the watermarks of all partitions.
@@ -386,7 +386,7 @@ impl Database {
     /// node.
     pub fn refusal(&self, bucket_id: u16) -> Option<String> {
         let bucket = self.store.bucket(PartitionId::new(bucket_id))?;
-        let refusal = bucket.admission().health().refusal(bucket.id);
+        let refusal = bucket.admission().health().append_error(bucket.id);
         refusal.map(|refusal| refusal.to_string())
     }
 
@@ -460,7 +460,7 @@ impl Database {
     /// Starts a background integrity scan (scrub) of all segments, without the usual pauses between segments. Does
     /// nothing if an earlier call's scan is still running. Returns immediately.
     pub fn scrub_now(&self) {
-        self.store.scrub.hurry();
+        self.store.scrub.request_full_pass();
     }
 
     /// Returns the progress of the background integrity scan (scrub).
@@ -471,7 +471,7 @@ impl Database {
     /// Returns the known corrupt locations, each with its bucket id.
     pub fn damaged_places(&self) -> Vec<(u16, DamagedPlace)> {
         let of_bucket = |bucket: &Arc<Bucket>| {
-            std::iter::repeat(bucket.id).zip(bucket.segment_set.damaged_places())
+            std::iter::repeat(bucket.id).zip(bucket.segment_set.corrupt_locations())
         };
         self.store.buckets().iter().flat_map(of_bucket).collect()
     }
@@ -485,20 +485,20 @@ impl Database {
     }
 
     /// Queues an append. `arrival` defaults to the current time, and `term` is set only in a cluster.
-    fn begin(
+    fn submit_append(
         &self,
         transaction: Transaction,
         arrival: Option<Arrival>,
         term: Option<u64>,
     ) -> PendingAppend {
-        let arrival = arrival.unwrap_or_else(|| Arrival::now(&self.store.io)).within_limits();
-        match self.check(&transaction) {
+        let arrival = arrival.unwrap_or_else(|| Arrival::now(&self.store.io)).clamp_wall_time();
+        match self.route_append(&transaction) {
             Ok((bucket, partition)) => bucket.begin_append(transaction, partition, arrival, term),
             Err(error) => PendingAppend::ready(Err(error)),
         }
     }
 
-    fn check(
+    fn route_append(
         &self,
         transaction: &Transaction,
     ) -> Result<(Cow<'_, Arc<Bucket>>, PartitionId), AppendError> {
@@ -551,7 +551,7 @@ impl Database {
         let Some(visibility) = bucket.try_visibility(partition, self.showing) else {
             return Immediate::Unknown;
         };
-        cached::try_visit_stream(
+        from_cache::try_visit_stream(
             &bucket.segment_set,
             partition,
             stream_id,
@@ -563,7 +563,10 @@ impl Database {
 
     /// Returns the number of events that a stream has on this node, if that is known without reading the disk.
     pub fn known_stream_len(&self, partition: PartitionId, stream_id: &StreamId) -> Option<u64> {
-        self.bucket_or_error(partition).ok()?.segment_set.known_len(partition.get(), stream_id)
+        self.bucket_or_error(partition)
+            .ok()?
+            .segment_set
+            .known_stream_len(partition.get(), stream_id)
     }
 
     /// Returns default options with the partition count, bucket count and size limits of the database in `dir`, or
@@ -572,7 +575,7 @@ impl Database {
     /// # Errors
     /// [`OpenError`] if the manifest cannot be read.
     pub async fn sizes_of(io: &Io, dir: &Path) -> Result<Option<DatabaseOptions>, OpenError> {
-        Ok(Manifest::load(io, dir).await?.map(|manifest| manifest.sizes()))
+        Ok(Manifest::load(io, dir).await?.map(|manifest| manifest.to_options()))
     }
 
     /// Opens or creates the database of a cluster node, with the buckets that `members` lists. Entries are appended to a
@@ -586,9 +589,9 @@ impl Database {
         options: DatabaseOptions,
         members: Members,
     ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
-        let store = Store::open(io, dir, options, Holding::Listed(members)).await?;
+        let store = Store::open(io, dir, options, BucketSelection::Listed(members)).await?;
         let replicas = store.replicas();
-        Ok((Self::of(store), replicas))
+        Ok((Self::from_store(store), replicas))
     }
 
     /// Like [`Database::open_replicas`], but also opens the replicas in the directory that `members` does not list,
@@ -602,9 +605,9 @@ impl Database {
         options: DatabaseOptions,
         members: Members,
     ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
-        let store = Store::open(io, dir, options, Holding::Found(members)).await?;
+        let store = Store::open(io, dir, options, BucketSelection::Found(members)).await?;
         let replicas = store.replicas();
-        Ok((Self::of(store), replicas))
+        Ok((Self::from_store(store), replicas))
     }
 
     /// Opens a bucket as replica `id`, which must never have been used before. An existing log is kept. `members` must
@@ -657,7 +660,7 @@ impl Database {
     /// decrease even if it does. The monotonic time in `arrival` starts the append timeout, so it must come from this
     /// database's clock.
     pub fn begin_append_at(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
-        self.begin(transaction, Some(arrival), None)
+        self.submit_append(transaction, Some(arrival), None)
     }
 
     /// As [`Database::begin_append_at`], but only if this node leads the bucket in `term`.
@@ -667,17 +670,17 @@ impl Database {
         transaction: Transaction,
         arrival: Arrival,
     ) -> PendingAppend {
-        self.begin(transaction, Some(arrival), Some(term))
+        self.submit_append(transaction, Some(arrival), Some(term))
     }
 
     /// Records that another node has the events of a partition before `next_sequence`, and wakes the local subscribers.
     pub fn note_watermark(&self, partition: PartitionId, next_sequence: u64) {
-        self.store.feed.tell(partition, next_sequence);
+        self.store.feed.set_remote_watermark(partition, next_sequence);
     }
 
     /// Whether this node has caught up with a partition, so that every event that [`watch`](Self::watch) announces can be
     /// read locally.
     pub fn is_level(&self, partition: PartitionId) -> bool {
-        self.store.feed.watermark(partition) >= self.store.feed.known(partition)
+        self.store.feed.watermark(partition) >= self.store.feed.known_watermark(partition)
     }
 }

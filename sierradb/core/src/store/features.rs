@@ -20,9 +20,9 @@ use crate::base::event::{Direction, EventRecord, ReadRange};
 use crate::base::features::{Feature, Features};
 use crate::base::note::{self, NoteStream};
 use crate::base::options::DatabaseOptions;
-use crate::bucket::running::Bucket;
-use crate::directory::data_dir::{BUCKETS_NAME, STAGING_NAME, is_foreign};
-use crate::directory::log_ends::{self, files_of};
+use crate::bucket::state::Bucket;
+use crate::directory::data_dir::{BUCKETS_NAME, STAGING_NAME, is_system_entry};
+use crate::directory::log_ends::{self, list_dir};
 use crate::directory::manifest::Manifest;
 
 impl Store {
@@ -51,7 +51,7 @@ impl Store {
         if !self.has_notes() {
             return Ok(());
         }
-        let database = Database::of(Arc::clone(self)).with_notes();
+        let database = Database::from_store(Arc::clone(self)).with_notes();
         let notes = database.local_feature_notes().await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read which features are enabled; using those in the manifest");
             Vec::new()
@@ -75,12 +75,15 @@ impl Store {
 /// Whether `dir` holds no database, and no remains of a database, a backup or a restore.
 async fn is_unused(io: &Io, dir: &Path) -> Result<bool, OpenError> {
     if Manifest::load(io, dir).await?.is_some()
-        || log_ends::has_notes(io, dir).await?
-        || files_of(io, dir).await?.iter().any(|entry| entry.name == STAGING_NAME)
+        || log_ends::has_records(io, dir).await?
+        || list_dir(io, dir).await?.iter().any(|entry| entry.name == STAGING_NAME)
     {
         return Ok(false);
     }
-    Ok(files_of(io, &dir.join(BUCKETS_NAME)).await?.iter().all(|entry| is_foreign(&entry.name)))
+    Ok(list_dir(io, &dir.join(BUCKETS_NAME))
+        .await?
+        .iter()
+        .all(|entry| is_system_entry(&entry.name)))
 }
 
 impl Database {
@@ -180,11 +183,11 @@ impl Database {
             Err(ReadError::Damaged { .. }) => false,
             Err(error) => return Err(AppendError::Read(error)),
         };
-        Ok(is_noted || self.is_noted_after_corruption(feature).await)
+        Ok(is_noted || self.is_recorded_after_hole(feature).await)
     }
 
     /// Returns whether a readable log record after the last corrupt feature record enables `feature`.
-    async fn is_noted_after_corruption(&self, feature: Feature) -> bool {
+    async fn is_recorded_after_hole(&self, feature: Feature) -> bool {
         let Some(hidden) = self.hidden_partition(0) else { return false };
         let range = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, usize::MAX) };
         let notes = self.with_notes().read_stream(hidden, &NoteStream::Features.id(), range).await;

@@ -5,29 +5,29 @@ use std::path::Path;
 use sierradb_io::{DirLock, DiskErrorKind, Entry, Io, mutant};
 
 use crate::base::error::OpenError;
-use crate::base::limits::{LOCK_AGAIN, LOCK_PATIENCE};
+use crate::base::limits::{LOCK_RETRY_INTERVAL, LOCK_TIMEOUT};
 use crate::base::options::DatabaseOptions;
-use crate::directory::data_dir::{self, BUCKETS_NAME, STAGING_NAME, bucket_dir, is_foreign};
+use crate::directory::data_dir::{self, BUCKETS_NAME, STAGING_NAME, bucket_dir, is_system_entry};
 use crate::directory::log_ends::{self, ENDS_NAME};
 use crate::directory::manifest::Manifest;
 
 /// Creates a database in a directory that has no manifest. Fails if the directory has data from an earlier database, or
 /// an unfinished restore.
-pub(super) async fn create(
+pub(super) async fn create_database(
     io: &Io,
     dir: &Path,
     options: &DatabaseOptions,
 ) -> Result<Manifest, OpenError> {
     let buckets = dir.join(BUCKETS_NAME);
-    for entry in log_ends::files_of(io, &buckets).await? {
-        if is_foreign(&entry.name) {
+    for entry in log_ends::list_dir(io, &buckets).await? {
+        if is_system_entry(&entry.name) {
             continue;
         }
         let inside = io.disk().list(&buckets.join(&entry.name)).await?;
         let has_data =
-            |it: &Entry| it.name.ends_with(".seg") && it.len > 0 && !is_foreign(&it.name);
+            |it: &Entry| it.name.ends_with(".seg") && it.len > 0 && !is_system_entry(&it.name);
         if inside.iter().any(has_data) {
-            data_dir::refuse_backup(io, dir).await?;
+            data_dir::require_not_backup(io, dir).await?;
             let cause = format!("it is missing, but {}/{} has data", BUCKETS_NAME, entry.name);
             return Err(OpenError::Manifest { dir: dir.to_owned(), cause });
         }
@@ -37,7 +37,7 @@ pub(super) async fn create(
     {
         return Err(OpenError::Restoring { dir: dir.to_owned() });
     }
-    if log_ends::has_notes(io, dir).await? {
+    if log_ends::has_records(io, dir).await? {
         return Err(OpenError::Emptied { dir: dir.to_owned(), notes: dir.join(ENDS_NAME) });
     }
     make_dir(io, &buckets).await?;
@@ -126,12 +126,12 @@ async fn sync_parent(io: &Io, dir: &Path) -> Result<(), OpenError> {
 /// # Errors
 /// [`OpenError::Locked`], or a disk error.
 pub(crate) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, OpenError> {
-    let latest = io.clock().now() + LOCK_PATIENCE;
+    let latest = io.clock().now() + LOCK_TIMEOUT;
     loop {
         match data_dir::lock(io, dir).await {
             Ok(lock) => return Ok(lock),
             Err(error) if error.kind != DiskErrorKind::Locked => return Err(error.into()),
-            Err(_) if io.clock().now() < latest => io.sleep(LOCK_AGAIN).await,
+            Err(_) if io.clock().now() < latest => io.sleep(LOCK_RETRY_INTERVAL).await,
             Err(_) => return Err(OpenError::Locked { dir: dir.to_owned() }),
         }
     }

@@ -8,21 +8,21 @@ use tokio::sync::Notify;
 
 use crate::append::admission::{self, Admission, AdmissionLimits};
 use crate::append::planner::{PlanStart, Planner};
-use crate::append::salts::Salts;
+use crate::append::salts::SaltGenerator;
 use crate::base::feed::Feed;
 use crate::base::limits::KEPT_HEADS;
+use crate::bucket::append_times::AppendTimes;
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
-use crate::bucket::running::Bucket;
-use crate::bucket::times::Times;
+use crate::bucket::state::Bucket;
 use crate::bucket::writer::{ActiveWriters, Writer};
-use crate::directory::data_dir::locked;
+use crate::directory::data_dir::holding_lock;
 use crate::directory::manifest::Manifest;
 use crate::directory::reserve::Reserve;
-use crate::recovery::open::{Recovered, RecoveredReplica};
+use crate::recovery::open::{RecoveredBucket, RecoveredReplica};
 use crate::replica::{ReplicaLog, ReplicaWriter};
 
 /// The shared settings and resources for starting the buckets of a store.
-pub(super) struct Launcher {
+pub(super) struct BucketLauncher {
     pub(super) io: Io,
     pub(super) settings: Manifest,
     pub(super) limits: AdmissionLimits,
@@ -36,7 +36,7 @@ pub(super) struct Launcher {
 
 /// The tasks of one bucket.
 #[derive(Debug)]
-pub(super) struct Running {
+pub(super) struct BucketTasks {
     pub(super) helper: Arc<Task>,
     /// The task that writes the bucket's log. `None` outside a cluster.
     pub(super) writer: Option<Arc<Task>>,
@@ -46,24 +46,24 @@ pub(super) struct Running {
     pub(super) released: Shutdown,
 }
 
-impl Launcher {
+impl BucketLauncher {
     /// Starts a bucket's tasks and registers the bucket as open. On a single node, returns the log writer for the
     /// caller to start, because the writers of several buckets may share a thread.
     pub(super) fn start(
         &self,
-        recovered: Recovered,
+        recovered: RecoveredBucket,
         lock: &Arc<DirLock>,
-    ) -> (Running, Option<Writer>) {
-        let Recovered { segment_set, removals, start, health, log, replica } = recovered;
+    ) -> (BucketTasks, Option<Writer>) {
+        let RecoveredBucket { segment_set, removals, start, health, log, replica } = recovered;
         let (io, id) = (&self.io, segment_set.bucket_id());
         let last_append_time_ns = start.last_append_time_ns;
         let mut admission = Admission::new(id, self.limits, self.planner(id, start), health);
-        admission.bugs = admission::Bugs::of(io);
+        admission.bugs = admission::Bugs::from_io(io);
         let (feed, wake) = (self.feed.clone(), self.maintain_wake.clone());
         let reserve = Arc::clone(&self.reserve);
         let mut bucket =
             Bucket::new(io.clone(), segment_set, removals, feed, admission, wake, reserve);
-        bucket.times = Times::new(self.settings.partition_count, last_append_time_ns);
+        bucket.times = AppendTimes::new(self.settings.partition_count, last_append_time_ns);
         let bucket = Arc::new(bucket);
         let open = Arc::new(OpenBucket {
             bucket: bucket.clone(),
@@ -74,9 +74,10 @@ impl Launcher {
             released: Shutdown::new(),
         });
         let name = |role| TaskName { role, key: u64::from(id) };
-        let serve = bucket.clone().serve_waiting(open.stop.clone());
+        let serve = bucket.clone().serve_waiting_appends(open.stop.clone());
         let helper = Arc::new(io.spawner().spawn(name("bucket"), Box::pin(serve)));
-        let running = Running { helper, writer: None, log: None, released: open.released.clone() };
+        let running =
+            BucketTasks { helper, writer: None, log: None, released: open.released.clone() };
         let Some(RecoveredReplica { tail, marks, start, members, segment }) = replica else {
             self.buckets.insert(open);
             return (running, Some(Writer::new(bucket, log, self.active.clone())));
@@ -94,8 +95,8 @@ impl Launcher {
         self.buckets.insert(open);
         self.maintain_wake.notify_one();
         let writer = ReplicaWriter::new(&replica, log, segment).run();
-        let writer = Arc::new(io.spawner().dedicated(name("log"), locked(lock, writer)));
-        (Running { writer: Some(writer), log: Some(replica), ..running }, None)
+        let writer = Arc::new(io.spawner().dedicated(name("log"), holding_lock(lock, writer)));
+        (BucketTasks { writer: Some(writer), log: Some(replica), ..running }, None)
     }
 
     fn planner(&self, id: u16, start: PlanStart) -> Planner {
@@ -105,20 +106,20 @@ impl Launcher {
             planner.share_clock(&self.feed.clock);
         }
         if io.knob(site!("planner.salts"), 1, 0) > 0 {
-            planner.salts = Some(Salts::new(io.clone(), Arc::clone(&self.feed)));
+            planner.salts = Some(SaltGenerator::new(io.clone(), Arc::clone(&self.feed)));
         }
         let kept_heads = u64::try_from(KEPT_HEADS).unwrap_or(u64::MAX);
-        planner.keep_heads(io.knob(site!("planner.kept_heads"), kept_heads, 1));
+        planner.set_head_limit(io.knob(site!("planner.kept_heads"), kept_heads, 1));
         planner.bugs.identity.ignores_metadata = mutant_flag!(io, metadata_not_compared);
         planner.bugs.identity.ignores_rest = mutant_flag!(io, rest_not_compared);
         planner.bugs.identity.compares_salt = mutant_flag!(io, salt_compared);
-        planner.bugs.conditions = crate::append::planner::conditions::Bugs::of(io);
+        planner.bugs.conditions = crate::append::planner::conditions::Bugs::from_io(io);
         planner.bugs.tidies_open = mutant_flag!(io, open_heads_forgotten);
         planner
     }
 }
 
-impl std::fmt::Debug for Launcher {
+impl std::fmt::Debug for BucketLauncher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Launcher").finish_non_exhaustive()
     }

@@ -17,13 +17,13 @@ use crate::base::limits::{GRACE_SAVE_INTERVAL, MAX_NOTE_TARGETS, NOTE_RESERVE_BY
 use crate::base::note::{self, NoteStream};
 use crate::base::removal::{FrameOutline, Outline, Removal, RemovalStats, RemovalStatus};
 use crate::base::transaction::Transaction;
-use crate::bucket::running::Bucket;
-use crate::directory::damaged::{DAMAGED_NAME, delete_copies, is_copy};
+use crate::bucket::state::Bucket;
+use crate::directory::corrupt_copies::{COPIES_DIR_NAME, delete_copies, is_copy};
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::log_ends::files_of;
-use crate::index::removed::Removed;
-use crate::read::frame_span::{sequences_beside, versions_beside};
-use crate::read::visibility::Showing;
+use crate::directory::log_ends::list_dir;
+use crate::index::removed::RemovedEvents;
+use crate::read::frame_span::{sequences_in_frame, versions_in_frame};
+use crate::read::visibility::ReadMode;
 use crate::segment::event_codec::{append_time_of_body, is_salted};
 use crate::segment::redact::{FIX_LEN, content_len};
 
@@ -36,7 +36,7 @@ impl Database {
     /// returned as erased.
     #[must_use]
     pub fn with_trimmed(&self) -> Self {
-        Self { showing: Showing::WithTrimmed, ..self.clone() }
+        Self { showing: ReadMode::WithTrimmed, ..self.clone() }
     }
 
     /// Sets whether new transactions include a random salt, which keeps their checksum from revealing content that is
@@ -77,7 +77,7 @@ impl Database {
     /// # Errors
     /// Fails if this node does not store the bucket, or a record cannot be read.
     pub async fn removal_status(&self, bucket_id: u16) -> Result<RemovalStatus, ReadError> {
-        Ok(self.with_loaded_removals(PartitionId::new(bucket_id)).await?.removals.state().status())
+        Ok(self.bucket_with_removals(PartitionId::new(bucket_id)).await?.removals.state().status())
     }
 
     /// Returns the amount of free disk space below which appends are currently refused. This can exceed
@@ -159,15 +159,15 @@ impl Database {
         stream_id: &StreamId,
         version: u64,
     ) -> Result<Option<FrameOutline>, ReadError> {
-        let bucket = self.with_loaded_removals(partition).await?;
+        let bucket = self.bucket_with_removals(partition).await?;
         let segment_set = &bucket.segment_set;
         let end = segment_set.end_of_stream(partition.get(), stream_id, false).await?;
         if version >= end.next_version {
             return Ok(None);
         }
-        let versions = versions_beside(segment_set, &end, version).await?;
-        let sequences = sequences_beside(segment_set, &end.stream, version).await?;
-        let removed = bucket.removals.of(partition.get()).unwrap_or_default();
+        let versions = versions_in_frame(segment_set, &end, version).await?;
+        let sequences = sequences_in_frame(segment_set, &end.stream, version).await?;
+        let removed = bucket.removals.for_partition(partition.get()).unwrap_or_default();
         Ok(versions.zip(sequences).map(|(versions, sequences)| FrameOutline {
             visible: sequences.clone().filter(|it| !removed.trimmed.contains(*it)).collect(),
             undoable: sequences.clone().filter(|it| removed.undoable.contains(*it)).collect(),
@@ -187,10 +187,10 @@ impl Database {
         max: usize,
     ) -> Result<Vec<u64>, ReadError> {
         let removed = self
-            .with_loaded_removals(partition)
+            .bucket_with_removals(partition)
             .await?
             .removals
-            .of(partition.get())
+            .for_partition(partition.get())
             .unwrap_or_default();
         let mut sequences = removed.undoable.iter();
         sequences.advance_back_to(before);
@@ -207,13 +207,13 @@ impl Database {
         bucket_id: u16,
         grace: Duration,
     ) -> Result<Option<Transaction>, ReadError> {
-        let bucket = self.with_loaded_removals(PartitionId::new(bucket_id)).await?;
+        let bucket = self.bucket_with_removals(PartitionId::new(bucket_id)).await?;
         let is_due = {
             let state = bucket.removals.state();
-            let elapsed = bucket.removals.elapsed(&state, self.store.io.clock().now());
+            let elapsed = bucket.removals.grace_elapsed(&state, self.store.io.clock().now());
             state.is_grace_note_due(elapsed, grace)
         };
-        Ok(is_due.then(|| self.grace_note_of(&bucket, grace)))
+        Ok(is_due.then(|| self.build_grace_note(&bucket, grace)))
     }
 
     /// Returns a transaction that records how much of the grace period of a bucket's trims has elapsed. Unlike
@@ -226,13 +226,13 @@ impl Database {
         bucket_id: u16,
         grace: Duration,
     ) -> Result<Transaction, ReadError> {
-        let bucket = self.with_loaded_removals(PartitionId::new(bucket_id)).await?;
-        Ok(self.grace_note_of(&bucket, grace))
+        let bucket = self.bucket_with_removals(PartitionId::new(bucket_id)).await?;
+        Ok(self.build_grace_note(&bucket, grace))
     }
 
-    fn grace_note_of(&self, bucket: &Bucket, grace: Duration) -> Transaction {
+    fn build_grace_note(&self, bucket: &Bucket, grace: Duration) -> Transaction {
         let state = bucket.removals.state();
-        let elapsed = bucket.removals.elapsed(&state, self.store.io.clock().now());
+        let elapsed = bucket.removals.grace_elapsed(&state, self.store.io.clock().now());
         // Cap the elapsed time. If this log record is overdue, the bucket was not accepting writes, so nobody could
         // undo a trim. That downtime must not use up the grace period.
         let [elapsed_ms, grace_ms] = [elapsed.min(GRACE_SAVE_INTERVAL), grace]
@@ -280,11 +280,11 @@ impl Database {
     /// files that only the operator may delete.
     async fn has_no_leftovers(&self, bucket_id: u16, is_open: bool) -> Result<bool, DiskError> {
         let (io, dir) = (&self.store.io, bucket_dir(&self.store.recovery.dir, bucket_id));
-        let (entries, mut kept) = (files_of(io, &dir).await?, Vec::new());
+        let (entries, mut kept) = (list_dir(io, &dir).await?, Vec::new());
         for entry in &entries {
-            if entry.name == DAMAGED_NAME {
-                let folder = dir.join(DAMAGED_NAME);
-                let files = files_of(io, &folder).await?.into_iter();
+            if entry.name == COPIES_DIR_NAME {
+                let folder = dir.join(COPIES_DIR_NAME);
+                let files = list_dir(io, &folder).await?.into_iter();
                 kept.extend(files.filter(|it| !is_copy(&it.name)).map(|it| folder.join(it.name)));
             } else if entry.name.starts_with(DIVERGED_PREFIX)
                 || entry.name.rsplit('.').next() == Some("new")
@@ -303,34 +303,37 @@ impl Database {
             && (is_open || entries.iter().all(|entry| entry.kind != EntryKind::File)))
     }
 
-    async fn with_loaded_removals(&self, partition: PartitionId) -> Result<Arc<Bucket>, ReadError> {
+    async fn bucket_with_removals(&self, partition: PartitionId) -> Result<Arc<Bucket>, ReadError> {
         let bucket = self.bucket_or_error(partition)?.into_owned();
         bucket.load_removals().await?;
         Ok(bucket)
     }
 
-    async fn begin_outlines(&self, partition: PartitionId) -> Result<(Self, Outlines), ReadError> {
+    async fn begin_outlines(
+        &self,
+        partition: PartitionId,
+    ) -> Result<(Self, OutlineCollector), ReadError> {
         let removed = self
-            .with_loaded_removals(partition)
+            .bucket_with_removals(partition)
             .await?
             .removals
-            .of(partition.get())
+            .for_partition(partition.get())
             .unwrap_or_default();
         Ok((
-            Self { showing: Showing::Stored, ..self.clone() },
-            Outlines { removed, found: Vec::new() },
+            Self { showing: ReadMode::Stored, ..self.clone() },
+            OutlineCollector { removed, found: Vec::new() },
         ))
     }
 }
 
 /// A visitor that collects an `Outline` of each event. It reads the append time from `EventRef::body`, which must
 /// therefore be a whole frame body.
-struct Outlines {
-    removed: Arc<Removed>,
+struct OutlineCollector {
+    removed: Arc<RemovedEvents>,
     found: Vec<Outline>,
 }
 
-impl EventVisitor for Outlines {
+impl EventVisitor for OutlineCollector {
     fn expect(&mut self, events: usize) {
         self.found.reserve(events);
     }

@@ -10,12 +10,12 @@ use super::folders::make_missing;
 use super::{Store, on_own_thread};
 use crate::base::error::OpenError;
 use crate::directory::data_dir::{REMOVED_NAME, bucket_dir};
-use crate::directory::log_ends::files_of;
-use crate::directory::state_file::{STATE_NAME, SlotState, Slots, SlotsRead};
+use crate::directory::log_ends::list_dir;
+use crate::directory::state_file::{LoadedState, PersistentState, STATE_NAME, StateFile};
 use crate::recovery;
 use crate::replica::{Membership, ReplicaLog};
-use crate::segment::around::Unreadable;
 use crate::segment::file::SegmentFile;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The name prefix of the numbered folders into which a diverged replica's files are moved.
 pub(super) const DIVERGED_PREFIX: &str = "diverged-";
@@ -37,16 +37,20 @@ impl Store {
             let dir = bucket_dir(&settings.dir, bucket_id);
             make_missing(&io, &settings.dir, &[bucket_id]).await?;
             finish_removal(&io, &dir).await?;
-            notes.forget_end(bucket_id).await?;
-            let fresh = SlotState::solo(bucket_id + 1, settings.manifest.incarnation);
-            renew_state(&io, &dir, SlotState { replica_id: id, members, flags: 0, ..fresh })
-                .await?;
+            notes.remove_end(bucket_id).await?;
+            let fresh = PersistentState::standalone(bucket_id + 1, settings.manifest.incarnation);
+            replace_state(
+                &io,
+                &dir,
+                PersistentState { replica_id: id, members, flags: 0, ..fresh },
+            )
+            .await?;
             let recovered = recovery::open::recover(&io, bucket_id, &settings).await;
             drop(held);
             recovered
         };
         let recovered = on_own_thread(&self.io, work).await?;
-        let mut running = self.running();
+        let mut running = self.bucket_tasks();
         if self.is_closing.load(Ordering::Acquire) {
             return Err(OpenError::Interrupted);
         }
@@ -54,7 +58,7 @@ impl Store {
         let log = started.log.clone().ok_or(OpenError::Interrupted)?;
         running.insert(bucket_id, started);
         drop(running);
-        self.indexes.buckets_changed();
+        self.indexes.on_buckets_changed();
         Ok(log)
     }
 
@@ -66,8 +70,8 @@ impl Store {
         let dir = bucket_dir(&self.recovery.dir, bucket_id);
         let work = async move {
             finish_set_aside(&io, &dir).await?;
-            if files_of(&io, &dir).await?.is_empty() {
-                return Ok(notes.forget_end(bucket_id).await?);
+            if list_dir(&io, &dir).await?.is_empty() {
+                return Ok(notes.remove_end(bucket_id).await?);
             }
             // Rename the state file to mark the replica as removed. A rename is atomic and works on a full disk, so
             // startup finds either the whole replica or the marker.
@@ -78,7 +82,7 @@ impl Store {
             io.disk().sync_dir(&dir).await?;
             io.mark(site!("replica.being_deleted"));
             delete_files(&io, &dir).await?;
-            let forgotten = notes.forget_end(bucket_id).await;
+            let forgotten = notes.remove_end(bucket_id).await;
             drop(lock);
             Ok(forgotten?)
         };
@@ -89,13 +93,13 @@ impl Store {
     pub(crate) async fn set_replica_aside(&self, bucket_id: u16) -> Result<PathBuf, OpenError> {
         self.close_replica(bucket_id).await;
         for partition in self.feed.partitions_of(bucket_id, self.settings.bucket_count) {
-            self.feed.disown(partition);
+            self.feed.clear_remote_watermark(partition);
         }
         let lock = self.dir_lock().ok_or(OpenError::Interrupted)?;
         let (io, notes) = (self.io.clone(), Arc::clone(&self.notes));
         let dir = bucket_dir(&self.recovery.dir, bucket_id);
         let work = async move {
-            let entries = files_of(&io, &dir).await?;
+            let entries = list_dir(&io, &dir).await?;
             let numbers = entries.iter().filter_map(|it| it.name.strip_prefix(DIVERGED_PREFIX));
             let last = numbers.filter_map(|number| number.parse::<u32>().ok()).max();
             let name = format!("{DIVERGED_PREFIX}{}", last.unwrap_or(0).saturating_add(1));
@@ -104,7 +108,7 @@ impl Store {
             io.disk().rename(&dir.join(STATE_NAME), &marker).await?;
             io.disk().sync_dir(&dir).await?;
             finish_set_aside(&io, &dir).await?;
-            notes.forget_end(bucket_id).await?;
+            notes.remove_end(bucket_id).await?;
             drop(lock);
             Ok(dir.join(name))
         };
@@ -117,20 +121,20 @@ impl Store {
         if let Some(open) = self.buckets.remove(bucket_id) {
             open.bucket.close();
             open.stop.cancel();
-            open.bucket.segment_set.repairs.end();
+            open.bucket.segment_set.repairs.close();
             open.bucket.maintain_wake.notify_one();
         }
-        let ending = self.running().get_mut(&bucket_id).map(|running| {
+        let ending = self.bucket_tasks().get_mut(&bucket_id).map(|running| {
             running.log.take().iter().for_each(ReplicaLog::close);
             running.released.clone()
         });
         if let Some(released) = ending {
             released.cancelled().await;
-            self.running().remove(&bucket_id);
-            self.indexes.buckets_changed();
+            self.bucket_tasks().remove(&bucket_id);
+            self.indexes.on_buckets_changed();
         }
         for partition in self.feed.partitions_of(bucket_id, self.settings.bucket_count) {
-            self.feed.forget(partition);
+            self.feed.reset_watermark(partition);
         }
     }
 }
@@ -140,7 +144,7 @@ impl Store {
 /// # Errors
 /// Fails on a disk error.
 pub(super) async fn has_replica(io: &Io, dir: &Path) -> Result<bool, DiskError> {
-    let entries = files_of(io, dir).await?;
+    let entries = list_dir(io, dir).await?;
     if entries.iter().any(|entry| set_aside_folder(entry).is_some()) {
         return finish_set_aside(io, dir).await.map(|()| false);
     }
@@ -156,9 +160,9 @@ pub(super) async fn has_replica(io: &Io, dir: &Path) -> Result<bool, DiskError> 
     }
     // The state file is made durable before the first segment is created. With neither a valid state file nor a
     // segment, the replica's creation was interrupted, so it has not voted or stored anything.
-    Ok(match Slots::read(io, dir, Unreadable::IsDamage).await? {
-        SlotsRead::Nothing | SlotsRead::BothDamaged => false,
-        SlotsRead::State(_) | SlotsRead::Unreadable(_) => true,
+    Ok(match StateFile::read(io, dir, OnUnreadable::Corrupt).await? {
+        LoadedState::Nothing | LoadedState::BothCorrupt => false,
+        LoadedState::State(_) | LoadedState::Unreadable(_) => true,
     })
 }
 
@@ -176,7 +180,7 @@ fn set_aside_folder(entry: &Entry) -> Option<&str> {
 /// Durably finishes moving a diverged replica's files into their subfolder, if such a move has begun. The state file is
 /// moved last.
 async fn finish_set_aside(io: &Io, dir: &Path) -> Result<(), DiskError> {
-    let entries = files_of(io, dir).await?;
+    let entries = list_dir(io, dir).await?;
     let found = entries.iter().find_map(|entry| Some((entry, set_aside_folder(entry)?)));
     let Some((marker, folder)) = found else { return Ok(()) };
     let folder = dir.join(folder);
@@ -199,7 +203,7 @@ async fn finish_set_aside(io: &Io, dir: &Path) -> Result<(), DiskError> {
 /// Durably deletes the files of a bucket, ending with the file that marks the replica as removed. Keeps subfolders,
 /// since they contain data saved for the operator.
 async fn delete_files(io: &Io, dir: &Path) -> Result<(), DiskError> {
-    let files = files_of(io, dir).await?.into_iter().filter(|entry| entry.kind == EntryKind::File);
+    let files = list_dir(io, dir).await?.into_iter().filter(|entry| entry.kind == EntryKind::File);
     let (last, first): (Vec<_>, Vec<_>) = files.partition(|entry| entry.name == REMOVED_NAME);
     for entries in [first, last] {
         for entry in entries {
@@ -211,12 +215,12 @@ async fn delete_files(io: &Io, dir: &Path) -> Result<(), DiskError> {
 }
 
 /// Durably replaces the state file, keeping the old term and durable commit index.
-async fn renew_state(io: &Io, dir: &Path, mut state: SlotState) -> Result<(), DiskError> {
-    if let SlotsRead::State(old) = Slots::read(io, dir, Unreadable::IsDamage).await? {
+async fn replace_state(io: &Io, dir: &Path, mut state: PersistentState) -> Result<(), DiskError> {
+    if let LoadedState::State(old) = StateFile::read(io, dir, OnUnreadable::Corrupt).await? {
         (state.term, state.durable_commit) = (old.term, old.durable_commit);
     }
     io.remove_if_present(&dir.join(STATE_NAME)).await?;
-    let mut slots = Slots::open(io, dir, state).await?;
+    let mut slots = StateFile::open(io, dir, state).await?;
     if let Err(error) = slots.save(|_| {}).await {
         // Delete the empty state file. If startup found it next to a log, it would conclude that the replica has lost
         // its votes.

@@ -5,36 +5,36 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, File, Io, mutant};
 
-use super::continuity::Continuity;
+use super::continuity::ContinuityCheck;
 use super::indexes;
 use super::report::{
     BucketReport, FindingLocation, Findings, LogEnding, PartitionReport, Problem, VerifyDepth,
     VerifyProgress,
 };
 use super::run::OnProgress;
-use super::{removals, runs, slots};
+use super::{removals, runs, state_slots};
 use crate::base::limits::{MAX_FINDINGS, MAX_ROLLED_SEGMENTS};
 use crate::checkpoint;
 use crate::directory::data_dir::bucket_dir;
-use crate::directory::log_ends::{End, files_of};
+use crate::directory::log_ends::{SavedEnd, list_dir};
 use crate::directory::manifest::Manifest;
 use crate::directory::state_file::STATE_NAME;
 use crate::index::removed::frames::has_redacted;
 use crate::recovery::found_segments::{
-    Evidence, FoundSegment, Purpose, find_segments, recall_without_header,
+    FoundSegment, OpenPurpose, TailContext, find_segments, load_orphan_checkpoint,
 };
 use crate::recovery::tail_scan::TailScan;
 use crate::recovery::terms::BASE_INDEX;
-use crate::recovery::verdict::{NextGood, Verdict};
-use crate::segment::around::Unreadable;
+use crate::recovery::verdict::{ResumePoint, TailVerdict};
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 use crate::segment::reader::{FrameReader, ScanError};
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The number of bytes between progress reports.
 const PROGRESS_STEP: u64 = 16 << 20;
 
 /// A range of consecutive valid frames. It is read again if the check needs several passes over the log.
-struct Run {
+struct FrameRange {
     number: u64,
     file: Arc<dyn File>,
     from: ActiveSegment,
@@ -42,11 +42,11 @@ struct Run {
 }
 
 /// The result of checking the end of a segment.
-enum Step {
+enum SegmentOutcome {
     /// The segment ended cleanly. The log continues from this position, or ends there.
     Next(LogEnd),
     /// Corruption extends to the end of the segment, so the next segment's header cannot be checked against it.
-    Damaged,
+    Corrupt,
     /// The log ends here.
     Last(LogEnding),
 }
@@ -58,7 +58,7 @@ pub(super) struct BucketCheck<'a> {
     manifest: &'a Manifest,
     depth: VerifyDepth,
     findings: &'a mut Findings,
-    continuity: Continuity,
+    continuity: ContinuityCheck,
     report: BucketReport,
     durable_index: u64,
     /// Whether the log is replicated on other nodes.
@@ -67,9 +67,9 @@ pub(super) struct BucketCheck<'a> {
     checkpointed: u64,
     /// Whether the segment being read has a redacted event.
     is_redacted: bool,
-    runs: Vec<Run>,
+    runs: Vec<FrameRange>,
     /// The log's end position as recorded in the file `ends`.
-    noted: Option<End>,
+    noted: Option<SavedEnd>,
     /// The segment and offset after the last valid frame.
     reached: (u64, u64),
 }
@@ -99,7 +99,7 @@ impl<'a> BucketCheck<'a> {
             manifest,
             depth,
             findings,
-            continuity: Continuity::new(bucket_id, manifest, budget),
+            continuity: ContinuityCheck::new(bucket_id, manifest, budget),
             report,
             durable_index: 0,
             is_replica: false,
@@ -112,7 +112,7 @@ impl<'a> BucketCheck<'a> {
     }
 
     /// Sets the end position recorded in the file `ends`. A shorter log is reported as corrupt.
-    pub(super) fn with_end(self, noted: Option<End>) -> Self {
+    pub(super) fn with_saved_end(self, noted: Option<SavedEnd>) -> Self {
         Self { noted, ..self }
     }
 
@@ -121,27 +121,28 @@ impl<'a> BucketCheck<'a> {
         mut self,
         on_progress: OnProgress<'_>,
     ) -> Result<(BucketReport, impl Iterator<Item = PartitionReport>), DiskError> {
-        let state = slots::check(self.io, &self.dir, self.findings).await?;
+        let state = state_slots::check(self.io, &self.dir, self.findings).await?;
         self.durable_index = state.as_ref().map_or(0, |state| state.durable_commit);
-        self.is_replica = state.as_ref().is_some_and(|state| !state.is_alone());
+        self.is_replica = state.as_ref().is_some_and(|state| !state.is_sole_member());
         let first_number = state.map_or(1, |state| state.first_segment);
-        let found = self.list().await?;
-        self.walk(&found, first_number, on_progress).await?;
+        let found = self.list_segments().await?;
+        self.check_segments(&found, first_number, on_progress).await?;
         if !mutant!(self.io, verify_ignores_ends) {
-            self.compare_end(&found);
+            self.check_saved_end(&found);
         }
         if found.is_empty() && self.noted.is_none() && self.durable_index > BASE_INDEX {
             // The state file shows that the log had entries, so its segments are missing even though `ends` has no
             // record of them.
-            self.findings.damage(FindingLocation::segment(first_number), Problem::MissingSegment);
-            self.end(LogEnding::Damaged);
+            self.findings
+                .add_corruption(FindingLocation::segment(first_number), Problem::MissingSegment);
+            self.set_ending(LogEnding::Damaged);
         }
         if self.depth != VerifyDepth::Quick {
             runs::check(self.io, &self.dir, &found, self.findings).await?;
             super::secondary::check(self.io, &self.dir, &found, self.findings).await?;
         }
         while self.continuity.end_pass(self.findings) {
-            self.pass_again(on_progress).await?;
+            self.run_extra_pass(on_progress).await?;
         }
         let partition_count = self.manifest.partition_count;
         let (visible, hidden): (Vec<_>, Vec<_>) =
@@ -151,19 +152,19 @@ impl<'a> BucketCheck<'a> {
         Ok((self.report, visible.into_iter()))
     }
 
-    async fn list(&mut self) -> Result<Vec<FoundSegment>, DiskError> {
-        let entries = files_of(self.io, &self.dir).await?;
+    async fn list_segments(&mut self) -> Result<Vec<FoundSegment>, DiskError> {
+        let entries = list_dir(self.io, &self.dir).await?;
         let list =
-            find_segments(self.io, &self.dir, &entries, Purpose::Check, Unreadable::IsDamage)
+            find_segments(self.io, &self.dir, &entries, OpenPurpose::Check, OnUnreadable::Corrupt)
                 .await?;
         if !list.is_empty() && entries.iter().all(|entry| entry.name != STATE_NAME) {
-            self.findings.repairable(FindingLocation::BUCKET, Problem::MissingState);
+            self.findings.add_repairable(FindingLocation::BUCKET, Problem::MissingState);
         }
         removals::check(self.io, &self.dir, &entries, &list, self.findings).await?;
         Ok(list)
     }
 
-    async fn walk(
+    async fn check_segments(
         &mut self,
         found: &[FoundSegment],
         first_number: u64,
@@ -179,23 +180,26 @@ impl<'a> BucketCheck<'a> {
         let mut left = found;
         while let Some((segment, later)) = left.split_first() {
             for missing in next_number..segment.number {
-                self.findings.damage(FindingLocation::segment(missing), Problem::MissingSegment);
+                self.findings
+                    .add_corruption(FindingLocation::segment(missing), Problem::MissingSegment);
                 self.report.ending = LogEnding::Damaged;
                 expected = None;
             }
             (next_number, left) = (segment.number + 1, later);
-            let Some(header) = self.header(segment, expected, later).await? else { return Ok(()) };
-            let step = self.segment(segment, header, later, on_progress).await?;
+            let Some(header) = self.check_header(segment, expected, later).await? else {
+                return Ok(());
+            };
+            let step = self.check_segment(segment, header, later, on_progress).await?;
             match step {
-                Step::Next(end) => {
+                SegmentOutcome::Next(end) => {
                     expected = Some(ActiveSegment::resume(header, end).roll().next_header());
                 }
-                Step::Damaged => {
+                SegmentOutcome::Corrupt => {
                     self.report.ending = LogEnding::Damaged;
                     expected = None;
                 }
-                Step::Last(ending) => {
-                    self.end(ending);
+                SegmentOutcome::Last(ending) => {
+                    self.set_ending(ending);
                     return Ok(());
                 }
             }
@@ -204,21 +208,22 @@ impl<'a> BucketCheck<'a> {
     }
 
     /// Reports corruption if the log is shorter than its saved end.
-    fn compare_end(&mut self, found: &[FoundSegment]) {
+    fn check_saved_end(&mut self, found: &[FoundSegment]) {
         let Some(noted) = self.noted.filter(|noted| noted.place > self.reached) else { return };
         let (segment, _) = noted.place;
         // Ignore segment files after the recorded end, which may be preallocated and unused.
         let last = found.iter().map(|found| found.number).filter(|number| *number <= segment).max();
         for missing in (last.unwrap_or(0) + 1..=segment).take(MAX_FINDINGS) {
-            self.findings.damage(FindingLocation::segment(missing), Problem::MissingSegment);
+            self.findings
+                .add_corruption(FindingLocation::segment(missing), Problem::MissingSegment);
         }
         let problem = Problem::Shortened { noted: noted.to_string() };
-        self.findings.damage(FindingLocation::BUCKET, problem);
-        self.end(LogEnding::Damaged);
+        self.findings.add_corruption(FindingLocation::BUCKET, problem);
+        self.set_ending(LogEnding::Damaged);
     }
 
     /// Sets the log ending in the report, unless it already records a torn or corrupt ending.
-    fn end(&mut self, ending: LogEnding) {
+    fn set_ending(&mut self, ending: LogEnding) {
         if self.report.ending == LogEnding::Clean {
             self.report.ending = ending;
         }
@@ -226,7 +231,7 @@ impl<'a> BucketCheck<'a> {
 
     /// Checks a segment's header and returns it, or returns `expected` if the stored header is corrupt. Returns `None`
     /// if the log ends before this segment.
-    async fn header(
+    async fn check_header(
         &mut self,
         segment: &FoundSegment,
         expected: Option<SegmentHeader>,
@@ -234,7 +239,7 @@ impl<'a> BucketCheck<'a> {
     ) -> Result<Option<SegmentHeader>, DiskError> {
         let cause = match (&segment.header, expected) {
             (Ok(header), Some(expected)) => {
-                self.compare(header, &expected);
+                self.compare_headers(header, &expected);
                 return Ok(Some(*header));
             }
             (Ok(header), None) => return Ok(Some(*header)),
@@ -245,7 +250,7 @@ impl<'a> BucketCheck<'a> {
             before.unwrap_or(LogEnd { next_index: 0, last_term: 0, chain: 0, end_offset: 0 });
         let start = LogEnd { end_offset: 0, ..before };
         if let Some(expected) = expected {
-            let (_, durable_index) = recall_without_header(
+            let (_, durable_index) = load_orphan_checkpoint(
                 self.io,
                 &self.dir,
                 self.report.bucket_id,
@@ -256,17 +261,17 @@ impl<'a> BucketCheck<'a> {
             .await;
             self.durable_index = self.durable_index.max(durable_index);
         }
-        let (verdict, tail_scan) = self.judge(segment, start, later).await?;
+        let (verdict, tail_scan) = self.classify_end(segment, start, later).await?;
         let place = FindingLocation::at(segment.number, 0);
         match verdict {
-            Verdict::CleanEnd => {}
-            Verdict::Torn => {
+            TailVerdict::CleanEnd => {}
+            TailVerdict::Torn => {
                 let bytes = tail_scan.nonzero_end;
-                self.findings.repairable(place, Problem::TornEnd { bytes });
-                self.end(LogEnding::Torn);
+                self.findings.add_repairable(place, Problem::TornEnd { bytes });
+                self.set_ending(LogEnding::Torn);
             }
-            Verdict::CorruptMiddle { .. } | Verdict::CorruptTail => {
-                self.findings.damage(place, Problem::SegmentHeader { cause });
+            TailVerdict::CorruptMiddle { .. } | TailVerdict::CorruptTail => {
+                self.findings.add_corruption(place, Problem::SegmentHeader { cause });
                 self.report.ending = LogEnding::Damaged;
                 // The previous segment determines the whole header, so the frames can still be checked.
                 return Ok(expected);
@@ -275,7 +280,7 @@ impl<'a> BucketCheck<'a> {
         Ok(None)
     }
 
-    fn compare(&mut self, found: &SegmentHeader, expected: &SegmentHeader) {
+    fn compare_headers(&mut self, found: &SegmentHeader, expected: &SegmentHeader) {
         let fields = [
             ("group", u64::from(found.group), u64::from(expected.group)),
             ("number", found.number, expected.number),
@@ -292,19 +297,19 @@ impl<'a> BucketCheck<'a> {
         for (field, found, wanted) in fields {
             if found != wanted {
                 let problem = Problem::HeaderField { field, expected: wanted, found };
-                self.findings.damage(FindingLocation::at(expected.number, 0), problem);
+                self.findings.add_corruption(FindingLocation::at(expected.number, 0), problem);
                 self.report.ending = LogEnding::Damaged;
             }
         }
     }
 
-    async fn segment(
+    async fn check_segment(
         &mut self,
         segment: &FoundSegment,
         header: SegmentHeader,
         later: &[FoundSegment],
         on_progress: OnProgress<'_>,
-    ) -> Result<Step, DiskError> {
+    ) -> Result<SegmentOutcome, DiskError> {
         self.report.segments += 1;
         self.checkpointed = 0;
         self.is_redacted = false;
@@ -312,20 +317,24 @@ impl<'a> BucketCheck<'a> {
         if self.depth == VerifyDepth::Quick
             && segment.has_index
             && let Some(next) = next
-            && let Some(end) = self.trust_index(segment, next).await?
+            && let Some(end) = self.count_from_index(segment, next).await?
         {
-            return Ok(Step::Next(end));
+            return Ok(SegmentOutcome::Next(end));
         }
         if !segment.has_index || next.is_none() {
-            let recalled =
-                checkpoint::file::recall(self.io, &self.dir, &header, self.manifest.hash_seed)
-                    .await;
+            let recalled = checkpoint::file::load_checkpoint(
+                self.io,
+                &self.dir,
+                &header,
+                self.manifest.hash_seed,
+            )
+            .await;
             let marked = recalled.marker.map_or(0, |marker| marker.index);
             self.checkpointed = recalled.end.map_or(0, |end| end.end_offset);
             self.durable_index = self.durable_index.max(marked);
         }
-        let (step, is_whole) = self.frames(segment, header, later, on_progress).await?;
-        if let (Step::Next(end), true) = (&step, is_whole)
+        let (step, is_whole) = self.check_frames(segment, header, later, on_progress).await?;
+        if let (SegmentOutcome::Next(end), true) = (&step, is_whole)
             && next.is_some()
         {
             let is_recent = later.len() <= MAX_ROLLED_SEGMENTS;
@@ -334,7 +343,7 @@ impl<'a> BucketCheck<'a> {
                 false if is_recent => {}
                 false => {
                     let place = FindingLocation::segment(segment.number);
-                    self.findings.repairable(place, Problem::MissingIndex);
+                    self.findings.add_repairable(place, Problem::MissingIndex);
                 }
             }
         }
@@ -343,7 +352,7 @@ impl<'a> BucketCheck<'a> {
 
     /// Reads a segment's frame and event counts from its index file instead of scanning it, and returns the segment's
     /// end. Returns `None` if the index file is unusable.
-    async fn trust_index(
+    async fn count_from_index(
         &mut self,
         segment: &FoundSegment,
         next: &SegmentHeader,
@@ -360,7 +369,7 @@ impl<'a> BucketCheck<'a> {
         let index = match opened {
             Ok(index) => index,
             Err(cause) => {
-                self.findings.repairable(place, Problem::Index { cause });
+                self.findings.add_repairable(place, Problem::Index { cause });
                 return Ok(None);
             }
         };
@@ -372,7 +381,7 @@ impl<'a> BucketCheck<'a> {
         self.report.last_index = footer.last_index;
         let hidden = self.manifest.partition_count.checked_add(self.report.bucket_id);
         for partition_id in (0..self.manifest.partition_count).chain(hidden) {
-            if let Some(part) = indexes::partition(&index, partition_id) {
+            if let Some(part) = indexes::partition_report(&index, partition_id) {
                 self.continuity.count_partition(part, place, self.findings);
             }
         }
@@ -388,7 +397,7 @@ impl<'a> BucketCheck<'a> {
         let place = FindingLocation::segment(segment.number);
         if segment.len != end.end_offset {
             let (expected, found) = (end.end_offset, segment.len);
-            self.findings.repairable(place, Problem::Length { expected, found });
+            self.findings.add_repairable(place, Problem::Length { expected, found });
         }
         let file = segment.file.clone();
         match indexes::compare(
@@ -403,60 +412,60 @@ impl<'a> BucketCheck<'a> {
         .await
         {
             Ok(None) => {}
-            Ok(Some(page)) => self.findings.repairable(place, Problem::IndexContent { page }),
-            Err(cause) => self.findings.repairable(place, Problem::Index { cause }),
+            Ok(Some(page)) => self.findings.add_repairable(place, Problem::IndexContent { page }),
+            Err(cause) => self.findings.add_repairable(place, Problem::Index { cause }),
         }
         Ok(())
     }
 
     /// Checks the frames of a segment. Returns how the segment ended, and whether it was free of corruption.
-    async fn frames(
+    async fn check_frames(
         &mut self,
         segment: &FoundSegment,
         header: SegmentHeader,
         later: &[FoundSegment],
         on_progress: OnProgress<'_>,
-    ) -> Result<(Step, bool), DiskError> {
+    ) -> Result<(SegmentOutcome, bool), DiskError> {
         let mut from = ActiveSegment::new(header);
         let mut is_whole = true;
         loop {
-            let (end, cause) = self.good_frames(segment, from, on_progress).await?;
+            let (end, cause) = self.check_valid_frames(segment, from, on_progress).await?;
             if end.end_offset < self.checkpointed {
                 self.durable_index = self.durable_index.max(end.next_index);
             }
-            let (verdict, tail_scan) = self.judge(segment, end, later).await?;
+            let (verdict, tail_scan) = self.classify_end(segment, end, later).await?;
             let place = FindingLocation::at(segment.number, end.end_offset);
             match verdict {
-                Verdict::CleanEnd => {
+                TailVerdict::CleanEnd => {
                     if tail_scan.nonzero_end > end.end_offset {
                         let end_offset = tail_scan.nonzero_end;
-                        self.findings.repairable(place, Problem::Garbage { end_offset });
+                        self.findings.add_repairable(place, Problem::Garbage { end_offset });
                     }
-                    return Ok((Step::Next(end), is_whole));
+                    return Ok((SegmentOutcome::Next(end), is_whole));
                 }
-                Verdict::Torn => {
+                TailVerdict::Torn => {
                     let bytes = tail_scan.nonzero_end - end.end_offset;
-                    self.findings.repairable(place, Problem::TornEnd { bytes });
-                    return Ok((Step::Last(LogEnding::Torn), is_whole));
+                    self.findings.add_repairable(place, Problem::TornEnd { bytes });
+                    return Ok((SegmentOutcome::Last(LogEnding::Torn), is_whole));
                 }
-                Verdict::CorruptTail => {
+                TailVerdict::CorruptTail => {
                     let problem = Problem::LostTail { first_index: end.next_index, cause };
-                    self.findings.damage(place, problem);
-                    return Ok((Step::Last(LogEnding::Damaged), false));
+                    self.findings.add_corruption(place, problem);
+                    return Ok((SegmentOutcome::Last(LogEnding::Damaged), false));
                 }
-                Verdict::CorruptMiddle { next } => {
+                TailVerdict::CorruptMiddle { next } => {
                     is_whole = false;
-                    self.end(LogEnding::Damaged);
-                    let (NextGood::Frame { index: next_index, .. }
-                    | NextGood::Segment { first_index: next_index, .. }) = next;
+                    self.set_ending(LogEnding::Damaged);
+                    let (ResumePoint::Frame { index: next_index, .. }
+                    | ResumePoint::Segment { first_index: next_index, .. }) = next;
                     let (first_index, last_index) = (end.next_index, next_index.saturating_sub(1));
                     let problem = Problem::LostFrames { first_index, last_index, cause };
-                    self.findings.damage(place, problem);
+                    self.findings.add_corruption(place, problem);
                     match (next, tail_scan.last_run) {
-                        (NextGood::Frame { .. }, Some(run)) => {
+                        (ResumePoint::Frame { .. }, Some(run)) => {
                             from = ActiveSegment::resume(header, run.start());
                         }
-                        _ => return Ok((Step::Damaged, false)),
+                        _ => return Ok((SegmentOutcome::Corrupt, false)),
                     }
                 }
             }
@@ -464,7 +473,7 @@ impl<'a> BucketCheck<'a> {
     }
 
     /// Checks consecutive valid frames starting at `from`. Returns where they end, and why.
-    async fn good_frames(
+    async fn check_valid_frames(
         &mut self,
         segment: &FoundSegment,
         from: ActiveSegment,
@@ -472,7 +481,7 @@ impl<'a> BucketCheck<'a> {
     ) -> Result<(LogEnd, String), DiskError> {
         let mut reader = FrameReader::open(segment.file.clone(), from)
             .await?
-            .where_unreadable(Unreadable::IsDamage);
+            .on_unreadable(OnUnreadable::Corrupt);
         let mut told = 0;
         let cause = loop {
             let frame = match reader.next().await {
@@ -483,10 +492,10 @@ impl<'a> BucketCheck<'a> {
             };
             if frame.offset >= told {
                 told = frame.offset + PROGRESS_STEP;
-                self.tell(segment.number, frame.offset, on_progress);
+                self.report_progress(segment.number, frame.offset, on_progress);
             }
             let place = FindingLocation::at(segment.number, frame.offset);
-            self.report.events += self.continuity.take(&frame, place, self.findings);
+            self.report.events += self.continuity.add_frame(&frame, place, self.findings);
             self.is_redacted = self.is_redacted || has_redacted(&frame);
             self.report.frames += 1;
             self.report.frame_bytes += frame.header.frame_len();
@@ -495,23 +504,23 @@ impl<'a> BucketCheck<'a> {
         let end = reader.segment().end();
         self.reached = (segment.number, end.end_offset);
         let (number, file) = (segment.number, segment.file.clone());
-        self.runs.push(Run { number, file, from, end_offset: end.end_offset });
+        self.runs.push(FrameRange { number, file, from, end_offset: end.end_offset });
         Ok((end, cause))
     }
 
-    fn tell(&self, segment: u64, offset: u64, on_progress: OnProgress<'_>) {
-        let (bucket_id, pass) = (self.report.bucket_id, self.continuity.pass() + 1);
+    fn report_progress(&self, segment: u64, offset: u64, on_progress: OnProgress<'_>) {
+        let (bucket_id, pass) = (self.report.bucket_id, self.continuity.current_pass() + 1);
         on_progress(VerifyProgress { bucket_id, segment, offset, pass });
     }
 
     /// Rereads all valid frames, to check the ids and streams that did not fit into memory in earlier passes.
-    async fn pass_again(&mut self, on_progress: OnProgress<'_>) -> Result<(), DiskError> {
+    async fn run_extra_pass(&mut self, on_progress: OnProgress<'_>) -> Result<(), DiskError> {
         let runs = std::mem::take(&mut self.runs);
         for run in &runs {
-            self.tell(run.number, run.from.end().end_offset, on_progress);
+            self.report_progress(run.number, run.from.end().end_offset, on_progress);
             let mut reader = FrameReader::open(run.file.clone(), run.from)
                 .await?
-                .where_unreadable(Unreadable::IsDamage);
+                .on_unreadable(OnUnreadable::Corrupt);
             while reader.segment().end().end_offset < run.end_offset {
                 let frame = match reader.next().await {
                     Ok(Some(frame)) => frame,
@@ -520,7 +529,7 @@ impl<'a> BucketCheck<'a> {
                     Ok(None) | Err(ScanError::Bad(_)) => break,
                 };
                 let place = FindingLocation::at(run.number, frame.offset);
-                self.continuity.take(&frame, place, self.findings);
+                self.continuity.add_frame(&frame, place, self.findings);
             }
         }
         self.runs = runs;
@@ -529,19 +538,19 @@ impl<'a> BucketCheck<'a> {
 
     /// Scans the bytes after a segment's last valid frame, and classifies them as a clean end, a torn write or
     /// corruption.
-    async fn judge(
+    async fn classify_end(
         &self,
         segment: &FoundSegment,
         expected: LogEnd,
         later: &[FoundSegment],
-    ) -> Result<(Verdict, TailScan), DiskError> {
-        let evidence = Evidence {
+    ) -> Result<(TailVerdict, TailScan), DiskError> {
+        let evidence = TailContext {
             manifest: self.manifest,
             durable_index: self.durable_index,
             is_replica: self.is_replica,
             noted: self.noted,
-            unreadable: Unreadable::IsDamage,
+            unreadable: OnUnreadable::Corrupt,
         };
-        evidence.judge(self.io, segment, expected, later).await
+        evidence.classify(self.io, segment, expected, later).await
     }
 }

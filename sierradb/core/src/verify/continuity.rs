@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 use super::report::{FindingLocation, Findings, PartitionReport, Problem};
 use crate::base::extension::{self, ExtensionError};
 use crate::directory::manifest::Manifest;
-use crate::segment::event_codec::{EventKeys, append_time_ns, event_keys};
+use crate::segment::event_codec::{DecodedEvent, append_time_ns, decode_events};
 use crate::segment::frame::{Frame, FrameKind};
 
 /// A partition and a full (unhashed) event id, in 18 bytes.
@@ -29,7 +29,7 @@ struct StreamEnd {
 
 /// Checks the sequences, versions, partition keys and ids of one bucket.
 #[derive(Debug)]
-pub(super) struct Continuity {
+pub(super) struct ContinuityCheck {
     bucket_id: u16,
     bucket_count: u16,
     budget: usize,
@@ -45,7 +45,7 @@ pub(super) struct Continuity {
     keys: Vec<(u16, u128)>,
 }
 
-impl Continuity {
+impl ContinuityCheck {
     pub(super) fn new(bucket_id: u16, manifest: &Manifest, budget: usize) -> Self {
         Self {
             bucket_id,
@@ -63,7 +63,7 @@ impl Continuity {
     }
 
     /// Returns the number of the current pass over the log, starting at 0.
-    pub(super) fn pass(&self) -> u64 {
+    pub(super) fn current_pass(&self) -> u64 {
         self.pass
     }
 
@@ -85,7 +85,7 @@ impl Continuity {
     }
 
     /// Checks the next frame of the log, and returns its number of events.
-    pub(super) fn take(
+    pub(super) fn add_frame(
         &mut self,
         frame: &Frame,
         place: FindingLocation,
@@ -96,10 +96,10 @@ impl Continuity {
             FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => return 0,
         }
         let unreadable = |cause: String| Problem::Transaction { index: frame.header.index, cause };
-        let (partition_key, events) = match event_keys(frame) {
+        let (partition_key, events) = match decode_events(frame) {
             Ok(found) => found,
             Err(error) => {
-                findings.damage(place, unreadable(error.to_string()));
+                findings.add_corruption(place, unreadable(error.to_string()));
                 return 0;
             }
         };
@@ -111,7 +111,7 @@ impl Continuity {
             let event = match event {
                 Ok(event) => event,
                 Err(error) => {
-                    findings.damage(place, unreadable(error.to_string()));
+                    findings.add_corruption(place, unreadable(error.to_string()));
                     break;
                 }
             };
@@ -119,10 +119,10 @@ impl Continuity {
             if self.pass == 0
                 && let Some(cause) = content_problem(&event)
             {
-                findings.damage(place, unreadable(cause));
+                findings.add_corruption(place, unreadable(cause));
             }
             if self.has_all_events {
-                self.take_event(frame.header.partition, partition_key, &event, place, findings);
+                self.add_event(frame.header.partition, partition_key, &event, place, findings);
             }
         }
         count
@@ -131,12 +131,12 @@ impl Continuity {
     fn check_frame(&mut self, frame: &Frame, place: FindingLocation, findings: &mut Findings) {
         let (partition, first) = (frame.header.partition, frame.header.first_sequence);
         if partition.checked_rem(self.bucket_count) != Some(self.bucket_id) {
-            findings.damage(place, Problem::ForeignPartition { partition_id: partition });
+            findings.add_corruption(place, Problem::ForeignPartition { partition_id: partition });
         }
         let time = append_time_ns(frame).unwrap_or(0);
         if time < self.last_append_ns {
             let last = self.last_append_ns;
-            findings.damage(place, Problem::AppendTime { last, found: time });
+            findings.add_corruption(place, Problem::AppendTime { last, found: time });
         }
         self.last_append_ns = self.last_append_ns.max(time);
         let count = u64::from(frame.header.event_count);
@@ -163,48 +163,48 @@ impl Continuity {
         let expected = if report.events == 0 { 0 } else { report.last_sequence + 1 };
         if first != expected {
             let problem = Problem::Sequence { partition_id: partition, expected, found: first };
-            findings.damage(place, problem);
+            findings.add_corruption(place, problem);
         }
         report.events += count;
         report.last_sequence = next.saturating_sub(1);
     }
 
-    fn take_event(
+    fn add_event(
         &mut self,
         partition: u16,
         partition_key: Uuid,
-        event: &EventKeys<'_>,
+        event: &DecodedEvent<'_>,
         place: FindingLocation,
         findings: &mut Findings,
     ) {
-        if self.is_mine(xxh3_64(event.event_id.as_bytes())) {
+        if self.is_in_pass(xxh3_64(event.event_id.as_bytes())) {
             self.ids.push((partition, *event.event_id.as_bytes()));
         }
         if let Ok(Some(key)) = extension::idempotency_key(event.extensions) {
             let hash = xxh3_128(key);
-            if self.is_mine(low_half(hash)) {
+            if self.is_in_pass(low_half(hash)) {
                 self.keys.push((partition, hash));
             }
         }
         let name = [&partition.to_le_bytes(), event.stream_id].concat();
         let hash = xxh3_128(&name);
-        if self.is_mine(low_half(hash)) {
+        if self.is_in_pass(low_half(hash)) {
             let found = StreamEnd { next_version: event.stream_version + 1, partition_key };
             let before = self.streams.insert(hash, found);
             check_stream(partition, event, before, found, place, findings);
         }
         if self.streams.len() + self.ids.len() + self.keys.len() > self.budget {
-            self.split();
+            self.double_passes();
         }
     }
 
-    fn is_mine(&self, hash: u64) -> bool {
+    fn is_in_pass(&self, hash: u64) -> bool {
         hash % self.passes == self.pass
     }
 
     /// Doubles the number of passes over the log to stay within the memory budget. Drops the ids and streams whose
     /// hashes now belong to a later pass.
-    fn split(&mut self) {
+    fn double_passes(&mut self) {
         self.passes *= 2;
         let (pass, passes) = (self.pass, self.passes);
         let is_mine = |hash: u64| hash % passes == pass;
@@ -222,7 +222,7 @@ impl Continuity {
                 && (*partition_id, *id) == *second
             {
                 let (partition_id, event_id) = (*partition_id, Uuid::from_bytes(*id));
-                findings.damage(
+                findings.add_corruption(
                     FindingLocation::BUCKET,
                     Problem::RepeatedId { partition_id, event_id },
                 );
@@ -234,7 +234,7 @@ impl Continuity {
                 && first == second
             {
                 let problem = Problem::RepeatedKey { partition_id: first.0 };
-                findings.damage(FindingLocation::BUCKET, problem);
+                findings.add_corruption(FindingLocation::BUCKET, problem);
             }
         }
         self.ids.clear();
@@ -247,7 +247,7 @@ impl Continuity {
 
 fn check_stream(
     partition_id: u16,
-    event: &EventKeys<'_>,
+    event: &DecodedEvent<'_>,
     before: Option<StreamEnd>,
     found: StreamEnd,
     place: FindingLocation,
@@ -257,19 +257,21 @@ fn check_stream(
     let expected = before.map_or(0, |before| before.next_version);
     if event.stream_version != expected {
         let (stream_id, found) = (stream_id(), event.stream_version);
-        findings.damage(place, Problem::Version { partition_id, stream_id, expected, found });
+        findings
+            .add_corruption(place, Problem::Version { partition_id, stream_id, expected, found });
     }
     if let Some(before) = before
         && before.partition_key != found.partition_key
     {
         let (expected, found) = (before.partition_key, found.partition_key);
         let stream_id = stream_id();
-        findings.damage(place, Problem::StreamKey { partition_id, stream_id, expected, found });
+        findings
+            .add_corruption(place, Problem::StreamKey { partition_id, stream_id, expected, found });
     }
 }
 
 /// Describes the problem with an event's stream id, name or extensions, if there is one.
-fn content_problem(event: &EventKeys<'_>) -> Option<String> {
+fn content_problem(event: &DecodedEvent<'_>) -> Option<String> {
     let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).is_ok();
     if !is_text(event.stream_id) || event.stream_id.contains(&0) {
         return Some(format!("event {} has an invalid stream id", event.position));

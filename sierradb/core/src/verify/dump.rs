@@ -7,12 +7,12 @@ use sierradb_io::{DiskError, File, Io, OpenOptions};
 use uuid::Uuid;
 
 use crate::directory::offline::open_segment;
-use crate::recovery::tail_scan::{Nature, inspect};
-use crate::segment::around::Unreadable;
+use crate::recovery::tail_scan::{TailKind, scan_tail};
 use crate::segment::event_codec::{EventFlags, decode_transaction};
 use crate::segment::file::{ActiveSegment, SegmentHeader};
 use crate::segment::frame::{Frame, FrameKind};
 use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// An item found in a segment file. It displays as one line, without a newline.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -174,19 +174,19 @@ pub async fn dump_segment(io: &Io, path: &Path, on_item: OnItem<'_>) -> Result<(
     let mut from = ActiveSegment::new(header);
     loop {
         let mut reader =
-            FrameReader::open(file.clone(), from).await?.where_unreadable(Unreadable::IsDamage);
+            FrameReader::open(file.clone(), from).await?.on_unreadable(OnUnreadable::Corrupt);
         let cause = loop {
             match reader.next().await {
-                Ok(Some(frame)) => tell_frame(&frame, on_item),
+                Ok(Some(frame)) => emit_frame(&frame, on_item),
                 Ok(None) => break None,
                 Err(ScanError::Disk(error)) => return Err(error),
                 Err(ScanError::Bad(bad)) => break Some(bad.cause.to_string()),
             }
         };
         let end = reader.segment().end();
-        let found = inspect(file.clone(), end, Unreadable::IsDamage).await?;
+        let found = scan_tail(file.clone(), end, OnUnreadable::Corrupt).await?;
         let (offset, file_len) = (end.end_offset, file.len().await?);
-        let Some(cause) = cause.filter(|_| found.nature != Nature::Zeros) else {
+        let Some(cause) = cause.filter(|_| found.nature != TailKind::Zeros) else {
             on_item(DumpItem::End { offset, file_len });
             return Ok(());
         };
@@ -206,7 +206,7 @@ fn header_item(header: &SegmentHeader) -> DumpItem {
     }
 }
 
-fn tell_frame(frame: &Frame, on_item: OnItem<'_>) {
+fn emit_frame(frame: &Frame, on_item: OnItem<'_>) {
     let header = &frame.header;
     on_item(DumpItem::Frame {
         offset: frame.offset,

@@ -12,7 +12,7 @@ use crate::cache::block_cache::{BlockCache, CacheOptions};
 use crate::export::with_footer;
 use crate::index::file::footer::Footer;
 use crate::index::file::page::PAGE_LEN;
-use crate::index::file::sealed::{Expect, SealedIndex};
+use crate::index::file::sealed::{ExpectedSegment, SealedIndex};
 use crate::segment::file::{FIRST_FRAME_OFFSET, LogEnd, SegmentFile, SegmentHeader};
 
 /// Returns the total size of the frames in a sealed segment of `used_len` bytes, excluding the segment header.
@@ -28,7 +28,7 @@ pub(super) async fn open(
     hash_seed: u64,
     end: LogEnd,
 ) -> Result<SealedIndex, String> {
-    let expect = Expect {
+    let expect = ExpectedSegment {
         segment_number: number,
         hash_seed,
         used_len: end.end_offset,
@@ -36,7 +36,7 @@ pub(super) async fn open(
         end_chain: end.chain,
     };
     let path = dir.join(SegmentFile::Index.name(number));
-    SealedIndex::open(io, &path, Some(expect), no_cache()).await.map_err(with_causes)
+    SealedIndex::open(io, &path, Some(expect), no_cache()).await.map_err(format_error_chain)
 }
 
 /// Returns a cache with no capacity, since each page is read only once.
@@ -45,7 +45,7 @@ pub(super) fn no_cache() -> Arc<BlockCache> {
 }
 
 /// Returns the event count and sequence range of a partition according to `index`.
-pub(super) fn partition(index: &SealedIndex, partition_id: u16) -> Option<PartitionReport> {
+pub(super) fn partition_report(index: &SealedIndex, partition_id: u16) -> Option<PartitionReport> {
     let entry = index.partition(partition_id).filter(|entry| entry.count > 0)?;
     let events = u64::from(entry.count);
     let (first_sequence, last_sequence) =
@@ -71,18 +71,20 @@ pub(super) async fn compare(
 ) -> Result<Option<u64>, String> {
     let number = header.number;
     let index = open(io, dir, number, hash_seed, end).await?;
-    index.check().await.map_err(with_causes)?;
+    index.check().await.map_err(format_error_chain)?;
     let used_len = Some(end.end_offset);
     let request =
-        seal::Request { dir, file, header, hash_seed, used_len, next: None, memory: None };
-    let mut expected =
-        seal::pages(&request, index.footer().format).await.map_err(with_causes)?.pages;
+        seal::SealRequest { dir, file, header, hash_seed, used_len, next: None, memory: None };
+    let mut expected = seal::encode_index(&request, index.footer().format)
+        .await
+        .map_err(format_error_chain)?
+        .pages;
     if is_redacted {
         set_digest(&mut expected, index.footer().segment_digest)
             .ok_or("the rebuilt index has no footer")?;
     }
     let path = dir.join(SegmentFile::Index.name(number));
-    let stored = io.disk().open(&path, OpenOptions::READ).await.map_err(with_causes)?;
+    let stored = io.disk().open(&path, OpenOptions::READ).await.map_err(format_error_chain)?;
     compare_pages(stored.as_ref(), &expected).await
 }
 
@@ -100,7 +102,7 @@ async fn compare_pages(stored: &dyn File, expected: &[Bytes]) -> Result<Option<u
     let mut offset = 0;
     for chunk in expected {
         let (mut found, read) = stored.read_at(BytesMut::zeroed(chunk.len()), offset).await;
-        found.truncate(read.map_err(with_causes)?);
+        found.truncate(read.map_err(format_error_chain)?);
         if found != chunk {
             let pages = chunk.chunks(PAGE_LEN).zip(found.chunks(PAGE_LEN));
             let same = pages.take_while(|(wanted, found)| wanted == found).count();
@@ -114,7 +116,7 @@ async fn compare_pages(stored: &dyn File, expected: &[Bytes]) -> Result<Option<u
 }
 
 /// Formats an error and its chain of sources on one line.
-pub(super) fn with_causes(error: impl std::error::Error) -> String {
+pub(super) fn format_error_chain(error: impl std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }

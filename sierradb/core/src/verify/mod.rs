@@ -13,7 +13,7 @@
 //!
 //! - No data is modified. Repairs belong to recovery and to [`repair`](crate::repair).
 //! - Corruption is a finding in the report. An error means that the check could not run.
-//! - Torn writes and corruption are told apart by the same [`verdict`](crate::recovery::verdict) that recovery uses.
+//! - Torn writes and corruption are told apart by the same [`classify_end`](crate::recovery::verdict) that recovery uses.
 //! - Memory for ids and streams is bounded: beyond
 //!   [`VERIFY_ENTRIES_PER_PASS`](crate::base::limits::VERIFY_ENTRIES_PER_PASS), they are checked in further passes.
 
@@ -26,7 +26,7 @@ pub(crate) mod report;
 pub(crate) mod run;
 mod runs;
 mod secondary;
-mod slots;
+mod state_slots;
 
 #[cfg(test)]
 mod tests;

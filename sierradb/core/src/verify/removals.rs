@@ -9,7 +9,7 @@ use crate::directory::journal::{JOURNAL_NAME, Journal};
 use crate::index::removed::RemovalState;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::recovery::found_segments::FoundSegment;
-use crate::segment::around::Unreadable;
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// Reports three problems, none of which loses events: an interrupted redaction, a corrupt redaction journal or
 /// `removals` file, and a corrupt copy of a compacted segment's header or block table.
@@ -22,23 +22,26 @@ pub(super) async fn check(
 ) -> Result<(), DiskError> {
     let has = |name| entries.iter().any(|entry| entry.name == name);
     if has(JOURNAL_NAME) {
-        match Journal::load(io, dir, Unreadable::IsDamage).await? {
-            Some(journal) => findings.repairable(
+        match Journal::load(io, dir, OnUnreadable::Corrupt).await? {
+            Some(journal) => findings.add_repairable(
                 FindingLocation::segment(journal.segment),
                 Problem::UnfinishedRedaction,
             ),
-            None => findings
-                .repairable(FindingLocation::BUCKET, Problem::RemovalFile { file: JOURNAL_NAME }),
+            None => findings.add_repairable(
+                FindingLocation::BUCKET,
+                Problem::RemovalFile { file: JOURNAL_NAME },
+            ),
         }
     }
     if has(REMOVALS_NAME) && RemovalState::load(io, dir).await?.is_none() {
-        findings.repairable(FindingLocation::BUCKET, Problem::RemovalFile { file: REMOVALS_NAME });
+        findings
+            .add_repairable(FindingLocation::BUCKET, Problem::RemovalFile { file: REMOVALS_NAME });
     }
     for segment in found {
         if let Some(compacted) = segment.view.as_ref().and_then(|view| view.compacted())
             && !compacted.has_intact_copies().await?
         {
-            findings.repairable(FindingLocation::segment(segment.number), Problem::BlockTable);
+            findings.add_repairable(FindingLocation::segment(segment.number), Problem::BlockTable);
         }
     }
     Ok(())

@@ -130,7 +130,7 @@ impl fmt::Display for Finding {
 /// A problem that a check can find.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum Problem {
     #[error("slot {slot} of the state file is unreadable, so the other slot is used: {cause}")]
     StateSlot { slot: u8, cause: String },
@@ -222,7 +222,7 @@ pub struct VerifyProgress {
 /// Why a directory could not be checked.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each message names its fields")]
+#[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum VerifyError {
     #[error("{dir} has no manifest; check that it is a data directory, or see `sierradb repair --manifest` if the manifest was lost", dir = dir.display())]
     NoDatabase { dir: PathBuf },
@@ -253,12 +253,12 @@ impl Findings {
     }
 
     /// Records a problem that startup repairs without data loss.
-    pub(super) fn repairable(&mut self, place: FindingLocation, problem: Problem) {
+    pub(super) fn add_repairable(&mut self, place: FindingLocation, problem: Problem) {
         self.push(Soundness::Repairable, place, problem);
     }
 
     /// Records a problem that may mean data loss.
-    pub(super) fn damage(&mut self, place: FindingLocation, problem: Problem) {
+    pub(super) fn add_corruption(&mut self, place: FindingLocation, problem: Problem) {
         self.push(Soundness::Damaged, place, problem);
     }
 

@@ -11,7 +11,7 @@ use super::report::{
 use crate::base::error::OpenError;
 use crate::base::limits::VERIFY_ENTRIES_PER_PASS;
 use crate::directory::data_dir;
-use crate::directory::log_ends::Ends;
+use crate::directory::log_ends::LogEnds;
 use crate::directory::manifest::Manifest;
 use crate::recovery::diagnosis;
 use crate::recovery::open::RecoverySettings;
@@ -65,16 +65,16 @@ pub(super) async fn verify_with_budget(
         Some(bucket_id) => bucket_id..=bucket_id,
         None => 0..=last,
     };
-    let ends = Ends::look(io, dir, manifest).await?;
+    let ends = LogEnds::load_offline(io, dir, manifest).await?;
     let mut findings = Findings::new();
     let (mut buckets, mut partitions) = (Vec::new(), Vec::new());
     for bucket_id in bucket_ids {
         findings.enter_bucket(bucket_id);
         let check =
             BucketCheck::new(io, dir, manifest, bucket_id, options.depth, &mut findings, budget);
-        let (mut report, seen) = check.with_end(ends.of(bucket_id)).run(on_progress).await?;
+        let (mut report, seen) = check.with_saved_end(ends.get(bucket_id)).run(on_progress).await?;
         if report.ending == LogEnding::Damaged
-            && is_passed(io, dir, manifest, bucket_id, &ends).await?
+            && recovery_would_open(io, dir, manifest, bucket_id, &ends).await?
         {
             report.ending = LogEnding::Holed;
         }
@@ -88,16 +88,16 @@ pub(super) async fn verify_with_budget(
 }
 
 /// Returns whether recovery would open the bucket without detecting its corruption.
-async fn is_passed(
+async fn recovery_would_open(
     io: &Io,
     dir: &Path,
     manifest: &Manifest,
     bucket_id: u16,
-    ends: &Ends,
+    ends: &LogEnds,
 ) -> Result<bool, VerifyError> {
-    let settings = RecoverySettings::to_look(dir, manifest.clone(), ends.clone());
+    let settings = RecoverySettings::for_inspection(dir, manifest.clone(), ends.clone());
     match diagnosis::diagnose(io, bucket_id, &settings).await {
-        Ok(diagnosis) => Ok(diagnosis.damage.is_none()),
+        Ok(diagnosis) => Ok(diagnosis.corruption.is_none()),
         Err(OpenError::Clustered { .. } | OpenError::Repairing { .. }) => Ok(false), // cannot be diagnosed
         Err(error) => Err(error.into()),
     }

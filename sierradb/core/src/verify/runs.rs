@@ -6,14 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, File, Io, OpenOptions};
 
-use super::indexes::{no_cache, with_causes};
+use super::indexes::{format_error_chain, no_cache};
 use super::report::{FindingLocation, Findings, Problem};
-use crate::cache::fetch::read;
-use crate::directory::log_ends::files_of;
-use crate::index::file::pages::IndexError;
-use crate::index::file::run::{MergeError, Output, Run, Span, merge};
+use crate::cache::cached_file::read;
+use crate::directory::log_ends::list_dir;
+use crate::index::file::page_reader::IndexError;
+use crate::index::file::run::{MergeError, MergeOutput, Run, Span, merge};
 use crate::index::file::sealed::SealedIndex;
-use crate::index::lookup::sources::Sealed;
+use crate::index::lookup::sources::SealedSegments;
 use crate::index::lookup::{DataFile, SealedSegment};
 use crate::recovery::found_segments::FoundSegment;
 use crate::segment::file::SegmentFile;
@@ -30,17 +30,18 @@ pub(super) async fn check(
     found: &[FoundSegment],
     findings: &mut Findings,
 ) -> Result<(), DiskError> {
-    for entry in files_of(io, dir).await? {
+    for entry in list_dir(io, dir).await? {
         let Some(span) = Span::parse(&entry.name) else { continue };
-        let Some(sealed) = inputs(io, dir, found, span).await else { continue };
+        let Some(sealed) = open_inputs(io, dir, found, span).await else { continue };
         match compare(io, dir, &sealed, span).await {
             // Do not report a corrupt per-segment index, which has its own check, or an outdated merged index, which
             // startup removes.
             Ok(())
             | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
             Err(error) => {
-                let problem = Problem::MergedIndex { file: entry.name, cause: with_causes(error) };
-                findings.repairable(FindingLocation::BUCKET, problem);
+                let problem =
+                    Problem::MergedIndex { file: entry.name, cause: format_error_chain(error) };
+                findings.add_repairable(FindingLocation::BUCKET, problem);
             }
         }
     }
@@ -49,12 +50,12 @@ pub(super) async fn check(
 
 /// Opens the segments in `span` with their index files. Returns `None` if a segment is missing or its index cannot be
 /// opened.
-pub(super) async fn inputs(
+pub(super) async fn open_inputs(
     io: &Io,
     dir: &Path,
     found: &[FoundSegment],
     span: Span,
-) -> Option<Sealed> {
+) -> Option<SealedSegments> {
     let (mut segments, cache) = (Vec::new(), no_cache());
     for number in span.first..=span.last {
         let raw =
@@ -67,28 +68,33 @@ pub(super) async fn inputs(
             index,
         }));
     }
-    Some(Sealed::new(segments))
+    Some(SealedSegments::new(segments))
 }
 
-async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(), MergeError> {
+async fn compare(
+    io: &Io,
+    dir: &Path,
+    sealed: &SealedSegments,
+    span: Span,
+) -> Result<(), MergeError> {
     Run::open(io.disk(), dir, span, sealed, no_cache()).await?;
     let file = io.disk().open(&dir.join(span.file_name()), OpenOptions::READ).await?;
-    merge(io, sealed, span, &mut Compared::new(file)).await
+    merge(io, sealed, span, &mut ComparingOutput::new(file)).await
 }
 
 /// An output that compares pages with an existing file instead of writing them.
-pub(super) struct Compared {
+pub(super) struct ComparingOutput {
     file: Arc<dyn File>,
     offset: u64,
 }
 
-impl Compared {
+impl ComparingOutput {
     pub(super) fn new(file: Arc<dyn File>) -> Self {
         Self { file, offset: 0 }
     }
 }
 
-impl Output for Compared {
+impl MergeOutput for ComparingOutput {
     async fn put(&mut self, pages: Bytes) -> Result<(), MergeError> {
         if read(self.file.as_ref(), self.offset, pages.len()).await? != pages {
             return Err(MergeError::GivenUp { why: "it does not match its segments" });

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, Io, OpenOptions};
 
-use super::indexes::{no_cache, with_causes};
+use super::indexes::{format_error_chain, no_cache};
 use super::report::{FindingLocation, Findings, Problem};
-use super::runs::{Compared, inputs};
-use crate::directory::log_ends::files_of;
-use crate::index::file::pages::IndexError;
-use crate::index::file::run::{MergeError, Output, Span};
-use crate::index::lookup::sources::Sealed;
-use crate::index::secondary::directory::Identity;
-use crate::index::secondary::file::{SecondaryFile, file_name, span_of};
+use super::runs::{ComparingOutput, open_inputs};
+use crate::directory::log_ends::list_dir;
+use crate::index::file::page_reader::IndexError;
+use crate::index::file::run::{MergeError, MergeOutput, Span};
+use crate::index::lookup::sources::SealedSegments;
+use crate::index::secondary::directory::SourceHash;
+use crate::index::secondary::file::{SecondaryFile, file_name, parse_file_name};
 use crate::index::secondary::scan::scan;
-use crate::index::secondary::write::{merge, pages_of};
+use crate::index::secondary::write::{encode_pages, merge};
 use crate::recovery::found_segments::FoundSegment;
 
 /// Rebuilds each secondary index of a bucket and compares it with its file. A file that is missing, or was built from
@@ -29,9 +29,9 @@ pub(super) async fn check(
     found: &[FoundSegment],
     findings: &mut Findings,
 ) -> Result<(), DiskError> {
-    for entry in files_of(io, dir).await? {
-        let Some(span) = span_of(&entry.name) else { continue };
-        let Some(sealed) = inputs(io, dir, found, span).await else { continue };
+    for entry in list_dir(io, dir).await? {
+        let Some(span) = parse_file_name(&entry.name) else { continue };
+        let Some(sealed) = open_inputs(io, dir, found, span).await else { continue };
         match compare(io, dir, &sealed, span).await {
             // Do not report a corrupt per-segment input, which has its own check, or an outdated index, which the
             // server replaces.
@@ -39,8 +39,8 @@ pub(super) async fn check(
             | Err(MergeError::Input { .. } | MergeError::Output(IndexError::Mismatch { .. })) => {}
             Err(error) => {
                 let problem =
-                    Problem::SecondaryIndex { file: entry.name, cause: with_causes(error) };
-                findings.repairable(FindingLocation::BUCKET, problem);
+                    Problem::SecondaryIndex { file: entry.name, cause: format_error_chain(error) };
+                findings.add_repairable(FindingLocation::BUCKET, problem);
             }
         }
     }
@@ -50,21 +50,26 @@ pub(super) async fn check(
 async fn open(
     io: &Io,
     dir: &Path,
-    sealed: &Sealed,
+    sealed: &SealedSegments,
     span: Span,
 ) -> Result<SecondaryFile, IndexError> {
-    let identity = Identity::of(sealed.segments_of(span).unwrap_or_default());
+    let identity = SourceHash::from_segments(sealed.segments_in(span).unwrap_or_default());
     SecondaryFile::open(io.disk(), dir, span, identity, no_cache()).await
 }
 
-async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(), MergeError> {
+async fn compare(
+    io: &Io,
+    dir: &Path,
+    sealed: &SealedSegments,
+    span: Span,
+) -> Result<(), MergeError> {
     let stored = open(io, dir, sealed, span).await?;
     for page in 0..stored.page_count() {
         stored.check_page(page).await?;
     }
-    let identity = Identity::of(sealed);
+    let identity = SourceHash::from_segments(sealed);
     let mut output =
-        Compared::new(io.disk().open(&dir.join(file_name(span)), OpenOptions::READ).await?);
+        ComparingOutput::new(io.disk().open(&dir.join(file_name(span)), OpenOptions::READ).await?);
     if let [segment] = &**sealed {
         let footer = segment.index.footer();
         // Corrupt frames are reported separately.
@@ -74,7 +79,7 @@ async fn compare(io: &Io, dir: &Path, sealed: &Sealed, span: Span) -> Result<(),
         if stored.lacks_id_ranges() {
             index.drop_id_ranges();
         }
-        for pages in pages_of(&index, span, identity) {
+        for pages in encode_pages(&index, span, identity) {
             output.put(pages).await?;
         }
         return Ok(());

@@ -6,7 +6,7 @@ use sierradb_io::Io;
 use sierradb_io::sim::{SimHost, run};
 use uuid::Uuid;
 
-use super::continuity::Continuity;
+use super::continuity::ContinuityCheck;
 use super::dump::{DumpItem, dump_segment};
 use super::report::*;
 use super::run::{verify, verify_with_budget};
@@ -203,7 +203,7 @@ fn torn_last_frame_is_repairable_but_a_flipped_bit_in_it_is_data_loss() {
             Bytes::from(vec![1; 3000]),
         );
         let mut whole = Vec::new();
-        frame::append(&entry, segment.place(segment.end().last_term), &mut whole);
+        frame::append(&entry, segment.next_position(segment.end().last_term), &mut whole);
         let path = file_of(SegmentFile::Log, number);
         let at = segment.end().end_offset;
         assert!(host.overwrite(&path, at, &whole[..64]));
@@ -381,15 +381,15 @@ fn dump_lists_every_frame_and_marks_corrupt_ones() {
         assert!(matches!(items.last(), Some(DumpItem::End { .. })));
         assert!(items[2].to_string().contains("stream-0"), "{}", items[2]);
         assert!(host.flip_bit(&path, 50_000, 3));
-        let mut damaged = Vec::new();
-        dump_segment(&io, &path, &mut |item| damaged.push(item)).await.unwrap();
-        assert_eq!(damaged.len(), items.len() - 1);
-        assert!(damaged.iter().any(|item| matches!(item, DumpItem::Bad { .. })));
+        let mut corrupt = Vec::new();
+        dump_segment(&io, &path, &mut |item| corrupt.push(item)).await.unwrap();
+        assert_eq!(corrupt.len(), items.len() - 1);
+        assert!(corrupt.iter().any(|item| matches!(item, DumpItem::Bad { .. })));
     });
 }
 
 /// Returns the problems found in single-event transactions, given as (partition, key, event id, stream, version).
-fn judge_frames(budget: usize, rows: &[(u16, u64, u128, &str, u64)]) -> Vec<String> {
+fn check_frames(budget: usize, rows: &[(u16, u64, u128, &str, u64)]) -> Vec<String> {
     let manifest = Manifest {
         requires: crate::Features::default(),
         database_uuid: Uuid::nil(),
@@ -403,11 +403,11 @@ fn judge_frames(budget: usize, rows: &[(u16, u64, u128, &str, u64)]) -> Vec<Stri
         writer_version: String::new(),
     };
     let frames = frames_of(rows);
-    let mut continuity = Continuity::new(0, &manifest, budget);
+    let mut continuity = ContinuityCheck::new(0, &manifest, budget);
     let mut findings = Findings::new();
     loop {
         for frame in &frames {
-            assert_eq!(continuity.take(frame, FindingLocation::BUCKET, &mut findings), 1);
+            assert_eq!(continuity.add_frame(frame, FindingLocation::BUCKET, &mut findings), 1);
         }
         if !continuity.end_pass(&mut findings) {
             break;
@@ -441,7 +441,7 @@ fn frames_of(rows: &[(u16, u64, u128, &str, u64)]) -> Vec<Frame> {
 
 #[test]
 fn gaps_in_stream_versions_are_reported() {
-    let problems = judge_frames(100, &[(0, 1, 1, "a", 0), (0, 1, 2, "a", 2), (0, 1, 3, "b", 1)]);
+    let problems = check_frames(100, &[(0, 1, 1, "a", 0), (0, 1, 2, "a", 2), (0, 1, 3, "b", 1)]);
     assert_eq!(problems.len(), 2, "{problems:?}");
     assert!(problems[0].contains("'a' of partition 0 continues with version 2, expected 1"));
     assert!(problems[1].contains("'b' of partition 0 continues with version 1, expected 0"));
@@ -449,14 +449,14 @@ fn gaps_in_stream_versions_are_reported() {
 
 #[test]
 fn stream_that_changes_its_partition_key_is_reported() {
-    let problems = judge_frames(100, &[(0, 1, 1, "a", 0), (0, 9, 2, "a", 1), (2, 9, 3, "a", 0)]);
+    let problems = check_frames(100, &[(0, 1, 1, "a", 0), (0, 9, 2, "a", 1), (2, 9, 3, "a", 0)]);
     assert_eq!(problems.len(), 1, "{problems:?}");
     assert!(problems[0].contains("changes its partition key"));
 }
 
 #[test]
 fn partition_in_the_wrong_bucket_is_reported() {
-    let problems = judge_frames(100, &[(1, 1, 1, "a", 0)]);
+    let problems = check_frames(100, &[(1, 1, 1, "a", 0)]);
     assert_eq!(problems, ["partition 1 does not belong to this bucket"]);
 }
 
@@ -466,10 +466,10 @@ fn duplicate_event_ids_are_reported_regardless_of_the_memory_budget() {
     let mut rows: Vec<_> =
         (0_u128..).zip(&names).map(|(n, name)| (0, 1, n, name.as_str(), 0)).collect();
     rows.push((2, 1, 5, "other partition", 0));
-    assert_eq!(judge_frames(1000, &rows), Vec::<String>::new());
+    assert_eq!(check_frames(1000, &rows), Vec::<String>::new());
     rows.push((0, 1, 5, "same partition", 0));
     for budget in [1000, 10] {
-        let problems = judge_frames(budget, &rows);
+        let problems = check_frames(budget, &rows);
         assert_eq!(problems.len(), 1, "budget {budget}: {problems:?}");
         assert!(problems[0].contains("is used twice in partition 0"));
     }

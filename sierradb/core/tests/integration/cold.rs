@@ -105,10 +105,10 @@ fn concurrent_reads_of_the_newest_frame_fetch_it_from_disk_only_once() {
         // test.
         let (target, fault) = (Target::Suffix(".seg".into()), OpFault::Stall(TIMEOUT));
         host.inject(Fault::On { op: DiskOp::Read, target, after: 2, fault });
-        let begun = host.world_time();
+        let begun = host.sim_time();
         let reads = (1_000..1_100).map(|id| db.read_event(Uuid::from_u128(id)));
         let found = futures_util::future::try_join_all(reads).await.unwrap();
         assert!(found.iter().all(Option::is_some));
-        assert!(host.world_time() - begun < TIMEOUT);
+        assert!(host.sim_time() - begun < TIMEOUT);
     });
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use sierradb::{Database, DatabaseOptions, OpenError, ReadRange};
 use sierradb_io::Io;
-use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, SimHost, Survival, run, run_with};
+use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, SimHost, SurvivalRate, run, run_with};
 use uuid::Uuid;
 
 use crate::support::{one_event, small_options};
@@ -34,7 +34,7 @@ async fn killed_at(host: &SimHost, operation: u64) {
 #[test]
 fn append_survives_power_loss_after_database_creation_was_interrupted() {
     for operation in 1..MOST_OPERATIONS {
-        let config = SimConfig { survival: Survival::Permille(0), ..SimConfig::default() };
+        let config = SimConfig { survival: SurvivalRate::Permille(0), ..SimConfig::default() };
         run_with(operation, config, |host| async move {
             killed_at(&host, operation).await;
             let db = open(host.boot()).await;

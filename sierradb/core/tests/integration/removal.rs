@@ -338,11 +338,11 @@ fn adjacent_blocks_of_a_compacted_segment_are_fetched_in_one_disk_read() {
         // Wait half a second, so that the background tasks, which use the disk on each whole second, do not affect the
         // count of disk operations below.
         world.io.sleep(std::time::Duration::from_millis(500)).await;
-        let before = world.host.completions();
+        let before = world.host.disk_op_count();
         let start = LogPlace { bucket_id: 0, segment: 1, offset: 4096, index: 2 };
         assert!(world.db.frames_at(start).await.unwrap().bytes.len() > 50_000);
         // One read fetches the page of the block table, and one all the blocks.
-        assert_eq!(world.host.completions() - before, 2);
+        assert_eq!(world.host.disk_op_count() - before, 2);
     });
 }
 

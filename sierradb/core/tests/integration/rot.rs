@@ -74,7 +74,7 @@ fn rot(host: &SimHost, number: u64, offset: u64) {
 
 /// Scans forwards, skipping corrupt events. Returns the readable sequences and the corrupt ones.
 async fn scan(db: &Database, end: u64) -> (Vec<u64>, Vec<u64>) {
-    let (mut found, mut damaged) = (Vec::new(), Vec::new());
+    let (mut found, mut corrupt) = (Vec::new(), Vec::new());
     let mut next = 0;
     while next < end {
         match db.read_partition(PARTITION, ReadRange::from(next, 1000)).await {
@@ -87,13 +87,13 @@ async fn scan(db: &Database, end: u64) -> (Vec<u64>, Vec<u64>) {
             Err(ReadError::Damaged { cause, .. }) => {
                 let wanted = format!("position {next} of partition 0: ");
                 assert!(cause.starts_with(&wanted), "{cause}");
-                damaged.push(next);
+                corrupt.push(next);
                 next += 1;
             }
             Err(error) => unreachable!("{error}"),
         }
     }
-    (found, damaged)
+    (found, corrupt)
 }
 
 /// Waits until every rolled segment is sealed.
@@ -139,9 +139,9 @@ fn later_events_of_a_stream_are_readable_if_its_first_frame_is_corrupt() {
             assert_eq!((batch.events[0].stream_version, batch.has_more), (49, true));
             assert_eq!(db.stream_version(PARTITION, &stream(name)).await, Ok(Some(49)));
         }
-        let damaged = db.stats().buckets[0].damaged.clone();
+        let corrupt = db.stats().buckets[0].damaged.clone();
         let expected = [0, 1, last_of_b].map(|nth| (1, places[nth]));
-        let found: Vec<_> = damaged.iter().map(|it| (it.segment, it.offset)).collect();
+        let found: Vec<_> = corrupt.iter().map(|it| (it.segment, it.offset)).collect();
         assert_eq!(found, expected, "each place is noted once");
         append(&db, 100..110).await;
         db.close().await;
@@ -178,9 +178,9 @@ fn sealing_and_appends_continue_despite_bit_rot_in_a_full_segment() {
 
 /// Checks that all events except `lost` are readable by sequence and by id, and that no retry is stored twice.
 async fn check_around_damage(db: &Database, lost: &[u64], end: u64) {
-    let (found, damaged) = scan(db, end).await;
-    assert_eq!(damaged, lost);
-    assert_eq!(found.len() + damaged.len(), usize::try_from(end).unwrap());
+    let (found, corrupt) = scan(db, end).await;
+    assert_eq!(corrupt, lost);
+    assert_eq!(found.len() + corrupt.len(), usize::try_from(end).unwrap());
     for n in 0..end {
         let read = db.read_event(Uuid::from_u128(u128::from(n) + 1_000)).await;
         let again = db.append_events(transaction(n)).await;

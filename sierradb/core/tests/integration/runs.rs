@@ -212,7 +212,7 @@ fn stalled_or_failed_index_merge_does_not_block_requests_and_completes_later() {
             });
             append(&io, &db, 0..100).await;
             assert_whole(&db, 100).await;
-            assert!(host.world_time() < long);
+            assert!(host.sim_time() < long);
             assert_eq!(db.index_stats().runs, host.mark_hits("index.merge_failed"));
             io.sleep(long).await;
             assert_eq!(db.index_stats().runs, 1);

@@ -40,7 +40,7 @@ async fn stops_when_struck(host: &SimHost, fault: Fault) {
     host.inject(fault);
     let mut stored = 0;
     let mut number = 0;
-    while !host.faults_struck().contains_key("eio") {
+    while !host.fault_counts().contains_key("eio") {
         assert!(number < 1_000, "the fault never strikes");
         match append(&db, number).await {
             Ok(()) => stored += 1,
@@ -122,9 +122,9 @@ fn shutdown_does_not_hang_if_sealing_fails_while_the_writer_is_waiting_for_the_s
             assert!(number < 1_000, "the fault never strikes");
         }
         assert!(host.mark_hits("segment.roll_waits_for_seal") > 0);
-        let begun = host.world_time();
+        let begun = host.sim_time();
         db.close().await;
-        assert!(host.world_time() - begun < Duration::from_secs(1));
+        assert!(host.sim_time() - begun < Duration::from_secs(1));
     });
 }
 
@@ -173,9 +173,9 @@ fn bucket_waiting_for_a_seal_does_not_block_other_buckets() {
         }
         goes_on(&io, &db, keys[1]).await;
         let last = db.append_events(one_event(keys[0], 6_000, 1000));
-        let begun = host.world_time();
+        let begun = host.sim_time();
         assert!(last.await.is_ok());
-        assert!(host.world_time() - begun > Duration::from_millis(500), "it did wait");
+        assert!(host.sim_time() - begun > Duration::from_millis(500), "it did wait");
         db.close().await;
     });
 }
@@ -200,10 +200,10 @@ fn bucket_waiting_for_space_does_not_block_other_buckets() {
             io.sleep(Duration::from_millis(1)).await;
         }
         let last = db.append_events(one_event(keys[0], 6_000, 1000));
-        let begun = host.world_time();
+        let begun = host.sim_time();
         goes_on(&io, &db, keys[1]).await;
         assert!(last.await.is_ok());
-        assert!(host.world_time() - begun > Duration::from_secs(2), "it did wait");
+        assert!(host.sim_time() - begun > Duration::from_secs(2), "it did wait");
         db.close().await;
     });
 }
@@ -226,10 +226,10 @@ fn bucket_that_outruns_preallocation_does_not_block_other_buckets() {
             io.sleep(Duration::from_millis(10)).await;
         }
         let last = db.append_events(one_event(keys[0], 6_000, 1000));
-        let begun = host.world_time();
+        let begun = host.sim_time();
         goes_on(&io, &db, keys[1]).await;
         assert!(last.await.is_ok());
-        assert!(host.world_time() - begun > Duration::from_secs(1), "it did wait");
+        assert!(host.sim_time() - begun > Duration::from_secs(1), "it did wait");
         db.close().await;
     });
 }
@@ -250,10 +250,10 @@ fn append_times_out_if_its_index_read_hangs() {
         io.sleep(Duration::from_secs(1)).await; // filters are read now, and nothing else is in memory
         let (target, fault) = (Target::Suffix(".idx".into()), OpFault::Stall(HANGS));
         host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault });
-        let begun = host.world_time();
+        let begun = host.sim_time();
         let answer = append(&db, 0).await; // the duplicate check must read the first segment
         assert!(matches!(answer, Err(AppendError::Busy { .. })), "{answer:?}");
-        let waited = host.world_time() - begun;
+        let waited = host.sim_time() - begun;
         assert!(waited < options().append_timeout * 2, "answered after {waited:?}");
     });
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sierradb::{Database, DatabaseOptions, OpenError, ReadRange};
 use sierradb_io::sim::{
-    Fault, OpFault, SimConfig, SimHost, Survival, Target, run_with, search_size,
+    Fault, OpFault, SimConfig, SimHost, SurvivalRate, Target, run_with, search_size,
 };
 use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
@@ -45,7 +45,7 @@ fn fail_next_sync(host: &SimHost) {
 
 /// Configures a machine that loses all unsynced data in a power failure.
 fn config() -> SimConfig {
-    SimConfig { survival: Survival::Permille(0), ..SimConfig::default() }
+    SimConfig { survival: SurvivalRate::Permille(0), ..SimConfig::default() }
 }
 
 /// Stores five events, then four more in a transaction whose sync fails. Checks that the recovered state survives a

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::args::{Args, Upper, parse_number};
 use crate::command::acl_tools::{DRYRUN, GENPASS, SHARE};
-use crate::command::arguments::{parse_integer, rest};
+use crate::command::arguments::{parse_integer, take_remaining};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -38,7 +38,7 @@ pub(super) const SPEC: Spec = Spec {
             arity: -3,
             summary: "Deletes users and closes their connections.",
             arguments: &[USER.multiple()],
-            parse: |args| Ok(Command::Acl(Acl::DelUser(rest(args)))),
+            parse: |args| Ok(Command::Acl(Acl::DelUser(take_remaining(args)))),
             ..ADMIN
         },
         DRYRUN,
@@ -92,7 +92,7 @@ pub(super) const SPEC: Spec = Spec {
             arguments: &[USER, Argument::new("rule", Kind::String).optional().multiple()],
             parse: |args| {
                 let name = args.word()?.to_bytes();
-                Ok(Command::Acl(Acl::SetUser { name, rules: Rules(rest(args)) }))
+                Ok(Command::Acl(Acl::SetUser { name, rules: Rules(take_remaining(args)) }))
             },
             ..ADMIN
         },
@@ -116,7 +116,7 @@ pub(super) const SPEC: Spec = Spec {
 };
 
 /// The default number of entries that `ACL LOG` returns.
-const LOG_SHOWN: u64 = 10;
+const LOG_DEFAULT_COUNT: u64 = 10;
 
 /// The subcommands of `ACL`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -174,7 +174,7 @@ impl Acl {
 
     fn parse_log(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let log = match args.next_word() {
-            None => Self::Log(LOG_SHOWN),
+            None => Self::Log(LOG_DEFAULT_COUNT),
             Some(word) if Upper::of(&word).as_bytes() == b"RESET" => Self::LogReset,
             Some(word) => {
                 // As in Redis, a negative count shows nothing.
@@ -201,12 +201,12 @@ impl Acl {
         });
         match self {
             Self::Cat(Some(word)) | Self::GetUser(word) => words.bytes(word.clone()),
-            Self::DelUser(names) => words.all(names),
+            Self::DelUser(names) => words.extend(names),
             Self::Log(count) => words.text(count),
             Self::LogReset => words.keyword("RESET"),
             Self::SetUser { name, rules } => {
                 words.bytes(name.clone());
-                words.all(&rules.0);
+                words.extend(&rules.0);
             }
             _ => {}
         }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::args::Args;
-use crate::command::arguments::{parse_integer, rest};
+use crate::command::arguments::{parse_integer, take_remaining};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
@@ -87,12 +87,12 @@ impl AclDryRun {
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let user = args.word()?.to_bytes();
-        Ok(AnyCommand::AclDryRun(Self { user, request: rest(args) }))
+        Ok(AnyCommand::AclDryRun(Self { user, request: take_remaining(args) }))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
         words.option_bytes("DRYRUN", Some(&self.user));
-        words.all(&self.request);
+        words.extend(&self.request);
     }
 }
 

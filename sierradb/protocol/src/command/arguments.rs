@@ -41,10 +41,10 @@ pub(super) const BYTES: Argument = Argument::option("BYTES", "bytes", Kind::Inte
 
 pub(super) const BLOCK: Argument = Argument::option("BLOCK", "milliseconds", Kind::Integer);
 
-pub(super) const KEY_NAME: Argument = Argument::new("name", Kind::String).behind("KEY");
+pub(super) const KEY_NAME: Argument = Argument::new("name", Kind::String).with_token("KEY");
 
 pub(super) const KEY_UUID: Argument =
-    Argument::new("partition_key", Kind::String).behind("PARTITION_KEY");
+    Argument::new("partition_key", Kind::String).with_token("PARTITION_KEY");
 
 /// The key of a command for one stream.
 pub(super) const STREAM_KEY: Argument =
@@ -52,7 +52,7 @@ pub(super) const STREAM_KEY: Argument =
 
 pub(super) const REV: Argument = Argument::token("REV", "rev").optional();
 
-pub(super) const TIME: Argument = Argument::new("timestamp", Kind::UnixTime).behind("TIME");
+pub(super) const TIME: Argument = Argument::new("timestamp", Kind::UnixTime).with_token("TIME");
 
 pub(super) const CURSOR: Argument = Argument::new("cursor", Kind::String);
 
@@ -80,7 +80,7 @@ pub(super) const FROM: Argument = Argument::option(
                 Argument::option("DEFAULT", "default", Kind::Integer),
             ]),
         )
-        .behind("MAP"),
+        .with_token("MAP"),
     ]),
 );
 
@@ -101,27 +101,31 @@ pub(super) struct ReadLimits {
 impl ReadLimits {
     /// If the upper-case `option` is `COUNT`, `BYTES` or `BLOCK`, parses and stores its value and returns `true`.
     /// Returns `false` for any other option.
-    pub(super) fn take(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, ParseError> {
+    pub(super) fn parse_option(
+        &mut self,
+        option: &[u8],
+        args: &mut Args<'_>,
+    ) -> Result<bool, ParseError> {
         let (slot, option, what) = match option {
             b"COUNT" => (&mut self.count, "COUNT", "count"),
             b"BYTES" => (&mut self.bytes, "BYTES", "number of bytes"),
             b"BLOCK" => (&mut self.block_ms, "BLOCK", "number of milliseconds"),
             _ => return Ok(false),
         };
-        set_once(slot, option, number(args, option, what)?)?;
+        set_once(slot, option, parse_option_number(args, option, what)?)?;
         Ok(true)
     }
 }
 
 /// Parses the value of `KEY`.
-pub(super) fn key_name(args: &mut Args<'_>) -> Result<Key, ParseError> {
+pub(super) fn parse_key_name(args: &mut Args<'_>) -> Result<Key, ParseError> {
     let word = args.value("KEY")?;
     let name = StreamId::from_bytes(word.to_bytes());
     name.map(Key::Name).map_err(|_invalid| ParseError::InvalidKeyName { word: Quoted::new(&word) })
 }
 
 /// Parses the value of `PARTITION_KEY`.
-pub(super) fn key_uuid(args: &mut Args<'_>) -> Result<Key, ParseError> {
+pub(super) fn parse_key_uuid(args: &mut Args<'_>) -> Result<Key, ParseError> {
     args.uuid("PARTITION_KEY", "partition key").map(Key::Uuid)
 }
 
@@ -132,7 +136,7 @@ pub(super) fn take_key(
     args: &mut Args<'_>,
 ) -> Result<(), ParseError> {
     if option.eq_ignore_ascii_case(b"KEY") {
-        let name = key_name(args)?;
+        let name = parse_key_name(args)?;
         return set_once(slot, "KEY", args.key_rule.resolve(&name).uuid());
     }
     set_once(slot, "PARTITION_KEY", args.uuid("PARTITION_KEY", "partition key")?)
@@ -146,19 +150,19 @@ pub(super) fn encode_key(key: &Key, words: &mut Words) {
 }
 
 /// Parses a partition number or a partition key.
-pub(super) fn partition(args: &mut Args<'_>) -> Result<PartitionSelector, ParseError> {
+pub(super) fn parse_partition(args: &mut Args<'_>) -> Result<PartitionSelector, ParseError> {
     let word = args.word()?;
     PartitionSelector::from_word(&word)
         .ok_or_else(|| ParseError::InvalidPartition { word: Quoted::new(&word) })
 }
 
 /// Parses the value of `COUNT`.
-pub(super) fn count(args: &mut Args<'_>) -> Result<u64, ParseError> {
-    number(args, "COUNT", "count")
+pub(super) fn parse_count(args: &mut Args<'_>) -> Result<u64, ParseError> {
+    parse_option_number(args, "COUNT", "count")
 }
 
 /// Parses the value of `option` as a number. `what` names the value in error messages.
-pub(super) fn number(
+pub(super) fn parse_option_number(
     args: &mut Args<'_>,
     option: &'static str,
     what: &'static str,
@@ -167,7 +171,7 @@ pub(super) fn number(
 }
 
 /// Parses a number from `min` to `max`.
-pub(super) fn bounded(
+pub(super) fn parse_bounded(
     args: &mut Args<'_>,
     what: &'static str,
     min: u64,
@@ -178,13 +182,13 @@ pub(super) fn bounded(
 }
 
 /// Parses a pagination cursor.
-pub(super) fn cursor(args: &mut Args<'_>) -> Result<Cursor, ParseError> {
+pub(super) fn parse_cursor(args: &mut Args<'_>) -> Result<Cursor, ParseError> {
     let word = args.word()?;
     Cursor::from_word(&word).ok_or_else(|| ParseError::InvalidCursor { word: Quoted::new(&word) })
 }
 
 /// Turns on the switch of an option that has no value. Fails if the option is repeated.
-pub(super) fn switch_on(switch: &mut bool, option: &'static str) -> Result<(), ParseError> {
+pub(super) fn set_flag_once(switch: &mut bool, option: &'static str) -> Result<(), ParseError> {
     if std::mem::replace(switch, true) {
         Err(ParseError::AlreadySpecified { option })
     } else {
@@ -198,7 +202,7 @@ pub(super) fn check_reversed(is_whole: bool, block_ms: Option<u64>) -> Result<()
     option.map_or(Ok(()), |option| Err(ParseError::ReversedWith { option }))
 }
 
-pub(super) fn subscription_id(args: &mut Args<'_>) -> Result<Uuid, ParseError> {
+pub(super) fn parse_subscription_id(args: &mut Args<'_>) -> Result<Uuid, ParseError> {
     let word = args.word()?;
     parse_uuid(&word).ok_or_else(|| ParseError::InvalidUuid {
         what: "subscription id",
@@ -207,7 +211,7 @@ pub(super) fn subscription_id(args: &mut Args<'_>) -> Result<Uuid, ParseError> {
 }
 
 /// Parses the options `TIME`, `KEY` and `PARTITION_KEY`. Each is accepted only if `expected` lists it.
-pub(super) fn time_and_key(
+pub(super) fn parse_time_and_key(
     args: &mut Args<'_>,
     expected: &'static [&'static str],
 ) -> Result<(Option<u64>, Option<Uuid>), ParseError> {
@@ -229,7 +233,7 @@ pub(super) fn time_and_key(
 }
 
 /// Consumes all remaining arguments.
-pub(super) fn rest(args: &mut Args<'_>) -> Vec<Bytes> {
+pub(super) fn take_remaining(args: &mut Args<'_>) -> Vec<Bytes> {
     std::iter::from_fn(|| args.next_word()).map(Word::to_bytes).collect()
 }
 

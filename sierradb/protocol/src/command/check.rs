@@ -1,7 +1,7 @@
 //! The conditions of `EWRITE`, each of which follows the word `CHECK`.
 
 use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{STREAM_ID, number};
+use crate::command::arguments::{STREAM_ID, parse_option_number};
 use crate::command::filter_options::{NAME, PREFIX, TAG, encode_selector, take_selector_option};
 use crate::command::spec::{Argument, ArgumentKind as Kind};
 use crate::command::suggest::unknown_option;
@@ -16,7 +16,7 @@ pub(super) const CHECK: Argument = Argument::option(
     "condition",
     Kind::OneOf(&[
         Argument::new("stream", Kind::Block(&[STREAM_ID, Argument::new("version", Kind::String)]))
-            .behind("STREAM"),
+            .with_token("STREAM"),
         Argument::new(
             "absent",
             Kind::Block(&[
@@ -50,9 +50,9 @@ pub(super) fn parse_condition(args: &mut Args<'_>) -> Result<Condition, ParseErr
         args.word()?;
         match upper.as_bytes() {
             b"STREAM" if stream.is_some() => return Err(ParseError::SharedCheck),
-            b"STREAM" => stream = Some(stream_condition(args)?),
+            b"STREAM" => stream = Some(parse_stream_condition(args)?),
             b"OR" => return Err(ParseError::OrInCheck),
-            b"FROM" => set_once(&mut from, "FROM", number(args, "FROM", "sequence")?)?,
+            b"FROM" => set_once(&mut from, "FROM", parse_option_number(args, "FROM", "sequence")?)?,
             option => {
                 if !take_selector_option(&mut selector, option, args)? {
                     let expected = &["STREAM", "TAG", "NAME", "PREFIX", "FROM", "CHECK", "EVENT"];
@@ -70,7 +70,7 @@ pub(super) fn parse_condition(args: &mut Args<'_>) -> Result<Condition, ParseErr
 }
 
 /// Parses the arguments after `STREAM`. The version `any` is refused, because it would check nothing.
-fn stream_condition(args: &mut Args<'_>) -> Result<Condition, ParseError> {
+fn parse_stream_condition(args: &mut Args<'_>) -> Result<Condition, ParseError> {
     let stream_id =
         StreamId::from_bytes(args.value("STREAM")?.to_bytes()).map_err(ParseError::StreamId)?;
     let read =

@@ -4,7 +4,7 @@ use crate::command::spec::{BASE, HELP};
 use bytes::Bytes;
 
 use crate::args::{Args, Upper, parse_number};
-use crate::command::arguments::rest;
+use crate::command::arguments::take_remaining;
 use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -143,8 +143,8 @@ const SETINFO: Spec = Spec {
     arguments: &[Argument::new(
         "attr",
         Kind::OneOf(&[
-            Argument::new("libname", Kind::String).behind("LIB-NAME"),
-            Argument::new("libver", Kind::String).behind("LIB-VER"),
+            Argument::new("libname", Kind::String).with_token("LIB-NAME"),
+            Argument::new("libver", Kind::String).with_token("LIB-VER"),
         ]),
     )],
     parse: ClientCommand::parse_set_info,
@@ -293,10 +293,12 @@ impl ClientCommand {
         let mut list = ClientList::default();
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
-                b"TYPE" => list.kind = Some(kind(&args.next_word().ok_or(ParseError::Syntax)?)?),
+                b"TYPE" => {
+                    list.kind = Some(parse_kind(&args.next_word().ok_or(ParseError::Syntax)?)?)
+                }
                 b"ID" if !args.is_empty() => {
                     let id = |word: Bytes| parse_number(&word).filter(|id| *id > 0);
-                    let ids = rest(args).into_iter().map(id).collect::<Option<Vec<_>>>();
+                    let ids = take_remaining(args).into_iter().map(id).collect::<Option<Vec<_>>>();
                     list.ids = ids.ok_or(ParseError::InvalidClientId)?;
                 }
                 _ => return Err(ParseError::Syntax),
@@ -319,7 +321,7 @@ impl ClientCommand {
                 }
                 b"ADDR" => filter.address = Some(value.to_bytes()),
                 b"LADDR" => filter.local_address = Some(value.to_bytes()),
-                b"TYPE" => filter.kind = Some(kind(&value)?),
+                b"TYPE" => filter.kind = Some(parse_kind(&value)?),
                 b"USER" => filter.user = Some(value.to_bytes()),
                 b"SKIPME" => {
                     filter.skip_me = Some(match Upper::of(&value).as_bytes() {
@@ -455,7 +457,7 @@ pub(crate) fn check_name(name: &[u8], what: &'static str) -> Result<(), ParseErr
     }
 }
 
-fn kind(word: &[u8]) -> Result<ClientKind, ParseError> {
+fn parse_kind(word: &[u8]) -> Result<ClientKind, ParseError> {
     match Upper::of(word).as_bytes() {
         b"NORMAL" => Ok(ClientKind::Normal),
         b"MASTER" => Ok(ClientKind::Master),

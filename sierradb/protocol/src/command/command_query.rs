@@ -4,7 +4,7 @@ use crate::command::spec::{BASE, HELP};
 use bytes::Bytes;
 
 use crate::args::{Args, Upper};
-use crate::command::arguments::rest;
+use crate::command::arguments::take_remaining;
 use crate::command::spec::{Argument, ArgumentKind as Kind, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -31,7 +31,7 @@ pub(super) const SPEC: Spec = Spec {
             flags: &[],
             summary: "Returns the documentation of commands.",
             arguments: &[COMMAND_NAME],
-            parse: |args| Ok(Command::Command(CommandQuery::Docs(rest(args)))),
+            parse: |args| Ok(Command::Command(CommandQuery::Docs(take_remaining(args)))),
             ..BASE
         },
         Spec { parse: |_| Ok(Command::Command(CommandQuery::Help)), ..HELP },
@@ -41,7 +41,7 @@ pub(super) const SPEC: Spec = Spec {
             flags: &[],
             summary: "Returns the arity, flags and ACL categories of commands.",
             arguments: &[COMMAND_NAME],
-            parse: |args| Ok(Command::Command(CommandQuery::Info(rest(args)))),
+            parse: |args| Ok(Command::Command(CommandQuery::Info(take_remaining(args)))),
             ..BASE
         },
         Spec {
@@ -51,9 +51,9 @@ pub(super) const SPEC: Spec = Spec {
             summary: "Lists the names of commands and subcommands.",
             arguments: &[Argument::new(
                 "filterby",
-                Kind::Block(&[Argument::new("pattern", Kind::Pattern).behind("PATTERN")]),
+                Kind::Block(&[Argument::new("pattern", Kind::Pattern).with_token("PATTERN")]),
             )
-            .behind("FILTERBY")
+            .with_token("FILTERBY")
             .optional()],
             parse: CommandQuery::parse_list,
             ..BASE
@@ -110,11 +110,11 @@ impl CommandQuery {
             }
             Self::Info(names) => {
                 words.keyword("INFO");
-                words.all(names);
+                words.extend(names);
             }
             Self::Docs(names) => {
                 words.keyword("DOCS");
-                words.all(names);
+                words.extend(names);
             }
             Self::Help => words.keyword("HELP"),
         }

@@ -4,7 +4,7 @@ use crate::command::spec::{BASE, HELP};
 use bytes::Bytes;
 
 use crate::args::Args;
-use crate::command::arguments::rest;
+use crate::command::arguments::take_remaining;
 use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -23,7 +23,7 @@ pub(super) const SPEC: Spec = Spec {
             flags: &[Flag::Admin],
             summary: "Returns the settings that match a pattern.",
             arguments: &[Argument::new("parameter", Kind::Pattern).multiple()],
-            parse: |args| Ok(Command::Config(ConfigQuery::Get(rest(args)))),
+            parse: |args| Ok(Command::Config(ConfigQuery::Get(take_remaining(args)))),
             ..BASE
         },
         Spec { parse: |_| Ok(Command::Config(ConfigQuery::Help)), ..HELP },
@@ -81,7 +81,7 @@ impl ConfigQuery {
         match self {
             Self::Get(patterns) => {
                 words.keyword("GET");
-                words.all(patterns);
+                words.extend(patterns);
             }
             Self::Set(settings) => {
                 words.keyword("SET");

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::{Args, parse_number};
-use crate::command::arguments::{SUBSCRIPTION_ID, subscription_id};
+use crate::command::arguments::{SUBSCRIPTION_ID, parse_subscription_id};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -34,7 +34,7 @@ pub struct EAck {
 
 impl EAck {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        let subscription_id = subscription_id(args)?;
+        let subscription_id = parse_subscription_id(args)?;
         let word = args.word()?;
         let cursor = parse_number(&word).ok_or_else(|| ParseError::InvalidNumber {
             what: "cursor",

@@ -2,8 +2,8 @@
 
 use crate::args::{Args, Upper};
 use crate::command::arguments::{
-    BLOCK, BYTES, COUNT, CURSOR, REV, ReadLimits, WHOLE, WITHPOSITION, check_reversed, cursor,
-    switch_on,
+    BLOCK, BYTES, COUNT, CURSOR, REV, ReadLimits, WHOLE, WITHPOSITION, check_reversed,
+    parse_cursor, set_flag_once,
 };
 use crate::command::filter_options::{FILTER, FilterOptions, encode_filter};
 use crate::command::spec::{Argument, BASE, Flag, Spec};
@@ -166,17 +166,22 @@ impl EAll {
             true => Some(AllStart::Latest),
             false => Position::from_word(&word).map(AllStart::Position),
         });
-        let cursor =
-            if start.is_some() { args.word().map(|_| Cursor::default()) } else { cursor(args) }?;
+        let cursor = if start.is_some() {
+            args.word().map(|_| Cursor::default())
+        } else {
+            parse_cursor(args)
+        }?;
         let mut read = EAllFiltered::new(Self { cursor, count: None }, Filter::default());
         let (mut limits, mut filter) = (ReadLimits::default(), FilterOptions::default());
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
-                b"ORDERED" => switch_on(&mut read.is_ordered, "ORDERED")?,
-                b"WITHPOSITION" => switch_on(&mut read.with_position, "WITHPOSITION")?,
-                b"WHOLE" => switch_on(&mut read.is_whole, "WHOLE")?,
-                b"REV" => switch_on(&mut read.is_reversed, "REV")?,
-                option if limits.take(option, args)? || filter.take(option, args)? => {}
+                b"ORDERED" => set_flag_once(&mut read.is_ordered, "ORDERED")?,
+                b"WITHPOSITION" => set_flag_once(&mut read.with_position, "WITHPOSITION")?,
+                b"WHOLE" => set_flag_once(&mut read.is_whole, "WHOLE")?,
+                b"REV" => set_flag_once(&mut read.is_reversed, "REV")?,
+                option
+                    if limits.parse_option(option, args)?
+                        || filter.parse_option(option, args)? => {}
                 _ => return Err(unknown_option(SPEC.name, OPTIONS, &word)),
             }
         }

@@ -7,7 +7,7 @@ use crate::command::arguments::{
     EVENT_ID, EVENT_NAME, EXPECTED_VERSION, METADATA, PAYLOAD, STREAM_ID, STREAM_KEY, TIMESTAMP,
     take_key,
 };
-use crate::command::event_options::{AppendEvent, EventOptions, Keyword, event_name};
+use crate::command::event_options::{AppendEvent, EventOptions, Keyword, parse_event_name};
 use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::suggest::{ArgPosition, unknown_option_at};
 use crate::command::table::Command;
@@ -55,14 +55,14 @@ pub struct EAppend {
 impl EAppend {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let stream_id = args.stream_id()?;
-        let event_name = event_name(args, &stream_id)?;
+        let event_name = parse_event_name(args, &stream_id)?;
         let mut options = EventOptions::default();
         let mut partition_key = None;
         let mut place = ArgPosition::BehindEventName(&stream_id, &event_name);
         while let Some(word) = args.next_word() {
-            match Keyword::of(&word) {
+            match Keyword::parse(&word) {
                 Some(Keyword::PartitionKey) => take_key(&mut partition_key, &word, args)?,
-                Some(Keyword::OfEvent(option)) => options.take(option, args)?,
+                Some(Keyword::OfEvent(option)) => options.parse_option(option, args)?,
                 // `KEY` is not a `Keyword`, because it is a valid event name, and a stream id in `EMAPPEND`.
                 None if word.eq_ignore_ascii_case(b"KEY") => {
                     take_key(&mut partition_key, &word, args)?

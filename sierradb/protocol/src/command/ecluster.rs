@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::{Args, parse_number};
-use crate::command::arguments::partition;
+use crate::command::arguments::parse_partition;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
 use crate::command::suggest::unknown_option;
 use crate::command::table::Command;
@@ -12,14 +12,14 @@ use crate::parse_error::ParseError;
 use crate::partition::PartitionSelector;
 
 /// The default `Spec` fields for `ECLUSTER` and its subcommands.
-const ONE: Spec = Spec { arity: 2, flags: &[Flag::Admin], group: "cluster", ..BASE };
+const COMMON: Spec = Spec { arity: 2, flags: &[Flag::Admin], group: "cluster", ..BASE };
 
 /// The default `Spec` fields for the subcommands available since 0.5.0.
-const ADDED: Spec = Spec { since: "0.5.0", ..ONE };
+const SINCE_0_5: Spec = Spec { since: "0.5.0", ..COMMON };
 
 /// The default `Spec` fields for the subcommands whose only argument is a node id.
-const OF_NODE: Spec =
-    Spec { arity: 3, arguments: &[Argument::new("node", Kind::Integer)], ..ADDED };
+const WITH_NODE_ID: Spec =
+    Spec { arity: 3, arguments: &[Argument::new("node", Kind::Integer)], ..SINCE_0_5 };
 
 pub(super) const SPEC: Spec = Spec {
     name: "ECLUSTER",
@@ -31,8 +31,8 @@ pub(super) const SPEC: Spec = Spec {
         Spec {
             name: "DRAIN",
             summary: "Moves all replicas away from a node.",
-            parse: |args| Ok(Command::ECluster(ECluster::Drain(number(args)?))),
-            ..OF_NODE
+            parse: |args| Ok(Command::ECluster(ECluster::Drain(parse_id(args)?))),
+            ..WITH_NODE_ID
         },
         Spec { parse: |_| Ok(Command::ECluster(ECluster::Help)), ..HELP },
         Spec {
@@ -43,20 +43,20 @@ pub(super) const SPEC: Spec = Spec {
                 Argument::new("directory_id", Kind::String),
                 Argument::new("node", Kind::Integer).optional(),
             ],
-            parse: ECluster::join,
-            ..ADDED
+            parse: ECluster::parse_join,
+            ..SINCE_0_5
         },
         Spec {
             name: "KEEP",
             summary: "Undoes DRAIN, so that the node holds replicas again.",
-            parse: |args| Ok(Command::ECluster(ECluster::Keep(number(args)?))),
-            ..OF_NODE
+            parse: |args| Ok(Command::ECluster(ECluster::Keep(parse_id(args)?))),
+            ..WITH_NODE_ID
         },
         Spec {
             name: "LEADERS",
             summary: "Returns which node leads each bucket.",
             parse: |_| Ok(Command::ECluster(ECluster::Leaders)),
-            ..ONE
+            ..COMMON
         },
         Spec {
             name: "MOVES",
@@ -70,48 +70,48 @@ pub(super) const SPEC: Spec = Spec {
                 ]),
             )
             .optional()],
-            parse: ECluster::moves,
-            ..ADDED
+            parse: ECluster::parse_moves,
+            ..SINCE_0_5
         },
         Spec {
             name: "NODES",
             summary: "Lists the nodes and whether they are reachable.",
             parse: |_| Ok(Command::ECluster(ECluster::Nodes)),
-            ..ONE
+            ..COMMON
         },
         Spec {
             name: "PARTITIONS",
             arity: -2,
             summary: "Returns the buckets with their partitions and replicas.",
             arguments: &[Argument::new("partition", Kind::String).optional()],
-            parse: ECluster::partitions,
-            ..ONE
+            parse: ECluster::parse_partitions,
+            ..COMMON
         },
         Spec {
             name: "REMOVE",
             summary: "Moves all replicas away from a node, then removes it from the cluster.",
-            parse: |args| Ok(Command::ECluster(ECluster::Remove(number(args)?))),
-            ..OF_NODE
+            parse: |args| Ok(Command::ECluster(ECluster::Remove(parse_id(args)?))),
+            ..WITH_NODE_ID
         },
         Spec {
             name: "REPLACE",
             summary: "Readmits a node that lost its disk and was restarted with an empty data directory.",
-            parse: |args| Ok(Command::ECluster(ECluster::Replace(number(args)?))),
-            ..OF_NODE
+            parse: |args| Ok(Command::ECluster(ECluster::Replace(parse_id(args)?))),
+            ..WITH_NODE_ID
         },
         Spec {
             name: "SCRUB",
             arity: -2,
             summary: "Returns the progress of this node's checksum scan. NOW starts a scan.",
             arguments: &[Argument::token("NOW", "now").optional()],
-            parse: ECluster::scrub,
-            ..ADDED
+            parse: ECluster::parse_scrub,
+            ..SINCE_0_5
         },
         Spec {
             name: "STATUS",
             summary: "Returns a summary of the cluster's health.",
             parse: |_| Ok(Command::ECluster(ECluster::Status)),
-            ..ONE
+            ..COMMON
         },
         Spec {
             name: "TRANSFER",
@@ -121,19 +121,19 @@ pub(super) const SPEC: Spec = Spec {
                 Argument::new("bucket", Kind::Integer),
                 Argument::new("node", Kind::Integer),
             ],
-            parse: ECluster::transfer,
-            ..ONE
+            parse: ECluster::parse_transfer,
+            ..COMMON
         },
         Spec {
             name: "WHERE",
             arity: 3,
             summary: "Returns the bucket and the nodes that hold a partition.",
             arguments: &[Argument::new("partition", Kind::String)],
-            parse: ECluster::place,
-            ..ONE
+            parse: ECluster::parse_place,
+            ..COMMON
         },
     ],
-    ..ONE
+    ..COMMON
 };
 
 /// The subcommands of `ECLUSTER`.
@@ -188,22 +188,22 @@ pub enum ECluster {
 }
 
 /// Parses a bucket id or a node id.
-fn number(args: &mut Args<'_>) -> Result<u16, ParseError> {
+fn parse_id(args: &mut Args<'_>) -> Result<u16, ParseError> {
     let number = parse_number(&args.word()?).and_then(|number| number.try_into().ok());
     number.ok_or(ParseError::NotInteger)
 }
 
 impl ECluster {
-    pub(crate) fn partitions(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        let selected = if args.is_empty() { None } else { Some(partition(args)?) };
+    pub(crate) fn parse_partitions(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        let selected = if args.is_empty() { None } else { Some(parse_partition(args)?) };
         Ok(Command::ECluster(Self::Partitions(selected)))
     }
 
-    pub(crate) fn place(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        Ok(Command::ECluster(Self::Where(partition(args)?)))
+    pub(crate) fn parse_place(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        Ok(Command::ECluster(Self::Where(parse_partition(args)?)))
     }
 
-    pub(crate) fn scrub(args: &mut Args<'_>) -> Result<Command, ParseError> {
+    pub(crate) fn parse_scrub(args: &mut Args<'_>) -> Result<Command, ParseError> {
         match args.next_word() {
             None => Ok(Command::ECluster(Self::Scrub)),
             Some(_) if !args.is_empty() => Err(args.wrong_arity()),
@@ -214,19 +214,19 @@ impl ECluster {
         }
     }
 
-    pub(crate) fn transfer(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        let (bucket, node) = (number(args)?, number(args)?);
+    pub(crate) fn parse_transfer(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        let (bucket, node) = (parse_id(args)?, parse_id(args)?);
         Ok(Command::ECluster(Self::Transfer { bucket, node }))
     }
 
-    pub(crate) fn join(args: &mut Args<'_>) -> Result<Command, ParseError> {
+    pub(crate) fn parse_join(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let incarnation = args.uuid("JOIN", "directory id")?;
-        let node = if args.is_empty() { None } else { Some(number(args)?) };
+        let node = if args.is_empty() { None } else { Some(parse_id(args)?) };
         args.finish()?;
         Ok(Command::ECluster(Self::Join { incarnation, node }))
     }
 
-    pub(crate) fn moves(args: &mut Args<'_>) -> Result<Command, ParseError> {
+    pub(crate) fn parse_moves(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let query = match args.next_word() {
             None => Self::Moves,
             Some(_) if !args.is_empty() => return Err(args.wrong_arity()),

@@ -27,7 +27,7 @@ pub(super) const SPEC: Spec = Spec {
             "events",
             Kind::OneOf(&[
                 Argument::new("event_id", Kind::String).multiple(),
-                STREAM_ID.behind("STREAM"),
+                STREAM_ID.with_token("STREAM"),
             ]),
         ),
         STREAM_KEY,
@@ -90,12 +90,12 @@ impl EErase {
             args.word()?;
             Self::stream(args.stream_id()?)
         } else {
-            Self::events(event_ids(args)?)
+            Self::events(parse_event_ids(args)?)
         };
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"KEY" | b"PARTITION_KEY" => take_key(&mut erase.partition_key, &word, args)?,
-                b"REASON" => set_once(&mut erase.reason, "REASON", reason(args)?)?,
+                b"REASON" => set_once(&mut erase.reason, "REASON", parse_reason(args)?)?,
                 _ => return Err(unknown_option(SPEC.name, OPTIONS, &word)),
             }
         }
@@ -113,7 +113,7 @@ impl EErase {
 }
 
 /// Parses one or more event ids, stopping at the first option keyword.
-fn event_ids(args: &mut Args<'_>) -> Result<Vec<Uuid>, ParseError> {
+fn parse_event_ids(args: &mut Args<'_>) -> Result<Vec<Uuid>, ParseError> {
     let is_option = |word: &[u8]| OPTIONS.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
     let mut ids = Vec::new();
     while ids.is_empty() || args.peek().is_some_and(|word| !is_option(&word)) {
@@ -127,7 +127,7 @@ fn event_ids(args: &mut Args<'_>) -> Result<Vec<Uuid>, ParseError> {
     Ok(ids)
 }
 
-fn reason(args: &mut Args<'_>) -> Result<String, ParseError> {
+fn parse_reason(args: &mut Args<'_>) -> Result<String, ParseError> {
     let is_valid = |text: &&str| {
         (1..=ERASE_REASON_MAX_BYTES).contains(&text.len()) && !text.contains(char::is_control)
     };

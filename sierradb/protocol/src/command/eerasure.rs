@@ -107,11 +107,11 @@ impl EErasure {
         let tag = args.value("TAG")?;
         check_value("TAG", &tag)?;
         let tag = String::from_utf8_lossy(&tag).into_owned();
-        Ok(Self::Find { tag, cursor: cursor(NAME, args)? }.into())
+        Ok(Self::Find { tag, cursor: parse_cursor(NAME, args)? }.into())
     }
 
     fn parse_list(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        Ok(Self::List(cursor("EERASURE LIST", args)?).into())
+        Ok(Self::List(parse_cursor("EERASURE LIST", args)?).into())
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
@@ -131,7 +131,7 @@ impl EErasure {
     }
 }
 
-fn cursor(command: &'static str, args: &mut Args<'_>) -> Result<ErasureCursor, ParseError> {
+fn parse_cursor(command: &'static str, args: &mut Args<'_>) -> Result<ErasureCursor, ParseError> {
     let mut cursor = None;
     while let Some(word) = args.next_word() {
         if Upper::of(&word).as_bytes() != b"CURSOR" {

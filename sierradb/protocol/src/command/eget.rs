@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::Args;
-use crate::command::arguments::{WITHPOSITION, switch_on};
+use crate::command::arguments::{WITHPOSITION, set_flag_once};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
 use crate::command::table::{AnyCommand, Command};
@@ -44,7 +44,7 @@ impl EGet {
             if !word.eq_ignore_ascii_case(b"WITHPOSITION") {
                 return Err(unknown_option(SPEC.name, &["WITHPOSITION"], &word));
             }
-            switch_on(&mut with_position, "WITHPOSITION")?;
+            set_flag_once(&mut with_position, "WITHPOSITION")?;
         }
         Ok(if with_position {
             AnyCommand::EGetPositioned(EGetPositioned { get })

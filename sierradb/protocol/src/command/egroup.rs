@@ -11,13 +11,13 @@ use std::num::{NonZeroU32, NonZeroU64};
 use bytes::Bytes;
 
 pub use self::change::{GroupSeek, GroupUpdate};
-use self::change::{lane_count, take_word};
+use self::change::{parse_lane_count, take_word};
 pub use self::start::GroupStart;
 use self::start::{encode_start, parse_start};
 pub(super) use self::table::SPEC;
 use crate::args::{Args, Upper, parse_number, set_once};
-use crate::command::arguments::{bounded, switch_on};
-use crate::command::escan::{encode_fields, field_list};
+use crate::command::arguments::{parse_bounded, set_flag_once};
+use crate::command::escan::{encode_fields, parse_field_list};
 use crate::command::filter_options::{FilterOptions, encode_filter};
 use crate::command::follow_from::FollowFrom;
 use crate::command::suggest::unknown_option;
@@ -255,7 +255,7 @@ impl EGroup {
                 words.text(delivery.number);
                 words.text(sequence.map_or_else(|| "*".to_owned(), |it| it.to_string()));
                 words.text(delay_ms);
-                words.all(reason.as_slice());
+                words.extend(reason.as_slice());
             }
             Self::Create(create) => create.encode(words),
             Self::Read(read) => read.encode(words),
@@ -278,25 +278,26 @@ impl EGroup {
     }
 
     fn parse_ack(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let (group, delivery) = (group(args)?, delivery(args)?);
-        Ok(Self::Ack { group, delivery, next: position(args, "next")? }.into())
+        let (group, delivery) = (parse_group(args)?, parse_delivery(args)?);
+        Ok(Self::Ack { group, delivery, next: parse_position(args, "next")? }.into())
     }
 
     fn parse_release(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let (group, delivery) = (group(args)?, delivery(args)?);
-        Ok(Self::Release { group, delivery, next: position(args, "next")? }.into())
+        let (group, delivery) = (parse_group(args)?, parse_delivery(args)?);
+        Ok(Self::Release { group, delivery, next: parse_position(args, "next")? }.into())
     }
 
     fn parse_park(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let (group, delivery, sequence) =
-            (group(args)?, delivery(args)?, position(args, "sequence")?);
+            (parse_group(args)?, parse_delivery(args)?, parse_position(args, "sequence")?);
         Ok(Self::Park { group, delivery, sequence, reason: args.word()?.to_bytes() }.into())
     }
 
     fn parse_fail(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let (group, delivery) = (group(args)?, delivery(args)?);
-        let sequence = if take_word(args, b"*") { None } else { Some(position(args, "sequence")?) };
-        let delay_ms = bounded(args, "delay", 0, FAIL_DELAY_MAX_MS)?;
+        let (group, delivery) = (parse_group(args)?, parse_delivery(args)?);
+        let sequence =
+            if take_word(args, b"*") { None } else { Some(parse_position(args, "sequence")?) };
+        let delay_ms = parse_bounded(args, "delay", 0, FAIL_DELAY_MAX_MS)?;
         let reason = args.next_word().map(|it| it.to_bytes());
         args.finish()?;
         Ok(Self::Fail { group, delivery, sequence, delay_ms, reason }.into())
@@ -304,27 +305,28 @@ impl EGroup {
 
     fn parse_wait(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let (group, partition, sequence) =
-            (group(args)?, partition(args)?, position(args, "sequence")?);
-        Ok(Self::Wait { group, partition, sequence, timeout_ms: position(args, "timeout")? }.into())
+            (parse_group(args)?, parse_partition(args)?, parse_position(args, "sequence")?);
+        Ok(Self::Wait { group, partition, sequence, timeout_ms: parse_position(args, "timeout")? }
+            .into())
     }
 
     fn parse_skip(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let (group, partition) = (group(args)?, partition(args)?);
-        Ok(Self::Skip { group, partition, sequence: position(args, "sequence")? }.into())
+        let (group, partition) = (parse_group(args)?, parse_partition(args)?);
+        Ok(Self::Skip { group, partition, sequence: parse_position(args, "sequence")? }.into())
     }
 
     fn parse_retry(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let group = group(args)?;
+        let group = parse_group(args)?;
         if args.is_empty() {
             return Ok(Self::Retry { group, stream: None }.into());
         }
-        let (partition, stream_id) = (partition(args)?, args.stream_id()?);
+        let (partition, stream_id) = (parse_partition(args)?, args.stream_id()?);
         let mut from_version = None;
         while let Some(word) = args.next_word() {
             if !word.eq_ignore_ascii_case(b"FROM") {
                 return Err(unknown_option("EGROUP RETRY", &["FROM"], &word));
             }
-            set_once(&mut from_version, "FROM", position(args, "FROM")?)?;
+            set_once(&mut from_version, "FROM", parse_position(args, "FROM")?)?;
         }
         let stream = Some(RetryStream { partition, stream_id, from_version });
         Ok(Self::Retry { group, stream }.into())
@@ -369,13 +371,16 @@ impl GroupCreate {
             "SINCE",
             "NOPAYLOAD",
         ];
-        let (mut settings, mut from, mut lanes) = (GroupUpdate::new(group(args)?), None, None);
+        let (mut settings, mut from, mut lanes) =
+            (GroupUpdate::new(parse_group(args)?), None, None);
         let mut filter = FilterOptions::default();
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"FROM" => set_once(&mut from, "FROM", parse_start(args)?)?,
-                b"LANES" => set_once(&mut lanes, "LANES", lane_count(args)?)?,
-                option if settings.take(option, args)? || filter.take(option, args)? => {}
+                b"LANES" => set_once(&mut lanes, "LANES", parse_lane_count(args)?)?,
+                option
+                    if settings.parse_option(option, args)?
+                        || filter.parse_option(option, args)? => {}
                 _ => return Err(unknown_option("EGROUP CREATE", OPTIONS, &word)),
             }
         }
@@ -421,17 +426,21 @@ impl GroupRead {
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let mut read = Self::new(group(args)?, ConsumerName::new(args.word()?.as_bytes())?);
+        let mut read = Self::new(parse_group(args)?, ConsumerName::new(args.word()?.as_bytes())?);
         let mut count = None;
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"COUNT" => {
-                    set_once(&mut count, "COUNT", bounded(args, "COUNT", 1, GROUP_BATCH_MAX)?)?;
+                    set_once(
+                        &mut count,
+                        "COUNT",
+                        parse_bounded(args, "COUNT", 1, GROUP_BATCH_MAX)?,
+                    )?;
                 }
-                b"BLOCK" => set_once(&mut read.block_ms, "BLOCK", position(args, "BLOCK")?)?,
-                b"WITHPOSITION" => switch_on(&mut read.with_position, "WITHPOSITION")?,
-                b"WHOLE" => switch_on(&mut read.is_whole, "WHOLE")?,
-                b"FIELDS" => set_once(&mut read.fields, "FIELDS", field_list(args)?)?,
+                b"BLOCK" => set_once(&mut read.block_ms, "BLOCK", parse_position(args, "BLOCK")?)?,
+                b"WITHPOSITION" => set_flag_once(&mut read.with_position, "WITHPOSITION")?,
+                b"WHOLE" => set_flag_once(&mut read.is_whole, "WHOLE")?,
+                b"FIELDS" => set_once(&mut read.fields, "FIELDS", parse_field_list(args)?)?,
                 _ => {
                     let expected = &["COUNT", "BLOCK", "WITHPOSITION", "WHOLE", "FIELDS"];
                     return Err(unknown_option("EGROUP READ", expected, &word));
@@ -451,20 +460,20 @@ impl GroupRead {
     }
 }
 
-fn group(args: &mut Args<'_>) -> Result<GroupName, ParseError> {
+fn parse_group(args: &mut Args<'_>) -> Result<GroupName, ParseError> {
     GroupName::new(args.word()?.as_bytes())
 }
 
-fn partition(args: &mut Args<'_>) -> Result<PartitionId, ParseError> {
-    let number = bounded(args, "partition", 0, u16::MAX.into())?;
+fn parse_partition(args: &mut Args<'_>) -> Result<PartitionId, ParseError> {
+    let number = parse_bounded(args, "partition", 0, u16::MAX.into())?;
     Ok(PartitionId::new(u16::try_from(number).unwrap_or(u16::MAX)))
 }
 
-fn delivery(args: &mut Args<'_>) -> Result<Delivery, ParseError> {
-    Ok(Delivery { partition: partition(args)?, number: position(args, "delivery")? })
+fn parse_delivery(args: &mut Args<'_>) -> Result<Delivery, ParseError> {
+    Ok(Delivery { partition: parse_partition(args)?, number: parse_position(args, "delivery")? })
 }
 
-fn position(args: &mut Args<'_>, what: &'static str) -> Result<u64, ParseError> {
+fn parse_position(args: &mut Args<'_>, what: &'static str) -> Result<u64, ParseError> {
     let read = |word: &[u8]| parse_number(word).filter(|it| *it <= POSITION_MAX);
     args.read(what, read, |word| ParseError::InvalidNumber { what, word })
 }

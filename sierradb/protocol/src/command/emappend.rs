@@ -7,7 +7,7 @@ use crate::command::arguments::{
     EVENT_ID, EVENT_NAME, EXPECTED_VERSION, METADATA, PAYLOAD, STREAM_ID, TIMESTAMP,
 };
 use crate::command::event_options::{
-    AppendEvent, EventOptions, Keyword, event_name, refuse_keyword,
+    AppendEvent, EventOptions, Keyword, parse_event_name, refuse_keyword,
 };
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::table::Command;
@@ -66,13 +66,13 @@ impl EMAppend {
         while let Some(word) = args.peek() {
             refuse_keyword(&word)?;
             let stream_id = args.stream_id()?;
-            let event_name = event_name(args, &stream_id)?;
+            let event_name = parse_event_name(args, &stream_id)?;
             let mut options = EventOptions::default();
             while let Some(Keyword::OfEvent(option)) =
-                args.peek().and_then(|word| Keyword::of(&word))
+                args.peek().and_then(|word| Keyword::parse(&word))
             {
                 args.word()?;
-                options.take(option, args)?;
+                options.parse_option(option, args)?;
             }
             events.push(options.into_event(stream_id, event_name));
         }

@@ -66,15 +66,15 @@ impl Entry {
 
     /// Returns the entry for a parsed command. If the request names a subcommand, returns the subcommand's entry.
     pub fn of(command: &Command) -> Self {
-        Self::of_words(command.spec(), || command.to_args())
+        Self::from_words(command.spec(), || command.to_args())
     }
 
     /// Returns the entry for a parsed `AnyCommand`. If the request names a subcommand, returns the subcommand's entry.
     pub fn of_any(command: &AnyCommand) -> Self {
-        Self::of_words(command.spec(), || command.to_args())
+        Self::from_words(command.spec(), || command.to_args())
     }
 
-    fn of_words(spec: &'static Spec, words: impl FnOnce() -> Vec<Bytes>) -> Self {
+    fn from_words(spec: &'static Spec, words: impl FnOnce() -> Vec<Bytes>) -> Self {
         let named = || spec.subcommand(&words().get(1)?.to_ascii_uppercase());
         match (!spec.subcommands.is_empty()).then(named).flatten() {
             Some(subcommand) => Self { parent: Some(spec), spec: subcommand },

@@ -1,8 +1,8 @@
 //! The `EPSCAN` command, which reads a range of events from a partition.
 
 use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{COUNT, PARTITION, REV, count, partition};
-use crate::command::event_range::{encode_range, range};
+use crate::command::arguments::{COUNT, PARTITION, REV, parse_count, parse_partition};
+use crate::command::event_range::{encode_range, parse_range};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
 use crate::command::table::Command;
@@ -57,12 +57,12 @@ impl EPScan {
     }
 
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        let partition = partition(args)?;
-        let (range, is_swapped) = range(args, "sequence")?;
+        let partition = parse_partition(args)?;
+        let (range, is_swapped) = parse_range(args, "sequence")?;
         let (mut count, mut reversed) = (None, None);
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
-                b"COUNT" => set_once(&mut count, "COUNT", self::count(args)?)?,
+                b"COUNT" => set_once(&mut count, "COUNT", self::parse_count(args)?)?,
                 b"REV" => set_once(&mut reversed, "REV", ())?,
                 _ => return Err(unknown_option(args.command(), &["COUNT", "REV"], &word)),
             }

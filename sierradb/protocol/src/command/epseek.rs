@@ -1,7 +1,7 @@
 //! The `EPSEEK` command, which finds a position in a partition by timestamp.
 
 use crate::args::Args;
-use crate::command::arguments::{PARTITION, TIME, time_and_key};
+use crate::command::arguments::{PARTITION, TIME, parse_time_and_key};
 use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -36,7 +36,7 @@ impl EPSeek {
         let word = args.word()?;
         let partition = PartitionSelector::from_word(&word)
             .ok_or_else(|| ParseError::InvalidPartition { word: Quoted::new(&word) })?;
-        let (time, _) = time_and_key(args, &["TIME"])?;
+        let (time, _) = parse_time_and_key(args, &["TIME"])?;
         let timestamp_ms = time.ok_or(ParseError::MissingOption { option: "TIME" })?;
         Ok(Command::EPSeek(Self { partition, timestamp_ms }))
     }

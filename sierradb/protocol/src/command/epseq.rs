@@ -1,7 +1,7 @@
 //! The `EPSEQ` command, which returns the sequence of a partition's last event.
 
 use crate::args::Args;
-use crate::command::arguments::{PARTITION, partition};
+use crate::command::arguments::{PARTITION, parse_partition};
 use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -30,7 +30,7 @@ pub struct EPSeq {
 
 impl EPSeq {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        Ok(Command::EPSeq(Self { partition: partition(args)? }))
+        Ok(Command::EPSeq(Self { partition: parse_partition(args)? }))
     }
 
     pub(crate) fn encode(self, words: &mut Words) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::args::{Args, Upper};
 use crate::command::arguments::{FROM, PUSH, WINDOW};
 use crate::command::filter_options::{FILTER, FilterOptions, encode_filter};
-use crate::command::follow_from::{EntryFault, FollowFrom};
+use crate::command::follow_from::{EntryErrorFn, FollowFrom};
 use crate::command::follow_options::{FollowOptions, PushKind, encode_push};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
@@ -95,24 +95,24 @@ impl EPSub {
 
     /// Parses only the partition set. `EREAD` uses this, and parses its own options afterwards.
     pub(crate) fn parse_selector(args: &mut Args<'_>) -> Result<Self, ParseError> {
-        let partitions = partition_set(args)?;
+        let partitions = parse_partition_set(args)?;
         Ok(Self { partitions, from: FollowFrom::Latest, window: None, push: PushKind::default() })
     }
 
     /// Parses the value of `FROM`.
     pub(crate) fn parse_from(&mut self, args: &mut Args<'_>) -> Result<(), ParseError> {
-        self.from = FollowFrom::parse(args, map_partition)?;
+        self.from = FollowFrom::parse(args, parse_map_partition)?;
         Ok(())
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let partitions = partition_set(args)?;
+        let partitions = parse_partition_set(args)?;
         let (mut options, mut filter) = (FollowOptions::default(), FilterOptions::default());
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
-                b"FROM" => options.take_from(args, map_partition)?,
+                b"FROM" => options.parse_from(args, parse_map_partition)?,
                 option => {
-                    if !options.take(option, args)? && !filter.take(option, args)? {
+                    if !options.parse_option(option, args)? && !filter.parse_option(option, args)? {
                         let expected = &[
                             "FROM",
                             "WINDOW",
@@ -146,14 +146,14 @@ impl EPSub {
     }
 }
 
-fn partition_set(args: &mut Args<'_>) -> Result<PartitionSet, ParseError> {
+fn parse_partition_set(args: &mut Args<'_>) -> Result<PartitionSet, ParseError> {
     let word = args.word()?;
     PartitionSet::from_word(&word)
         .ok_or_else(|| ParseError::InvalidPartitionSet { word: Quoted::new(&word) })
 }
 
 /// Parses the partition in a `FROM MAP` entry.
-pub(super) fn map_partition(name: Bytes) -> Result<PartitionSelector, EntryFault> {
-    let fault: EntryFault = |word| ParseError::InvalidMapEntry { word };
+pub(super) fn parse_map_partition(name: Bytes) -> Result<PartitionSelector, EntryErrorFn> {
+    let fault: EntryErrorFn = |word| ParseError::InvalidMapEntry { word };
     PartitionSelector::from_word(&name).ok_or(fault)
 }

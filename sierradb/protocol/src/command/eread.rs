@@ -3,12 +3,12 @@
 use crate::args::{Args, Upper};
 use crate::command::arguments::{
     BLOCK, BYTES, COUNT, FROM, KEY_NAME, KEY_UUID, PARTITION_KEY, REV, ReadLimits, STREAM_ID,
-    WHOLE, check_reversed, key_name, key_uuid, switch_on,
+    WHOLE, check_reversed, parse_key_name, parse_key_uuid, set_flag_once,
 };
 use crate::command::epsub::EPSub;
-use crate::command::eread_filtered::{EReadFiltered, FilteredSources, key_start};
+use crate::command::eread_filtered::{EReadFiltered, FilteredSources, parse_key_start};
 use crate::command::esub::ESub;
-use crate::command::filter_options::{FILTER, FilterOptions, filter_option};
+use crate::command::filter_options::{FILTER, FilterOptions, filter_keyword};
 use crate::command::follow_from::FollowFrom;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
@@ -40,9 +40,9 @@ pub(super) const SPEC: Spec = Spec {
             "sources",
             Kind::OneOf(&[
                 Argument::new("source", Kind::Block(&[STREAM_ID, PARTITION_KEY]))
-                    .behind("STREAMS")
+                    .with_token("STREAMS")
                     .multiple(),
-                Argument::new("partitions", Kind::String).behind("PARTITIONS"),
+                Argument::new("partitions", Kind::String).with_token("PARTITIONS"),
                 KEY_NAME,
                 KEY_UUID,
             ]),
@@ -92,12 +92,14 @@ impl ERead {
                     sources.parse_from(args)?;
                     has_from = true;
                 }
-                b"WHOLE" => switch_on(&mut is_whole, sources.for_key("WHOLE")?)?,
-                b"REV" => switch_on(&mut is_reversed, sources.for_key("REV")?)?,
+                b"WHOLE" => set_flag_once(&mut is_whole, sources.require_key("WHOLE")?)?,
+                b"REV" => set_flag_once(&mut is_reversed, sources.require_key("REV")?)?,
                 option => {
                     let takes_filter = !matches!(sources, Sources::Streams(_));
-                    if !(limits.take(option, args)? || takes_filter && filter.take(option, args)?) {
-                        return Err(sources.unexpected(&word));
+                    if !(limits.parse_option(option, args)?
+                        || takes_filter && filter.parse_option(option, args)?)
+                    {
+                        return Err(sources.unknown_option_error(&word));
                     }
                 }
             }
@@ -178,8 +180,8 @@ impl Sources {
             b"PARTITIONS" => {
                 Self::Partitions(EPSub { from: FollowFrom::At(0), ..EPSub::parse_selector(args)? })
             }
-            b"KEY" => Self::Key(key_name(args)?, Some(0)),
-            b"PARTITION_KEY" => Self::Key(key_uuid(args)?, Some(0)),
+            b"KEY" => Self::Key(parse_key_name(args)?, Some(0)),
+            b"PARTITION_KEY" => Self::Key(parse_key_uuid(args)?, Some(0)),
             _ => return Err(ParseError::ReadSources { word: Quoted::new(&kind) }),
         })
     }
@@ -188,13 +190,13 @@ impl Sources {
         match self {
             Self::Streams(streams) => streams.parse_from(args)?,
             Self::Partitions(partitions) => partitions.parse_from(args)?,
-            Self::Key(_, from) => *from = key_start(args)?,
+            Self::Key(_, from) => *from = parse_key_start(args)?,
         }
         Ok(())
     }
 
     /// Returns `option`, or an error unless the request reads a key.
-    fn for_key(&self, option: &'static str) -> Result<&'static str, ParseError> {
+    fn require_key(&self, option: &'static str) -> Result<&'static str, ParseError> {
         match self {
             Self::Key(..) => Ok(option),
             Self::Streams(_) | Self::Partitions(_) => {
@@ -204,8 +206,8 @@ impl Sources {
     }
 
     /// Returns the error for a `word` that is not a valid option for this form of `EREAD`.
-    fn unexpected(&self, word: &[u8]) -> ParseError {
-        let expected: &[&str] = match (self, filter_option(Upper::of(word).as_bytes())) {
+    fn unknown_option_error(&self, word: &[u8]) -> ParseError {
+        let expected: &[&str] = match (self, filter_keyword(Upper::of(word).as_bytes())) {
             (Self::Streams(_), Some(option)) => return ParseError::FilterWithStreams { option },
             (Self::Streams(_), None) => &["FROM", "COUNT", "BYTES", "BLOCK"],
             (Self::Key(..), _) => &[

@@ -91,7 +91,7 @@ impl EReadFiltered {
 }
 
 /// Parses the value of `FROM` in an `EREAD` by partition key. Returns `None` for `LATEST`.
-pub(super) fn key_start(args: &mut Args<'_>) -> Result<Option<u64>, ParseError> {
+pub(super) fn parse_key_start(args: &mut Args<'_>) -> Result<Option<u64>, ParseError> {
     let read = |word: &[u8]| match Upper::of(word).as_bytes() {
         b"LATEST" => Some(None),
         _ => parse_number(word).map(Some),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{BYTES, COUNT, bounded};
+use crate::command::arguments::{BYTES, COUNT, parse_bounded};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
 use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
@@ -140,7 +140,7 @@ impl ERetain {
 
     fn parse_set(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         const OPTIONS: &[&str] = &["AGE", "COUNT", "BYTES", "DRYRUN"];
-        let (mut rule, mut dry_run) = (RetentionRule::new(prefix(args)?), None);
+        let (mut rule, mut dry_run) = (RetentionRule::new(parse_prefix(args)?), None);
         // Prefixes are literal, so a trailing `*` would silently miss the events that the operator wants to expire.
         if rule.prefix.ends_with('*') {
             return Err(ParseError::WildcardRulePrefix {
@@ -158,7 +158,7 @@ impl ERetain {
                 }
                 _ => return Err(unknown_option("ERETAIN SET", OPTIONS, &word)),
             };
-            let mut value = bounded(args, option, 1, max);
+            let mut value = parse_bounded(args, option, 1, max);
             if let Err(ParseError::OutOfRange { what: what @ "AGE", .. }) = &mut value {
                 *what = "AGE in milliseconds";
             }
@@ -169,7 +169,7 @@ impl ERetain {
     }
 
     fn parse_delete(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let (prefix, mut undo) = (prefix(args)?, None);
+        let (prefix, mut undo) = (parse_prefix(args)?, None);
         while let Some(word) = args.next_word() {
             if !word.eq_ignore_ascii_case(b"UNDO") {
                 return Err(unknown_option("ERETAIN DELETE", &["UNDO"], &word));
@@ -199,7 +199,7 @@ impl ERetain {
     }
 }
 
-fn prefix(args: &mut Args<'_>) -> Result<String, ParseError> {
+fn parse_prefix(args: &mut Args<'_>) -> Result<String, ParseError> {
     let word = args.word()?;
     let prefix = StreamId::from_bytes(word.to_bytes()).map(|it| it.as_str().to_owned());
     prefix.map_err(|_invalid| ParseError::InvalidRulePrefix { word: Quoted::new(&word) })

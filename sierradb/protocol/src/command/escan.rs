@@ -3,8 +3,8 @@
 use uuid::Uuid;
 
 use crate::args::{Args, Upper, parse_number, set_once};
-use crate::command::arguments::{COUNT, REV, STREAM_ID, STREAM_KEY, count, take_key};
-use crate::command::event_range::{encode_range, range};
+use crate::command::arguments::{COUNT, REV, STREAM_ID, STREAM_KEY, parse_count, take_key};
+use crate::command::event_range::{encode_range, parse_range};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
 use crate::command::table::{AnyCommand, Command};
@@ -23,7 +23,7 @@ pub(super) const FIELDS: Argument = Argument::new(
         Argument::new("field", Kind::String).multiple(),
     ]),
 )
-.behind("FIELDS")
+.with_token("FIELDS")
 .optional();
 
 pub(super) const SPEC: Spec = Spec {
@@ -93,15 +93,15 @@ impl EScan {
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let stream_id = args.stream_id()?;
-        let (range, is_swapped) = range(args, "version")?;
+        let (range, is_swapped) = parse_range(args, "version")?;
         let (mut partition_key, mut count, mut reversed) = (None, None, None);
         let mut fields: Option<FieldList> = None;
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"KEY" | b"PARTITION_KEY" => take_key(&mut partition_key, &word, args)?,
-                b"COUNT" => set_once(&mut count, "COUNT", self::count(args)?)?,
+                b"COUNT" => set_once(&mut count, "COUNT", self::parse_count(args)?)?,
                 b"REV" => set_once(&mut reversed, "REV", ())?,
-                b"FIELDS" => set_once(&mut fields, "FIELDS", field_list(args)?)?,
+                b"FIELDS" => set_once(&mut fields, "FIELDS", parse_field_list(args)?)?,
                 _ => {
                     if let Some(list) = fields
                         && EventField::from_name(&word).is_some()
@@ -145,8 +145,9 @@ impl EScanFields {
 }
 
 /// Parses the arguments of `FIELDS`: a number, and that many names.
-pub(super) fn field_list(args: &mut Args<'_>) -> Result<FieldList, ParseError> {
-    let count = args.read("FIELDS", field_count, |word| ParseError::InvalidFieldCount { word })?;
+pub(super) fn parse_field_list(args: &mut Args<'_>) -> Result<FieldList, ParseError> {
+    let count =
+        args.read("FIELDS", parse_field_count, |word| ParseError::InvalidFieldCount { word })?;
     let mut list = FieldList::new(next_field(args, count)?);
     for _ in 1..count {
         let field = next_field(args, count)?;
@@ -164,7 +165,7 @@ pub(super) fn encode_fields(fields: FieldList, words: &mut Words) {
     fields.iter().for_each(|field| words.keyword(field.name()));
 }
 
-fn field_count(word: &[u8]) -> Option<usize> {
+fn parse_field_count(word: &[u8]) -> Option<usize> {
     let count = usize::try_from(parse_number(word)?).ok()?;
     (1..=FIELD_COUNT).contains(&count).then_some(count)
 }

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::Args;
-use crate::command::arguments::{STREAM_ID, STREAM_KEY, TIME, time_and_key};
+use crate::command::arguments::{STREAM_ID, STREAM_KEY, TIME, parse_time_and_key};
 use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -37,7 +37,7 @@ pub struct ESeek {
 impl ESeek {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let stream_id = args.stream_id()?;
-        let (time, partition_key) = time_and_key(args, &["TIME", "KEY", "PARTITION_KEY"])?;
+        let (time, partition_key) = parse_time_and_key(args, &["TIME", "KEY", "PARTITION_KEY"])?;
         let timestamp_ms = time.ok_or(ParseError::MissingOption { option: "TIME" })?;
         Ok(Command::ESeek(Self { stream_id, timestamp_ms, partition_key }))
     }

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::Args;
-use crate::command::arguments::{STREAM_ID, STREAM_KEY, time_and_key};
+use crate::command::arguments::{STREAM_ID, STREAM_KEY, parse_time_and_key};
 use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -35,7 +35,7 @@ pub struct ESInfo {
 impl ESInfo {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let stream_id = args.stream_id()?;
-        let (_, partition_key) = time_and_key(args, &["KEY", "PARTITION_KEY"])?;
+        let (_, partition_key) = parse_time_and_key(args, &["KEY", "PARTITION_KEY"])?;
         Ok(Command::ESInfo(Self { stream_id, partition_key }))
     }
 

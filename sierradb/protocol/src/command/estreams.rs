@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{COUNT, CURSOR, count, cursor};
+use crate::command::arguments::{COUNT, CURSOR, parse_count, parse_cursor};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
 use crate::command::table::Command;
@@ -44,7 +44,7 @@ impl EStreams {
     }
 
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        let cursor = cursor(args)?;
+        let cursor = parse_cursor(args)?;
         let (mut prefix, mut count) = (None, None);
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
@@ -52,7 +52,7 @@ impl EStreams {
                     let given = args.value("PREFIX")?.to_bytes();
                     set_once(&mut prefix, "PREFIX", given)?;
                 }
-                b"COUNT" => set_once(&mut count, "COUNT", self::count(args)?)?,
+                b"COUNT" => set_once(&mut count, "COUNT", self::parse_count(args)?)?,
                 _ => return Err(unknown_option(args.command(), &["PREFIX", "COUNT"], &word)),
             }
         }

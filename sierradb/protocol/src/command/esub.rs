@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{FROM, PARTITION_KEY, PUSH, STREAM_ID, WINDOW};
 use crate::command::eread::READ_OPTIONS;
-use crate::command::follow_from::{EntryFault, FollowFrom};
+use crate::command::follow_from::{EntryErrorFn, FollowFrom};
 use crate::command::follow_options::{FollowOptions, PushKind, encode_push};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
@@ -66,20 +66,22 @@ impl ESub {
 
     /// Parses only the list of streams. `EREAD` uses this, and parses its own options afterwards.
     pub(crate) fn parse_sources(args: &mut Args<'_>) -> Result<Self, ParseError> {
-        let mut sources = sources(args, |word| word == b"FROM" || READ_OPTIONS.contains(&word))?;
-        keep_each_once(&mut sources);
+        let mut sources =
+            parse_source_list(args, |word| word == b"FROM" || READ_OPTIONS.contains(&word))?;
+        dedup_sources(&mut sources);
         Ok(Self { sources, from: FollowFrom::Latest, window: None, push: PushKind::default() })
     }
 
     /// Parses the value of `FROM`.
     pub(crate) fn parse_from(&mut self, args: &mut Args<'_>) -> Result<(), ParseError> {
         let known: BTreeSet<_> = self.sources.iter().map(|source| &source.stream_id).collect();
-        self.from = FollowFrom::parse(args, |name| subscribed(name, &known))?;
+        self.from = FollowFrom::parse(args, |name| parse_map_stream(name, &known))?;
         Ok(())
     }
 
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        let mut sources = sources(args, |word| matches!(word, b"FROM" | b"WINDOW" | b"PUSH"))?;
+        let mut sources =
+            parse_source_list(args, |word| matches!(word, b"FROM" | b"WINDOW" | b"PUSH"))?;
         let mut options = FollowOptions::default();
         while let Some(word) = args.next_word() {
             let upper = Upper::of(&word);
@@ -92,17 +94,17 @@ impl ESub {
                 (b"FROM", sources) => {
                     let known: BTreeSet<_> =
                         sources.iter().map(|source| &source.stream_id).collect();
-                    options.take_from(args, |name| subscribed(name, &known))?;
+                    options.parse_from(args, |name| parse_map_stream(name, &known))?;
                 }
                 (option, _) => {
-                    if !options.take(option, args)? {
+                    if !options.parse_option(option, args)? {
                         let expected = &["PARTITION_KEY", "FROM", "WINDOW", "PUSH"];
                         return Err(unknown_option(args.command(), expected, &word));
                     }
                 }
             }
         }
-        keep_each_once(&mut sources);
+        dedup_sources(&mut sources);
         let (from, window, push) = options.finish();
         Ok(Command::ESub(Self { sources, from, window, push }))
     }
@@ -136,18 +138,18 @@ impl StreamSource {
 
 /// Parses a list of streams, stopping at the first argument for which `ends` returns true. The first argument of the
 /// list is always treated as a stream id.
-fn sources(
+fn parse_source_list(
     args: &mut Args<'_>,
     ends: impl Fn(&[u8]) -> bool,
 ) -> Result<Vec<StreamSource>, ParseError> {
-    let mut sources = vec![source(args)?];
+    let mut sources = vec![parse_source(args)?];
     while args.peek().is_some_and(|word| !ends(Upper::of(&word).as_bytes())) {
-        sources.push(source(args)?);
+        sources.push(parse_source(args)?);
     }
     Ok(sources)
 }
 
-fn keep_each_once(sources: &mut Vec<StreamSource>) {
+fn dedup_sources(sources: &mut Vec<StreamSource>) {
     if let [_, _, ..] = sources.as_slice() {
         let mut seen = BTreeSet::new();
         sources.retain(|source| seen.insert((source.stream_id.clone(), source.key())));
@@ -155,7 +157,7 @@ fn keep_each_once(sources: &mut Vec<StreamSource>) {
 }
 
 /// Parses a stream id and the optional `PARTITION_KEY` directly after it.
-fn source(args: &mut Args<'_>) -> Result<StreamSource, ParseError> {
+fn parse_source(args: &mut Args<'_>) -> Result<StreamSource, ParseError> {
     let stream_id = args.stream_id()?;
     let mut partition_key = None;
     while args.peek().is_some_and(|word| Upper::of(&word).as_bytes() == b"PARTITION_KEY") {
@@ -167,7 +169,7 @@ fn source(args: &mut Args<'_>) -> Result<StreamSource, ParseError> {
 }
 
 /// Parses the stream id of a `FROM MAP` entry. An id outside `known` is rejected, so that a typo does not go unnoticed.
-fn subscribed(name: Bytes, known: &BTreeSet<&StreamId>) -> Result<StreamId, EntryFault> {
+fn parse_map_stream(name: Bytes, known: &BTreeSet<&StreamId>) -> Result<StreamId, EntryErrorFn> {
     let Ok(id) = StreamId::from_bytes(name) else {
         return Err(|word| ParseError::InvalidMapEntry { word });
     };

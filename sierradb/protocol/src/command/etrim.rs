@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::{Args, Upper};
-use crate::command::arguments::{STREAM_ID, STREAM_KEY, bounded, take_key};
+use crate::command::arguments::{STREAM_ID, STREAM_KEY, parse_bounded, take_key};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
@@ -25,7 +25,7 @@ pub(super) const SPEC: Spec = Spec {
         Argument::new(
             "action",
             Kind::OneOf(&[
-                Argument::new("version", Kind::Integer).behind("BEFORE"),
+                Argument::new("version", Kind::Integer).with_token("BEFORE"),
                 Argument::token("UNDO", "undo"),
             ]),
         ),
@@ -81,7 +81,8 @@ impl ETrim {
             match Upper::of(&word).as_bytes() {
                 b"BEFORE" | b"UNDO" if action.is_some() => return Err(ParseError::TrimAction),
                 b"BEFORE" => {
-                    action = Some(TrimAction::Before(bounded(args, "BEFORE", 0, POSITION_MAX)?));
+                    action =
+                        Some(TrimAction::Before(parse_bounded(args, "BEFORE", 0, POSITION_MAX)?));
                 }
                 b"UNDO" => action = Some(TrimAction::Undo),
                 b"KEY" | b"PARTITION_KEY" => take_key(&mut partition_key, &word, args)?,

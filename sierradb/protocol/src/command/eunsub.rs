@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::Args;
-use crate::command::arguments::{SUBSCRIPTION_ID, subscription_id};
+use crate::command::arguments::{SUBSCRIPTION_ID, parse_subscription_id};
 use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -31,7 +31,7 @@ pub struct EUnsub {
 
 impl EUnsub {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        Ok(Command::EUnsub(Self { subscription_id: subscription_id(args)? }))
+        Ok(Command::EUnsub(Self { subscription_id: parse_subscription_id(args)? }))
     }
 
     pub(crate) fn encode(self, words: &mut Words) {

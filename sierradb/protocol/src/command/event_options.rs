@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::args::{Args, parse_number, set_once};
 use crate::command::words::Words;
-use crate::keyword::Letters;
+use crate::keyword::PackedKeyword;
 use crate::limits::{EVENT_OVERHEAD_BYTES, TIMESTAMP_MAX_MS};
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
@@ -83,17 +83,17 @@ pub(super) enum EventOption {
     Metadata,
 }
 
-const PARTITION_KEY: Letters = Letters::new("PARTITION_KEY");
+const PARTITION_KEY: PackedKeyword = PackedKeyword::new("PARTITION_KEY");
 
-const EVENT_ID: Letters = Letters::new("EVENT_ID");
+const EVENT_ID: PackedKeyword = PackedKeyword::new("EVENT_ID");
 
-const EXPECTED_VERSION: Letters = Letters::new("EXPECTED_VERSION");
+const EXPECTED_VERSION: PackedKeyword = PackedKeyword::new("EXPECTED_VERSION");
 
-const TIMESTAMP: Letters = Letters::new("TIMESTAMP");
+const TIMESTAMP: PackedKeyword = PackedKeyword::new("TIMESTAMP");
 
-const PAYLOAD: Letters = Letters::new("PAYLOAD");
+const PAYLOAD: PackedKeyword = PackedKeyword::new("PAYLOAD");
 
-const METADATA: Letters = Letters::new("METADATA");
+const METADATA: PackedKeyword = PackedKeyword::new("METADATA");
 
 /// Collects the options of one event during parsing.
 #[derive(Debug, Default)]
@@ -107,7 +107,7 @@ pub(super) struct EventOptions {
 
 impl EventOptions {
     /// Parses the value of `option`.
-    pub(super) fn take(
+    pub(super) fn parse_option(
         &mut self,
         option: EventOption,
         args: &mut Args<'_>,
@@ -153,14 +153,14 @@ impl EventOptions {
 
 impl Keyword {
     /// Parses `word` as a keyword, ignoring case.
-    pub(super) fn of(word: &[u8]) -> Option<Self> {
+    pub(super) fn parse(word: &[u8]) -> Option<Self> {
         Some(match word {
-            _ if PAYLOAD.is(word) => Self::OfEvent(EventOption::Payload),
-            _ if METADATA.is(word) => Self::OfEvent(EventOption::Metadata),
-            _ if EVENT_ID.is(word) => Self::OfEvent(EventOption::EventId),
-            _ if EXPECTED_VERSION.is(word) => Self::OfEvent(EventOption::ExpectedVersion),
-            _ if TIMESTAMP.is(word) => Self::OfEvent(EventOption::Timestamp),
-            _ if PARTITION_KEY.is(word) => Self::PartitionKey,
+            _ if PAYLOAD.matches(word) => Self::OfEvent(EventOption::Payload),
+            _ if METADATA.matches(word) => Self::OfEvent(EventOption::Metadata),
+            _ if EVENT_ID.matches(word) => Self::OfEvent(EventOption::EventId),
+            _ if EXPECTED_VERSION.matches(word) => Self::OfEvent(EventOption::ExpectedVersion),
+            _ if TIMESTAMP.matches(word) => Self::OfEvent(EventOption::Timestamp),
+            _ if PARTITION_KEY.matches(word) => Self::PartitionKey,
             _ => return None,
         })
     }
@@ -168,7 +168,7 @@ impl Keyword {
 
 /// Rejects an option keyword where a stream id is expected.
 pub(super) fn refuse_keyword(word: &[u8]) -> Result<(), ParseError> {
-    match Keyword::of(word) {
+    match Keyword::parse(word) {
         Some(Keyword::PartitionKey) => Err(ParseError::PartitionKeyOfEvent),
         Some(Keyword::OfEvent(_)) => Err(ParseError::KeywordAsStreamId { word: Quoted::new(word) }),
         None => Ok(()),
@@ -176,13 +176,13 @@ pub(super) fn refuse_keyword(word: &[u8]) -> Result<(), ParseError> {
 }
 
 /// Parses the event name. An upper-case option keyword in its place is reported as a missing name.
-pub(super) fn event_name(
+pub(super) fn parse_event_name(
     args: &mut Args<'_>,
     stream_id: &StreamId,
 ) -> Result<EventName, ParseError> {
     // Check for lower-case letters first. Nearly every event name has one, so this usually avoids the keyword lookup.
     let is_keyword =
-        |word: &[u8]| !word.iter().any(u8::is_ascii_lowercase) && Keyword::of(word).is_some();
+        |word: &[u8]| !word.iter().any(u8::is_ascii_lowercase) && Keyword::parse(word).is_some();
     if args.peek().is_none_or(|word| is_keyword(&word)) {
         let stream = Quoted::new(stream_id.as_bytes());
         return Err(ParseError::MissingEventName { stream });

@@ -10,7 +10,10 @@ use crate::range::{Range, RangeEnd, RangeStart};
 ///
 /// The returned flag is true for the range `+ -`, the Redis notation for reading backwards. `what` is "version" or
 /// "sequence", for error messages.
-pub(super) fn range(args: &mut Args<'_>, what: &'static str) -> Result<(Range, bool), ParseError> {
+pub(super) fn parse_range(
+    args: &mut Args<'_>,
+    what: &'static str,
+) -> Result<(Range, bool), ParseError> {
     let Some(word) = args.peek().filter(|word| !is_option(word)) else {
         return Ok((Range::ALL, false));
     };

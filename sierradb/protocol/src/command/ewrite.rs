@@ -5,10 +5,10 @@ use bytes::Bytes;
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{
     EVENT_ID, EVENT_NAME, EXPECTED_VERSION, KEY_NAME, KEY_UUID, METADATA, PAYLOAD, STREAM_ID,
-    TIMESTAMP, WITHPOSITION, encode_key, key_name, key_uuid, switch_on,
+    TIMESTAMP, WITHPOSITION, encode_key, parse_key_name, parse_key_uuid, set_flag_once,
 };
 use crate::command::check::{CHECK, encode_condition, parse_condition};
-use crate::command::event_options::{AppendEvent, EventOptions, Keyword, event_name};
+use crate::command::event_options::{AppendEvent, EventOptions, Keyword, parse_event_name};
 use crate::command::filter_options::{TAG, take_value};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
@@ -127,7 +127,7 @@ impl EWrite {
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let mut write = Self::new(write_id(args)?, None, Vec::new(), Vec::with_capacity(1));
+        let mut write = Self::new(parse_write_id(args)?, None, Vec::new(), Vec::with_capacity(1));
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"EVENT" => write.add_event(WriteEvent::parse(args)?)?,
@@ -138,15 +138,15 @@ impl EWrite {
                     return Err(ParseError::SecondKey);
                 }
                 b"STRICT" => {
-                    write.refuse_late("STRICT")?;
-                    switch_on(&mut write.is_strict, "STRICT")?;
+                    write.check_option_order("STRICT")?;
+                    set_flag_once(&mut write.is_strict, "STRICT")?;
                 }
                 b"WITHPOSITION" => {
-                    write.refuse_late("WITHPOSITION")?;
-                    switch_on(&mut write.with_position, "WITHPOSITION")?;
+                    write.check_option_order("WITHPOSITION")?;
+                    set_flag_once(&mut write.with_position, "WITHPOSITION")?;
                 }
                 b"AFTER" => {
-                    write.refuse_late("AFTER")?;
+                    write.check_option_order("AFTER")?;
                     let fault = |word| ParseError::InvalidAfter { word };
                     set_once(
                         &mut write.after,
@@ -154,15 +154,15 @@ impl EWrite {
                         args.read("AFTER", Position::from_word, fault)?,
                     )?;
                 }
-                b"KEY" => write.key = Some(key_name(args)?),
-                b"PARTITION_KEY" => write.key = Some(key_uuid(args)?),
+                b"KEY" => write.key = Some(parse_key_name(args)?),
+                b"PARTITION_KEY" => write.key = Some(parse_key_uuid(args)?),
                 b"CHECK" if write.conditions.len() == CONDITIONS_MAX => {
                     return Err(
                         FilterError::TooMany { word: "CHECK", limit: CONDITIONS_MAX }.into()
                     );
                 }
                 b"CHECK" => write.conditions.push(parse_condition(args)?),
-                _ => return Err(write.unexpected(&word)),
+                _ => return Err(write.unknown_option_error(&word)),
             }
         }
         if write.events.is_empty() {
@@ -171,7 +171,7 @@ impl EWrite {
         Ok(AnyCommand::EWrite(write))
     }
 
-    fn refuse_late(&self, option: &'static str) -> Result<(), ParseError> {
+    fn check_option_order(&self, option: &'static str) -> Result<(), ParseError> {
         if self.events.is_empty() && self.conditions.is_empty() {
             Ok(())
         } else {
@@ -191,7 +191,7 @@ impl EWrite {
     ///
     /// If the write id or the last event name is itself a keyword, the client probably omitted that value, so the error
     /// reports it as missing.
-    fn unexpected(&self, word: &[u8]) -> ParseError {
+    fn unknown_option_error(&self, word: &[u8]) -> ParseError {
         let is_one_of =
             |keywords: &[&str], text: &[u8]| keywords.iter().any(|it| it.as_bytes() == text);
         match (self.events.last(), &self.write_id) {
@@ -218,7 +218,7 @@ impl EWrite {
         for WriteEvent { event, tags } in &self.events {
             words.keyword("EVENT");
             event.encode(words, None);
-            words.each("TAG", tags);
+            words.repeat_option("TAG", tags);
         }
     }
 }
@@ -233,12 +233,12 @@ impl WriteEvent {
     fn parse(args: &mut Args<'_>) -> Result<Self, ParseError> {
         let stream_id =
             StreamId::from_bytes(args.value("EVENT")?.to_bytes()).map_err(ParseError::StreamId)?;
-        let event_name = event_name(args, &stream_id)?;
+        let event_name = parse_event_name(args, &stream_id)?;
         let (mut options, mut tags) = (EventOptions::default(), Vec::new());
         while let Some(word) = args.peek() {
-            if let Some(Keyword::OfEvent(option)) = Keyword::of(&word) {
+            if let Some(Keyword::OfEvent(option)) = Keyword::parse(&word) {
                 args.word()?;
-                options.take(option, args)?;
+                options.parse_option(option, args)?;
             } else if word.eq_ignore_ascii_case(b"TAG") {
                 args.word()?;
                 take_value(&mut tags, "TAG", TAGS_MAX, args)?;
@@ -250,7 +250,7 @@ impl WriteEvent {
     }
 }
 
-pub(super) fn write_id(args: &mut Args<'_>) -> Result<Option<Bytes>, ParseError> {
+pub(super) fn parse_write_id(args: &mut Args<'_>) -> Result<Option<Bytes>, ParseError> {
     let word = args.word()?;
     match word.as_bytes() {
         b"*" => Ok(None),

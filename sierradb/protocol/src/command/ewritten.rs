@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use crate::args::{Args, Upper};
 use crate::command::arguments::{
-    KEY_NAME, KEY_UUID, WITHPOSITION, encode_key, key_name, key_uuid, switch_on,
+    KEY_NAME, KEY_UUID, WITHPOSITION, encode_key, parse_key_name, parse_key_uuid, set_flag_once,
 };
-use crate::command::ewrite::write_id;
+use crate::command::ewrite::parse_write_id;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
@@ -52,15 +52,15 @@ impl EWritten {
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let mut written = Self::new(write_id(args)?.ok_or(ParseError::NoWriteId)?, None);
+        let mut written = Self::new(parse_write_id(args)?.ok_or(ParseError::NoWriteId)?, None);
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"KEY" | b"PARTITION_KEY" if written.key.is_some() => {
                     return Err(ParseError::SecondKey);
                 }
-                b"KEY" => written.key = Some(key_name(args)?),
-                b"PARTITION_KEY" => written.key = Some(key_uuid(args)?),
-                b"WITHPOSITION" => switch_on(&mut written.with_position, "WITHPOSITION")?,
+                b"KEY" => written.key = Some(parse_key_name(args)?),
+                b"PARTITION_KEY" => written.key = Some(parse_key_uuid(args)?),
+                b"WITHPOSITION" => set_flag_once(&mut written.with_position, "WITHPOSITION")?,
                 _ => return Err(unknown_option(SPEC.name, OPTIONS, &word)),
             }
         }

@@ -9,11 +9,11 @@ use crate::filter::{Filter, FilterError, Selector, check_value};
 use crate::limits::{ALTERNATIVES_MAX, SELECTOR_VALUES_MAX, TAGS_MAX, TIMESTAMP_MAX_MS};
 use crate::parse_error::ParseError;
 
-pub(super) const NAME: Argument = Argument::new("event_name", Kind::String).behind("NAME");
+pub(super) const NAME: Argument = Argument::new("event_name", Kind::String).with_token("NAME");
 
-pub(super) const PREFIX: Argument = Argument::new("text", Kind::String).behind("PREFIX");
+pub(super) const PREFIX: Argument = Argument::new("text", Kind::String).with_token("PREFIX");
 
-pub(super) const TAG: Argument = Argument::new("tag", Kind::String).behind("TAG");
+pub(super) const TAG: Argument = Argument::new("tag", Kind::String).with_token("TAG");
 
 pub(super) const FILTER: Argument = Argument::new(
     "filter",
@@ -22,7 +22,7 @@ pub(super) const FILTER: Argument = Argument::new(
         PREFIX,
         TAG,
         Argument::token("OR", "or"),
-        Argument::new("timestamp", Kind::UnixTime).behind("SINCE"),
+        Argument::new("timestamp", Kind::UnixTime).with_token("SINCE"),
         Argument::token("NOPAYLOAD", "nopayload"),
     ]),
 )
@@ -42,7 +42,11 @@ pub(super) struct FilterOptions {
 impl FilterOptions {
     /// Parses the upper-case keyword `option` and its value, if it has one. Returns false if `option` is not a filter
     /// option.
-    pub(super) fn take(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, ParseError> {
+    pub(super) fn parse_option(
+        &mut self,
+        option: &[u8],
+        args: &mut Args<'_>,
+    ) -> Result<bool, ParseError> {
         match option {
             b"OR" => self.end_alternative()?,
             b"SINCE" => {
@@ -82,7 +86,7 @@ impl FilterOptions {
 }
 
 /// If the upper-case argument `upper` is a filter keyword, returns that keyword as a static string.
-pub(super) fn filter_option(upper: &[u8]) -> Option<&'static str> {
+pub(super) fn filter_keyword(upper: &[u8]) -> Option<&'static str> {
     ["NAME", "PREFIX", "TAG", "OR", "SINCE", "NOPAYLOAD"]
         .into_iter()
         .find(|it| it.as_bytes() == upper)
@@ -121,9 +125,9 @@ pub(super) fn take_value(
 }
 
 pub(super) fn encode_selector(selector: &Selector, words: &mut Words) {
-    words.each("NAME", &selector.names);
-    words.each("PREFIX", &selector.prefixes);
-    words.each("TAG", &selector.tags);
+    words.repeat_option("NAME", &selector.names);
+    words.repeat_option("PREFIX", &selector.prefixes);
+    words.repeat_option("TAG", &selector.tags);
 }
 
 pub(super) fn encode_filter(filter: &Filter, words: &mut Words) {

@@ -6,13 +6,13 @@ use bytes::Bytes;
 
 use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::eread::READ_OPTIONS;
-use crate::command::filter_options::filter_option;
+use crate::command::filter_options::filter_keyword;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 
 /// Builds the error for a `FROM MAP` entry with an invalid name. Its argument is the whole entry.
-pub(crate) type EntryFault = fn(Quoted) -> ParseError;
+pub(crate) type EntryErrorFn = fn(Quoted) -> ParseError;
 
 /// The start position for each stream or partition of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -53,7 +53,7 @@ impl<Name> FollowFrom<Name> {
     /// Parses the value of `FROM`. `read` parses the name before the `=` of each map entry.
     pub(crate) fn parse(
         args: &mut Args<'_>,
-        read: impl Fn(Bytes) -> Result<Name, EntryFault>,
+        read: impl Fn(Bytes) -> Result<Name, EntryErrorFn>,
     ) -> Result<Self, ParseError> {
         let word = args.value("FROM")?;
         if let Some(position) = parse_number(&word) {
@@ -68,14 +68,14 @@ impl<Name> FollowFrom<Name> {
 
     fn parse_map(
         args: &mut Args<'_>,
-        read: impl Fn(Bytes) -> Result<Name, EntryFault>,
+        read: impl Fn(Bytes) -> Result<Name, EntryErrorFn>,
     ) -> Result<Self, ParseError> {
         // The first argument after `MAP` is always an entry. After that, a keyword ends the list.
-        let mut entries = vec![entry(args.value("MAP")?.to_bytes(), &read)?];
+        let mut entries = vec![parse_entry(args.value("MAP")?.to_bytes(), &read)?];
         while let Some(word) = args.peek()
             && !is_keyword(Upper::of(&word).as_bytes())
         {
-            entries.push(entry(args.word()?.to_bytes(), &read)?);
+            entries.push(parse_entry(args.word()?.to_bytes(), &read)?);
         }
         let mut default = None;
         while args.peek().is_some_and(|word| Upper::of(&word).as_bytes() == b"DEFAULT") {
@@ -108,13 +108,13 @@ fn is_keyword(upper: &[u8]) -> bool {
     matches!(upper, b"FROM" | b"WINDOW" | b"PUSH" | b"DEFAULT" | b"LEASE" | b"TRIES")
         || matches!(upper, b"DELAY" | b"REVISIT" | b"LANES" | b"ALL" | b"DRYRUN")
         || READ_OPTIONS.contains(&upper)
-        || filter_option(upper).is_some()
+        || filter_keyword(upper).is_some()
 }
 
 /// Parses a `FROM MAP` entry of the form `<name>=<number>`, splitting it at the last `=`.
-fn entry<Name>(
+fn parse_entry<Name>(
     word: Bytes,
-    read: impl Fn(Bytes) -> Result<Name, EntryFault>,
+    read: impl Fn(Bytes) -> Result<Name, EntryErrorFn>,
 ) -> Result<(Name, u64), ParseError> {
     let fault = || ParseError::InvalidMapEntry { word: Quoted::new(&word) };
     let at = word.iter().rposition(|byte| *byte == b'=').ok_or_else(fault)?;

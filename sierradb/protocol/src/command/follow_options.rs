@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 
 use crate::args::{Args, Upper, parse_number, set_once};
-use crate::command::follow_from::{EntryFault, FollowFrom};
+use crate::command::follow_from::{EntryErrorFn, FollowFrom};
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
@@ -37,16 +37,20 @@ impl<Name> Default for FollowOptions<Name> {
 }
 
 impl<Name> FollowOptions<Name> {
-    pub(super) fn take_from(
+    pub(super) fn parse_from(
         &mut self,
         args: &mut Args<'_>,
-        read: impl Fn(Bytes) -> Result<Name, EntryFault>,
+        read: impl Fn(Bytes) -> Result<Name, EntryErrorFn>,
     ) -> Result<(), ParseError> {
         set_once(&mut self.from, "FROM", FollowFrom::parse(args, read)?)
     }
 
     /// Parses the value of `WINDOW` or `PUSH`. Returns false if `option` is neither.
-    pub(super) fn take(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, ParseError> {
+    pub(super) fn parse_option(
+        &mut self,
+        option: &[u8],
+        args: &mut Args<'_>,
+    ) -> Result<bool, ParseError> {
         match option {
             b"WINDOW" => {
                 let read = |word: &[u8]| u32::try_from(parse_number(word)?).ok()?.try_into().ok();

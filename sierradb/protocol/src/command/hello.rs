@@ -33,7 +33,7 @@ pub(super) const SPEC: Spec = Spec {
                     Argument::new("password", Kind::String),
                 ]),
             )
-            .behind("AUTH")
+            .with_token("AUTH")
             .optional(),
             Argument::option("SETNAME", "clientname", Kind::String),
             Argument::option("DATABASE_ID", "database_id", Kind::String),

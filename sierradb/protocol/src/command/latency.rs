@@ -4,7 +4,7 @@ use crate::command::spec::{BASE, HELP};
 use bytes::Bytes;
 
 use crate::args::Args;
-use crate::command::arguments::rest;
+use crate::command::arguments::take_remaining;
 use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -77,11 +77,11 @@ impl Latency {
             Self::History(event) => words.option_bytes("HISTORY", Some(event)),
             Self::Reset(events) => {
                 words.keyword("RESET");
-                words.all(events);
+                words.extend(events);
             }
             Self::Histogram(commands) => {
                 words.keyword("HISTOGRAM");
-                words.all(commands);
+                words.extend(commands);
             }
             Self::Help => words.keyword("HELP"),
         }
@@ -92,10 +92,10 @@ impl Latency {
     }
 
     pub(crate) fn parse_reset(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        Ok(Command::Latency(Self::Reset(rest(args))))
+        Ok(Command::Latency(Self::Reset(take_remaining(args))))
     }
 
     pub(crate) fn parse_histogram(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        Ok(Command::Latency(Self::Histogram(rest(args))))
+        Ok(Command::Latency(Self::Histogram(take_remaining(args))))
     }
 }

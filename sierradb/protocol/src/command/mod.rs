@@ -19,6 +19,7 @@ mod arguments;
 mod auth;
 mod check;
 mod client;
+pub(crate) mod command_hints;
 mod command_query;
 mod config;
 mod eack;
@@ -55,7 +56,6 @@ mod filter_options;
 mod follow_from;
 mod follow_options;
 mod hello;
-pub(crate) mod instead;
 mod latency;
 mod memory;
 mod profile;
@@ -80,6 +80,7 @@ pub use client::{
     ClientCommand, ClientFilter, ClientKind, ClientList, LibraryAttribute, ReplyMode, SkipMe,
     Switch,
 };
+pub use command_hints::CommandNote;
 pub use command_query::CommandQuery;
 pub use config::ConfigQuery;
 pub use eack::EAck;
@@ -114,7 +115,6 @@ pub use ewritten::EWritten;
 pub use follow_from::FollowFrom;
 pub use follow_options::PushKind;
 pub use hello::{CheckedHello, Hello, LayoutHello, RespVersion};
-pub use instead::CommandNote;
 pub use latency::Latency;
 pub use memory::{MEMORY_SAMPLES, Memory};
 pub use profile::{Needs, Profile, Scope};

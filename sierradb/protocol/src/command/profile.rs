@@ -107,7 +107,7 @@ impl<'a> Profile<'a> {
     #[inline]
     pub fn of(command: &'a AnyCommand) -> Self {
         match command {
-            AnyCommand::Base(command) => Self::of_base(command),
+            AnyCommand::Base(command) => Self::for_base_command(command),
             AnyCommand::EWrite(it) => Self {
                 stream_id: it.events.first().map(|it| &it.event.stream_id),
                 ..Self::new(Scope::Write(it), Needs::WriteAndCheck(it))
@@ -122,7 +122,7 @@ impl<'a> Profile<'a> {
                 Self { may_block: true, ..Self::read(Needs::Filter(&it.filter), it.block_ms) }
             }
             AnyCommand::EPSubFiltered(it) => Self::subscription(Needs::Filter(&it.filter)),
-            AnyCommand::EGroup(command) => Self::of_group(command),
+            AnyCommand::EGroup(command) => Self::for_group_command(command),
             // `is_audited` is not set, because the handler logs the erasure itself, omitting the event ids.
             AnyCommand::EErase(erase) => match &erase.target {
                 EraseTarget::Stream(id) => Self { is_long_running: true, ..Self::removal(id) },
@@ -149,7 +149,7 @@ impl<'a> Profile<'a> {
 
     /// Returns the profile of an `EGROUP` subcommand. For an existing group, the handler checks read access to the
     /// group's streams after loading its filter.
-    fn of_group(command: &'a EGroup) -> Self {
+    fn for_group_command(command: &'a EGroup) -> Self {
         match command {
             EGroup::Create(it) => Self { needs: Needs::Filter(&it.filter), ..EXCLUSIVE },
             // Also require permission for `EREAD`, so that `+@write` alone does not let a user read events.
@@ -182,7 +182,7 @@ impl<'a> Profile<'a> {
     }
 
     #[inline]
-    fn of_base(command: &'a Command) -> Self {
+    fn for_base_command(command: &'a Command) -> Self {
         match command {
             Command::EAppend(it) => {
                 let id = &it.event.stream_id;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::args::{Args, parse_number};
-use crate::command::arguments::rest;
+use crate::command::arguments::take_remaining;
 use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::{Encode, Words};
@@ -20,7 +20,7 @@ use crate::refusal::Refusal;
 use crate::stream_id::StreamId;
 
 /// The default `Spec` fields for the pub/sub commands.
-const FOLLOW: Spec = Spec { flags: &[Flag::PubSub], group: "pubsub", ..BASE };
+const COMMON: Spec = Spec { flags: &[Flag::PubSub], group: "pubsub", ..BASE };
 
 const CHANNEL: Argument = Argument::new("channel", Kind::String);
 
@@ -34,7 +34,7 @@ pub(super) const SUBSCRIBE: Spec = Spec {
     examples: &["SUBSCRIBE es:stream:user-123", "SUBSCRIBE es:all?from=0&window=100"],
     arguments: &[CHANNEL.multiple()],
     parse: Channel::parse_all,
-    ..FOLLOW
+    ..COMMON
 };
 
 pub(super) const PSUBSCRIBE: Spec = Spec {
@@ -44,8 +44,8 @@ pub(super) const PSUBSCRIBE: Spec = Spec {
     summary: "Subscribes to all channels that match a pattern.",
     examples: &["PSUBSCRIBE es:stream:user-*"],
     arguments: &[PATTERN.multiple()],
-    parse: |args| Ok(Command::PSubscribe(rest(args))),
-    ..FOLLOW
+    parse: |args| Ok(Command::PSubscribe(take_remaining(args))),
+    ..COMMON
 };
 
 pub(super) const UNSUBSCRIBE: Spec = Spec {
@@ -54,8 +54,8 @@ pub(super) const UNSUBSCRIBE: Spec = Spec {
     summary: "Unsubscribes from the given channels, or from all channels if none is given.",
     examples: &["UNSUBSCRIBE es:all"],
     arguments: &[CHANNEL.optional().multiple()],
-    parse: |args| Ok(Command::Unsubscribe(rest(args))),
-    ..FOLLOW
+    parse: |args| Ok(Command::Unsubscribe(take_remaining(args))),
+    ..COMMON
 };
 
 pub(super) const PUNSUBSCRIBE: Spec = Spec {
@@ -63,8 +63,8 @@ pub(super) const PUNSUBSCRIBE: Spec = Spec {
     arity: -1,
     summary: "Unsubscribes from the given patterns, or from all patterns if none is given.",
     arguments: &[PATTERN.optional().multiple()],
-    parse: |args| Ok(Command::PUnsubscribe(rest(args))),
-    ..FOLLOW
+    parse: |args| Ok(Command::PUnsubscribe(take_remaining(args))),
+    ..COMMON
 };
 
 pub(super) const PUBSUB: Spec = Spec {
@@ -81,7 +81,7 @@ pub(super) const PUBSUB: Spec = Spec {
             summary: "Lists the channels that have subscribers.",
             arguments: &[PATTERN.optional()],
             parse: |args| {
-                let pattern = rest(args);
+                let pattern = take_remaining(args);
                 match pattern.as_slice() {
                     [] | [_] => Ok(Command::PubSub(PubSub::Channels(pattern.into_iter().next()))),
                     _ => Err(args.wrong_arity()),
@@ -104,11 +104,11 @@ pub(super) const PUBSUB: Spec = Spec {
             group: "pubsub",
             summary: "Counts the subscribers of channels.",
             arguments: &[CHANNEL.optional().multiple()],
-            parse: |args| Ok(Command::PubSub(PubSub::NumSub(rest(args)))),
+            parse: |args| Ok(Command::PubSub(PubSub::NumSub(take_remaining(args)))),
             ..BASE
         },
     ],
-    ..FOLLOW
+    ..COMMON
 };
 
 /// A channel of `SUBSCRIBE`: `es:stream:<id>`, `es:partition:<n>` or `es:all`, optionally followed by `?` and options.
@@ -199,10 +199,10 @@ impl Channel {
 
     pub(crate) fn parse_all(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let channel = |name: Bytes| {
-            let (word, meant) = (Quoted::new(&name), meant(&name));
+            let (word, meant) = (Quoted::new(&name), suggest_channel(&name));
             Self::from_word(name).ok_or(ParseError::UnknownChannel { word, meant })
         };
-        let channels = rest(args).into_iter().map(channel).collect::<Result<_, _>>()?;
+        let channels = take_remaining(args).into_iter().map(channel).collect::<Result<_, _>>()?;
         Ok(Command::Subscribe(channels))
     }
 }
@@ -233,7 +233,7 @@ impl Pattern {
         if can_match || glob.starts_with(b"__") {
             return Ok(Self { name, glob, from_start });
         }
-        Err(Refusal::StrayPattern { pattern: Quoted::new(&name), meant: meant(&name) })
+        Err(Refusal::StrayPattern { pattern: Quoted::new(&name), meant: suggest_channel(&name) })
     }
 }
 
@@ -243,7 +243,7 @@ fn begins_with(word: &[u8], beginning: &str) -> bool {
 }
 
 /// Suggests `es:stream:<name>` if `name` looks like a bare stream id.
-fn meant(name: &[u8]) -> Option<Quoted> {
+fn suggest_channel(name: &[u8]) -> Option<Quoted> {
     let is_stream = !name.is_empty() && !begins_with(name, "es:");
     is_stream.then(|| Quoted::new(&[b"es:stream:", name].concat()))
 }
@@ -267,7 +267,7 @@ impl PubSub {
             }
             Self::NumSub(names) => {
                 words.keyword("NUMSUB");
-                words.all(names);
+                words.extend(names);
             }
             Self::NumPat => words.keyword("NUMPAT"),
             Self::Help => words.keyword("HELP"),

@@ -1,7 +1,7 @@
 //! Simple Redis commands that client libraries expect, such as `PING`, `ECHO` and `SELECT`.
 
 use crate::args::Args;
-use crate::command::arguments::{parse_integer, rest};
+use crate::command::arguments::{parse_integer, take_remaining};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
@@ -14,7 +14,7 @@ pub(super) const CLUSTER: Spec = Spec {
     group: "cluster",
     summary: "Not supported: every node serves every partition, so clients need no hash slots.",
     arguments: &[Argument::new("word", Kind::String).multiple()],
-    parse: |args| Ok(Command::Cluster(rest(args))),
+    parse: |args| Ok(Command::Cluster(take_remaining(args))),
     ..BASE
 };
 
@@ -45,7 +45,7 @@ pub(super) const INFO: Spec = Spec {
     summary: "Returns the state and statistics of the server.",
     examples: &["INFO", "INFO partitions segments"],
     arguments: &[Argument::new("section", Kind::String).optional().multiple()],
-    parse: |args| Ok(Command::Info(rest(args))),
+    parse: |args| Ok(Command::Info(take_remaining(args))),
     ..BASE
 };
 
@@ -76,7 +76,7 @@ pub(super) const PING: Spec = Spec {
     since: "0.3.1",
     summary: "Checks that the server is responding.",
     arguments: &[Argument::new("message", Kind::String).optional()],
-    parse: ping,
+    parse: parse_ping,
     ..BASE
 };
 
@@ -129,7 +129,7 @@ pub(super) const SELECT: Spec = Spec {
     group: "connection",
     summary: "Selects database 0, which is the only database.",
     arguments: &[Argument::new("index", Kind::Integer)],
-    parse: select,
+    parse: parse_select,
     ..BASE
 };
 
@@ -170,14 +170,14 @@ impl OnlyDatabase {
 }
 
 /// Parses `PING [message]`.
-pub(crate) fn ping(args: &mut Args<'_>) -> Result<Command, ParseError> {
+pub(crate) fn parse_ping(args: &mut Args<'_>) -> Result<Command, ParseError> {
     let message = args.next_word().map(Word::to_bytes);
     args.finish()?;
     Ok(Command::Ping(message))
 }
 
 /// Parses `SELECT`, which accepts only database 0.
-pub(crate) fn select(args: &mut Args<'_>) -> Result<Command, ParseError> {
+pub(crate) fn parse_select(args: &mut Args<'_>) -> Result<Command, ParseError> {
     match parse_integer(&args.word()?) {
         Some(0) => Ok(Command::Select(OnlyDatabase)),
         Some(_) => Err(ParseError::DbIndex),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::args::{Args, Upper};
-use crate::command::instead::CommandNote;
+use crate::command::command_hints::CommandNote;
 use crate::command::spec::Spec;
 use crate::command::table::{self, AnyCommand, Command};
 use crate::command::words::Words;
@@ -37,7 +37,7 @@ impl AnyCommand {
         let Some(spec) = table::find(name) else { return Err(unknown_command(name, words)) };
         let mut args = Args::new(spec.name, words);
         args.key_rule = rule;
-        if !spec.takes(args.len() + 1) {
+        if !spec.accepts_arity(args.len() + 1) {
             return Err(args.wrong_arity());
         }
         if !spec.subcommands.is_empty()
@@ -45,7 +45,7 @@ impl AnyCommand {
         {
             return parse_subcommand(spec, &word, &mut args);
         }
-        spec.read(&mut args)
+        spec.parse_args(&mut args)
     }
 
     /// Like [`AnyCommand::parse`], but takes separate arguments and copies them into one buffer.
@@ -124,16 +124,16 @@ fn parse_subcommand(
         return Err(ParseError::UnknownSubcommand { command: spec.name, subcommand });
     };
     args.enter(found.name);
-    if !found.takes(args.len() + 2) {
+    if !found.accepts_arity(args.len() + 2) {
         return Err(args.wrong_arity());
     }
-    found.read(args)
+    found.parse_args(args)
 }
 
 /// Builds the "unknown command" error in Redis's format, which quotes up to 128 bytes of arguments.
 fn unknown_command(name: &[u8], words: RequestWords<'_>) -> ParseError {
     use crate::limits::QUOTED_MAX_BYTES;
-    use crate::quote::cut;
+    use crate::quote::truncate_utf8;
 
     let mut arguments = String::new();
     for word in words {
@@ -141,10 +141,10 @@ fn unknown_command(name: &[u8], words: RequestWords<'_>) -> ParseError {
         else {
             break;
         };
-        arguments.push_str(&Quoted::new(cut(&word, room)).to_string());
+        arguments.push_str(&Quoted::new(truncate_utf8(&word, room)).to_string());
         arguments.push(' ');
     }
-    let note = CommandNote::of(name);
+    let note = CommandNote::for_unknown(name);
     ParseError::UnknownCommand { name: Quoted::new(name), arguments: arguments.into(), note }
 }
 

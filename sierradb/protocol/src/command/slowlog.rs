@@ -43,7 +43,7 @@ pub(super) const SPEC: Spec = Spec {
 };
 
 /// The default number of entries that `SLOWLOG GET` returns.
-const SLOWLOG_SHOWN: i64 = 10;
+const GET_DEFAULT_COUNT: i64 = 10;
 
 /// The subcommands of `SLOWLOG`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub enum SlowLog {
 impl SlowLog {
     pub(crate) fn parse_get(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let count = match args.next_word() {
-            None => SLOWLOG_SHOWN,
+            None => GET_DEFAULT_COUNT,
             Some(word) if &*word == b"-1" => -1,
             Some(word) => {
                 let number = parse_number(&word).ok_or(ParseError::NotInteger)?;

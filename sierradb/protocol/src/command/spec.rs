@@ -137,11 +137,11 @@ impl Spec {
 
     /// Looks up a subcommand by its upper-case name.
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
-        find_in(self.subcommands, name)
+        find_spec(self.subcommands, name)
     }
 
     /// Parses the arguments after the command name.
-    pub(crate) fn read(&self, args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    pub(crate) fn parse_args(&self, args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         match self.parse_any {
             Some(parse) => parse(args),
             None => (self.parse)(args).map(AnyCommand::Base),
@@ -149,14 +149,14 @@ impl Spec {
     }
 
     /// Returns true if the arity allows `words` arguments, counting the command and subcommand names.
-    pub(crate) fn takes(&self, words: usize) -> bool {
+    pub(crate) fn accepts_arity(&self, words: usize) -> bool {
         let bound = usize::try_from(self.arity.unsigned_abs()).unwrap_or(usize::MAX);
         if self.arity < 0 { words >= bound } else { words == bound }
     }
 }
 
 /// Finds the spec with the upper-case `name` by binary search. `specs` must be sorted by name.
-pub(crate) fn find_in(specs: &'static [Spec], name: &[u8]) -> Option<&'static Spec> {
+pub(crate) fn find_spec(specs: &'static [Spec], name: &[u8]) -> Option<&'static Spec> {
     let at = specs.binary_search_by(|spec| spec.name.as_bytes().cmp(name)).ok()?;
     specs.get(at)
 }
@@ -208,7 +208,7 @@ impl Argument {
     }
 
     /// Sets the keyword that precedes the argument.
-    pub(crate) const fn behind(self, token: &'static str) -> Self {
+    pub(crate) const fn with_token(self, token: &'static str) -> Self {
         Self { token: Some(token), ..self }
     }
 }

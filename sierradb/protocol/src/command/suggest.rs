@@ -31,7 +31,7 @@ pub(crate) fn unknown_option_at(
     word: &[u8],
     place: ArgPosition<'_>,
 ) -> ParseError {
-    let note = match (nearest(word, expected.iter().copied()), place) {
+    let note = match (nearest_keyword(word, expected.iter().copied()), place) {
         // If `word` is a valid option elsewhere, the error message already says where it belongs, so add no further
         // suggestion.
         _ if misplaced::hint(command, word).is_some() => OptionNote::None,
@@ -58,7 +58,7 @@ fn could_be_name(word: &[u8]) -> bool {
 
 /// Returns the known keyword closest to `word`, if their Damerau-Levenshtein distance is at most a third of the
 /// keyword's length.
-pub(crate) fn nearest(
+pub(crate) fn nearest_keyword(
     word: &[u8],
     known: impl Iterator<Item = &'static str>,
 ) -> Option<&'static str> {
@@ -78,7 +78,7 @@ mod tests {
     const OPTIONS: &[&str] = &["EVENT_ID", "PARTITION_KEY", "PAYLOAD", "COUNT"];
 
     fn near_option(word: &[u8]) -> Option<&'static str> {
-        nearest(word, OPTIONS.iter().copied())
+        nearest_keyword(word, OPTIONS.iter().copied())
     }
 
     #[test]

@@ -55,7 +55,7 @@ use crate::command::slowlog::{self, SlowLog};
 use crate::command::spec::Spec;
 use crate::command::transaction;
 use crate::command::words::{Encode, Words};
-use crate::keyword::{BLANKS, Letters, key};
+use crate::keyword::{CASE_BITS, PackedKeyword, pack_word};
 
 /// Generates the request enums and the command table from one list, which has a row for each command, sorted by name.
 ///
@@ -292,13 +292,13 @@ commands! {
 }
 
 /// The command names, prepared for case-insensitive comparison, in the order of [`COMMANDS`].
-static NAMES: [Letters; COMMANDS.len()] = names();
+static NAMES: [PackedKeyword; COMMANDS.len()] = build_names();
 
 /// The perfect hash table. It maps the hash of a name to the index of the only command that can match.
-static SLOTS: [u8; 256] = slots();
+static SLOTS: [u8; 256] = build_slots();
 
 /// A hash multiplier with which no two command names collide.
-const FACTOR: u64 = factor();
+const HASH_FACTOR: u64 = find_hash_factor();
 
 /// Looks up a command by name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
@@ -307,32 +307,32 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
 
 /// Returns the index of the named command in [`COMMANDS`], ignoring case.
 pub fn position(name: &[u8]) -> Option<usize> {
-    let key = key(name)?;
-    let at = usize::from(*SLOTS.get(slot(key, FACTOR))?);
+    let key = pack_word(name)?;
+    let at = usize::from(*SLOTS.get(hash_slot(key, HASH_FACTOR))?);
     let found = NAMES.get(at)?;
-    (found.len() == name.len() && found.has_key(key)).then_some(at)
+    (found.len() == name.len() && found.matches_packed(key)).then_some(at)
 }
 
 /// Hashes the first eight letters of a packed name, ignoring case. They are enough to distinguish all commands.
 #[inline]
-const fn slot(key: u128, factor: u64) -> usize {
+const fn hash_slot(key: u128, factor: u64) -> usize {
     // The casts do not truncate, because the shifts leave only 64 and 8 bits. The result is below 256.
-    let letters = ((key | BLANKS) >> 64) as u64;
+    let letters = ((key | CASE_BITS) >> 64) as u64;
     (letters.wrapping_mul(factor) >> 56) as usize
 }
 
-const fn factor() -> u64 {
+const fn find_hash_factor() -> u64 {
     let mut factor = 0x9E37_79B9_7F4A_7C15;
-    while !tells_apart(factor) {
+    while !is_collision_free(factor) {
         factor += 2;
     }
     factor
 }
 
-const fn tells_apart(factor: u64) -> bool {
+const fn is_collision_free(factor: u64) -> bool {
     let (mut low, mut high, mut specs) = (0_u128, 0_u128, COMMANDS);
     while let Some((spec, others)) = specs.split_first() {
-        let slot = slot(key_of(spec), factor);
+        let slot = hash_slot(packed_name(spec), factor);
         let taken = if slot < 128 { &mut low } else { &mut high };
         let bit = 1 << (slot % 128);
         if *taken & bit != 0 {
@@ -344,15 +344,16 @@ const fn tells_apart(factor: u64) -> bool {
     true
 }
 
-const fn key_of(spec: &Spec) -> u128 {
-    key(spec.name.as_bytes()).expect("names have at most 16 bytes")
+const fn packed_name(spec: &Spec) -> u128 {
+    pack_word(spec.name.as_bytes()).expect("names have at most 16 bytes")
 }
 
-const fn slots() -> [u8; 256] {
+const fn build_slots() -> [u8; 256] {
     let mut slots = [u8::MAX; 256]; // no command
     let (mut at, mut specs) = (0, COMMANDS);
     while let Some((spec, others)) = specs.split_first() {
-        if let Some((place, _)) = slots.split_at_mut(slot(key_of(spec), FACTOR)).1.split_first_mut()
+        if let Some((place, _)) =
+            slots.split_at_mut(hash_slot(packed_name(spec), HASH_FACTOR)).1.split_first_mut()
         {
             *place = at;
         }
@@ -361,14 +362,14 @@ const fn slots() -> [u8; 256] {
     slots
 }
 
-const fn names() -> [Letters; COMMANDS.len()] {
-    let mut names = [Letters::new(""); COMMANDS.len()];
+const fn build_names() -> [PackedKeyword; COMMANDS.len()] {
+    let mut names = [PackedKeyword::new(""); COMMANDS.len()];
     let mut specs = COMMANDS;
     let mut rest = names.as_mut_slice();
     while let (Some((spec, other_specs)), Some((first, others))) =
         (specs.split_first(), rest.split_first_mut())
     {
-        *first = Letters::new(spec.name);
+        *first = PackedKeyword::new(spec.name);
         (specs, rest) = (other_specs, others);
     }
     names

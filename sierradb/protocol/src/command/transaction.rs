@@ -1,6 +1,6 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 
-use crate::command::arguments::rest;
+use crate::command::arguments::take_remaining;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::table::Command;
 
@@ -37,7 +37,7 @@ pub(super) const WATCH: Spec = Spec {
     arity: -2,
     summary: "Not supported: use EXPECTED_VERSION in the append instead.",
     arguments: &[Argument::new("key", Kind::String).multiple()],
-    parse: |args| Ok(Command::Watch(rest(args))),
+    parse: |args| Ok(Command::Watch(take_remaining(args))),
     ..COMMON
 };
 

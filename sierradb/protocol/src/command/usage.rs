@@ -7,26 +7,28 @@ use crate::command::table;
 
 /// The SierraDB-specific command groups. Their arity errors include the command's syntax, which Redis users do not
 /// know. Other commands use Redis's exact error messages, because client libraries match on that text.
-const OWN_GROUPS: [&str; 3] = ["event", "subscription", "cluster"];
+const NATIVE_GROUPS: [&str; 3] = ["event", "subscription", "cluster"];
 
 /// Formats the syntax of `arguments`, each preceded by a space: ` <stream_id> [COUNT <count>]`.
 pub fn syntax(arguments: &[Argument]) -> String {
     arguments.iter().fold(String::new(), |mut text, argument| {
-        write!(text, " {}", one(argument)).expect("a string takes everything");
+        write!(text, " {}", format_argument(argument)).expect("writing to a String cannot fail");
         text
     })
 }
 
 /// Returns the syntax line of a SierraDB-specific command, or `None` for Redis commands and commands with subcommands.
-pub(crate) fn own_usage(command: &str) -> Option<String> {
+pub(crate) fn native_usage(command: &str) -> Option<String> {
     let spec = table::find(command.as_bytes())?;
     let Spec { name, group, arguments, subcommands, .. } = *spec;
-    let is_own = OWN_GROUPS.contains(&group) && subcommands.is_empty();
+    let is_own = NATIVE_GROUPS.contains(&group) && subcommands.is_empty();
     is_own.then(|| format!("{name}{}", syntax(arguments)))
 }
 
-fn one(argument: &Argument) -> String {
-    let join = |parts: &[Argument], by: &str| parts.iter().map(one).collect::<Vec<_>>().join(by);
+fn format_argument(argument: &Argument) -> String {
+    let join = |parts: &[Argument], by: &str| {
+        parts.iter().map(format_argument).collect::<Vec<_>>().join(by)
+    };
     let value = match argument.kind {
         ArgumentKind::PureToken => String::new(),
         ArgumentKind::OneOf(parts) => join(parts, " | "),
@@ -58,11 +60,11 @@ mod tests {
     #[test]
     fn only_sierradb_specific_commands_have_a_usage_line() {
         assert_eq!(
-            own_usage("ESINFO").unwrap(),
+            native_usage("ESINFO").unwrap(),
             "ESINFO <stream_id> [KEY <name> | PARTITION_KEY <partition_key>]"
         );
         for name in ["PING", "CLIENT", "ECHO", "ECLUSTER", "SUBSCRIBE", "nothing"] {
-            assert_eq!(own_usage(name), None, "{name}");
+            assert_eq!(native_usage(name), None, "{name}");
         }
     }
 }

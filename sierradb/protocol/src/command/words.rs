@@ -32,7 +32,7 @@ impl Words {
         self.0.push(value);
     }
 
-    pub(crate) fn all(&mut self, values: &[Bytes]) {
+    pub(crate) fn extend(&mut self, values: &[Bytes]) {
         self.0.extend_from_slice(values);
     }
 
@@ -51,7 +51,7 @@ impl Words {
     }
 
     /// Writes the option `name` once for each of `values`.
-    pub(crate) fn each(&mut self, name: &'static str, values: &[Bytes]) {
+    pub(crate) fn repeat_option(&mut self, name: &'static str, values: &[Bytes]) {
         values.iter().for_each(|value| self.option_bytes(name, Some(value)));
     }
 
@@ -79,6 +79,6 @@ impl Encode for Option<Bytes> {
 
 impl Encode for Vec<Bytes> {
     fn encode(&self, words: &mut Words) {
-        words.all(self);
+        words.extend(self);
     }
 }

@@ -210,7 +210,7 @@ impl AppendedEvent {
 mod tests {
     use super::*;
     use crate::error_code::ErrorCode;
-    use crate::reply::fields::resp2;
+    use crate::reply::fields::to_resp2;
 
     fn multi(names: &[&str]) -> MultiAppended {
         let event = |name: &&str| AppendedEvent {
@@ -253,7 +253,7 @@ mod tests {
         ];
         assert_eq!(keys(&value), expected);
         assert_eq!(Appended::read(&value), Ok(appended));
-        assert_eq!(Appended::read(&resp2(value)), Ok(appended));
+        assert_eq!(Appended::read(&to_resp2(value)), Ok(appended));
         let refused = Value::Error { code: ErrorCode::WrongVer, text: "no".into() };
         assert!(matches!(Appended::read(&refused), Err(ReplyError::Refused { .. })));
     }
@@ -274,7 +274,7 @@ mod tests {
         let first = events.items().unwrap().first().unwrap();
         assert_eq!(keys(first), ["event_id", "stream_id", "stream_version", "timestamp"]);
         assert_eq!(MultiAppended::read(&value).as_ref(), Ok(&appended));
-        assert_eq!(MultiAppended::read(&resp2(value)), Ok(appended));
+        assert_eq!(MultiAppended::read(&to_resp2(value)), Ok(appended));
     }
 
     #[test]

@@ -100,7 +100,7 @@ pub struct PartitionPlace {
     pub replicas: Vec<u16>,
 }
 
-fn optional<N: TryFrom<i64>>(value: &Value) -> Result<Option<N>, ReplyError> {
+fn optional_number<N: TryFrom<i64>>(value: &Value) -> Result<Option<N>, ReplyError> {
     match value {
         Value::Null => Ok(None),
         value => value.number().map(Some),
@@ -172,7 +172,7 @@ impl BucketLeader {
         let fields = Fields::of(value)?;
         Ok(Self {
             bucket: fields.get("bucket")?.number()?,
-            leader: optional(fields.get("leader")?)?,
+            leader: optional_number(fields.get("leader")?)?,
             client_address: fields.get("client_address")?.text()?.to_owned(),
         })
     }
@@ -190,8 +190,8 @@ impl BucketState {
         Ok(Self {
             bucket: fields.get("bucket")?.number()?,
             partitions: read_each(fields.get("partitions")?, partition)?,
-            term: optional(fields.get("term")?)?,
-            leader: optional(fields.get("leader")?)?,
+            term: optional_number(fields.get("term")?)?,
+            leader: optional_number(fields.get("leader")?)?,
             commit: fields.get("commit")?.number()?,
             replicas: read_each(fields.get("replicas")?, ReplicaState::read)?,
         })
@@ -204,7 +204,7 @@ impl ReplicaState {
         Ok(Self {
             node_id: fields.get("node_id")?.number()?,
             state: fields.get("state")?.text()?.to_owned(),
-            matched: optional(fields.get("match")?)?,
+            matched: optional_number(fields.get("match")?)?,
         })
     }
 }
@@ -220,7 +220,7 @@ impl PartitionPlace {
         Ok(Self {
             partition: PartitionId::new(fields.get("partition")?.number()?),
             bucket: fields.get("bucket")?.number()?,
-            leader: optional(fields.get("leader")?)?,
+            leader: optional_number(fields.get("leader")?)?,
             replicas: read_each(fields.get("replicas")?, Value::number)?,
         })
     }

@@ -70,7 +70,7 @@ impl TagPage {
     /// Writes the reply.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.map(5);
-        write_next(sink, self.next);
+        write_next_cursor(sink, self.next);
         write_number(sink, "unreadable", self.unreadable);
         write_number(sink, "unsearched", self.unsearched);
         sink.word("events");
@@ -90,7 +90,7 @@ impl TagPage {
         let fields = Fields::of(value)?;
         let events = fields.get("events")?.items()?.iter();
         Ok(Self {
-            next: read_next(&fields)?,
+            next: read_next_cursor(&fields)?,
             unreadable: fields.get("unreadable")?.number()?,
             unsearched: fields.get("unsearched")?.number()?,
             events: events
@@ -169,7 +169,7 @@ impl ErasurePage {
     /// Writes the reply.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.map(4);
-        write_next(sink, self.next);
+        write_next_cursor(sink, self.next);
         write_number(sink, "unreadable", self.unreadable);
         sink.word("erasures");
         sink.array(self.erasures.len());
@@ -185,7 +185,7 @@ impl ErasurePage {
         let fields = Fields::of(value)?;
         let erasures = fields.get("erasures")?.items()?.iter().map(Erasure::read);
         Ok(Self {
-            next: read_next(&fields)?,
+            next: read_next_cursor(&fields)?,
             unreadable: fields.get("unreadable")?.number()?,
             erasures: erasures.collect::<Result<_, _>>()?,
         })
@@ -193,14 +193,14 @@ impl ErasurePage {
 }
 
 /// Writes the entries `cursor` and `has_more`.
-fn write_next<S: Sink + ?Sized>(sink: &mut S, next: Option<ErasureCursor>) {
+fn write_next_cursor<S: Sink + ?Sized>(sink: &mut S, next: Option<ErasureCursor>) {
     sink.word("cursor");
     sink.bulk(next.unwrap_or_default().to_string().as_bytes());
     sink.word("has_more");
     sink.boolean(next.is_some());
 }
 
-fn read_next(fields: &Fields<'_>) -> Result<Option<ErasureCursor>, ReplyError> {
+fn read_next_cursor(fields: &Fields<'_>) -> Result<Option<ErasureCursor>, ReplyError> {
     let value = fields.get("cursor")?;
     let cursor = ErasureCursor::from_word(&value.bytes()?);
     let cursor = cursor.ok_or_else(|| value.unexpected("a cursor"))?;

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::field::{EventField, FieldList};
 use crate::partition::PartitionId;
 use crate::reply::fields::{Fields, ReplyError};
-use crate::reply::tags::{TAGS_OVERHEAD, tags_len, with_slice};
+use crate::reply::tags::{TAGS_OVERHEAD, tags_len, with_tag_slice};
 use crate::value::{Sink, Value};
 
 /// A borrowed view of an event, for writing it to a reply.
@@ -123,7 +123,7 @@ impl EventFields<'_> {
         tags: impl IntoIterator<Item = &'t [u8]>,
         sink: &mut S,
     ) {
-        with_slice(tags, |tags| sink.event_map(self, tags));
+        with_tag_slice(tags, |tags| sink.event_map(self, tags));
     }
 
     /// Writes the values of `fields` as an array.
@@ -135,7 +135,7 @@ impl EventFields<'_> {
         sink: &mut S,
     ) {
         if fields.contains(EventField::Tags) {
-            with_slice(tags, |tags| sink.event_row(self, fields, tags));
+            with_tag_slice(tags, |tags| sink.event_row(self, fields, tags));
         } else {
             sink.event_row(self, fields, &[]);
         }
@@ -214,7 +214,7 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::command::test_support::{any_bytes, any_uuid};
-    use crate::reply::fields::resp2;
+    use crate::reply::fields::to_resp2;
 
     pub(crate) fn any_event() -> impl Strategy<Value = Event> {
         let number = || 0..=u64::MAX >> 1;
@@ -242,7 +242,7 @@ pub(crate) mod tests {
         fn an_event_round_trips(event in any_event()) {
             let value = Value::collect(|sink| event.fields().write_to(sink));
             prop_assert_eq!(Event::read(&value), Ok(event.clone()));
-            prop_assert_eq!(Event::read(&resp2(value)), Ok(event));
+            prop_assert_eq!(Event::read(&to_resp2(value)), Ok(event));
         }
     }
 

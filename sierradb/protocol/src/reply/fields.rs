@@ -34,7 +34,7 @@ impl<'a> Fields<'a> {
         let entries: Vec<_> = match value {
             Value::Map(entries) => entries.iter().map(|(key, value)| (key, value)).collect(),
             Value::Array(items) if items.len().is_multiple_of(2) => {
-                items.chunks_exact(2).filter_map(pair).collect()
+                items.chunks_exact(2).filter_map(as_pair).collect()
             }
             other => return Err(other.unexpected("a map")),
         };
@@ -62,7 +62,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn pair(items: &[Value]) -> Option<(&Value, &Value)> {
+fn as_pair(items: &[Value]) -> Option<(&Value, &Value)> {
     match items {
         [key, value] => Some((key, value)),
         _ => None,
@@ -172,14 +172,15 @@ impl Value {
 
 /// Converts `value` to its RESP2 form.
 #[cfg(test)]
-pub(crate) fn resp2(value: Value) -> Value {
+pub(crate) fn to_resp2(value: Value) -> Value {
     match value {
         Value::Map(entries) => {
-            let flat = entries.into_iter().flat_map(|(key, value)| [resp2(key), resp2(value)]);
+            let flat =
+                entries.into_iter().flat_map(|(key, value)| [to_resp2(key), to_resp2(value)]);
             Value::Array(flat.collect())
         }
         Value::Array(items) | Value::Push(items) => {
-            Value::Array(items.into_iter().map(resp2).collect())
+            Value::Array(items.into_iter().map(to_resp2).collect())
         }
         Value::Boolean(value) => Value::Integer(i64::from(value)),
         other => other,

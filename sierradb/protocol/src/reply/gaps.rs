@@ -89,7 +89,7 @@ impl EventFields<'_> {
 /// # Errors
 /// Fails if the reply is not a map, or its `trimmed` entry is not a number.
 pub fn read_trimmed(reply: &Value) -> Result<u64, ReplyError> {
-    trimmed_of(&Fields::of(reply)?)
+    trimmed_count(&Fields::of(reply)?)
 }
 
 /// Returns the stream's first untrimmed version, as reported by an `ESINFO` reply. The result is 0 if the stream does
@@ -117,7 +117,7 @@ pub fn read_frame_erased(frame: &Value) -> Result<bool, ReplyError> {
     }
 }
 
-pub(super) fn trimmed_of(reply: &Fields<'_>) -> Result<u64, ReplyError> {
+pub(super) fn trimmed_count(reply: &Fields<'_>) -> Result<u64, ReplyError> {
     reply.find("trimmed").map_or(Ok(0), Value::number)
 }
 
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
     use crate::reply::PageHead;
     use crate::reply::event::tests::any_event;
-    use crate::reply::fields::resp2;
+    use crate::reply::fields::to_resp2;
     use crate::reply::{Event, EventBatch, EventRow, RowBatch, TaggedBatch};
 
     proptest! {
@@ -150,7 +150,7 @@ mod tests {
                 event.fields().write_erased(sink);
                 PageHead::Scan { has_more: false }.write_end(sink, trimmed);
             });
-            for reply in [resp2(reply.clone()), reply] {
+            for reply in [to_resp2(reply.clone()), reply] {
                 prop_assert_eq!(&EventBatch::read(&reply).unwrap().events[0], &event);
                 let batch = TaggedBatch::read(&reply).unwrap();
                 prop_assert_eq!((batch.events[0].is_erased, batch.trimmed), (true, trimmed));
@@ -164,6 +164,6 @@ mod tests {
         let frame = TrimmedFrame::new(Uuid::from_u128(1), 2, "s".into(), 3);
         let value = Value::collect(|sink| frame.write_to(sink));
         assert_eq!(TrimmedFrame::read(&value), Ok(Some(frame.clone())));
-        assert_eq!(TrimmedFrame::read(&resp2(value)), Ok(Some(frame)));
+        assert_eq!(TrimmedFrame::read(&to_resp2(value)), Ok(Some(frame)));
     }
 }

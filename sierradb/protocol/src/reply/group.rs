@@ -109,7 +109,7 @@ impl<E> GroupBatch<E> {
             delivery: Delivery { partition: read_partition(&fields)?, number },
             next: fields.get("next")?.number()?,
             tries: fields.get("tries")?.number()?,
-            lane: added(&fields, "lane").map_or(Ok(0), Value::number)?,
+            lane: optional_field(&fields, "lane").map_or(Ok(0), Value::number)?,
             position: fields.find("position").map_or(Ok(None), |_| read_positioned(value))?,
             events: fields
                 .get("events")?
@@ -249,7 +249,7 @@ impl GroupInfo {
             name: fields.get("name")?.text()?.to_owned(),
             id: fields.get("id")?.uuid()?,
             lease_ms: fields.get("lease")?.number()?,
-            max_tries: nullable(&fields, "max_tries")?.map(Value::number).transpose()?,
+            max_tries: nullable_field(&fields, "max_tries")?.map(Value::number).transpose()?,
             filter: fields
                 .get("filter")?
                 .items()?
@@ -257,10 +257,10 @@ impl GroupInfo {
                 .map(Value::bytes)
                 .collect::<Result<_, _>>()?,
             partitions: partitions.collect::<Result<_, _>>()?,
-            delay_ms: added(&fields, "delay").map_or(Ok(0), Value::number)?,
-            revisit_ms: added(&fields, "revisit").map(Value::number).transpose()?,
-            lanes: added(&fields, "lanes").map_or(Ok(1), Value::number)?,
-            is_paused: added(&fields, "paused").map_or(Ok(false), Value::boolean)?,
+            delay_ms: optional_field(&fields, "delay").map_or(Ok(0), Value::number)?,
+            revisit_ms: optional_field(&fields, "revisit").map(Value::number).transpose()?,
+            lanes: optional_field(&fields, "lanes").map_or(Ok(1), Value::number)?,
+            is_paused: optional_field(&fields, "paused").map_or(Ok(false), Value::boolean)?,
         })
     }
 }
@@ -302,7 +302,7 @@ impl GroupPartition {
 
     fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
-        let consumer = nullable(&fields, "consumer")?.map(Value::text).transpose()?;
+        let consumer = nullable_field(&fields, "consumer")?.map(Value::text).transpose()?;
         Ok(Self {
             partition: read_partition(&fields)?,
             next: fields.get("next")?.number()?,
@@ -310,13 +310,15 @@ impl GroupPartition {
             consumer: consumer.map(str::to_owned),
             tries: fields.get("tries")?.number()?,
             parked: fields.get("parked")?.number()?,
-            resumes_in_ms: added(&fields, "resumes_in").map_or(Ok(0), Value::number)?,
-            last_error: added(&fields, "last_error")
+            resumes_in_ms: optional_field(&fields, "resumes_in").map_or(Ok(0), Value::number)?,
+            last_error: optional_field(&fields, "last_error")
                 .map(Value::text)
                 .transpose()?
                 .map(str::to_owned),
-            waiting_since_ms: added(&fields, "waiting_since").map(Value::number).transpose()?,
-            failing: added(&fields, "failing").map(FailingEvent::read).transpose()?,
+            waiting_since_ms: optional_field(&fields, "waiting_since")
+                .map(Value::number)
+                .transpose()?,
+            failing: optional_field(&fields, "failing").map(FailingEvent::read).transpose()?,
         })
     }
 }
@@ -492,7 +494,7 @@ fn write_text<S: Sink + ?Sized>(sink: &mut S, name: &'static str, text: Option<&
 }
 
 /// Returns a field that can be null or missing, as it is in the replies of older servers.
-fn added<'a>(fields: &Fields<'a>, name: &str) -> Option<&'a Value> {
+fn optional_field<'a>(fields: &Fields<'a>, name: &str) -> Option<&'a Value> {
     fields.find(name).filter(|it| **it != Value::Null)
 }
 
@@ -500,7 +502,7 @@ fn read_partition(fields: &Fields<'_>) -> Result<PartitionId, ReplyError> {
     fields.get("partition")?.number().map(PartitionId::new)
 }
 
-pub(super) fn nullable<'a>(
+pub(super) fn nullable_field<'a>(
     fields: &Fields<'a>,
     name: &'static str,
 ) -> Result<Option<&'a Value>, ReplyError> {

@@ -92,7 +92,7 @@ impl HelloReply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reply::fields::resp2;
+    use crate::reply::fields::to_resp2;
 
     #[test]
     fn the_hello_reply_round_trips_and_has_the_documented_keys() {
@@ -119,7 +119,8 @@ mod tests {
         assert_eq!(keys, expected);
         assert_eq!(HelloReply::read(&value).as_ref(), Ok(&hello));
         assert_eq!(HelloReply::read_database_id(&value), Ok(None));
-        let value = resp2(Value::collect(|sink| hello.write_with_database_id(sink, Uuid::max())));
+        let value =
+            to_resp2(Value::collect(|sink| hello.write_with_database_id(sink, Uuid::max())));
         assert_eq!(HelloReply::read_database_id(&value), Ok(Some(Uuid::max())));
         assert_eq!(HelloReply::read(&value), Ok(hello));
     }

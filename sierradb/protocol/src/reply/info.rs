@@ -62,7 +62,7 @@ impl InfoText {
     }
 
     fn write(&mut self, arguments: std::fmt::Arguments<'_>) {
-        self.text.write_fmt(arguments).expect("a String takes all that is written");
+        self.text.write_fmt(arguments).expect("writing to a String cannot fail");
     }
 }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use crate::cursor::Cursor;
-use crate::reply::pull::{write_place, write_positions};
+use crate::reply::pull::{write_paging_fields, write_positions};
 use crate::value::Sink;
 
 /// The entries of a paged read reply that the client needs to request the next page.
@@ -51,7 +51,7 @@ impl PageHead<'_> {
             }
             Self::All { cursor, has_more } => {
                 sink.map(entries + 1);
-                write_place(sink, cursor, has_more);
+                write_paging_fields(sink, cursor, has_more);
             }
             Self::Read { ahead, has_more, .. } => {
                 sink.map(entries + usize::from(!ahead.is_empty()) + usize::from(has_more.is_some()))

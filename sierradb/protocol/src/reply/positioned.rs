@@ -11,7 +11,7 @@ pub fn write_positioned<S: Sink + ?Sized>(
     position: Option<Position>,
     write: impl FnOnce(&mut dyn Sink),
 ) {
-    write(&mut Extended { sink: &mut *sink, added: 1 });
+    write(&mut ExtendedMapSink { sink: &mut *sink, added: 1 });
     sink.word("position");
     match position {
         Some(position) => sink.word(&position.to_string()),
@@ -34,12 +34,12 @@ pub fn read_positioned(value: &Value) -> Result<Option<Position>, ReplyError> {
 }
 
 /// A sink that announces `added` more entries for its first map.
-struct Extended<'a, S: ?Sized> {
+struct ExtendedMapSink<'a, S: ?Sized> {
     sink: &'a mut S,
     added: usize,
 }
 
-impl<S: Sink + ?Sized> Sink for Extended<'_, S> {
+impl<S: Sink + ?Sized> Sink for ExtendedMapSink<'_, S> {
     fn map(&mut self, entries: usize) {
         self.sink.map(entries + std::mem::take(&mut self.added));
     }

@@ -88,11 +88,13 @@ pub(crate) fn write_positions<S: Sink + ?Sized>(
 /// Decodes a map from stream id or partition to position.
 pub(crate) fn read_positions(value: &Value) -> Result<Vec<(Bytes, u64)>, ReplyError> {
     match value {
-        Value::Map(entries) => entries.iter().map(|(name, at)| position(name, at)).collect(),
+        Value::Map(entries) => {
+            entries.iter().map(|(name, at)| read_position_entry(name, at)).collect()
+        }
         Value::Array(items) => items
             .chunks(2)
             .map(|pair| match pair {
-                [name, at] => position(name, at),
+                [name, at] => read_position_entry(name, at),
                 _ => Err(value.unexpected("positions")),
             })
             .collect(),
@@ -122,7 +124,7 @@ pub fn write_stream_page_head<S: Sink + ?Sized>(
     streams: usize,
 ) {
     sink.map(3);
-    write_place(sink, cursor, has_more);
+    write_paging_fields(sink, cursor, has_more);
     sink.word("streams");
     sink.array(streams);
 }
@@ -136,7 +138,7 @@ pub fn write_listed_stream<S: Sink + ?Sized>(sink: &mut S, stream_id: &[u8], par
     sink.uuid(partition_key);
 }
 
-pub(super) fn write_place<S: Sink + ?Sized>(sink: &mut S, cursor: &Cursor, has_more: bool) {
+pub(super) fn write_paging_fields<S: Sink + ?Sized>(sink: &mut S, cursor: &Cursor, has_more: bool) {
     sink.word("cursor");
     sink.word(&cursor.to_string());
     sink.word("has_more");
@@ -164,7 +166,7 @@ impl PulledEvents {
     }
 }
 
-fn position(name: &Value, at: &Value) -> Result<(Bytes, u64), ReplyError> {
+fn read_position_entry(name: &Value, at: &Value) -> Result<(Bytes, u64), ReplyError> {
     Ok((name.bytes()?, at.number()?))
 }
 
@@ -261,7 +263,7 @@ mod tests {
     use super::*;
     use crate::reply::PageHead;
     use crate::reply::event::tests::any_event;
-    use crate::reply::fields::resp2;
+    use crate::reply::fields::to_resp2;
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
@@ -279,7 +281,7 @@ mod tests {
             });
             let page = EventPage { cursor, has_more, events: events.clone() };
             prop_assert_eq!(EventPage::read(&value), Ok(page.clone()));
-            prop_assert_eq!(EventPage::read(&resp2(value)), Ok(page));
+            prop_assert_eq!(EventPage::read(&to_resp2(value)), Ok(page));
             let next: Vec<_> = next.iter().map(|at| (Bytes::from(at.to_string()), *at)).collect();
             let ahead = if has_more { next.clone() } else { vec![] };
             let value = Value::collect(|sink| {
@@ -289,10 +291,10 @@ mod tests {
                 head.write_end(sink, 0);
             });
             prop_assert_eq!(read_ahead(&value), Ok(ahead.clone()));
-            prop_assert_eq!(read_ahead(&resp2(value.clone())), Ok(ahead));
+            prop_assert_eq!(read_ahead(&to_resp2(value.clone())), Ok(ahead));
             let pulled = PulledEvents { events: events.clone(), next };
             prop_assert_eq!(PulledEvents::read(&value), Ok(pulled.clone()));
-            prop_assert_eq!(PulledEvents::read(&resp2(value)), Ok(pulled));
+            prop_assert_eq!(PulledEvents::read(&to_resp2(value)), Ok(pulled));
         }
     }
 
@@ -307,7 +309,7 @@ mod tests {
             write_listed_stream(sink, b"a", partition_key);
         });
         assert_eq!(StreamPage::read(&value).as_ref(), Ok(&page));
-        assert_eq!(StreamPage::read(&resp2(value)), Ok(page));
+        assert_eq!(StreamPage::read(&to_resp2(value)), Ok(page));
         let info = StreamInfo {
             stream_id: "a".into(),
             partition_key,
@@ -321,7 +323,7 @@ mod tests {
         };
         let value = Value::collect(|sink| info.write_to(sink));
         assert_eq!(StreamInfo::read(&value).as_ref(), Ok(&Some(info.clone())));
-        assert_eq!(StreamInfo::read(&resp2(value)), Ok(Some(info)));
+        assert_eq!(StreamInfo::read(&to_resp2(value)), Ok(Some(info)));
         assert_eq!(StreamInfo::read(&Value::Null), Ok(None));
     }
 }

@@ -11,7 +11,7 @@ use crate::error_code::ErrorCode;
 use crate::reply::event::Event;
 use crate::reply::fields::{Fields, ReplyError};
 use crate::reply::pull::{read_positions, write_positions};
-use crate::reply::tags::tags_of;
+use crate::reply::tags::read_event_tags;
 use crate::reply::view::EventView;
 use crate::value::{Sink, Value};
 
@@ -101,7 +101,7 @@ pub fn write_event_frame<'a, S: Sink + ?Sized>(
 pub fn read_frame_tags(frame: &Value) -> Result<Vec<Bytes>, ReplyError> {
     match frame.items()? {
         [kind, _, _, event] if matches!(kind.text()?, "message" | "event") => {
-            tags_of(&Fields::of(event)?)
+            read_event_tags(&Fields::of(event)?)
         }
         _ => Ok(Vec::new()),
     }
@@ -206,7 +206,7 @@ mod tests {
 
     use super::*;
     use crate::reply::event::tests::any_event;
-    use crate::reply::fields::resp2;
+    use crate::reply::fields::to_resp2;
 
     const ID: Uuid = Uuid::from_u128(0x17c9_74b9_da4e_49d9_84c3_ba53_7f91_1e12);
 
@@ -221,7 +221,7 @@ mod tests {
                 let event = Box::new(event.clone());
                 let frame = Frame::Event { subscription_id: ID, cursor, event };
                 prop_assert_eq!(Frame::read(&value), Ok(frame.clone()));
-                prop_assert_eq!(Frame::read(&resp2(value)), Ok(frame));
+                prop_assert_eq!(Frame::read(&to_resp2(value)), Ok(frame));
             }
         }
     }
@@ -255,7 +255,7 @@ mod tests {
         let value = Value::collect(|sink| write_ahead(sink, ID, 12, ends.clone().into_iter()));
         let frame = Frame::Ahead { subscription_id: ID, next_cursor: 12, ends };
         assert_eq!(Frame::read(&value).as_ref(), Ok(&frame));
-        assert_eq!(Frame::read(&resp2(value)), Ok(frame));
+        assert_eq!(Frame::read(&to_resp2(value)), Ok(frame));
     }
 
     #[test]

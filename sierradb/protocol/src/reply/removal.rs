@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::command::RetentionRule;
 use crate::reply::fields::{Fields, ReplyError};
-use crate::reply::group::{nullable, write_number, write_optional_number};
+use crate::reply::group::{nullable_field, write_number, write_optional_number};
 use crate::value::{Sink, Value};
 
 /// The reply of `EERASE`.
@@ -151,7 +151,7 @@ impl ListedRule {
     pub fn read_all(value: &Value) -> Result<Vec<Self>, ReplyError> {
         let read = |value: &Value| {
             let fields = Fields::of(value)?;
-            let limit = |name| nullable(&fields, name)?.map(Value::number).transpose();
+            let limit = |name| nullable_field(&fields, name)?.map(Value::number).transpose();
             let rule = RetentionRule {
                 prefix: fields.get("prefix")?.text()?.to_owned(),
                 age_ms: limit("age_ms")?,

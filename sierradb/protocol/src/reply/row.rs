@@ -9,8 +9,8 @@ use uuid::Uuid;
 use crate::field::{EventField, FieldList};
 use crate::partition::PartitionId;
 use crate::reply::fields::{Fields, ReplyError};
-use crate::reply::gaps::{is_erased, trimmed_of};
-use crate::reply::tags::{read_tags, tags_of};
+use crate::reply::gaps::{is_erased, trimmed_count};
+use crate::reply::tags::{read_event_tags, read_tags};
 use crate::value::Value;
 
 /// The selected fields of one event. A field is `None` if it was not selected, or if the server sent null for it.
@@ -73,7 +73,7 @@ impl EventRow {
         let mut row = Self::default();
         for field in fields.as_slice() {
             if *field == EventField::Tags {
-                row.tags = Some(tags_of(&map)?);
+                row.tags = Some(read_event_tags(&map)?);
             } else if !field.is_always_present() {
                 row.set(*field, map.find(field.name()).unwrap_or(&Value::Null))?;
             } else if *field != EventField::Payload || !is_erased(&map)? {
@@ -132,7 +132,7 @@ impl RowBatch {
         let rows = reply.get("events")?.items()?.iter().map(read_event);
         Ok(Self {
             has_more: reply.get("has_more")?.boolean()?,
-            trimmed: trimmed_of(&reply)?,
+            trimmed: trimmed_count(&reply)?,
             rows: rows.collect::<Result<_, _>>()?,
         })
     }
@@ -147,7 +147,7 @@ mod tests {
     use crate::reply::PageHead;
     use crate::reply::event::Event;
     use crate::reply::event::tests::any_event;
-    use crate::reply::fields::resp2;
+    use crate::reply::fields::to_resp2;
 
     fn selected(event: Event, fields: FieldList) -> EventRow {
         let has = |field: EventField| fields.contains(field);
@@ -187,9 +187,9 @@ mod tests {
             let rows = events.into_iter().map(|event| selected(event, fields)).collect();
             let batch = RowBatch { has_more, trimmed: 0, rows };
             prop_assert_eq!(RowBatch::read(&with_rows, fields), Ok(batch.clone()));
-            prop_assert_eq!(RowBatch::read(&resp2(with_rows), fields), Ok(batch.clone()));
+            prop_assert_eq!(RowBatch::read(&to_resp2(with_rows), fields), Ok(batch.clone()));
             prop_assert_eq!(RowBatch::read_maps(&with_maps, fields), Ok(batch.clone()));
-            prop_assert_eq!(RowBatch::read_maps(&resp2(with_maps), fields), Ok(batch));
+            prop_assert_eq!(RowBatch::read_maps(&to_resp2(with_maps), fields), Ok(batch));
         }
     }
 

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use crate::reply::PageHead;
     use crate::reply::event::tests::any_event;
-    use crate::reply::fields::resp2;
+    use crate::reply::fields::to_resp2;
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
@@ -104,7 +104,7 @@ mod tests {
             });
             let batch = EventBatch { has_more, events };
             prop_assert_eq!(EventBatch::read(&value), Ok(batch.clone()));
-            prop_assert_eq!(EventBatch::read(&resp2(value)), Ok(batch.clone()));
+            prop_assert_eq!(EventBatch::read(&to_resp2(value)), Ok(batch.clone()));
             let first = batch.events.first().map(Event::fields);
             let value = Value::collect(|sink| write_event(sink, first.as_ref()));
             prop_assert_eq!(read_event(&value), Ok(batch.events.first().cloned()));
@@ -117,7 +117,7 @@ mod tests {
         let empty = EventBatch { has_more: false, events: vec![] };
         assert_eq!(EventBatch::read(&value), Ok(empty.clone()));
         assert_eq!(Fields::of(&value).unwrap().get("ahead"), Ok(&Value::Integer(7)));
-        assert_eq!(EventBatch::read(&resp2(value)), Ok(empty));
+        assert_eq!(EventBatch::read(&to_resp2(value)), Ok(empty));
     }
 
     #[test]

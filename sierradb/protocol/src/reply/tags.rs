@@ -12,7 +12,7 @@ use crate::field::EventField;
 use crate::limits::TAGS_MAX;
 use crate::reply::event::{BULK_OVERHEAD, Event};
 use crate::reply::fields::{Fields, ReplyError};
-use crate::reply::gaps::{is_erased, trimmed_of};
+use crate::reply::gaps::{is_erased, trimmed_count};
 use crate::reply::pull::{read_cursor, read_positions};
 use crate::value::Value;
 
@@ -87,7 +87,7 @@ impl TaggedEvent {
         let fields = Fields::of(value)?;
         Ok(Self {
             event: Event::from_fields(&fields)?,
-            tags: tags_of(&fields)?,
+            tags: read_event_tags(&fields)?,
             is_erased: is_erased(&fields)?,
         })
     }
@@ -111,7 +111,7 @@ impl FoundEvents {
         let fields = Fields::of(value)?;
         Ok(Self {
             events: read_events(&fields)?,
-            trimmed: trimmed_of(&fields)?,
+            trimmed: trimmed_count(&fields)?,
             next: read_positions(fields.get("next")?)?,
             has_more: fields.find("has_more").map_or(Ok(false), Value::boolean)?,
         })
@@ -131,7 +131,7 @@ impl FoundPage {
             cursor: read_cursor(&fields)?,
             has_more,
             events: read_events(&fields)?,
-            trimmed: trimmed_of(&fields)?,
+            trimmed: trimmed_count(&fields)?,
         })
     }
 }
@@ -147,7 +147,7 @@ impl TaggedBatch {
         Ok(Self {
             has_more: fields.get("has_more")?.boolean()?,
             events: read_events(&fields)?,
-            trimmed: trimmed_of(&fields)?,
+            trimmed: trimmed_count(&fields)?,
         })
     }
 }
@@ -163,7 +163,7 @@ pub fn tags_len<'t>(tags: impl IntoIterator<Item = &'t [u8]>) -> usize {
 
 /// Calls `write` with `tags` as a slice, without allocating. An event has at most [`TAGS_MAX`] tags.
 #[inline]
-pub(super) fn with_slice<'t>(
+pub(super) fn with_tag_slice<'t>(
     tags: impl IntoIterator<Item = &'t [u8]>,
     write: impl FnOnce(&[&[u8]]),
 ) {
@@ -175,7 +175,7 @@ pub(super) fn with_slice<'t>(
     }
 }
 
-/// Collects the tags in an array on the stack and passes them to `write`. It is separate from `with_slice` so that
+/// Collects the tags in an array on the stack and passes them to `write`. It is separate from `with_tag_slice` so that
 /// events with at most one tag avoid the cost of that array.
 #[inline(never)]
 fn with_filled_slice<'t>(
@@ -192,7 +192,7 @@ fn with_filled_slice<'t>(
 }
 
 /// Reads the tags of an event map.
-pub(super) fn tags_of(event: &Fields<'_>) -> Result<Vec<Bytes>, ReplyError> {
+pub(super) fn read_event_tags(event: &Fields<'_>) -> Result<Vec<Bytes>, ReplyError> {
     event.find(EventField::Tags.name()).map_or(Ok(Vec::new()), read_tags)
 }
 

@@ -34,15 +34,15 @@ pub(crate) struct Client {
     pub(crate) kill: Shutdown,
     /// Cancelled once the client has closed its sending side of the connection. It may still read replies.
     pub(crate) closed: Shutdown,
-    named: Mutex<Named>,
-    gauges: Gauges,
+    attributes: Mutex<ClientAttributes>,
+    gauges: ClientGauges,
     /// The connection's push queue, used to report how many bytes its subscriptions have pending.
     pushes: PushSender,
 }
 
 /// The remote and local addresses of a connection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Ends {
+pub(crate) struct SocketAddrs {
     /// The client's address.
     pub(crate) addr: SocketAddr,
     /// The server's address.
@@ -51,7 +51,7 @@ pub(crate) struct Ends {
 
 /// The rarely changing attributes of a connection, such as its name and user.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Named {
+pub(crate) struct ClientAttributes {
     /// The connection name, set by `CLIENT SETNAME`.
     pub(crate) name: String,
     /// The name of the client library, set by `CLIENT SETINFO`.
@@ -62,7 +62,7 @@ pub(crate) struct Named {
     pub(crate) user: String,
     /// The users that the connection was logged in as when it subscribed, started a blocking read or began a
     /// transaction. Cleared once all of those operations have ended.
-    pub(crate) lasting: BTreeSet<String>,
+    pub(crate) long_lived_users: BTreeSet<String>,
     /// Whether the connection has ever subscribed or waited for events in a blocking read.
     pub(crate) has_followed: bool,
     /// The RESP version in use.
@@ -71,7 +71,7 @@ pub(crate) struct Named {
 
 /// The frequently updated statistics of a connection, mostly atomics to avoid locking.
 #[derive(Debug, Default)]
-struct Gauges {
+struct ClientGauges {
     last_active_ns: AtomicU64,
     last_command: Mutex<&'static str>,
     /// The subscription counts, in this order: `ESUB` and `EPSUB` together, `SUBSCRIBE`, `PSUBSCRIBE`.
@@ -88,7 +88,7 @@ struct Gauges {
 
 /// Selects connections for `CLIENT KILL` and `CLIENT LIST`. All given conditions must match.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Filter {
+pub(crate) struct ClientSelector {
     pub(crate) ids: Option<Vec<u64>>,
     pub(crate) addr: Option<String>,
     pub(crate) laddr: Option<String>,
@@ -102,8 +102,8 @@ pub(crate) struct Filter {
 
 impl Clients {
     /// Registers a new connection.
-    pub(crate) fn enter(&self, ends: Ends, pushes: PushSender, now: Mono) -> Arc<Client> {
-        let Ends { addr, laddr } = ends;
+    pub(crate) fn register(&self, ends: SocketAddrs, pushes: PushSender, now: Mono) -> Arc<Client> {
+        let SocketAddrs { addr, laddr } = ends;
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let client = Arc::new(Client {
             id,
@@ -112,8 +112,8 @@ impl Clients {
             since: now,
             kill: Shutdown::new(),
             closed: Shutdown::new(),
-            named: Mutex::default(),
-            gauges: Gauges::default(),
+            attributes: Mutex::default(),
+            gauges: ClientGauges::default(),
             pushes,
         });
         client.gauges.last_active_ns.store(now.0, Ordering::Relaxed);
@@ -122,7 +122,7 @@ impl Clients {
     }
 
     /// Unregisters a connection.
-    pub(crate) fn leave(&self, id: u64) {
+    pub(crate) fn unregister(&self, id: u64) {
         lock(&self.by_id).remove(&id);
     }
 
@@ -133,25 +133,25 @@ impl Clients {
 
     /// Closes the connections that have subscribed or made a blocking read, so that their clients reconnect and their
     /// requests are validated again.
-    pub(crate) fn kill_followers(&self) {
-        let clients = self.matching(&Filter::default()).into_iter();
-        let followers = clients.filter(|client| client.named(|it| it.has_followed));
+    pub(crate) fn kill_subscribers(&self) {
+        let clients = self.matching(&ClientSelector::default()).into_iter();
+        let followers = clients.filter(|client| client.with_attributes(|it| it.has_followed));
         followers.for_each(|client| client.kill.cancel());
     }
 
     /// Returns the number of connections with at least one subscription.
     pub(crate) fn subscribed_count(&self) -> usize {
-        self.all().iter().filter(|client| client.subscriptions() > 0).count()
+        self.all().iter().filter(|client| client.subscription_count() > 0).count()
     }
 
     /// Returns the total number of subscriptions across all connections.
-    pub(crate) fn subscriptions(&self) -> u64 {
-        self.all().iter().map(|client| client.subscriptions()).sum()
+    pub(crate) fn subscription_count(&self) -> u64 {
+        self.all().iter().map(|client| client.subscription_count()).sum()
     }
 
     /// Returns the connections that match `filter`, in ascending id order.
-    pub(crate) fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
-        self.all().into_iter().filter(|client| filter.fits(client)).collect()
+    pub(crate) fn matching(&self, filter: &ClientSelector) -> Vec<Arc<Client>> {
+        self.all().into_iter().filter(|client| filter.matches(client)).collect()
     }
 
     fn all(&self) -> Vec<Arc<Client>> {
@@ -161,22 +161,22 @@ impl Clients {
 
 impl Client {
     /// Runs `with` on the connection's attributes, such as its name and user, under their lock.
-    pub(crate) fn named<T>(&self, with: impl FnOnce(&mut Named) -> T) -> T {
-        with(&mut lock(&self.named))
+    pub(crate) fn with_attributes<T>(&self, with: impl FnOnce(&mut ClientAttributes) -> T) -> T {
+        with(&mut lock(&self.attributes))
     }
 
     /// Records the time of the connection's latest request.
-    pub(crate) fn active(&self, now: Mono) {
+    pub(crate) fn record_activity(&self, now: Mono) {
         self.gauges.last_active_ns.store(now.0, Ordering::Relaxed);
     }
 
     /// Records the upper-case name of the latest command.
-    pub(crate) fn runs(&self, command: &'static str) {
+    pub(crate) fn record_command(&self, command: &'static str) {
         *lock(&self.gauges.last_command) = command;
     }
 
     /// Records the buffered bytes of unprocessed requests and of unsent replies.
-    pub(crate) fn buffered(&self, query_bytes: usize, reply_bytes: usize) {
+    pub(crate) fn set_buffered_bytes(&self, query_bytes: usize, reply_bytes: usize) {
         self.gauges.query_bytes.store(to_u64(query_bytes), Ordering::Relaxed);
         self.gauges.reply_bytes.store(to_u64(reply_bytes), Ordering::Relaxed);
     }
@@ -193,7 +193,7 @@ impl Client {
     }
 
     /// Records the total bytes written to the socket.
-    pub(crate) fn sent(&self, bytes: u64) {
+    pub(crate) fn set_sent_bytes(&self, bytes: u64) {
         self.gauges.sent_bytes.store(bytes, Ordering::Relaxed);
     }
 
@@ -204,7 +204,7 @@ impl Client {
 
     /// Records the total bytes read from the socket, and whether the connection has an upload slot (a permit to receive
     /// a large request).
-    pub(crate) fn received(&self, bytes: u64, is_uploading: bool) {
+    pub(crate) fn set_received_bytes(&self, bytes: u64, is_uploading: bool) {
         self.gauges.received_bytes.store(bytes, Ordering::Relaxed);
         self.gauges.is_uploading.store(is_uploading, Ordering::Relaxed);
     }
@@ -218,13 +218,13 @@ impl Client {
     }
 
     /// Returns the bytes of replies and pushes that are waiting to be sent.
-    pub(crate) fn waiting_bytes(&self) -> usize {
+    pub(crate) fn unsent_bytes(&self) -> usize {
         let replies = self.gauges.reply_bytes.load(Ordering::Relaxed);
         usize::try_from(replies).unwrap_or(usize::MAX).saturating_add(self.pushes.waiting_bytes())
     }
 
     /// Records the connection's subscription counts.
-    pub(crate) fn set_subscriptions(&self, counts: Counts) {
+    pub(crate) fn set_subscriptions(&self, counts: SubscriptionCounts) {
         let counts = [counts.events, counts.channels, counts.patterns];
         for (gauge, count) in self.gauges.subscriptions.iter().zip(counts) {
             gauge.store(to_u64(count), Ordering::Relaxed);
@@ -232,20 +232,20 @@ impl Client {
     }
 
     /// Returns the connection's total number of subscriptions.
-    pub(crate) fn subscriptions(&self) -> u64 {
+    pub(crate) fn subscription_count(&self) -> u64 {
         self.gauges.subscriptions.iter().map(|gauge| gauge.load(Ordering::Relaxed)).sum()
     }
 
     /// Formats the connection's line in `CLIENT LIST`, including the newline.
-    pub(crate) fn line(&self, now: Mono) -> String {
-        let named = lock(&self.named).clone();
+    pub(crate) fn info_line(&self, now: Mono) -> String {
+        let named = lock(&self.attributes).clone();
         let gauges = &self.gauges;
         let get = |gauge: &AtomicU64| gauge.load(Ordering::Relaxed);
         let idle = now.since(Mono(get(&gauges.last_active_ns))).as_secs();
         let command = *lock(&gauges.last_command);
         let [events, channels, patterns] = gauges.subscriptions.each_ref().map(get);
         let queued = get(&gauges.queued);
-        let flags = match (self.subscriptions() > 0, queued > 0) {
+        let flags = match (self.subscription_count() > 0, queued > 0) {
             (false, false) => "N",
             (true, false) => "P",
             (false, true) => "x",
@@ -267,7 +267,7 @@ impl Client {
             patterns,
             events,
             get(&gauges.query_bytes),
-            self.waiting_bytes(),
+            self.unsent_bytes(),
             if command.is_empty() { "NULL".to_owned() } else { command.to_ascii_lowercase() },
             named.user,
             named.resp,
@@ -278,18 +278,21 @@ impl Client {
     }
 }
 
-impl Filter {
-    fn fits(&self, client: &Client) -> bool {
+impl ClientSelector {
+    fn matches(&self, client: &Client) -> bool {
         let same = |wanted: &Option<String>, addr: SocketAddr| {
             wanted.as_ref().is_none_or(|wanted| *wanted == addr.to_string())
         };
         !self.nobody
             && self.except != Some(client.id)
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
-            && self.user.as_ref().is_none_or(|user| client.named(|named| named.user == *user))
+            && self
+                .user
+                .as_ref()
+                .is_none_or(|user| client.with_attributes(|named| named.user == *user))
             && same(&self.addr, client.addr)
             && same(&self.laddr, client.laddr)
-            && self.is_pubsub.is_none_or(|wanted| wanted == (client.subscriptions() > 0))
+            && self.is_pubsub.is_none_or(|wanted| wanted == (client.subscription_count() > 0))
     }
 }
 
@@ -299,7 +302,7 @@ fn to_u64(len: usize) -> u64 {
 
 /// A connection's subscription counts, by the command that created the subscriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Counts {
+pub(crate) struct SubscriptionCounts {
     /// Subscriptions created by `ESUB` and `EPSUB`.
     pub(crate) events: usize,
     /// Channel subscriptions created by `SUBSCRIBE`.
@@ -308,7 +311,7 @@ pub(crate) struct Counts {
     pub(crate) patterns: usize,
 }
 
-impl Counts {
+impl SubscriptionCounts {
     /// Returns the number of channel and pattern subscriptions.
     pub(crate) fn pub_sub(self) -> usize {
         self.channels + self.patterns
@@ -322,30 +325,30 @@ impl Counts {
 
 #[cfg(test)]
 mod tests {
-    use sierradb_net::Outgoing;
+    use sierradb_net::OutputBuffer;
 
     use super::*;
 
-    fn enter(clients: &Clients, port: u16) -> Arc<Client> {
+    fn register_client(clients: &Clients, port: u16) -> Arc<Client> {
         let addr = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let ends = Ends { addr: addr(port), laddr: addr(9090) };
-        clients.enter(ends, Outgoing::new().push_sender(), Mono(0))
+        let ends = SocketAddrs { addr: addr(port), laddr: addr(9090) };
+        clients.register(ends, OutputBuffer::new().push_sender(), Mono(0))
     }
 
     #[test]
     fn a_client_list_line_has_every_field_in_order() {
         let clients = Clients::default();
-        let client = enter(&clients, 5);
-        client.named(|named| {
+        let client = register_client(&clients, 5);
+        client.with_attributes(|named| {
             named.name = "n".into();
             named.resp = 3;
             named.user = "default".into();
         });
-        client.active(Mono(2_000_000_000));
-        client.runs("CLIENT");
-        client.buffered(7, 8);
+        client.record_activity(Mono(2_000_000_000));
+        client.record_command("CLIENT");
+        client.set_buffered_bytes(7, 8);
         assert_eq!(
-            client.line(Mono(5_000_000_000)),
+            client.info_line(Mono(5_000_000_000)),
             "id=1 addr=127.0.0.1:5 laddr=127.0.0.1:9090 name=n age=5 idle=3 flags=N db=0 sub=0 psub=0 \
              esub=0 multi=-1 qbuf=7 omem=8 cmd=client user=default resp=3 lib-name= lib-ver=\n"
         );
@@ -354,22 +357,25 @@ mod tests {
     #[test]
     fn a_filter_matches_only_if_all_conditions_hold() {
         let clients = Clients::default();
-        let (one, two) = (enter(&clients, 1), enter(&clients, 2));
-        two.set_subscriptions(Counts { events: 1, ..Counts::default() });
-        let ids = |filter: &Filter| -> Vec<u64> {
+        let (one, two) = (register_client(&clients, 1), register_client(&clients, 2));
+        two.set_subscriptions(SubscriptionCounts { events: 1, ..SubscriptionCounts::default() });
+        let ids = |filter: &ClientSelector| -> Vec<u64> {
             clients.matching(filter).iter().map(|client| client.id).collect()
         };
-        assert_eq!(ids(&Filter::default()), [1, 2]);
-        assert_eq!(ids(&Filter { except: Some(one.id), ..Filter::default() }), [2]);
-        assert_eq!(ids(&Filter { is_pubsub: Some(true), ..Filter::default() }), [2]);
-        let mixed = Filter {
+        assert_eq!(ids(&ClientSelector::default()), [1, 2]);
+        assert_eq!(ids(&ClientSelector { except: Some(one.id), ..ClientSelector::default() }), [2]);
+        assert_eq!(
+            ids(&ClientSelector { is_pubsub: Some(true), ..ClientSelector::default() }),
+            [2]
+        );
+        let mixed = ClientSelector {
             laddr: Some("127.0.0.1:9090".into()),
             addr: Some("127.0.0.1:1".into()),
-            ..Filter::default()
+            ..ClientSelector::default()
         };
         assert_eq!(ids(&mixed), [1]);
-        assert!(ids(&Filter { nobody: true, ..Filter::default() }).is_empty());
-        clients.leave(1);
-        assert_eq!((clients.subscriptions(), clients.subscribed_count()), (1, 1));
+        assert!(ids(&ClientSelector { nobody: true, ..ClientSelector::default() }).is_empty());
+        clients.unregister(1);
+        assert_eq!((clients.subscription_count(), clients.subscribed_count()), (1, 1));
     }
 }

@@ -11,9 +11,9 @@ pub(crate) async fn offload<T: Send + 'static>(
     io: &Io,
     work: impl Future<Output = T> + Send + 'static,
 ) -> T {
-    let (body, told) = telling(work);
+    let (body, told) = with_result_channel(work);
     io.spawner().offload(body).await;
-    told.await.expect("the work has ended, so it has told")
+    told.await.expect("the finished task has sent its result")
 }
 
 /// Runs a long computation that does not yield, and returns its result; see [`offload_blocking`](sierradb_io::Spawner::offload_blocking).
@@ -21,9 +21,9 @@ pub(crate) async fn offload_blocking<T: Send + 'static>(
     io: &Io,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    let (body, told) = telling(async move { work() });
+    let (body, told) = with_result_channel(async move { work() });
     io.spawner().offload_blocking(body).await;
-    told.await.expect("the work has ended, so it has told")
+    told.await.expect("the finished task has sent its result")
 }
 
 /// Runs `work` on a dedicated thread, where blocking disk I/O is allowed. The work runs to completion even if the
@@ -33,12 +33,12 @@ pub(crate) async fn on_own_thread<T: Send + 'static>(
     role: &'static str,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
-    let (body, told) = telling(work);
+    let (body, told) = with_result_channel(work);
     io.spawner().dedicated(TaskName { role, key: 0 }, body);
     told.await.ok()
 }
 
-fn telling<T: Send + 'static>(
+fn with_result_channel<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> (Fut<'static, ()>, oneshot::Receiver<T>) {
     let (tell, told) = oneshot::channel();

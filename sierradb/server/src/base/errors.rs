@@ -6,7 +6,7 @@ use sierradb_cluster::EnableError;
 use sierradb_protocol::{PartitionId, Refusal};
 
 /// Returns the error reply for a rejected or failed append.
-pub(crate) fn of_append(error: AppendError) -> Refusal {
+pub(crate) fn append_refusal(error: AppendError) -> Refusal {
     match error {
         AppendError::WrongVersion { current, expected, partition_key, stream_id } => {
             Refusal::WrongVersion { current, expected, partition_key, stream_id }
@@ -26,7 +26,7 @@ pub(crate) fn of_append(error: AppendError) -> Refusal {
         AppendError::KeyMismatch { expected, got, .. } => {
             Refusal::OtherPartitionKey { expected, got }
         }
-        AppendError::Invalid(invalid) => of_transaction(invalid),
+        AppendError::Invalid(invalid) => transaction_refusal(invalid),
         AppendError::TooLarge { size_bytes, limit_bytes } => {
             Refusal::TransactionTooLarge { size_bytes, limit_bytes }
         }
@@ -44,7 +44,7 @@ pub(crate) fn of_append(error: AppendError) -> Refusal {
         AppendError::ReadOnly { bucket_id, cause } => {
             Refusal::BucketReadOnly { bucket: bucket_id, cause }
         }
-        AppendError::Read(read) => of_read(read),
+        AppendError::Read(read) => read_refusal(read),
         AppendError::OutcomeUnknown { .. } => Refusal::OutcomeUnknown,
         AppendError::Outrun { partition_id } => {
             Refusal::Outrun { partition: PartitionId::new(partition_id) }
@@ -57,7 +57,7 @@ pub(crate) fn of_append(error: AppendError) -> Refusal {
 }
 
 /// Returns the error reply for an invalid transaction.
-pub(crate) fn of_transaction(error: InvalidTransaction) -> Refusal {
+pub(crate) fn transaction_refusal(error: InvalidTransaction) -> Refusal {
     match error {
         InvalidTransaction::RepeatedId { event_id } => Refusal::RepeatedEvent { event_id },
         InvalidTransaction::TooManyEvents { count } => {
@@ -69,7 +69,7 @@ pub(crate) fn of_transaction(error: InvalidTransaction) -> Refusal {
 }
 
 /// Returns the error reply for a failed read.
-pub(crate) fn of_read(error: ReadError) -> Refusal {
+pub(crate) fn read_refusal(error: ReadError) -> Refusal {
     match error {
         ReadError::NoSuchPartition { .. } | ReadError::Closed => {
             Refusal::Invalid { rule: error.to_string() }
@@ -85,7 +85,7 @@ pub(crate) fn of_read(error: ReadError) -> Refusal {
 }
 
 /// The reply to a request whose `feature` could not be enabled.
-pub(crate) fn of_enable(feature: Feature, error: EnableError) -> Refusal {
+pub(crate) fn enable_refusal(feature: Feature, error: EnableError) -> Refusal {
     let feature = feature.name();
     match error {
         EnableError::Unconfirmed(node) => Refusal::FeatureUnconfirmed { feature, node },
@@ -142,7 +142,7 @@ mod tests {
             ),
         ];
         for (error, expected) in cases {
-            assert_eq!(of_append(error), expected);
+            assert_eq!(append_refusal(error), expected);
         }
     }
 

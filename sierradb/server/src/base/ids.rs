@@ -6,12 +6,12 @@ use uuid::Uuid;
 
 /// An id generator. Each connection has its own, so no lock is needed.
 #[derive(Debug)]
-pub(crate) struct Ids {
+pub(crate) struct IdGenerator {
     events: Prng,
     subscriptions: Prng,
 }
 
-impl Ids {
+impl IdGenerator {
     /// Creates the generator for the connection with the given number.
     pub(crate) fn new(io: &Io, connection: u64) -> Self {
         Self {

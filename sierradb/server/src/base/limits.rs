@@ -5,14 +5,14 @@
 use std::time::Duration;
 
 /// Maximum bytes of in-flight appends on the node. At the limit, no connection is read until some appends finish.
-pub const MAX_APPEND_BYTES_IN_WORK: usize = 512 << 20;
+pub const MAX_APPEND_BYTES_IN_FLIGHT: usize = 512 << 20;
 
 /// The smallest memory budget for in-flight appends that the simulator may choose.
 pub const APPENDS_LEAST_BYTES: u64 = 64 << 10;
 
 /// Commands queued in `MULTI` may use only `1 / QUEUED_PART` of the memory budget for in-flight appends, so that a
 /// client that never sends `EXEC` cannot block other appends.
-pub const QUEUED_PART: usize = 4;
+pub const QUEUED_DIVISOR: usize = 4;
 
 /// The smallest memory budget for unsent replies that the simulator may choose.
 pub const OUTPUT_LEAST_BYTES: u64 = 64 << 10;
@@ -30,7 +30,7 @@ pub const MAX_UPLOAD_BYTES: usize = 512 << 20;
 
 /// How long a client may stall while sending a long request. After that it is disconnected if other clients are waiting
 /// for an upload slot (a permit to receive a long request).
-pub const UPLOAD_PATIENCE: Duration = Duration::from_secs(10);
+pub const UPLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A reply built directly from memory is cheaper than other reads, so its size is divided by this factor before it is
 /// charged against `MAX_TURN_READ_BYTES`.
@@ -106,10 +106,10 @@ pub const USERS_STARTUP_PAUSE: Duration = Duration::from_millis(20);
 pub const USERS_NOTE_MAX_BYTES: usize = 64 << 10;
 
 /// Maximum symbolic links to follow when resolving the path of the users file. A longer chain is rejected as a loop.
-pub const MAX_LINKS: usize = 40;
+pub const MAX_SYMLINKS: usize = 40;
 
 /// Maximum entries in `ACL LOG`. The oldest is evicted first.
-pub const DENIALS_KEPT: usize = 128;
+pub const MAX_DENIALS: usize = 128;
 
 /// A denial is merged into a matching `ACL LOG` entry that is no older than this.
 pub const DENIALS_GROUPED_MS: u64 = 60_000;
@@ -122,7 +122,7 @@ pub const LOGIN_DELAY_FIRST: Duration = Duration::from_millis(50);
 pub const LOGIN_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The login delay resets after this long without a wrong password.
-pub const LOGIN_CALM: Duration = Duration::from_secs(60);
+pub const LOGIN_DELAY_RESET: Duration = Duration::from_secs(60);
 
 /// Minimum interval between log messages about wrong passwords.
 pub const LOGIN_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -146,7 +146,7 @@ pub const DEBUG_PENDING_BYTES: usize = 4 << 20;
 
 /// How long a debug log collects lines before writing them to disk together. A crash can lose the lines collected in
 /// this period.
-pub const DEBUG_GATHER_TIME: Duration = Duration::from_millis(10);
+pub const DEBUG_FLUSH_DELAY: Duration = Duration::from_millis(10);
 
 /// How long a starting server waits for a debug log file to open. After that it accepts clients anyway.
 pub const DEBUG_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -155,11 +155,11 @@ pub const DEBUG_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 pub const DEBUG_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often the server samples its own state for debug bundles.
-pub const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+pub const STATE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An outage is logged once buckets have refused appends in this many consecutive state samples. A normal leader
 /// election ends sooner, so it is not logged as an outage.
-pub const OUTAGE_TOLD_AFTER: u32 = 5;
+pub const OUTAGE_MIN_SAMPLES: u32 = 5;
 
 /// A task that wakes up this late indicates that the whole runtime stalled.
 pub const STALL_MIN: Duration = Duration::from_millis(500);
@@ -169,10 +169,10 @@ pub const STALL_MIN: Duration = Duration::from_millis(500);
 pub const CLOCK_STEP_MIN: Duration = Duration::from_secs(1);
 
 /// How long `debug-bundle` waits for each answer of a server.
-pub const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+pub const BUNDLE_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum size of a reply that `debug-bundle` accepts.
-pub const ASK_REPLY_BYTES: usize = 16 << 20;
+pub const BUNDLE_REPLY_MAX_BYTES: usize = 16 << 20;
 
 /// The maximum payload or metadata length for which a redacted debug bundle replaces the hash in the request log with
 /// the hash of the filler bytes. For a greater length, which no valid request has, the hash becomes null.
@@ -201,7 +201,7 @@ pub const LAG_TIMEOUT: Duration = Duration::from_secs(1);
 pub const LATENCY_BUCKETS: usize = 200;
 
 /// A client that reads nothing for this long is disconnected if other connections need its output memory.
-pub const OUTPUT_PATIENCE: Duration = Duration::from_secs(10);
+pub const OUTPUT_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The minimum of `network.output_max_bytes`, which is enough for two replies of the default maximum size.
 pub const OUTPUT_MIN_BYTES: u64 = 32 << 20;
@@ -220,7 +220,7 @@ pub const BROKEN_CHANNEL_PAUSE: Duration = Duration::from_secs(2);
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum corrupt ranges that `INFO` lists. Further ones are only counted.
-pub const INFO_DAMAGED_PLACES: usize = 16;
+pub const INFO_CORRUPT_RANGES: usize = 16;
 
 /// Maximum milliseconds that an `EREAD` blocks if its start position is beyond the end of the stream or partition.
 pub const AHEAD_WAIT_MS: u64 = 1_000;
@@ -242,10 +242,10 @@ pub const LIST_SCANNED_BYTES: usize = 256 << 20;
 pub const IMPORT_READ_BYTES: usize = 1 << 20;
 
 /// The bytes of a compressed file that are decompressed at a time. The output is at most about 1,000 times as large.
-pub const UNPACK_PIECE_BYTES: usize = 4 << 10;
+pub const DECOMPRESS_INPUT_BYTES: usize = 4 << 10;
 
 /// The size of the reusable output buffer for zstd decompression.
-pub const UNPACKED_PIECE_BYTES: usize = 128 << 10;
+pub const DECOMPRESS_OUTPUT_BYTES: usize = 128 << 10;
 
 /// The maximum size of a JSON object or a transaction in `import`. It fits 16 MiB of event data even if every byte is
 /// escaped.
@@ -313,7 +313,7 @@ pub(crate) const GRACE_CHECKS: u32 = 32;
 
 /// How often a node fetches `trim.grace_ms` from the other nodes to compare it with its own setting. A trim can trigger
 /// an earlier comparison.
-pub(crate) const GRACE_SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const GRACE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the warning about an ongoing problem with trims or retention is repeated.
 pub(crate) const REMOVAL_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
@@ -366,7 +366,7 @@ pub(crate) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) const RETENTION_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time slice for applying one retention rule to a bucket, after which the next rule is applied.
-pub(crate) const RETENTION_TURN: Duration = Duration::from_millis(250);
+pub(crate) const RETENTION_TIME_SLICE: Duration = Duration::from_millis(250);
 
 /// After each batch of reads, retention pauses for at most this multiple of the time that the reads took.
 pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 30;
@@ -432,10 +432,10 @@ pub(crate) const MISTAKE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a founding node of a new cluster tries to enable the initial feature flags. A flag that is still off
 /// afterwards is enabled when its feature is first used.
-pub(crate) const FIRST_FEATURES_WAIT: Duration = Duration::from_secs(10);
+pub(crate) const INITIAL_FEATURES_WAIT: Duration = Duration::from_secs(10);
 
 /// The pause between attempts to enable a new cluster's initial feature flags.
-pub(crate) const FIRST_FEATURES_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const INITIAL_FEATURES_PAUSE: Duration = Duration::from_millis(20);
 
 /// Maximum parked streams per lane of a partition. At the limit, `EGROUP PARK` is refused.
 pub(crate) const PARKED_MAX: usize = 1_000;
@@ -466,7 +466,7 @@ pub(crate) const GROUP_TRANSFER_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const GROUP_OFFER_WAIT: Duration = Duration::from_millis(200);
 
 /// A prefetched batch is dropped if its turn has not come within this time.
-pub(crate) const PREFETCH_KEPT: Duration = Duration::from_secs(1);
+pub(crate) const PREFETCH_TTL: Duration = Duration::from_secs(1);
 
 /// The pause before a request is sent again to a bucket without a leader.
 pub(crate) const GROUP_LEADER_WAIT: Duration = Duration::from_millis(20);

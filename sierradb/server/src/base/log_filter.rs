@@ -25,7 +25,8 @@ pub(crate) fn normalize(filter: &str) -> Result<String, ConfigError> {
     let invalid =
         |why: String| ConfigError(format!("invalid log filter '{}': {why}", filter.trim()));
     let parts = filter.split(',').map(str::trim).filter(|part| !part.is_empty());
-    let parts: Vec<String> = parts.map(directive).collect::<Result<_, _>>().map_err(invalid)?;
+    let parts: Vec<String> =
+        parts.map(normalize_directive).collect::<Result<_, _>>().map_err(invalid)?;
     if parts.is_empty() {
         return Err(invalid(format!("it is empty; give a level ({LEVELS})")));
     }
@@ -41,7 +42,7 @@ pub(crate) fn hides_everything(filter: &str) -> bool {
     !filter.split(',').any(|part| is_level(part) || is_own_module(target(part)))
 }
 
-fn directive(part: &str) -> Result<String, String> {
+fn normalize_directive(part: &str) -> Result<String, String> {
     // `span[field]` has a syntax of its own, which `EnvFilter` checks.
     if part.contains(['[', ']']) || is_level(part) || is_own_module(part) {
         return Ok(part.to_owned());

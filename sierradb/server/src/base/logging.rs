@@ -19,7 +19,7 @@ use crate::base::log_filter;
 
 /// Whether log lines begin with a timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Times {
+pub enum TimestampMode {
     /// Lines begin with the UTC time, as in `2026-01-31T12:00:00.000000Z`.
     Written,
     /// Lines have no timestamp, because the log collector adds one.
@@ -31,9 +31,9 @@ pub enum Times {
 ///
 /// # Errors
 /// Fails with [`ConfigError`] if `filter` is invalid.
-pub fn start(filter: &str, times: Times) -> Result<LogControl, ConfigError> {
+pub fn start(filter: &str, times: TimestampMode) -> Result<LogControl, ConfigError> {
     let names_libp2p = filter.contains("libp2p");
-    let filter = parse(filter)?;
+    let filter = parse_filter(filter)?;
     // libp2p logs every connection and address that it tries, so show only its warnings and errors.
     let is_shown = move |meta: &Metadata<'_>| {
         names_libp2p || *meta.level() <= Level::WARN || !meta.target().starts_with("libp2p")
@@ -42,7 +42,7 @@ pub fn start(filter: &str, times: Times) -> Result<LogControl, ConfigError> {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(std::io::stdout().is_terminal())
-        .event_format(Line { times })
+        .event_format(LineFormatter { times })
         .with_writer(move || output.clone())
         .with_filter_reloading();
     let handle = builder.reload_handle();
@@ -55,7 +55,7 @@ pub fn start(filter: &str, times: Times) -> Result<LogControl, ConfigError> {
 
 /// Reports why the server failed to start. Falls back to stderr if the log filter hides errors, because an exit code
 /// alone explains nothing.
-pub fn last_words(text: &str) {
+pub fn log_fatal(text: &str) {
     if tracing::enabled!(target: "sierradb", Level::ERROR) {
         tracing::error!(target: "sierradb", "{text}");
     } else {
@@ -73,8 +73,8 @@ impl LogControl {
     ///
     /// # Errors
     /// Fails with [`ConfigError`] if `filter` is invalid. The current filter then stays in effect.
-    pub fn set(&self, filter: &str) -> Result<(), ConfigError> {
-        (self.0)(parse(filter)?)
+    pub fn set_filter(&self, filter: &str) -> Result<(), ConfigError> {
+        (self.0)(parse_filter(filter)?)
     }
 }
 
@@ -84,7 +84,7 @@ impl fmt::Debug for LogControl {
     }
 }
 
-fn parse(filter: &str) -> Result<EnvFilter, ConfigError> {
+fn parse_filter(filter: &str) -> Result<EnvFilter, ConfigError> {
     let filter = log_filter::normalize(filter)?;
     if log_filter::hides_everything(&filter) {
         // Warn on stderr, because this filter would hide a logged warning. A failed write is ignored.
@@ -98,11 +98,11 @@ fn parse(filter: &str) -> Result<EnvFilter, ConfigError> {
 
 /// The formatter for log lines.
 #[derive(Debug, Clone, Copy)]
-struct Line {
-    times: Times,
+struct LineFormatter {
+    times: TimestampMode,
 }
 
-impl<S, N> FormatEvent<S, N> for Line
+impl<S, N> FormatEvent<S, N> for LineFormatter
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -114,19 +114,22 @@ where
         event: &Event<'_>,
     ) -> fmt::Result {
         let meta = event.metadata();
-        if self.times == Times::Written {
+        if self.times == TimestampMode::Written {
             SystemTime.format_time(&mut writer)?;
             writer.write_char(' ')?;
         }
-        let (on, off) =
-            if writer.has_ansi_escapes() { (colour(*meta.level()), "\x1b[0m") } else { ("", "") };
+        let (on, off) = if writer.has_ansi_escapes() {
+            (level_colour(*meta.level()), "\x1b[0m")
+        } else {
+            ("", "")
+        };
         write!(writer, "{on}{}{off} {}: ", meta.level(), meta.target())?;
         context.field_format().format_fields(writer.by_ref(), event)?;
         writeln!(writer)
     }
 }
 
-fn colour(level: Level) -> &'static str {
+fn level_colour(level: Level) -> &'static str {
     match level {
         Level::ERROR => "\x1b[31m",
         Level::WARN => "\x1b[33m",

@@ -34,7 +34,7 @@ pub(crate) struct Metrics {
     errors: [Counter; ErrorCode::ALL.len()],
     /// Per-command statistics, in the order of [`COMMANDS`].
     per_command: Vec<CommandStats>,
-    rate: Rate,
+    rate: RequestRate,
 }
 
 /// An atomic counter shared between threads.
@@ -61,9 +61,9 @@ impl Counter {
 
 /// A guard that counts a request as blocked until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Blocked<'a>(&'a AtomicU64);
+pub(crate) struct BlockedGuard<'a>(&'a AtomicU64);
 
-impl Drop for Blocked<'_> {
+impl Drop for BlockedGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -85,9 +85,9 @@ pub(crate) struct CommandStats {
 
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum RequestStatus {
     /// The request succeeded.
-    Well,
+    Succeeded,
     /// The request ran and failed with this code.
     Failed(ErrorCode),
     /// The request was refused with this code before it ran.
@@ -96,62 +96,62 @@ pub(crate) enum Ended {
 
 /// The details of a finished request that the metrics record.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Outcome {
+pub(crate) struct RequestOutcome {
     /// The command, or `None` if the request named no known command.
     pub(crate) command: Option<&'static Spec>,
     /// The time at which the request started.
     pub(crate) started: Mono,
-    pub(crate) ended: Ended,
+    pub(crate) status: RequestStatus,
 }
 
-impl Outcome {
+impl RequestOutcome {
     /// Whether both outcomes update the same counters. Commands are compared by pointer, because comparing names would
     /// slow down every request.
-    fn is_like(&self, other: &Self) -> bool {
+    fn has_same_counters(&self, other: &Self) -> bool {
         let is_same_command = match (self.command, other.command) {
             (Some(one), Some(other)) => std::ptr::eq(one, other),
             (None, None) => true,
             _ => false,
         };
-        is_same_command && self.started == other.started && self.ended == other.ended
+        is_same_command && self.started == other.started && self.status == other.status
     }
 }
 
 /// Batches the outcomes of requests that end at the same time. Pipelined requests mostly have identical outcomes, which
 /// are recorded in one update.
 #[derive(Debug)]
-pub(crate) struct Tally {
+pub(crate) struct OutcomeBatch {
     now: Mono,
-    alike: Option<Outcome>,
+    alike: Option<RequestOutcome>,
     requests: u64,
 }
 
-impl Tally {
+impl OutcomeBatch {
     /// Creates a tally for requests that end at `now`.
     pub(crate) fn new(now: Mono) -> Self {
         Self { now, alike: None, requests: 0 }
     }
 
     /// Adds an outcome, first flushing the current batch if the outcome differs from it.
-    pub(crate) fn add(&mut self, metrics: &Metrics, outcome: Outcome) {
-        if self.alike.is_none_or(|alike| !alike.is_like(&outcome)) {
-            self.count(metrics);
+    pub(crate) fn add(&mut self, metrics: &Metrics, outcome: RequestOutcome) {
+        if self.alike.is_none_or(|alike| !alike.has_same_counters(&outcome)) {
+            self.flush(metrics);
             self.alike = Some(outcome);
         }
         self.requests += 1;
     }
 
     /// Flushes the current batch to `metrics`.
-    pub(crate) fn count(&mut self, metrics: &Metrics) {
+    pub(crate) fn flush(&mut self, metrics: &Metrics) {
         if let Some(outcome) = self.alike.take() {
-            metrics.count(outcome, self.now, std::mem::take(&mut self.requests));
+            metrics.record(outcome, self.now, std::mem::take(&mut self.requests));
         }
     }
 }
 
 /// Requests per second over the last full second.
 #[derive(Debug, Default)]
-struct Rate {
+struct RequestRate {
     sampled_ms: AtomicU64,
     at_start: AtomicU64,
     last: AtomicU64,
@@ -174,18 +174,18 @@ impl Metrics {
             blocked: AtomicU64::new(0),
             errors: std::array::from_fn(|_| Counter::default()),
             per_command: COMMANDS.iter().map(|spec| CommandStats::new(spec.name)).collect(),
-            rate: Rate::default(),
+            rate: RequestRate::default(),
         }
     }
 
     /// Counts a request as blocked until the returned guard is dropped.
-    pub(crate) fn block(&self) -> Blocked<'_> {
+    pub(crate) fn track_blocked(&self) -> BlockedGuard<'_> {
         self.blocked.fetch_add(1, Ordering::Relaxed);
-        Blocked(&self.blocked)
+        BlockedGuard(&self.blocked)
     }
 
     /// Returns the number of requests currently blocked waiting for events.
-    pub(crate) fn blocked(&self) -> u64 {
+    pub(crate) fn blocked_count(&self) -> u64 {
         self.blocked.load(Ordering::Relaxed)
     }
 
@@ -212,18 +212,18 @@ impl Metrics {
     }
 
     /// Records a number of `requests` that had the same outcome and ended at `now`.
-    fn count(&self, outcome: Outcome, now: Mono, requests: u64) {
-        let Outcome { command, started, ended } = outcome;
+    fn record(&self, outcome: RequestOutcome, now: Mono, requests: u64) {
+        let RequestOutcome { command, started, status } = outcome;
         self.commands.add(requests);
-        if let Ended::Failed(code) | Ended::Rejected(code) = ended {
+        if let RequestStatus::Failed(code) | RequestStatus::Rejected(code) = status {
             self.count_error(code, requests);
         }
-        if let Some(stats) = command.and_then(|spec| self.command(spec.name)) {
-            stats.count(now.since(started), ended, requests);
+        if let Some(stats) = command.and_then(|spec| self.command_stats(spec.name)) {
+            stats.record(now.since(started), status, requests);
         }
     }
 
-    fn command(&self, name: &str) -> Option<&CommandStats> {
+    fn command_stats(&self, name: &str) -> Option<&CommandStats> {
         self.per_command.get(position(name.as_bytes())?)
     }
 
@@ -235,7 +235,7 @@ impl Metrics {
     }
 
     /// Returns each error code that has been sent to a client, with the number of times it was sent.
-    pub(crate) fn errors(&self) -> impl Iterator<Item = (ErrorCode, u64)> + '_ {
+    pub(crate) fn error_counts(&self) -> impl Iterator<Item = (ErrorCode, u64)> + '_ {
         let numbered = ErrorCode::ALL.into_iter().zip(&self.errors);
         numbered.map(|(code, counter)| (code, counter.get())).filter(|(_, count)| *count > 0)
     }
@@ -246,11 +246,11 @@ impl Metrics {
     }
 
     /// Requests per second between the last two samples.
-    pub(crate) fn per_second(&self) -> u64 {
+    pub(crate) fn request_rate(&self) -> u64 {
         self.rate.last.load(Ordering::Relaxed)
     }
 
-    /// Updates the request rate that [`Self::per_second`] returns. The server calls this every second, so the rate does
+    /// Updates the request rate that [`Self::request_rate`] returns. The server calls this every second, so the rate does
     /// not depend on how often clients query it.
     pub(crate) fn sample_rate(&self, now: Mono) {
         let (millis, total) = (now.0 / 1_000_000, self.commands.get());
@@ -274,20 +274,20 @@ impl CommandStats {
     }
 
     /// Records one successful request.
-    pub(crate) fn note(&self, took: Duration) {
-        self.count(took, Ended::Well, 1);
+    pub(crate) fn record_success(&self, took: Duration) {
+        self.record(took, RequestStatus::Succeeded, 1);
     }
 
-    fn count(&self, took: Duration, ended: Ended, requests: u64) {
+    fn record(&self, took: Duration, ended: RequestStatus, requests: u64) {
         match ended {
-            Ended::Rejected(_) => return self.rejected.add(requests),
-            Ended::Failed(_) => self.failed.add(requests),
-            Ended::Well => {}
+            RequestStatus::Rejected(_) => return self.rejected.add(requests),
+            RequestStatus::Failed(_) => self.failed.add(requests),
+            RequestStatus::Succeeded => {}
         }
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.calls.add(requests);
         self.micros.add(micros.saturating_mul(requests));
-        if let Some(counter) = self.latency.get(bucket_of(micros)) {
+        if let Some(counter) = self.latency.get(latency_bucket(micros)) {
             counter.add(requests);
         }
     }
@@ -300,7 +300,7 @@ impl CommandStats {
         for (bucket, count) in self.latency.iter().map(Counter::get).enumerate() {
             sum += count;
             if count > 0 {
-                let top = top_of(bucket).max(1).next_power_of_two();
+                let top = bucket_upper_bound(bucket).max(1).next_power_of_two();
                 match steps.last_mut() {
                     Some(last) if last.0 == top => last.1 = sum,
                     _ => steps.push((top, sum)),
@@ -314,10 +314,10 @@ impl CommandStats {
     /// from 32 µs to about 17 s, followed by `None` for all slower calls. They are fixed, so that histograms of several
     /// servers can be summed.
     #[cfg(feature = "http")]
-    pub(crate) fn fixed_steps(&self) -> Vec<(Option<Duration>, u64)> {
+    pub(crate) fn fixed_histogram(&self) -> Vec<(Option<Duration>, u64)> {
         let (mut counts, mut taken) = (self.latency.iter().map(Counter::get), 0);
         let step = |micros: u64| {
-            let buckets = bucket_of(micros) - taken;
+            let buckets = latency_bucket(micros) - taken;
             taken += buckets;
             (Some(Duration::from_micros(micros)), counts.by_ref().take(buckets).sum())
         };
@@ -335,7 +335,7 @@ impl CommandStats {
         for (bucket, counter) in self.latency.iter().enumerate() {
             seen += counter.get();
             if seen >= wanted {
-                return top_of(bucket);
+                return bucket_upper_bound(bucket);
             }
         }
         0
@@ -343,7 +343,7 @@ impl CommandStats {
 }
 
 /// Returns the histogram bucket for a latency. There are eight buckets per power of two.
-fn bucket_of(micros: u64) -> usize {
+fn latency_bucket(micros: u64) -> usize {
     let number = if micros < 8 {
         micros
     } else {
@@ -354,7 +354,7 @@ fn bucket_of(micros: u64) -> usize {
 }
 
 /// Returns the highest latency, in microseconds, that falls into the histogram `bucket`.
-fn top_of(bucket: usize) -> u64 {
+fn bucket_upper_bound(bucket: usize) -> u64 {
     let bucket = u64::try_from(bucket).unwrap_or(u64::MAX);
     if bucket < 8 {
         return bucket;
@@ -372,17 +372,17 @@ mod tests {
     #[test]
     fn every_latency_is_within_the_bounds_of_its_histogram_bucket() {
         for micros in (0..5_000).chain([65_535, 65_536, 10_000_000]) {
-            let bucket = bucket_of(micros);
-            assert!(micros <= top_of(bucket), "{micros}");
-            assert!(bucket == 0 || micros > top_of(bucket - 1), "{micros}");
+            let bucket = latency_bucket(micros);
+            assert!(micros <= bucket_upper_bound(bucket), "{micros}");
+            assert!(bucket == 0 || micros > bucket_upper_bound(bucket - 1), "{micros}");
         }
-        assert_eq!(bucket_of(u64::MAX), LATENCY_BUCKETS - 1);
+        assert_eq!(latency_bucket(u64::MAX), LATENCY_BUCKETS - 1);
     }
 
     /// Builds the outcome of a command that ends at `END`.
-    fn outcome(name: &str, took: Duration, ended: Ended) -> Outcome {
+    fn outcome(name: &str, took: Duration, status: RequestStatus) -> RequestOutcome {
         let nanos = u64::try_from(took.as_nanos()).unwrap();
-        Outcome { command: find(name.as_bytes()), started: Mono(END.0 - nanos), ended }
+        RequestOutcome { command: find(name.as_bytes()), started: Mono(END.0 - nanos), status }
     }
 
     const END: Mono = Mono(1_000_000_000);
@@ -391,15 +391,19 @@ mod tests {
     fn latency_percentiles_are_accurate_to_one_histogram_bucket() {
         let metrics = Metrics::new(Mono(0));
         for micros in 1..=100 {
-            metrics.count(outcome("PING", Duration::from_micros(micros), Ended::Well), END, 1);
+            metrics.record(
+                outcome("PING", Duration::from_micros(micros), RequestStatus::Succeeded),
+                END,
+                1,
+            );
         }
-        let rejected = Ended::Rejected(ErrorCode::NoAuth);
-        metrics.count(outcome("PING", Duration::ZERO, rejected), END, 1);
+        let rejected = RequestStatus::Rejected(ErrorCode::NoAuth);
+        metrics.record(outcome("PING", Duration::ZERO, rejected), END, 1);
         let stats = metrics.commands().next().unwrap();
         assert_eq!((stats.calls.get(), stats.rejected.get(), stats.failed.get()), (100, 1, 0));
         assert!((50..=56).contains(&stats.percentile(500)), "{}", stats.percentile(500));
         assert!((99..=111).contains(&stats.percentile(990)));
-        assert_eq!(metrics.errors().collect::<Vec<_>>(), [(ErrorCode::NoAuth, 1)]);
+        assert_eq!(metrics.error_counts().collect::<Vec<_>>(), [(ErrorCode::NoAuth, 1)]);
         assert_eq!(metrics.commands.get(), 101);
     }
 
@@ -408,9 +412,9 @@ mod tests {
     fn fixed_histogram_counts_each_call_under_the_next_higher_bound() {
         let stats = CommandStats::new("PING");
         for micros in [0, 31, 32, 63, 64, (1 << 24) - 1, 1 << 24, 1 << 40] {
-            stats.note(Duration::from_micros(micros));
+            stats.record_success(Duration::from_micros(micros));
         }
-        let used = stats.fixed_steps().into_iter().filter(|(_, count)| *count > 0);
+        let used = stats.fixed_histogram().into_iter().filter(|(_, count)| *count > 0);
         let used: Vec<_> = used.map(|(top, count)| (top.map(|it| it.as_micros()), count)).collect();
         assert_eq!(
             used,
@@ -423,16 +427,16 @@ mod tests {
         let metrics = Metrics::new(Mono(0));
         metrics.commands.add(300);
         metrics.sample_rate(Mono(1_500_000_000));
-        assert_eq!(metrics.per_second(), 200);
+        assert_eq!(metrics.request_rate(), 200);
         metrics.sample_rate(Mono(2_500_000_000));
-        assert_eq!(metrics.per_second(), 0);
+        assert_eq!(metrics.request_rate(), 0);
     }
 
     #[test]
     fn batched_counting_matches_counting_requests_individually() {
         let [together, single] = [0; 2].map(|_| Metrics::new(Mono(0)));
         let (short, long) = (Duration::from_micros(5), Duration::from_micros(500));
-        let (well, failed) = (Ended::Well, Ended::Failed(ErrorCode::WrongVer));
+        let (well, failed) = (RequestStatus::Succeeded, RequestStatus::Failed(ErrorCode::WrongVer));
         let outcomes = [
             ("PING", short, well),
             ("PING", short, well),
@@ -440,16 +444,16 @@ mod tests {
             ("ECHO", long, well),
             ("ECHO", long, failed),
             ("ECHO", long, failed),
-            ("no command", long, Ended::Rejected(ErrorCode::Err)),
+            ("no command", long, RequestStatus::Rejected(ErrorCode::Err)),
             ("PING", short, well),
         ];
-        let mut tally = Tally::new(END);
+        let mut tally = OutcomeBatch::new(END);
         for (name, took, ended) in outcomes {
             tally.add(&together, outcome(name, took, ended));
-            single.count(outcome(name, took, ended), END, 1);
+            single.record(outcome(name, took, ended), END, 1);
         }
-        tally.count(&together);
-        tally.count(&together);
+        tally.flush(&together);
+        tally.flush(&together);
         assert_eq!(together.commands.get(), 8);
         assert_eq!(format!("{together:?}"), format!("{single:?}"));
     }

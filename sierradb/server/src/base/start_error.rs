@@ -63,15 +63,15 @@ pub enum StartError {
 impl StartError {
     /// Whether the error can only be fixed by changing the settings. Transient errors, such as a port in use, do not
     /// count.
-    pub(crate) fn is_of_settings(&self) -> bool {
+    pub(crate) fn is_config_error(&self) -> bool {
         match self {
             Self::Config { .. }
             | Self::Member { .. }
             | Self::Founder { .. }
             | Self::KeyRule { .. } => true,
             Self::Join(
-                JoinError::Outrun { .. }
-                | JoinError::NoPlace { .. }
+                JoinError::StaleCopy { .. }
+                | JoinError::NothingToReplace { .. }
                 | JoinError::OtherKeyRule { .. },
             ) => true,
             Self::Open(error) => matches!(
@@ -106,7 +106,7 @@ impl From<sierradb_cluster::StartError> for StartError {
 }
 
 /// Resolves `host:port` to the address to listen on.
-pub(crate) async fn resolve(io: &Io, address: &str) -> Result<SocketAddr, StartError> {
+pub(crate) async fn resolve_address(io: &Io, address: &str) -> Result<SocketAddr, StartError> {
     let invalid = || StartError::Config { text: format!("invalid address: {address}") };
     let (host, port) = split_address(address).ok_or_else(invalid)?;
     let found = io.net().resolve(host, port).await;

@@ -2,14 +2,14 @@
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::base::config::path;
+use crate::base::config::parse_path;
 use crate::cli::bundle::BundleArgs;
+#[cfg(feature = "console")]
+use crate::cli::console::{self, ConsoleArgs};
 use crate::cli::tool::{
     BackupArgs, BenchArgs, ClusterArgs, DumpFilter, GroupArgs, ImportArgs, PingArgs, RestoreArgs,
     ServerArgs,
 };
-#[cfg(feature = "console")]
-use crate::cli::web::{self, ConsoleArgs};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -95,7 +95,7 @@ pub struct Flags {
 #[derive(Debug, Clone, Default, Args)]
 pub struct ServeFlags {
     /// Data directory, created if it does not exist [default: ~/.local/share/sierradb/db]
-    #[arg(short, long, value_name = "PATH", value_parser = path)]
+    #[arg(short, long, value_name = "PATH", value_parser = parse_path)]
     pub dir: Option<String>,
     /// Address to listen on for clients [default: 0.0.0.0:9090]
     #[arg(long, value_name = "HOST:PORT")]
@@ -104,7 +104,7 @@ pub struct ServeFlags {
     #[arg(long, value_name = "MULTIADDR")]
     pub cluster_address: Option<String>,
     /// Configuration file, .toml or .json [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
-    #[arg(short, long, value_name = "FILE", value_parser = path)]
+    #[arg(short, long, value_name = "FILE", value_parser = parse_path)]
     pub config: Option<String>,
     /// Log level or filter, such as debug or sierradb=debug,warn [default: info]
     #[arg(short, long, value_name = "FILTER")]
@@ -135,7 +135,7 @@ pub struct ServeFlags {
     pub mdns: Option<bool>,
     /// Also serve the web console, on 127.0.0.1:9080 or on the given loopback address
     #[cfg(feature = "console")]
-    #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = web::DEFAULT_ADDRESS)]
+    #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = console::DEFAULT_ADDRESS)]
     pub console: Option<std::net::SocketAddr>,
 }
 
@@ -325,14 +325,14 @@ pub struct DumpArgs {
 
 impl Command {
     /// The connection flags, if this subcommand connects to a server.
-    pub fn server(&mut self) -> Option<&mut ServerArgs> {
+    pub fn server_args(&mut self) -> Option<&mut ServerArgs> {
         match self {
             Self::Dump(args) => Some(&mut args.server),
             Self::Import(args) => Some(&mut args.server),
             Self::Bench(args) => Some(&mut args.server),
             Self::Ping(args) => Some(&mut args.server),
-            Self::Cluster(args) => Some(args.action.server()),
-            Self::Group(args) => Some(args.action.server()),
+            Self::Cluster(args) => Some(args.action.server_args()),
+            Self::Group(args) => Some(args.action.server_args()),
             #[cfg(feature = "console")]
             Self::Console(args) => Some(&mut args.server),
             Self::Backup(args) => (!args.check).then_some(&mut args.server),

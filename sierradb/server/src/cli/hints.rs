@@ -8,43 +8,43 @@ use clap::{CommandFactory, Parser};
 use crate::cli::flags::Flags;
 
 /// The default client port.
-const PORT: &str = "9090";
+const DEFAULT_PORT: &str = "9090";
 
 /// Parses the command line. The first of `words` is the program name.
 ///
 /// # Errors
 ///
 /// Returns clap's error, with a suggestion added for common mistakes.
-pub fn read(words: &[OsString]) -> Result<Flags, clap::Error> {
+pub fn parse_flags(words: &[OsString]) -> Result<Flags, clap::Error> {
     Flags::try_parse_from(words).map_err(|mut error| {
-        if let Some(hint) = hint(&error, words) {
+        if let Some(hint) = hint_for_error(&error, words) {
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
         }
         error
     })
 }
 
-fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
+fn hint_for_error(error: &clap::Error, words: &[OsString]) -> Option<String> {
     let wrong = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
         _ => return None,
     };
     let Some(ContextValue::String(wrong)) = error.get(wrong) else { return None };
-    let (flag, value) = (wrong.as_str(), value_of(wrong, words));
+    let (flag, value) = (wrong.as_str(), flag_value(wrong, words));
     let value = |otherwise: &str| value.clone().unwrap_or_else(|| otherwise.to_owned());
     let is_address = matches!(flag, "--address" | "--bind" | "--host" | "--listen" | "--url");
-    if let Some(tool) = tool(words) {
+    if let Some(tool) = client_subcommand(words) {
         let server = match flag {
-            "-p" | "--port" => format!("127.0.0.1:{}", value(PORT)),
-            _ if is_address => with_port(value("127.0.0.1")),
+            "-p" | "--port" => format!("127.0.0.1:{}", value(DEFAULT_PORT)),
+            _ if is_address => with_default_port(value("127.0.0.1")),
             _ => return None,
         };
         return Some(format!("try 'sierradb {tool} --server {server}'"));
     }
     let serve = match flag {
-        "-p" | "--port" => format!("--client-address 0.0.0.0:{}", value(PORT)),
-        _ if is_address => format!("--client-address {}", with_port(value("127.0.0.1"))),
+        "-p" | "--port" => format!("--client-address 0.0.0.0:{}", value(DEFAULT_PORT)),
+        _ if is_address => format!("--client-address {}", with_default_port(value("127.0.0.1"))),
         "--data" | "--data-dir" | "--datadir" | "--db" | "--path" => {
             format!("--dir {}", value("./data"))
         }
@@ -64,7 +64,7 @@ fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
 }
 
 /// Returns the name of the subcommand in `words`, if it connects to a server.
-fn tool(words: &[OsString]) -> Option<String> {
+fn client_subcommand(words: &[OsString]) -> Option<String> {
     let command = Flags::command();
     let tool = words.iter().skip(1).find_map(|word| command.find_subcommand(word))?;
     let asks = tool.get_arguments().any(|flag| flag.get_id() == "server");
@@ -72,13 +72,13 @@ fn tool(words: &[OsString]) -> Option<String> {
 }
 
 /// Adds the default port to an address that has none.
-fn with_port(address: String) -> String {
+fn with_default_port(address: String) -> String {
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    if has_port { address } else { format!("{address}:{PORT}") }
+    if has_port { address } else { format!("{address}:{DEFAULT_PORT}") }
 }
 
 /// Returns the value in `flag value` or `flag=value`, unless it looks like another flag.
-fn value_of(flag: &str, words: &[OsString]) -> Option<String> {
+fn flag_value(flag: &str, words: &[OsString]) -> Option<String> {
     let mut words = words.iter().filter_map(|word| word.to_str());
     let value = words.find_map(|word| word.strip_prefix(flag))?;
     let value = if value.is_empty() { words.next()? } else { value.strip_prefix('=')? };
@@ -89,9 +89,9 @@ fn value_of(flag: &str, words: &[OsString]) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn told(line: &str) -> String {
+    fn error_message(line: &str) -> String {
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        let error = read(&words).expect_err(line);
+        let error = parse_flags(&words).expect_err(line);
         assert_eq!(error.exit_code(), 2, "{line}");
         error.to_string()
     }
@@ -111,16 +111,16 @@ mod tests {
             ("sierradb --data-dir ./x", "sierradb --dir ./x"),
             ("sierradb --requirepass secret", "SIERRA_AUTH_PASSWORD"),
         ] {
-            let text = told(line);
+            let text = error_message(line);
             assert!(text.contains(meant), "{line}: {text}");
         }
     }
 
     #[test]
     fn usage_errors_that_match_no_common_mistake_get_no_hint() {
-        assert!(!told("sierradb --nonsense").contains("to run the server"));
-        assert!(!told("sierradb nonsense").contains("to run the server"));
-        assert!(!told("sierradb verify").contains("to run the server"));
-        assert!(read(&["sierradb".into(), "--dir".into(), "./data".into()]).is_ok());
+        assert!(!error_message("sierradb --nonsense").contains("to run the server"));
+        assert!(!error_message("sierradb nonsense").contains("to run the server"));
+        assert!(!error_message("sierradb verify").contains("to run the server"));
+        assert!(parse_flags(&["sierradb".into(), "--dir".into(), "./data".into()]).is_ok());
     }
 }

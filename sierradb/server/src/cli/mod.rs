@@ -14,20 +14,20 @@
 //!    the exit code. A client of a running server belongs in `tool/`: flatten [`tool::ServerArgs`] into its arguments, connect
 //!    with `Peer`, and export it from `tool/mod.rs`.
 //! 2. In `flags.rs`, add a variant to [`flags::Command`]. Its doc comment is the `--help` text and should list the exit codes.
-//!    Add it to [`flags::Command::server`] too.
-//! 3. In `process.rs`, call the function from `run_other`.
+//!    Add it to [`flags::Command::server_args`] too.
+//! 3. In `process.rs`, call the function from `run_subcommand`.
 //! 4. Test it with the real binary in `tests/integration/wire/`.
 //! 5. Regenerate `docs/reference/command-line.md`; `tests/integration/references.rs` gives the command.
 
 pub mod bundle;
+#[cfg(feature = "console")]
+mod console;
 pub mod flags;
 pub mod hints;
-mod notify;
 pub mod offline;
 mod output;
 pub mod process;
 pub mod recover;
 pub mod repair;
+mod sd_notify;
 pub mod tool;
-#[cfg(feature = "console")]
-mod web;

@@ -11,7 +11,7 @@ use sierradb::{
 use sierradb_io::{DiskError, Io};
 
 use crate::cli::flags::{DumpArgs, VerifyArgs};
-use crate::cli::output::{FAILED, fail};
+use crate::cli::output::{EXIT_FAILED, fail};
 use crate::cli::tool::run_dump_events;
 
 /// Checks a data directory and prints the findings. Returns the exit code: 0 sound, 1 repairable at startup without
@@ -22,17 +22,17 @@ use crate::cli::tool::run_dump_events;
 pub async fn run_verify(io: &Io, args: &VerifyArgs) -> std::io::Result<u8> {
     let depth = if args.quick { VerifyDepth::Quick } else { VerifyDepth::Full };
     let options = VerifyOptions { bucket_id: args.bucket, depth };
-    let mut progress = Progress::new();
+    let mut progress = ProgressLine::new();
     let result = verify(io, Path::new(&args.dir), options, &mut |at| progress.show(at)).await;
     progress.clear();
     let mut out = std::io::stdout().lock();
     match (&result, args.json) {
         (Ok(report), true) => writeln!(out, "{:#}", as_json(report))?,
-        (Ok(report), false) => print(&mut out, report)?,
+        (Ok(report), false) => print_report(&mut out, report)?,
         (Err(error), true) => writeln!(out, "{:#}", json!({ "error": error.to_string() }))?,
         (Err(error), false) => return fail(error),
     }
-    Ok(result.map_or(FAILED, |report| exit_code(report.soundness)))
+    Ok(result.map_or(EXIT_FAILED, |report| exit_code(report.soundness)))
 }
 
 /// Prints the events of a server, or the frames and events of one segment file. Returns the exit code: 0 success, 2
@@ -57,7 +57,7 @@ pub async fn run_dump(io: &Io, args: &DumpArgs) -> std::io::Result<u8> {
     .await;
     match written.and_then(|()| out.flush()) {
         Ok(()) => result.map_or_else(fail, |()| Ok(code)),
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(FAILED),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(EXIT_FAILED),
         Err(error) => fail(format!("failed to write to stdout: {error}")),
     }
 }
@@ -70,7 +70,7 @@ fn exit_code(soundness: Soundness) -> u8 {
     }
 }
 
-fn print(out: &mut impl Write, report: &VerifyReport) -> std::io::Result<()> {
+fn print_report(out: &mut impl Write, report: &VerifyReport) -> std::io::Result<()> {
     for bucket in &report.buckets {
         writeln!(
             out,
@@ -81,7 +81,7 @@ fn print(out: &mut impl Write, report: &VerifyReport) -> std::io::Result<()> {
             bucket.events,
             bucket.frame_bytes,
             bucket.last_index,
-            ending(bucket.ending),
+            log_ending_name(bucket.ending),
         )?;
     }
     for partition in &report.partitions {
@@ -95,12 +95,12 @@ fn print(out: &mut impl Write, report: &VerifyReport) -> std::io::Result<()> {
         )?;
     }
     for finding in &report.findings {
-        writeln!(out, "{}: {finding}", soundness(finding.soundness))?;
+        writeln!(out, "{}: {finding}", soundness_name(finding.soundness))?;
     }
     if report.unlisted_findings > 0 {
         writeln!(out, "and {} more findings", report.unlisted_findings)?;
     }
-    writeln!(out, "{}", soundness(report.soundness))
+    writeln!(out, "{}", soundness_name(report.soundness))
 }
 
 pub(crate) fn as_json(report: &VerifyReport) -> Json {
@@ -112,7 +112,7 @@ pub(crate) fn as_json(report: &VerifyReport) -> Json {
             "events": bucket.events,
             "frame_bytes": bucket.frame_bytes,
             "last_index": bucket.last_index,
-            "ending": ending(bucket.ending),
+            "ending": log_ending_name(bucket.ending),
         })
     });
     let partitions = report.partitions.iter().map(|partition| {
@@ -125,7 +125,7 @@ pub(crate) fn as_json(report: &VerifyReport) -> Json {
     });
     let findings = report.findings.iter().map(|finding| {
         json!({
-            "soundness": soundness(finding.soundness),
+            "soundness": soundness_name(finding.soundness),
             "bucket": finding.bucket_id,
             "segment": finding.segment,
             "offset": finding.offset,
@@ -133,7 +133,7 @@ pub(crate) fn as_json(report: &VerifyReport) -> Json {
         })
     });
     json!({
-        "soundness": soundness(report.soundness),
+        "soundness": soundness_name(report.soundness),
         "buckets": buckets.collect::<Vec<_>>(),
         "partitions": partitions.collect::<Vec<_>>(),
         "findings": findings.collect::<Vec<_>>(),
@@ -141,7 +141,7 @@ pub(crate) fn as_json(report: &VerifyReport) -> Json {
     })
 }
 
-fn soundness(soundness: Soundness) -> &'static str {
+fn soundness_name(soundness: Soundness) -> &'static str {
     match soundness {
         Soundness::Sound => "sound",
         Soundness::Repairable => "repairable",
@@ -149,7 +149,7 @@ fn soundness(soundness: Soundness) -> &'static str {
     }
 }
 
-fn ending(ending: LogEnding) -> &'static str {
+fn log_ending_name(ending: LogEnding) -> &'static str {
     match ending {
         LogEnding::Clean => "clean",
         LogEnding::Torn => "torn",
@@ -159,28 +159,28 @@ fn ending(ending: LogEnding) -> &'static str {
 }
 
 /// A progress line that is updated in place. It is shown only if stderr is a terminal.
-pub(crate) struct Progress {
+pub(crate) struct ProgressLine {
     is_terminal: bool,
 }
 
-impl Progress {
+impl ProgressLine {
     pub(crate) fn new() -> Self {
         Self { is_terminal: std::io::stderr().is_terminal() }
     }
 
     pub(crate) fn show(&mut self, at: VerifyProgress) {
         let VerifyProgress { bucket_id, segment, offset, pass } = at;
-        self.line(&format!(
+        self.redraw(&format!(
             "bucket {bucket_id} segment {segment}: {} MiB, pass {pass}",
             offset >> 20
         ));
     }
 
     pub(crate) fn clear(&mut self) {
-        self.line("");
+        self.redraw("");
     }
 
-    pub(crate) fn line(&mut self, text: &str) {
+    pub(crate) fn redraw(&mut self, text: &str) {
         if self.is_terminal {
             // If the write fails because the terminal was closed, stop showing progress instead of failing the command.
             self.is_terminal = write!(std::io::stderr(), "\r\x1b[K{text}").is_ok();

@@ -7,24 +7,24 @@ use indicatif::{ProgressBar, ProgressStyle};
 use sierradb::repair::{LostPartition, RemovalLoss};
 
 /// Exit code: the command did its work, or there was nothing to do.
-pub(super) const DONE: u8 = 0;
+pub(super) const EXIT_OK: u8 = 0;
 /// Exit code: the command only reported what it would change.
-pub(super) const SHOWN: u8 = 1;
+pub(super) const EXIT_REPORT_ONLY: u8 = 1;
 /// Exit code: stored data is corrupt.
-pub(super) const DAMAGED: u8 = 2;
+pub(super) const EXIT_CORRUPT: u8 = 2;
 /// Exit code: the command failed.
-pub(super) const FAILED: u8 = 3;
-/// Exit code: `cluster can-stop` could not run its check. Scripts repeat that command while it exits with [`FAILED`].
-pub(super) const UNCHECKED: u8 = 4;
+pub(super) const EXIT_FAILED: u8 = 3;
+/// Exit code: `cluster can-stop` could not run its check. Scripts repeat that command while it exits with [`EXIT_FAILED`].
+pub(super) const EXIT_UNCHECKED: u8 = 4;
 
-/// Prints an error to stderr and returns [`FAILED`].
+/// Prints an error to stderr and returns [`EXIT_FAILED`].
 pub(super) fn fail(error: impl Display) -> std::io::Result<u8> {
-    writeln!(std::io::stderr(), "error: {error}").map(|()| FAILED)
+    writeln!(std::io::stderr(), "error: {error}").map(|()| EXIT_FAILED)
 }
 
 /// Returns whether `lost` is a hidden partition of internal records (notes). Hidden partitions have ids from
 /// `partition_count` upwards.
-pub(super) fn is_of_notes(lost: &LostPartition, partition_count: u16) -> bool {
+pub(super) fn is_notes_partition(lost: &LostPartition, partition_count: u16) -> bool {
     lost.partition_id >= partition_count
 }
 
@@ -67,6 +67,6 @@ pub(super) fn progress_bar(total: u64, template: &str) -> ProgressBar {
 }
 
 /// Prints a line to stderr, above the bar. A closed stderr is ignored, so that it does not stop the work.
-pub(super) fn print_above(bar: &ProgressBar, text: &str) {
+pub(super) fn print_above_bar(bar: &ProgressBar, text: &str) {
     bar.suspend(|| writeln!(std::io::stderr(), "{text}").unwrap_or_default());
 }

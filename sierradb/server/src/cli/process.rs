@@ -12,7 +12,7 @@
 //! - Subcommands start no logger. They print to stdout and stderr themselves, and return their own exit codes.
 #![expect(
     clippy::disallowed_methods,
-    reason = "the one place that makes the runtime and ends the process"
+    reason = "this module creates the runtime and exits the process"
 )]
 
 use std::io::Write;
@@ -27,26 +27,26 @@ use tokio::sync::Notify;
 
 use crate::base::config::{self, Config, ConfigError};
 use crate::base::logging;
-use crate::base::stop::{self, Signals};
-use crate::cli::flags::{Command, Flags, ServeFlags};
-use crate::cli::notify::{manager_socket, tell_readiness};
-use crate::cli::output::{FAILED, fail};
-use crate::cli::tool::{self, ServerArgs};
+use crate::base::signals::{self, Signals};
 #[cfg(feature = "console")]
-use crate::cli::web;
+use crate::cli::console;
+use crate::cli::flags::{Command, Flags, ServeFlags};
+use crate::cli::output::{EXIT_FAILED, fail};
+use crate::cli::sd_notify::{manager_socket, notify_ready};
+use crate::cli::tool::{self, ServerArgs};
 use crate::cli::{bundle, hints, offline, recover, repair};
 use crate::observe::reload::reload_on_request;
-use crate::run::run_and_tell;
+use crate::run::run_with_ready_hook;
 use crate::serve::shared::Shared;
 
 /// The number of tasks that a Tokio worker polls between checks of the global queue. Tasks woken by a finished disk
 /// sync wait in that queue, so a low value lets the next sync start while ready connections are being served, rather
 /// than afterwards.
-const TURNS_PER_LOOK_OUTSIDE: u32 = 4;
+const GLOBAL_QUEUE_INTERVAL: u32 = 4;
 
 /// Exit code for an invalid configuration under a service manager; the systemd unit does not restart after it. Without
 /// a service manager the code is 1, as for any other failed start.
-const WRONG_SETTINGS: u8 = 78;
+const EXIT_BAD_CONFIG: u8 = 78;
 
 /// Transparent huge pages are disabled if the memory limit is below this size, because the allocator leaves them partly
 /// empty, which wastes about 80 MB.
@@ -54,12 +54,12 @@ const WRONG_SETTINGS: u8 = 78;
 const HUGE_PAGES_MIN_BYTES: u64 = 1 << 30;
 
 /// Why the server did not run.
-struct Failure {
+struct ServeError {
     text: String,
     is_of_settings: bool,
 }
 
-impl From<String> for Failure {
+impl From<String> for ServeError {
     fn from(text: String) -> Self {
         Self { text, is_of_settings: false }
     }
@@ -69,34 +69,34 @@ impl From<String> for Failure {
 #[must_use]
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
-    let flags = hints::read(&words).unwrap_or_else(|error| error.exit());
+    let flags = hints::parse_flags(&words).unwrap_or_else(|error| error.exit());
     let is_server = matches!(flags.command, None | Some(Command::Serve(_)));
-    let early = if is_server { stop::outlive_early_signals() } else { Ok(()) };
-    if let Err(error) = early.and_then(|()| stop::outlive_file_size_limit()) {
+    let early = if is_server { signals::ignore_early_signals() } else { Ok(()) };
+    if let Err(error) = early.and_then(|()| signals::ignore_file_size_signal()) {
         drop(writeln!(std::io::stderr(), "failed to install signal handlers: {error}"));
         return ExitCode::FAILURE;
     }
     let serve_flags = match &flags.command {
         None => &flags.serve,
         Some(Command::Serve(serve)) => serve,
-        Some(command) => return run_other(command),
+        Some(command) => return run_subcommand(command),
     };
-    let wrong = |error| Failure { text: format!("config error: {error}"), is_of_settings: true };
+    let wrong = |error| ServeError { text: format!("config error: {error}"), is_of_settings: true };
     let Err(failure) =
         configure(serve_flags).map_err(wrong).and_then(|config| serve(config, serve_flags))
     else {
         return ExitCode::SUCCESS;
     };
-    logging::last_words(&failure.text);
+    logging::log_fatal(&failure.text);
     let is_managed = manager_socket().is_some();
-    ExitCode::from(if failure.is_of_settings && is_managed { WRONG_SETTINGS } else { 1 })
+    ExitCode::from(if failure.is_of_settings && is_managed { EXIT_BAD_CONFIG } else { 1 })
 }
 
 /// Runs a subcommand other than `serve`. If stdout is closed, it exits early without a message.
-fn run_other(command: &Command) -> ExitCode {
+fn run_subcommand(command: &Command) -> ExitCode {
     let mut command = command.clone();
-    if let Some(Err(error)) = command.server().map(ServerArgs::take_settings) {
-        let code = fail(error).unwrap_or(FAILED);
+    if let Some(Err(error)) = command.server_args().map(ServerArgs::load_defaults) {
+        let code = fail(error).unwrap_or(EXIT_FAILED);
         return ExitCode::from(match &command {
             Command::Cluster(args) => args.action.error_code(),
             _ => code,
@@ -105,7 +105,7 @@ fn run_other(command: &Command) -> ExitCode {
     #[cfg(feature = "console")]
     if let Command::Console(args) = &command {
         return ExitCode::from(
-            web::run_console(args).map_or_else(fail, |()| Ok(0)).unwrap_or(FAILED),
+            console::run_console(args).map_or_else(fail, |()| Ok(0)).unwrap_or(EXIT_FAILED),
         );
     }
     let work = async {
@@ -141,17 +141,17 @@ fn run_other(command: &Command) -> ExitCode {
 
 #[cfg_attr(
     not(feature = "console"),
-    expect(unused_variables, reason = "only --console is not a setting")
+    expect(unused_variables, reason = "only the console reads `flags`")
 )]
-fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), Failure> {
-    end_process_on_panic();
+fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), ServeError> {
+    exit_on_panic();
     #[cfg(target_os = "linux")]
     if config.memory_limit_bytes.is_some_and(|limit| limit < HUGE_PAGES_MIN_BYTES)
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
     {
         tracing::debug!(%error, "failed to switch off transparent huge pages");
     }
-    config.leave_open_files_to_data(os::raise_open_files_limit());
+    config.cap_clients_by_fd_limit(os::raise_open_files_limit());
     // With one thread, writes and syncs run inline between requests, so an append never switches threads.
     let (mut builder, syncs) = match config.serve_threads {
         1 => (Builder::new_current_thread(), Syncs::AmongTasks),
@@ -162,7 +162,7 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), Failure> {
         }
     };
     let runtime = builder
-        .global_queue_interval(TURNS_PER_LOOK_OUTSIDE)
+        .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
         .thread_name("worker")
         .enable_all()
         .build()
@@ -170,8 +170,10 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), Failure> {
     let options = OsOptions { read_threads: config.read_threads, syncs };
     let io = Io::os_on(runtime.handle().clone(), options);
     #[cfg(feature = "console")]
-    let mut console =
-        flags.console.map(|address| web::Port::beside(&config, address)).transpose()?;
+    let mut console = flags
+        .console
+        .map(|address| console::ConsoleListener::bind_embedded(&config, address))
+        .transpose()?;
     runtime.block_on(async {
         let signals = Signals::install()
             .map_err(|error| format!("failed to install signal handlers: {error}"))?;
@@ -183,40 +185,40 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), Failure> {
             if let Some(console) = console.take() {
                 console.start(shared.addr);
             }
-            tell_readiness();
+            notify_ready();
         };
-        let served = run_and_tell(io, config, stop, ready).await;
-        served.map_err(|error| Failure {
+        let served = run_with_ready_hook(io, config, stop, ready).await;
+        served.map_err(|error| ServeError {
             text: error.to_string(),
-            is_of_settings: error.is_of_settings(),
+            is_of_settings: error.is_config_error(),
         })
     })
 }
 
 /// Loads the configuration from all sources and starts logging.
 fn configure(flags: &ServeFlags) -> Result<Config, ConfigError> {
-    let started = config::gather(flags.config.as_deref(), flags.settings())
+    let started = config::collect_sources(flags.config.as_deref(), flags.settings())
         .and_then(|sources| config::load(&sources))
-        .and_then(|loaded| config::check(loaded, &config::machine()))
+        .and_then(|loaded| config::check(loaded, &config::detect_machine()))
         .and_then(|mut config| {
-            config.log_control = Some(logging::start(&config.log, config::log_times())?);
+            config.log_control = Some(logging::start(&config.log, config::timestamp_mode())?);
             Ok(config)
         });
     if started.is_err() {
-        logging::start("info", config::log_times())?;
+        logging::start("info", config::timestamp_mode())?;
     }
     started
 }
 
 /// Installs a panic hook that exits the process, because a server with a dead task could give wrong replies.
-fn end_process_on_panic() {
+fn exit_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
         // Do not exit for a panic in the web console. The console is only a client of the server, so the panic ends
         // just one browser connection.
         #[cfg(feature = "console")]
-        if std::thread::current().name() == Some(web::THREAD) {
+        if std::thread::current().name() == Some(console::THREAD_NAME) {
             return;
         }
         std::process::exit(101);

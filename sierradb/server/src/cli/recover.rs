@@ -7,21 +7,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanDuration};
-use sierradb_cluster::{Integrity, Recovery, RecoveryProgress, Salvage};
+use sierradb_cluster::{BucketRecovery, IntegrityReport, QuorumRecovery, RecoveryProgress};
 use sierradb_io::Io;
 
 use crate::cli::flags::RecoverArgs;
-use crate::cli::output::{DONE, SHOWN, fail};
+use crate::cli::output::{EXIT_OK, EXIT_REPORT_ONLY, fail};
 
 /// The interval between progress lines while `recover` verifies or copies data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether to exit or recover after the report has been printed.
-enum Decision {
+enum NextStep {
     Exit(u8),
     /// Proceed with the recovery. The buckets in `to_repair` will still be corrupt afterwards.
     Recover {
-        integrity: Integrity,
+        integrity: IntegrityReport,
         to_repair: BTreeSet<u16>,
     },
 }
@@ -32,13 +32,13 @@ enum Decision {
 /// Fails if stdout cannot be written. Nothing is changed until the whole report has been printed.
 pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     let (dir, others): (_, Vec<_>) = (&args.dir, args.with.iter().map(PathBuf::from).collect());
-    let recovery = match Recovery::open(io, Path::new(dir), &others).await {
+    let recovery = match QuorumRecovery::open(io, Path::new(dir), &others).await {
         Ok(recovery) => recovery,
         Err(error) => return fail(error),
     };
-    let (integrity, to_repair) = match decide(io, &recovery, args).await {
-        Ok(Decision::Recover { integrity, to_repair }) => (integrity, to_repair),
-        Ok(Decision::Exit(code)) => {
+    let (integrity, to_repair) = match report_and_decide(io, &recovery, args).await {
+        Ok(NextStep::Recover { integrity, to_repair }) => (integrity, to_repair),
+        Ok(NextStep::Exit(code)) => {
             recovery.close().await;
             return Ok(code);
         }
@@ -47,7 +47,7 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
             return Err(error);
         }
     };
-    let identity = match recovery.carry_out(&integrity, &mut progress(io, "copying")).await {
+    let identity = match recovery.run(&integrity, &mut progress_printer(io, "copying")).await {
         Ok(identity) => identity,
         Err(error) => return fail(format!("{error}; run the same command again")),
     };
@@ -71,19 +71,23 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
         "To rebuild the cluster, start this server with --cluster-address and --allow-join, and without --node-count, --node-index \
          or --join. Then start the other nodes with empty data directories and --join."
     )?;
-    Ok(DONE)
+    Ok(EXIT_OK)
 }
 
 /// Verifies and reports the data that would be kept, and decides whether to recover.
-async fn decide(io: &Io, recovery: &Recovery, args: &RecoverArgs) -> std::io::Result<Decision> {
+async fn report_and_decide(
+    io: &Io,
+    recovery: &QuorumRecovery,
+    args: &RecoverArgs,
+) -> std::io::Result<NextStep> {
     for warning in recovery.warnings() {
         writeln!(std::io::stderr(), "warning: {warning}")?;
     }
-    let salvage = recovery.salvage();
-    salvage.iter().try_for_each(|it| writeln!(std::io::stdout(), "{}", describe(it)))?;
-    let integrity = match recovery.verify(&mut progress(io, "verifying")).await {
+    let salvage = recovery.plan();
+    salvage.iter().try_for_each(|it| writeln!(std::io::stdout(), "{}", describe_bucket(it)))?;
+    let integrity = match recovery.verify(&mut progress_printer(io, "verifying")).await {
         Ok(integrity) => integrity,
-        Err(error) => return fail(error).map(Decision::Exit),
+        Err(error) => return fail(error).map(NextStep::Exit),
     };
     let mut out = std::io::stdout().lock();
     for place in &integrity.repairable {
@@ -99,7 +103,7 @@ async fn decide(io: &Io, recovery: &Recovery, args: &RecoverArgs) -> std::io::Re
              Nothing was changed. With --new-quorum, {} leaves its cluster permanently and keeps the data listed above.",
             args.dir
         )?;
-        return Ok(Decision::Exit(SHOWN));
+        return Ok(NextStep::Exit(EXIT_REPORT_ONLY));
     }
     let corrupt = integrity.unrepairable.iter().map(|place| place.bucket);
     let partial = salvage.iter().filter(|it| it.source.is_none() || it.reached.is_some());
@@ -111,15 +115,15 @@ async fn decide(io: &Io, recovery: &Recovery, args: &RecoverArgs) -> std::io::Re
             Vec::from_iter(lost),
             first.unwrap_or_default()
         );
-        return fail(cause).map(Decision::Exit);
+        return fail(cause).map(NextStep::Exit);
     }
     let cut_short = salvage.iter().filter(|it| it.ends_in_corruption).map(|it| it.bucket);
     let to_repair = corrupt.chain(cut_short).collect();
-    Ok(Decision::Recover { integrity, to_repair })
+    Ok(NextStep::Recover { integrity, to_repair })
 }
 
 /// Returns a callback that prints the progress of a step from time to time.
-fn progress(io: &Io, step: &'static str) -> impl FnMut(RecoveryProgress) + Send {
+fn progress_printer(io: &Io, step: &'static str) -> impl FnMut(RecoveryProgress) + Send {
     let begun = io.clock().now();
     let mut due = begun + PROGRESS_INTERVAL;
     move |progress| {
@@ -152,8 +156,8 @@ fn describe_progress(
     )
 }
 
-fn describe(
-    Salvage { bucket, source, last, committed, reached, is_bystander, .. }: &Salvage,
+fn describe_bucket(
+    BucketRecovery { bucket, source, last, committed, reached, is_non_voter, .. }: &BucketRecovery,
 ) -> String {
     let Some(source) = source else { return format!("bucket {bucket}: no copy found") };
     let mut line = format!("bucket {bucket}: entries up to {last}, from {}", source.display());
@@ -163,7 +167,7 @@ fn describe(
     }
     if let Some(reached) = reached {
         line += &format!("; INCOMPLETE: the log had reached at least entry {reached}");
-    } else if *is_bystander {
+    } else if *is_non_voter {
         line += "; this copy is from a non-voting replica and may lag far behind";
     }
     line

@@ -13,7 +13,9 @@ use sierradb_cluster::Node;
 use sierradb_io::Io;
 
 use crate::cli::flags::RepairArgs;
-use crate::cli::output::{DONE, SHOWN, describe_lost_notes, fail, is_of_notes, write_removal_loss};
+use crate::cli::output::{
+    EXIT_OK, EXIT_REPORT_ONLY, describe_lost_notes, fail, is_notes_partition, write_removal_loss,
+};
 
 const REPAIRED_BY_OTHERS: &str = "other nodes have replicas of this bucket. Start this node, and it repairs the bucket from them. If those nodes are permanently lost, see `sierradb recover`";
 const NO_TAIL_LOSS: &str = "the log cannot be truncated while other nodes replicate it. Use --accept-hole, or first convert this node to a single-node server with `sierradb recover`";
@@ -31,51 +33,57 @@ pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
     };
     match result {
         Ok(code) => Ok(code),
-        Err(Stopped::Output(error)) => Err(error),
-        Err(Stopped::Repair(
+        Err(CliRepairError::Output(error)) => Err(error),
+        Err(CliRepairError::Repair(
             error @ (RepairError::LogSound { .. } | RepairError::ManifestSound),
         )) => {
             writeln!(std::io::stdout(), "{error}")?;
-            Ok(DONE)
+            Ok(EXIT_OK)
         }
-        Err(Stopped::Clustered(reason)) => {
+        Err(CliRepairError::Clustered(reason)) => {
             fail(format!("data directory {} belongs to a cluster: {reason}", dir.display()))
         }
-        Err(Stopped::Repair(error)) => fail(error),
+        Err(CliRepairError::Repair(error)) => fail(error),
     }
 }
 
 /// The reason why a repair stopped early.
-enum Stopped {
+enum CliRepairError {
     Output(std::io::Error),
     Repair(RepairError),
     /// The repair is refused, for the given reason, because the bucket is replicated in a cluster.
     Clustered(&'static str),
 }
 
-impl From<std::io::Error> for Stopped {
+impl From<std::io::Error> for CliRepairError {
     fn from(error: std::io::Error) -> Self {
         Self::Output(error)
     }
 }
 
-impl From<RepairError> for Stopped {
+impl From<RepairError> for CliRepairError {
     fn from(error: RepairError) -> Self {
         Self::Repair(error)
     }
 }
 
-async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Result<u8, Stopped> {
+async fn repair_log(
+    io: &Io,
+    dir: &Path,
+    args: &RepairArgs,
+    bucket: u16,
+) -> Result<u8, CliRepairError> {
     // Use the data directory's cluster membership to decide whether the bucket is replicated. The bucket's own files
     // are not enough, because a bucket that has lost its state file looks unreplicated.
-    let is_replicated = Node::belonging(io, dir).await.ok().flatten().is_some_and(|known| {
-        known.has_peers && known.charter.is_some_and(|charter| charter.factor > 1)
-    });
+    let is_replicated =
+        Node::stored_membership(io, dir).await.ok().flatten().is_some_and(|known| {
+            known.has_peers && known.charter.is_some_and(|charter| charter.factor > 1)
+        });
     if is_replicated && !is_sole_voter(io, dir, bucket).await? {
-        return Err(Stopped::Clustered(REPAIRED_BY_OTHERS));
+        return Err(CliRepairError::Clustered(REPAIRED_BY_OTHERS));
     }
     if is_replicated && args.accept_tail_loss {
-        return Err(Stopped::Clustered(NO_TAIL_LOSS));
+        return Err(CliRepairError::Clustered(NO_TAIL_LOSS));
     }
     if finish_repair(io, dir, bucket).await? {
         writeln!(std::io::stdout(), "finished a repair that had been interrupted")?;
@@ -92,8 +100,8 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
             std::io::stdout(),
             "done; the corrupt segments are in the bucket's damaged/ directory"
         )?;
-        show_remaining(holes.holes.first().filter(|it| it.segment < loss.segment))?;
-        return Ok(DONE);
+        warn_remaining_hole(holes.holes.first().filter(|it| it.segment < loss.segment))?;
+        return Ok(EXIT_OK);
     }
     let loss = match find_tail_loss(io, dir, bucket).await {
         Err(sound @ RepairError::LogSound { .. }) => {
@@ -106,11 +114,11 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
             }
             show_hole_preview(io, dir, bucket, visible).await?;
             writeln!(std::io::stdout(), "nothing was changed")?;
-            return Ok(SHOWN);
+            return Ok(EXIT_REPORT_ONLY);
         }
         loss => loss?,
     };
-    show_loss(&loss, visible)?;
+    show_tail_loss(&loss, visible)?;
     let holes = find_holes(io, dir, bucket).await?;
     if !args.accept_tail_loss {
         show_holes(&holes, visible)?;
@@ -121,7 +129,7 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
             true => writeln!(out, "--accept-tail-loss is not possible: {NO_TAIL_LOSS}")?,
             false => writeln!(out, "--accept-tail-loss discards everything listed above")?,
         }
-        return Ok(SHOWN);
+        return Ok(EXIT_REPORT_ONLY);
     }
     accept_tail_loss(io, dir, &loss).await?;
     let is_kept = loss.frame_count + loss.unnamed_bytes > 0 || !loss.later_segments.is_empty();
@@ -130,8 +138,8 @@ async fn repair_log(io: &Io, dir: &Path, args: &RepairArgs, bucket: u16) -> Resu
         false => "no copy was saved, because nothing remained of the lost data",
     };
     writeln!(std::io::stdout(), "done; {kept}")?;
-    show_remaining(holes.holes.first())?;
-    Ok(DONE)
+    warn_remaining_hole(holes.holes.first())?;
+    Ok(EXIT_OK)
 }
 
 /// Prints a summary of what `--accept-hole` would do.
@@ -141,7 +149,7 @@ async fn show_hole_preview(io: &Io, dir: &Path, bucket: u16, visible: u16) -> st
         Ok(effects) => effects,
         Err(error) => return writeln!(out, "--accept-hole is not possible: {error}"),
     };
-    let lost = partitions.iter().filter(|it| !is_of_notes(it, visible));
+    let lost = partitions.iter().filter(|it| !is_notes_partition(it, visible));
     let lost: u64 = lost.map(|it| it.events).sum();
     writeln!(
         out,
@@ -151,7 +159,7 @@ async fn show_hole_preview(io: &Io, dir: &Path, bucket: u16, visible: u16) -> st
 }
 
 /// Warns if a corrupt range (`hole`) remains earlier in the log than the part that was repaired.
-fn show_remaining(hole: Option<&Hole>) -> std::io::Result<()> {
+fn warn_remaining_hole(hole: Option<&Hole>) -> std::io::Result<()> {
     let Some(Hole { segment, offset, .. }) = hole else { return Ok(()) };
     writeln!(
         std::io::stderr(),
@@ -169,7 +177,7 @@ fn show_hole_loss(loss: &HoleLoss, partition_count: u16) -> std::io::Result<()> 
         "{kept_events} events from segment {segment} onward are readable and will be kept"
     )?;
     for partition in &loss.partitions {
-        if is_of_notes(partition, partition_count) {
+        if is_notes_partition(partition, partition_count) {
             writeln!(out, "{}", describe_lost_notes(partition))?;
             continue;
         }
@@ -203,7 +211,7 @@ fn show_hole_loss(loss: &HoleLoss, partition_count: u16) -> std::io::Result<()> 
     Ok(())
 }
 
-fn show_loss(loss: &TailLoss, partition_count: u16) -> std::io::Result<()> {
+fn show_tail_loss(loss: &TailLoss, partition_count: u16) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     let TailLoss { bucket_id, segment, offset, cause, last_index, .. } = loss;
     writeln!(out, "bucket {bucket_id} segment {segment} offset {offset}: {cause}")?;
@@ -236,7 +244,7 @@ fn show_loss(loss: &TailLoss, partition_count: u16) -> std::io::Result<()> {
         writeln!(out, "and {} more frames", loss.frame_count - listed)?;
     }
     for partition in &loss.partitions {
-        if is_of_notes(partition, partition_count) {
+        if is_notes_partition(partition, partition_count) {
             writeln!(out, "{}", describe_lost_notes(partition))?;
             writeln!(
                 out,
@@ -277,7 +285,7 @@ fn show_holes(holes: &Holes, partition_count: u16) -> std::io::Result<()> {
         writeln!(out, "and {} more", holes.hole_count - listed)?;
     }
     for partition in &holes.partitions {
-        if is_of_notes(partition, partition_count) {
+        if is_notes_partition(partition, partition_count) {
             writeln!(out, "{}", describe_lost_notes(partition))?;
             continue;
         }
@@ -293,23 +301,23 @@ fn show_holes(holes: &Holes, partition_count: u16) -> std::io::Result<()> {
     )
 }
 
-async fn repair_manifest(io: &Io, dir: &Path, is_accepted: bool) -> Result<u8, Stopped> {
+async fn repair_manifest(io: &Io, dir: &Path, is_accepted: bool) -> Result<u8, CliRepairError> {
     let plan = find_manifest(io, dir).await?;
-    show_plan(&plan)?;
+    show_manifest_plan(&plan)?;
     if !is_accepted {
         let mut out = std::io::stdout();
         writeln!(out, "nothing was changed; add --accept to write this manifest")?;
-        return Ok(SHOWN);
+        return Ok(EXIT_REPORT_ONLY);
     }
     rebuild_manifest(io, dir, &plan).await?;
     writeln!(
         std::io::stdout(),
         "done; the old manifest, if there was one, is kept next to the new one"
     )?;
-    Ok(DONE)
+    Ok(EXIT_OK)
 }
 
-fn show_plan(plan: &ManifestPlan) -> std::io::Result<()> {
+fn show_manifest_plan(plan: &ManifestPlan) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "settings found in {} segment headers:", plan.headers)?;
     writeln!(out, "partitions {}", plan.partition_count)?;

@@ -27,19 +27,19 @@ impl ClientPort {
     }
 
     /// Binds the port and keeps the listener. Connections queue until the server starts accepting them.
-    pub(crate) async fn hold(&self) -> Result<(), StartError> {
-        let listener = self.open().await?;
+    pub(crate) async fn bind_early(&self) -> Result<(), StartError> {
+        let listener = self.take_or_bind().await?;
         *lock(&self.held) = Some(listener);
         Ok(())
     }
 
-    /// Closes the listener that `hold` has bound, if any.
+    /// Closes the listener that `bind_early` has bound, if any.
     pub(crate) fn release(&self) {
         *lock(&self.held) = None;
     }
 
-    /// Returns the listener that `hold` has bound, or else binds a new listener.
-    pub(crate) async fn open(&self) -> Result<Box<dyn Listener>, StartError> {
+    /// Returns the listener that `bind_early` has bound, or else binds a new listener.
+    pub(crate) async fn take_or_bind(&self) -> Result<Box<dyn Listener>, StartError> {
         let held = lock(&self.held).take();
         let failed = |source| StartError::Listen { address: self.name.clone(), source };
         match held {

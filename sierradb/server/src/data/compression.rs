@@ -22,7 +22,7 @@ pub(crate) async fn enable(io: &Io, database: &Store, age: Duration) {
         io.sleep(RETRY_PAUSE).await;
     }
     let mut attempts = 0;
-    while let Err(error) = Box::pin(database.enable(Feature::Compression)).await {
+    while let Err(error) = Box::pin(database.enable_feature(Feature::Compression)).await {
         attempts += 1;
         if attempts == QUIET_ATTEMPTS && !database.has_feature(Feature::Compression) {
             tracing::warn!(%error, "segment.compress_after_ms has no effect until the feature flag `compression` is enabled; retrying");

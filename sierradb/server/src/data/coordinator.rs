@@ -18,23 +18,23 @@ use super::store::Store;
 use crate::base::errors;
 
 /// The service id (first byte) of inter-node requests about consumer groups and shared users.
-pub(crate) const GROUPS: u8 = 0;
+pub(crate) const GROUPS_SERVICE: u8 = 0;
 
-/// The request type, within the [`GROUPS`] service, that asks a node to load the latest shared users.
+/// The request type, within the [`GROUPS_SERVICE`] service, that asks a node to load the latest shared users.
 pub(crate) const REFRESH_USERS: u8 = 3;
 /// The service id (first byte) of inter-node requests about erasure, trims and retention.
-pub(crate) const REMOVAL: u8 = 1;
+pub(crate) const REMOVAL_SERVICE: u8 = 1;
 
 /// The service id (first byte) of the inter-node request for a node's `trim.grace_ms`. Nodes on release 0.6.0 do not
 /// support this request, and send an empty reply.
-pub(crate) const GRACE: u8 = 2;
+pub(crate) const GRACE_SERVICE: u8 = 2;
 
 /// An optional trailing field of an inter-node message. Older releases ignore it, and in their messages it decodes as
 /// `None`.
 #[derive(Debug, Serialize)]
-pub(crate) struct Added<T>(pub(crate) Option<T>);
+pub(crate) struct TrailingField<T>(pub(crate) Option<T>);
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Added<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for TrailingField<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(Self(Option::deserialize(deserializer).unwrap_or(None)))
     }
@@ -53,7 +53,7 @@ pub(crate) struct RetryPolicy {
 }
 
 /// The reason why one attempt to run a request on a bucket's leader failed.
-pub(crate) enum Failure {
+pub(crate) enum AttemptError {
     /// The node does not lead the bucket, or has not replied. The attempt may have taken effect.
     NoLeader,
     /// A transient error. The client receives it only if all retries fail.
@@ -73,7 +73,7 @@ pub(crate) struct Coordinator {
 
 impl Coordinator {
     /// Calls `attempt` with the leader of a bucket, and retries across changes of leader.
-    pub(crate) async fn on_leader<T, F: Future<Output = Result<T, Failure>>>(
+    pub(crate) async fn on_leader<T, F: Future<Output = Result<T, AttemptError>>>(
         &self,
         bucket_id: u16,
         policy: RetryPolicy,
@@ -83,14 +83,14 @@ impl Coordinator {
         let find_and_attempt = |is_leader_stale| async move {
             let Some(node) = self.database.node() else { return attempt(None).await };
             let leader = Box::pin(node.find_leader(bucket_id, is_leader_stale)).await;
-            attempt(self.destination(leader.ok_or(Failure::NoLeader)?)).await
+            attempt(self.destination(leader.ok_or(AttemptError::NoLeader)?)).await
         };
         self.retry(bucket_id, policy, find_and_attempt).await
     }
 
     /// Retries `attempt` until the timeout. `attempt` is passed true once an earlier attempt has failed with
     /// `NoLeader`, which means that the cached leader may be stale.
-    pub(crate) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
+    pub(crate) async fn retry<T, F: Future<Output = Result<T, AttemptError>>>(
         &self,
         bucket_id: u16,
         policy: RetryPolicy,
@@ -102,9 +102,9 @@ impl Coordinator {
         while policy.tries_at_shutdown || !self.stopping.is_cancelled() {
             match attempt(is_leader_stale).await {
                 Ok(outcome) => return Ok(outcome),
-                Err(Failure::NoLeader) => is_leader_stale = true,
-                Err(Failure::Transient(error)) => refusal = error,
-                Err(Failure::Final(error)) => return Err(error),
+                Err(AttemptError::NoLeader) => is_leader_stale = true,
+                Err(AttemptError::Transient(error)) => refusal = error,
+                Err(AttemptError::Final(error)) => return Err(error),
             }
             let was_last = policy.tries_at_shutdown && self.stopping.is_cancelled();
             if was_last || self.io.clock().now() >= deadline {
@@ -132,7 +132,7 @@ impl Coordinator {
     }
 
     /// Sends a request to a service of another node. Returns `None` if that node does not reply; it may still have acted.
-    pub(crate) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         peer: NodeId,
         service: u8,
@@ -141,13 +141,13 @@ impl Coordinator {
         let Some(node) = self.database.node() else { return Ok(None) };
         let internal = |error: postcard::Error| errors::internal(&error.to_string());
         let request = postcard::to_allocvec(&(service, request)).map_err(internal)?;
-        let reply = Box::pin(node.ask_coordinator(peer, request.into())).await;
+        let reply = Box::pin(node.call_coordinator(peer, request.into())).await;
         reply.map(|reply| postcard::from_bytes(&reply).map_err(internal)).transpose()
     }
 
     /// Sends a request to all connected nodes, and waits at most `wait` for their replies, which it ignores.
-    pub(crate) async fn announce(&self, service: u8, request: &impl Serialize, wait: Duration) {
-        let ask = |peer| self.ask::<()>(peer, service, request);
+    pub(crate) async fn broadcast(&self, service: u8, request: &impl Serialize, wait: Duration) {
+        let ask = |peer| self.request::<()>(peer, service, request);
         self.io.timeout(wait, join_all(self.peers().into_iter().map(ask))).await;
     }
 }
@@ -163,13 +163,13 @@ pub(crate) struct Leadership {
 
 impl Leadership {
     /// Returns `None` unless this node believes that it leads the bucket.
-    pub(crate) fn of(store: &Store, bucket_id: u16) -> Option<Self> {
+    pub(crate) fn current(store: &Store, bucket_id: u16) -> Option<Self> {
         let Some(node) = store.node() else { return Some(Self { bucket_id, term: None }) };
         Some(Self { bucket_id, term: Some(node.leading_term(bucket_id)?) })
     }
 
     pub(crate) fn is_current(self, store: &Store) -> bool {
-        Self::of(store, self.bucket_id) == Some(self)
+        Self::current(store, self.bucket_id) == Some(self)
     }
 
     /// Returns whether a later Raft term has begun. This differs from `!is_current`: a failed leadership transfer or a
@@ -200,11 +200,14 @@ mod tests {
 
     #[test]
     fn optional_trailing_message_field_is_backward_and_forward_compatible() {
-        let [old, new] =
-            [postcard::to_allocvec(&7_u64), postcard::to_allocvec(&(7_u64, Added(Some(9_u64))))]
-                .map(Result::unwrap);
-        let read =
-            |bytes| postcard::from_bytes::<(u64, Added<u64>)>(bytes).map(|it| (it.0, it.1.0));
+        let [old, new] = [
+            postcard::to_allocvec(&7_u64),
+            postcard::to_allocvec(&(7_u64, TrailingField(Some(9_u64)))),
+        ]
+        .map(Result::unwrap);
+        let read = |bytes| {
+            postcard::from_bytes::<(u64, TrailingField<u64>)>(bytes).map(|it| (it.0, it.1.0))
+        };
         assert_eq!([read(&old), read(&new)], [Ok((7, None)), Ok((7, Some(9)))]);
         assert_eq!(postcard::from_bytes::<u64>(&new), Ok(7));
     }

@@ -1,7 +1,7 @@
 //! Starts a server as a cluster node.
 //!
 //! [`start`] compares the settings with the membership that the data directory records, and decides whether the server is
-//! single-node, founds a cluster, joins one or resumes as a member. `place` makes that decision for a directory that is not a
+//! single-node, founds a cluster, joins one or resumes as a member. `bootstrap` makes that decision for a directory that is not a
 //! member yet, `links` owns the cluster port, and `join` asks an existing node for admission.
 //! `features` enables the flags of a new cluster.
 //!
@@ -11,29 +11,30 @@
 //!   settings say.
 //! - A joining node asks for a node index only after it has bound its ports and written to its directory.
 
+mod bootstrap;
 mod features;
 pub(crate) mod join;
 pub(crate) mod key_rule;
 mod links;
-mod place;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use sierradb::{Database, DatabaseOptions};
 use sierradb_cluster::{
-    Beginning, Belonging, Charter, JoinError, Node, NodeOptions, Welcome, with_key_rule,
+    BootstrapMode, ClusterSpec, JoinError, JoinInfo, Node, NodeOptions, StoredMembership,
+    with_key_rule,
 };
 use sierradb_io::{Io, NodeId, TaskName};
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_128;
 
-use self::links::Port;
-use self::place::Seeker;
+use self::bootstrap::Bootstrapper;
+use self::links::ClusterPort;
 use crate::base::config::{ClusterConfig, Config};
 use crate::base::start_error::StartError;
 use crate::data::client_port::ClientPort;
-use crate::data::marker::{is_new, mark_if_new};
+use crate::data::marker_files::{is_new_database, mark_if_new};
 use crate::data::node_key::{self, IdentityError};
 
 /// Starts a cluster node, if the settings or the data directory call for one, and returns it with its peer id. Returns
@@ -46,7 +47,7 @@ pub(crate) async fn start(
     config: &mut Config,
     client_port: &ClientPort,
 ) -> Result<Option<(Node, String)>, StartError> {
-    let known = Node::belonging(io, &config.dir).await?;
+    let known = Node::stored_membership(io, &config.dir).await?;
     let has_peers = known.as_ref().is_some_and(|known| known.has_peers);
     let Some(mut cluster) = config.cluster.take() else {
         return match known.filter(|_| has_peers) {
@@ -62,22 +63,22 @@ pub(crate) async fn start(
             text: "cluster.seeds requires node.count above 1, unless the data directory belongs to a cluster. If it should, check that its disk is mounted. To replace a lost disk, pass --node-index and --join <client address of a member>".to_owned(),
         });
     }
-    let port = match Port::bind(io, config, &cluster).await {
+    let port = match ClusterPort::bind(io, config, &cluster).await {
         Ok(port) => port,
         Err(error) if is_node => return Err(error),
         Err(_) => return Ok(None), // a single server does not need that port
     };
     if is_node {
-        client_port.open().await?; // a node that cannot serve should not wait for the others first
+        client_port.take_or_bind().await?; // a node that cannot serve should not wait for the others first
     }
     let started = loop {
-        match start_on(io, config, &mut cluster, &port, client_port).await {
+        match start_on_port(io, config, &mut cluster, &port, client_port).await {
             // This node was going to replace a member that has since been removed from the cluster, so retry joining as
             // a new node.
-            Err(StartError::Join(JoinError::NoPlace { .. }))
+            Err(StartError::Join(JoinError::NothingToReplace { .. }))
                 if cluster.join.is_some() && cluster.index.is_none() =>
             {
-                io.sleep(place::AGAIN).await;
+                io.sleep(bootstrap::RETRY_PAUSE).await;
             }
             started => break started?,
         }
@@ -86,36 +87,38 @@ pub(crate) async fn start(
     Ok(started)
 }
 
-async fn start_on(
+async fn start_on_port(
     io: &Io,
     config: &mut Config,
     cluster: &mut ClusterConfig,
-    port: &Port,
+    port: &ClusterPort,
     client_port: &ClientPort,
 ) -> Result<Option<(Node, String)>, StartError> {
-    let known = Node::belonging(io, &config.dir).await?;
+    let known = Node::stored_membership(io, &config.dir).await?;
     let member = known.as_ref().filter(|known| known.is_member);
     let welcome = match member {
         None => {
-            Seeker::new(io, config, cluster, port, client_port, known.as_ref()).find_place().await?
+            Bootstrapper::new(io, config, cluster, port, client_port, known.as_ref())
+                .find_cluster()
+                .await?
         }
         Some(_) => None,
     };
-    let told = welcome.as_ref().and_then(Welcome::cluster_name);
+    let told = welcome.as_ref().and_then(JoinInfo::cluster_name);
     let name = told.or(member.and_then(|member| member.cluster_name.as_deref()));
     if let Some(name) = name.filter(|_| !cluster.is_name_chosen && cluster.count == 1) {
         name.clone_into(&mut cluster.name);
         config.shown.insert("cluster.name", name.to_owned());
     }
     let is_named = cluster.is_name_chosen || name.is_some();
-    let index = cluster.index.map(node_of);
+    let index = cluster.index.map(to_node_id);
     // A node that has joined a cluster keeps that cluster's partition count, bucket count, size limits and key rule,
     // even after all other nodes have left.
     let had_peers = member.is_some_and(|member| member.has_peers || member.has_changed);
     let (own, beginning) = match (welcome, &cluster.join, member) {
         (Some(welcome), ..) => {
-            take_sizes(config, welcome.charter());
-            (welcome.node(), Beginning::Joining(Box::new(welcome)))
+            adopt_cluster_sizes(config, welcome.charter());
+            (welcome.node(), BootstrapMode::Joining(Box::new(welcome)))
         }
         _ if !cluster.is_wanted && !member.is_some_and(|member| member.has_peers) => {
             return Ok(None);
@@ -126,24 +129,24 @@ async fn start_on(
         (_, None, _) if cluster.count > 1 => {
             let (nodes, factor) = (cluster.count, cluster.factor);
             let cluster = cluster_id(config, cluster);
-            (index.unwrap_or(node_of(0)), Beginning::Together { nodes, factor, cluster })
+            (index.unwrap_or(to_node_id(0)), BootstrapMode::Together { nodes, factor, cluster })
         }
         _ => {
-            if had_peers && let Some(Belonging { charter: Some(charter), .. }) = member {
-                take_sizes(config, charter);
+            if had_peers && let Some(StoredMembership { charter: Some(charter), .. }) = member {
+                adopt_cluster_sizes(config, charter);
             }
-            let own = index.or(member.map(|member| member.node)).unwrap_or(node_of(0));
-            (own, Beginning::Alone { factor: cluster.factor })
+            let own = index.or(member.map(|member| member.node)).unwrap_or(to_node_id(0));
+            (own, BootstrapMode::Alone { factor: cluster.factor })
         }
     };
-    let has_own_rule = matches!(beginning, Beginning::Alone { .. }) && !had_peers;
+    let has_own_rule = matches!(beginning, BootstrapMode::Alone { .. }) && !had_peers;
     if has_own_rule {
-        key_rule::create(io, config).await?;
+        key_rule::create_data_dir(io, config).await?;
     }
     let options = NodeOptions {
         client_address: config.network.client_address.clone(),
         cluster_name: if is_named { cluster.name.clone() } else { String::new() },
-        first_start_wait: port.call_wait(),
+        first_start_wait: port.discovery_timeout(),
         zone: cluster.zone.clone(),
         replace_after: cluster.replace_after,
         copy_bytes_per_second: cluster.copy_bytes_per_second,
@@ -151,21 +154,21 @@ async fn start_on(
     };
     let opened = Node::open(io.clone(), own, options).await?;
     mark_if_new(io, &config.dir, opened.database()).await?;
-    let is_new = is_new(io, &config.dir).await?;
-    let (secret, peer_id) = identity(io, &config.dir, opened.database().clone()).await?;
-    let links = port.links_of_node(cluster, own, opened.cluster(), secret)?;
+    let is_new = is_new_database(io, &config.dir).await?;
+    let (secret, peer_id) = load_identity(io, &config.dir, opened.database().clone()).await?;
+    let links = port.member_links(cluster, own, opened.cluster_id(), secret)?;
     let node = opened.join(io.net().wrap_link(Arc::new(links))).await?;
-    key_rule::settle_node(config, &node, has_own_rule).await?;
+    key_rule::apply_to_node(config, &node, has_own_rule).await?;
     if is_new && node.is_founder() {
-        Box::pin(features::enable_first(io, &node)).await;
+        Box::pin(features::enable_initial(io, &node)).await;
     }
     Ok(Some((node, peer_id)))
 }
 
 /// Overrides the local settings with the cluster's partition count, bucket count, segment size and transaction size
 /// limit.
-fn take_sizes(config: &mut Config, charter: &Charter) {
-    config.database = with_sizes(&config.database, charter);
+fn adopt_cluster_sizes(config: &mut Config, charter: &ClusterSpec) {
+    config.database = with_cluster_sizes(&config.database, charter);
     let most = config.database.max_transaction_bytes.unwrap_or(0);
     let sizes = [
         ("partition.count", charter.partition_count.into()),
@@ -177,7 +180,7 @@ fn take_sizes(config: &mut Config, charter: &Charter) {
     config.shown.extend(sizes.map(|(key, value): (_, u64)| (key, value.to_string())));
 }
 
-fn with_sizes(options: &DatabaseOptions, charter: &Charter) -> DatabaseOptions {
+fn with_cluster_sizes(options: &DatabaseOptions, charter: &ClusterSpec) -> DatabaseOptions {
     // Use the larger of the local and the cluster's transaction size limits, because this node must be able to store
     // any transaction that the other nodes accept.
     let most = options.max_transaction_bytes.unwrap_or(0).max(charter.max_transaction_bytes);
@@ -191,7 +194,7 @@ fn with_sizes(options: &DatabaseOptions, charter: &Charter) -> DatabaseOptions {
 }
 
 /// Returns the secret key of the data directory and the peer id derived from it.
-async fn identity(
+async fn load_identity(
     io: &Io,
     dir: &Path,
     database: Database,
@@ -200,7 +203,10 @@ async fn identity(
     let (world, dir) = (io.clone(), dir.to_owned());
     let body = async move {
         let read = async {
-            Ok((node_key::secret(&world, &dir).await?, node_key::peer_id(&world, &dir).await?))
+            Ok((
+                node_key::load_or_create(&world, &dir).await?,
+                node_key::peer_id(&world, &dir).await?,
+            ))
         };
         let read: Result<_, IdentityError> = read.await;
         // Keep the directory locked until now, even if startup was cancelled.
@@ -216,7 +222,7 @@ async fn identity(
 }
 
 /// Converts a zero-based node index to a `NodeId`.
-pub(crate) fn node_of(index: u16) -> NodeId {
+pub(crate) fn to_node_id(index: u16) -> NodeId {
     NodeId(u32::from(index) + 1)
 }
 

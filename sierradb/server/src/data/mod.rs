@@ -1,16 +1,16 @@
 //! Access to the data, on a single-node server and in a cluster.
 //!
 //! [`store`] forwards appends and reads, and [`coordinator`] runs the requests of services on the leader of a bucket.
-//! [`member`] starts the cluster node, and uses the RESP client in [`peer`] to ask for admission.
-//! [`positions`] and [`whole`] combine reads of the store to find positions and the ends of transactions.
+//! [`member`] starts the cluster node, and uses the RESP client in [`resp_client`] to ask for admission.
+//! [`positions`] and [`transaction_search`] combine reads of the store to find positions and the ends of transactions.
 
 pub(crate) mod client_port;
 pub(crate) mod compression;
 pub(crate) mod coordinator;
-pub(crate) mod marker;
+pub(crate) mod marker_files;
 pub(crate) mod member;
 pub(crate) mod node_key;
-pub(crate) mod peer;
 pub(crate) mod positions;
+pub(crate) mod resp_client;
 pub(crate) mod store;
-pub(crate) mod whole;
+pub(crate) mod transaction_search;

@@ -35,7 +35,7 @@ pub(crate) enum IdentityError {
 ///
 /// # Errors
 /// Fails with [`IdentityError`] on a disk error or a corrupt key file.
-pub(crate) async fn secret(io: &Io, dir: &Path) -> Result<[u8; SECRET_LEN], IdentityError> {
+pub(crate) async fn load_or_create(io: &Io, dir: &Path) -> Result<[u8; SECRET_LEN], IdentityError> {
     match read(io, dir).await? {
         Some(secret) => Ok(secret),
         None => create(io, dir).await,
@@ -55,7 +55,7 @@ pub(crate) async fn exists(io: &Io, dir: &Path) -> Result<bool, DiskError> {
 /// # Errors
 /// Fails with [`IdentityError`] on a disk error or a corrupt key file.
 pub(crate) async fn peer_id(io: &Io, dir: &Path) -> Result<String, IdentityError> {
-    peer_id_of(secret(io, dir).await?)
+    derive_peer_id(load_or_create(io, dir).await?)
 }
 
 async fn read(io: &Io, dir: &Path) -> Result<Option<[u8; SECRET_LEN]>, IdentityError> {
@@ -81,7 +81,7 @@ async fn create(io: &Io, dir: &Path) -> Result<[u8; SECRET_LEN], IdentityError> 
     Ok(secret)
 }
 
-fn peer_id_of(secret: [u8; SECRET_LEN]) -> Result<String, IdentityError> {
+fn derive_peer_id(secret: [u8; SECRET_LEN]) -> Result<String, IdentityError> {
     let keys = KeyPair::try_from_seed(Seed::new(secret));
     let public = keys.map_err(|_| IdentityError::Zeros { file: FILE })?.pk;
     let mut bytes = PEER_ID_PREFIX.to_vec();
@@ -124,9 +124,9 @@ mod tests {
 
     #[test]
     fn peer_ids_have_a_fixed_length_and_prefix() {
-        assert_eq!(peer_id_of([0; 32]), Err(IdentityError::Zeros { file: FILE }));
+        assert_eq!(derive_peer_id([0; 32]), Err(IdentityError::Zeros { file: FILE }));
         for secret in [[1; 32], [7; 32], [255; 32]] {
-            let id = peer_id_of(secret).unwrap();
+            let id = derive_peer_id(secret).unwrap();
             assert_eq!(id.len(), 52);
             assert!(id.starts_with("12D3KooW"), "{id}");
         }

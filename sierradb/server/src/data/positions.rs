@@ -29,25 +29,25 @@ pub(crate) async fn position_at(
     partition: PartitionId,
     sequence: u64,
 ) -> Result<Option<Position>, ReadError> {
-    match first_in(store, partition, sequence..sequence + 1).await? {
+    match first_position_in(store, partition, sequence..sequence + 1).await? {
         // The first attempt has made a lagging replica catch up.
-        None => first_in(store, partition, sequence..sequence + 1).await,
+        None => first_position_in(store, partition, sequence..sequence + 1).await,
         found => Ok(found),
     }
 }
 
-/// Like `boundary`, for the events up to `horizon`. No event can appear before that any more, so the result is final.
-pub(crate) async fn final_boundary(
+/// Like `find_boundary`, for the events up to `horizon`. No event can appear before that any more, so the result is final.
+pub(crate) async fn find_final_boundary(
     store: &Store,
     horizon: &Horizon,
     partition: PartitionId,
     is_early: impl Fn(Position) -> bool,
 ) -> Result<u64, ReadError> {
-    let end = match end_at(horizon, partition) {
-        u64::MAX => store.certain_end(partition).await?,
+    let end = match partition_end(horizon, partition) {
+        u64::MAX => store.verified_end(partition).await?,
         end => end,
     };
-    boundary(store, partition, end, is_early).await
+    find_boundary(store, partition, end, is_early).await
 }
 
 /// Refuses a position that belongs to no event up to `horizon`.
@@ -57,23 +57,23 @@ pub(crate) async fn check_position(
     position: Position,
 ) -> Result<(), Refusal> {
     let Position { time_ns, partition, sequence } = position;
-    if time_ns > horizon.time_ns || sequence >= end_at(horizon, partition) {
+    if time_ns > horizon.time_ns || sequence >= partition_end(horizon, partition) {
         return Err(Refusal::PositionAhead { position });
     }
     // After a restore or an import, another event can have the same sequence.
-    match position_at(store, partition, sequence).await.map_err(errors::of_read)? {
+    match position_at(store, partition, sequence).await.map_err(errors::read_refusal)? {
         Some(stored) if stored != position => Err(Refusal::PositionAhead { position }),
         Some(_) | None => Ok(()),
     }
 }
 
-fn end_at(horizon: &Horizon, partition: PartitionId) -> u64 {
+fn partition_end(horizon: &Horizon, partition: PartitionId) -> u64 {
     horizon.ends.get(usize::from(partition.get())).copied().unwrap_or(0)
 }
 
 /// Returns the sequence that separates the events whose position `is_early` from the later ones. All events before `end`
 /// must be committed. Trimmed events of unknown time next to that boundary count as later.
-async fn boundary(
+async fn find_boundary(
     store: &Store,
     partition: PartitionId,
     end: u64,
@@ -83,7 +83,7 @@ async fn boundary(
     while low < high {
         // Most positions are recent, so the probes move away from the end until bisection is faster.
         let probe = high - step.min((high - low).div_ceil(2));
-        match first_in(store, partition, probe..high).await? {
+        match first_position_in(store, partition, probe..high).await? {
             Some(found) if is_early(found) => low = found.sequence + 1,
             Some(_) | None => high = probe,
         }
@@ -94,7 +94,7 @@ async fn boundary(
 
 /// Returns the first known position in a range of committed events, which must not be empty. Only the local replica
 /// tells the append times of trimmed events.
-async fn first_in(
+async fn first_position_in(
     store: &Store,
     partition: PartitionId,
     sequences: Range<u64>,
@@ -111,7 +111,7 @@ async fn first_in(
     }
     let first = store.read_timed(partition, range).await?.first().map(position_of);
     if first.is_none() && store.next_sequence(partition).await? < sequences.end {
-        return Err(store.log_replaced(partition));
+        return Err(store.log_replaced_error(partition));
     }
     Ok(first)
 }

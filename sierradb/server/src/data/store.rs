@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use crate::base::knobs::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
-use crate::base::{errors, prose};
+use crate::base::{errors, messages};
 
 /// The number of searches that may collect a transaction larger than a batch at the same time. Further ones wait.
 const LARGE_WHOLE_READS: usize = 2;
@@ -93,8 +93,8 @@ impl Store {
     }
 
     /// Returns the database id, which is the same on all nodes of a cluster.
-    pub(crate) fn identity(&self) -> Uuid {
-        self.node.as_ref().map_or_else(|| self.database.identity(), Node::identity)
+    pub(crate) fn database_id(&self) -> Uuid {
+        self.node.as_ref().map_or_else(|| self.database.identity(), Node::database_id)
     }
 
     /// Returns the cluster node, or `None` on a single-node server.
@@ -114,11 +114,13 @@ impl Store {
 
     /// Returns whether reads of a partition run on another node.
     pub(crate) fn is_remote(&self, partition: PartitionId) -> bool {
-        self.node.as_ref().is_some_and(|it| !it.serves(partition.get() % self.bucket_count()))
+        self.node
+            .as_ref()
+            .is_some_and(|it| !it.serves_bucket(partition.get() % self.bucket_count()))
     }
 
     /// Returns one reason for each bucket that refuses appends through this node. `stats` must come from this store.
-    pub(crate) fn refusing(&self, stats: &Stats) -> Vec<String> {
+    pub(crate) fn refusal_reasons(&self, stats: &Stats) -> Vec<String> {
         let Some(node) = &self.node else {
             return stats.buckets.iter().filter_map(|bucket| bucket.refusing.clone()).collect();
         };
@@ -128,7 +130,7 @@ impl Store {
             None => Some(format!(
                 "bucket {} has no leader: {}",
                 bucket.bucket,
-                no_leader(&bucket, &nodes)
+                no_leader_reason(&bucket, &nodes)
             )),
             Some((leader, _)) if leader == node.id() => self.database.refusal(bucket.bucket),
             Some(_) => None,
@@ -303,22 +305,22 @@ impl Store {
     /// The horizon includes the newest committed event.
     pub(crate) async fn horizon(&self) -> Result<Horizon, Refusal> {
         let Some(node) = &self.node else {
-            return self.database.horizon().await.map_err(errors::of_read);
+            return self.database.horizon().await.map_err(errors::read_refusal);
         };
-        self.enable(Feature::Order).await?;
-        node.horizon().await.map_err(errors::of_read)
+        self.enable_feature(Feature::Order).await?;
+        node.ordered_horizon().await.map_err(errors::read_refusal)
     }
 
     /// Enables a feature flag on all nodes. Once this succeeds, data that requires the feature may be written.
-    pub(crate) async fn enable(&self, feature: Feature) -> Result<(), Refusal> {
-        let refusal = |error| errors::of_enable(feature, error);
+    pub(crate) async fn enable_feature(&self, feature: Feature) -> Result<(), Refusal> {
+        let refusal = |error| errors::enable_refusal(feature, error);
         if let Some(node) = &self.node {
-            return node.enable(feature).await.map_err(refusal);
+            return node.enable_feature(feature).await.map_err(refusal);
         }
         self.local().hidden_partition(0).ok_or_else(|| refusal(EnableError::TooManyPartitions))?;
         let required = self.database.require_features(feature.into()).await;
         required.map_err(|error| Refusal::ManifestUnwritten { cause: error.to_string() })?;
-        self.database.record_feature(feature).await.map_err(errors::of_append)
+        self.database.record_feature(feature).await.map_err(errors::append_refusal)
     }
 
     /// Reads committed internal records (notes) from a bucket's hidden partition.
@@ -333,7 +335,7 @@ impl Store {
             Some(node) => Box::pin(node.read_stream(hidden, &stream.id(), range)).await,
             None => self.database.with_notes().read_stream(hidden, &stream.id(), range).await,
         };
-        notes.map_err(errors::of_read)
+        notes.map_err(errors::read_refusal)
     }
 
     /// Reads a range of a partition's events together with their append times. The range must lie within a [`Horizon`],
@@ -351,9 +353,9 @@ impl Store {
 
     /// Returns whether the local replica has caught up with all events and removals that subscribers have been notified
     /// of. Call this before the local read, not after it.
-    fn is_level(&self, partition: PartitionId) -> bool {
+    fn is_caught_up(&self, partition: PartitionId) -> bool {
         self.node.as_ref().is_none_or(|node| {
-            self.database.is_level(partition) && node.has_known_removals(partition)
+            self.database.is_level(partition) && node.has_applied_removals(partition)
         })
     }
 
@@ -369,22 +371,22 @@ impl Store {
     }
 
     /// Makes subscription reads reflect all erasures and trims that a bucket has committed so far.
-    pub(crate) async fn learn_removals(&self, bucket_id: u16) -> Result<(), ReadError> {
+    pub(crate) async fn sync_removals(&self, bucket_id: u16) -> Result<(), ReadError> {
         match &self.node {
-            Some(node) => node.learn_removals(bucket_id).await,
+            Some(node) => node.refresh_removals(bucket_id).await,
             None => Ok(()),
         }
     }
 
     /// Returns whether the stream or partition of `source` may have events, visible or trimmed, at or after
     /// `source.next`. Uses only local state.
-    pub(crate) async fn may_go_on(&self, source: &Source) -> bool {
+    pub(crate) async fn may_have_more(&self, source: &Source) -> bool {
         let Source { partition, next, .. } = *source;
         let Subject::Stream(stream_id) = &source.subject else {
             return self.local().watch_all().watermark(partition) > next;
         };
         if let Some(node) = &self.node
-            && !(node.may_serve_locally(partition).await && self.is_level(partition))
+            && !(node.may_serve_locally(partition).await && self.is_caught_up(partition))
         {
             return true;
         }
@@ -403,7 +405,7 @@ impl Store {
         stream_id: &StreamId,
         range: ReadRange,
     ) -> Result<EventBatch, ReadError> {
-        let is_here = self.is_level(partition);
+        let is_here = self.is_caught_up(partition);
         let here = self.database.read_stream(partition, stream_id, range).await;
         match &self.node {
             Some(node) if here.is_err() || !is_here || !node.may_serve_locally(partition).await => {
@@ -419,7 +421,7 @@ impl Store {
         partition: PartitionId,
         range: ReadRange,
     ) -> Result<EventBatch, ReadError> {
-        let is_here = self.is_level(partition);
+        let is_here = self.is_caught_up(partition);
         let here = self.database.read_partition(partition, range).await;
         match &self.node {
             Some(node) if here.is_err() || !is_here || !node.may_serve_locally(partition).await => {
@@ -440,7 +442,7 @@ impl Store {
         let Some(node) = &self.node else {
             return self.database.search(partition, search, range).await;
         };
-        if self.is_level(partition)
+        if self.is_caught_up(partition)
             && let Ok(here) = self.database.search(partition, search, range).await
             && node.may_serve_locally(partition).await
         {
@@ -482,7 +484,7 @@ impl Store {
     }
 
     /// Like [`Self::next_sequence`], but fails if corruption may hide later events. Later searches reach this end.
-    pub(crate) async fn certain_end(&self, partition: PartitionId) -> Result<u64, ReadError> {
+    pub(crate) async fn verified_end(&self, partition: PartitionId) -> Result<u64, ReadError> {
         let end = self.next_sequence(partition).await?;
         self.database.note_watermark(partition, end);
         // In a cluster, the lookup itself fails after corruption.
@@ -493,7 +495,7 @@ impl Store {
     }
 
     /// Returns the error for a read that misses committed events, because the log was replaced or repaired meanwhile.
-    pub(crate) fn log_replaced(&self, partition: PartitionId) -> ReadError {
+    pub(crate) fn log_replaced_error(&self, partition: PartitionId) -> ReadError {
         ReadError::NoLeader { bucket_id: partition.get() % self.bucket_count() }
     }
 
@@ -523,12 +525,12 @@ impl Origin for Store {
 }
 
 /// Why a bucket has no leader, as far as this node can know.
-pub(crate) fn no_leader(bucket: &BucketView, nodes: &[NodeView]) -> String {
+pub(crate) fn no_leader_reason(bucket: &BucketView, nodes: &[NodeView]) -> String {
     let is_up = |voter: &NodeId| nodes.iter().any(|it| it.node == *voter && it.is_up);
     let down = bucket.replicas.iter().map(|(voter, _)| *voter).filter(|voter| !is_up(voter));
     let down: Vec<u64> = down.map(|node| node.0.saturating_sub(1).into()).collect();
     match 2 * down.len() >= bucket.replicas.len() {
-        true => prose::no_majority(&down),
-        false => prose::NO_ELECTED_LEADER.to_owned(),
+        true => messages::no_majority_message(&down),
+        false => messages::NO_ELECTED_LEADER.to_owned(),
     }
 }

@@ -2,4 +2,4 @@
 
 pub mod http;
 pub(crate) mod reload;
-pub(crate) mod watch;
+pub(crate) mod state_sampler;

@@ -10,10 +10,10 @@ use sierradb_cluster::BucketWatch;
 use sierradb_io::mutant;
 use sierradb_protocol::PartitionId;
 
-use super::plan::Reader;
+use super::plan::ReadContext;
 use crate::base::knobs::{REMOTE_BATCH_EVENTS, SUBSCRIPTION_BATCH_EVENTS};
 use crate::data::store::Store;
-use crate::data::whole::search_whole;
+use crate::data::transaction_search::search_transactions;
 
 /// The result of one read from a stream or partition, with or without a filter.
 pub(crate) struct SourceBatch {
@@ -26,7 +26,7 @@ pub(crate) struct SourceBatch {
 }
 
 /// Returns the most events to read from `source` at a time.
-pub(crate) fn batch_events(database: &Store, source: &Source) -> usize {
+pub(crate) fn max_batch_events(database: &Store, source: &Source) -> usize {
     match database.is_remote(source.partition) {
         true => REMOTE_BATCH_EVENTS.get(),
         false => SUBSCRIPTION_BATCH_EVENTS.get(),
@@ -34,8 +34,8 @@ pub(crate) fn batch_events(database: &Store, source: &Source) -> usize {
 }
 
 /// Reads the next events of a source, or its next matches if there is a `search`. Only partitions can be searched.
-pub(crate) async fn find_on(
-    reader: &Reader,
+pub(crate) async fn read_batch(
+    reader: &ReadContext,
     source: &Source,
     search: Option<&Search>,
     max_events: usize,
@@ -43,9 +43,10 @@ pub(crate) async fn find_on(
 ) -> Result<SourceBatch, ReadError> {
     let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
     let Some(search) = search else {
-        let batch = Box::pin(read_on(&reader.database, source, max_events, max_bytes)).await?;
+        let batch =
+            Box::pin(read_unfiltered(&reader.database, source, max_events, max_bytes)).await?;
         let (batch, next) = if batch.events.is_empty() && reader.database.may_have_trims() {
-            Box::pin(pass_trimmed_end(&reader.database, source, range, batch)).await?
+            Box::pin(skip_trimmed_end(&reader.database, source, range, batch)).await?
         } else {
             let next = source.next_after(&batch);
             (batch, next)
@@ -61,9 +62,9 @@ pub(crate) async fn find_on(
     Ok(SourceBatch { events, next, has_more, trimmed })
 }
 
-/// Like [`find_on`] with a search, but never ends inside a transaction.
-pub(super) async fn find_whole(
-    reader: &Reader,
+/// Like [`read_batch`] with a search, but never ends inside a transaction.
+pub(super) async fn read_transactions(
+    reader: &ReadContext,
     source: &Source,
     search: &Search,
     max_events: usize,
@@ -71,7 +72,7 @@ pub(super) async fn find_whole(
 ) -> Result<SourceBatch, ReadError> {
     let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
     let Matches { events, next, has_more, trimmed, .. } =
-        search_whole(&reader.io, &reader.database, source.partition, search, range).await?;
+        search_transactions(&reader.io, &reader.database, source.partition, search, range).await?;
     Ok(SourceBatch { events, next: next.max(source.next), has_more, trimmed })
 }
 
@@ -80,13 +81,13 @@ pub(super) async fn find_whole(
 ///
 /// It looks up the end and then reads again. Jumping straight to the end could skip an event that was appended after
 /// the first read.
-async fn pass_trimmed_end(
+async fn skip_trimmed_end(
     database: &Store,
     source: &Source,
     range: ReadRange,
     empty: EventBatch,
 ) -> Result<(EventBatch, u64), ReadError> {
-    if !database.may_go_on(source).await {
+    if !database.may_have_more(source).await {
         return Ok((empty, source.next));
     }
     let end = database.next_position(source.partition, &source.subject).await?;
@@ -102,7 +103,7 @@ async fn pass_trimmed_end(
 
 /// Runs one bounded step of a search. The returned position is never before the start of `range`.
 pub(crate) async fn search_partition(
-    reader: &Reader,
+    reader: &ReadContext,
     partition: PartitionId,
     search: &Search,
     range: ReadRange,
@@ -116,7 +117,7 @@ pub(crate) async fn search_partition(
 }
 
 /// Reads the next events of a stream or partition, up to the last event that this node knows to be committed.
-pub(crate) async fn read_on(
+pub(crate) async fn read_unfiltered(
     database: &Store,
     source: &Source,
     max_events: usize,
@@ -136,11 +137,11 @@ pub(crate) async fn read_on(
 }
 
 /// Makes this node learn of new events in `sources` for as long as the result is kept.
-pub(crate) fn watch<'a>(database: &'a Store, sources: &Sources) -> Option<BucketWatch<'a>> {
-    database.node().map(|node| node.watch(sources.iter().map(|it| it.partition)))
+pub(crate) fn watch_sources<'a>(database: &'a Store, sources: &Sources) -> Option<BucketWatch<'a>> {
+    database.node().map(|node| node.watch_partitions(sources.iter().map(|it| it.partition)))
 }
 
-/// Waits until one of `sources` may have something to read. The caller must [`watch`] them.
+/// Waits until one of `sources` may have something to read. The caller must [`watch_sources`] them.
 pub(crate) async fn wait_for_events(
     database: &Store,
     sources: &Sources,
@@ -154,13 +155,13 @@ pub(crate) async fn wait_for_events(
 }
 
 /// Waits up to `left` for new events in `sources`. Returns false on timeout or shutdown.
-pub(super) async fn wait_at_most(
-    reader: &Reader,
+pub(super) async fn wait_with_timeout(
+    reader: &ReadContext,
     sources: &Sources,
     left: Duration,
 ) -> Result<bool, ReadError> {
     let feed = reader.database.local().watch_all();
-    let _watch = watch(&reader.database, sources);
+    let _watch = watch_sources(&reader.database, sources);
     let news = wait_for_events(&reader.database, sources, &feed);
     tokio::select! {
         biased; // check for shutdown first, so that blocked clients get a reply

@@ -8,7 +8,7 @@ use crate::base::knobs::{CLUSTER_LOOKUPS_AT_ONCE, LOCAL_READS_AT_ONCE};
 use crate::data::store::Store;
 
 /// Runs `lookups`, whose results are small, and returns the results in order or the first error.
-pub(crate) async fn look_up<T, F: Future<Output = Result<T, ReadError>>>(
+pub(crate) async fn run_lookups<T, F: Future<Output = Result<T, ReadError>>>(
     store: &Store,
     lookups: impl Iterator<Item = F>,
 ) -> Result<Vec<T>, ReadError> {

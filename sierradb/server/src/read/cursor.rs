@@ -7,17 +7,20 @@ use sierradb_io::mutant;
 use sierradb_protocol::command::AllStart;
 use sierradb_protocol::{Cursor, CursorFault, PartitionId, Position, Refusal};
 
-use super::ahead::{self, Ahead};
-use super::concurrent::{look_up, read_each};
-use super::plan::Reader;
+use super::concurrent::{read_each, run_lookups};
+use super::past_end::{self, StartPastEnd};
+use super::plan::ReadContext;
 use crate::base::errors;
-use crate::data::positions::{check_position, final_boundary};
+use crate::data::positions::{check_position, find_final_boundary};
 
 /// Returns one read source per partition, each starting at the sequence that `cursor` stores for that partition.
-pub(super) async fn sources_at(reader: &Reader, cursor: &Cursor) -> Result<Sources, Refusal> {
+pub(super) async fn sources_at_cursor(
+    reader: &ReadContext,
+    cursor: &Cursor,
+) -> Result<Sources, Refusal> {
     let count = reader.database.partition_count();
-    let next = match cursor.positions(reader.database.identity(), count) {
-        Err(CursorFault::Database) => Ok(inherited(reader, cursor).await?),
+    let next = match cursor.positions(reader.database.database_id(), count) {
+        Err(CursorFault::Database) => Ok(pre_restore_positions(reader, cursor).await?),
         found => found,
     };
     let next = next.map_err(|fault| match fault {
@@ -32,17 +35,17 @@ pub(super) async fn sources_at(reader: &Reader, cursor: &Cursor) -> Result<Sourc
 }
 
 /// Returns one read source per partition, each starting at the partition's end.
-pub(super) async fn sources_at_ends(reader: &Reader) -> Result<Sources, Refusal> {
+pub(super) async fn sources_at_ends(reader: &ReadContext) -> Result<Sources, Refusal> {
     let store = &reader.database;
     let lookups = (0..store.partition_count()).map(PartitionId::new).map(|partition| async move {
-        Ok(Source::new(partition, Subject::Partition, store.certain_end(partition).await?))
+        Ok(Source::new(partition, Subject::Partition, store.verified_end(partition).await?))
     });
-    look_up(store, lookups).await.map(Sources::new).map_err(errors::of_read)
+    run_lookups(store, lookups).await.map(Sources::new).map_err(errors::read_refusal)
 }
 
 /// Returns one read source per partition, such that together they divide the order of all events at `start`.
-pub(super) async fn sources_in_order(
-    reader: &Reader,
+pub(super) async fn ordered_sources(
+    reader: &ReadContext,
     start: AllStart,
     is_reversed: bool,
 ) -> Result<Sources, Refusal> {
@@ -55,11 +58,11 @@ pub(super) async fn sources_in_order(
     };
     let partitions = (0..store.partition_count()).map(PartitionId::new).map(|it| (it, ()));
     let sources = read_each(store, partitions.collect(), |(partition, ())| async move {
-        let next = final_boundary(store, horizon, partition, is_early).await?;
+        let next = find_final_boundary(store, horizon, partition, is_early).await?;
         Ok::<_, ReadError>(Source::new(partition, Subject::Partition, next))
     });
     // Corruption can hide the newest events, so its error takes precedence over the refusal.
-    let mut sources: Vec<Source> = sources.try_collect().await.map_err(errors::of_read)?;
+    let mut sources: Vec<Source> = sources.try_collect().await.map_err(errors::read_refusal)?;
     sources.sort_unstable_by_key(|it| it.partition);
     let sources = Sources::new(sources);
     let AllStart::Position(position) = start else { return Ok(sources) };
@@ -68,9 +71,12 @@ pub(super) async fn sources_in_order(
 
 /// Returns the positions of a cursor that was issued before this database was restored, and so has the previous
 /// database id. Fails if the cursor covers events that the restore discarded.
-async fn inherited<'a>(reader: &Reader, cursor: &'a Cursor) -> Result<&'a [u64], Refusal> {
+async fn pre_restore_positions<'a>(
+    reader: &ReadContext,
+    cursor: &'a Cursor,
+) -> Result<&'a [u64], Refusal> {
     let fork = match (&reader.fork, reader.database.node()) {
-        (None, Some(node)) => node.fork().await,
+        (None, Some(node)) => node.fork_point().await,
         (fork, _) => fork.clone(),
     };
     let fork = fork.ok_or(Refusal::ForeignCursor)?;
@@ -81,15 +87,18 @@ async fn inherited<'a>(reader: &Reader, cursor: &'a Cursor) -> Result<&'a [u64],
     if common == next || mutant!(reader.io, late_cursor_accepted) {
         return Ok(next);
     }
-    let back = Cursor::sealed(0, common, reader.database.identity());
+    let back = Cursor::sealed(0, common, reader.database.database_id());
     Err(Refusal::CursorUndone { back: back.to_string() })
 }
 
 /// Refuses a cursor that points beyond the end of a partition. Such a cursor predates a restore, or belongs to another
 /// database and has the older format without a database id.
-pub(super) async fn refuse_ahead(reader: &Reader, sources: &Sources) -> Result<(), Refusal> {
-    match ahead::find(&reader.database, sources.iter()).await.into_iter().next() {
-        Some(Ahead { name, end, next }) => {
+pub(super) async fn refuse_past_end(
+    reader: &ReadContext,
+    sources: &Sources,
+) -> Result<(), Refusal> {
+    match past_end::find(&reader.database, sources.iter()).await.into_iter().next() {
+        Some(StartPastEnd { name, end, next }) => {
             let partition = String::from_utf8_lossy(&name).into_owned();
             Err(Refusal::CursorAhead { partition, next, end })
         }

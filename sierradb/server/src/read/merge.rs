@@ -17,7 +17,7 @@ use crate::base::knobs::SUBSCRIPTION_BATCH_EVENTS;
 pub(super) struct Merge {
     /// Events appended after this time are left for a later read.
     horizon_ns: u64,
-    partitions: Vec<Partition>,
+    partitions: Vec<PartitionBuffer>,
     /// A min-heap of `(append time, partition id)` for the next event of each partition. A partition is absent if its
     /// next event is not known yet or was appended after `horizon_ns`.
     heads: BinaryHeap<Reverse<(u64, u16)>>,
@@ -27,7 +27,7 @@ pub(super) struct Merge {
     share_bytes: usize,
 }
 
-struct Partition {
+struct PartitionBuffer {
     /// The sequence of the next event to return, or `read_to` if that event is not known yet.
     next: u64,
     /// The sequence at which the last read ended.
@@ -58,7 +58,7 @@ impl Merge {
         next: impl Iterator<Item = u64>,
         max_bytes: usize,
     ) -> Self {
-        let begin = |(next, &end)| Partition {
+        let begin = |(next, &end)| PartitionBuffer {
             next,
             read_to: next,
             end,
@@ -146,8 +146,8 @@ impl Merge {
         }
     }
 
-    fn partition(&mut self, id: u16) -> &mut Partition {
-        self.partitions.get_mut(usize::from(id)).expect("the ids come from this list")
+    fn partition(&mut self, id: u16) -> &mut PartitionBuffer {
+        self.partitions.get_mut(usize::from(id)).expect("the partition id is in range")
     }
 
     /// Returns the number and the bytes of the buffered events that continue the transaction of the last event that
@@ -161,7 +161,7 @@ impl Merge {
 
     /// Puts back `event`, the last event that `step` returned, so that the next page starts with it. Do not call `step`
     /// afterwards.
-    pub(super) fn take_back(&mut self, event: &EventRecord) {
+    pub(super) fn put_back(&mut self, event: &EventRecord) {
         self.partition(event.partition_id.get()).next = event.partition_sequence;
     }
 

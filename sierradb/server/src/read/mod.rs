@@ -1,23 +1,23 @@
-//! Reads events and encodes them as replies, within the memory that a [`meter`] allows.
+//! Reads events and encodes them as replies, within the memory that a [`reply_budget`] allows.
 //!
-//! Every `EREAD` and `EALL` becomes a [`plan`], which [`pull`] runs. [`scan`] reads a range of one stream or partition, and
-//! [`list`] lists streams. Subscriptions share [`starts`], [`batch`], [`prefetch`] and [`ahead`] with these reads.
+//! Every `EREAD` and `EALL` becomes a [`plan`], which [`unordered`] runs. [`scan`] reads a range of one stream or partition, and
+//! [`stream_list`] lists streams. Subscriptions share [`start_positions`], [`batch`], [`prefetch`] and [`past_end`] with these reads.
 
-pub(crate) mod ahead;
 mod backward;
+mod backward_search;
 pub(crate) mod batch;
 pub(crate) mod concurrent;
 mod cursor;
-pub(crate) mod list;
 pub(crate) mod merge;
-pub(crate) mod meter;
 pub(crate) mod ordered;
 pub(crate) mod page;
-pub(crate) mod passed;
+pub(crate) mod past_end;
 pub(crate) mod plan;
 pub(crate) mod prefetch;
-pub(crate) mod pull;
+pub(crate) mod reply_budget;
 pub(crate) mod scan;
-pub(crate) mod starts;
-mod tail;
-pub(crate) mod times;
+pub(crate) mod start_positions;
+pub(crate) mod stream_list;
+pub(crate) mod timestamp_cache;
+pub(crate) mod trim_counter;
+pub(crate) mod unordered;

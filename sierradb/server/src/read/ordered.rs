@@ -13,27 +13,27 @@ use sierradb_protocol::reply::PageHead;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
 use super::concurrent::read_each;
-use super::cursor::refuse_ahead;
+use super::cursor::refuse_past_end;
 use super::merge::{Merge, Step};
-use super::meter::Meter;
 use super::page::Page;
-use super::passed::Passed;
-use super::plan::{ReadPlan, Reader, SearchTime};
+use super::plan::{ReadContext, ReadPlan, SearchTimer};
+use super::reply_budget::ReplyBudget;
+use super::trim_counter::TrimCounter;
 use crate::base::blocking::time_left;
 use crate::base::errors;
 use crate::base::knobs::{ORDERED_ENCODED_EVENTS, ORDERED_SPARE_EVENTS};
 use crate::base::limits::ORDERED_RETRY_PAUSE;
-use crate::data::whole::search_whole;
-use crate::read::batch::{search_partition, wait_at_most};
+use crate::data::transaction_search::search_transactions;
+use crate::read::batch::{search_partition, wait_with_timeout};
 
 /// An ordered read in progress.
-pub(super) struct Ordered<'a> {
-    pub(super) reader: &'a Reader,
+pub(super) struct OrderedRead<'a> {
+    pub(super) reader: &'a ReadContext,
     pub(super) plan: &'a ReadPlan,
 }
 
 /// The result of one read of a partition.
-struct Part {
+struct PartitionBatch {
     events: Vec<TimedEvent>,
     /// The sequence at which to continue.
     read_to: u64,
@@ -42,57 +42,60 @@ struct Part {
     trimmed: u64,
 }
 
-impl Ordered<'_> {
-    pub(super) async fn page(
+impl OrderedRead<'_> {
+    pub(super) async fn read_page(
         &self,
         mut sources: Sources,
-        meter: &mut Meter,
+        meter: &mut ReplyBudget,
     ) -> Result<BytesMut, Refusal> {
         let reader = self.reader;
 
-        let mut horizon = self.begin(&sources).await?;
-        let _blocked = self.plan.block_ms.map(|_| reader.metrics.block());
+        let mut horizon = self.initial_horizon(&sources).await?;
+        let _blocked = self.plan.block_ms.map(|_| reader.metrics.track_blocked());
         let mut page = Page::new(self.plan.dialect);
         let (next, has_more) = loop {
             let (held_bytes, lease) =
-                meter.merge_buffer(horizon.ends.len(), reader.reply_max_bytes);
+                meter.lease_merge_buffer(horizon.ends.len(), reader.reply_max_bytes);
             let mut merge = Merge::new(&horizon, sources.iter().map(|it| it.next), held_bytes);
-            let mut passed = Passed::default();
-            let filled = self.fill(&mut merge, &mut passed, &mut page, meter).await;
+            let mut passed = TrimCounter::default();
+            let filled = self.fill_page(&mut merge, &mut passed, &mut page, meter).await;
             let (next, has_more) = merge.finish();
             drop(lease);
-            if meter.is_short() {
+            if meter.is_exhausted() {
                 break (next, has_more);
             }
             // Report a read error only if the page is empty. Otherwise return the events read so far, and let the next
             // request hit the error again.
-            if page.items() == 0 {
-                filled.map_err(errors::of_read)?;
+            if page.item_count() == 0 {
+                filled.map_err(errors::read_refusal)?;
             }
             page.trimmed += self
-                .count_trimmed(&sources, &next, page.items(), passed)
+                .count_trimmed(&sources, &next, page.item_count(), passed)
                 .await
-                .map_err(errors::of_read)?;
-            if page.items() > 0
-                || !self.wait(&mut sources, &next, has_more).await.map_err(errors::of_read)?
+                .map_err(errors::read_refusal)?;
+            if page.item_count() > 0
+                || !self
+                    .advance_and_wait(&mut sources, &next, has_more)
+                    .await
+                    .map_err(errors::read_refusal)?
             {
                 break (next, has_more);
             }
-            horizon = self.horizon().await?;
+            horizon = self.fetch_horizon().await?;
         };
-        let cursor = Cursor::sealed(0, next, reader.database.identity());
+        let cursor = Cursor::sealed(0, next, reader.database.database_id());
         Ok(page.finish(PageHead::All { cursor: &cursor, has_more }))
     }
 
     /// Establishes the first horizon, checks `sources` against it, and makes reads reflect all committed removals.
-    pub(super) async fn begin(&self, sources: &Sources) -> Result<Horizon, Refusal> {
+    pub(super) async fn initial_horizon(&self, sources: &Sources) -> Result<Horizon, Refusal> {
         let store = &self.reader.database;
         let buckets = if store.may_have_removals() { store.bucket_count() } else { 0 };
-        let removals = try_join_all((0..buckets).map(|it| store.learn_removals(it)));
-        let (horizon, removals) = join(self.horizon(), removals).await;
+        let removals = try_join_all((0..buckets).map(|it| store.sync_removals(it)));
+        let (horizon, removals) = join(self.fetch_horizon(), removals).await;
         let horizon = horizon?;
-        refuse_ahead(self.reader, sources).await?;
-        removals.map_err(errors::of_read)?;
+        refuse_past_end(self.reader, sources).await?;
+        removals.map_err(errors::read_refusal)?;
         Ok(horizon)
     }
 
@@ -103,7 +106,7 @@ impl Ordered<'_> {
         sources: &Sources,
         next: &[u64],
         events: usize,
-        mut passed: Passed,
+        mut passed: TrimCounter,
     ) -> Result<u64, ReadError> {
         let moves = sources.iter().zip(next);
         let Some(search) = self.plan.search.as_deref() else {
@@ -111,12 +114,12 @@ impl Ordered<'_> {
             return Ok(positions.saturating_sub(events as u64));
         };
         for (source, next) in moves {
-            passed.settle(&self.reader.database, search, source.partition, *next).await?;
+            passed.count_up_to(&self.reader.database, search, source.partition, *next).await?;
         }
         Ok(passed.trimmed)
     }
 
-    async fn horizon(&self) -> Result<Horizon, Refusal> {
+    async fn fetch_horizon(&self) -> Result<Horizon, Refusal> {
         let store = &self.reader.database;
         let horizon = store.horizon().await?;
         for (id, end) in (0..=u16::MAX).zip(&horizon.ends).filter(|(_, end)| **end < u64::MAX) {
@@ -127,7 +130,7 @@ impl Ordered<'_> {
 
     /// Advances `sources` to the positions in `next` after a merge that found no events, and waits for new events.
     /// Returns true to merge again, or false to reply with the empty page.
-    async fn wait(
+    async fn advance_and_wait(
         &self,
         sources: &mut Sources,
         next: &[u64],
@@ -147,19 +150,19 @@ impl Ordered<'_> {
         if !has_moved && (has_more || sources.is_behind(|partition| feed.watermark(partition))) {
             reader.io.sleep(ORDERED_RETRY_PAUSE.min(left)).await;
         }
-        wait_at_most(reader, sources, left).await
+        wait_with_timeout(reader, sources, left).await
     }
 
     /// Writes events to `page` until it is full, the merge ends, or the search time is used up.
-    async fn fill(
+    async fn fill_page(
         &self,
         merge: &mut Merge,
-        passed: &mut Passed,
+        passed: &mut TrimCounter,
         page: &mut Page,
-        meter: &mut Meter,
+        meter: &mut ReplyBudget,
     ) -> Result<(), ReadError> {
         let (io, max_bytes) = (&self.reader.io, self.plan.max_bytes);
-        let time = self.plan.search.as_ref().map(|_| SearchTime::start(io));
+        let time = self.plan.search.as_ref().map(|_| SearchTimer::start(io));
         let mut wanted = usize::try_from(self.plan.count).unwrap_or(usize::MAX);
         let (mut bytes, mut events) = (0, Vec::new());
         loop {
@@ -176,7 +179,7 @@ impl Ordered<'_> {
                         // Only the first event or whole transaction of a reply may exceed its limits.
                         is_done = bytes > 0 && (total_bytes > max_bytes || rest >= wanted);
                         if is_done {
-                            merge.take_back(&event.1);
+                            merge.put_back(&event.1);
                             break;
                         }
                         (wanted, bytes) = (wanted.saturating_sub(1 + rest), total_bytes);
@@ -192,34 +195,34 @@ impl Ordered<'_> {
                     Step::End => is_done = true,
                 }
             }
-            if !meter.allows(page.len() + bytes - before) {
-                meter.allows(max_bytes); // the read is repeated with this much memory
+            if !meter.try_reserve(page.len() + bytes - before) {
+                meter.try_reserve(max_bytes); // the read is repeated with this much memory
                 return Ok(());
             }
             page.add_timed(&events, self.plan.with_position);
             events.clear();
-            let is_late = || page.items() > 0 && time.is_some_and(|time| time.is_over(io));
+            let is_late = || page.item_count() > 0 && time.is_some_and(|time| time.is_expired(io));
             if is_done || (!reads.is_empty() && is_late()) {
                 return Ok(());
             }
-            page.take_turn().await;
-            if !self.read_for(merge, passed, reads, time).await? {
+            page.maybe_yield().await;
+            if !self.feed_merge(merge, passed, reads, time).await? {
                 return Ok(());
             }
         }
     }
 
     /// Adds the results of `reads` to `merge`. Returns false if the search time ran out, which ends the merge.
-    async fn read_for(
+    async fn feed_merge(
         &self,
         merge: &mut Merge,
-        passed: &mut Passed,
+        passed: &mut TrimCounter,
         reads: Vec<(PartitionId, ReadRange)>,
-        time: Option<SearchTime>,
+        time: Option<SearchTimer>,
     ) -> Result<bool, ReadError> {
         if let Some(search) = self.plan.search.as_deref() {
             for (partition, range) in &reads {
-                passed.settle(&self.reader.database, search, *partition, range.start).await?;
+                passed.count_up_to(&self.reader.database, search, *partition, range.start).await?;
             }
         }
         // Box each read future, because it is large and the `buffered` combinator would otherwise copy it several
@@ -229,15 +232,16 @@ impl Ordered<'_> {
             if range.max_events > 1 && self.reader.database.is_remote(partition) {
                 range.max_events += range.max_events / 2 + ORDERED_SPARE_EVENTS.get();
             }
-            Box::pin(self.read_one(partition, range)).map(move |read| (partition, range, read))
+            Box::pin(self.read_partition(partition, range))
+                .map(move |read| (partition, range, read))
         };
         let mut results = std::pin::pin!(read_each(&self.reader.database, reads, read));
         while let Some((partition, range, read)) = results.next().await {
-            let Part { events, read_to, trimmed } = read?;
+            let PartitionBatch { events, read_to, trimmed } = read?;
             // A read that makes no progress means that the bucket's log was replaced or repaired after the partition's
             // end was looked up.
             if read_to == range.start {
-                return Err(self.reader.database.log_replaced(partition));
+                return Err(self.reader.database.log_replaced_error(partition));
             }
             let is_unfinished = events.is_empty() && read_to <= range.end;
             merge.add(partition, events, read_to);
@@ -247,7 +251,7 @@ impl Ordered<'_> {
                 // When the search time is over, stop only after a step that found no match, because such a step
                 // advances the cursor. Matches that are not on the page yet must be found again by the next request, so
                 // stopping after a match could make every request repeat the same work.
-                if is_unfinished && time.is_over(&self.reader.io) {
+                if is_unfinished && time.is_expired(&self.reader.io) {
                     return Ok(false);
                 }
             }
@@ -256,7 +260,11 @@ impl Ordered<'_> {
     }
 
     /// Reads the next events of a partition within `range`. With a filter, returns only the matching events.
-    async fn read_one(&self, partition: PartitionId, range: ReadRange) -> Result<Part, ReadError> {
+    async fn read_partition(
+        &self,
+        partition: PartitionId,
+        range: ReadRange,
+    ) -> Result<PartitionBatch, ReadError> {
         let Some(search) = self.plan.search.as_deref() else {
             let store = &self.reader.database;
             let events = store.read_timed(partition, range).await?;
@@ -271,14 +279,14 @@ impl Ordered<'_> {
                 }
                 None => range.start,
             };
-            return Ok(Part { events, read_to, trimmed: 0 });
+            return Ok(PartitionBatch { events, read_to, trimmed: 0 });
         };
-        let Reader { io, database, .. } = self.reader;
+        let ReadContext { io, database, .. } = self.reader;
         let found = match self.plan.is_whole {
-            true => Box::pin(search_whole(io, database, partition, search, range)).await?,
+            true => Box::pin(search_transactions(io, database, partition, search, range)).await?,
             false => Box::pin(search_partition(self.reader, partition, search, range)).await?,
         };
         let events = found.append_times_ns.into_iter().zip(found.events).collect();
-        Ok(Part { events, read_to: found.next, trimmed: found.trimmed })
+        Ok(PartitionBatch { events, read_to: found.next, trimmed: found.trimmed })
     }
 }

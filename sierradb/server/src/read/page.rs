@@ -8,7 +8,7 @@ use sierradb::{EventRecord, TimedEvent};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::reply::{PageHead, write_positioned};
 
-use crate::base::event::view;
+use crate::base::event_view::view;
 use crate::base::knobs::PAGE_TURN_BYTES;
 use crate::data::positions::position_of;
 
@@ -31,7 +31,7 @@ impl Page {
         Self { bytes: BytesMut::zeroed(HEAD_ROOM), dialect, items: 0, trimmed: 0, turn: HEAD_ROOM }
     }
 
-    pub(super) fn items(&self) -> usize {
+    pub(super) fn item_count(&self) -> usize {
         self.items
     }
 
@@ -80,7 +80,7 @@ impl Page {
     }
 
     /// Yields to other tasks if at least `PAGE_TURN_BYTES` were written since the last yield.
-    pub(super) async fn take_turn(&mut self) {
+    pub(super) async fn maybe_yield(&mut self) {
         if self.bytes.len() - self.turn >= PAGE_TURN_BYTES.get() {
             self.turn = self.bytes.len();
             tokio::task::yield_now().await;
@@ -91,13 +91,13 @@ impl Page {
     pub(super) fn finish(mut self, head: PageHead<'_>) -> BytesMut {
         let trimmed = self.trimmed;
         head.write_end(&mut Encoder::new(&mut self.bytes, self.dialect), trimmed);
-        self.prepend(|sink, events| head.write_start(sink, events, trimmed))
+        self.prepend_header(|sink, events| head.write_start(sink, events, trimmed))
     }
 
     /// Writes the reply header in front of the items by calling `head` with the item count, and returns the reply.
-    pub(super) fn prepend(self, head: impl FnOnce(&mut Encoder<'_>, usize)) -> BytesMut {
+    pub(super) fn prepend_header(self, head: impl FnOnce(&mut Encoder<'_>, usize)) -> BytesMut {
         let Self { mut bytes, dialect, items, .. } = self;
-        let mut before = encoded(dialect, |sink| head(sink, items));
+        let mut before = encode_reply(dialect, |sink| head(sink, items));
         match HEAD_ROOM.checked_sub(before.len()) {
             Some(free) => {
                 bytes.advance(free);
@@ -113,7 +113,7 @@ impl Page {
     }
 }
 
-pub(crate) fn encoded(dialect: Dialect, write: impl FnOnce(&mut Encoder<'_>)) -> BytesMut {
+pub(crate) fn encode_reply(dialect: Dialect, write: impl FnOnce(&mut Encoder<'_>)) -> BytesMut {
     let mut bytes = BytesMut::new();
     write(&mut Encoder::new(&mut bytes, dialect));
     bytes

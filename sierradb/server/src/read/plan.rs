@@ -10,7 +10,7 @@ use sierradb_protocol::Cursor;
 use sierradb_protocol::command::{AllStart, ReadSources};
 use uuid::Uuid;
 
-use crate::base::filters::HeldSearch;
+use crate::base::filter_budget::BudgetedSearch;
 use crate::base::knobs::SEARCH_TURN_MICROS;
 use crate::base::limits::SEARCH_TIME_MS;
 use crate::base::metrics::Metrics;
@@ -18,7 +18,7 @@ use crate::data::store::Store;
 
 /// The server state that read commands need.
 #[derive(Clone)]
-pub(crate) struct Reader {
+pub(crate) struct ReadContext {
     pub(crate) io: Io,
     pub(crate) database: Store,
     /// If the database was restored from a backup, the positions at which its history diverges from the original
@@ -32,8 +32,8 @@ pub(crate) struct Reader {
 
 /// One read of several streams or partitions.
 pub(crate) struct ReadPlan {
-    pub(crate) start: Start,
-    pub(crate) search: Option<HeldSearch>,
+    pub(crate) start: ReadStart,
+    pub(crate) search: Option<BudgetedSearch>,
     pub(crate) count: u64,
     pub(crate) max_bytes: usize,
     pub(crate) block_ms: Option<u64>,
@@ -49,7 +49,7 @@ pub(crate) struct ReadPlan {
 }
 
 /// The start positions of a read. The variant also determines the reply format.
-pub(crate) enum Start {
+pub(crate) enum ReadStart {
     Sources(ReadSources),
     Key {
         key: Uuid,
@@ -65,13 +65,13 @@ pub(crate) enum Start {
 
 /// The time budget of a filtered read. A blocking read gets a new budget each time that it wakes up and searches again.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SearchTime {
+pub(super) struct SearchTimer {
     started: Mono,
     limit: Duration,
     yielded: Mono,
 }
 
-impl SearchTime {
+impl SearchTimer {
     pub(super) fn start(io: &Io) -> Self {
         let limit = Duration::from_millis(io.knob(site!("search.time_ms"), SEARCH_TIME_MS, 0));
         let started = io.clock().now();
@@ -79,14 +79,14 @@ impl SearchTime {
     }
 
     /// Yields to other tasks if the search has run for `SEARCH_TURN_MICROS` since it last did so.
-    pub(super) async fn take_turn(&mut self, io: &Io) {
+    pub(super) async fn maybe_yield(&mut self, io: &Io) {
         if io.clock().now().since(self.yielded) >= Duration::from_micros(SEARCH_TURN_MICROS.get()) {
             tokio::task::yield_now().await;
             self.yielded = io.clock().now();
         }
     }
 
-    pub(super) fn is_over(self, io: &Io) -> bool {
+    pub(super) fn is_expired(self, io: &Io) -> bool {
         io.clock().now().since(self.started) >= self.limit
     }
 }

@@ -1,7 +1,7 @@
 //! Reads the next streams or partitions from other nodes while a reader is still busy with the current one.
 //!
 //! Each read runs in its own task, and reserves output memory first. A result that is not taken within
-//! [`PREFETCH_KEPT`] is dropped, so a slow client holds neither memory nor content that has since been erased. Whatever
+//! [`PREFETCH_TTL`] is dropped, so a slow client holds neither memory nor content that has since been erased. Whatever
 //! is not prefetched is read in its turn.
 
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use sierradb::{EventRecord, ReadError, Source, Sources, Subject};
 use sierradb_io::{TaskName, site};
 use tokio::sync::oneshot;
 
-use super::batch::{SourceBatch, find_on};
-use super::plan::Reader;
-use crate::base::filters::HeldSearch;
+use super::batch::{SourceBatch, read_batch};
+use super::plan::ReadContext;
+use crate::base::filter_budget::BudgetedSearch;
 use crate::base::knobs::{PREFETCH_READS, REMOTE_BATCH_EVENTS, SUBSCRIPTION_BATCH_BYTES};
-use crate::base::limits::PREFETCH_KEPT;
+use crate::base::limits::PREFETCH_TTL;
 
-type Outcome = Result<SourceBatch, ReadError>;
+type BatchResult = Result<SourceBatch, ReadError>;
 
 /// The reads that one request or subscription has started early. Dropping it cancels them.
 pub(crate) struct Prefetcher<'a> {
-    reader: &'a Arc<Reader>,
-    search: Option<&'a HeldSearch>,
+    reader: &'a Arc<ReadContext>,
+    search: Option<&'a BudgetedSearch>,
     pending: Vec<Prefetch>,
     /// The size of the last batch. It is the estimate for sources whose backlog is unknown.
     last_events: usize,
@@ -32,11 +32,11 @@ struct Prefetch {
     /// The watermark of the partition before the read.
     watermark: u64,
     /// Tells the task where to send its result.
-    claim: oneshot::Sender<oneshot::Sender<Outcome>>,
+    claim: oneshot::Sender<oneshot::Sender<BatchResult>>,
 }
 
 impl<'a> Prefetcher<'a> {
-    pub(crate) fn new(reader: &'a Arc<Reader>, search: Option<&'a HeldSearch>) -> Self {
+    pub(crate) fn new(reader: &'a Arc<ReadContext>, search: Option<&'a BudgetedSearch>) -> Self {
         Self { reader, search, pending: Vec::new(), last_events: usize::MAX }
     }
 
@@ -56,7 +56,7 @@ impl<'a> Prefetcher<'a> {
             }
             let watermark = feed.watermark(source.partition);
             let max_events = wanted.min(REMOTE_BATCH_EVENTS.get());
-            if nth > 0 && !self.has(source) && store.is_remote(source.partition) {
+            if nth > 0 && !self.is_pending(source) && store.is_remote(source.partition) {
                 let prefetch = self.spawn(source, watermark, max_events);
                 self.pending.extend(prefetch);
             }
@@ -70,23 +70,23 @@ impl<'a> Prefetcher<'a> {
         }
     }
 
-    fn has(&self, source: &Source) -> bool {
+    fn is_pending(&self, source: &Source) -> bool {
         self.pending.iter().any(|it| it.source == *source)
     }
 
     fn spawn(&self, source: &Source, watermark: u64, max_events: usize) -> Option<Prefetch> {
-        let Reader { io, output, .. } = &**self.reader;
+        let ReadContext { io, output, .. } = &**self.reader;
         // Replies keep at least half of the memory that is granted without waiting.
-        let spare_bytes = output.open_bytes().checked_sub(output.max_bytes() / 4)?;
+        let spare_bytes = output.available_bytes().checked_sub(output.max_bytes() / 4)?;
         let max_bytes = SUBSCRIPTION_BATCH_BYTES.get() / 2;
-        let lease = (max_bytes <= spare_bytes).then(|| output.try_take(max_bytes))??;
-        let (claim, mut claimed) = oneshot::channel::<oneshot::Sender<Outcome>>();
+        let lease = (max_bytes <= spare_bytes).then(|| output.try_reserve(max_bytes))??;
+        let (claim, mut claimed) = oneshot::channel::<oneshot::Sender<BatchResult>>();
         let (reader, search, from) =
             (Arc::clone(self.reader), self.search.cloned(), source.clone());
         let task = async move {
             let _lease = lease;
             let mut read =
-                Box::pin(find_on(&reader, &from, search.as_deref(), max_events, max_bytes));
+                Box::pin(read_batch(&reader, &from, search.as_deref(), max_events, max_bytes));
             let (outcome, taker) = tokio::select! {
                 biased; // a cancelled read should not begin
                 taker = &mut claimed => {
@@ -98,7 +98,7 @@ impl<'a> Prefetcher<'a> {
                     if outcome.as_ref().is_ok_and(|it| size_bytes(it) > max_bytes) {
                         return;
                     }
-                    let Some(Ok(taker)) = reader.io.timeout(PREFETCH_KEPT, claimed).await else { return };
+                    let Some(Ok(taker)) = reader.io.timeout(PREFETCH_TTL, claimed).await else { return };
                     (outcome, taker)
                 }
             };
@@ -109,29 +109,29 @@ impl<'a> Prefetcher<'a> {
         Some(Prefetch { source: source.clone(), watermark, claim })
     }
 
-    /// Like [`find_on`], but uses a prefetched batch if there is one.
+    /// Like [`read_batch`], but uses a prefetched batch if there is one.
     pub(crate) async fn read(
         &mut self,
         source: &Source,
         max_events: usize,
         max_bytes: usize,
-    ) -> Outcome {
+    ) -> BatchResult {
         let early = self.take(source).await.transpose()?;
-        let batch = match early.and_then(|it| shortened(it, source, max_events, max_bytes)) {
+        let batch = match early.and_then(|it| truncate_batch(it, source, max_events, max_bytes)) {
             Some(batch) => batch,
             None => {
                 let search = self.search.map(|it| &**it);
-                find_on(self.reader, source, search, max_events, max_bytes).await?
+                read_batch(self.reader, source, search, max_events, max_bytes).await?
             }
         };
         self.last_events = batch.events.len();
         Ok(batch)
     }
 
-    async fn take(&mut self, source: &Source) -> Option<Outcome> {
+    async fn take(&mut self, source: &Source) -> Option<BatchResult> {
         let at = self.pending.iter().position(|it| it.source == *source)?;
         let Prefetch { watermark, claim, .. } = self.pending.swap_remove(at);
-        let Reader { io, database, .. } = &**self.reader;
+        let ReadContext { io, database, .. } = &**self.reader;
         // The caller assumes that a complete batch reaches the current watermark.
         let is_overtaken = database.local().watch_all().watermark(source.partition) > watermark;
         let (taker, taken) = oneshot::channel();
@@ -147,7 +147,7 @@ fn size_bytes(batch: &SourceBatch) -> usize {
 }
 
 /// Cuts a batch down to the limits of a read. Returns `None` if its count of trimmed events would then be unknown.
-fn shortened(
+fn truncate_batch(
     mut batch: SourceBatch,
     source: &Source,
     max_events: usize,

@@ -11,21 +11,21 @@ use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::reply::{PageHead, write_scan_ahead};
 use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
 
-use super::plan::Reader;
-use crate::base::event::view_in_place;
+use super::plan::ReadContext;
+use crate::base::event_view::view_borrowed;
 use crate::base::knobs::SCAN_ROOM_MAX_BYTES;
 use crate::data::store::Store;
-use crate::read::ahead::{self, Ahead};
-use crate::read::meter::Meter;
-use crate::read::page::encoded;
+use crate::read::page::encode_reply;
+use crate::read::past_end::{self, StartPastEnd};
+use crate::read::reply_budget::ReplyBudget;
 
 /// Bytes reserved for the reply header, which is known only after the events are written.
 const HEAD_ROOM: usize = 64;
 
 /// The approximate encoding overhead of one event in a reply.
-const EVENT_WORDS_BYTES: usize = 256;
+const EVENT_OVERHEAD_BYTES: usize = 256;
 
-/// The initial value of `Writer::seen`: an empty range whose bounds are both replaced when the first event is visited.
+/// The initial value of `ScanEncoder::seen`: an empty range whose bounds are both replaced when the first event is visited.
 const NOTHING_SEEN: Range<u64> = Range { start: u64::MAX, end: 0 };
 
 /// The stream or partition to scan.
@@ -50,9 +50,9 @@ impl Source {
 
     /// If `start` is greater than the position of the next event to be appended, returns where the stream or partition
     /// ends.
-    async fn find_ahead(&self, database: &Store, start: u64) -> Option<Ahead> {
+    async fn check_past_end(&self, database: &Store, start: u64) -> Option<StartPastEnd> {
         let source = sierradb::Source::new(self.partition(), self.subject(), start);
-        ahead::find(database, std::iter::once(&source)).await.pop()
+        past_end::find(database, std::iter::once(&source)).await.pop()
     }
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Scan {
 
 impl Scan {
     /// Returns the position after the last event of the source, whether or not that event is trimmed.
-    async fn end(&self) -> Result<u64, ReadError> {
+    async fn end_position(&self) -> Result<u64, ReadError> {
         let (partition, subject) = (self.source.partition(), self.source.subject());
         match self.database.next_position(partition, &subject).await {
             // Corruption hides the partition's true end. Use the local watermark, so that the events before the
@@ -86,19 +86,19 @@ impl Scan {
     }
 
     /// Runs the scan, encoding the reply as events are read.
-    pub(crate) async fn run(&self, meter: &mut Meter) -> Result<BytesMut, ReadError> {
+    pub(crate) async fn run(&self, meter: &mut ReplyBudget) -> Result<BytesMut, ReadError> {
         let Self { database, source, range, fields, dialect, ends_early, .. } = self;
         let (range, dialect) = (*range, *dialect);
         let mut bytes = BytesMut::new();
         let is_stream = matches!(source, Source::Stream(..));
-        let mut writer = Writer::new(&mut bytes, *fields, dialect, is_stream, meter);
+        let mut writer = ScanEncoder::new(&mut bytes, *fields, dialect, is_stream, meter);
         // To count the trimmed events that follow the last visible event, the source's end position must be looked up
         // before the read. A stream has such events only if it is fully trimmed, so a stream scan skips the lookup at
         // first, and repeats the read with it if the result is empty.
         let (mut needs_end, mut end) = (!is_stream && database.may_have_trims(), 0);
         let mut visited = loop {
             if needs_end {
-                end = Box::pin(self.end()).await?;
+                end = Box::pin(self.end_position()).await?;
                 if is_stream && end <= range.start {
                     break Visited { events: 0, has_more: false };
                 }
@@ -121,8 +121,8 @@ impl Scan {
         writer
             .finish(&visited, if trimmed > 0 && self.hides_trimmed.is_on() { 0 } else { trimmed });
         let is_beyond = visited.events == 0 && !visited.has_more && range.start <= range.end;
-        if is_beyond && let Some(ahead) = source.find_ahead(database, range.start).await {
-            return Ok(encoded(dialect, |sink| write_scan_ahead(sink, ahead.end)));
+        if is_beyond && let Some(ahead) = source.check_past_end(database, range.start).await {
+            return Ok(encode_reply(dialect, |sink| write_scan_ahead(sink, ahead.end)));
         }
         Ok(bytes)
     }
@@ -130,14 +130,14 @@ impl Scan {
 
 /// Answers a stream scan from the stream cache, if this is a single-node server and all requested events are cached.
 /// Otherwise returns `Err` with an estimate of the number of events that the scan will read.
-pub(crate) fn from_cache(
-    reader: &Reader,
+pub(crate) fn scan_from_cache(
+    reader: &ReadContext,
     partition: PartitionId,
     stream_id: &StreamId,
     range: ReadRange,
     fields: Option<FieldList>,
     dialect: Dialect,
-    meter: &mut Meter,
+    meter: &mut ReplyBudget,
 ) -> Result<BytesMut, u64> {
     let most = range.max_events as u64;
     if reader.database.node().is_some() {
@@ -148,7 +148,7 @@ pub(crate) fn from_cache(
     }
 
     let mut bytes = BytesMut::new();
-    let mut writer = Writer::new(&mut bytes, fields, dialect, true, meter);
+    let mut writer = ScanEncoder::new(&mut bytes, fields, dialect, true, meter);
     match reader.database.local().try_visit_stream(partition, stream_id, range, &mut writer) {
         // Fall back to `Scan::run` for an empty result, because only that path counts trimmed events and reports a
         // start position beyond the stream's end.
@@ -161,7 +161,7 @@ pub(crate) fn from_cache(
             let trimmed = count_trimmed(range, 0, writer.seen.clone(), &visited);
             visited.has_more &= !mutant!(reader.io, scan_ends_early);
             writer.finish(&visited, trimmed);
-            if meter.is_short() { Err(most) } else { Ok(bytes) }
+            if meter.is_exhausted() { Err(most) } else { Ok(bytes) }
         }
         Immediate::Uncached(events) => Err(events),
         Immediate::Unknown => Err(most),
@@ -183,14 +183,14 @@ fn count_trimmed(range: ReadRange, end: u64, seen: Range<u64>, visited: &Visited
 }
 
 /// Encodes a scan reply: first the events, and then the header, which goes in front of them.
-struct Writer<'a> {
+struct ScanEncoder<'a> {
     encoder: Encoder<'a>,
     /// The event fields selected with `FIELDS`, or `None` to write each event as a full map.
     fields: Option<FieldList>,
     /// The expected number of events. It is used to preallocate the buffer when the first event is written, and is then
     /// set to 0.
     expected: usize,
-    meter: &'a mut Meter,
+    meter: &'a mut ReplyBudget,
     /// The size of the events that were dropped for lack of output memory.
     left_out: usize,
     /// Whether a stream is scanned, so that positions are stream versions instead of partition sequences.
@@ -199,7 +199,7 @@ struct Writer<'a> {
     seen: Range<u64>,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> ScanEncoder<'a> {
     /// Starts a reply in `bytes`, which must be empty. The first event allocates the buffer.
     #[inline]
     fn new(
@@ -207,7 +207,7 @@ impl<'a> Writer<'a> {
         fields: Option<FieldList>,
         dialect: Dialect,
         is_stream: bool,
-        meter: &'a mut Meter,
+        meter: &'a mut ReplyBudget,
     ) -> Self {
         let encoder = Encoder::new(bytes, dialect);
         let mut writer = Self {
@@ -219,7 +219,7 @@ impl<'a> Writer<'a> {
             is_stream,
             seen: NOTHING_SEEN,
         };
-        writer.encoder.reserve_head(HEAD_ROOM);
+        writer.encoder.reserve_header(HEAD_ROOM);
         writer
     }
 
@@ -228,11 +228,11 @@ impl<'a> Writer<'a> {
     fn finish(mut self, visited: &Visited, trimmed: u64) {
         let head = PageHead::Scan { has_more: visited.has_more };
         head.write_end(&mut self.encoder, trimmed);
-        self.encoder.put_head(HEAD_ROOM, |sink| head.write_start(sink, visited.events, trimmed));
+        self.encoder.put_header(HEAD_ROOM, |sink| head.write_start(sink, visited.events, trimmed));
     }
 }
 
-impl EventVisitor for Writer<'_> {
+impl EventVisitor for ScanEncoder<'_> {
     fn expect(&mut self, events: usize) {
         self.expected = events;
     }
@@ -241,19 +241,19 @@ impl EventVisitor for Writer<'_> {
         let position = if self.is_stream { event.stream_version } else { event.partition_sequence };
         self.seen = self.seen.start.min(position)..self.seen.end.max(position + 1);
         let len = match self.fields {
-            Some(_) => view_in_place(event).encoded_len(self.fields),
-            None => event.data_len() + EVENT_WORDS_BYTES,
+            Some(_) => view_borrowed(event).encoded_len(self.fields),
+            None => event.data_len() + EVENT_OVERHEAD_BYTES,
         };
-        if !self.meter.allows(self.encoder.total_len() + self.left_out + len) {
+        if !self.meter.try_reserve(self.encoder.total_len() + self.left_out + len) {
             self.left_out += len;
             return;
         }
         if self.expected > 0 {
             // Estimate the reply size from the first event, because a stream's events often have similar sizes.
-            let each = view_in_place(event).encoded_len(self.fields);
+            let each = view_borrowed(event).encoded_len(self.fields);
             let room = each.saturating_mul(std::mem::take(&mut self.expected));
             self.encoder.expect(room.saturating_add(HEAD_ROOM).min(SCAN_ROOM_MAX_BYTES.get()));
         }
-        view_in_place(event).write(self.fields, &mut self.encoder);
+        view_borrowed(event).write(self.fields, &mut self.encoder);
     }
 }

@@ -9,7 +9,7 @@
 pub(crate) mod conn;
 pub(crate) mod handler;
 pub(crate) mod memory;
-mod peers;
+mod peer_requests;
 pub(crate) mod pubsub;
 pub(crate) mod session;
 pub(crate) mod shared;

@@ -9,26 +9,26 @@ use sierradb_net::{ClientCounts, OutputBudget};
 
 use crate::base::clients::Clients;
 use crate::base::config::Config;
-use crate::base::debug::Debug;
-use crate::base::filters::Filters;
+use crate::base::debug::DebugLogs;
+use crate::base::filter_budget::FilterBudget;
 use crate::base::metrics::Metrics;
-use crate::base::slow::Slow;
-use crate::base::tuning::Tuning;
+use crate::base::runtime_settings::RuntimeSettings;
+use crate::base::slow_log::SlowLog;
 use crate::data::store::Store;
-use crate::read::plan::Reader;
-use crate::read::times::Times;
+use crate::read::plan::ReadContext;
+use crate::read::timestamp_cache::TimestampCache;
 use crate::serve::conn::Tls;
-use crate::serve::handler::Mistakes;
-use crate::serve::memory::budget::Budget;
-use crate::serve::memory::stream_lists::StreamLists;
-use crate::serve::memory::uploads::Uploads;
-use crate::serve::pubsub::Bridge;
-use crate::serve::subscription::lag::Positions;
-use crate::serve::subscription::turns::Turns;
-use crate::services::groups::Groups;
-use crate::services::removal::Removals;
-use crate::services::users::denials::Denials;
-use crate::services::users::logins::Logins;
+use crate::serve::handler::UsageWarnings;
+use crate::serve::memory::budget::AppendBudget;
+use crate::serve::memory::stream_lists::StreamListBudget;
+use crate::serve::memory::uploads::UploadSlots;
+use crate::serve::pubsub::PubSubRegistry;
+use crate::serve::subscription::lag::LagRegistry;
+use crate::serve::subscription::scheduler::ReadScheduler;
+use crate::services::groups::GroupService;
+use crate::services::removal::RemovalService;
+use crate::services::users::denials::DenialLog;
+use crate::services::users::login_throttle::LoginThrottle;
 use crate::services::users::{UserService, Users};
 
 /// The server state that all connections and background tasks share.
@@ -36,49 +36,49 @@ pub(crate) struct Shared {
     pub(crate) io: Io,
     pub(crate) config: Config,
     pub(crate) database: Store,
-    pub(crate) reader: Arc<Reader>,
+    pub(crate) reader: Arc<ReadContext>,
     pub(crate) clients: Arc<Clients>,
     /// The counts of open, accepted and rejected connections.
     pub(crate) counts: Arc<ClientCounts>,
     pub(crate) metrics: Arc<Metrics>,
     /// The slow log and the latency spikes.
-    pub(crate) slow: Slow,
+    pub(crate) slow_log: SlowLog,
     /// The users and their permissions.
     pub(crate) users: Arc<Users>,
     /// The denied requests that `ACL LOG` shows.
-    pub(crate) denials: Denials,
+    pub(crate) denials: DenialLog,
     /// The throttle for failed logins.
-    pub(crate) logins: Logins,
+    pub(crate) logins: LoginThrottle,
     /// The settings that `CONFIG SET` can change.
-    pub(crate) tuning: Arc<Tuning>,
+    pub(crate) settings: Arc<RuntimeSettings>,
     /// The registry of pub/sub subscriptions.
-    pub(crate) bridge: Bridge,
-    pub(crate) groups: Arc<Groups>,
-    pub(crate) removals: Arc<Removals>,
+    pub(crate) pubsub: PubSubRegistry,
+    pub(crate) groups: Arc<GroupService>,
+    pub(crate) removals: Arc<RemovalService>,
     pub(crate) user_service: Arc<UserService>,
     /// The connection that ran the most recent scan.
     pub(crate) last_scan: LastScan,
     /// The timestamp cache of `ESEEK` and `EPSEEK`.
-    pub(crate) times: Times,
+    pub(crate) timestamps: TimestampCache,
     /// The memory budget for in-flight appends.
-    pub(crate) budget: Budget,
+    pub(crate) budget: AppendBudget,
     /// The permits that limit how many large requests are received concurrently.
-    pub(crate) uploads: Uploads,
-    pub(crate) stream_lists: StreamLists,
+    pub(crate) uploads: UploadSlots,
+    pub(crate) stream_lists: StreamListBudget,
     /// The memory budget for the large filters of subscriptions and reads.
-    pub(crate) filters: Filters,
+    pub(crate) filters: FilterBudget,
     /// The rate limiter for log warnings about likely client mistakes.
-    pub(crate) mistakes: Mistakes,
+    pub(crate) usage_warnings: UsageWarnings,
     /// The memory budget for unsent output.
     pub(crate) output: OutputBudget,
     /// The scheduler for subscriptions that have events to read.
-    pub(crate) turns: Turns,
+    pub(crate) turns: ReadScheduler,
     /// The positions of subscriptions, for lag metrics.
-    pub(crate) positions: Positions,
+    pub(crate) positions: LagRegistry,
     /// The TLS state, if TLS is enabled for clients.
     pub(crate) tls: Option<Arc<Tls>>,
     /// The recorder of requests and events for debug bundles.
-    pub(crate) debug: Debug,
+    pub(crate) debug: DebugLogs,
     /// The peer id that identifies this data directory.
     pub(crate) peer_id: String,
     /// A random id of 40 hex digits, generated at each start.
@@ -95,7 +95,7 @@ pub(crate) struct LastScan(AtomicU64);
 
 impl LastScan {
     /// Records a scan by connection `client`, and returns whether the previous scan came from another connection.
-    pub(crate) fn is_shared_by(&self, client: u64) -> bool {
+    pub(crate) fn record_client(&self, client: u64) -> bool {
         // `Relaxed` is enough, because the value is only a hint.
         self.0.swap(client, Ordering::Relaxed) != client
     }

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use clap::CommandFactory;
 use sierradb_protocol::command::table::COMMANDS;
 use sierradb_protocol::command::{Spec, syntax};
-use sierradb_server::config::keys::{COMPATIBILITY_KEYS, KEYS, Key, Kind};
+use sierradb_server::config::keys::{KEYS, Key, OBSOLETE_KEYS, ValueKind};
 use sierradb_server::flags::Flags;
 
 /// The hand-written pages that describe the commands, in the order of the index.
@@ -119,19 +119,19 @@ fn configuration_reference_page_is_up_to_date() {
         let default = default.filter(|default| !default.is_empty());
         let default = default.map(|default| format!("`{default}`")).unwrap_or_default();
         let range = match kind {
-            Kind::Number { min, max } if *max >= i64::MAX.unsigned_abs() => match min {
+            ValueKind::Number { min, max } if *max >= i64::MAX.unsigned_abs() => match min {
                 0 => String::new(),
                 min => format!("at least {min}"),
             },
-            Kind::Number { min, max } => format!("{min} to {max}"),
-            Kind::Word(words) => format!("`{}`", words.join("`, `")),
-            Kind::Switch => "`true`, `false`".to_owned(),
-            Kind::Text | Kind::Secret | Kind::List => String::new(),
+            ValueKind::Number { min, max } => format!("{min} to {max}"),
+            ValueKind::Word(words) => format!("`{}`", words.join("`, `")),
+            ValueKind::Switch => "`true`, `false`".to_owned(),
+            ValueKind::Text | ValueKind::Secret | ValueKind::List => String::new(),
         };
         writeln!(text, "| `{name}` | {default} | {range} | {}. |", help.replace('|', "\\|"))
             .unwrap();
     }
-    let former: Vec<_> = COMPATIBILITY_KEYS.iter().map(|key| format!("`{key}`")).collect();
+    let former: Vec<_> = OBSOLETE_KEYS.iter().map(|key| format!("`{key}`")).collect();
     writeln!(
         text,
         "\n## Obsolete settings\n\nThe server accepts these settings so that older configuration files still load. It \

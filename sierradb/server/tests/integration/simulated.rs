@@ -99,8 +99,8 @@ impl SimServer {
 
     /// Runs `work`, and returns its result and its duration in simulated time.
     pub(crate) async fn timed<T>(&self, work: impl Future<Output = T>) -> (T, Duration) {
-        let before = self.host.world_time();
-        (work.await, self.host.world_time() - before)
+        let before = self.host.sim_time();
+        (work.await, self.host.sim_time() - before)
     }
 
     /// Runs `work`, and asserts that it takes less than `limit_ms` of simulated time.

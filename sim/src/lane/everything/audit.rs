@@ -9,25 +9,25 @@ use sierradb_protocol::{
 use turmoil::Sim;
 use uuid::Uuid;
 
-use super::cache_equal::{self, Logged};
-use super::fleet::Standing;
+use super::fleet::MemberStatus;
 use super::node::Node;
-use super::run::Course;
+use super::run::Simulation;
+use super::stream_cache::{self, LoggedEvents};
 use super::{leaks, replicas, wake};
-use crate::config::Trouble;
+use crate::config::FaultClass;
 use crate::disks::DIR;
-use crate::net::WorldNet;
+use crate::net::TurmoilNet;
 use crate::oracle::removals::REMOVABLE;
-use crate::oracle::{erased, index_scan, mandates, notes};
-use crate::roles::words;
+use crate::oracle::{erased, index_scan, notes, removal_permits};
+use crate::roles::split_args;
 use crate::trace::{AUDIT, Actor};
-use crate::violation::{Checked, Violation, require};
-use crate::workload::answer::{self, Awaited};
-use crate::workload::judge::Scan;
-use crate::workload::plan::{ClientPlan, EventPlan, Expect, Request, Step};
+use crate::violation::{CheckResult, Violation, require};
+use crate::workload::checks::Scan;
+use crate::workload::context::{RunContext, now_us, sleep_ms, timeout_after};
+use crate::workload::plan::{ClientPlan, EventPlan, RelativeVersion, Request, Step};
+use crate::workload::replies::{self, PendingReply};
 use crate::workload::session::{PORT, Session};
-use crate::workload::stage::{Stage, now_us, sleep_ms, within_ms};
-use crate::workload::wire::Wire;
+use crate::workload::wire::RespConnection;
 
 /// Base time limit of the audit. It is extended for each stored event.
 const LIMIT_MS: u64 = 60_000;
@@ -36,22 +36,26 @@ const LIMIT_MS: u64 = 60_000;
 const REPAIRED_WITHIN_S: u64 = 20;
 
 /// Time limit for one reply.
-const ANSWER_MS: u64 = 10_000;
+const REPLY_TIMEOUT_MS: u64 = 10_000;
 
 /// Number of events requested per scan.
 const SCAN_COUNT: u64 = 500;
 
 /// Number of pipelined lookups by event id.
-const BY_ID: usize = 100;
+const PIPELINED_LOOKUPS: usize = 100;
 
 /// Maximum number of streams to read. If there are more, the audit samples them.
 const STREAMS: usize = 200;
 
 /// Appends an event under every partition key, then reads all events back and checks them.
-pub(super) fn run(course: &mut Course<'_>, sim: &mut Sim<'_>, nodes: &mut [Node]) -> Checked {
-    let stage = Rc::clone(&course.stage);
-    let event = EventPlan { stream: 0, expect: Expect::Any, len: 10 };
-    let keys = 0..u32::try_from(stage.world.places.homes.len()).unwrap_or(0);
+pub(super) fn run(
+    course: &mut Simulation<'_>,
+    sim: &mut Sim<'_>,
+    nodes: &mut [Node],
+) -> CheckResult {
+    let ctx = Rc::clone(&course.ctx);
+    let event = EventPlan { stream: 0, expect: RelativeVersion::Any, len: 10 };
+    let keys = 0..u32::try_from(ctx.world.keyspace.keys.len()).unwrap_or(0);
     let step = |key| Step {
         number: key,
         wait_ms: 0,
@@ -64,99 +68,100 @@ pub(super) fn run(course: &mut Course<'_>, sim: &mut Sim<'_>, nodes: &mut [Node]
         hangs_up: false,
     };
     let plan = ClientPlan { steps: keys.map(step).collect(), ..ClientPlan::default() };
-    let net = WorldNet::new(0, 0);
-    let session = Session::new(Rc::clone(&stage), usize::from(AUDIT), plan, net);
+    let net = TurmoilNet::new(0, 0);
+    let session = Session::new(Rc::clone(&ctx), usize::from(AUDIT), plan, net);
     sim.client("audit", async move {
-        let acks = stage.acks.get();
+        let acks = ctx.acks.get();
         session.run().await;
-        let result = match check_acks(&stage, acks) {
-            Ok(()) => read_back(&stage).await,
+        let result = match check_acks(&ctx, acks) {
+            Ok(()) => read_back(&ctx).await,
             Err(violation) => Err(violation),
         };
         if let Err(violation) = result {
-            stage.report(violation, now_us());
+            ctx.report_violation(violation, now_us());
         }
         Ok(())
     });
-    course.introduce(sim, "audit", Actor::Client(AUDIT));
+    course.register_host(sim, "audit", Actor::Client(AUDIT));
     for node in nodes.iter() {
         sim.set_link_latency("audit", node.name.as_str(), std::time::Duration::from_millis(1));
     }
-    course.until_done(sim, nodes, LIMIT_MS)
+    course.run_until_done(sim, nodes, LIMIT_MS)
 }
 
 /// Checks that the append to each key was acknowledged, unless data was permanently corrupted.
-fn check_acks(stage: &Stage, before: u64) -> Checked {
-    let world = &stage.world;
-    if !world.is_whole() {
+fn check_acks(ctx: &RunContext, before: u64) -> CheckResult {
+    let world = &ctx.world;
+    if !world.expects_all_readable() {
         return Ok(());
     }
-    let (acks, due) = (stage.acks.get() - before, world.places.homes.len() as u64);
+    let (acks, due) = (ctx.acks.get() - before, world.keyspace.keys.len() as u64);
     crate::violation::require(acks == due, "liveness", "refused", || {
         format!("a healthy server acknowledged {acks} of {due} appends")
     })
 }
 
 /// A connection that the audit reads through.
-pub(super) struct Reader<'a> {
-    stage: &'a Stage,
-    wire: Wire,
-    logged: Logged,
+pub(super) struct AuditClient<'a> {
+    ctx: &'a RunContext,
+    wire: RespConnection,
+    logged: LoggedEvents,
 }
 
-async fn read_back(stage: &Stage) -> Checked {
-    let mut reader = Reader::connect(stage).await?;
-    let world = &stage.world;
-    if world.trouble != Trouble::Lying {
-        world.ghost.borrow_mut().advance(&world.disks, &world.ledger.borrow())?;
+async fn read_back(ctx: &RunContext) -> CheckResult {
+    let mut reader = AuditClient::connect(ctx).await?;
+    let world = &ctx.world;
+    if world.trouble != FaultClass::Lying {
+        world.disk_log.borrow_mut().read_new_frames(&world.disks, &world.ledger.borrow())?;
     }
-    let is_exact = world.is_whole();
+    let is_exact = world.expects_all_readable();
     if world.has_removals {
-        let removals = &mut world.ghost.borrow_mut().removals;
+        let removals = &mut world.disk_log.borrow_mut().removals;
         removals.settled = removals.counts();
     }
-    if is_exact && stage.fleet.spec.seed.is_multiple_of(2) {
-        replicas::compare(stage).await?; // in the other runs, the reads below meet the corruption
+    if is_exact && ctx.fleet.spec.seed.is_multiple_of(2) {
+        replicas::compare(ctx).await?; // in the other runs, the reads below meet the corruption
     }
-    reader.events().await?;
+    reader.check_lookups().await?;
     let partitions: Vec<u16> =
-        world.ghost.borrow().progress().sequences().keys().copied().collect();
+        world.disk_log.borrow().next_positions().sequences().keys().copied().collect();
     for partition in &partitions {
-        reader.partition(*partition, is_exact).await?;
+        reader.check_partition(*partition, is_exact).await?;
     }
-    if is_exact && !world.disks.is_one() {
-        reader.until_repaired().await?;
+    if is_exact && !world.disks.is_unreplicated() {
+        reader.wait_for_repair().await?;
         for partition in partitions {
-            reader.partition(partition, is_exact).await?;
-            reader.is_whole().await?;
+            reader.check_partition(partition, is_exact).await?;
+            reader.check_no_quarantine().await?;
         }
     }
-    let mut streams: Vec<_> = world.ghost.borrow().progress().versions().keys().cloned().collect();
+    let mut streams: Vec<_> =
+        world.disk_log.borrow().next_positions().versions().keys().cloned().collect();
     streams.retain(|it| !it.1.starts_with(REMOVABLE)); // the role `forget` has read them
     for stream in streams.iter().step_by(streams.len().div_ceil(STREAMS).max(1)) {
-        reader.stream(stream, is_exact).await?;
+        reader.check_stream(stream, is_exact).await?;
     }
     if !is_exact {
         return Ok(());
     }
     world.check_order()?;
-    notes::check_manifests(stage, true)?;
-    if !stage.fleet.spec.seed.is_multiple_of(2) {
-        replicas::compare(stage).await?;
+    notes::check_manifests(ctx, true)?;
+    if !ctx.fleet.spec.seed.is_multiple_of(2) {
+        replicas::compare(ctx).await?;
     }
-    mandates::check(stage)?;
-    for machine in stage.fleet.with_standing(Standing::Member) {
-        let host = &stage.fleet.machine(machine).host;
-        erased::require_gone(
+    removal_permits::check(ctx)?;
+    for machine in ctx.fleet.with_status(MemberStatus::Member) {
+        let host = &ctx.fleet.machine(machine).host;
+        erased::require_erased(
             "came-back",
             host,
             erased::files_in(host, DIR.as_ref()),
-            &stage.purged.borrow(),
+            &ctx.purged.borrow(),
         )?;
     }
-    cache_equal::check(stage, &reader.logged).await?;
-    leaks::look(stage).await?;
-    wake::check(stage).await
+    stream_cache::check(ctx, &reader.logged).await?;
+    leaks::check(ctx).await?;
+    wake::check(ctx).await
 }
 
 /// Describes why a connection attempt failed.
@@ -173,32 +178,35 @@ impl<T> ErrText for Option<Result<T, sierradb_io::NetError>> {
     }
 }
 
-fn unread(why: String) -> Violation {
+fn read_back_violation(why: String) -> Violation {
     Violation::new("liveness", "read-back", why)
 }
 
 /// Returns the description of a forward scan from `start` to the last event.
-fn whole(what: &str, partition: u16, start: u64, floor: u64) -> Scan {
+fn scan_to_end(what: &str, partition: u16, start: u64, floor: u64) -> Scan {
     Scan { what: what.to_owned(), partition, start, floor, is_backward: false, last: None }
 }
 
-impl<'a> Reader<'a> {
+impl<'a> AuditClient<'a> {
     /// Connects to the server of the first cluster member.
-    pub(super) async fn connect(stage: &'a Stage) -> Checked<Self> {
-        Self::connect_to(stage, stage.fleet.member(0)).await
+    pub(super) async fn connect(ctx: &'a RunContext) -> CheckResult<Self> {
+        Self::connect_to(ctx, ctx.fleet.member(0)).await
     }
 
     /// Connects to the server on `machine`.
-    pub(super) async fn connect_to(stage: &'a Stage, machine: usize) -> Checked<Self> {
-        let name = &stage.fleet.machine(machine).name;
-        let stream = within_ms(ANSWER_MS, WorldNet::new(1, 0).dial(name, PORT)).await;
+    pub(super) async fn connect_to(ctx: &'a RunContext, machine: usize) -> CheckResult<Self> {
+        let name = &ctx.fleet.machine(machine).name;
+        let stream = timeout_after(REPLY_TIMEOUT_MS, TurmoilNet::new(1, 0).dial(name, PORT)).await;
         match stream {
             Some(Ok(stream)) => {
-                let mut reader =
-                    Reader { stage, wire: Wire::new(stream), logged: Logged::default() };
-                if let Some((user, password)) = stage.login.clone() {
+                let mut reader = AuditClient {
+                    ctx,
+                    wire: RespConnection::new(stream),
+                    logged: LoggedEvents::default(),
+                };
+                if let Some((user, password)) = ctx.login.clone() {
                     let auth = Auth { user: Some(user.into()), password: password.into() };
-                    reader.ask(Command::Auth(auth)).await?;
+                    reader.request(Command::Auth(auth)).await?;
                 }
                 Ok(reader)
             }
@@ -209,54 +217,57 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) async fn ask(&mut self, command: Command) -> Checked<Value> {
+    pub(super) async fn request(&mut self, command: Command) -> CheckResult<Value> {
         self.send(&[command]).await?;
-        self.next().await
+        self.next_value().await
     }
 
-    pub(super) async fn send(&mut self, commands: &[Command]) -> Checked {
+    pub(super) async fn send(&mut self, commands: &[Command]) -> CheckResult {
         let requests: Vec<_> = commands.iter().map(Command::to_args).collect();
-        self.wire.send(&requests).await.map_err(|error| unread(error.to_string()))
+        self.wire.send(&requests).await.map_err(|error| read_back_violation(error.to_string()))
     }
 
-    pub(super) async fn ask_line(&mut self, line: &str) -> Checked<Value> {
+    pub(super) async fn request_line(&mut self, line: &str) -> CheckResult<Value> {
         self.send_line(line).await?;
-        self.next().await
+        self.next_value().await
     }
 
-    pub(super) async fn send_line(&mut self, line: &str) -> Checked {
-        self.wire.send(&[words(line)]).await.map_err(|error| unread(error.to_string()))
+    pub(super) async fn send_line(&mut self, line: &str) -> CheckResult {
+        self.wire
+            .send(&[split_args(line)])
+            .await
+            .map_err(|error| read_back_violation(error.to_string()))
     }
 
     /// Waits for the server's next reply or push message.
-    pub(super) async fn next(&mut self) -> Checked<Value> {
-        match within_ms(ANSWER_MS, self.wire.next()).await {
-            Some(value) => value.map_err(|error| unread(error.to_string())),
-            None => Err(unread(format!("no reply within {ANSWER_MS} ms"))),
+    pub(super) async fn next_value(&mut self) -> CheckResult<Value> {
+        match timeout_after(REPLY_TIMEOUT_MS, self.wire.next()).await {
+            Some(value) => value.map_err(|error| read_back_violation(error.to_string())),
+            None => Err(read_back_violation(format!("no reply within {REPLY_TIMEOUT_MS} ms"))),
         }
     }
 
     /// Looks up every event by its id.
-    async fn events(&mut self) -> Checked {
-        let ids = self.stage.world.ledger.borrow().ids().to_vec();
-        for ids in ids.chunks(BY_ID) {
+    async fn check_lookups(&mut self) -> CheckResult {
+        let ids = self.ctx.world.ledger.borrow().ids().to_vec();
+        for ids in ids.chunks(PIPELINED_LOOKUPS) {
             let get = |id: &u128| Command::EGet(EGet { event_id: Uuid::from_u128(*id) });
             let commands: Vec<_> = ids.iter().map(get).collect();
             self.send(&commands).await?;
             for id in ids.iter().copied() {
-                let place = |id| self.stage.world.ledger.borrow().place(id).map(|it| it.partition);
-                let awaited = Awaited::Event { id, pinned: place(id) };
-                let value = self.next().await?;
-                answer::take(self.stage, usize::from(AUDIT), awaited, &value)?;
+                let place = |id| self.ctx.world.ledger.borrow().position(id).map(|it| it.partition);
+                let awaited = PendingReply::Event { id, pinned: place(id) };
+                let value = self.next_value().await?;
+                replies::check_reply(self.ctx, usize::from(AUDIT), awaited, &value)?;
             }
         }
         Ok(())
     }
 
     /// Waits until the server has repaired the corruption that reading all partitions has revealed.
-    async fn until_repaired(&mut self) -> Checked {
+    async fn wait_for_repair(&mut self) -> CheckResult {
         for _ in 0..REPAIRED_WITHIN_S {
-            if self.is_whole().await.is_ok() {
+            if self.check_no_quarantine().await.is_ok() {
                 return Ok(());
             }
             sleep_ms(1_000).await;
@@ -266,23 +277,23 @@ impl<'a> Reader<'a> {
 
     /// Checks that the server has quarantined no data as corrupt, which shows that it served the reads without help
     /// from other replicas.
-    async fn is_whole(&mut self) -> Checked {
-        let info = format!("{:?}", self.ask(Command::Info(vec!["segments".into()])).await?);
-        let damaged = info.split("\\n").filter(|line| line.starts_with("damaged_"));
+    async fn check_no_quarantine(&mut self) -> CheckResult {
+        let info = format!("{:?}", self.request(Command::Info(vec!["segments".into()])).await?);
+        let corrupt = info.split("\\n").filter(|line| line.starts_with("damaged_"));
         require(info.contains("quarantined:0"), "damage", "hidden", || {
-            format!("other nodes mask corruption on this server: {}", damaged.collect::<String>())
+            format!("other nodes mask corruption on this server: {}", corrupt.collect::<String>())
         })
     }
 
-    async fn partition(&mut self, partition: u16, is_exact: bool) -> Checked {
-        let world = &self.stage.world;
+    async fn check_partition(&mut self, partition: u16, is_exact: bool) -> CheckResult {
+        let world = &self.ctx.world;
         let floor = world.ledger.borrow().sequence_floor(partition);
         let selector = PartitionSelector::Id(PartitionId(partition));
-        let value = self.ask(Command::EPSeq(EPSeq { partition: selector })).await?;
-        answer::take(
-            self.stage,
+        let value = self.request(Command::EPSeq(EPSeq { partition: selector })).await?;
+        replies::check_reply(
+            self.ctx,
             usize::from(AUDIT),
-            Awaited::PartitionSequence(partition, floor),
+            PendingReply::PartitionSequence(partition, floor),
             &value,
         )?;
         let what = format!("partition {partition}");
@@ -291,40 +302,44 @@ impl<'a> Reader<'a> {
             let range = Range { start: RangeStart::At(start), end: RangeEnd::Last };
             let count = Some(SCAN_COUNT);
             let command = EPScan { partition: selector, range, is_reversed: false, count };
-            let value = self.ask(Command::EPScan(command)).await?;
-            let scan = whole(&what, partition, start, floor);
+            let value = self.request(Command::EPScan(command)).await?;
+            let scan = scan_to_end(&what, partition, start, floor);
             if let Value::Error { .. } = value {
-                return answer::take(
-                    self.stage,
+                return replies::check_reply(
+                    self.ctx,
                     usize::from(AUDIT),
-                    Awaited::Partition(scan),
+                    PendingReply::Partition(scan),
                     &value,
                 );
             }
-            let (events, has_more) = answer::batch(&value, false)?;
-            start = world.partition_scanned(&scan, &events, has_more)?;
+            let (events, has_more) = replies::parse_scan(&value, false)?;
+            start = world.check_partition_scan(&scan, &events, has_more)?;
             self.logged.add(events);
             if !has_more {
                 break;
             }
         }
-        let stored = world.ghost.borrow().progress().sequences().get(&partition).copied();
-        let start = world.pass_trimmed(partition, start, stored.unwrap_or(0))?;
-        if is_exact { index_scan::scan_len(&what, stored.unwrap_or(0), start) } else { Ok(()) }
+        let stored = world.disk_log.borrow().next_positions().sequences().get(&partition).copied();
+        let start = world.skip_trimmed(partition, start, stored.unwrap_or(0))?;
+        if is_exact {
+            index_scan::check_scan_len(&what, stored.unwrap_or(0), start)
+        } else {
+            Ok(())
+        }
     }
 
-    async fn stream(&mut self, stream: &(u16, String), is_exact: bool) -> Checked {
-        let world = &self.stage.world;
+    async fn check_stream(&mut self, stream: &(u16, String), is_exact: bool) -> CheckResult {
+        let world = &self.ctx.world;
         let floor = world.ledger.borrow().version_floor(stream);
         let stream_id = StreamId::new(stream.1.as_str())
             .map_err(|error| Violation::new("workload", "stream-id", error.to_string()))?;
         let partition_key = world.key_of(stream);
         let command = ESVer { stream_id: stream_id.clone(), partition_key };
-        let value = self.ask(Command::ESVer(command)).await?;
-        answer::take(
-            self.stage,
+        let value = self.request(Command::ESVer(command)).await?;
+        replies::check_reply(
+            self.ctx,
             usize::from(AUDIT),
-            Awaited::StreamVersion(stream.clone(), floor),
+            PendingReply::StreamVersion(stream.clone(), floor),
             &value,
         )?;
         let (what, partition) = (format!("stream {stream:?}"), stream.0);
@@ -334,18 +349,27 @@ impl<'a> Reader<'a> {
             let (stream_id, count) = (stream_id.clone(), Some(SCAN_COUNT));
             let is_reversed = false;
             let command = EScan { stream_id, range, is_reversed, partition_key, count };
-            let value = self.ask(Command::EScan(command)).await?;
-            let scan = whole(&what, partition, start, floor);
+            let value = self.request(Command::EScan(command)).await?;
+            let scan = scan_to_end(&what, partition, start, floor);
             if let Value::Error { .. } = value {
-                return answer::take(self.stage, usize::from(AUDIT), Awaited::Stream(scan), &value);
+                return replies::check_reply(
+                    self.ctx,
+                    usize::from(AUDIT),
+                    PendingReply::Stream(scan),
+                    &value,
+                );
             }
-            let (events, has_more) = answer::batch(&value, false)?;
-            start = world.stream_scanned(&scan, &events, has_more)?;
+            let (events, has_more) = replies::parse_scan(&value, false)?;
+            start = world.check_stream_scan(&scan, &events, has_more)?;
             if !has_more {
                 break;
             }
         }
-        let stored = world.ghost.borrow().progress().versions().get(stream).copied();
-        if is_exact { index_scan::scan_len(&what, stored.unwrap_or(0), start) } else { Ok(()) }
+        let stored = world.disk_log.borrow().next_positions().versions().get(stream).copied();
+        if is_exact {
+            index_scan::check_scan_len(&what, stored.unwrap_or(0), start)
+        } else {
+            Ok(())
+        }
     }
 }

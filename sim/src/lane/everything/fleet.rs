@@ -19,15 +19,15 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::disks::DIR;
 use crate::spec::{KEY_RULE, RunSpec};
+use crate::workload::context::{now_ms, sleep_ms};
 use crate::workload::session::PORT;
-use crate::workload::stage::{now_ms, sleep_ms};
 
 /// Interval at which a simulated operator polls whether the harness has stopped a server as requested.
 const POLL_MS: u64 = 10;
 
 /// How a server starts: alone, by creating a cluster, or by joining a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Launch {
+pub enum StartMode {
     /// A single-node server.
     Single,
     /// A founding node with this index, in a cluster whose nodes all start together.
@@ -40,7 +40,7 @@ pub enum Launch {
 
 /// The membership status of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberStatus {
     /// An unused machine.
     Spare,
     /// A member, which serves clients whenever it is up.
@@ -56,7 +56,7 @@ pub enum Standing {
 
 /// How a server is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Halt {
+pub enum StopMode {
     /// A clean shutdown.
     Shutdown,
     /// The process is killed.
@@ -71,13 +71,13 @@ pub struct Machine {
     /// The simulated disk, clock and tasks.
     pub host: SimHost,
     /// Cluster settings for the next start.
-    pub launch: Cell<Launch>,
+    pub launch: Cell<StartMode>,
     /// Machine-specific setting overrides for the next start.
     pub own_settings: RefCell<BTreeMap<String, String>>,
     /// The number of the zone for the next start, if the run has zones.
     pub zone: Cell<Option<usize>>,
     /// The membership status.
-    pub standing: Cell<Standing>,
+    pub status: Cell<MemberStatus>,
     /// The result of each failed or unrequested server exit, in order.
     pub exits: RefCell<Vec<Result<(), String>>>,
     /// Number of times that the data directory was replaced.
@@ -90,7 +90,7 @@ pub struct Machine {
     pub(super) is_wanted: Cell<bool>,
     /// Whether restarts are disabled after the next start.
     pub(super) starts_once: Cell<bool>,
-    pub(super) halt: Cell<Option<Halt>>,
+    pub(super) halt: Cell<Option<StopMode>>,
     pub(super) is_running: Cell<bool>,
     pub(super) is_serving: Arc<AtomicBool>,
     /// The last time at which the server was not serving.
@@ -127,7 +127,7 @@ impl Machine {
 
     /// Returns the time since which the server has run without a restart, pause or disk fault, or `None` if it is down
     /// or faulty now.
-    pub fn calm_since_ms(&self) -> Option<u64> {
+    pub fn stable_since_ms(&self) -> Option<u64> {
         let since = self.down_until_ms.get().max(self.faulty_until_ms.get());
         (self.is_serving() && since <= now_ms()).then_some(since)
     }
@@ -157,17 +157,17 @@ impl Machine {
     }
 
     /// Stops this machine's server, which stays down until [`Machine::start`].
-    pub async fn stop(&self, how: Halt) {
-        self.ask_to_stop(how);
-        self.stopped().await;
+    pub async fn stop(&self, how: StopMode) {
+        self.request_stop(how);
+        self.wait_until_stopped().await;
     }
 
-    fn ask_to_stop(&self, how: Halt) {
+    fn request_stop(&self, how: StopMode) {
         self.is_wanted.set(false);
         self.halt.set(Some(how));
     }
 
-    async fn stopped(&self) {
+    async fn wait_until_stopped(&self) {
         while self.halt.get().is_some() {
             sleep_ms(POLL_MS).await;
         }
@@ -181,9 +181,17 @@ impl Fleet {
         let machine = |(number, host): (usize, &SimHost)| Machine {
             name: format!("n{}", number + 1),
             host: host.clone(),
-            launch: Cell::new(if founders > 1 { Launch::Founder(number) } else { Launch::Single }),
+            launch: Cell::new(if founders > 1 {
+                StartMode::Founder(number)
+            } else {
+                StartMode::Single
+            }),
             own_settings: RefCell::default(),
-            standing: Cell::new(if number < founders { Standing::Member } else { Standing::Spare }),
+            status: Cell::new(if number < founders {
+                MemberStatus::Member
+            } else {
+                MemberStatus::Spare
+            }),
             zone: Cell::new(spec.has_zones().then(|| number % usize::from(spec.settings.zones))),
             exits: RefCell::default(),
             disk_changes: Cell::new(0),
@@ -207,7 +215,7 @@ impl Fleet {
             settled_ms: Cell::new(0),
             turn: Mutex::new(()),
         };
-        (0..founders).for_each(|machine| fleet.put_files(machine));
+        (0..founders).for_each(|machine| fleet.install_files(machine));
         fleet
     }
 
@@ -220,20 +228,20 @@ impl Fleet {
     }
 
     /// Returns the numbers of the machines that have the membership status `standing`.
-    pub fn with_standing(&self, standing: Standing) -> Vec<usize> {
-        let has_it = |number: &usize| self.machine(*number).standing.get() == standing;
+    pub fn with_status(&self, standing: MemberStatus) -> Vec<usize> {
+        let has_it = |number: &usize| self.machine(*number).status.get() == standing;
         (0..self.machines.len()).filter(has_it).collect()
     }
 
     /// Returns the machine number of member `choice`, modulo the member count. The member may be down.
     pub fn member(&self, choice: u64) -> usize {
-        let members = self.with_standing(Standing::Member);
+        let members = self.with_status(MemberStatus::Member);
         let at = usize::try_from(choice % members.len().max(1) as u64).unwrap_or(0);
         members.get(at).copied().unwrap_or(0)
     }
 
     /// Acquires the lock that lets only one simulated operator at a time stop, wipe or add servers.
-    pub async fn turn(&self) -> MutexGuard<'_, ()> {
+    pub async fn lock_servers(&self) -> MutexGuard<'_, ()> {
         self.turn.lock().await
     }
 
@@ -254,12 +262,12 @@ impl Fleet {
     }
 
     /// Returns when the last network fault between two machines ends. That time may be in the future.
-    pub fn parted_until_ms(&self, one: usize, other: usize) -> u64 {
+    pub fn partitioned_until_ms(&self, one: usize, other: usize) -> u64 {
         self.parted_until_ms.borrow().get(&(one.min(other), one.max(other))).copied().unwrap_or(0)
     }
 
     /// Returns whether the link between two machines is cut in both directions.
-    pub(super) fn is_parted(&self, one: usize, other: usize) -> bool {
+    pub(super) fn is_partitioned(&self, one: usize, other: usize) -> bool {
         self.parted_since_ms.borrow().contains_key(&(one.min(other), one.max(other)))
     }
 
@@ -272,7 +280,7 @@ impl Fleet {
     }
 
     /// Returns when the last network fault of `client` ends. That time may be in the future.
-    pub fn cut_until_ms(&self, client: usize) -> u64 {
+    pub fn client_cut_until_ms(&self, client: usize) -> u64 {
         self.cut_until_ms.borrow().get(&client).copied().unwrap_or(0)
     }
 
@@ -281,15 +289,15 @@ impl Fleet {
     ///
     /// Elections and reconnects may continue for a few seconds after the returned time. Bit rot does not count as a
     /// fault here; see [`Machine::has_rot`].
-    pub fn calm_since_ms(&self) -> Option<u64> {
-        Some(self.undisturbed_since_ms()?.max(self.settled_ms.get())).filter(|it| *it <= now_ms())
+    pub fn stable_since_ms(&self) -> Option<u64> {
+        Some(self.fault_free_since_ms()?.max(self.settled_ms.get())).filter(|it| *it <= now_ms())
     }
 
-    /// Like `calm_since_ms`, but ignores membership changes.
-    pub fn undisturbed_since_ms(&self) -> Option<u64> {
+    /// Like `stable_since_ms`, but ignores membership changes.
+    pub fn fault_free_since_ms(&self) -> Option<u64> {
         let mut since = self.parted_until_ms.borrow().values().copied().max().unwrap_or(0);
-        for number in self.with_standing(Standing::Member) {
-            since = since.max(self.machine(number).calm_since_ms()?);
+        for number in self.with_status(MemberStatus::Member) {
+            since = since.max(self.machine(number).stable_since_ms()?);
         }
         (since <= now_ms()).then_some(since)
     }
@@ -298,16 +306,16 @@ impl Fleet {
     pub(crate) async fn kill_all(&self) -> Vec<usize> {
         let is_wanted = |number: &usize| self.machine(*number).is_wanted.get();
         let wanted = (0..self.machines.len()).filter(is_wanted).collect();
-        self.machines.iter().for_each(|machine| machine.ask_to_stop(Halt::Kill));
+        self.machines.iter().for_each(|machine| machine.request_stop(StopMode::Kill));
         for machine in &self.machines {
-            machine.stopped().await;
+            machine.wait_until_stopped().await;
         }
         wanted
     }
 
     /// Installs the run's configured files on a founding node. To simulate an upgraded database, also writes a node
     /// key, which shows the server that the directory has been used before.
-    pub(crate) fn put_files(&self, number: usize) {
+    pub(crate) fn install_files(&self, number: usize) {
         let (machine, key_path) = (self.machine(number), format!("{DIR}/node.key"));
         for (path, text) in &self.spec.settings.files {
             machine.host.put_file(path, text.as_bytes());
@@ -320,7 +328,7 @@ impl Fleet {
     }
 
     /// Installs any missing configured files outside the data directory, as configuration management would.
-    pub(super) fn put_missing_settings_files(&self, machine: usize) {
+    pub(super) fn install_missing_config(&self, machine: usize) {
         let host = &self.machine(machine).host;
         for (path, text) in &self.spec.settings.files {
             if !path.starts_with(DIR) && host.current_image(path).is_none() {
@@ -345,8 +353,8 @@ impl Fleet {
             set("node.zone", format!("'{zone}'"));
         }
         match machine.launch.get() {
-            Launch::Single => drop(set("replication.factor", "1".to_owned())),
-            Launch::Founder(index) => {
+            StartMode::Single => drop(set("replication.factor", "1".to_owned())),
+            StartMode::Founder(index) => {
                 let known = if self.has_one_seed() { 1 } else { founders };
                 let seed = |node| format!("'/dns4/n{node}/tcp/9191'");
                 let seeds: Vec<String> = (1..=known).map(seed).collect();
@@ -355,15 +363,15 @@ impl Fleet {
                 set("cluster.seeds", format!("[{}]", seeds.join(", ")));
                 set("replication.factor", self.spec.settings.factor.min(founders).to_string());
             }
-            Launch::First(factor) => {
+            StartMode::First(factor) => {
                 set("cluster.allow_join", "true".to_owned());
                 set("replication.factor", factor.to_string());
             }
-            Launch::Join(host) => {
+            StartMode::Join(host) => {
                 set("cluster.join", format!("'{}'", self.machine(host).address()));
             }
         }
-        if matches!(machine.launch.get(), Launch::Join(_)) {
+        if matches!(machine.launch.get(), StartMode::Join(_)) {
             settings.remove(KEY_RULE); // a joining node must adopt the cluster's rule
         }
         settings.extend(machine.own_settings.borrow().clone());

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::fleet::{Fleet, Standing};
+use super::fleet::{Fleet, MemberStatus};
 use crate::disks::DIR;
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// The durable ids seen so far, by machine, number of disk changes and name.
 #[derive(Debug, Default)]
@@ -12,9 +12,9 @@ pub(super) struct Identities(BTreeMap<(usize, u32, &'static str), String>);
 
 impl Identities {
     /// Checks that each member keeps its ids, and shares them with no other member.
-    pub(super) fn look(&mut self, fleet: &Fleet) -> Checked {
+    pub(super) fn check(&mut self, fleet: &Fleet) -> CheckResult {
         let mut owners = BTreeMap::new();
-        for number in fleet.with_standing(Standing::Member) {
+        for number in fleet.with_status(MemberStatus::Member) {
             let machine = fleet.machine(number);
             let read = |name: &str| machine.host.durable_image(format!("{DIR}/{name}"));
             let record = read("cluster")

@@ -6,48 +6,48 @@ use sierradb_protocol::command::{
 use sierradb_protocol::reply::Frame;
 use sierradb_protocol::{PartitionSet, Value};
 
-use super::audit::Reader;
-use crate::violation::{Checked, Violation};
-use crate::workload::answer::subscription_id;
-use crate::workload::stage::{Stage, sleep_ms};
+use super::audit::AuditClient;
+use crate::violation::{CheckResult, Violation};
+use crate::workload::context::{RunContext, sleep_ms};
+use crate::workload::replies::subscription_id;
 
 /// Maximum number of times to poll the server's buffer usage, at intervals of 100 ms.
-const LOOKS: u32 = 50;
+const MAX_POLLS: u32 = 50;
 
 /// Has one subscriber consume all events and another unsubscribe, then checks the server's buffer usage.
 ///
 /// # Errors
 /// Fails if the server still holds buffers for any client.
-pub(super) async fn look(stage: &Stage) -> Checked {
-    let mut follower = subscribed(stage).await?;
+pub(super) async fn check(ctx: &RunContext) -> CheckResult {
+    let mut follower = connect_subscriber(ctx).await?;
     let mut left = {
-        let ghost = stage.world.ghost.borrow();
-        ghost
+        let disk_log = ctx.world.disk_log.borrow();
+        disk_log
             .events()
             .values()
-            .filter(|it| !ghost.removals.window().may_hide(it.position()))
+            .filter(|it| !disk_log.removals.window().may_hide(it.position()))
             .count()
     };
     while left > 0 {
-        let value = follower.next().await?;
+        let value = follower.next_value().await?;
         left -= usize::from(matches!(Frame::read(&value), Ok(Frame::Event { .. })));
     }
-    let mut leaver = subscribed(stage).await?;
+    let mut leaver = connect_subscriber(ctx).await?;
     let subscription_id = loop {
-        if let Some(id) = subscription_id(&leaver.next().await?) {
+        if let Some(id) = subscription_id(&leaver.next_value().await?) {
             break id;
         }
     };
     leaver.send(&[Command::EUnsub(EUnsub { subscription_id })]).await?;
-    while !matches!(leaver.next().await?, Value::Simple(_)) {}
+    while !matches!(leaver.next_value().await?, Value::Simple(_)) {}
 
-    let mut control = Reader::connect(stage).await?;
+    let mut control = AuditClient::connect(ctx).await?;
     let mut held = String::new();
-    for _ in 0..LOOKS {
+    for _ in 0..MAX_POLLS {
         let list = ClientCommand::List(ClientList::default());
-        let clients = control.ask(Command::Client(list)).await?;
-        let memory = control.ask(Command::Info(vec!["memory".into()])).await?;
-        held = [clients, memory].iter().flat_map(fields).collect::<Vec<_>>().join(" ");
+        let clients = control.request(Command::Client(list)).await?;
+        let memory = control.request(Command::Info(vec!["memory".into()])).await?;
+        held = [clients, memory].iter().flat_map(nonzero_buffers).collect::<Vec<_>>().join(" ");
         if held.is_empty() {
             return Ok(());
         }
@@ -56,10 +56,10 @@ pub(super) async fn look(stage: &Stage) -> Checked {
     Err(Violation::new("resources", "held", format!("memory held for idle clients: {held}")))
 }
 
-async fn subscribed(stage: &Stage) -> Checked<Reader<'_>> {
-    let mut client = Reader::connect(stage).await?;
+async fn connect_subscriber(ctx: &RunContext) -> CheckResult<AuditClient<'_>> {
+    let mut client = AuditClient::connect(ctx).await?;
     client
-        .ask(Command::Hello(Hello { version: Some(RespVersion::V3), ..Hello::default() }))
+        .request(Command::Hello(Hello { version: Some(RespVersion::V3), ..Hello::default() }))
         .await?;
     let (partitions, from) = (PartitionSet::All, FollowFrom::At(0));
     let command = EPSub { partitions, from, window: None, push: PushKind::default() };
@@ -68,7 +68,7 @@ async fn subscribed(stage: &Stage) -> Checked<Reader<'_>> {
 }
 
 /// Returns the non-zero buffer counters in a `CLIENT LIST` or `INFO` reply.
-fn fields(value: &Value) -> Vec<String> {
+fn nonzero_buffers(value: &Value) -> Vec<String> {
     let text = value.bytes().unwrap_or_default();
     let text = String::from_utf8_lossy(&text).into_owned();
     let words = text.split_whitespace();

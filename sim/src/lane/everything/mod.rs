@@ -6,15 +6,15 @@
 //! servers.
 
 mod audit;
-mod cache_equal;
+mod fault_injector;
 pub mod fleet;
 mod identity;
 mod leaks;
+mod message_tracer;
 mod node;
 mod replicas;
 mod run;
-mod strike;
-mod tap;
+mod stream_cache;
 mod wake;
 
 pub use run::{Options, Outcome, Report, run};

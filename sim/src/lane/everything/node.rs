@@ -11,25 +11,25 @@ use sierradb_io::sim::{CrashKind, SimHost};
 use sierradb_server::config::{self, Config, ConfigFile, Sources};
 use turmoil::Sim;
 
-use super::fleet::{Fleet, Halt, Launch, Machine, Standing};
+use super::fleet::{Fleet, Machine, MemberStatus, StartMode, StopMode};
 use crate::disks::DIR;
-use crate::link::filter::Losses;
-use crate::net::WorldNet;
+use crate::link::filter::MessageDrops;
+use crate::net::TurmoilNet;
 use crate::oracle::sync_reports::SyncReports;
-use crate::violation::{Checked, Violation};
-use crate::workload::stage::Stage;
+use crate::violation::{CheckResult, Violation};
+use crate::workload::context::RunContext;
 
 /// Minimum delay before restarting a server that has exited.
-const START_AGAIN_MS: u64 = 200;
+const RESTART_DELAY_MS: u64 = 200;
 
 /// A machine with its server.
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) host: SimHost,
     pub(super) number: usize,
-    pub(super) stage: Rc<Stage>,
-    pub(super) losses: Arc<Losses>,
-    life: Rc<Life>,
+    pub(super) ctx: Rc<RunContext>,
+    pub(super) losses: Arc<MessageDrops>,
+    process: Rc<ProcessState>,
     /// The earliest restart time, if the server is down.
     up_at_ms: Option<u64>,
     /// The kind of the scheduled crash, and the downtime after it in milliseconds.
@@ -42,7 +42,7 @@ pub(super) struct Node {
 
 /// State shared between the server's task and the harness.
 #[derive(Default)]
-struct Life {
+struct ProcessState {
     /// The configuration of the server that is about to start.
     config: RefCell<Option<Config>>,
     stop: RefCell<Shutdown>,
@@ -54,19 +54,19 @@ struct Life {
 
 /// A guard that drops a simulated process's remaining tasks when turmoil tears down the host, after the host's runtime
 /// has been dropped.
-struct Left(SimHost);
+struct TaskDropGuard(SimHost);
 
-impl Drop for Left {
+impl Drop for TaskDropGuard {
     fn drop(&mut self) {
         self.0.drop_tasks();
     }
 }
 
 /// Loads a server's settings as the binary does.
-fn configure(fleet: &Fleet, number: usize) -> Checked<Config> {
+fn load_config(fleet: &Fleet, number: usize) -> CheckResult<Config> {
     let file = Some(ConfigFile { name: "sim.toml".to_owned(), text: fleet.server_toml(number) });
     let sources = Sources { file, ..Sources::default() };
-    let machine = config::Machine { cores: 2, process_id: 1, ..config::Machine::default() };
+    let machine = config::MachineInfo { cores: 2, process_id: 1, ..config::MachineInfo::default() };
     let config = config::load(&sources).and_then(|loaded| config::check(loaded, &machine));
     let mut config =
         config.map_err(|error| Violation::new("workload", "config", error.to_string()))?;
@@ -74,7 +74,7 @@ fn configure(fleet: &Fleet, number: usize) -> Checked<Config> {
         cluster.transport = config::Transport::Tcp;
         let machine = fleet.machine(number);
         let is_first_disk = machine.disk_changes.get() == 0
-            && matches!(machine.launch.get(), Launch::Single | Launch::Founder(_));
+            && matches!(machine.launch.get(), StartMode::Single | StartMode::Founder(_));
         if is_first_disk && !fleet.spec.settings.listens_at_first {
             cluster.call_wait = Duration::ZERO;
         }
@@ -84,30 +84,32 @@ fn configure(fleet: &Fleet, number: usize) -> Checked<Config> {
 
 impl Node {
     /// Adds a machine to the simulation. If its server should run, it starts in the first step.
-    pub(super) fn add(sim: &mut Sim<'_>, stage: &Rc<Stage>, number: usize) -> Checked<Self> {
-        let (life, machine) = (Rc::new(Life::default()), stage.fleet.machine(number));
-        let (seed, chunk_bytes) = (stage.fleet.spec.seed, stage.fleet.spec.machine.chunk_bytes);
-        let losses = Arc::<Losses>::default();
+    pub(super) fn add(sim: &mut Sim<'_>, ctx: &Rc<RunContext>, number: usize) -> CheckResult<Self> {
+        let (process, machine) = (Rc::new(ProcessState::default()), ctx.fleet.machine(number));
+        let (seed, chunk_bytes) = (ctx.fleet.spec.seed, ctx.fleet.spec.machine.chunk_bytes);
+        let losses = Arc::<MessageDrops>::default();
         let software = {
             let losses = Arc::clone(&losses);
-            let (host, life) = (machine.host.clone(), Rc::clone(&life));
+            let (host, process) = (machine.host.clone(), Rc::clone(&process));
             let is_serving = Arc::clone(&machine.is_serving);
             move || {
-                let (host, life, is_serving) = (host.clone(), Rc::clone(&life), is_serving.clone());
+                let (host, process, is_serving) =
+                    (host.clone(), Rc::clone(&process), is_serving.clone());
                 let losses = Arc::clone(&losses);
                 async move {
-                    let Some(config) = life.config.take() else { return Ok(()) };
-                    let _left = Left(host.clone());
+                    let Some(config) = process.config.take() else { return Ok(()) };
+                    let _left = TaskDropGuard(host.clone());
                     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
-                    let io = life.sync_reports.watch(host.boot_at(elapsed), host.clone());
-                    life.has_booted.set(true);
-                    let net = WorldNet::new(seed ^ host.boots(), chunk_bytes);
-                    let io = io.with_net(Arc::new(net.reporting_to(is_serving).losing(losses)));
-                    let stop = life.stop.borrow().clone();
+                    let io = process.sync_reports.wrap_io(host.boot_at(elapsed), host.clone());
+                    process.has_booted.set(true);
+                    let net = TurmoilNet::new(seed ^ host.boot_count(), chunk_bytes);
+                    let io =
+                        io.with_net(Arc::new(net.with_serving_flag(is_serving).with_drops(losses)));
+                    let stop = process.stop.borrow().clone();
                     let served = sierradb_server::run(io, config, stop);
                     if let Some(result) = host.until_crash(served).await {
                         let result = result.map_err(|error| error.to_string());
-                        *life.ended.borrow_mut() = Some(result);
+                        *process.ended.borrow_mut() = Some(result);
                     }
                     // Never return, so that the process's tasks and sockets live until the harness drops them: at once
                     // after a kill, or at the restart after a power loss.
@@ -119,9 +121,9 @@ impl Node {
             name: machine.name.clone(),
             host: machine.host.clone(),
             number,
-            stage: Rc::clone(stage),
+            ctx: Rc::clone(ctx),
             losses,
-            life,
+            process,
             up_at_ms: Some(0),
             armed: (CrashKind::Kill, 0),
             hangs: false,
@@ -135,11 +137,11 @@ impl Node {
     }
 
     pub(super) fn sync_reports(&self) -> &SyncReports {
-        &self.life.sync_reports
+        &self.process.sync_reports
     }
 
     pub(super) fn machine(&self) -> &Machine {
-        self.stage.fleet.machine(self.number)
+        self.ctx.fleet.machine(self.number)
     }
 
     /// Returns whether the server is running or about to start.
@@ -162,7 +164,7 @@ impl Node {
                 self.hangs = true;
             }
         }
-        self.life.config.take();
+        self.process.config.take();
         self.set_down(up_at_ms);
     }
 
@@ -175,18 +177,18 @@ impl Node {
     pub(super) fn stop(&mut self, down_ms: u64) {
         self.armed.1 = down_ms;
         self.machine().is_serving.store(false, Ordering::Relaxed);
-        self.life.stop.borrow().cancel();
+        self.process.stop.borrow().cancel();
     }
 
     /// Stops the server permanently, and keeps its remaining tasks and resources for inspection.
-    pub(super) fn stop_for_good(&mut self) {
+    pub(super) fn stop_permanently(&mut self) {
         self.is_last = true;
         self.stop(0);
     }
 
     /// Returns whether the server has exited or was not running.
     pub(super) fn has_ended(&self) -> bool {
-        self.life.ended.borrow().is_some() || !self.is_up()
+        self.process.ended.borrow().is_some() || !self.is_up()
     }
 
     /// Handles exits and crashes from the last simulation step, executes stop requests, and restarts the server when
@@ -196,18 +198,18 @@ impl Node {
         sim: &mut Sim<'_>,
         now_ms: u64,
         others: &[String],
-    ) -> Checked<Option<String>> {
+    ) -> CheckResult<Option<String>> {
         if self.is_last {
             return Ok(None);
         }
-        let failure = self.notice_end(sim, now_ms);
+        let failure = self.handle_exit(sim, now_ms);
         match self.machine().halt.get() {
-            Some(Halt::Shutdown) if self.is_up() => self.stop(0),
+            Some(StopMode::Shutdown) if self.is_up() => self.stop(0),
             Some(_) => {
                 self.crash(sim, CrashKind::Kill, now_ms);
                 self.drop_sockets(sim, others);
                 self.host.resume();
-                self.hurry();
+                self.end_downtime();
                 self.machine().halt.set(None);
             }
             None => {}
@@ -221,20 +223,20 @@ impl Node {
             }
             sim.bounce(self.name.as_str());
         }
-        if !self.machine().is_serving() || self.life.stop.borrow().is_cancelled() {
+        if !self.machine().is_serving() || self.process.stop.borrow().is_cancelled() {
             self.machine().is_serving.store(false, Ordering::Relaxed);
             self.machine().down_until_ms.set(now_ms);
         }
         Ok(failure)
     }
 
-    fn notice_end(&mut self, sim: &mut Sim<'_>, now_ms: u64) -> Option<String> {
-        if let Some(result) = self.life.ended.take() {
+    fn handle_exit(&mut self, sim: &mut Sim<'_>, now_ms: u64) -> Option<String> {
+        if let Some(result) = self.process.ended.take() {
             self.host.kill();
             sim.crash(self.name.as_str());
-            self.set_down(now_ms + self.armed.1.max(START_AGAIN_MS));
+            self.set_down(now_ms + self.armed.1.max(RESTART_DELAY_MS));
             let machine = self.machine();
-            if result.is_ok() && self.life.stop.borrow().is_cancelled() {
+            if result.is_ok() && self.process.stop.borrow().is_cancelled() {
                 return None;
             }
             machine.exits.borrow_mut().push(result.clone());
@@ -243,9 +245,9 @@ impl Node {
                 machine.is_wanted.set(false);
             }
             let failure = result.err().unwrap_or_else(|| "it exited as a removed node".to_owned());
-            return Some(failure).filter(|_| machine.standing.get() == Standing::Member);
+            return Some(failure).filter(|_| machine.status.get() == MemberStatus::Member);
         }
-        if self.is_up() && self.life.has_booted.get() && !self.host.is_up() {
+        if self.is_up() && self.process.has_booted.get() && !self.host.is_up() {
             // The host went down by itself, so its scheduled crash point was reached.
             let (kind, down_ms) = self.armed;
             match kind {
@@ -258,7 +260,7 @@ impl Node {
     }
 
     /// Ends the downtime, so that the next `supervise` call can restart the server.
-    pub(super) fn hurry(&mut self) {
+    pub(super) fn end_downtime(&mut self) {
         if let Some(at) = &mut self.up_at_ms {
             *at = 0;
         }
@@ -269,7 +271,7 @@ impl Node {
         if std::mem::take(&mut self.hangs) {
             // The names of the servers come first. A partition must not end here, because checks rely on it.
             let is_linked =
-                |peer| peer != self.number && !self.stage.fleet.is_parted(self.number, peer);
+                |peer| peer != self.number && !self.ctx.fleet.is_partitioned(self.number, peer);
             let others = || others.iter().enumerate().filter(|it| is_linked(it.0)).map(|it| it.1);
             others().for_each(|other| sim.partition_oneway(self.name.as_str(), other.as_str()));
             sim.crash(self.name.as_str());
@@ -277,11 +279,11 @@ impl Node {
         }
     }
 
-    fn prepare_start(&mut self) -> Checked {
-        self.stage.fleet.put_missing_settings_files(self.number);
-        *self.life.config.borrow_mut() = Some(configure(&self.stage.fleet, self.number)?);
-        *self.life.stop.borrow_mut() = Shutdown::new();
-        self.life.has_booted.set(false);
+    fn prepare_start(&mut self) -> CheckResult {
+        self.ctx.fleet.install_missing_config(self.number);
+        *self.process.config.borrow_mut() = Some(load_config(&self.ctx.fleet, self.number)?);
+        *self.process.stop.borrow_mut() = Shutdown::new();
+        self.process.has_booted.set(false);
         self.up_at_ms = None;
         self.machine().is_serving.store(false, Ordering::Relaxed);
         self.machine().is_running.set(true);

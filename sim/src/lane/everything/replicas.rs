@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use sierradb_protocol::command::{Command, ECluster};
 
-use super::audit::Reader;
-use super::fleet::Standing;
+use super::audit::AuditClient;
+use super::fleet::MemberStatus;
 use crate::disks::DIR;
-use crate::history::Seen;
-use crate::oracle::mandates;
-use crate::oracle::quorum::Durable;
-use crate::reader::End;
-use crate::reader::{LogReader, noted};
-use crate::violation::{Checked, Violation, require};
-use crate::workload::stage::{Stage, sleep_ms};
+use crate::history::SeenEvent;
+use crate::oracle::quorum::DurableFiles;
+use crate::oracle::removal_permits;
+use crate::reader::StopReason;
+use crate::reader::{LogReader, read_bucket_state};
+use crate::violation::{CheckResult, Violation, require};
+use crate::workload::context::{RunContext, sleep_ms};
 
 /// How long replicas may take to catch up and to repair bit rot, in seconds.
 const EQUAL_WITHIN_S: u64 = 30;
@@ -22,22 +22,22 @@ const EQUAL_WITHIN_S: u64 = 30;
 ///
 /// # Errors
 /// Fails if the replicas do not converge in time.
-pub(super) async fn compare(stage: &Stage) -> Checked {
-    let (fleet, members) = (&stage.fleet, stage.fleet.with_standing(Standing::Member));
+pub(super) async fn compare(ctx: &RunContext) -> CheckResult {
+    let (fleet, members) = (&ctx.fleet, ctx.fleet.with_status(MemberStatus::Member));
     for machine in members.iter().filter(|it| fleet.machine(**it).has_rot.get()) {
-        Reader::connect_to(stage, *machine)
+        AuditClient::connect_to(ctx, *machine)
             .await?
-            .ask(Command::ECluster(ECluster::ScrubNow))
+            .request(Command::ECluster(ECluster::ScrubNow))
             .await?;
     }
-    for bucket in 0..stage.world.buckets {
+    for bucket in 0..ctx.world.buckets {
         for waited_s in 0.. {
             let mut ends = Vec::new();
             for machine in &members {
-                let image = Durable::new(&fleet.machine(*machine).host, DIR, bucket);
-                if noted(&image).is_some_and(|state| state.replica != 0) {
-                    let reader = read_log(stage, &image, bucket)?;
-                    ends.push((machine + 1, (reader.position(), reader.chain())));
+                let image = DurableFiles::new(&fleet.machine(*machine).host, DIR, bucket);
+                if read_bucket_state(&image).is_some_and(|state| state.replica != 0) {
+                    let reader = read_log(ctx, &image, bucket)?;
+                    ends.push((machine + 1, (reader.position(), reader.chain_checksum())));
                 }
             }
             if ends.iter().map(|(_, end)| end).collect::<BTreeSet<_>>().len() <= 1 {
@@ -57,21 +57,24 @@ pub(super) async fn compare(stage: &Stage) -> Checked {
 /// Reads a replica's log to its end, so that the caller can compare checksums. Redaction changes a frame's body but not
 /// its stored checksum, so this also compares redacted frames with the model, and checks that only erased or
 /// permanently trimmed events lack their content.
-fn read_log(stage: &Stage, image: &Durable<'_>, bucket: u16) -> Checked<LogReader> {
+fn read_log(ctx: &RunContext, image: &DurableFiles<'_>, bucket: u16) -> CheckResult<LogReader> {
     let (mut reader, mut redacted) = (LogReader::new(bucket), Vec::new());
     loop {
         let events = match reader.next_frame(image) {
             Ok(frame) => frame.events,
-            Err(End::Redaction(what)) => return Err(Violation::new("erased", "format", what)),
-            Err(End::Nothing | End::Wrong(_)) => break,
+            Err(StopReason::Redaction(what)) => {
+                return Err(Violation::new("erased", "format", what));
+            }
+            Err(StopReason::Nothing | StopReason::Wrong(_)) => break,
         };
-        let ghost = stage.world.ghost.borrow();
-        let differs =
-            |it: &&Seen| ghost.events().get(&it.id).is_none_or(|known| !known.is_copy_of(it));
+        let disk_log = ctx.world.disk_log.borrow();
+        let differs = |it: &&SeenEvent| {
+            disk_log.events().get(&it.id).is_none_or(|known| !known.is_copy_of(it))
+        };
         let changed =
             events.iter().any(|it| it.is_erased).then(|| events.iter().find(differs)).flatten();
         require(changed.is_none(), "segments-equal", "body", || format!("{changed:?}"))?;
         redacted.extend(events.iter().filter(|it| it.is_erased).map(|it| it.id));
     }
-    mandates::check_redacted(stage, redacted.into_iter()).map(|()| reader)
+    removal_permits::check_redacted(ctx, redacted.into_iter()).map(|()| reader)
 }

@@ -12,25 +12,25 @@ use sierradb_io::sim::{SimHost, TraceLevel};
 use turmoil::Sim;
 
 use super::audit;
-use super::fleet::{Fleet, Standing};
+use super::fault_injector::FaultInjector;
+use super::fleet::{Fleet, MemberStatus};
 use super::identity::Identities;
+use super::message_tracer::{ActorsByIp, MessageTracer};
 use super::node::Node;
-use super::strike::Nemesis;
-use super::tap::{Names, Tap};
-use crate::campaign::Tally;
-use crate::config::Trouble;
-use crate::disks::{DIR, Device, Disks};
-use crate::net::WorldNet;
+use crate::campaign::RunStats;
+use crate::config::FaultClass;
+use crate::disks::{DIR, Disks, DurableView};
+use crate::net::TurmoilNet;
 use crate::oracle::fallbacks::{self, Cause};
 use crate::oracle::{recovery, resources, syncs};
-use crate::roles::table::Form;
-use crate::roles::{Role, Seat};
+use crate::roles::command_table::CommandForm;
+use crate::roles::{ActorEnv, Role};
 use crate::spec::{RunSpec, Settings};
-use crate::trace::{Actor, Event, Keep, Trace};
-use crate::violation::{Checked, Violation};
-use crate::workload::judge::World;
+use crate::trace::{Actor, Event, Trace, TraceMode};
+use crate::violation::{CheckResult, Violation};
+use crate::workload::checks::Oracle;
+use crate::workload::context::{Phase, RunContext};
 use crate::workload::session::Session;
-use crate::workload::stage::{Phase, Stage};
 
 /// Time allowed for a single server to become available after all faults have healed.
 const GRACE_MS: u64 = 4_000;
@@ -40,15 +40,15 @@ const GRACE_MS: u64 = 4_000;
 const CLUSTER_GRACE_MS: u64 = 12_000;
 
 /// Time allowed for clients to finish after all faults have healed.
-const QUIET_LIMIT_MS: u64 = 60_000;
+const CLIENTS_LIMIT_MS: u64 = 60_000;
 
-/// Extra time, on top of `QUIET_LIMIT_MS`, for roles (simulated operators and specialised clients) to finish.
+/// Extra time, on top of `CLIENTS_LIMIT_MS`, for roles (simulated operators and specialised clients) to finish.
 const ROLES_LIMIT_MS: u64 = 240_000;
 
 /// Additional time allowed per stored event, because a subscription or scan may deliver only one event per round trip.
 /// Clusters get more, because a server may forward the read to the leader, which contacts its followers.
 const PER_EVENT_MS: u64 = 100;
-const PER_PASSED_ON_EVENT_MS: u64 = 400;
+const PER_FORWARDED_EVENT_MS: u64 = 400;
 
 /// How long an idle server may take to write its missing index files.
 const INDEX_LIMIT_MS: u64 = 60_000;
@@ -60,7 +60,7 @@ const STOP_LIMIT_MS: u64 = 10_000;
 const STEPS_AFTER_STOP: u32 = 10;
 
 /// Interval at which the files that identify a data directory are checked.
-const IDENTITY_LOOK_MS: u64 = 2_000;
+const IDENTITY_CHECK_MS: u64 = 2_000;
 
 /// Maximum number of trace lines kept per host when events are recorded.
 const HOST_LINES: usize = 1_000_000;
@@ -96,12 +96,12 @@ pub struct Report {
     /// Named counters reported by the roles (simulated operators and specialised clients).
     pub counts: BTreeMap<&'static str, u64>,
     /// The commands, subcommands and options that were sent.
-    pub sent: BTreeSet<Form>,
+    pub sent: BTreeSet<CommandForm>,
 }
 
 impl Report {
     /// Converts the report to named counters.
-    pub fn tally(self) -> Tally {
+    pub fn into_stats(self) -> RunStats {
         let counts = [
             ("simulated-ms", self.simulated_ms),
             ("boots", self.boots),
@@ -111,7 +111,7 @@ impl Report {
             ("events", self.events),
         ];
         let counts = counts.into_iter().chain(self.faults).chain(self.counts).collect();
-        Tally { counts, marks: self.marks, sent: self.sent, ..Tally::default() }
+        RunStats { counts, marks: self.marks, sent: self.sent, ..RunStats::default() }
     }
 }
 
@@ -149,12 +149,12 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
     let desks: Vec<SimHost> = (101..).take(spec.roles.len()).map(machine).collect();
     let hosts = [servers.as_slice(), &desks].concat();
     let fleet = Fleet::new(Rc::new(spec.clone()), &servers);
-    let keep = if options.keeps_events { Keep::Events } else { Keep::Hash };
-    let stage = Rc::new(Stage::new(world(spec, &servers), fleet, Trace::new(keep), actors));
+    let keep = if options.keeps_events { TraceMode::Events } else { TraceMode::Hash };
+    let ctx = Rc::new(RunContext::new(new_oracle(spec, &servers), fleet, Trace::new(keep), actors));
     let tap = options.keeps_events.then(Default::default);
-    let mut course = Course {
+    let mut course = Simulation {
         spec,
-        stage: Rc::clone(&stage),
+        ctx: Rc::clone(&ctx),
         clients,
         names: Vec::new(),
         now_ms: 0,
@@ -162,29 +162,31 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
         identities: Identities::default(),
         tap,
     };
-    let go = || spec.machine.limits.during(spec.seed, || course.go(&desks));
+    let go = || spec.machine.limits.run_with(spec.seed, || course.run(&desks));
     let result = catch_unwind(AssertUnwindSafe(go));
     let now_us = course.now_ms * 1_000;
     let has_panicked = result.is_err();
     let panics: Vec<String> = hosts.iter().flat_map(SimHost::panics).collect();
     let violation = match result {
-        _ if !panics.is_empty() => Some((panicked(&panics.join("; ")), now_us)),
-        Err(payload) => Some((panicked(&crate::campaign::panic_text(payload.as_ref())), now_us)),
-        Ok(result) => stage.violation().or(result.err().map(|violation| (violation, now_us))),
+        _ if !panics.is_empty() => Some((panic_violation(&panics.join("; ")), now_us)),
+        Err(payload) => {
+            Some((panic_violation(&crate::campaign::panic_text(payload.as_ref())), now_us))
+        }
+        Ok(result) => ctx.violation().or(result.err().map(|violation| (violation, now_us))),
     };
     let report = Report {
         simulated_ms: course.now_ms,
-        boots: servers.iter().map(SimHost::boots).sum(),
+        boots: servers.iter().map(SimHost::boot_count).sum(),
         acts: course.acts,
-        acks: stage.acks.get(),
-        pushes: stage.pushes.get(),
-        events: stage.world.ghost.borrow().events().len() as u64,
-        marks: sums(hosts.iter().flat_map(SimHost::marks)),
-        faults: sums(hosts.iter().flat_map(SimHost::faults_struck)),
-        counts: stage.counts.take(),
-        sent: stage.sent.take(),
+        acks: ctx.acks.get(),
+        pushes: ctx.pushes.get(),
+        events: ctx.world.disk_log.borrow().events().len() as u64,
+        marks: sum_by_key(hosts.iter().flat_map(SimHost::marks)),
+        faults: sum_by_key(hosts.iter().flat_map(SimHost::fault_counts)),
+        counts: ctx.counts.take(),
+        sent: ctx.sent.take(),
     };
-    let trace = stage.trace.borrow();
+    let trace = ctx.trace.borrow();
     let lines = |host: &SimHost| {
         let mut lines = host.trace_lines();
         // Omit the final kill, which is only the harness's teardown.
@@ -192,33 +194,33 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
         lines
     };
     let lines: Vec<_> = servers.iter().map(lines).collect();
-    let events = if options.keeps_events { trace.with_hosts(&lines) } else { Vec::new() };
+    let events = if options.keeps_events { trace.merge_host_traces(&lines) } else { Vec::new() };
     let hash = |hash: u128, host: &SimHost| hash.rotate_left(7) ^ host.trace_hash();
     let trace_hash = trace.hash() ^ hosts.iter().fold(0, hash);
     Outcome { violation, report, trace_hash: if has_panicked { 0 } else { trace_hash }, events }
 }
 
-fn sums<K: Ord>(counts: impl Iterator<Item = (K, u64)>) -> BTreeMap<K, u64> {
+fn sum_by_key<K: Ord>(counts: impl Iterator<Item = (K, u64)>) -> BTreeMap<K, u64> {
     let mut sums = BTreeMap::new();
     counts.for_each(|(key, count)| *sums.entry(key).or_default() += count);
     sums
 }
 
-fn panicked(text: &str) -> Violation {
+fn panic_violation(text: &str) -> Violation {
     Violation::new("panic", "server", text)
 }
 
-fn world(spec: &RunSpec, hosts: &[SimHost]) -> World {
+fn new_oracle(spec: &RunSpec, hosts: &[SimHost]) -> Oracle {
     let Settings { trouble, buckets, .. } = spec.settings;
     let first = hosts.first().expect("a run has a server").clone();
-    let mut world = World::new(first, Path::new(DIR), trouble, buckets, spec.places());
+    let mut world = Oracle::new(first, Path::new(DIR), trouble, buckets, spec.keyspace_size());
     world.disks = Disks::new(hosts.to_vec(), spec.settings.nodes, spec.settings.factor);
     world.has_removals = spec.has_removals();
     world
 }
 
-#[expect(clippy::disallowed_types, reason = "the world begins at a fixed time")]
-fn builder(spec: &RunSpec) -> turmoil::Builder {
+#[expect(clippy::disallowed_types, reason = "the simulation starts at a fixed time")]
+fn turmoil_builder(spec: &RunSpec) -> turmoil::Builder {
     let ms = Duration::from_millis;
     let settings = &spec.settings;
     let mut builder = turmoil::Builder::new();
@@ -236,9 +238,9 @@ fn builder(spec: &RunSpec) -> turmoil::Builder {
 }
 
 /// The state of a running whole-system simulation.
-pub(super) struct Course<'a> {
+pub(super) struct Simulation<'a> {
     spec: &'a RunSpec,
-    pub(super) stage: Rc<Stage>,
+    pub(super) ctx: Rc<RunContext>,
     clients: Vec<String>,
     /// Host names of all servers, clients and roles.
     names: Vec<String>,
@@ -246,20 +248,20 @@ pub(super) struct Course<'a> {
     acts: u64,
     identities: Identities,
     /// Records network messages if trace events are kept.
-    tap: Option<(Tap, Names)>,
+    tap: Option<(MessageTracer, ActorsByIp)>,
 }
 
-impl Course<'_> {
-    fn go(&mut self, desks: &[SimHost]) -> Checked {
-        let mut sim = builder(self.spec).build();
-        let add = |number| Node::add(&mut sim, &self.stage, number);
+impl Simulation<'_> {
+    fn run(&mut self, desks: &[SimHost]) -> CheckResult {
+        let mut sim = turmoil_builder(self.spec).build();
+        let add = |number| Node::add(&mut sim, &self.ctx, number);
         let mut nodes =
-            (0..self.stage.fleet.machines.len()).map(add).collect::<Result<Vec<_>, _>>()?;
+            (0..self.ctx.fleet.machines.len()).map(add).collect::<Result<Vec<_>, _>>()?;
         self.names = nodes.iter().map(|node| node.name.clone()).collect();
         self.names.extend(self.clients.iter().cloned());
         for (number, (name, plan)) in self.clients.iter().zip(&self.spec.clients).enumerate() {
-            let net = WorldNet::new(self.spec.seed ^ (number as u64 + 1), 0);
-            let session = Session::new(Rc::clone(&self.stage), number, plan.clone(), net);
+            let net = TurmoilNet::new(self.spec.seed ^ (number as u64 + 1), 0);
+            let session = Session::new(Rc::clone(&self.ctx), number, plan.clone(), net);
             sim.client(name.as_str(), async move {
                 session.run().await;
                 Ok(())
@@ -267,39 +269,39 @@ impl Course<'_> {
         }
         let first = self.spec.clients.len();
         for ((number, role), host) in (first..).zip(&self.spec.roles).zip(desks) {
-            let (seat, role) =
-                (Seat::new(Rc::clone(&self.stage), number, host.clone()), role.clone());
-            sim.client(seat.name(), async move {
-                seat.take(role.play(&seat)).await;
+            let (env, role) =
+                (ActorEnv::new(Rc::clone(&self.ctx), number, host.clone()), role.clone());
+            sim.client(env.name(), async move {
+                env.run_role(role.run(&env)).await;
                 Ok(())
             });
         }
         for (index, node) in (0..).zip(&nodes) {
-            self.introduce(&sim, &node.name, Actor::Node(index));
+            self.register_host(&sim, &node.name, Actor::Node(index));
         }
         for (number, name) in (0..).zip(&self.clients.clone()) {
-            self.introduce(&sim, name, Actor::Client(number));
+            self.register_host(&sim, name, Actor::Client(number));
         }
-        let result = self.phases(&mut sim, &mut nodes);
+        let result = self.run_phases(&mut sim, &mut nodes);
         // Kill all hosts first, so that dropping the simulation has no side effects.
         nodes.iter().map(|node| &node.host).chain(desks).for_each(SimHost::kill);
         result
     }
 
     /// Registers the IP address of host `name`, so that the trace attributes its network messages to `actor`.
-    pub(super) fn introduce(&mut self, sim: &Sim<'_>, name: &str, actor: Actor) {
+    pub(super) fn register_host(&mut self, sim: &Sim<'_>, name: &str, actor: Actor) {
         if let Some((_, names)) = &mut self.tap {
             names.insert(sim.lookup(name), actor);
         }
     }
 
-    fn phases(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node]) -> Checked {
-        let mut nemesis = Nemesis::new(&self.spec.nemesis, &self.clients, nodes.len());
-        self.faults(sim, nodes, &mut nemesis)?;
-        self.quiet(sim, nodes, &mut nemesis)?;
+    fn run_phases(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node]) -> CheckResult {
+        let mut nemesis = FaultInjector::new(&self.spec.nemesis, &self.clients, nodes.len());
+        self.run_fault_phase(sim, nodes, &mut nemesis)?;
+        self.run_quiet_phase(sim, nodes, &mut nemesis)?;
         audit::run(self, sim, nodes)?;
         let until = self.now_ms + INDEX_LIMIT_MS;
-        while let Err(violation) = self.check_members(fallbacks::indexed) {
+        while let Err(violation) = self.check_members(fallbacks::check_indexed) {
             if self.now_ms > until {
                 return Err(violation);
             }
@@ -311,37 +313,44 @@ impl Course<'_> {
         for node in nodes {
             syncs::check(&node.host)?;
             node.sync_reports().check()?;
-            fallbacks::explained(&node.host.marks(), &self.causes(node))?;
+            fallbacks::check_explained(&node.host.marks(), &self.fallback_causes(node))?;
         }
-        if self.spec.settings.trouble != Trouble::Crashes {
+        if self.spec.settings.trouble != FaultClass::Crashes {
             return Ok(()); // a failed save is not repeated until the log grows
         }
-        self.check_members(|host| fallbacks::saved(host, &idle))
+        self.check_members(|host| fallbacks::check_saved(host, &idle))
     }
 
     /// Checks the disk of each cluster member, unless faults may have destroyed data.
-    fn check_members(&self, check: impl Fn(&SimHost) -> Checked) -> Checked {
-        let Stage { fleet, world, .. } = &*self.stage;
-        let members = fleet.with_standing(Standing::Member).into_iter();
-        members.filter(|_| world.is_whole()).try_for_each(|it| check(&fleet.machine(it).host))
+    fn check_members(&self, check: impl Fn(&SimHost) -> CheckResult) -> CheckResult {
+        let RunContext { fleet, world, .. } = &*self.ctx;
+        let members = fleet.with_status(MemberStatus::Member).into_iter();
+        members
+            .filter(|_| world.expects_all_readable())
+            .try_for_each(|it| check(&fleet.machine(it).host))
     }
 
     /// Returns what can explain a fallback on `node`.
-    fn causes(&self, node: &Node) -> Vec<Cause> {
-        let has_restarted = node.host.boots() > 1 || node.machine().disk_changes.get() > 0;
+    fn fallback_causes(&self, node: &Node) -> Vec<Cause> {
+        let has_restarted = node.host.boot_count() > 1 || node.machine().disk_changes.get() > 0;
         let has_find = self.spec.roles.iter().any(|it| matches!(it, Role::Find(_)));
-        let mut causes = Cause::of(self.spec.settings.trouble);
+        let mut causes = Cause::from_fault_class(self.spec.settings.trouble);
         causes.extend(has_restarted.then_some(Cause::Restart));
         causes.extend((has_restarted && has_find).then_some(Cause::BadSecondary));
         causes.extend(self.spec.has_removals().then_some(Cause::Removal));
-        causes.extend(self.stage.counts.borrow().get("divergences").map(|_| Cause::Fork));
+        causes.extend(self.ctx.counts.borrow().get("divergences").map(|_| Cause::Fork));
         causes
     }
 
     /// Runs the fault injection phase.
-    fn faults(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node], nemesis: &mut Nemesis) -> Checked {
+    fn run_fault_phase(
+        &mut self,
+        sim: &mut Sim<'_>,
+        nodes: &mut [Node],
+        nemesis: &mut FaultInjector,
+    ) -> CheckResult {
         while self.now_ms < self.spec.settings.faults_ms {
-            nemesis.look(sim, nodes, &self.stage, self.now_ms);
+            nemesis.tick(sim, nodes, &self.ctx, self.now_ms);
             self.acts = nemesis.struck;
             self.step(sim, nodes)?;
         }
@@ -349,33 +358,38 @@ impl Course<'_> {
     }
 
     /// Heals all faults and waits for the clients to finish their remaining work.
-    fn quiet(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node], nemesis: &mut Nemesis) -> Checked {
-        nemesis.relent(sim, nodes, &self.stage, self.now_ms);
+    fn run_quiet_phase(
+        &mut self,
+        sim: &mut Sim<'_>,
+        nodes: &mut [Node],
+        nemesis: &mut FaultInjector,
+    ) -> CheckResult {
+        nemesis.end_all(sim, nodes, &self.ctx, self.now_ms);
         for node in nodes.iter_mut() {
-            if self.spec.settings.trouble == Trouble::Errors {
+            if self.spec.settings.trouble == FaultClass::Errors {
                 // A disk error makes a bucket read-only until the server starts again.
                 node.stop(0);
             }
-            node.hurry();
+            node.end_downtime();
         }
         let grace_ms = if nodes.len() > 1 { CLUSTER_GRACE_MS } else { GRACE_MS };
-        self.stage.phase.set(Phase::Quiet(self.now_ms + grace_ms));
+        self.ctx.phase.set(Phase::Quiet(self.now_ms + grace_ms));
         sim.set_max_message_latency(Duration::from_millis(
             self.spec.settings.latency_min_ms.max(1),
         ));
         let roles_ms = if self.spec.roles.is_empty() { 0 } else { ROLES_LIMIT_MS };
-        self.until_done(sim, nodes, QUIET_LIMIT_MS + roles_ms)?;
+        self.run_until_done(sim, nodes, CLIENTS_LIMIT_MS + roles_ms)?;
         // Wait for the rest of `grace_ms`, because a store whose disk was full checks for free space only periodically.
-        while self.stage.phase.get() > Phase::Quiet(self.now_ms) {
+        while self.ctx.phase.get() > Phase::Quiet(self.now_ms) {
             self.step(sim, nodes)?;
         }
         // A simulated operator may have restarted a server after the faults healed, so give such servers time to
         // recover too.
-        let (stage, until) = (Rc::clone(&self.stage), self.now_ms + 2 * grace_ms);
+        let (ctx, until) = (Rc::clone(&self.ctx), self.now_ms + 2 * grace_ms);
         let is_recovering = |number: &usize, now_ms: u64| {
-            stage.fleet.machine(*number).down_until_ms.get() + grace_ms / 2 > now_ms
+            ctx.fleet.machine(*number).down_until_ms.get() + grace_ms / 2 > now_ms
         };
-        let members = stage.fleet.with_standing(Standing::Member);
+        let members = ctx.fleet.with_status(MemberStatus::Member);
         while self.now_ms < until && members.iter().any(|it| is_recovering(it, self.now_ms)) {
             self.step(sim, nodes)?;
         }
@@ -383,9 +397,9 @@ impl Course<'_> {
     }
 
     /// Stops the servers, and checks that they exit in time and that the disks match the model.
-    fn stop(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node]) -> Checked {
+    fn stop(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node]) -> CheckResult {
         let until = self.now_ms + STOP_LIMIT_MS;
-        nodes.iter_mut().for_each(Node::stop_for_good);
+        nodes.iter_mut().for_each(Node::stop_permanently);
         while !nodes.iter().all(Node::has_ended) {
             if self.now_ms > until {
                 let tasks = nodes.first().map(|node| node.host.task_counts());
@@ -396,64 +410,67 @@ impl Course<'_> {
         for _ in 0..STEPS_AFTER_STOP {
             self.step(sim, nodes)?;
         }
-        nodes.iter().filter(|it| it.is_up()).try_for_each(|node| resources::ended(&node.host))?;
-        let world = &self.stage.world;
-        if world.trouble == Trouble::Lying {
+        nodes
+            .iter()
+            .filter(|it| it.is_up())
+            .try_for_each(|node| resources::check_no_leaks(&node.host))?;
+        let world = &self.ctx.world;
+        if world.trouble == FaultClass::Lying {
             return Ok(());
         }
-        let mut ghost = world.ghost.borrow_mut();
+        let mut disk_log = world.disk_log.borrow_mut();
         let ledger = world.ledger.borrow();
-        ghost.advance(&world.disks, &ledger)?;
-        ledger.places().try_for_each(|(id, place)| ghost.holds_place(id, place))?;
+        disk_log.read_new_frames(&world.disks, &ledger)?;
+        ledger.positions().try_for_each(|(id, place)| disk_log.check_position(id, place))?;
         if nodes.len() > 1 {
             return Ok(()); // each replica seals its segments at its own pace
         }
-        ghost.sealed_are_final(&world.host)
+        disk_log.check_sealed_segments(&world.host)
     }
 
     /// Advances the simulation by one step. Returns true once all clients have finished.
-    pub(super) fn step(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node]) -> Checked<bool> {
+    pub(super) fn step(&mut self, sim: &mut Sim<'_>, nodes: &mut [Node]) -> CheckResult<bool> {
         for node in nodes {
             if let Some(error) = node.supervise(sim, self.now_ms, &self.names)? {
                 let is_healthy =
-                    matches!(self.stage.world.trouble, Trouble::Crashes | Trouble::Derived);
+                    matches!(self.ctx.world.trouble, FaultClass::Crashes | FaultClass::Derived);
                 if is_healthy {
-                    recovery::opened(Some(&error))?;
+                    recovery::check_opened(Some(&error))?;
                 }
             }
         }
         let is_over = sim.step();
         self.now_ms += self.spec.settings.tick_ms;
         if let Some((tap, names)) = &mut self.tap {
-            tap.listen(sim, names, &mut self.stage.trace.borrow_mut(), self.now_ms * 1_000);
+            tap.poll_links(sim, names, &mut self.ctx.trace.borrow_mut(), self.now_ms * 1_000);
         }
-        if let Some((violation, _)) = self.stage.violation() {
+        if let Some((violation, _)) = self.ctx.violation() {
             return Err(violation);
         }
-        if self.stage.fleet.is_changing() {
-            self.stage.world.disks.refresh()?; // a replica's files may be deleted soon
+        if self.ctx.fleet.is_changing() {
+            self.ctx.world.disks.refresh()?; // a replica's files may be deleted soon
         }
-        if self.now_ms % IDENTITY_LOOK_MS < self.spec.settings.tick_ms
-            && self.stage.world.is_whole()
+        if self.now_ms % IDENTITY_CHECK_MS < self.spec.settings.tick_ms
+            && self.ctx.world.expects_all_readable()
         {
-            self.identities.look(&self.stage.fleet)?;
+            self.identities.check(&self.ctx.fleet)?;
         }
         is_over.map_err(|error| Violation::new("harness", "step", error.to_string()))
     }
 
     /// Steps until all clients have finished. The time limit is `limit_ms` plus an allowance per stored event.
-    pub(super) fn until_done(
+    pub(super) fn run_until_done(
         &mut self,
         sim: &mut Sim<'_>,
         nodes: &mut [Node],
         limit_ms: u64,
-    ) -> Checked {
-        let events = self.stage.world.ghost.borrow().events().len() as u64;
-        let per_event_ms = if nodes.len() > 1 { PER_PASSED_ON_EVENT_MS } else { PER_EVENT_MS };
+    ) -> CheckResult {
+        let events = self.ctx.world.disk_log.borrow().events().len() as u64;
+        let per_event_ms = if nodes.len() > 1 { PER_FORWARDED_EVENT_MS } else { PER_EVENT_MS };
         let until = self.now_ms + limit_ms + events * per_event_ms;
         while !self.step(sim, nodes)? {
             if self.now_ms > until {
-                let doing = self.stage.doing.borrow().join("; ");
+                let doing = self.ctx.doing.borrow().join("; ");
                 return Err(Violation::new("liveness", "stuck", doing));
             }
         }

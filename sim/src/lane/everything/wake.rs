@@ -7,14 +7,14 @@ use sierradb_io::Prng;
 use sierradb_protocol::Value;
 use sierradb_protocol::command::Command;
 
-use super::audit::Reader;
+use super::audit::AuditClient;
 use crate::roles::Role;
 use crate::trace::AUDIT;
-use crate::violation::{Checked, Violation};
-use crate::workload::answer;
-use crate::workload::ask::single_append;
-use crate::workload::plan::{EventPlan, Expect};
-use crate::workload::stage::{Stage, now_ms, sleep_ms};
+use crate::violation::{CheckResult, Violation};
+use crate::workload::context::{RunContext, now_ms, sleep_ms};
+use crate::workload::plan::{EventPlan, RelativeVersion};
+use crate::workload::replies;
+use crate::workload::requests::single_append;
 
 /// The requests that wait for an event. `$filter` is empty half of the time.
 const REQUESTS: [&str; 14] = [
@@ -44,11 +44,11 @@ const ATTEMPTS: u32 = 3;
 const FIRST_STEP: u32 = 1 << 16;
 
 /// The time allowed from the acknowledgement to the delivery. Most timers of the server take a second.
-const PROMPT_MS: u64 = 400;
+const MAX_WAKE_MS: u64 = 400;
 
-pub(super) async fn check(stage: &Stage) -> Checked {
-    let spec = &stage.fleet.spec;
-    let mut draw = Prng::new(spec.seed ^ 0x7761_6b65);
+pub(super) async fn check(ctx: &RunContext) -> CheckResult {
+    let spec = &ctx.fleet.spec;
+    let mut rng = Prng::new(spec.seed ^ 0x7761_6b65);
     // These requests would enable a feature that the run does not use.
     let has_order = spec.roles.iter().any(|it| matches!(it, Role::Order(_)));
     let mut requests = REQUESTS.to_vec();
@@ -56,13 +56,13 @@ pub(super) async fn check(stage: &Stage) -> Checked {
         (has_order || !it.contains("ORDERED")) && (spec.has_groups() || !it.contains("$group"))
     });
     'rounds: for round in 0..ROUNDS {
-        let (request, seed) = (draw.pick(&requests).copied().unwrap_or_default(), draw.next_u64());
+        let (request, seed) = (rng.pick(&requests).copied().unwrap_or_default(), rng.next_u64());
         let mut problems = Vec::new();
         for step in (0..ATTEMPTS).map(|it| FIRST_STEP + round * ATTEMPTS + it) {
-            let Some(problem) = attempt(stage, request, seed, step).await? else {
+            let Some(problem) = try_wake(ctx, request, seed, step).await? else {
                 continue 'rounds;
             };
-            stage.count("wake: repeated");
+            ctx.count("wake: repeated");
             problems.push(problem);
         }
         return Err(Violation::new("wake", "late", problems.join("; ")));
@@ -71,17 +71,22 @@ pub(super) async fn check(stage: &Stage) -> Checked {
 }
 
 /// Lets clients wait with `request`, and appends an event. Returns a description if they did not get it promptly.
-async fn attempt(stage: &Stage, request: &str, seed: u64, step: u32) -> Checked<Option<String>> {
-    let (world, mut draw) = (&stage.world, Prng::new(seed));
-    let [machine, other] = [0; 2].map(|_| stage.fleet.member(draw.next_u64()));
-    let key = u32::try_from(draw.below(64)).unwrap_or(0);
-    let place = world.places.stream_at(key, 0);
-    let mut writer = connect(stage, other).await?;
-    let filter = if draw.chance(1, 2) { format!(" PREFIX {}", place.1) } else { String::new() };
+async fn try_wake(
+    ctx: &RunContext,
+    request: &str,
+    seed: u64,
+    step: u32,
+) -> CheckResult<Option<String>> {
+    let (world, mut rng) = (&ctx.world, Prng::new(seed));
+    let [machine, other] = [0; 2].map(|_| ctx.fleet.member(rng.next_u64()));
+    let key = u32::try_from(rng.below(64)).unwrap_or(0);
+    let place = world.keyspace.stream_at(key, 0);
+    let mut writer = connect(ctx, other).await?;
+    let filter = if rng.chance(1, 2) { format!(" PREFIX {}", place.1) } else { String::new() };
     let (group, is_group) = (format!("wake-{step}"), request.contains("$group"));
     if is_group {
         let created =
-            writer.ask_line(&format!("EGROUP CREATE {group} FROM LATEST{filter}")).await?;
+            writer.request_line(&format!("EGROUP CREATE {group} FROM LATEST{filter}")).await?;
         if matches!(created, Value::Error { .. }) {
             return Ok(None); // the role `groups` judges whether groups must be available
         }
@@ -89,7 +94,7 @@ async fn attempt(stage: &Stage, request: &str, seed: u64, step: u32) -> Checked<
     let cursor =
         if request.contains("$cursor") { last_cursor(&mut writer).await? } else { String::new() };
     let line = request
-        .replace("$key", &world.places.home_at(key).key.to_string())
+        .replace("$key", &world.keyspace.key_at(key).key.to_string())
         .replace("$partition", &place.0.to_string())
         .replace("$version", &world.ledger.borrow().version_floor(&place).to_string())
         .replace("$sequence", &world.ledger.borrow().sequence_floor(place.0).to_string())
@@ -100,28 +105,28 @@ async fn attempt(stage: &Stage, request: &str, seed: u64, step: u32) -> Checked<
     // Reading many partitions can take a round trip for each, which is not part of the wake-up.
     let mut read_ms = 0;
     if request.contains("BLOCK") && !is_group {
-        let (mut reader, sent_ms) = (connect(stage, machine).await?, now_ms());
-        reader.ask_line(&line.replace(" BLOCK $ms", "")).await?;
+        let (mut reader, sent_ms) = (connect(ctx, machine).await?, now_ms());
+        reader.request_line(&line.replace(" BLOCK $ms", "")).await?;
         read_ms = now_ms() - sent_ms;
     }
-    let line = line.replace("$ms", if draw.chance(1, 2) { "0" } else { "60000" });
+    let line = line.replace("$ms", if rng.chance(1, 2) { "0" } else { "60000" });
     let mut waiters = Vec::new();
-    for _ in 0..if is_group { 1 } else { draw.between(1, 2) } {
-        let mut waiter = connect(stage, machine).await?;
+    for _ in 0..if is_group { 1 } else { rng.between(1, 2) } {
+        let mut waiter = connect(ctx, machine).await?;
         waiter.send_line(&line).await?;
         if !request.contains("BLOCK") {
-            waiter.next().await?;
+            waiter.next_value().await?;
         }
         waiters.push(waiter);
     }
-    sleep_ms(read_ms + draw.between(0, 300)).await;
+    sleep_ms(read_ms + rng.between(0, 300)).await;
 
-    let plan = EventPlan { stream: 0, expect: Expect::Any, len: 10 };
+    let plan = EventPlan { stream: 0, expect: RelativeVersion::Any, len: 10 };
     let (command, awaited) = single_append(world, usize::from(AUDIT), step, key, plan)?;
     let Command::EAppend(append) = &command else { return Ok(None) };
     let id = append.event.event_id.unwrap_or_default().to_string();
-    let reply = writer.ask(command).await?;
-    answer::take(stage, usize::from(AUDIT), awaited, &reply)?;
+    let reply = writer.request(command).await?;
+    replies::check_reply(ctx, usize::from(AUDIT), awaited, &reply)?;
     if matches!(reply, Value::Error { .. }) {
         return Ok(None);
     }
@@ -130,9 +135,8 @@ async fn attempt(stage: &Stage, request: &str, seed: u64, step: u32) -> Checked<
         loop {
             let lost =
                 |it: Violation| Violation::new("wake", "lost", format!("{what}: {}", it.detail));
-            let value = format!("{:?}", waiter.next().await.map_err(lost)?);
-            if value.contains(&id) || value.contains("did not confirm") && stage.fleet.has_changed()
-            {
+            let value = format!("{:?}", waiter.next_value().await.map_err(lost)?);
+            if value.contains(&id) || value.contains("did not confirm") && ctx.fleet.has_changed() {
                 break; // a feature cannot be enabled while a dead node is a member
             }
             if request.contains("BLOCK") {
@@ -142,19 +146,19 @@ async fn attempt(stage: &Stage, request: &str, seed: u64, step: u32) -> Checked<
     }
     let waited_ms = now_ms() - acked_ms;
     tracing::debug!("{what} took {waited_ms} ms, and {read_ms} ms without waiting");
-    Ok((waited_ms > PROMPT_MS + read_ms).then(|| format!("{what} took {waited_ms} ms")))
+    Ok((waited_ms > MAX_WAKE_MS + read_ms).then(|| format!("{what} took {waited_ms} ms")))
 }
 
-async fn connect(stage: &Stage, machine: usize) -> Checked<Reader<'_>> {
-    let mut client = Reader::connect_to(stage, machine).await?;
-    client.ask_line("HELLO 3").await?;
+async fn connect(ctx: &RunContext, machine: usize) -> CheckResult<AuditClient<'_>> {
+    let mut client = AuditClient::connect_to(ctx, machine).await?;
+    client.request_line("HELLO 3").await?;
     Ok(client)
 }
 
 /// Returns the cursor of `EALL` that follows all events.
-async fn last_cursor(client: &mut Reader<'_>) -> Checked<String> {
+async fn last_cursor(client: &mut AuditClient<'_>) -> CheckResult<String> {
     let mut cursor = "0".to_owned();
-    while let Value::Map(page) = client.ask_line(&format!("EALL {cursor} NAME none")).await? {
+    while let Value::Map(page) = client.request_line(&format!("EALL {cursor} NAME none")).await? {
         let field = |name| page.iter().find(|it| it.0.text() == Ok(name)).map(|it| &it.1);
         field("cursor").and_then(|it| it.text().ok()).unwrap_or_default().clone_into(&mut cursor);
         if field("has_more") != Some(&Value::Boolean(true)) {

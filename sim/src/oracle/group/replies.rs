@@ -5,26 +5,26 @@ use std::collections::BTreeSet;
 use sierradb_io::Knob;
 use sierradb_protocol::reply::{GroupPartition, ParkedStream};
 
-use super::{Batch, GroupModel, Lease, Park, Stream, stream_of};
-use crate::oracle::ghost::Ghost;
-use crate::violation::{Checked, require};
+use super::{Batch, GroupModel, Lease, ParkRequest, Stream, stream_of};
+use crate::oracle::disk_log::DiskLog;
+use crate::violation::{CheckResult, require};
 
 /// The server's limit of parked streams in a lane, which some runs lower.
 const PARKED_MAX: Knob<usize> = Knob::new("LANE_PARKED_MAX", 1_000, 2);
 
 impl GroupModel {
-    /// Checks and records the `tries` of a batch that [`Self::delivered`] has accepted.
+    /// Checks and records the `tries` of a batch that [`Self::check_delivery`] has accepted.
     /// `is_indivisible` says that it is one transaction, which was read with `WHOLE`.
     ///
     /// # Errors
     /// Fails if the earlier deliveries or the size of the batch contradict `tries`.
-    pub fn tried(
+    pub fn check_tries(
         &mut self,
-        ghost: &Ghost,
+        disk_log: &DiskLog,
         batch: &Batch,
         tries: u32,
         is_indivisible: bool,
-    ) -> Checked {
+    ) -> CheckResult {
         let (lane, number) = batch.key();
         // A retried stream counts its failures separately from its partition.
         let first = batch.events.first().filter(|it| !self.may_be_retried(&stream_of(it)));
@@ -40,7 +40,7 @@ impl GroupModel {
         let max = self.max_tries.map_or(u32::MAX, |it| it.max(2));
         let may_be_full = || {
             let others =
-                ghost.events_from(batch.partition, 0).filter(|it| it.stream != first.stream);
+                disk_log.events_from(batch.partition, 0).filter(|it| it.stream != first.stream);
             others.map(|it| &it.stream).collect::<BTreeSet<_>>().len() >= PARKED_MAX.get()
         };
         require(tries >= 1 && (tries <= max || may_be_full()), "group", "tries-limit", place)?;
@@ -64,7 +64,7 @@ impl GroupModel {
     }
 
     /// Returns whether workers may read with `WHOLE`.
-    pub fn allows_whole(&self) -> bool {
+    pub fn allows_whole_option(&self) -> bool {
         !self.has_tries && self.lanes == 1
     }
 
@@ -72,14 +72,14 @@ impl GroupModel {
     ///
     /// # Errors
     /// Fails if its last transaction has a match after the batch.
-    pub fn check_whole(&self, ghost: &Ghost, batch: &Batch) -> Checked {
+    pub fn check_whole_option(&self, disk_log: &DiskLog, batch: &Batch) -> CheckResult {
         let last = batch.events.last().filter(|it| !self.may_be_retried(&stream_of(it)));
         let Some(last) = last else { return Ok(()) };
         // Within a partition, the append time identifies a transaction.
-        let mut rest = ghost
-            .events_from(batch.partition, batch.next)
-            .take_while(|it| ghost.timeline().time_of(it.id) == ghost.timeline().time_of(last.id));
-        let missing = rest.find(|it| !self.may_be_done(ghost, it)).map(|it| it.sequence);
+        let mut rest = disk_log.events_from(batch.partition, batch.next).take_while(|it| {
+            disk_log.append_times().time_of(it.id) == disk_log.append_times().time_of(last.id)
+        });
+        let missing = rest.find(|it| !self.may_be_done(disk_log, it)).map(|it| it.sequence);
         require(missing.is_none(), "group", "split", || {
             format!("delivery {:#x} lacks {missing:?}", batch.number)
         })
@@ -96,34 +96,49 @@ impl GroupModel {
     }
 
     /// Returns the streams that have certainly been parked from time `ms` until now.
-    pub fn held_streams(&self, ms: u64) -> BTreeSet<Stream> {
-        self.holding(ms).map(|(_, park)| park.stream.clone()).collect()
+    pub fn parked_streams(&self, ms: u64) -> BTreeSet<Stream> {
+        self.active_parks(ms).map(|(_, park)| park.stream.clone()).collect()
     }
 
     /// Checks one partition in the reply to an `INFO` that was sent at `sent_ms`.
     ///
     /// # Errors
     /// Fails if the number of parked streams is impossible, or if the group has skipped an event.
-    pub fn check_info_row(&self, ghost: &Ghost, row: &GroupPartition, sent_ms: u64) -> Checked {
+    pub fn check_info_row(
+        &self,
+        disk_log: &DiskLog,
+        row: &GroupPartition,
+        sent_ms: u64,
+    ) -> CheckResult {
         let partition = row.partition.get();
-        let held = self.held_streams(sent_ms).iter().filter(|it| it.0 == partition).count() as u64;
+        let held =
+            self.parked_streams(sent_ms).iter().filter(|it| it.0 == partition).count() as u64;
         let sent = self.parks.keys().filter(|it| it.1 == partition).count() as u64;
         let is_plausible = held <= row.parked && (self.has_tries || row.parked <= sent);
         require(is_plausible, "group", "info-parked", || {
             format!("{row:?}, but {held} of {sent} parks must be in effect")
         })?;
-        if row.parked > 0 { Ok(()) } else { self.check_position(ghost, partition, row.next, &[]) }
+        if row.parked > 0 {
+            Ok(())
+        } else {
+            self.check_position(disk_log, partition, row.next, &[])
+        }
     }
 
     /// Checks one stream in the reply to a `PARKED` that was sent at `sent_ms`.
     ///
     /// # Errors
     /// Fails if the log or the earlier requests contradict the row.
-    pub fn check_parked_row(&self, ghost: &Ghost, row: &ParkedStream, sent_ms: u64) -> Checked {
+    pub fn check_parked_row(
+        &self,
+        disk_log: &DiskLog,
+        row: &ParkedStream,
+        sent_ms: u64,
+    ) -> CheckResult {
         let (stream, detail) =
             ((row.partition.get(), row.stream_id.clone()), || format!("{row:?}"));
-        let ids = ghost.ids_of(stream.0, Some(&stream.1)).iter();
-        let is_placed = ids.filter_map(|id| ghost.events().get(id)).all(|it| {
+        let ids = disk_log.event_ids(stream.0, Some(&stream.1)).iter();
+        let is_placed = ids.filter_map(|id| disk_log.events().get(id)).all(|it| {
             let version = it.version.cmp(&row.stream_version);
             // During a retry, the version is only a lower bound.
             version == it.sequence.cmp(&row.partition_sequence)
@@ -146,7 +161,7 @@ impl GroupModel {
     }
 
     /// Returns whether a `RETRY` that certainly followed `park` has succeeded before time `ms`.
-    fn is_released(&self, park: &Park, ms: u64) -> bool {
+    fn is_released(&self, park: &ParkRequest, ms: u64) -> bool {
         park.acknowledged_ms.is_some()
             && self.retries.iter().skip(park.next_retry).any(|(stream, replied_ms)| {
                 stream.as_ref().is_none_or(|it| *it == park.stream)

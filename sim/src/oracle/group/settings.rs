@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use sierradb_protocol::command::{GroupCreate, GroupStart, GroupUpdate};
 
 use super::{Batch, GroupModel, SLACK_MS};
-use crate::history::Seen;
-use crate::oracle::ghost::Ghost;
-use crate::violation::{Checked, require};
+use crate::history::SeenEvent;
+use crate::oracle::disk_log::DiskLog;
+use crate::violation::{CheckResult, require};
 
 impl GroupModel {
     /// Returns the model of a new group, without its start positions.
@@ -32,11 +32,11 @@ impl GroupModel {
     /// `REVISIT` acts like a `RETRY` of all streams that is in flight forever.
     fn allow_revisits(&mut self) {
         (self.has_revisit, self.has_tries) = (true, true);
-        self.retrying(None, 0);
+        self.on_retry_sent(None, 0);
     }
 
     /// Records that an operator is sending `update`. A leader may learn of it at any later time.
-    pub fn updating(&mut self, update: &GroupUpdate) {
+    pub fn on_update_sent(&mut self, update: &GroupUpdate) {
         self.lease_settings.extend(update.lease_ms);
         self.lease_ms = self.lease_ms.min(update.lease_ms.unwrap_or(u64::MAX));
         self.has_tries |= update.tries.flatten().is_some();
@@ -46,26 +46,31 @@ impl GroupModel {
     }
 
     /// Returns the sequence at which `start` lies in each partition.
-    pub fn starts_of(&self, ghost: &Ghost, partitions: u16, start: GroupStart) -> Vec<u64> {
-        let is_before = |it: &&Seen| match start {
+    pub fn start_sequences(
+        &self,
+        disk_log: &DiskLog,
+        partitions: u16,
+        start: GroupStart,
+    ) -> Vec<u64> {
+        let is_before = |it: &&SeenEvent| match start {
             GroupStart::Time(ms) => {
                 it.timestamp_ns / 1_000_000 < ms
-                    || !self.wanted.passes(it)
-                    || ghost.removals.window().may_hide(it.position())
+                    || !self.wanted.matches(it)
+                    || disk_log.removals.window().may_hide(it.position())
             }
             GroupStart::After(at) => {
-                (ghost.timeline().time_of(it.id), it.partition, it.sequence)
+                (disk_log.append_times().time_of(it.id), it.partition, it.sequence)
                     <= (Some(at.time_ns), at.partition.get(), at.sequence)
             }
             other => unreachable!("the model does not know {other:?}"),
         };
         (0..partitions)
-            .map(|it| ghost.events_from(it, 0).take_while(is_before).count() as u64)
+            .map(|it| disk_log.events_from(it, 0).take_while(is_before).count() as u64)
             .collect()
     }
 
     /// Records that a `SEEK` has succeeded, and that no worker has finished an event since. `None` is `FROM CURRENT`.
-    pub fn moved(&mut self, starts: Option<&[u64]>, lanes: u8) {
+    pub fn on_seek_ok(&mut self, starts: Option<&[u64]>, lanes: u8) {
         (self.lanes, self.held_from) = (lanes, None);
         self.leases.clear();
         self.acknowledged.clear();
@@ -80,7 +85,7 @@ impl GroupModel {
     ///
     /// # Errors
     /// Fails if the next delivery has already arrived too early.
-    pub fn failed(&mut self, batch: &Batch, next: u64, until_ms: u64) -> Checked {
+    pub fn on_fail_ok(&mut self, batch: &Batch, next: u64, until_ms: u64) -> CheckResult {
         let Some(lease) = self.leases.get_mut(&batch.key()) else { return Ok(()) };
         // The lane does not wait if the stream was parked instead.
         let has_tries_left = !lease.ids.is_empty() && Some(lease.tries) < self.max_tries;
@@ -94,7 +99,7 @@ impl GroupModel {
 
     /// Checks that no leader has ended the wait of a `FAIL` early in the lane of `batch`. Its successor may. The
     /// main track and each retried stream wait separately.
-    pub(super) fn check_backoffs(&self, batch: &Batch) -> Checked {
+    pub(super) fn check_backoffs(&self, batch: &Batch) -> CheckResult {
         let leases = self.leases.range((batch.lane(), 0)..=(batch.lane(), u64::MAX));
         let waits = leases
             .clone()

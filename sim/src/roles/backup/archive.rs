@@ -12,17 +12,17 @@ use sierradb_io::sim::{SimConfig, SimHost};
 use sierradb_io::{Io, Prng};
 use sierradb_server::tool::{BackupArgs, RestoreArgs, ServerArgs, run_backup_on, run_restore_on};
 
-use super::archive_content::Content;
+use super::archive_content::ArchiveContent;
 use super::catalog::{MAIN, SPARE, Snapshot, segments};
-use super::console::{Capture, Output, split_time};
-use super::machine::Mishap;
+use super::console::{Output, OutputCapture, split_time};
+use super::machine::ToolFault;
 use super::object_store::{OUTAGE, ObjectStore};
 use super::reference::HEADER_LEN;
-use crate::history::Seen;
-use crate::roles::files::View;
-use crate::roles::{narrow, pick};
-use crate::violation::{Checked, require};
-use crate::workload::stage::{sleep_ms, within_ms};
+use crate::history::SeenEvent;
+use crate::roles::files::DirView;
+use crate::roles::{pick, to_usize};
+use crate::violation::{CheckResult, require};
+use crate::workload::context::{sleep_ms, timeout_after};
 
 const SUPERSEDED: &str = "another backup run is writing";
 
@@ -30,7 +30,7 @@ const SUPERSEDED: &str = "another backup run is writing";
 const LIMIT_MS: u64 = 100_000;
 
 /// How a tool reaches the database.
-pub(super) struct Access<'a> {
+pub(super) struct DatabaseAccess<'a> {
     /// Starts a process on the given machine.
     pub(super) boot: &'a dyn Fn(&SimHost) -> Io,
     pub(super) server: ServerArgs,
@@ -43,10 +43,10 @@ pub(super) struct Access<'a> {
 /// An archive, and the machine on which its tools run.
 pub(super) struct Archive {
     /// The backup, or the unpacked copy of the objects.
-    pub(super) dir: View,
+    pub(super) dir: DirView,
     pub(super) store: Option<ObjectStore>,
     /// The events of the durable snapshots as they were last seen, by partition and sequence.
-    pub(super) known: BTreeMap<(u16, u64), Seen>,
+    pub(super) known: BTreeMap<(u16, u64), SeenEvent>,
     /// Whether a repair may have brought back content that was pruned.
     pub(super) was_repaired: bool,
     snapshots: Vec<Snapshot>,
@@ -54,18 +54,18 @@ pub(super) struct Archive {
 }
 
 impl Archive {
-    pub(super) fn new(like: &SimHost, draw: &mut Prng) -> Self {
-        let least_knobs = pick(draw, &[&[][..], &["backup.save_ms", "backup.reread_bytes"]]);
+    pub(super) fn new(like: &SimHost, rng: &mut Prng) -> Self {
+        let least_knobs = pick(rng, &[&[][..], &["backup.save_ms", "backup.reread_bytes"]]);
         let config = SimConfig {
             host: 204,
             least_knobs,
             mutants: like.config().mutants.clone(),
             ..SimConfig::default()
         };
-        let dir = View::new(&SimHost::new(draw.next_u64(), config), "/archive");
-        let store = draw.chance(3, 5).then(ObjectStore::default);
-        if let Some(mut stored) = store.as_ref().map(ObjectStore::stored) {
-            (stored.seed, stored.is_versioned) = (draw.next_u64(), draw.chance(1, 4));
+        let dir = DirView::new(&SimHost::new(rng.next_u64(), config), "/archive");
+        let store = rng.chance(3, 5).then(ObjectStore::default);
+        if let Some(mut stored) = store.as_ref().map(ObjectStore::state) {
+            (stored.seed, stored.is_versioned) = (rng.next_u64(), rng.chance(1, 4));
         }
         Self {
             dir,
@@ -81,62 +81,64 @@ impl Archive {
         if self.store.is_some() { "s3://bucket/archive".into() } else { self.dir.dir.clone() }
     }
 
-    fn args(&self, access: &Access<'_>, keep_ms: Option<u64>) -> BackupArgs {
+    fn args(&self, access: &DatabaseAccess<'_>, keep_ms: Option<u64>) -> BackupArgs {
         let (keep, server) = (keep_ms.map(Duration::from_millis), access.server.clone());
         BackupArgs { target: self.target(), rate: 0, keep, check: false, server }
     }
 
-    async fn run(
+    async fn run_tool(
         &self,
         io: &Io,
         limit_ms: u64,
-        tool: impl AsyncFnOnce(&Capture) -> std::io::Result<u8>,
+        tool: impl AsyncFnOnce(&OutputCapture) -> std::io::Result<u8>,
     ) -> Output {
-        let mut capture = Capture::new(io, &View::new(&self.dir.host, "/none"));
+        let mut capture = OutputCapture::new(io, &DirView::new(&self.dir.host, "/none"));
         capture.objects = self.store.as_ref().map(|it| it.connect(io));
-        let code = within_ms(limit_ms, Box::pin(self.dir.host.until_crash(tool(&capture)))).await;
+        let code =
+            timeout_after(limit_ms, Box::pin(self.dir.host.until_crash(tool(&capture)))).await;
         capture.finish(code.flatten().and_then(Result::ok))
     }
 
     async fn run_backup(&self, io: &Io, args: &BackupArgs, limit_ms: u64) -> Output {
-        self.run(io, limit_ms, async |console| run_backup_on(io, args, console).await).await
+        self.run_tool(io, limit_ms, async |console| run_backup_on(io, args, console).await).await
     }
 
     /// Ends all processes and faults, and discards what is not durable.
-    fn shut_down(&self) -> Checked {
+    fn shut_down(&self) -> CheckResult {
         let host = &self.dir.host;
         host.power_loss();
         host.drop_tasks();
-        host.heal();
-        self.store.iter().for_each(|it| it.stored().requests_left = None);
+        host.clear_faults();
+        self.store.iter().for_each(|it| it.state().requests_left = None);
         let breach =
-            self.store.as_ref().and_then(|it| it.stored().breach.take()).or(host.panics().pop());
+            self.store.as_ref().and_then(|it| it.state().breach.take()).or(host.panics().pop());
         require(breach.is_none(), "backup", "archive/broken", || breach.unwrap_or_default())
     }
 
     /// Runs a backup, with a fault or a second run beside it if `is_troubled`. Returns the content after a success.
     pub(super) async fn back_up(
         &mut self,
-        access: &Access<'_>,
+        access: &DatabaseAccess<'_>,
         is_troubled: bool,
-        draw: &mut Prng,
-    ) -> Checked<Option<Content>> {
+        rng: &mut Prng,
+    ) -> CheckResult<Option<ArchiveContent>> {
         let (host, keep_ms) = (
             self.dir.host.clone(),
-            pick(draw, &[None, Some(0), Some(3_000), Some(6_000), Some(6_000)]),
+            pick(rng, &[None, Some(0), Some(3_000), Some(6_000), Some(6_000)]),
         );
         let (io, args) = ((access.boot)(&host), self.args(access, keep_ms));
-        let (began_ms, completions) = (io.clock().wall().0, host.completions());
+        let (began_ms, completions) = (io.clock().wall().0, host.disk_op_count());
         let (mut patience_ms, mut rival_ms) = (access.patience_ms, None);
-        match (&self.store, draw.below(4)) {
+        match (&self.store, rng.below(4)) {
             _ if !is_troubled => {}
-            (None, _) => {
-                pick(draw, &[Mishap::PowerLoss, Mishap::Kill, Mishap::DiskError, Mishap::FullDisk])
-                    .arm(&host, self.operations, draw)
-            }
-            (Some(store), 0) => store.stored().requests_left = Some(draw.below(80)),
-            (Some(_), 1) => patience_ms = Some(draw.below(400)),
-            (Some(_), _) => rival_ms = Some(draw.below(200)),
+            (None, _) => pick(
+                rng,
+                &[ToolFault::PowerLoss, ToolFault::Kill, ToolFault::DiskError, ToolFault::FullDisk],
+            )
+            .arm(&host, self.operations, rng),
+            (Some(store), 0) => store.state().requests_left = Some(rng.below(80)),
+            (Some(_), 1) => patience_ms = Some(rng.below(400)),
+            (Some(_), _) => rival_ms = Some(rng.below(200)),
         }
         let limit_ms = patience_ms.unwrap_or(LIMIT_MS);
         let rival = async {
@@ -180,7 +182,7 @@ impl Archive {
         output.require(is_right, "archive/snapshots", || {
             format!("{keep_ms:?} ms of {before:?}, not {:?}", self.snapshots)
         })?;
-        let is_versioned = self.store.as_ref().is_some_and(|it| it.stored().is_versioned);
+        let is_versioned = self.store.as_ref().is_some_and(|it| it.state().is_versioned);
         let warns_if_versioned =
             output.has_report(|it| *it == Report::VersionsKept) == is_versioned;
         output.require(warns_if_versioned, "warning", || format!("versions: {is_versioned}"))?;
@@ -188,15 +190,20 @@ impl Archive {
         if outputs.iter().all(|it| it.is_success() || is_superseded(it)) {
             self.check_finished(&content, keep_ms.is_some())?;
         }
-        self.operations = host.completions() - completions;
+        self.operations = host.disk_op_count() - completions;
         Ok(Some(content))
     }
 
     /// Restores a random snapshot, sometimes while a backup runs, and compares its events with the archive's.
-    pub(super) async fn restore(&mut self, access: &Access<'_>, draw: &mut Prng) -> Checked {
+    pub(super) async fn restore(
+        &mut self,
+        access: &DatabaseAccess<'_>,
+        rng: &mut Prng,
+    ) -> CheckResult {
         let Some(before) = self.check_content()? else { return Ok(()) };
-        let until = draw.pick(&before.catalog.snapshots).map(|it| it.time_ms);
-        let restored = View::new(&self.dir.host, format!("/restored/{}", self.dir.host.boots()));
+        let until = rng.pick(&before.catalog.snapshots).map(|it| it.time_ms);
+        let restored =
+            DirView::new(&self.dir.host, format!("/restored/{}", self.dir.host.boot_count()));
         let args = RestoreArgs {
             target: self.target(),
             dir: restored.dir.clone(),
@@ -205,17 +212,17 @@ impl Archive {
             buckets: None,
         };
         let (io, delay_ms) =
-            ((access.boot)(&self.dir.host), draw.chance(1, 2).then(|| draw.below(100)));
-        let beside = self.args(access, pick(draw, &[None, Some(0)]));
+            ((access.boot)(&self.dir.host), rng.chance(1, 2).then(|| rng.below(100)));
+        let beside = self.args(access, pick(rng, &[None, Some(0)]));
         let backup = async {
             delay_ms?;
             Some(self.run_backup(&io, &beside, access.patience_ms.unwrap_or(LIMIT_MS)).await)
         };
-        let restore = async |console: &Capture| {
+        let restore = async |console: &OutputCapture| {
             sleep_ms(delay_ms.unwrap_or(0)).await;
             run_restore_on(&io, &args, console).await
         };
-        let (output, _) = join(self.run(&io, LIMIT_MS, restore), backup).await;
+        let (output, _) = join(self.run_tool(&io, LIMIT_MS, restore), backup).await;
         self.shut_down()?;
         let after =
             self.check_content()?.ok_or_else(|| output.violation("archive/lost", "a snapshot"))?;
@@ -244,24 +251,24 @@ impl Archive {
     }
 
     /// Corrupts one file or object after a successful backup. A check must name it, and the next backup repair it.
-    pub(super) async fn corrupt(
+    pub(super) async fn test_corruption(
         &mut self,
-        access: &Access<'_>,
-        content: &Content,
-        draw: &mut Prng,
-    ) -> Checked {
-        let name = match self.store.as_ref().map(ObjectStore::stored) {
+        access: &DatabaseAccess<'_>,
+        content: &ArchiveContent,
+        rng: &mut Prng,
+    ) -> CheckResult {
+        let name = match self.store.as_ref().map(ObjectStore::state) {
             Some(mut stored) => {
                 let keys: Vec<_> = stored
-                    .listed(MAIN)
+                    .listed_keys(MAIN)
                     .into_values()
                     .flatten()
                     .chain([MAIN, SPARE].map(str::to_owned))
                     .collect();
-                let key = pick(draw, &keys);
+                let key = pick(rng, &keys);
                 let mut bytes = stored.objects.remove(&key).unwrap_or_default().to_vec();
-                let at = narrow(draw.below(bytes.len() as u64));
-                match draw.below(3) {
+                let at = to_usize(rng.below(bytes.len() as u64));
+                match rng.below(3) {
                     0 => bytes.truncate(at),
                     kind => bytes
                         .iter_mut()
@@ -269,7 +276,7 @@ impl Archive {
                         .take(1)
                         .for_each(|it| *it ^= 4),
                 }
-                match key != SPARE && draw.chance(1, 4) {
+                match key != SPARE && rng.chance(1, 4) {
                     true => _ = stored.lost.insert(key.clone()),
                     false => _ = stored.objects.insert(key.clone(), bytes.into()),
                 }
@@ -278,7 +285,7 @@ impl Archive {
             None => {
                 let path = self
                     .dir
-                    .segment_path(pick(draw, &Vec::from_iter(segments(&content.catalog.logs))));
+                    .segment_path(pick(rng, &Vec::from_iter(segments(&content.catalog.logs))));
                 self.dir.host.flip_bit(&path, HEADER_LEN + 20, 1);
                 self.dir.host.flip_bit(path.with_file_name("pruning"), 30, 1);
                 path
@@ -291,7 +298,7 @@ impl Archive {
             output.code == Some(2) && output.out.contains(&format!("corrupt: {}", name.display()));
         output.require(is_named, "archive/unnoticed", || format!("{name:?}"))?;
         (self.known, self.was_repaired) = (BTreeMap::new(), true);
-        Box::pin(self.back_up(access, false, draw)).await?;
+        Box::pin(self.back_up(access, false, rng)).await?;
         let output = self.run_backup(&(access.boot)(&self.dir.host), &check, LIMIT_MS).await;
         output.require(output.is_success(), "archive/not-repaired", || {
             format!("a repair of {name:?}")
@@ -300,20 +307,20 @@ impl Archive {
     }
 
     /// Checks that a first backup refuses a prefix with other objects, and a store that ignores preconditions.
-    pub(super) async fn check_refusals(&self, access: &Access<'_>) -> Checked {
+    pub(super) async fn check_refusals(&self, access: &DatabaseAccess<'_>) -> CheckResult {
         let Some(store) = &self.store else { return Ok(()) };
-        store.stored().objects.insert("photo.jpg".to_owned(), "photo".into());
+        store.state().objects.insert("photo.jpg".to_owned(), "photo".into());
         for (ignores, text) in [(false, "is not empty"), (true, "ignores If-Match")] {
-            store.stored().ignores_preconditions = ignores;
+            store.state().ignores_preconditions = ignores;
             let output = self
                 .run_backup(&(access.boot)(&self.dir.host), &self.args(access, None), LIMIT_MS)
                 .await;
-            let has_catalog = std::mem::take(&mut store.stored().objects).contains_key(MAIN);
+            let has_catalog = std::mem::take(&mut store.state().objects).contains_key(MAIN);
             output.require(output.failed_with(3, text) && !has_catalog, "not-refused", || {
                 text.to_owned()
             })?;
         }
-        store.stored().ignores_preconditions = false;
+        store.state().ignores_preconditions = false;
         self.shut_down()
     }
 }

@@ -7,29 +7,29 @@ use std::collections::BTreeMap;
 
 use super::archive::Archive;
 use super::catalog::{Catalog, MAIN, SPARE, Snapshot};
-use crate::history::Seen;
+use crate::history::SeenEvent;
 use crate::oracle::erased;
 use crate::oracle::removals::{EventState, Removals};
 use crate::reader::LogReader;
-use crate::roles::files::View;
-use crate::roles::narrow;
-use crate::violation::{Checked, Violation, require};
+use crate::roles::files::DirView;
+use crate::roles::to_usize;
+use crate::violation::{CheckResult, Violation, require};
 
 /// An event or a note in an archive.
-pub(super) struct Archived {
-    pub(super) event: Seen,
+pub(super) struct ArchivedEvent {
+    pub(super) event: SeenEvent,
     pub(super) is_note: bool,
     segment: u64,
 }
 
 /// What an archive holds up to its newest snapshot.
-pub(super) struct Content {
+pub(super) struct ArchiveContent {
     pub(super) catalog: Catalog,
-    pub(super) logs: Vec<Vec<Archived>>,
+    pub(super) logs: Vec<Vec<ArchivedEvent>>,
 }
 
-impl Content {
-    fn read(dir: &View, catalog: Catalog) -> Checked<Self> {
+impl ArchiveContent {
+    fn read(dir: &DirView, catalog: Catalog) -> CheckResult<Self> {
         let mut logs = Vec::new();
         for (bucket, end) in (0..).zip(&catalog.logs) {
             let (files, mut reader, mut log) =
@@ -43,7 +43,7 @@ impl Content {
                     Violation::new("backup", "archive/incomplete", detail)
                 })?;
                 let (is_note, segment) = (frame.is_note, frame.segment);
-                log.extend(frame.events.into_iter().map(|event| Archived {
+                log.extend(frame.events.into_iter().map(|event| ArchivedEvent {
                     event,
                     is_note,
                     segment,
@@ -54,32 +54,36 @@ impl Content {
         Ok(Self { catalog, logs })
     }
 
-    fn events(&self) -> impl Iterator<Item = &Seen> {
+    fn events(&self) -> impl Iterator<Item = &SeenEvent> {
         self.logs.iter().flatten().map(|it| &it.event)
     }
 
     /// Returns a function that gives the state of an event in `snapshot`.
-    fn states(&self, snapshot: Option<&Snapshot>) -> Checked<impl Fn(&Seen) -> EventState> {
+    fn event_states(
+        &self,
+        snapshot: Option<&Snapshot>,
+    ) -> CheckResult<impl Fn(&SeenEvent) -> EventState> {
         let mut removals = Removals::new(u16::try_from(self.logs.len()).unwrap_or(1));
         for ((bucket, log), count) in
             (0..).zip(&self.logs).zip(snapshot.iter().flat_map(|it| &it.events))
         {
             let mut notes = log
                 .iter()
-                .take(narrow(*count))
+                .take(to_usize(*count))
                 .filter(|it| it.is_note && it.event.stream == "removals");
             notes.try_for_each(|it| removals.add(bucket, &it.event))?;
         }
-        Ok(move |event: &Seen| removals.state(event.position(), u64::MAX))
+        Ok(move |event: &SeenEvent| removals.state(event.position(), u64::MAX))
     }
 
     /// Checks that each pair is an earlier and a later copy of an event, and that `snapshot` has lost no content.
     fn check_copies<'a>(
         &self,
         snapshot: Option<&Snapshot>,
-        mut pairs: impl Iterator<Item = (&'a Seen, &'a Seen)>,
-    ) -> Checked {
-        let (then, now) = (self.states(snapshot)?, self.states(self.catalog.snapshots.last())?);
+        mut pairs: impl Iterator<Item = (&'a SeenEvent, &'a SeenEvent)>,
+    ) -> CheckResult {
+        let (then, now) =
+            (self.event_states(snapshot)?, self.event_states(self.catalog.snapshots.last())?);
         pairs.try_for_each(|(old, new)| {
             let is_right = new == old
                 || (new.is_later_copy_of(old) && (then(new).is_final || now(new).is_erased));
@@ -94,14 +98,14 @@ impl Content {
         &self,
         before: &Self,
         snapshot: &Snapshot,
-        restored: &View,
-    ) -> Checked {
+        restored: &DirView,
+    ) -> CheckResult {
         for (bucket, log) in (0..).zip(&before.logs) {
             let events: Vec<_> = restored.events(bucket).collect();
             self.check_copies(Some(snapshot), log.iter().map(|it| &it.event).zip(&events))?;
         }
-        let words = erased::words_in(before.events());
-        erased::require_gone(
+        let words = erased::erased_markers(before.events());
+        erased::require_erased(
             "restored",
             &restored.host,
             erased::files_in(&restored.host, &restored.dir),
@@ -112,19 +116,19 @@ impl Content {
 
 impl Archive {
     /// Reads the archive, and checks that its snapshots have lost nothing. Returns `None` if it has no snapshot.
-    pub(super) fn check_content(&mut self) -> Checked<Option<Content>> {
-        self.store.iter().for_each(|it| it.stored().unpack_into(&self.dir));
+    pub(super) fn check_content(&mut self) -> CheckResult<Option<ArchiveContent>> {
+        self.store.iter().for_each(|it| it.state().unpack_into(&self.dir));
         let Some(catalog) = Catalog::read(&self.dir, MAIN).filter(|it| !it.snapshots.is_empty())
         else {
             return Ok(None);
         };
         let (content, spare) =
-            (Content::read(&self.dir, catalog)?, Catalog::read(&self.dir, SPARE));
+            (ArchiveContent::read(&self.dir, catalog)?, Catalog::read(&self.dir, SPARE));
         let oldest = spare
             .iter()
             .chain([&content.catalog])
             .flat_map(|it| &it.snapshots)
-            .min_by_key(|it| it.total());
+            .min_by_key(|it| it.total_events());
         content.check_copies(
             oldest,
             content.events().filter_map(|it| Some((self.known.get(&it.position())?, it))),
@@ -134,26 +138,32 @@ impl Archive {
     }
 
     /// Checks that a complete run has left nothing that must be gone.
-    pub(super) fn check_finished(&self, content: &Content, is_pruned: bool) -> Checked {
-        let (dir, words) = (&self.dir, erased::words_in(content.events()));
-        erased::require_gone("archive", &dir.host, erased::files_in(&dir.host, &dir.dir), &words)?;
+    pub(super) fn check_finished(&self, content: &ArchiveContent, is_pruned: bool) -> CheckResult {
+        let (dir, words) = (&self.dir, erased::erased_markers(content.events()));
+        erased::require_erased(
+            "archive",
+            &dir.host,
+            erased::files_in(&dir.host, &dir.dir),
+            &words,
+        )?;
         let mut sizes = BTreeMap::new();
         if let Some(store) = &self.store {
-            let stored = store.stored();
+            let stored = store.state();
             let mut unlisted = stored.objects.clone();
-            for (segment, keys) in stored.listed(MAIN) {
+            for (segment, keys) in stored.listed_keys(MAIN) {
                 sizes.insert(
                     segment,
                     keys.iter().filter_map(|it| unlisted.remove(it)).map(|it| it.len()).sum(),
                 );
             }
-            unlisted
-                .retain(|key, bytes| key.contains(".seg") || erased::find(bytes, &words).is_some());
+            unlisted.retain(|key, bytes| {
+                key.contains(".seg") || erased::find_marker(bytes, &words).is_some()
+            });
             require(unlisted.is_empty(), "backup", "archive/left-over", || {
                 format!("{:?}", unlisted.keys())
             })?;
         }
-        let oldest = content.states(content.catalog.snapshots.first())?;
+        let oldest = content.event_states(content.catalog.snapshots.first())?;
         for (bucket, log) in (0..).zip(&content.logs).filter(|_| is_pruned) {
             for events in log.chunk_by(|a, b| a.segment == b.segment).rev().skip(1) {
                 let segment = (bucket, events.first().map_or(0, |it| it.segment));

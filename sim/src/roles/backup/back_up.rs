@@ -11,24 +11,24 @@ use sierradb::backup::Report;
 use sierradb_io::{Io, Prng};
 use sierradb_server::tool::run_backup_on;
 
-use super::archive::{Access, Archive};
+use super::archive::{Archive, DatabaseAccess};
 use super::catalog::{Catalog, MAIN, MAX_SNAPSHOTS, SPARE, Snapshot, segments};
-use super::console::{Capture, Output, describes, split_time};
+use super::console::{Output, OutputCapture, describes_snapshot, split_time};
 use super::corrupt::add_foreign_entries;
 use super::erasures;
-use super::machine::{self, Conditions, Mishap, Run};
-use super::operator::{Operator, Start, Survey, has_bad_disks};
+use super::machine::{self, RunConditions, ToolFault, ToolRun};
+use super::operator::{BackupHealth, FaultBaseline, Operator, has_bad_disks};
 use super::snapshot;
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// How long the operator usually waits for a backup while the servers have faults.
-const PATIENCE_MS: u64 = 4_000;
+const TIMEOUT_MS: u64 = 4_000;
 
 /// The state of the model and of the backup directory before a backup starts.
-struct Before {
-    start: Start,
+struct PreBackupState {
+    start: FaultBaseline,
     floors: Vec<u64>,
-    survey: Survey,
+    survey: BackupHealth,
     /// The segments that were corrupt, in the page cache or on the device.
     corrupt: BTreeSet<(u16, u64)>,
     marked: BTreeSet<(u16, u64)>,
@@ -38,65 +38,67 @@ struct Before {
 
 impl Operator<'_> {
     /// Runs one backup. Returns whether it has succeeded.
-    pub(super) async fn back_up(&mut self, mishap: Mishap, draw: &mut Prng) -> Checked<bool> {
-        let (seat, mirror) = (self.seat, self.mirror.clone());
-        if mirror.names().is_empty() && draw.chance(1, 3) {
-            add_foreign_entries(&mirror, draw);
+    pub(super) async fn back_up(
+        &mut self,
+        tool_fault: ToolFault,
+        rng: &mut Prng,
+    ) -> CheckResult<bool> {
+        let (env, mirror) = (self.env, self.mirror.clone());
+        if mirror.file_names().is_empty() && rng.chance(1, 3) {
+            add_foreign_entries(&mirror, rng);
         }
-        let before = self.look_before().await;
-        let (args, completions) = (self.backup_args(&mirror, draw), seat.host.completions());
-        let conditions = Conditions {
-            mishap,
+        let before = self.capture_state().await;
+        let (args, completions) = (self.backup_args(&mirror, rng), env.host.disk_op_count());
+        let conditions = RunConditions {
+            tool_fault,
             operations: self.operations.0,
-            reread_bytes: draw.pick(&[None, Some(1), Some(1), Some(150_000)]).copied().flatten(),
-            patience_ms: (!before.start.was_calm && draw.chance(49, 50)).then_some(PATIENCE_MS),
+            reread_bytes: rng.pick(&[None, Some(1), Some(1), Some(150_000)]).copied().flatten(),
+            patience_ms: (!before.start.was_calm && rng.chance(49, 50)).then_some(TIMEOUT_MS),
         };
-        let tool = async |io: &Io, console: &Capture| run_backup_on(io, &args, console).await;
-        let run = machine::run(seat, &mirror, conditions, draw, tool).await?;
-        let (output, is_same_era) = (&run.output, before.start.era == seat.stage.era());
+        let tool = async |io: &Io, console: &OutputCapture| run_backup_on(io, &args, console).await;
+        let run = machine::run(env, &mirror, conditions, rng, tool).await?;
+        let (output, is_same_era) = (&run.output, before.start.era == env.ctx.era());
         self.extend_reference()?;
         self.check_nothing_lost(&before, &run)?;
-        check_pace(&run, args.rate)?;
+        check_rate_limit(&run, args.rate)?;
         let is_refused = before.refusal.is_some_and(|(code, text)| output.failed_with(code, text));
         if output.is_success() && is_same_era {
             output.require(before.refusal.is_none(), "not-refused", || {
                 format!("{:?}", before.refusal)
             })?;
-            self.operations.0 = seat.host.completions() - completions;
+            self.operations.0 = env.host.disk_op_count() - completions;
             self.check_success(&before, &run, conditions.reread_bytes)?;
-            seat.stage.count("backups");
-        } else if is_same_era && !is_refused && !run.is_disturbed() {
-            let is_explained = before.start.explains_failure(seat, output);
+            env.ctx.count("backups");
+        } else if is_same_era && !is_refused && !run.has_hit_fault() {
+            let is_explained = before.start.explains_failure(env, output);
             output
                 .require(is_explained, "failed", || format!("success or {:?}", before.refusal))?;
         }
         if is_refused || !is_same_era {
             self.replace_mirror();
-        } else if run.struck == Mishap::NoDirectorySync {
-            seat.host.power_loss(); // the next run must cope with whatever this removes
+        } else if run.struck == ToolFault::NoDirectorySync {
+            env.host.power_loss(); // the next run must cope with whatever this removes
         }
         Ok(output.is_success() && is_same_era)
     }
 
     /// Updates the archive of the main servers, compares it with the model, and sometimes restores it.
-    pub(super) async fn update_archive(&mut self, draw: &mut Prng) -> Checked {
-        let (seat, start, world) = (self.seat, Start::now(self.seat), &self.seat.stage.world);
+    pub(super) async fn update_archive(&mut self, rng: &mut Prng) -> CheckResult {
+        let (env, start, world) = (self.env, FaultBaseline::now(self.env), &self.env.ctx.world);
         let kept = self.archive.take().filter(|(era, _)| *era == start.era);
-        let mut archive = kept.map_or_else(|| Archive::new(&seat.host, draw), |it| it.1);
-        let access = Access {
-            boot: &|host| seat.boot(host),
-            server: self.backup_args(&self.mirror, draw).server,
-            patience_ms: (!start.was_calm).then_some(PATIENCE_MS),
-            excuses: &|output| {
-                start.era != seat.stage.era() || start.explains_failure(seat, output)
-            },
+        let mut archive = kept.map_or_else(|| Archive::new(&env.host, rng), |it| it.1);
+        let access = DatabaseAccess {
+            boot: &|host| env.boot(host),
+            server: self.backup_args(&self.mirror, rng).server,
+            patience_ms: (!start.was_calm).then_some(TIMEOUT_MS),
+            excuses: &|output| start.era != env.ctx.era() || start.explains_failure(env, output),
         };
-        let floors = snapshot::floors(world);
-        let content = archive.back_up(&access, draw.chance(1, 3), draw).await?;
-        if let Some(content) = content.filter(|_| start.era == seat.stage.era()) {
-            seat.stage.count("archives");
-            world.advance()?;
-            snapshot::check_floors(
+        let floors = snapshot::min_event_counts(world);
+        let content = archive.back_up(&access, rng.chance(1, 3), rng).await?;
+        if let Some(content) = content.filter(|_| start.era == env.ctx.era()) {
+            env.ctx.count("archives");
+            world.read_disks()?;
+            snapshot::check_min_counts(
                 &Vec::from_iter(content.catalog.logs.iter().map(|it| it.events)),
                 &floors,
             )?;
@@ -105,9 +107,9 @@ impl Operator<'_> {
                 .iter()
                 .flatten()
                 .filter(|it| !it.is_note)
-                .try_for_each(|it| snapshot::pin(world, &it.event))?;
-            if draw.chance(1, 3) {
-                archive.restore(&access, draw).await?;
+                .try_for_each(|it| snapshot::check_event(world, &it.event))?;
+            if rng.chance(1, 3) {
+                archive.restore(&access, rng).await?;
             }
         }
         self.archive = Some((start.era, archive));
@@ -115,39 +117,45 @@ impl Operator<'_> {
     }
 
     /// Takes the final backup, which must succeed because the faults have ended.
-    pub(super) async fn back_up_at_last(&mut self) -> Checked {
-        let mut draw = Prng::new(self.seat.spec().seed);
+    pub(super) async fn take_final_backup(&mut self) -> CheckResult {
+        let mut rng = Prng::new(self.env.spec().seed);
         for _ in 0..8 {
-            self.seat.until_calm().await;
-            if Box::pin(self.back_up(Mishap::None, &mut draw)).await? {
+            self.env.wait_until_stable().await;
+            if Box::pin(self.back_up(ToolFault::None, &mut rng)).await? {
                 return Ok(());
             }
         }
-        require(has_bad_disks(self.seat), "liveness", "no-backup", || {
+        require(has_bad_disks(self.env), "liveness", "no-backup", || {
             "no backup succeeded after the faults had ended".to_owned()
         })
     }
 
-    async fn look_before(&self) -> Before {
-        let (seat, mirror) = (self.seat, &self.mirror);
-        let (survey, durable) = (self.survey(mirror), self.survey(&mirror.durable()));
+    async fn capture_state(&self) -> PreBackupState {
+        let (env, mirror) = (self.env, &self.mirror);
+        let (survey, durable) =
+            (self.inspect_backup(mirror), self.inspect_backup(&mirror.durable()));
         let has_buckets = async |io: &Io| io.disk().list(&mirror.dir.join("buckets")).await.is_ok();
         let is_old =
-            |it: &Catalog| self.eras.get(&it.database).is_some_and(|it| *it < seat.stage.era());
-        let refusal = if survey.catalogs.are_lost() {
+            |it: &Catalog| self.eras.get(&it.database).is_some_and(|it| *it < env.ctx.era());
+        let refusal = if survey.catalogs.are_all_corrupt() {
             Some((2, "is corrupt"))
         } else if survey.catalogs.usable.is_none() {
             let is_used =
-                mirror.has("backup.spare.tmp") || machine::with_io(seat, has_buckets).await;
+                mirror.has_file("backup.spare.tmp") || machine::with_io(env, has_buckets).await;
             is_used.then_some((3, "is not empty"))
         } else {
-            survey.catalogs.finished().is_some_and(is_old).then_some((3, "of another database"))
+            survey
+                .catalogs
+                .with_snapshots()
+                .is_some_and(is_old)
+                .then_some((3, "of another database"))
         };
         let files = survey.catalogs.usable.iter().flat_map(|catalog| segments(&catalog.ends));
-        let is_marked = |file: &_| mirror.has(mirror.segment_path(*file).with_extension("corrupt"));
-        Before {
-            start: Start::now(seat),
-            floors: snapshot::floors(&seat.stage.world),
+        let is_marked =
+            |file: &_| mirror.has_file(mirror.segment_path(*file).with_extension("corrupt"));
+        PreBackupState {
+            start: FaultBaseline::now(env),
+            floors: snapshot::min_event_counts(&env.ctx.world),
             corrupt: survey
                 .all_corrupt
                 .iter()
@@ -161,11 +169,11 @@ impl Operator<'_> {
     }
 
     /// Checks that the backup run, even if it failed, lost no snapshots and added no corruption to the mirror.
-    fn check_nothing_lost(&mut self, before: &Before, run: &Run) -> Checked {
-        let (old, now) = (&before.survey.catalogs, self.survey(&self.mirror));
+    fn check_nothing_lost(&mut self, before: &PreBackupState, run: &ToolRun) -> CheckResult {
+        let (old, now) = (&before.survey.catalogs, self.inspect_backup(&self.mirror));
         // After a failed read of the catalog, the tool rightly falls back to the spare copy.
-        if let Some(old) = old.finished().filter(|_| run.struck != Mishap::ReadError) {
-            let kept = now.catalogs.finished().map_or(&[][..], |it| &it.snapshots);
+        if let Some(old) = old.with_snapshots().filter(|_| run.struck != ToolFault::ReadError) {
+            let kept = now.catalogs.with_snapshots().map_or(&[][..], |it| &it.snapshots);
             let lost = old.snapshots.iter().filter(|it| !kept.contains(it)).count();
             // A power loss may undo the unsynced catalog rename of an earlier backup that was killed.
             let allowed = usize::from(kept.len() == MAX_SNAPSHOTS || run.output.code.is_none());
@@ -174,8 +182,8 @@ impl Operator<'_> {
             })?;
         }
         let mut surveys = vec![now];
-        if run.struck != Mishap::NoDirectorySync {
-            surveys.push(self.survey(&self.mirror.durable()));
+        if run.struck != ToolFault::NoDirectorySync {
+            surveys.push(self.inspect_backup(&self.mirror.durable()));
         }
         for survey in &surveys {
             let new = survey.all_corrupt.iter().find(|it| !before.corrupt.contains(&it.file));
@@ -189,14 +197,21 @@ impl Operator<'_> {
         let is_new =
             |it: &&Catalog| old.usable.as_ref().is_none_or(|old| old.database != it.database);
         match catalog.filter(is_new) {
-            Some(new) if before.start.era == self.seat.stage.era() => self.identify(&new.database),
+            Some(new) if before.start.era == self.env.ctx.era() => {
+                self.record_database_id(&new.database)
+            }
             _ => Ok(()),
         }
     }
 
-    fn check_success(&mut self, before: &Before, run: &Run, reread_bytes: Option<u64>) -> Checked {
-        let (output, mirror, world) = (&run.output, self.mirror.clone(), &self.seat.stage.world);
-        let is_synced = run.struck != Mishap::NoDirectorySync;
+    fn check_success(
+        &mut self,
+        before: &PreBackupState,
+        run: &ToolRun,
+        reread_bytes: Option<u64>,
+    ) -> CheckResult {
+        let (output, mirror, world) = (&run.output, self.mirror.clone(), &self.env.ctx.world);
+        let is_synced = run.struck != ToolFault::NoDirectorySync;
         let device = if is_synced { mirror.durable() } else { mirror.clone() };
         let copies = [(&mirror, MAIN), (&device, MAIN), (&device, SPARE)];
         let [Some(catalog), Some(durable), Some(spare)] =
@@ -206,8 +221,9 @@ impl Operator<'_> {
         };
         let is_durable = durable == catalog && spare.snapshots == catalog.snapshots;
         output.require(is_durable, "not-durable", || "the snapshot in both catalogs".to_owned())?;
-        self.identify(&catalog.database)?;
-        let (reference, settings) = (self.reference(&catalog.database), &self.seat.spec().settings);
+        self.record_database_id(&catalog.database)?;
+        let (reference, settings) =
+            (self.reference_logs(&catalog.database), &self.env.spec().settings);
         let counts: Vec<u64> = catalog.logs.iter().map(|end| end.events).collect();
         let is_complete = catalog.ends == catalog.logs
             && catalog.snapshots.last().is_some_and(|it| it.events == counts)
@@ -221,21 +237,21 @@ impl Operator<'_> {
                 }
             && catalog.number("partition_count") == u64::from(settings.partitions)
             && catalog.number("segment_size_bytes") == settings.segment_size_bytes
-            && segments(&catalog.logs).filter(|it| catalog.length(*it).is_none()).count()
+            && segments(&catalog.logs).filter(|it| catalog.segment_len(*it).is_none()).count()
                 == catalog.logs.iter().filter(|end| end.start > 0).count();
         require(is_complete, "backup", "catalog/fields", || format!("{:?}", catalog.fields))?;
-        snapshot::check_floors(&counts, &before.floors)?;
+        snapshot::check_min_counts(&counts, &before.floors)?;
         snapshot::check(world, reference, &counts, &before.start)?;
-        reference.events(&counts).try_for_each(|seen| snapshot::pin(world, seen))?;
+        reference.events(&counts).try_for_each(|seen| snapshot::check_event(world, seen))?;
         if is_synced {
-            erasures::check(&self.seat.stage, "mirror", &mirror, reference, &catalog.logs, false)?;
+            erasures::check(&self.env.ctx, "mirror", &mirror, reference, &catalog.logs, false)?;
         }
         let has_warned = output.has_report(|it| *it == Report::DirectoriesNotSynced);
         output.require(has_warned != is_synced, "warning", || format!("synced: {is_synced}"))?;
         // A read error on the operator's machine or on the server makes the backup fetch more than predicted, so skip
         // the exact checks.
-        if run.struck == Mishap::ReadError
-            || (has_bad_disks(self.seat) && !self.has_resumed_fully(before, output))
+        if run.struck == ToolFault::ReadError
+            || (has_bad_disks(self.env) && !self.has_resumed_fully(before, output))
         {
             return Ok(());
         }
@@ -245,7 +261,7 @@ impl Operator<'_> {
 
     /// Returns whether the backup's `Resumed` report counts exactly the events that an earlier, interrupted backup had
     /// copied. If there are no such events, there must be no such report.
-    fn has_resumed_fully(&self, before: &Before, output: &Output) -> bool {
+    fn has_resumed_fully(&self, before: &PreBackupState, output: &Output) -> bool {
         let old = before.survey.catalogs.usable.as_ref().filter(|it| self.is_current(it));
         let listed = |it: &Catalog| it.logs.iter().map(|end| end.events).sum::<u64>();
         let events = old.map_or(0, |it| it.copied_events() - listed(it));
@@ -255,7 +271,12 @@ impl Operator<'_> {
         }
     }
 
-    fn check_output(&self, before: &Before, output: &Output, catalog: &Catalog) -> Checked {
+    fn check_output(
+        &self,
+        before: &PreBackupState,
+        output: &Output,
+        catalog: &Catalog,
+    ) -> CheckResult {
         let old =
             before.survey.catalogs.usable.as_ref().filter(|it| it.database == catalog.database);
         output.require(self.has_resumed_fully(before, output), "resumed", || format!("{old:?}"))?;
@@ -264,44 +285,48 @@ impl Operator<'_> {
         output
             .require(used_spare == is_spare, "warning", || format!("spare catalog: {is_spare}"))?;
         let counts: Vec<u64> = catalog.logs.iter().map(|end| end.events).collect();
-        let steps =
-            self.reference(&catalog.database).steps(old.map_or(&[], |it| &it.ends), &counts);
+        let steps = self
+            .reference_logs(&catalog.database)
+            .copy_progress(old.map_or(&[], |it| &it.ends), &counts);
         output.check_copying(&steps)?;
         let (events, bytes) = steps.last().copied().unwrap_or_default();
         let prefix = format!("{} holds the snapshot ", self.mirror.dir.display());
         let text = output.out.strip_prefix(&prefix).unwrap_or_default();
         let mut added = Snapshot { time_ms: split_time(text).map_or(0, |it| it.0), events: counts };
         let suffix = format!("; {} are new ({})\n", HumanCount(events), HumanBytes(bytes));
-        output.require(describes(text, &added, &suffix), "output/backup", || {
+        output.require(describes_snapshot(text, &added, &suffix), "output/backup", || {
             format!("{added:?}{suffix}")
         })?;
         let mut expected = old.map(|it| it.snapshots.clone()).unwrap_or_default();
         added.time_ms = added.time_ms.max(expected.last().map_or(0, |it| it.time_ms));
         expected.push(added);
-        require(is_thinned(&expected, &catalog.snapshots), "backup", "catalog/snapshots", || {
-            format!("expected {expected:?}, found {:?}", catalog.snapshots)
-        })
+        require(
+            is_correctly_pruned(&expected, &catalog.snapshots),
+            "backup",
+            "catalog/snapshots",
+            || format!("expected {expected:?}, found {:?}", catalog.snapshots),
+        )
     }
 
     /// Checks that the backup re-read the previously copied segments that were due for verification, and that it
     /// repaired and reported any corruption in them.
     fn check_repairs(
         &self,
-        before: &Before,
+        before: &PreBackupState,
         output: &Output,
         catalog: &Catalog,
         reread_bytes: Option<u64>,
-    ) -> Checked {
+    ) -> CheckResult {
         let old =
             before.survey.catalogs.usable.as_ref().filter(|it| it.database == catalog.database);
         let Some(old) = old else { return Ok(()) };
-        let (mirror, reference) = (&self.mirror, self.reference(&catalog.database));
-        let (corrupt, left) = (&before.survey.all_corrupt, self.survey(mirror).all_corrupt);
+        let (mirror, reference) = (&self.mirror, self.reference_logs(&catalog.database));
+        let (corrupt, left) = (&before.survey.all_corrupt, self.inspect_backup(mirror).all_corrupt);
         // With a catalog written by 0.5.0, the backup scans all segments for tombstones, and records their lengths as
         // it does so.
         let is_known = |it: &(u16, u64)| {
             !old.fields.contains_key("removals")
-                || old.length(*it).is_some()
+                || old.segment_len(*it).is_some()
                 || old.ends.get(usize::from(it.0)).is_some_and(|end| end.segment == it.1)
         };
         let (mut turn, mut due): (Vec<_>, Vec<_>) = segments(&old.ends).partition(is_known);
@@ -320,18 +345,18 @@ impl Operator<'_> {
         }
         // The backup reports no verification progress for a segment whose first frame is corrupt.
         let has_reread = last == catalog.last_reread()
-            && (output.verified().map_or(0, |it| it.1) == bytes || !corrupt.is_empty());
+            && (output.verified_bytes().map_or(0, |it| it.1) == bytes || !corrupt.is_empty());
         output.require(has_reread || !is_turn_known, "reread", || {
             format!(
                 "{bytes} bytes to be re-read up to {last:?}, not {:?} up to {:?}",
-                output.verified(),
+                output.verified_bytes(),
                 catalog.last_reread()
             )
         })?;
         due.extend(corrupt.iter().filter(|it| it.has_wrong_length).map(|it| it.file));
         due.extend(&before.marked);
         let is_marked =
-            |it: &&(u16, u64)| mirror.has(mirror.segment_path(**it).with_extension("corrupt"));
+            |it: &&(u16, u64)| mirror.has_file(mirror.segment_path(**it).with_extension("corrupt"));
         let missed = left
             .iter()
             .map(|it| &it.file)
@@ -346,20 +371,20 @@ impl Operator<'_> {
         });
         let reported: BTreeSet<_> = reported.collect();
         let is_exact =
-            reported == repaired || (has_bad_disks(self.seat) && reported.is_superset(&repaired));
+            reported == repaired || (has_bad_disks(self.env) && reported.is_superset(&repaired));
         output.require(is_exact, "repairs", || format!("warnings for {repaired:?}"))?;
-        let durable = self.survey(&mirror.durable()).all_corrupt;
+        let durable = self.inspect_backup(&mirror.durable()).all_corrupt;
         let is_durable =
             durable == left || output.has_report(|it| *it == Report::DirectoriesNotSynced);
         output.require(is_durable, "not-durable", || format!("a durable repair of {durable:?}"))?;
-        repaired.iter().for_each(|_| self.seat.stage.count("backup repairs"));
+        repaired.iter().for_each(|_| self.env.ctx.count("backup repairs"));
         Ok(())
     }
 }
 
 /// Checks that the backup obeyed its rate limit, and that its saved resume point never lagged by more than a second.
-fn check_pace(run: &Run, rate: u64) -> Checked {
-    let reports = run.output.copying();
+fn check_rate_limit(run: &ToolRun, rate: u64) -> CheckResult {
+    let reports = run.output.copy_progress();
     for (nth, pair) in reports.windows(2).enumerate() {
         let [(previous, copied), (next, _)] = pair else { continue };
         let least_us = (copied.bytes * 1_000_000).checked_div(rate << 20).unwrap_or(0);
@@ -370,7 +395,7 @@ fn check_pace(run: &Run, rate: u64) -> Checked {
         let old = earlier.find(|(it, _)| it.at + Duration::from_secs(1) <= previous.at);
         let Some(((first, _), (_, old))) = reports.first().zip(old) else { continue };
         let is_saved = next.saved_events >= first.saved_events + old.events;
-        let can_resume = is_saved || run.struck == Mishap::NoDirectorySync;
+        let can_resume = is_saved || run.struck == ToolFault::NoDirectorySync;
         require(can_resume, "backup", "no-resume-point", || {
             format!("{old:?} was not saved after more than a second")
         })?;
@@ -380,7 +405,7 @@ fn check_pace(run: &Run, rate: u64) -> Checked {
 
 /// Returns whether `kept` is the list of snapshots that the catalog should retain out of `all`. Above `MAX_SNAPSHOTS`,
 /// it must drop the snapshot whose removal leaves the smallest time gap relative to its age.
-fn is_thinned(all: &[Snapshot], kept: &[Snapshot]) -> bool {
+fn is_correctly_pruned(all: &[Snapshot], kept: &[Snapshot]) -> bool {
     if all.len() <= MAX_SNAPSHOTS {
         return all == kept;
     }

@@ -7,15 +7,15 @@ use sierradb_io::{Io, Prng};
 use sierradb_server::tool::{BackupArgs, ServerArgs, parse_time, run_backup_on};
 
 use super::catalog::{Catalog, MAIN, segments};
-use super::console::{Capture, Output, describes};
+use super::console::{Output, OutputCapture, describes_snapshot};
 use super::erasures;
-use super::machine::{self, Conditions, Mishap};
-use super::operator::{Operator, Survey};
-use super::reference::{Corrupt, HEADER_LEN};
-use crate::roles::files::{Contents, View};
-use crate::violation::Checked;
+use super::machine::{self, RunConditions, ToolFault};
+use super::operator::{BackupHealth, Operator};
+use super::reference::{CorruptSegment, HEADER_LEN};
+use crate::roles::files::{DirContents, DirView};
+use crate::violation::CheckResult;
 
-pub(super) fn check_args(mirror: &View) -> BackupArgs {
+pub(super) fn check_args(mirror: &DirView) -> BackupArgs {
     BackupArgs {
         target: mirror.dir.clone(),
         rate: 32,
@@ -26,8 +26,8 @@ pub(super) fn check_args(mirror: &View) -> BackupArgs {
 }
 
 /// Checks that the tool failed with the right error for a mirror that has no usable snapshot.
-pub(super) fn require_no_backup(survey: &Survey, output: &Output) -> Checked {
-    let (code, text) = match survey.catalogs.are_lost() {
+pub(super) fn require_no_backup(survey: &BackupHealth, output: &Output) -> CheckResult {
+    let (code, text) = match survey.catalogs.are_all_corrupt() {
         true => (2, "is corrupt"),
         false => (3, "contains no completed backup"),
     };
@@ -35,25 +35,26 @@ pub(super) fn require_no_backup(survey: &Survey, output: &Output) -> Checked {
 }
 
 impl Operator<'_> {
-    pub(super) async fn check(&self, mishap: Mishap, draw: &mut Prng) -> Checked {
+    pub(super) async fn run_check(&self, tool_fault: ToolFault, rng: &mut Prng) -> CheckResult {
         let (mirror, args) = (&self.mirror, check_args(&self.mirror));
-        let (survey, contents) = (self.survey(mirror), mirror.contents());
-        let mishap = if mishap == Mishap::NoDirectorySync { Mishap::None } else { mishap };
-        let conditions = Conditions { mishap, operations: 40, ..Conditions::default() };
-        let tool = async |io: &Io, console: &Capture| run_backup_on(io, &args, console).await;
-        let run = machine::run(self.seat, mirror, conditions, draw, tool).await?;
+        let (survey, contents) = (self.inspect_backup(mirror), mirror.contents());
+        let tool_fault =
+            if tool_fault == ToolFault::NoDirectorySync { ToolFault::None } else { tool_fault };
+        let conditions = RunConditions { tool_fault, operations: 40, ..RunConditions::default() };
+        let tool = async |io: &Io, console: &OutputCapture| run_backup_on(io, &args, console).await;
+        let run = machine::run(self.env, mirror, conditions, rng, tool).await?;
         let output = &run.output;
         let is_corrupt = !survey.corrupt.is_empty() || survey.catalogs.is_spare;
-        if run.is_disturbed() && !(output.is_success() && is_corrupt) {
+        if run.has_hit_fault() && !(output.is_success() && is_corrupt) {
             return Ok(());
         }
-        let Some(catalog) = survey.catalogs.finished() else {
+        let Some(catalog) = survey.catalogs.with_snapshots() else {
             return require_no_backup(&survey, output);
         };
-        self.seat.stage.count("backup checks");
+        self.env.ctx.count("backup checks");
         let named = self.check_listing(&survey, catalog, output)?;
-        self.check_marks(contents, &named, output)?;
-        let reference = self.reference(&catalog.database);
+        self.check_marker_files(contents, &named, output)?;
+        let reference = self.reference_logs(&catalog.database);
         let (mut frame_bytes, mut total_bytes) = (0, 0);
         for file in segments(&catalog.logs) {
             let end = catalog.logs.get(usize::from(file.0)).filter(|end| end.segment == file.1);
@@ -61,37 +62,40 @@ impl Operator<'_> {
             (frame_bytes, total_bytes) = (frame_bytes + len - HEADER_LEN, total_bytes + len);
         }
         let expected = (total_bytes > 0).then_some((frame_bytes, total_bytes));
-        output.require(output.verified() == expected || is_corrupt, "progress", || {
-            format!("{expected:?} bytes to be verified, not {:?}", output.verified())
+        output.require(output.verified_bytes() == expected || is_corrupt, "progress", || {
+            format!("{expected:?} bytes to be verified, not {:?}", output.verified_bytes())
         })
     }
 
     /// Checks the output of `backup --check`, and returns the paths of the corrupt segments that it lists.
     fn check_listing(
         &self,
-        survey: &Survey,
+        survey: &BackupHealth,
         catalog: &Catalog,
         output: &Output,
     ) -> Result<Vec<PathBuf>, crate::violation::Violation> {
         let (reference, mut lines) =
-            (self.reference(&catalog.database), output.out.lines().peekable());
+            (self.reference_logs(&catalog.database), output.out.lines().peekable());
         let mut good = Vec::new();
         for snapshot in &catalog.snapshots {
-            let is_good = reference.obstacle(&survey.corrupt, &snapshot.events).is_none();
+            let is_good =
+                reference.blocking_corruption(&survey.corrupt, &snapshot.events).is_none();
             let (line, verdict) =
                 (lines.next().unwrap_or_default(), if is_good { ", good" } else { ", bad" });
-            let (line, lacking) = split_lacking(line);
+            let (line, lacking) = split_trimmed_count(line);
             // Verify the reported number of trimmed events only if the backup is intact, because the simulator's log
             // parser stops at corruption.
             if lacking > 0 && survey.corrupt.is_empty() {
-                let most = erasures::count_blank(&self.mirror, reference, snapshot)?;
+                let most = erasures::count_redacted(&self.mirror, reference, snapshot)?;
                 output.require(lacking <= most, "check/lacking", || {
                     format!("at most {most} events that {snapshot:?} lacks")
                 })?;
             }
-            output.require(describes(line, snapshot, verdict), "check/snapshots", || {
-                format!("{snapshot:?}{verdict} with {:?}", survey.corrupt)
-            })?;
+            output.require(
+                describes_snapshot(line, snapshot, verdict),
+                "check/snapshots",
+                || format!("{snapshot:?}{verdict} with {:?}", survey.corrupt),
+            )?;
             good.extend(is_good.then_some(snapshot.time_ms));
         }
         let catalogs =
@@ -140,7 +144,12 @@ impl Operator<'_> {
         output.require(is_exact, "check/files", expected).map(|()| named)
     }
 
-    fn check_marks(&self, mut expected: Contents, named: &[PathBuf], output: &Output) -> Checked {
+    fn check_marker_files(
+        &self,
+        mut expected: DirContents,
+        named: &[PathBuf],
+        output: &Output,
+    ) -> CheckResult {
         let (mirror, found) = (&self.mirror, self.mirror.contents());
         for path in named {
             let mark = path.strip_prefix(&mirror.dir).unwrap_or(path).with_extension("corrupt");
@@ -148,8 +157,9 @@ impl Operator<'_> {
             // Expect no `.corrupt` marker file in a bucket without files, because the bucket's directory may have been
             // removed.
             if found.keys().any(is_in_bucket) {
-                output
-                    .require(mirror.durable().has(&mark), "check/marks", || format!("{mark:?}"))?;
+                output.require(mirror.durable().has_file(&mark), "check/marks", || {
+                    format!("{mark:?}")
+                })?;
                 expected.insert(mark, Vec::new());
             }
         }
@@ -160,7 +170,7 @@ impl Operator<'_> {
 }
 
 /// Splits a snapshot's output line into its description and its count of events that were trimmed later.
-fn split_lacking(line: &str) -> (&str, usize) {
+fn split_trimmed_count(line: &str) -> (&str, usize) {
     let rest = line.strip_suffix(" events that were trimmed later");
     let parts = rest.and_then(|it| it.split_once(" except for "));
     parts.and_then(|(line, count)| Some((line, count.parse().ok()?))).unwrap_or((line, 0))
@@ -168,7 +178,7 @@ fn split_lacking(line: &str) -> (&str, usize) {
 
 /// Returns whether a truncation is undetectable: the segment lacks only whole frames, and the next segment's header is
 /// corrupt too.
-fn is_end_unknown(fault: &Corrupt, survey: &Survey) -> bool {
+fn is_end_unknown(fault: &CorruptSegment, survey: &BackupHealth) -> bool {
     let next = (fault.file.0, fault.file.1 + 1);
     (fault.is_cut_cleanly || fault.has_bad_header)
         && survey.corrupt.iter().any(|it| it.file == next && it.has_bad_header)

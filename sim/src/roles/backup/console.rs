@@ -7,16 +7,16 @@ use std::time::Duration;
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use sierradb::backup::{Progress, Report};
 use sierradb_io::{Io, Mono, Objects};
-use sierradb_server::tool::{Console, parse_time};
+use sierradb_server::tool::{ToolOutput, parse_time};
 
 use super::catalog::{Catalog, MAIN, Snapshot};
-use crate::roles::console::Printed;
-use crate::roles::files::View;
-use crate::violation::{Checked, Violation, require};
+use crate::roles::console::CapturedText;
+use crate::roles::files::DirView;
+use crate::violation::{CheckResult, Violation, require};
 
 /// A progress report or warning captured from the backup or restore tool.
 #[derive(Debug, Clone)]
-pub(super) struct Observed {
+pub(super) struct CapturedReport {
     /// The time since the tool started.
     pub(super) at: Duration,
     pub(super) report: Report,
@@ -31,23 +31,23 @@ pub(super) struct Output {
     pub(super) code: Option<u8>,
     pub(super) out: String,
     pub(super) err: String,
-    pub(super) reports: Vec<Observed>,
+    pub(super) reports: Vec<CapturedReport>,
 }
 
 /// A console that captures the output and reports of one tool invocation.
-pub(super) struct Capture {
+pub(super) struct OutputCapture {
     io: Io,
     began: Mono,
-    mirror: View,
+    mirror: DirView,
     /// The store behind `s3://` targets.
     pub(super) objects: Option<Arc<dyn Objects>>,
-    out: Printed,
-    err: Printed,
-    reports: Mutex<Vec<Observed>>,
+    out: CapturedText,
+    err: CapturedText,
+    reports: Mutex<Vec<CapturedReport>>,
 }
 
-impl Capture {
-    pub(super) fn new(io: &Io, mirror: &View) -> Self {
+impl OutputCapture {
+    pub(super) fn new(io: &Io, mirror: &DirView) -> Self {
         let (began, mirror) = (io.clock().now(), mirror.durable());
         let (out, err, reports) = Default::default();
         Self { io: io.clone(), began, mirror, objects: None, out, err, reports }
@@ -59,26 +59,26 @@ impl Capture {
     }
 }
 
-impl Console for Capture {
-    fn out(&self) -> Box<dyn Write + '_> {
+impl ToolOutput for OutputCapture {
+    fn stdout(&self) -> Box<dyn Write + '_> {
         Box::new(&self.out)
     }
 
-    fn err(&self) -> Box<dyn Write + '_> {
+    fn stderr(&self) -> Box<dyn Write + '_> {
         Box::new(&self.err)
     }
 
-    fn objects(&self) -> Option<Arc<dyn Objects>> {
+    fn object_store(&self) -> Option<Arc<dyn Objects>> {
         self.objects.clone()
     }
 
-    fn observe(&self, report: &Report) {
+    fn on_report(&self, report: &Report) {
         let at = self.io.clock().now().since(self.began);
         let catalog =
             matches!(report, Report::Copying(_)).then(|| Catalog::read(&self.mirror, MAIN));
         let saved_events = catalog.flatten().map_or(0, |catalog| catalog.copied_events());
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
-        reports.push(Observed { at, report: report.clone(), saved_events });
+        reports.push(CapturedReport { at, report: report.clone(), saved_events });
     }
 }
 
@@ -106,7 +106,7 @@ impl Output {
         holds: bool,
         code: &str,
         expected: impl FnOnce() -> String,
-    ) -> Checked {
+    ) -> CheckResult {
         if holds { Ok(()) } else { Err(self.violation(code, &expected())) }
     }
 
@@ -115,14 +115,14 @@ impl Output {
     }
 
     /// Returns the progress reports from the copying phase.
-    pub(super) fn copying(&self) -> Vec<(&Observed, Progress)> {
+    pub(super) fn copy_progress(&self) -> Vec<(&CapturedReport, Progress)> {
         let progress =
-            |it: &Observed| if let Report::Copying(it) = it.report { Some(it) } else { None };
+            |it: &CapturedReport| if let Report::Copying(it) = it.report { Some(it) } else { None };
         self.reports.iter().filter_map(|it| Some((it, progress(it)?))).collect()
     }
 
     /// Returns the bytes read and the total bytes from the tool's last `Verifying` progress report.
-    pub(super) fn verified(&self) -> Option<(u64, u64)> {
+    pub(super) fn verified_bytes(&self) -> Option<(u64, u64)> {
         self.reports.iter().rev().find_map(|it| match it.report {
             Report::Verifying { bytes, total_bytes } => Some((bytes, total_bytes)),
             _ => None,
@@ -131,9 +131,10 @@ impl Output {
 
     /// Checks the progress reports of a finished copy. `steps` has the cumulative events and bytes after each frame.
     /// Each report must match a step, and the last step must be reported.
-    pub(super) fn check_copying(&self, steps: &[(u64, u64)]) -> Checked {
+    pub(super) fn check_copying(&self, steps: &[(u64, u64)]) -> CheckResult {
         let (last, mut left) = (steps.last().copied().unwrap_or_default(), steps.iter());
-        let reports: Vec<_> = self.copying().into_iter().map(|(_, progress)| progress).collect();
+        let reports: Vec<_> =
+            self.copy_progress().into_iter().map(|(_, progress)| progress).collect();
         let is_step = |it: &Progress| {
             it.total_events == last.0 && left.any(|step| *step == (it.events, it.bytes))
         };
@@ -145,10 +146,10 @@ impl Output {
 
     /// Checks that stderr contains every warning, one progress line after the first second, and another every five
     /// seconds.
-    pub(super) fn check_stderr(&self) -> Checked {
+    pub(super) fn check_stderr(&self) -> CheckResult {
         let (mut expected, mut due) = (String::new(), Duration::from_secs(1));
         let (mut stage, mut began, mut last) = ("", Duration::ZERO, Duration::ZERO);
-        for Observed { at, report, .. } in &self.reports {
+        for CapturedReport { at, report, .. } in &self.reports {
             let (name, bytes, done, total) = match *report {
                 Report::Copying(it) => ("copying", it.bytes, it.events, it.total_events),
                 Report::Verifying { bytes, total_bytes } => {
@@ -160,7 +161,7 @@ impl Output {
                 Report::Pruning { bytes, total_bytes } => ("pruning", bytes, bytes, total_bytes),
                 Report::Indexing { bytes, total_bytes } => ("indexing", bytes, bytes, total_bytes),
                 _ => {
-                    let text = warning(report);
+                    let text = expected_warning(report);
                     self.require(self.err.contains(&text), "output/warning", || text.clone())?;
                     continue;
                 }
@@ -188,7 +189,7 @@ fn progress_line(stage: &str, bytes: u64, done: u64, total: u64, elapsed: Durati
 }
 
 /// Returns text that the warning for `report` must contain.
-fn warning(report: &Report) -> String {
+fn expected_warning(report: &Report) -> String {
     match report {
         Report::Resumed { events } => format!("which has copied {} events", HumanCount(*events)),
         Report::Repaired(fault) => format!("check the backup's disk: {}", fault.path.display()),
@@ -210,7 +211,7 @@ pub(super) fn split_time(text: &str) -> Option<(u64, &str)> {
 }
 
 /// Whether `text` is the description of `snapshot`, followed by `suffix`.
-pub(super) fn describes(text: &str, snapshot: &Snapshot, suffix: &str) -> bool {
-    let rest = format!("{} events{suffix}", HumanCount(snapshot.total()));
+pub(super) fn describes_snapshot(text: &str, snapshot: &Snapshot, suffix: &str) -> bool {
+    let rest = format!("{} events{suffix}", HumanCount(snapshot.total_events()));
     split_time(text) == Some((snapshot.time_ms, &rest))
 }

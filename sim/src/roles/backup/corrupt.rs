@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 use super::catalog::{Catalog, MAIN, MAX_SNAPSHOTS, SPARE, Snapshot, segments};
-use super::reference::{FRAME_HEADER_LEN, HEADER_LEN, Reference};
-use crate::roles::files::{View, encode, joined};
-use crate::roles::narrow;
+use super::reference::{FRAME_HEADER_LEN, HEADER_LEN, ReferenceLogs};
+use crate::roles::files::{DirView, encode, join_numbers};
+use crate::roles::to_usize;
 
 /// A corruption or other modification that the simulator applies to a backup directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Change {
+pub enum BackupMutation {
     /// One bit of a segment flips.
     Flip,
     /// A range of a segment is overwritten with zeros or random bytes.
@@ -39,7 +39,7 @@ pub enum Change {
     FutureSnapshot,
 }
 
-impl Change {
+impl BackupMutation {
     /// All kinds of mirror change. Some are listed twice so that they are picked more often.
     pub(super) const ALL: [Self; 14] = [
         Self::Flip,
@@ -61,53 +61,53 @@ impl Change {
     /// Applies the change to a mirror that has no unsynced data.
     pub(super) fn apply(
         self,
-        mirror: &View,
+        mirror: &DirView,
         catalog: &Catalog,
-        reference: &Reference,
-        draw: &mut Prng,
+        reference: &ReferenceLogs,
+        rng: &mut Prng,
     ) {
         let host = &mirror.host;
-        let place = draw_place(mirror, catalog, reference, draw);
+        let place = random_location(mirror, catalog, reference, rng);
         match (self, place) {
             (Self::Flip, Some((path, offset))) => {
-                host.flip_bit(path, offset, u8::try_from(draw.below(8)).unwrap_or(0));
+                host.flip_bit(path, offset, u8::try_from(rng.below(8)).unwrap_or(0));
             }
             (Self::Overwrite, Some((path, offset))) => {
-                let left = len_of(mirror, &path).saturating_sub(offset);
-                let len = draw.pick(&[2, 64, 512, 4_096, 20_000]).map_or(2, |len| left.min(*len));
-                let mut bytes = vec![0; narrow(len)];
-                if draw.chance(1, 2) {
-                    draw.fill(&mut bytes);
+                let left = file_len(mirror, &path).saturating_sub(offset);
+                let len = rng.pick(&[2, 64, 512, 4_096, 20_000]).map_or(2, |len| left.min(*len));
+                let mut bytes = vec![0; to_usize(len)];
+                if rng.chance(1, 2) {
+                    rng.fill(&mut bytes);
                 }
                 host.overwrite(path, offset, &bytes);
             }
             (Self::Truncate, Some((path, offset))) => {
-                host.truncate_file(&path, offset.min(len_of(mirror, &path)));
+                host.truncate_file(&path, offset.min(file_len(mirror, &path)));
             }
             (Self::Extend, Some((path, _))) => {
-                host.truncate_file(&path, len_of(mirror, &path) + draw.between(1, 600));
+                host.truncate_file(&path, file_len(mirror, &path) + rng.between(1, 600));
             }
             (Self::Remove, Some((path, _))) => {
                 host.remove_file(path);
             }
             (Self::RemoveBucket, Some((path, _))) => {
-                let bucket = View::new(host, path.parent().unwrap_or(&path));
+                let bucket = DirView::new(host, path.parent().unwrap_or(&path));
                 bucket.remove_files();
                 host.remove_file(&bucket.dir);
             }
-            (Self::Catalog, _) => corrupt_catalog(mirror, draw),
+            (Self::Catalog, _) => corrupt_catalog(mirror, rng),
             (Self::Foreign, _) => {
-                add_foreign_entries(mirror, draw);
-                add_foreign_entries(&mirror.bucket(0), draw);
+                add_foreign_entries(mirror, rng);
+                add_foreign_entries(&mirror.bucket(0), rng);
             }
             (Self::OldRelease | Self::ManySnapshots | Self::FutureSnapshot, _) => {
-                self.rewrite_catalog(mirror, catalog.clone(), draw);
+                self.rewrite_catalog(mirror, catalog.clone(), rng);
             }
             (_, None) => {}
         }
     }
 
-    fn rewrite_catalog(self, mirror: &View, mut catalog: Catalog, draw: &mut Prng) {
+    fn rewrite_catalog(self, mirror: &DirView, mut catalog: Catalog, rng: &mut Prng) {
         let (snapshots, fields) = (&mut catalog.snapshots, &mut catalog.fields);
         let Some(first) = snapshots.first().cloned() else { return };
         if self == Self::OldRelease {
@@ -118,63 +118,64 @@ impl Change {
             });
         } else if self == Self::ManySnapshots {
             let mut older = Snapshot { events: vec![0; first.events.len()], ..first };
-            for _ in snapshots.len()..MAX_SNAPSHOTS - usize::from(draw.chance(1, 2)) {
-                older.time_ms -= draw.between(1, 100_000);
+            for _ in snapshots.len()..MAX_SNAPSHOTS - usize::from(rng.chance(1, 2)) {
+                older.time_ms -= rng.between(1, 100_000);
                 snapshots.insert(0, older.clone());
             }
         } else if let Some(newest) = snapshots.last_mut() {
             newest.time_ms += 3_600_000;
         }
         for (number, Snapshot { time_ms, events }) in snapshots.iter().enumerate() {
-            fields.insert(format!("moment.{number}"), format!("{time_ms} {}", joined(events)));
+            fields
+                .insert(format!("moment.{number}"), format!("{time_ms} {}", join_numbers(events)));
         }
-        mirror.put(MAIN, &encode(fields));
+        mirror.write_file(MAIN, &encode(fields));
         mirror.host.remove_file(mirror.dir.join(SPARE));
     }
 }
 
 /// Picks a random segment and offset to corrupt, with a bias towards headers and frame boundaries.
-fn draw_place(
-    mirror: &View,
+fn random_location(
+    mirror: &DirView,
     catalog: &Catalog,
-    reference: &Reference,
-    draw: &mut Prng,
+    reference: &ReferenceLogs,
+    rng: &mut Prng,
 ) -> Option<(PathBuf, u64)> {
     // Skip compacted segments, because their offsets differ from the reference copy's offsets.
-    let file = *draw.pick(
+    let file = *rng.pick(
         &segments(&catalog.ends).filter(|it| !mirror.is_compacted(*it)).collect::<Vec<_>>(),
     )?;
     let frames = reference.logs.get(usize::from(file.0))?.frames.iter();
     let frames: Vec<_> = frames.filter(|frame| frame.at.segment == file.1).collect();
-    let frame = if draw.chance(1, 5) { frames.last()? } else { draw.pick(&frames)? };
-    let offset = match draw.below(10) {
-        0 => draw.below(FRAME_HEADER_LEN),
-        1 => draw.below(HEADER_LEN),
+    let frame = if rng.chance(1, 5) { frames.last()? } else { rng.pick(&frames)? };
+    let offset = match rng.below(10) {
+        0 => rng.below(FRAME_HEADER_LEN),
+        1 => rng.below(HEADER_LEN),
         2 | 3 => frame.at.start,
-        4 => frame.at.start + draw.below(FRAME_HEADER_LEN),
+        4 => frame.at.start + rng.below(FRAME_HEADER_LEN),
         5 => frame.at.end - 1,
-        _ => frame.at.start + draw.below(frame.len()),
+        _ => frame.at.start + rng.below(frame.len()),
     };
     Some((mirror.segment_path(file), offset))
 }
 
-fn corrupt_catalog(mirror: &View, draw: &mut Prng) {
-    let names: &[&str] = match draw.below(8) {
+fn corrupt_catalog(mirror: &DirView, rng: &mut Prng) {
+    let names: &[&str] = match rng.below(8) {
         0 => &[MAIN, SPARE],
         1 | 2 => &[SPARE],
         _ => &[MAIN],
     };
     for path in names.iter().map(|name| mirror.dir.join(name)) {
-        let offset = draw.below(len_of(mirror, &path).max(1));
-        match draw.below(3) {
+        let offset = rng.below(file_len(mirror, &path).max(1));
+        match rng.below(3) {
             0 => mirror.host.remove_file(path),
             1 => mirror.host.truncate_file(path, offset),
-            _ => mirror.host.flip_bit(path, offset, u8::try_from(draw.below(8)).unwrap_or(0)),
+            _ => mirror.host.flip_bit(path, offset, u8::try_from(rng.below(8)).unwrap_or(0)),
         };
     }
 }
 
-fn len_of(mirror: &View, path: &std::path::Path) -> u64 {
+fn file_len(mirror: &DirView, path: &std::path::Path) -> u64 {
     mirror.host.read_current(path, 0, &mut []).unwrap_or(0)
 }
 
@@ -189,8 +190,8 @@ pub(super) const FOREIGN: [&str; 7] = [
     "THUMBS.DB",
 ];
 
-pub(super) fn add_foreign_entries(dir: &View, draw: &mut Prng) {
-    for name in FOREIGN.into_iter().filter(|_| draw.chance(1, 2)) {
-        dir.put(name, b"not a part of the backup");
+pub(super) fn add_foreign_entries(dir: &DirView, rng: &mut Prng) {
+    for name in FOREIGN.into_iter().filter(|_| rng.chance(1, 2)) {
+        dir.write_file(name, b"not a part of the backup");
     }
 }

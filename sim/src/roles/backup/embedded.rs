@@ -10,24 +10,26 @@ use sierradb_io::{Io, Prng};
 
 use super::machine;
 use super::operator::Operator;
-use super::restore::options_of;
+use super::restore::database_options;
 use crate::reader::compacted;
 use crate::roles::files::{decode, encode};
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{CheckResult, Violation, require};
 
 impl Operator<'_> {
-    pub(super) async fn repair_from_embedded(&mut self, draw: &mut Prng) -> Checked {
+    pub(super) async fn repair_from_embedded(&mut self, rng: &mut Prng) -> CheckResult {
         let (data, mirror) = (self.new_directory("other"), self.new_directory("other"));
-        let survey = self.survey(&self.mirror);
-        let Some(catalog) = survey.sound().filter(|it| it.ends == it.logs) else { return Ok(()) };
+        let survey = self.inspect_backup(&self.mirror);
+        let Some(catalog) = survey.intact_catalog().filter(|it| it.ends == it.logs) else {
+            return Ok(());
+        };
         let mut frames = Vec::new();
         for ((bucket, log), end) in
-            (0..).zip(&self.reference(&catalog.database).logs).zip(&catalog.logs)
+            (0..).zip(&self.reference_logs(&catalog.database).logs).zip(&catalog.logs)
         {
             // Never corrupt the last frame, because a backup compares that frame to confirm that the database's log has
             // not diverged from the backed-up log.
             frames.extend(
-                log.up_to(end.events)
+                log.frames_up_to(end.events)
                     .rev()
                     .skip(1)
                     .map(|it| ((bucket, it.at.segment), it.at.end - 1)),
@@ -35,7 +37,7 @@ impl Operator<'_> {
         }
         // Exclude segments that contain erasable events, or erasure and trim records, because the embedded database may
         // redact or compact those segments at any time.
-        let logs = (0..).zip(&self.reference(&catalog.database).logs);
+        let logs = (0..).zip(&self.reference_logs(&catalog.database).logs);
         for (bucket, frame) in
             logs.flat_map(|(bucket, log)| log.frames.iter().map(move |it| (bucket, it)))
         {
@@ -43,27 +45,28 @@ impl Operator<'_> {
                 frames.retain(|it| it.0 != (bucket, frame.at.segment));
             }
         }
-        let Some(&(file, ours)) = draw.pick(&frames) else { return Ok(()) };
+        let Some(&(file, ours)) = rng.pick(&frames) else { return Ok(()) };
         frames.retain(|it| it.0 == file);
-        let theirs = draw.pick(&frames).filter(|_| draw.chance(1, 2)).map_or(ours, |it| it.1);
+        let theirs = rng.pick(&frames).filter(|_| rng.chance(1, 2)).map_or(ours, |it| it.1);
         self.mirror.copy_to(&mirror);
         let failed =
             |error: &dyn std::error::Error| Violation::new("backup", "embedded", error.to_string());
-        let repairs = machine::with_io(self.seat, async |io: &Io| {
+        let repairs = machine::with_io(self.env, async |io: &Io| {
             restore(io, &mirror.dir, &data.dir, None, &mut |_| {})
                 .await
                 .map_err(|it| failed(&it))?;
             // Give the restored directory the original database's id, so that it acts as a file copy of the original.
             let mut manifest = data.file("manifest").and_then(|it| decode(&it)).unwrap_or_default();
             manifest.insert("incarnation".to_owned(), catalog.database.clone());
-            data.put("manifest", &encode(&manifest));
+            data.write_file("manifest", &encode(&manifest));
             // The restore may have compressed the segment, but the offset to corrupt is that of a plain frame.
             if let Some(plain) =
-                data.file(data.segment_path(file)).and_then(|it| compacted::expand(&it))
+                data.file(data.segment_path(file)).and_then(|it| compacted::decompress(&it))
             {
-                data.put(data.segment_path(file), &plain);
+                data.write_file(data.segment_path(file), &plain);
             }
-            let opened = Database::open_with(io.clone(), &data.dir, options_of(catalog)).await;
+            let opened =
+                Database::open_with(io.clone(), &data.dir, database_options(catalog)).await;
             let mut database = opened.map_err(|it| failed(&it))?;
             mirror.host.flip_bit(mirror.segment_path(file), ours, 7);
             data.host.flip_bit(data.segment_path(file), theirs, 7);
@@ -72,17 +75,18 @@ impl Operator<'_> {
             let checked = check(io, &mirror.dir, &mut |_| {}).await;
             Ok::<_, Violation>((repaired, checked.map(drop)))
         });
-        let (results, now) = (repairs.await?, self.survey(&mirror));
+        let (results, now) = (repairs.await?, self.inspect_backup(&mirror));
         let is_right = match &results {
             (Ok(done), Ok(())) => {
                 ours != theirs
-                    && now.sound().is_some()
+                    && now.intact_catalog().is_some()
                     && done.added.events == 0
                     && catalog.snapshots.last().is_some_and(|it| it.events == done.moment.events)
             }
             (Err(BackupError::Damaged { .. }), Err(BackupError::Damaged { .. })) => {
-                let has =
-                    |extension| mirror.has(mirror.segment_path(file).with_extension(extension));
+                let has = |extension| {
+                    mirror.has_file(mirror.segment_path(file).with_extension(extension))
+                };
                 ours == theirs && now.all_corrupt.len() == 1 && has("corrupt") && !has("tmp")
             }
             _ => false,

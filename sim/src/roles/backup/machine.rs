@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target};
 use sierradb_io::{DiskOp, Fut, Io, Prng, Probe, Site};
 
-use super::console::{Capture, Output};
+use super::console::{Output, OutputCapture};
 use crate::oracle::syncs;
-use crate::roles::Seat;
-use crate::roles::files::View;
-use crate::violation::Checked;
-use crate::workload::stage::within_ms;
+use crate::roles::ActorEnv;
+use crate::roles::files::DirView;
+use crate::violation::CheckResult;
+use crate::workload::context::timeout_after;
 
 /// A tool that runs longer than this is considered hung.
 const LIMIT_MS: u64 = 100_000;
@@ -20,7 +20,7 @@ const LIMIT_MS: u64 = 100_000;
 /// A fault on the operator's machine while a tool runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Mishap {
+pub enum ToolFault {
     #[default]
     None,
     PowerLoss,
@@ -41,8 +41,8 @@ pub enum Mishap {
 
 /// The fault and limits for one invocation of a tool.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Conditions {
-    pub(super) mishap: Mishap,
+pub(super) struct RunConditions {
+    pub(super) tool_fault: ToolFault,
     /// The estimated number of disk operations that the tool performs, used to choose when the fault occurs.
     pub(super) operations: u64,
     /// How many bytes of previously copied segments a backup re-reads to verify them. `None` keeps the default of 64
@@ -53,13 +53,13 @@ pub(super) struct Conditions {
 }
 
 /// The result of one run of a tool.
-pub(super) struct Run {
+pub(super) struct ToolRun {
     pub(super) output: Output,
     /// The fault that was actually triggered.
-    pub(super) struck: Mishap,
+    pub(super) struck: ToolFault,
 }
 
-impl Mishap {
+impl ToolFault {
     pub(super) const ALL: [Self; 11] = [
         Self::PowerLoss,
         Self::PowerLoss,
@@ -74,11 +74,11 @@ impl Mishap {
         Self::NoDirectorySync,
     ];
 
-    pub(super) fn arm(self, host: &SimHost, operations: u64, draw: &mut Prng) {
-        let nth = match draw.below(4) {
-            0 => draw.between(1, 24),
-            1 => operations.saturating_sub(draw.below(24)).max(1),
-            _ => draw.between(1, operations.max(1)),
+    pub(super) fn arm(self, host: &SimHost, operations: u64, rng: &mut Prng) {
+        let nth = match rng.below(4) {
+            0 => rng.between(1, 24),
+            1 => operations.saturating_sub(rng.below(24)).max(1),
+            _ => rng.between(1, operations.max(1)),
         };
         let on = |op, target, after, fault| host.inject(Fault::On { op, target, after, fault });
         let segments = Target::Suffix(".seg".to_owned());
@@ -88,18 +88,18 @@ impl Mishap {
             Self::Kill => host.crash_at(CrashPoint::Completion(nth), CrashKind::Kill),
             Self::CrashWhileErasing => {
                 let mark =
-                    if draw.chance(1, 2) { "backup.segment_redacted" } else { "redaction.patched" };
+                    if rng.chance(1, 2) { "backup.segment_redacted" } else { "redaction.patched" };
                 host.crash_at(
                     CrashPoint::Mark(mark, 1),
-                    if draw.chance(1, 2) { CrashKind::Kill } else { CrashKind::Power },
+                    if rng.chance(1, 2) { CrashKind::Kill } else { CrashKind::Power },
                 );
             }
             Self::Stall | Self::StallAndPowerLoss => {
                 let stall = OpFault::Stall(Duration::from_millis(1_100));
-                on(DiskOp::Write, segments.clone(), draw.below(5), stall.clone());
-                on(DiskOp::Read, segments, draw.below(nth / 4 + 1), stall);
+                on(DiskOp::Write, segments.clone(), rng.below(5), stall.clone());
+                on(DiskOp::Read, segments, rng.below(nth / 4 + 1), stall);
                 if self == Self::StallAndPowerLoss {
-                    let nth = draw.between(operations / 3, operations);
+                    let nth = rng.between(operations / 3, operations);
                     host.crash_at(CrashPoint::Completion(nth.max(1)), CrashKind::Power);
                 }
             }
@@ -109,13 +109,13 @@ impl Mishap {
                 };
                 let ops =
                     [Open, List, CreateDir, SyncDir, Rename, Remove, Write, Sync, Len, SetLen];
-                let op = draw.pick(&ops).copied().unwrap_or(Write);
-                on(op, Target::Any, draw.below(nth / 8 + 2), OpFault::Eio);
+                let op = rng.pick(&ops).copied().unwrap_or(Write);
+                on(op, Target::Any, rng.below(nth / 8 + 2), OpFault::Eio);
             }
-            Self::ReadError => on(DiskOp::Read, Target::Any, draw.below(nth / 4 + 1), OpFault::Eio),
+            Self::ReadError => on(DiskOp::Read, Target::Any, rng.below(nth / 4 + 1), OpFault::Eio),
             Self::FullDisk => {
-                let most = 1 << draw.between(6, 21);
-                host.inject(Fault::Fill { free_bytes: draw.below(most) });
+                let most = 1 << rng.between(6, 21);
+                host.inject(Fault::Fill { free_bytes: rng.below(most) });
             }
             Self::NoDirectorySync => {
                 const EINVAL: i32 = 22;
@@ -125,38 +125,41 @@ impl Mishap {
     }
 }
 
-impl Run {
+impl ToolRun {
     /// Returns whether the tool crashed or hit an injected disk fault, in which case it is allowed to fail.
-    pub(super) fn is_disturbed(&self) -> bool {
+    pub(super) fn has_hit_fault(&self) -> bool {
         self.output.code.is_none()
-            || matches!(self.struck, Mishap::DiskError | Mishap::ReadError | Mishap::FullDisk)
+            || matches!(
+                self.struck,
+                ToolFault::DiskError | ToolFault::ReadError | ToolFault::FullDisk
+            )
     }
 }
 
 /// Runs `tool` as a new process. Afterwards the machine is healthy again, but may have unsynced data.
 pub(super) async fn run(
-    seat: &Seat,
-    mirror: &View,
-    conditions: Conditions,
-    draw: &mut Prng,
-    tool: impl AsyncFnOnce(&Io, &Capture) -> std::io::Result<u8>,
-) -> Checked<Run> {
-    let Conditions { mishap, operations, reread_bytes, patience_ms } = conditions;
-    syncs::check_unfinished(&seat.host)?;
-    let (host, io) = (&seat.host, seat.boot(&seat.host));
-    let io = io.clone().with_probe(Arc::new(Knobs { io, reread_bytes }));
-    let faults = host.faults_struck();
-    mishap.arm(host, operations, draw);
-    let capture = Capture::new(&io, mirror);
+    env: &ActorEnv,
+    mirror: &DirView,
+    conditions: RunConditions,
+    rng: &mut Prng,
+    tool: impl AsyncFnOnce(&Io, &OutputCapture) -> std::io::Result<u8>,
+) -> CheckResult<ToolRun> {
+    let RunConditions { tool_fault, operations, reread_bytes, patience_ms } = conditions;
+    syncs::check_unfinished(&env.host)?;
+    let (host, io) = (&env.host, env.boot(&env.host));
+    let io = io.clone().with_probe(Arc::new(KnobOverride { io, reread_bytes }));
+    let faults = host.fault_counts();
+    tool_fault.arm(host, operations, rng);
+    let capture = OutputCapture::new(&io, mirror);
     let running = Box::pin(host.until_crash(tool(&io, &capture)));
-    let ended = within_ms(patience_ms.unwrap_or(LIMIT_MS), running).await;
-    seat.shut_down(host);
-    host.heal();
+    let ended = timeout_after(patience_ms.unwrap_or(LIMIT_MS), running).await;
+    env.shut_down(host);
+    host.clear_faults();
     let is_overdue = ended.is_none() && patience_ms.is_none();
     let output = capture.finish(ended.flatten().and_then(Result::ok));
-    seat.note("backup.exit", &[("code", output.code.map_or(255, u64::from))]);
-    output.require(!is_overdue, "hangs", || format!("the tool to end despite {mishap:?}"))?;
-    let struck = if host.faults_struck() == faults { Mishap::None } else { mishap };
+    env.trace_event("backup.exit", &[("code", output.code.map_or(255, u64::from))]);
+    output.require(!is_overdue, "hangs", || format!("the tool to end despite {tool_fault:?}"))?;
+    let struck = if host.fault_counts() == faults { ToolFault::None } else { tool_fault };
     if output.code.is_some() {
         output.check_stderr()?;
     }
@@ -164,25 +167,25 @@ pub(super) async fn run(
         Some(0) => syncs::check(host)?,
         _ => syncs::check_unfinished(host)?,
     }
-    Ok(Run { output, struck })
+    Ok(ToolRun { output, struck })
 }
 
 /// Runs `body` as a new process on a healthy machine.
-pub(super) async fn with_io<T>(seat: &Seat, body: impl AsyncFnOnce(&Io) -> T) -> T {
-    let io = seat.boot(&seat.host);
-    let io = io.clone().with_probe(Arc::new(Knobs { io, reread_bytes: None }));
+pub(super) async fn with_io<T>(env: &ActorEnv, body: impl AsyncFnOnce(&Io) -> T) -> T {
+    let io = env.boot(&env.host);
+    let io = io.clone().with_probe(Arc::new(KnobOverride { io, reread_bytes: None }));
     let result = Box::pin(body(&io)).await;
-    seat.shut_down(&seat.host);
+    env.shut_down(&env.host);
     result
 }
 
 /// A `Probe` that overrides the `backup.reread_bytes` tuning knob and forwards all other calls to `io`.
-struct Knobs {
+struct KnobOverride {
     io: Io,
     reread_bytes: Option<u64>,
 }
 
-impl Probe for Knobs {
+impl Probe for KnobOverride {
     fn mark(&self, site: Site) {
         self.io.mark(site);
     }
@@ -199,7 +202,7 @@ impl Probe for Knobs {
     }
 
     fn mutant(&self, name: &'static str) -> bool {
-        crate::mutants::is_on(&self.io, name)
+        crate::mutants::is_enabled(&self.io, name)
     }
 
     fn event(&self, kind: &'static str, fields: &[(&'static str, u64)]) {

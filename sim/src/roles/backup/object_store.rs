@@ -14,15 +14,15 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::catalog::{MAIN, SPARE};
 use super::reference::HEADER_LEN;
 use crate::reader::compacted;
-use crate::roles::files::{View, decode, numbers};
-use crate::roles::{narrow, pick};
+use crate::roles::files::{DirView, decode, parse_numbers};
+use crate::roles::{pick, to_usize};
 
 /// The error of a request during an outage.
 pub(super) const OUTAGE: &str = "the object store is down";
 
 /// The shared state of the store.
 #[derive(Debug, Default)]
-pub(super) struct Stored {
+pub(super) struct StoreState {
     pub(super) objects: BTreeMap<String, Bytes>,
     /// The number of requests until an outage begins. The last one takes effect, but gets no reply.
     pub(super) requests_left: Option<u64>,
@@ -37,7 +37,7 @@ pub(super) struct Stored {
 
 /// A handle to the store.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ObjectStore(Arc<Mutex<Stored>>);
+pub(super) struct ObjectStore(Arc<Mutex<StoreState>>);
 
 /// The connection of one process.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ struct Connection {
 }
 
 impl ObjectStore {
-    pub(super) fn stored(&self) -> MutexGuard<'_, Stored> {
+    pub(super) fn state(&self) -> MutexGuard<'_, StoreState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -56,33 +56,34 @@ impl ObjectStore {
     }
 }
 
-impl Stored {
+impl StoreState {
     /// Returns the keys of the pieces that a catalog lists, by bucket and segment.
-    pub(super) fn listed(&self, catalog: &str) -> BTreeMap<(u16, u64), Vec<String>> {
+    pub(super) fn listed_keys(&self, catalog: &str) -> BTreeMap<(u16, u64), Vec<String>> {
         let fields = self.objects.get(catalog).and_then(|it| decode(it)).unwrap_or_default();
         let segment = |key: &String| {
             let (bucket, number) = key.strip_prefix("pieces.")?.split_once('.')?;
             let name = |[epoch, id, ..]: &[u64; 5]| {
                 format!("buckets/{bucket:0>5}/{number:0>10}-{epoch}-{id:016x}.seg")
             };
-            let names = numbers(&fields, key)?.as_chunks().0.iter().map(name).collect();
+            let names = parse_numbers(&fields, key)?.as_chunks().0.iter().map(name).collect();
             Some(((bucket.parse().ok()?, number.parse().ok()?), names))
         };
         fields.keys().filter_map(segment).collect()
     }
 
     /// Writes the backup into `dir`, as catalogs and plain segment files.
-    pub(super) fn unpack_into(&self, dir: &View) {
+    pub(super) fn unpack_into(&self, dir: &DirView) {
         dir.remove_files();
         for (name, bytes) in [MAIN, SPARE].iter().filter_map(|it| self.objects.get_key_value(*it)) {
-            dir.put(name, bytes);
+            dir.write_file(name, bytes);
         }
-        for (segment, keys) in self.listed(MAIN) {
+        for (segment, keys) in self.listed_keys(MAIN) {
             let mut file = Vec::new();
-            for piece in keys.iter().map_while(|key| compacted::expand(self.objects.get(key)?)) {
-                file.extend_from_slice(piece.split_at(file.len().min(narrow(HEADER_LEN))).1);
+            for piece in keys.iter().map_while(|key| compacted::decompress(self.objects.get(key)?))
+            {
+                file.extend_from_slice(piece.split_at(file.len().min(to_usize(HEADER_LEN))).1);
             }
-            dir.put(dir.segment_path(segment), &file);
+            dir.write_file(dir.segment_path(segment), &file);
         }
     }
 
@@ -94,7 +95,7 @@ impl Stored {
         let holds = match precondition {
             Precondition::Any => true,
             Precondition::Absent => !self.objects.contains_key(key),
-            Precondition::Matches(tag) => self.objects.get(key).map(tag_of).as_ref() == Some(tag),
+            Precondition::Matches(tag) => self.objects.get(key).map(etag_of).as_ref() == Some(tag),
         };
         (holds || self.ignores_preconditions).then(|| {
             let epoch = self.epoch();
@@ -103,26 +104,26 @@ impl Stored {
                 self.breach.get_or_insert_with(|| "a superseded run wrote the catalog".to_owned());
             }
             self.check_listed();
-            Revision { tag: tag_of(bytes), is_versioned: self.is_versioned }
+            Revision { tag: etag_of(bytes), is_versioned: self.is_versioned }
         })
     }
 
     fn check_listed(&mut self) {
         let mut keys =
-            [MAIN, SPARE].into_iter().flat_map(|it| self.listed(it).into_values()).flatten();
+            [MAIN, SPARE].into_iter().flat_map(|it| self.listed_keys(it).into_values()).flatten();
         if let Some(key) = keys.find(|it| !self.objects.contains_key(it) && !self.lost.contains(it))
         {
             self.breach.get_or_insert(format!("a catalog lists {key}, which does not exist"));
         }
     }
 
-    fn draw(&mut self) -> Prng {
+    fn next_rng(&mut self) -> Prng {
         self.seed = self.seed.wrapping_add(1);
         Prng::new(self.seed)
     }
 }
 
-fn tag_of(bytes: &Bytes) -> String {
+fn etag_of(bytes: &Bytes) -> String {
     format!("{:x}", xxh3_64(bytes))
 }
 
@@ -130,19 +131,17 @@ impl Connection {
     /// Performs a request after a delay. Sometimes its reply is lost, and it is performed again.
     fn request<'a, T: Send>(
         &'a self,
-        perform: impl Fn(&mut Stored) -> T + Send + 'a,
+        perform: impl Fn(&mut StoreState) -> T + Send + 'a,
     ) -> ObjectFut<'a, T> {
         Box::pin(async move {
             loop {
-                let mut draw = self.store.stored().draw();
-                self.io
-                    .sleep(Duration::from_millis(pick(&mut draw, &[0, 1, 1, 1, 2, 3, 20])))
-                    .await;
-                let mut stored = self.store.stored();
+                let mut rng = self.store.state().next_rng();
+                self.io.sleep(Duration::from_millis(pick(&mut rng, &[0, 1, 1, 1, 2, 3, 20]))).await;
+                let mut stored = self.store.state();
                 let reply = (stored.requests_left != Some(0)).then(|| perform(&mut stored));
                 stored.requests_left = stored.requests_left.map(|it| it.saturating_sub(1));
                 let reply = reply.filter(|_| stored.requests_left != Some(0));
-                if reply.is_none() || draw.chance(15, 16) {
+                if reply.is_none() || rng.chance(15, 16) {
                     return reply.ok_or_else(|| ObjectError(OUTAGE.to_owned()));
                 }
             }
@@ -155,8 +154,8 @@ impl Objects for Connection {
         let Range { start, end } = range.unwrap_or(0..u64::MAX);
         self.request(move |stored| {
             let all = stored.objects.get(key)?;
-            let [start, end] = [start, end].map(|it| narrow(it.min(all.len() as u64)));
-            Some(Object { bytes: all.slice(start..end), tag: tag_of(all) })
+            let [start, end] = [start, end].map(|it| to_usize(it.min(all.len() as u64)));
+            Some(Object { bytes: all.slice(start..end), tag: etag_of(all) })
         })
     }
 

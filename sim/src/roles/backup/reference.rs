@@ -6,21 +6,21 @@
 
 use std::collections::BTreeMap;
 
-use super::catalog::{Catalog, Position, segments};
-use crate::history::Seen;
-use crate::reader::{Image, LogReader, compacted, events_at, segment_name};
-use crate::roles::files::{View, range};
-use crate::roles::narrow;
-use crate::violation::{Checked, Violation, require};
+use super::catalog::{Catalog, LogEnd, segments};
+use crate::history::SeenEvent;
+use crate::reader::{BucketFiles, LogReader, compacted, events_at, segment_name};
+use crate::roles::files::{DirView, byte_range};
+use crate::roles::to_usize;
+use crate::violation::{CheckResult, Violation, require};
 
 pub(super) const HEADER_LEN: u64 = 4_096;
 pub(super) const FRAME_HEADER_LEN: u64 = 64;
 
 /// One frame of a log.
 pub(super) struct Frame {
-    pub(super) at: Position,
+    pub(super) at: LogEnd,
     /// The frame's events. They are internal log records if `is_note` is set.
-    pub(super) events: Vec<Seen>,
+    pub(super) events: Vec<SeenEvent>,
     pub(super) is_note: bool,
     pub(super) append_time_ns: u64,
 }
@@ -33,14 +33,14 @@ pub(super) struct Log {
 }
 
 /// The reference copies of all bucket logs of a database.
-pub(super) struct Reference {
+pub(super) struct ReferenceLogs {
     /// The logs, by bucket.
     pub(super) logs: Vec<Log>,
 }
 
 /// A segment file in the backup directory that differs from the known-good copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Corrupt {
+pub(super) struct CorruptSegment {
     /// The bucket and the segment number.
     pub(super) file: (u16, u64),
     /// The offset of the first bad frame, or 0 if the file is missing. `None` if only the header is corrupt.
@@ -66,7 +66,7 @@ impl Frame {
 
 impl Log {
     /// Returns the frames that hold the first `events` events.
-    pub(super) fn up_to(&self, events: u64) -> impl DoubleEndedIterator<Item = &Frame> {
+    pub(super) fn frames_up_to(&self, events: u64) -> impl DoubleEndedIterator<Item = &Frame> {
         self.frames.iter().filter(move |frame| frame.events_before() < events)
     }
 
@@ -80,18 +80,18 @@ impl Log {
     }
 
     pub(super) fn bytes_of(&self, frame: &Frame) -> &[u8] {
-        range(self.segment(frame.at.segment), frame.at.start, frame.len()).unwrap_or_default()
+        byte_range(self.segment(frame.at.segment), frame.at.start, frame.len()).unwrap_or_default()
     }
 
     /// Returns the reference bytes of segment `number`, truncated at `end` if `end` lies in that segment.
-    pub(super) fn segment_up_to(&self, number: u64, end: &Position) -> &[u8] {
+    pub(super) fn segment_up_to(&self, number: u64, end: &LogEnd) -> &[u8] {
         let bytes = self.segment(number);
-        if number == end.segment { range(bytes, 0, end.end).unwrap_or(bytes) } else { bytes }
+        if number == end.segment { byte_range(bytes, 0, end.end).unwrap_or(bytes) } else { bytes }
     }
 
     /// Reads segment `number` from `files` and undoes compaction and redaction, so that the bytes can be compared with
     /// the reference.
-    pub(super) fn comparable(&self, files: &View, number: u64) -> Option<Vec<u8>> {
+    pub(super) fn read_normalised(&self, files: &DirView, number: u64) -> Option<Vec<u8>> {
         let mut bytes = files.segment(number)?;
         self.ignore_redactions(files, number, 0, &mut bytes);
         Some(bytes)
@@ -100,18 +100,18 @@ impl Log {
     /// Replaces each valid frame that differs only by redaction with its reference bytes. `bytes` begin at `offset`.
     pub(super) fn ignore_redactions(
         &self,
-        files: &View,
+        files: &DirView,
         number: u64,
         offset: u64,
         bytes: &mut [u8],
     ) {
         let frames =
             self.frames.iter().filter(|it| it.at.segment == number && it.at.start >= offset);
-        for frame in frames.filter(|it| it.events.iter().any(Seen::is_removable)) {
-            let (known, start) = (self.bytes_of(frame), narrow(frame.at.start - offset));
+        for frame in frames.filter(|it| it.events.iter().any(SeenEvent::is_removable)) {
+            let (known, start) = (self.bytes_of(frame), to_usize(frame.at.start - offset));
             if let Some(found) = bytes.get_mut(start..start + known.len())
                 && found != known
-                && range(found, 0, FRAME_HEADER_LEN) == range(known, 0, FRAME_HEADER_LEN)
+                && byte_range(found, 0, FRAME_HEADER_LEN) == byte_range(known, 0, FRAME_HEADER_LEN)
                 && let Some(events) = events_at(files, (number, frame.at.start), found)
                 && events.iter().zip(&frame.events).all(|(one, other)| one.is_copy_of(other))
             {
@@ -121,7 +121,7 @@ impl Log {
     }
 
     /// Reads further frames up to `end`, which must be the position after a frame.
-    fn extend(&mut self, files: &View, end: &Position) -> Checked {
+    fn extend(&mut self, files: &DirView, end: &LogEnd) -> CheckResult {
         if end.start == 0 {
             return Ok(());
         }
@@ -144,12 +144,12 @@ impl Log {
                 None => drop(files.read(&segment_name(segment), known as u64, added)),
             }
             let field = |at: u64| {
-                let field = range(bytes, start + at, 8).and_then(|it| it.try_into().ok());
+                let field = byte_range(bytes, start + at, 8).and_then(|it| it.try_into().ok());
                 field.map_or(0, u64::from_le_bytes)
             };
             let (next_index, term, checksum) =
-                (field(40) + 1, field(48), self.reader.chain().into());
-            let at = Position { segment, start, end, next_index, term, checksum, events };
+                (field(40) + 1, field(48), self.reader.chain_checksum().into());
+            let at = LogEnd { segment, start, end, next_index, term, checksum, events };
             self.frames.push(Frame {
                 at,
                 events: frame.events,
@@ -162,12 +162,12 @@ impl Log {
         })
     }
 
-    fn compare(&self, mirror: &View, file: (u16, u64), end: &Position) -> Option<Corrupt> {
+    fn compare(&self, mirror: &DirView, file: (u16, u64), end: &LogEnd) -> Option<CorruptSegment> {
         let (good, is_last) = (self.segment_up_to(file.1, end), file.1 == end.segment);
-        let Some(mut found) = self.comparable(&mirror.bucket(file.0), file.1) else {
+        let Some(mut found) = self.read_normalised(&mirror.bucket(file.0), file.1) else {
             let (has_bad_header, has_wrong_length, is_cut_cleanly) = (true, true, false);
             let offset = Some(0);
-            return Some(Corrupt {
+            return Some(CorruptSegment {
                 file,
                 offset,
                 has_bad_header,
@@ -181,12 +181,13 @@ impl Log {
         if found == good {
             return None;
         }
-        let differs = |offset, len| range(&found, offset, len) != range(good, offset, len);
+        let differs =
+            |offset, len| byte_range(&found, offset, len) != byte_range(good, offset, len);
         let mut frames = self.frames.iter().filter(|frame| frame.at.segment == file.1);
         let bad_frame = frames.find(|frame| differs(frame.at.start, frame.len()));
         let excess = (found.len() > good.len()).then_some(good.len() as u64);
         let offset = bad_frame.map(|frame| frame.at.start).or(excess);
-        Some(Corrupt {
+        Some(CorruptSegment {
             file,
             offset,
             has_bad_header: differs(0, HEADER_LEN),
@@ -196,7 +197,7 @@ impl Log {
     }
 }
 
-impl Reference {
+impl ReferenceLogs {
     pub(super) fn new(buckets: u16) -> Self {
         let log = |bucket| Log {
             reader: LogReader::new(bucket),
@@ -207,14 +208,14 @@ impl Reference {
     }
 
     /// Adds the frames that are new in a mirror, and checks the positions and lengths in its catalog.
-    pub(super) fn extend(&mut self, mirror: &View, catalog: &Catalog) -> Checked {
+    pub(super) fn extend(&mut self, mirror: &DirView, catalog: &Catalog) -> CheckResult {
         for ends in [&catalog.logs, &catalog.ends] {
             for ((bucket, log), end) in (0..).zip(&mut self.logs).zip(ends) {
                 log.extend(&mirror.bucket(bucket), end)?;
             }
         }
         for file in segments(&catalog.ends) {
-            let (recorded, len) = (catalog.length(file), self.segment(file).len() as u64);
+            let (recorded, len) = (catalog.segment_len(file), self.segment(file).len() as u64);
             require(recorded.is_none_or(|it| it == len), "backup", "catalog/length", || {
                 format!("segment {file:?} has {len} bytes, but the catalog says {recorded:?}")
             })?;
@@ -228,7 +229,7 @@ impl Reference {
     }
 
     /// Returns the backup's corrupt segments in order, checking each bucket's log up to its position in `ends`.
-    pub(super) fn corrupt_files(&self, mirror: &View, ends: &[Position]) -> Vec<Corrupt> {
+    pub(super) fn corrupt_files(&self, mirror: &DirView, ends: &[LogEnd]) -> Vec<CorruptSegment> {
         let compare = |file: (u16, u64)| {
             let bucket = usize::from(file.0);
             self.logs.get(bucket)?.compare(mirror, file, ends.get(bucket)?)
@@ -238,15 +239,15 @@ impl Reference {
 
     /// Returns the first corrupt segment that prevents restoring the snapshot whose per-bucket event counts are
     /// `events`.
-    pub(super) fn obstacle<'a>(
+    pub(super) fn blocking_corruption<'a>(
         &self,
-        corrupt: &'a [Corrupt],
+        corrupt: &'a [CorruptSegment],
         events: &[u64],
-    ) -> Option<&'a Corrupt> {
+    ) -> Option<&'a CorruptSegment> {
         corrupt.iter().find(|it| {
             let bucket = usize::from(it.file.0);
             let log = self.logs.get(bucket).zip(events.get(bucket));
-            let last = log.and_then(|(log, events)| log.up_to(*events).next_back());
+            let last = log.and_then(|(log, events)| log.frames_up_to(*events).next_back());
             let place = last.zip(it.offset);
             place.is_some_and(|(last, offset)| {
                 (it.file.1, offset) <= (last.at.segment, last.at.start)
@@ -256,26 +257,27 @@ impl Reference {
 
     /// Returns the frames of the snapshot whose per-bucket event counts are `counts`, bucket by bucket.
     pub(super) fn frames<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a Frame> {
-        self.logs.iter().zip(counts).flat_map(|(log, events)| log.up_to(*events))
+        self.logs.iter().zip(counts).flat_map(|(log, events)| log.frames_up_to(*events))
     }
 
     /// Returns the events of the snapshot whose per-bucket event counts are `counts`, without internal log records.
-    pub(super) fn events<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a Seen> {
+    pub(super) fn events<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a SeenEvent> {
         self.frames(counts).filter(|frame| !frame.is_note).flat_map(|frame| &frame.events)
     }
 
     /// Returns the internal log records of the snapshot whose per-bucket event counts are `counts`.
-    pub(super) fn notes<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a Seen> {
+    pub(super) fn notes<'a>(&'a self, counts: &'a [u64]) -> impl Iterator<Item = &'a SeenEvent> {
         self.frames(counts).filter(|frame| frame.is_note).flat_map(|frame| &frame.events)
     }
 
     /// Returns the cumulative event and byte counts after each frame, when the logs are copied from the positions
     /// `starts` up to the event counts `counts`.
-    pub(super) fn steps(&self, starts: &[Position], counts: &[u64]) -> Vec<(u64, u64)> {
+    pub(super) fn copy_progress(&self, starts: &[LogEnd], counts: &[u64]) -> Vec<(u64, u64)> {
         let (mut steps, mut done) = (Vec::new(), (0, 0));
         for (bucket, (log, events)) in self.logs.iter().zip(counts).enumerate() {
             let first_index = starts.get(bucket).map_or(0, |start| start.next_index);
-            for frame in log.up_to(*events).filter(|frame| frame.at.next_index > first_index) {
+            for frame in log.frames_up_to(*events).filter(|frame| frame.at.next_index > first_index)
+            {
                 done = (done.0 + frame.events.len() as u64, done.1 + frame.len());
                 steps.push(done);
             }

@@ -11,27 +11,27 @@ use sierradb_server::tool::{RestoreArgs, parse_time, run_restore_on};
 
 use super::catalog::{Catalog, Snapshot};
 use super::check::require_no_backup;
-use super::console::{Capture, Output, describes};
+use super::console::{Output, OutputCapture, describes_snapshot};
 use super::corrupt::{FOREIGN, add_foreign_entries};
 use super::erasures;
-use super::machine::{self, Conditions, Mishap, Run};
-use super::operator::{Operator, Survey};
-use super::reference::Reference;
+use super::machine::{self, RunConditions, ToolFault, ToolRun};
+use super::operator::{BackupHealth, Operator};
+use super::reference::ReferenceLogs;
 use super::{salvage, split};
 use crate::disks::DIR;
-use crate::oracle::notes::required_flags;
-use crate::reader::{noted, segment_name};
-use crate::roles::files::{View, decode, numbers};
-use crate::violation::{Checked, require};
+use crate::oracle::notes::manifest_flags;
+use crate::reader::{read_bucket_state, segment_name};
+use crate::roles::files::{DirView, decode, parse_numbers};
+use crate::violation::{CheckResult, require};
 
 const STAGING: &str = "restore.partial";
 const ERASURES_HIDDEN: &str = "Corruption in the backup may hide erasures";
 
 /// The arguments and target of one restore, and the state of the backup that it reads.
-pub(super) struct Job<'a> {
+pub(super) struct RestoreJob<'a> {
     pub(super) args: &'a RestoreArgs,
-    pub(super) target: &'a View,
-    pub(super) survey: &'a Survey,
+    pub(super) target: &'a DirView,
+    pub(super) survey: &'a BackupHealth,
     pub(super) catalog: &'a Catalog,
     pub(super) snapshot: &'a Snapshot,
 }
@@ -39,31 +39,32 @@ pub(super) struct Job<'a> {
 impl Operator<'_> {
     pub(super) async fn restore(
         &mut self,
-        mishap: Mishap,
+        tool_fault: ToolFault,
         buckets: Option<u16>,
-        draw: &mut Prng,
-    ) -> Checked {
-        let (target, survey) = (self.new_directory("restored"), self.survey(&self.mirror));
-        if draw.chance(1, 4) {
-            add_foreign_entries(&target, draw);
+        rng: &mut Prng,
+    ) -> CheckResult {
+        let (target, survey) = (self.new_directory("restored"), self.inspect_backup(&self.mirror));
+        if rng.chance(1, 4) {
+            add_foreign_entries(&target, rng);
         }
-        let snapshots = survey.catalogs.finished().map_or(&[][..], |it| &it.snapshots);
+        let snapshots = survey.catalogs.with_snapshots().map_or(&[][..], |it| &it.snapshots);
         let recent = snapshots.get(snapshots.len().saturating_sub(5)..).unwrap_or_default();
-        let until = draw.pick(recent).map(|it| it.time_ms + 1 - draw.below(3));
-        let mut args = self.restore_args(&target, until.filter(|_| draw.chance(3, 5)));
+        let until = rng.pick(recent).map(|it| it.time_ms + 1 - rng.below(3));
+        let mut args = self.restore_args(&target, until.filter(|_| rng.chance(3, 5)));
         args.buckets = buckets;
         args.accept_hole =
-            buckets.is_none() && draw.chance(if survey.corrupt.is_empty() { 1 } else { 3 }, 4);
+            buckets.is_none() && rng.chance(if survey.corrupt.is_empty() { 1 } else { 3 }, 4);
         // A restore cannot work without directory syncs, so replace the `NoDirectorySync` fault with a kill.
-        let mishap = if mishap == Mishap::NoDirectorySync { Mishap::Kill } else { mishap };
+        let tool_fault =
+            if tool_fault == ToolFault::NoDirectorySync { ToolFault::Kill } else { tool_fault };
         let foreign = target.contents();
-        let is_complete = self.restore_until_done(&args, &target, mishap, draw).await?;
-        let kept = FOREIGN.iter().filter(|name| target.has(name)).count();
+        let is_complete = self.restore_until_done(&args, &target, tool_fault, rng).await?;
+        let kept = FOREIGN.iter().filter(|name| target.has_file(name)).count();
         require(kept == foreign.len(), "backup", "foreign-files", || {
-            format!("{:?}", target.names())
+            format!("{:?}", target.file_names())
         })?;
-        if is_complete && survey.corrupt.is_empty() && draw.chance(1, 3) {
-            self.restore_over(args, &target, snapshots, draw).await?;
+        if is_complete && survey.corrupt.is_empty() && rng.chance(1, 3) {
+            self.restore_again(args, &target, snapshots, rng).await?;
         }
         target.remove_files();
         Ok(())
@@ -71,116 +72,118 @@ impl Operator<'_> {
 
     /// Crashes a backup while it applies tombstones, then restores the previous snapshot, which predates those
     /// tombstones.
-    pub(super) async fn interrupt_erasure(&mut self, draw: &mut Prng) -> Checked {
+    pub(super) async fn interrupt_erasure(&mut self, rng: &mut Prng) -> CheckResult {
         let until = self
-            .survey(&self.mirror)
+            .inspect_backup(&self.mirror)
             .catalogs
-            .finished()
+            .with_snapshots()
             .and_then(|it| Some(it.snapshots.last()?.time_ms));
-        if Box::pin(self.back_up(Mishap::CrashWhileErasing, draw)).await? {
+        if Box::pin(self.back_up(ToolFault::CrashWhileErasing, rng)).await? {
             return Ok(());
         }
         let target = self.new_directory("restored");
         let args = self.restore_args(&target, until);
-        self.restore_until_done(&args, &target, Mishap::None, draw).await?;
+        self.restore_until_done(&args, &target, ToolFault::None, rng).await?;
         target.remove_files();
         Ok(())
     }
 
     /// Restores the newest snapshot, and continues the simulation with the restored database.
-    pub(super) async fn refound(&mut self, draw: &mut Prng) -> Checked {
-        let (seat, survey) = (self.seat, self.survey(&self.mirror));
-        let Some(catalog) = survey.catalogs.finished().filter(|it| self.is_current(it)) else {
+    pub(super) async fn restore_cluster(&mut self, rng: &mut Prng) -> CheckResult {
+        let (env, survey) = (self.env, self.inspect_backup(&self.mirror));
+        let Some(catalog) = survey.catalogs.with_snapshots().filter(|it| self.is_current(it))
+        else {
             return Ok(());
         };
         let target = self.new_directory("restored");
         let args = self.restore_args(&target, None);
-        if !self.restore_until_done(&args, &target, Mishap::None, draw).await? {
+        if !self.restore_until_done(&args, &target, ToolFault::None, rng).await? {
             return Ok(());
         }
-        let Some(halted) = seat.halt_all().await? else { return Ok(()) };
+        let Some(halted) = env.halt_all().await? else { return Ok(()) };
         if !self.is_current(catalog) {
             halted.resume();
             return Ok(());
         }
-        let first = seat.fleet().member(draw.next_u64());
-        seat.fleet().machine(first).wipe();
-        target.copy_to(&View::new(&seat.fleet().machine(first).host, DIR));
+        let first = env.fleet().member(rng.next_u64());
+        env.fleet().machine(first).wipe();
+        target.copy_to(&DirView::new(&env.fleet().machine(first).host, DIR));
         target.remove_files();
-        halted.refound(first, if draw.chance(1, 3) { 0 } else { 2 }).await
+        halted.start_new_cluster(first, if rng.chance(1, 3) { 0 } else { 2 }).await
     }
 
     async fn run_restore(
         &self,
         args: &RestoreArgs,
-        mishap: Mishap,
-        draw: &mut Prng,
-    ) -> Checked<Run> {
+        tool_fault: ToolFault,
+        rng: &mut Prng,
+    ) -> CheckResult<ToolRun> {
         let conditions =
-            Conditions { mishap, operations: self.operations.1, ..Conditions::default() };
-        let tool = async |io: &Io, console: &Capture| run_restore_on(io, args, console).await;
-        machine::run(self.seat, &View::new(&self.seat.host, "/none"), conditions, draw, tool).await
+            RunConditions { tool_fault, operations: self.operations.1, ..RunConditions::default() };
+        let tool = async |io: &Io, console: &OutputCapture| run_restore_on(io, args, console).await;
+        machine::run(self.env, &DirView::new(&self.env.host, "/none"), conditions, rng, tool).await
     }
 
-    /// Runs a restore with the injected fault `mishap`, and reruns it if the fault interrupts it. Returns whether the
+    /// Runs a restore with the injected fault `tool_fault`, and reruns it if the fault interrupts it. Returns whether the
     /// restore succeeded.
     async fn restore_until_done(
         &mut self,
         args: &RestoreArgs,
-        target: &View,
-        mut mishap: Mishap,
-        draw: &mut Prng,
-    ) -> Checked<bool> {
+        target: &DirView,
+        mut tool_fault: ToolFault,
+        rng: &mut Prng,
+    ) -> CheckResult<bool> {
         loop {
-            let (survey, contents) = (self.survey(&self.mirror), self.mirror.contents());
-            let completions = self.seat.host.completions();
-            let run = self.run_restore(args, std::mem::take(&mut mishap), draw).await?;
-            let (output, operations) = (&run.output, self.seat.host.completions() - completions);
+            let (survey, contents) = (self.inspect_backup(&self.mirror), self.mirror.contents());
+            let completions = self.env.host.disk_op_count();
+            let run = self.run_restore(args, std::mem::take(&mut tool_fault), rng).await?;
+            let (output, operations) = (&run.output, self.env.host.disk_op_count() - completions);
             let is_unchanged = output.code.is_none() || self.mirror.contents() == contents;
             output.require(is_unchanged, "mirror-changed", || "an unchanged mirror".to_owned())?;
-            if run.struck == Mishap::ReadError && (args.accept_hole || output.has_report(is_spare))
+            if run.struck == ToolFault::ReadError
+                && (args.accept_hole || output.has_report(is_spare_catalog_used))
             {
                 return Ok(false); // unreadable data counts as corrupt, so any part may be lost
             }
             let is_early = |it: &&Snapshot| args.until.is_none_or(|until| it.time_ms <= until);
             let chosen = survey
                 .catalogs
-                .finished()
+                .with_snapshots()
                 .and_then(|it| Some((it, it.snapshots.iter().rfind(is_early)?)));
             let Some((catalog, snapshot)) = chosen else {
-                return if run.is_disturbed() {
+                return if run.has_hit_fault() {
                     Ok(false)
                 } else {
                     require_no_snapshot(&survey, output).map(|()| false)
                 };
             };
-            let job = Job { args, target, survey: &survey, catalog, snapshot };
+            let job = RestoreJob { args, target, survey: &survey, catalog, snapshot };
             if output.is_success() {
                 self.operations.1 = operations;
                 self.check_restored(&job, Some(&run)).await?;
                 return Ok(true);
             }
             if is_committed(target) {
-                output.require(run.is_disturbed(), "not-restored", || "success".to_owned())?;
+                output.require(run.has_hit_fault(), "not-restored", || "success".to_owned())?;
                 self.check_restored(&job, None).await?;
                 return Ok(false);
             }
-            self.require_closed(&job, output.code.is_some()).await?;
-            if !run.is_disturbed() {
+            self.require_unopenable(&job, output.code.is_some()).await?;
+            if !run.has_hit_fault() {
                 return self.check_failure(&job, output).map(|()| false);
             }
-            self.seat.stage.count("restores repeated");
+            self.env.ctx.count("restores repeated");
         }
     }
 
     /// Checks that a partly restored directory cannot be opened as a database.
-    async fn require_closed(&self, job: &Job<'_>, has_exited: bool) -> Checked {
-        let (dir, options) = (&job.target.dir, options_of(job.catalog));
-        let opened = machine::with_io(self.seat, async |io: &Io| {
+    async fn require_unopenable(&self, job: &RestoreJob<'_>, has_exited: bool) -> CheckResult {
+        let (dir, options) = (&job.target.dir, database_options(job.catalog));
+        let opened = machine::with_io(self.env, async |io: &Io| {
             let has_begun = io.disk().list(&dir.join(STAGING)).await.is_ok()
                 || io.disk().list(&dir.join("buckets")).await.is_ok()
-                || job.target.has("manifest")
-                || (has_exited && job.target.has("LOCK"));
+                || job.target.has_file("manifest")
+                || (has_exited && job.target.has_file("LOCK"));
             if has_begun {
                 Some(Database::open_with(io.clone(), dir, options).await.map(drop))
             } else {
@@ -195,15 +198,16 @@ impl Operator<'_> {
     }
 
     /// Checks a restore that failed without an injected fault: corruption in the mirror must explain the error.
-    fn check_failure(&self, job: &Job<'_>, output: &Output) -> Checked {
-        let reference = self.reference(&job.catalog.database);
-        let Some(fault) = reference.obstacle(&job.survey.corrupt, &job.snapshot.events) else {
+    fn check_failure(&self, job: &RestoreJob<'_>, output: &Output) -> CheckResult {
+        let reference = self.reference_logs(&job.catalog.database);
+        let Some(fault) = reference.blocking_corruption(&job.survey.corrupt, &job.snapshot.events)
+        else {
             return Err(output.violation("not-restored", "success"));
         };
         let is_right = match job.args.accept_hole {
             true => {
                 output.failed_with(2, "cannot be located")
-                    && salvage::may_be_unlocatable(job, reference)
+                    && salvage::may_lack_snapshot_end(job, reference)
             }
             false => {
                 let next = (fault.file.0, fault.file.1 + 1);
@@ -222,11 +226,11 @@ impl Operator<'_> {
 
     /// Checks a restored directory that has its final manifest. Also checks the tool's output if the restore succeeded
     /// (`run` is `Some`).
-    async fn check_restored(&mut self, job: &Job<'_>, run: Option<&Run>) -> Checked {
-        let Job { catalog, snapshot, survey, .. } = *job;
+    async fn check_restored(&mut self, job: &RestoreJob<'_>, run: Option<&ToolRun>) -> CheckResult {
+        let RestoreJob { catalog, snapshot, survey, .. } = *job;
         let target = if run.is_some() { job.target.durable() } else { job.target.clone() };
-        let reference = self.reference(&catalog.database);
-        let is_bad = reference.obstacle(&survey.corrupt, &snapshot.events).is_some();
+        let reference = self.reference_logs(&catalog.database);
+        let is_bad = reference.blocking_corruption(&survey.corrupt, &snapshot.events).is_some();
         require(!is_bad || job.args.accept_hole, "backup", "corruption-restored", || {
             format!("{:?}", survey.corrupt)
         })?;
@@ -234,36 +238,29 @@ impl Operator<'_> {
         let is_warned =
             run.map_or(!survey.corrupt.is_empty(), |it| it.output.out.contains(ERASURES_HIDDEN));
         let may_warn =
-            run.is_none_or(|it| it.struck == Mishap::ReadError) || may_hide_tombstones(job);
+            run.is_none_or(|it| it.struck == ToolFault::ReadError) || may_hide_tombstones(job);
         require(may_warn || !is_warned, "backup", "output/erasures", || {
             format!("a needless warning for {:?}", survey.corrupt)
         })?;
-        erasures::check(
-            &self.seat.stage,
-            "restored",
-            &target,
-            reference,
-            &catalog.logs,
-            is_warned,
-        )?;
+        erasures::check(&self.env.ctx, "restored", &target, reference, &catalog.logs, is_warned)?;
         let mut loss = if is_bad {
-            self.seat.stage.count("salvages");
+            self.env.ctx.count("salvages");
             salvage::check(job, &self.mirror, &target, reference)?
         } else if let Some(count) = job.args.buckets {
-            self.seat.stage.count("restores with more buckets");
+            self.env.ctx.count("restores with more buckets");
             split::check_logs(job, &target, reference, count)?;
-            salvage::Loss::none(job, reference)
+            salvage::LostEvents::none(job, reference)
         } else {
             check_logs(job, &target, reference)?;
-            salvage::Loss::none(job, reference)
+            salvage::LostEvents::none(job, reference)
         };
         // Later removals may have redacted events in an earlier snapshot, so a restore derives the removal feature
         // flags from the whole mirror.
-        let removal_flags = required_flags(&target.host, &target.dir)
+        let removal_flags = manifest_flags(&target.host, &target.dir)
             .into_iter()
             .filter(|it| ["notes", "redaction", "trim"].contains(&it.as_str()));
         let removal_flags: Vec<_> = removal_flags.collect();
-        if self.seat.spec().has_removals() && removal_flags.len() > 1 {
+        if self.env.spec().has_removals() && removal_flags.len() > 1 {
             loss.flags.extend(removal_flags);
         }
         loss.flags.extend(
@@ -277,38 +274,39 @@ impl Operator<'_> {
         if let Some(run) = run {
             check_output(job, &run.output, &loss)?;
             if !is_bad {
-                let steps = [&[(0, 0)], reference.steps(&[], &snapshot.events).as_slice()].concat();
+                let steps =
+                    [&[(0, 0)], reference.copy_progress(&[], &snapshot.events).as_slice()].concat();
                 run.output.check_copying(&steps)?;
             }
-            let is_tidy =
-                run.is_disturbed() || !job.target.names().iter().any(|it| it.starts_with(STAGING));
+            let is_tidy = run.has_hit_fault()
+                || !job.target.file_names().iter().any(|it| it.starts_with(STAGING));
             run.output.require(is_tidy, "staging-left", || "no staging directory".to_owned())?;
         }
         let history = target.file("history").and_then(|it| decode(&it)).unwrap_or_default();
         let is_right = history.get("parent") == Some(&catalog.database)
-            && numbers(&history, "next").as_ref() == Some(&loss.next_sequences);
+            && parse_numbers(&history, "next").as_ref() == Some(&loss.next_sequences);
         require(is_right, "backup", "history", || {
             format!("expected {:?}, found {history:?}", loss.next_sequences)
         })?;
         self.check_manifest(job, &target)?;
         // Check the manifest's feature flags only after a successful restore, because an interrupted restore may not
         // have synced its manifest.
-        let flags = required_flags(&target.host, &target.dir);
+        let flags = manifest_flags(&target.host, &target.dir);
         require(flags == loss.flags || run.is_none(), "notes", "flag-not-restored", || {
             format!("the restored notes need {:?}, but the manifest requires {flags:?}", loss.flags)
         })?;
         let dir = &target.dir;
         let verified = async |io: &Io| verify(io, dir, VerifyOptions::default(), &mut |_| {}).await;
-        let report = machine::with_io(self.seat, verified).await;
-        let is_disturbed = run.is_none_or(Run::is_disturbed);
+        let report = machine::with_io(self.env, verified).await;
+        let is_disturbed = run.is_none_or(ToolRun::has_hit_fault);
         let is_sound =
             |it: Soundness| it == Soundness::Sound || (is_disturbed && it == Soundness::Repairable);
-        self.seat.stage.count("restores");
+        self.env.ctx.count("restores");
         let is_verified = report.as_ref().is_ok_and(|it| is_sound(it.soundness));
         require(is_verified, "backup", "unverified", || format!("{report:?}"))
     }
 
-    fn check_manifest(&mut self, job: &Job<'_>, target: &View) -> Checked {
+    fn check_manifest(&mut self, job: &RestoreJob<'_>, target: &DirView) -> CheckResult {
         let (catalog, mut expected) = (job.catalog, job.catalog.fields.clone());
         expected.extend(job.args.buckets.map(|it| ("bucket_count".to_owned(), it.to_string())));
         let manifest = target.file("manifest").and_then(|it| decode(&it)).unwrap_or_default();
@@ -327,32 +325,32 @@ impl Operator<'_> {
 
     /// Restores into an already restored directory. The tool must refuse, unless it is finishing an interrupted restore
     /// of the same snapshot.
-    async fn restore_over(
+    async fn restore_again(
         &self,
         mut args: RestoreArgs,
-        target: &View,
+        target: &DirView,
         snapshots: &[Snapshot],
-        draw: &mut Prng,
-    ) -> Checked {
+        rng: &mut Prng,
+    ) -> CheckResult {
         let chosen = |until: Option<u64>| {
             snapshots.iter().rfind(|it| until.is_none_or(|until| it.time_ms <= until))
         };
-        let (first, is_unfinished) = (chosen(args.until), draw.chance(3, 4));
-        if !is_unfinished && target.names().iter().any(|it| it.starts_with(STAGING)) {
+        let (first, is_unfinished) = (chosen(args.until), rng.chance(3, 4));
+        if !is_unfinished && target.file_names().iter().any(|it| it.starts_with(STAGING)) {
             return Ok(());
         }
         if is_unfinished {
-            target.put(format!("{STAGING}/manifest.tmp"), b"");
-            args.until = draw.pick(snapshots).map(|it| it.time_ms).filter(|_| draw.chance(1, 2));
+            target.write_file(format!("{STAGING}/manifest.tmp"), b"");
+            args.until = rng.pick(snapshots).map(|it| it.time_ms).filter(|_| rng.chance(1, 2));
         } else {
             target.host.remove_file(target.dir.join(STAGING));
         }
         let identity = || (target.file("manifest"), target.file("history"));
         let (before, second) = (identity(), chosen(args.until));
-        let output = self.run_restore(&args, Mishap::None, draw).await?.output;
+        let output = self.run_restore(&args, ToolFault::None, rng).await?.output;
         let is_right =
             match is_unfinished && first.map(|it| &it.events) == second.map(|it| &it.events) {
-                true => output.is_success() && !target.has(format!("{STAGING}/manifest.tmp")),
+                true => output.is_success() && !target.has_file(format!("{STAGING}/manifest.tmp")),
                 false => output.failed_with(3, "is not empty"),
             };
         output.require(is_right && identity() == before, "restored-twice", || {
@@ -361,7 +359,7 @@ impl Operator<'_> {
     }
 }
 
-pub(super) fn options_of(catalog: &Catalog) -> DatabaseOptions {
+pub(super) fn database_options(catalog: &Catalog) -> DatabaseOptions {
     let count = |key| u16::try_from(catalog.number(key)).unwrap_or(0);
     DatabaseOptions {
         partition_count: count("partition_count"),
@@ -374,26 +372,26 @@ pub(super) fn options_of(catalog: &Catalog) -> DatabaseOptions {
 
 /// Returns whether a corrupt segment may contain tombstones that have not been applied. A catalog written by 0.5.0 does
 /// not track unapplied tombstones, so any segment may contain some.
-fn may_hide_tombstones(Job { catalog, survey, .. }: &Job<'_>) -> bool {
+fn may_hide_tombstones(RestoreJob { catalog, survey, .. }: &RestoreJob<'_>) -> bool {
     survey.corrupt.iter().map(|it| it.file).any(|(bucket, segment)| {
-        let first = numbers(&catalog.fields, &format!("unapplied.{bucket}"));
+        let first = parse_numbers(&catalog.fields, &format!("unapplied.{bucket}"));
         !catalog.fields.contains_key("removals")
             || first.is_some_and(|it| it.first() <= Some(&segment))
     })
 }
 
-fn is_spare(report: &Report) -> bool {
+fn is_spare_catalog_used(report: &Report) -> bool {
     matches!(report, Report::SpareCatalogUsed(_))
 }
 
 /// Whether a directory has a manifest that a server accepts.
-fn is_committed(target: &View) -> bool {
+fn is_committed(target: &DirView) -> bool {
     let manifest = target.file("manifest").and_then(|it| decode(&it));
     manifest.is_some_and(|it| it.get("requires").is_some_and(|it| it != "end-of-restore"))
 }
 
-fn require_no_snapshot(survey: &Survey, output: &Output) -> Checked {
-    let Some(first) = survey.catalogs.finished().and_then(|it| it.snapshots.first()) else {
+fn require_no_snapshot(survey: &BackupHealth, output: &Output) -> CheckResult {
+    let Some(first) = survey.catalogs.with_snapshots().and_then(|it| it.snapshots.first()) else {
         return require_no_backup(survey, output);
     };
     let told = output
@@ -407,11 +405,12 @@ fn require_no_snapshot(survey: &Survey, output: &Output) -> Checked {
 
 /// Checks that each restored bucket's log has exactly the bytes of the snapshot, and that its state file makes this
 /// node the only voter.
-fn check_logs(job: &Job<'_>, target: &View, reference: &Reference) -> Checked {
+fn check_logs(job: &RestoreJob<'_>, target: &DirView, reference: &ReferenceLogs) -> CheckResult {
     for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&job.snapshot.events) {
-        let (files, end) = (target.bucket(bucket), log.up_to(*events).next_back().map(|it| it.at));
+        let (files, end) =
+            (target.bucket(bucket), log.frames_up_to(*events).next_back().map(|it| it.at));
         for (number, end) in end.iter().flat_map(|end| (1..=end.segment).map(move |it| (it, end))) {
-            let found = log.comparable(&files, number).unwrap_or_default();
+            let found = log.read_normalised(&files, number).unwrap_or_default();
             let rest = found.strip_prefix(log.segment_up_to(number, end));
             let is_equal = rest.is_some_and(|rest| rest == vec![0; rest.len()]);
             require(is_equal, "backup", "half-restored", || {
@@ -424,7 +423,8 @@ fn check_logs(job: &Job<'_>, target: &View, reference: &Reference) -> Checked {
         let next =
             files.file(segment_name(end.map_or(1, |end| end.segment + 1))).unwrap_or_default();
         let has_more = next.get(4_096..4_100) == Some(b"SFR1");
-        let (state, last_index) = (noted(&files), end.map_or(1, |end| end.next_index - 1));
+        let (state, last_index) =
+            (read_bucket_state(&files), end.map_or(1, |end| end.next_index - 1));
         let is_alone = state.is_some_and(|it| (it.replica, it.members_index) == (1, last_index));
         require(!has_more && is_alone, "backup", "restored-end", || {
             format!(
@@ -435,12 +435,12 @@ fn check_logs(job: &Job<'_>, target: &View, reference: &Reference) -> Checked {
     Ok(())
 }
 
-fn check_output(job: &Job<'_>, output: &Output, loss: &salvage::Loss) -> Checked {
+fn check_output(job: &RestoreJob<'_>, output: &Output, loss: &salvage::LostEvents) -> CheckResult {
     let prefix = format!("{} holds the snapshot ", job.target.dir.display());
     let (losses, rest) = output.out.split_once(&prefix).unwrap_or_default();
     let line = rest.lines().next().unwrap_or_default();
     let suffix = loss.check_output(losses, output)?;
-    let DatabaseOptions { partition_count, bucket_count, .. } = options_of(job.catalog);
+    let DatabaseOptions { partition_count, bucket_count, .. } = database_options(job.catalog);
     let bucket_count = job.args.buckets.unwrap_or(bucket_count);
     let (settings, usual) = (
         format!("partition.count = {partition_count} and bucket.count = {bucket_count}."),
@@ -450,7 +450,7 @@ fn check_output(job: &Job<'_>, output: &Output, loss: &salvage::Loss) -> Checked
         .err
         .split_once("at or before ")
         .and_then(|(_, it)| parse_time(it.split(' ').next()?).ok());
-    let is_right = describes(line, job.snapshot, &suffix)
+    let is_right = describes_snapshot(line, job.snapshot, &suffix)
         && rest.contains(&settings)
             == (job.args.buckets.is_some()
                 || (partition_count, bucket_count) != (usual.partition_count, usual.bucket_count))
@@ -460,7 +460,7 @@ fn check_output(job: &Job<'_>, output: &Output, loss: &salvage::Loss) -> Checked
         && rest.contains("Trims and retention rules continue") == loss.flags.contains("trim")
         && rest.contains("New events will reuse the sequences and versions after this snapshot")
         && until == job.args.until
-        && output.has_report(is_spare) == job.survey.catalogs.is_spare
+        && output.has_report(is_spare_catalog_used) == job.survey.catalogs.is_spare
         && !output.has_report(|it| *it == Report::DirectoriesNotSynced);
     output.require(is_right, "output/restore", || {
         format!("{:?}{suffix} for {:?}", job.snapshot, job.args)

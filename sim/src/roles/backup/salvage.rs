@@ -10,19 +10,19 @@ use indicatif::HumanCount;
 use sierradb::repair::LOST_EVENT_NAME;
 
 use super::console::Output;
-use super::reference::{FRAME_HEADER_LEN, Frame, Log, Reference};
-use super::restore::Job;
-use crate::history::Seen;
+use super::reference::{FRAME_HEADER_LEN, Frame, Log, ReferenceLogs};
+use super::restore::RestoreJob;
+use crate::history::SeenEvent;
 use crate::oracle::notes::{Flags, needed_flags};
-use crate::roles::files::{View, range};
-use crate::roles::narrow;
-use crate::violation::{Checked, require};
+use crate::roles::files::{DirView, byte_range};
+use crate::roles::to_usize;
+use crate::violation::{CheckResult, require};
 
 /// A flipped bit is corrected in frames whose body has at most this size.
 const MAX_CORRECTED_BYTES: u64 = 4 << 10;
 
 /// The events that a restored directory has lost.
-pub(super) struct Loss {
+pub(super) struct LostEvents {
     /// The next sequence of each partition.
     pub(super) next_sequences: Vec<u64>,
     /// The sequences of the placeholder events, by partition.
@@ -33,20 +33,20 @@ pub(super) struct Loss {
     pub(super) flags: Flags,
 }
 
-impl Loss {
-    /// Returns the `Loss` of a restore that lost no events.
-    pub(super) fn none(job: &Job<'_>, reference: &Reference) -> Self {
-        let mut next_sequences = vec![0; narrow(job.catalog.number("partition_count"))];
+impl LostEvents {
+    /// Returns the `LostEvents` of a restore that lost no events.
+    pub(super) fn none(job: &RestoreJob<'_>, reference: &ReferenceLogs) -> Self {
+        let mut next_sequences = vec![0; to_usize(job.catalog.number("partition_count"))];
         for seen in reference.events(&job.snapshot.events) {
             next_sequences.get_mut(usize::from(seen.partition)).into_iter().for_each(|it| *it += 1);
         }
-        let is_kept = |it: &&Seen| job.args.buckets.is_none() || it.stream != "ticks";
+        let is_kept = |it: &&SeenEvent| job.args.buckets.is_none() || it.stream != "ticks";
         let flags = needed_flags(reference.notes(&job.snapshot.events).filter(is_kept));
         Self { next_sequences, placeholders: BTreeMap::new(), missing: 0, flags }
     }
 
     /// Checks the output `lines` that list the lost events. Returns the expected suffix of the summary line.
-    pub(super) fn check_output(&self, lines: &str, output: &Output) -> Checked<String> {
+    pub(super) fn check_output(&self, lines: &str, output: &Output) -> CheckResult<String> {
         let (mut expected, mut lost) = (Vec::new(), self.missing);
         for (partition, sequences) in &self.placeholders {
             let (first, last) = (sequences.first().unwrap_or(&0), sequences.last().unwrap_or(&0));
@@ -80,29 +80,30 @@ false => format!("{count} internal records of the server are affected"),
 
 /// Returns whether corruption may prevent the restore from finding where the chosen snapshot ends. This cannot happen
 /// for the newest snapshot, whose end the catalog records.
-pub(super) fn may_be_unlocatable(job: &Job<'_>, reference: &Reference) -> bool {
+pub(super) fn may_lack_snapshot_end(job: &RestoreJob<'_>, reference: &ReferenceLogs) -> bool {
     let ends = job.catalog.logs.iter().zip(&job.snapshot.events);
     (0..).zip(ends).any(|(bucket, (end, events))| {
         let corrupt: Vec<_> =
             job.survey.corrupt.iter().filter(|it| it.file.0 == bucket).cloned().collect();
-        *events < end.events && reference.obstacle(&corrupt, &job.snapshot.events).is_some()
+        *events < end.events
+            && reference.blocking_corruption(&corrupt, &job.snapshot.events).is_some()
     })
 }
 
 /// Compares the restored logs with the snapshot and with what was readable in the mirror.
 pub(super) fn check(
-    job: &Job<'_>,
-    mirror: &View,
-    target: &View,
-    reference: &Reference,
-) -> Checked<Loss> {
-    let place = |seen: &Seen| (seen.partition, seen.sequence);
+    job: &RestoreJob<'_>,
+    mirror: &DirView,
+    target: &DirView,
+    reference: &ReferenceLogs,
+) -> CheckResult<LostEvents> {
+    let place = |seen: &SeenEvent| (seen.partition, seen.sequence);
     let originals: BTreeMap<_, _> = reference
         .frames(&job.snapshot.events)
         .flat_map(|it| &it.events)
         .map(|it| (place(it), it))
         .collect();
-    let mut loss = Loss::none(job, reference);
+    let mut loss = LostEvents::none(job, reference);
     // Also track each bucket's hidden partition of internal log records, whose losses are replaced and reported like
     // lost events. These entries are dropped below, because the `history` file omits hidden partitions.
     let partitions = loss.next_sequences.len();
@@ -126,7 +127,7 @@ pub(super) fn check(
             }
             notes.extend((usize::from(seen.partition) >= partitions).then_some(seen));
         }
-        let is_kept = |seen: &Seen| {
+        let is_kept = |seen: &SeenEvent| {
             loss.next_sequences
                 .get(usize::from(seen.partition))
                 .is_some_and(|next| seen.sequence < *next)
@@ -135,7 +136,7 @@ pub(super) fn check(
                     .get(&seen.partition)
                     .is_none_or(|it| !it.contains(&seen.sequence))
         };
-        let readable = readable(log, &mirror.bucket(bucket), *events);
+        let readable = readable_frames(log, &mirror.bucket(bucket), *events);
         let dropped = readable.iter().find(|frame| !frame.events.iter().all(is_kept));
         require(dropped.is_none(), "backup", "salvage/dropped", || {
             format!(
@@ -145,7 +146,7 @@ pub(super) fn check(
             )
         })?;
     }
-    loss.missing = job.snapshot.total() - loss.next_sequences.iter().sum::<u64>();
+    loss.missing = job.snapshot.total_events() - loss.next_sequences.iter().sum::<u64>();
     loss.next_sequences.truncate(partitions);
     // The restore compresses the segments of a compressed snapshot, so it needs that flag even if its note is lost.
     let compression =
@@ -155,14 +156,14 @@ pub(super) fn check(
 }
 
 /// Returns the frames of a snapshot that are intact in the backup, or have one flipped bit that a restore can correct.
-fn readable<'a>(log: &'a Log, mirror: &View, events: u64) -> Vec<&'a Frame> {
+fn readable_frames<'a>(log: &'a Log, mirror: &DirView, events: u64) -> Vec<&'a Frame> {
     let (mut files, mut readable, mut follows_intact) = (BTreeMap::new(), Vec::new(), true);
-    for frame in log.up_to(events) {
+    for frame in log.frames_up_to(events) {
         let number = frame.at.segment;
         let file = files
             .entry(number)
-            .or_insert_with(|| log.comparable(mirror, number).unwrap_or_default());
-        let found = range(file, frame.at.start, frame.len());
+            .or_insert_with(|| log.read_normalised(mirror, number).unwrap_or_default());
+        let found = byte_range(file, frame.at.start, frame.len());
         let is_intact = found == Some(log.bytes_of(frame));
         let has_one_flip = || {
             let pairs = found.unwrap_or_default().iter().zip(log.bytes_of(frame));

@@ -8,28 +8,28 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use sierradb_io::Prng;
 
-use super::reference::{Frame, Reference};
-use super::restore::{Job, options_of};
-use crate::history::Seen;
-use crate::reader::{LogReader, noted, varint};
-use crate::roles::files::View;
+use super::reference::{Frame, ReferenceLogs};
+use super::restore::{RestoreJob, database_options};
+use crate::history::SeenEvent;
+use crate::reader::{LogReader, read_bucket_state, read_varint};
+use crate::roles::files::DirView;
 use crate::spec::RunSpec;
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// Draws a higher bucket count that the run's partition count allows.
-pub(super) fn draw_count(spec: &RunSpec, draw: &mut Prng) -> Option<u16> {
+pub(super) fn random_bucket_count(spec: &RunSpec, rng: &mut Prng) -> Option<u16> {
     let (old, partitions) = (spec.settings.buckets, spec.settings.partitions);
     let is_possible = |new: &u16| new.is_multiple_of(old) && partitions.is_multiple_of(*new);
-    draw.pick(&(old + 1..=partitions).filter(is_possible).collect::<Vec<_>>()).copied()
+    rng.pick(&(old + 1..=partitions).filter(is_possible).collect::<Vec<_>>()).copied()
 }
 
 pub(super) fn check_logs(
-    job: &Job<'_>,
-    target: &View,
-    reference: &Reference,
+    job: &RestoreJob<'_>,
+    target: &DirView,
+    reference: &ReferenceLogs,
     count: u16,
-) -> Checked {
-    let sizes = options_of(job.catalog);
+) -> CheckResult {
+    let sizes = database_options(job.catalog);
     let partitions_of = |bucket: u16, count: u16| -> Vec<u16> {
         (bucket % count..sizes.partition_count).step_by(count.into()).collect()
     };
@@ -41,7 +41,7 @@ pub(super) fn check_logs(
             std::iter::from_fn(|| reader.next_frame(&files).ok()).partition(|it| it.is_note);
         let own = partitions_of(bucket, count);
         let is_own = |it: &&Frame| it.events.iter().any(|it| own.contains(&it.partition));
-        let expected: Vec<_> = log.up_to(*events).filter(is_own).collect();
+        let expected: Vec<_> = log.frames_up_to(*events).filter(is_own).collect();
         let wrong = expected.iter().zip(&found).position(|(old, new)| {
             (old.append_time_ns, old.events.len()) != (new.append_time_ns, new.events.len())
                 || !old.events.iter().zip(&new.events).all(|(old, new)| old.is_copy_of(new))
@@ -56,22 +56,22 @@ pub(super) fn check_logs(
         })?;
 
         let old: Vec<_> =
-            log.up_to(*events).filter(|it| it.is_note).flat_map(|it| &it.events).collect();
+            log.frames_up_to(*events).filter(|it| it.is_note).flat_map(|it| &it.events).collect();
         let new: Vec<_> = notes.iter().flat_map(|it| &it.events).collect();
-        let is_copied = |note: &Seen| match (&*note.stream, &*note.name) {
+        let is_copied = |note: &SeenEvent| match (&*note.stream, &*note.name) {
             (b"ticks" | b"progress", _) => false,
             (b"removals", b"erased" | b"trimmed" | b"restored") => {
                 // A note that a repair has left without targets may name a partition of another bucket.
                 let part = |it: u64| it % u64::from(count) / u64::from(sizes.bucket_count);
-                varint(&mut &*note.payload).map(part) == Some(part(bucket.into()))
+                read_varint(&mut &*note.payload).map(part) == Some(part(bucket.into()))
             }
             (b"removals", _) => true,
             _ => bucket < sizes.bucket_count,
         };
         let expected: Vec<_> =
-            old.iter().copied().filter(|it| is_copied(it)).map(content).collect();
+            old.iter().copied().filter(|it| is_copied(it)).map(normalise_note).collect();
         let found: Vec<_> =
-            new.iter().copied().filter(|it| it.stream != "progress").map(content).collect();
+            new.iter().copied().filter(|it| it.stream != "progress").map(normalise_note).collect();
         require(expected == found, "backup", "split/notes", || {
             format!("bucket {bucket} must have {expected:?}, but has {found:?}")
         })?;
@@ -84,7 +84,7 @@ pub(super) fn check_logs(
             format!("bucket {bucket} must have {expected:?}, but has {found:?}")
         })?;
 
-        let (state, (_, last_index)) = (noted(&files), reader.position());
+        let (state, (_, last_index)) = (read_bucket_state(&files), reader.position());
         let is_alone = state.is_some_and(|it| (it.replica, it.members_index) == (1, last_index));
         require(is_alone, "backup", "restored-end", || {
             format!("bucket {bucket} ends at {last_index}, but its state is {state:?}")
@@ -94,9 +94,9 @@ pub(super) fn check_logs(
 }
 
 /// Returns a note without the fields that depend on its bucket.
-fn content(note: &Seen) -> Seen {
+fn normalise_note(note: &SeenEvent) -> SeenEvent {
     let version = if note.stream == "removals" { 0 } else { note.version };
-    Seen {
+    SeenEvent {
         partition: 0,
         sequence: 0,
         partition_key: 0,
@@ -117,9 +117,10 @@ struct Groups {
 
 impl Groups {
     /// Replays the stream `progress` of a bucket with these `partitions` from its newest full snapshot.
-    fn replay(notes: &[&Seen], partitions: &[u16]) -> Self {
-        let parse =
-            |it: &&Seen| (it.version, serde_json::from_slice(&it.payload).unwrap_or(Value::Null));
+    fn replay(notes: &[&SeenEvent], partitions: &[u16]) -> Self {
+        let parse = |it: &&SeenEvent| {
+            (it.version, serde_json::from_slice(&it.payload).unwrap_or(Value::Null))
+        };
         let notes: Vec<_> = notes.iter().filter(|it| it.stream == "progress").map(parse).collect();
         let base = notes.iter().filter_map(|(_, it)| it.get("base")?.as_u64()).max().unwrap_or(0);
         let (mut saved, mut groups, mut parks) =
@@ -127,19 +128,19 @@ impl Groups {
         for (_, note) in notes.iter().filter(|(version, _)| *version >= base) {
             saved.is_lost |= note.is_null();
             saved.epoch = saved.epoch.max(note.get("epoch").and_then(Value::as_u64));
-            for item in list(note, "items") {
-                if let [id, group] = list(item, "group") {
+            for item in array_field(note, "items") {
+                if let [id, group] = array_field(item, "group") {
                     groups.insert(id.to_string(), group);
-                } else if let [id, nth, stream, park] = list(item, "park") {
+                } else if let [id, nth, stream, park] = array_field(item, "park") {
                     parks
                         .insert((id.to_string(), nth.as_u64(), stream.to_string()), [stream, park]);
-                } else if let [id, nth, stream] = list(item, "unpark") {
+                } else if let [id, nth, stream] = array_field(item, "unpark") {
                     parks.remove(&(id.to_string(), nth.as_u64(), stream.to_string()));
                 }
             }
         }
         for (id, group) in groups.into_iter().filter(|_| !saved.is_lost) {
-            let cursors = list(group, "cursors");
+            let cursors = array_field(group, "cursors");
             let lanes = cursors.len().div_ceil(partitions.len());
             let places = partitions.iter().flat_map(|it| (0..lanes).map(move |lane| (*it, lane)));
             for ((nth, cursor), (partition, lane)) in (0..).zip(cursors).zip(places) {
@@ -153,6 +154,6 @@ impl Groups {
     }
 }
 
-fn list<'a>(object: &'a Value, key: &str) -> &'a [Value] {
+fn array_field<'a>(object: &'a Value, key: &str) -> &'a [Value] {
     object.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }

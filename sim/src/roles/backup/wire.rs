@@ -7,13 +7,13 @@ use sierradb_io::Prng;
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{ErrorCode, Value};
 
-use super::operator::{Operator, Start, draw_member};
+use super::operator::{FaultBaseline, Operator, random_member};
 use super::reference::{Frame, HEADER_LEN, Log};
 use super::snapshot;
-use crate::roles::files::View;
-use crate::roles::{Link, Seat, narrow};
-use crate::violation::{Checked, Violation, require};
-use crate::workload::stage::{now_ms, sleep_ms};
+use crate::roles::files::DirView;
+use crate::roles::{ActorEnv, Link, to_usize};
+use crate::violation::{CheckResult, Violation, require};
+use crate::workload::context::{now_ms, sleep_ms};
 
 /// The maximum duration in milliseconds, and the maximum number of appends, of a race between snapshots and appends.
 const RACE: (u64, u32) = (1_500, 40);
@@ -22,23 +22,26 @@ const RACE: (u64, u32) = (1_500, 40);
 const MAX_READ_BYTES: usize = 512 << 10;
 
 /// A reply to `EBACKUP MOMENT`. It is checked later, once a backup has copied the events and revealed their log order.
-pub(super) struct Moment {
-    start: Start,
+pub(super) struct SnapshotReply {
+    start: FaultBaseline,
     database: String,
     counts: Vec<u64>,
 }
 
 /// Takes snapshots with `EBACKUP MOMENT` while another client appends to the buckets round-robin, waiting for each
 /// acknowledgement before its next append.
-pub(super) async fn race(seat: &Seat, draw: &mut Prng) -> Checked<Vec<Moment>> {
-    let (world, is_over) = (&seat.stage.world, Cell::new(false));
-    let bucket_of = |key: &u32| world.places.home_at(*key).partition % world.buckets;
-    let mut keys: Vec<u32> = (0..seat.spec().settings.keys).collect();
+pub(super) async fn race_snapshots(
+    env: &ActorEnv,
+    rng: &mut Prng,
+) -> CheckResult<Vec<SnapshotReply>> {
+    let (world, is_over) = (&env.ctx.world, Cell::new(false));
+    let bucket_of = |key: &u32| world.keyspace.key_at(*key).partition % world.buckets;
+    let mut keys: Vec<u32> = (0..env.spec().settings.keys).collect();
     keys.sort_by_key(bucket_of);
     keys.dedup_by_key(|key| bucket_of(key));
-    let (writer, reader) = (draw_member(seat, draw), draw_member(seat, draw));
+    let (writer, reader) = (random_member(env, rng), random_member(env, rng));
     let (Some(mut writer), Some(mut reader)) =
-        (seat.connect(writer).await, seat.connect(reader).await)
+        (env.connect(writer).await, env.connect(reader).await)
     else {
         return Ok(Vec::new());
     };
@@ -46,7 +49,7 @@ pub(super) async fn race(seat: &Seat, draw: &mut Prng) -> Checked<Vec<Moment>> {
     let appends = async {
         for (_, key) in (0..RACE.1).zip(keys.iter().cycle()) {
             if now_ms() < end_ms && writer.is_open() && !is_over.get() {
-                seat.append(&mut writer, *key, 0).await?;
+                env.append(&mut writer, *key, 0).await?;
             }
         }
         is_over.set(true);
@@ -54,8 +57,8 @@ pub(super) async fn race(seat: &Seat, draw: &mut Prng) -> Checked<Vec<Moment>> {
     };
     let snapshots = async {
         while !is_over.get() && reader.is_open() && moments.len() < 40 {
-            moments.extend(ask_moment(seat, &mut reader).await?);
-            sleep_ms(draw.below(20)).await;
+            moments.extend(request_snapshot(env, &mut reader).await?);
+            sleep_ms(rng.below(20)).await;
         }
         is_over.set(true);
         Ok::<_, Violation>(())
@@ -64,10 +67,10 @@ pub(super) async fn race(seat: &Seat, draw: &mut Prng) -> Checked<Vec<Moment>> {
     Ok(moments)
 }
 
-async fn ask_moment(seat: &Seat, link: &mut Link) -> Checked<Option<Moment>> {
-    let (start, floors) = (Start::now(seat), snapshot::floors(&seat.stage.world));
-    let Some(reply) = ask(seat, link, "EBACKUP MOMENT").await else { return Ok(None) };
-    let settings = &seat.spec().settings;
+async fn request_snapshot(env: &ActorEnv, link: &mut Link) -> CheckResult<Option<SnapshotReply>> {
+    let (start, floors) = (FaultBaseline::now(env), snapshot::min_event_counts(&env.ctx.world));
+    let Some(reply) = try_request(env, link, "EBACKUP MOMENT").await else { return Ok(None) };
+    let settings = &env.spec().settings;
     let read = || {
         let fields = Fields::of(&reply)?;
         let number = |name| fields.get(name)?.number::<u64>();
@@ -78,23 +81,23 @@ async fn ask_moment(seat: &Seat, link: &mut Link) -> Checked<Option<Moment>> {
         let counts =
             fields.get("events")?.items()?.iter().map(Value::number).collect::<Result<_, _>>()?;
         let database = fields.get("database")?.uuid()?.to_string();
-        Ok::<_, ReplyError>(is_right.then_some(Moment { start, database, counts }))
+        Ok::<_, ReplyError>(is_right.then_some(SnapshotReply { start, database, counts }))
     };
-    let moment = read().ok().flatten().ok_or_else(|| wrong("EBACKUP MOMENT", &reply))?;
-    seat.stage.count("moments");
-    snapshot::check_floors(&moment.counts, &floors).map(|()| Some(moment))
+    let moment = read().ok().flatten().ok_or_else(|| reply_violation("EBACKUP MOMENT", &reply))?;
+    env.ctx.count("moments");
+    snapshot::check_min_counts(&moment.counts, &floors).map(|()| Some(moment))
 }
 
 /// Sends a request and returns the reply. Returns `None` if no reply arrives, or if the reply is an error that injected
 /// server faults explain.
-async fn ask(seat: &Seat, link: &mut Link, request: &str) -> Option<Value> {
-    let start = Start::now(seat);
-    link.ask_line(request).await.filter(|reply| {
-        !matches!(reply, Value::Error { code, text } if start.explains(seat, &format!("{code} {text}")))
+async fn try_request(env: &ActorEnv, link: &mut Link, request: &str) -> Option<Value> {
+    let start = FaultBaseline::now(env);
+    link.request_line(request).await.filter(|reply| {
+        !matches!(reply, Value::Error { code, text } if start.explains_error(env, &format!("{code} {text}")))
     })
 }
 
-fn wrong(request: &str, reply: &Value) -> Violation {
+fn reply_violation(request: &str, reply: &Value) -> Violation {
     let reply: String = format!("{reply:?}").chars().take(400).collect();
     Violation::new("backup", "reply", format!("{request} got {reply}"))
 }
@@ -102,26 +105,24 @@ fn wrong(request: &str, reply: &Value) -> Violation {
 impl Operator<'_> {
     /// Checks an `EBACKUP MOMENT` snapshot against the model. Does nothing if the database has been restored or
     /// recovered since, or if no backup has copied all of the snapshot's events.
-    pub(super) fn check_moment(&mut self, moment: &Moment) -> Checked {
-        if moment.start.era != self.seat.stage.era() {
+    pub(super) fn check_snapshot_reply(&mut self, moment: &SnapshotReply) -> CheckResult {
+        if moment.start.era != self.env.ctx.era() {
             return Ok(());
         }
-        self.identify(&moment.database)?;
-        let reference = self.reference(&moment.database);
+        self.record_database_id(&moment.database)?;
+        let reference = self.reference_logs(&moment.database);
         let known =
             reference.logs.iter().zip(&moment.counts).filter(|(log, it)| log.event_count() >= **it);
         match known.count() == moment.counts.len() {
-            true => {
-                snapshot::check(&self.seat.stage.world, reference, &moment.counts, &moment.start)
-            }
+            true => snapshot::check(&self.env.ctx.world, reference, &moment.counts, &moment.start),
             false => Ok(()),
         }
     }
 
     /// Sends `EBACKUP READ` for known frames, for positions at which no frame starts, and with invalid arguments.
-    pub(super) async fn read_frames(&self, draw: &mut Prng) -> Checked {
-        let (seat, buckets) = (self.seat, self.seat.stage.world.buckets);
-        let Some(mut link) = seat.connect(draw_member(seat, draw)).await else { return Ok(()) };
+    pub(super) async fn read_frames(&self, rng: &mut Prng) -> CheckResult {
+        let (env, buckets) = (self.env, self.env.ctx.world.buckets);
+        let Some(mut link) = env.connect(random_member(env, rng)).await else { return Ok(()) };
         let mut refused = vec![
             (format!("EBACKUP READ {buckets} 1 4096 2"), ErrorCode::InvalidArg),
             (format!("EBACKUP READ 0 {} 4096 2", i64::MAX), ErrorCode::ReadErr),
@@ -137,13 +138,13 @@ impl Operator<'_> {
         ] {
             refused.push((format!("EBACKUP {words}"), ErrorCode::Err));
         }
-        let database = self.eras.iter().find(|(_, era)| **era == seat.stage.era());
-        let logs = database.map_or(&[][..], |(id, _)| &self.reference(id).logs);
+        let database = self.eras.iter().find(|(_, era)| **era == env.ctx.era());
+        let logs = database.map_or(&[][..], |(id, _)| &self.reference_logs(id).logs);
         for (bucket, log) in logs.iter().enumerate() {
             // Read a random frame, and the first frame of the last segment. The latter is requested at the end offset
             // of the previous segment.
             let rolled = log.frames.iter().rposition(|it| it.at.start == HEADER_LEN).unwrap_or(0);
-            for nth in [narrow(draw.below(log.frames.len().max(1) as u64)), rolled] {
+            for nth in [to_usize(rng.below(log.frames.len().max(1) as u64)), rolled] {
                 let Some(frame) = log.frames.get(nth) else { continue };
                 let previous = nth.checked_sub(1).and_then(|it| log.frames.get(it));
                 let (segment, offset) =
@@ -151,48 +152,48 @@ impl Operator<'_> {
                 let read =
                     |offset, index| format!("EBACKUP READ {bucket} {segment} {offset} {index}");
                 let request = read(offset, frame.at.next_index - 1);
-                if let Some(reply) = ask(seat, &mut link, &request).await {
-                    has_frames(&reply, log, &self.mirror, frame)
+                if let Some(reply) = try_request(env, &mut link, &request).await {
+                    matches_log_frames(&reply, log, &self.mirror, frame)
                         .then_some(())
-                        .ok_or_else(|| wrong(&request, &reply))?;
+                        .ok_or_else(|| reply_violation(&request, &reply))?;
                 }
                 refused.push((read(offset, frame.at.next_index), ErrorCode::ReadErr));
                 refused.push((read(offset + 8, frame.at.next_index - 1), ErrorCode::ReadErr));
             }
         }
-        for (request, expected) in (0..4).filter_map(|_| draw.pick(&refused)) {
-            match ask(seat, &mut link, request).await {
+        for (request, expected) in (0..4).filter_map(|_| rng.pick(&refused)) {
+            match try_request(env, &mut link, request).await {
                 Some(Value::Error { code, .. }) if code == *expected => {}
                 // Accept `CLUSTERDOWN` in place of `READERR`, because a node that does not store the bucket cannot
                 // distinguish a missing entry from an unreachable replica.
                 Some(Value::Error { code: ErrorCode::ClusterDown, .. })
-                    if *expected == ErrorCode::ReadErr && may_lack_replicas(seat) =>
+                    if *expected == ErrorCode::ReadErr && may_lack_replicas(env) =>
                 {
-                    seat.stage.count("misleading EBACKUP errors")
+                    env.ctx.count("misleading EBACKUP errors")
                 }
-                Some(reply) => return Err(wrong(request, &reply)),
+                Some(reply) => return Err(reply_violation(request, &reply)),
                 None => {}
             }
         }
-        let help = ask(seat, &mut link, "EBACKUP HELP").await.map(|it| format!("{it:?}"));
+        let help = try_request(env, &mut link, "EBACKUP HELP").await.map(|it| format!("{it:?}"));
         let lists_subcommands =
             help.as_ref().is_none_or(|it| it.contains("MOMENT") && it.contains("READ"));
         require(lists_subcommands, "backup", "reply", || format!("EBACKUP HELP got {help:?}"))
     }
 }
 
-fn may_lack_replicas(seat: &Seat) -> bool {
-    let fleet = seat.fleet();
-    fleet.has_changed() || fleet.factor.get() < seat.spec().settings.nodes
+fn may_lack_replicas(env: &ActorEnv) -> bool {
+    let fleet = env.fleet();
+    fleet.has_changed() || fleet.factor.get() < env.spec().settings.nodes
 }
 
 /// Returns whether an `EBACKUP READ` reply consists of whole frames of `log`, starting at `first`. Bytes beyond the end
 /// of `log` are not checked.
-fn has_frames(reply: &Value, log: &Log, mirror: &View, first: &Frame) -> bool {
+fn matches_log_frames(reply: &Value, log: &Log, mirror: &DirView, first: &Frame) -> bool {
     let Ok([segment, Value::Bulk(bytes)]) = reply.items() else { return false };
     let bytes = &mut bytes.to_vec();
     log.ignore_redactions(mirror, first.at.segment, first.at.start, bytes);
-    let start = narrow(first.at.start);
+    let start = to_usize(first.at.start);
     let known = log.segment(first.at.segment).get(start..).unwrap_or_default();
     let end = (first.at.segment, first.at.start + bytes.len() as u64);
     let is_whole = log.frames.iter().any(|it| (it.at.segment, it.at.end) == end);

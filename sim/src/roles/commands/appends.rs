@@ -12,15 +12,15 @@ use sierradb_protocol::{
 };
 use uuid::Uuid;
 
-use super::client::{Client, Pending};
-use super::log::{self, MS, Source};
+use super::client::{Client, PendingRequest};
+use super::log::{self, NS_PER_MS, Source};
 use super::replies::{
-    Reply, bulk, ensure, map, number, number_after, refused, shown, simple, uuid,
+    Reply, bulk, ensure, map, number, number_after, refusal_reply, short_debug, simple_string, uuid,
 };
-use crate::history::{Acked, Draft, Failure, Seen, Submission};
-use crate::oracle::conditions::{self, Conditional};
-use crate::violation::{Checked, Violation};
-use crate::workload::judge::{Attempt, World};
+use crate::history::{AppendAck, AppendFailure, SeenEvent, Submission, SubmittedEvent};
+use crate::oracle::conditions::{self, ConditionalWrite};
+use crate::violation::{CheckResult, Violation};
+use crate::workload::checks::{AppendAttempt, Oracle};
 
 /// The default of `append.max_transaction_bytes`, if the segments are large enough.
 const TRANSACTION_BYTES: u64 = 16 << 20;
@@ -28,7 +28,7 @@ const TRANSACTION_BYTES: u64 = 16 << 20;
 /// An attempt to store a transaction.
 #[derive(Debug, Clone)]
 pub(super) struct Append {
-    attempt: Attempt,
+    attempt: AppendAttempt,
     key: Uuid,
     events: Vec<AppendEvent>,
     conditions: Vec<Condition>,
@@ -51,7 +51,7 @@ pub(super) fn events_of(command: &Command) -> Option<(Uuid, &[AppendEvent])> {
 impl Append {
     /// Registers the first attempt of an append. Any event id that is already in the ledger must belong to a stored
     /// event with different content.
-    pub(super) fn begin(world: &World, key: Uuid, events: Vec<AppendEvent>) -> Self {
+    pub(super) fn begin(world: &Oracle, key: Uuid, events: Vec<AppendEvent>) -> Self {
         Self::begin_write(
             world,
             key,
@@ -62,7 +62,7 @@ impl Append {
 
     /// Registers the first attempt of a write with tags and conditions.
     pub(super) fn begin_write(
-        world: &World,
+        world: &Oracle,
         key: Uuid,
         tagged: Vec<(AppendEvent, Vec<Bytes>)>,
         conditions: Vec<Condition>,
@@ -70,15 +70,22 @@ impl Append {
         let partition = PartitionId::of_key(key, world.partitions).get();
         let (drafts, events): (_, Vec<_>) = tagged
             .into_iter()
-            .map(|(event, tags)| (conditions::draft(&event, tags), event))
+            .map(|(event, tags)| (conditions::to_submitted(&event, tags), event))
             .unzip();
         let submission = Submission { partition, partition_key: key.as_u128(), events: drafts };
         let mut ledger = world.ledger.borrow_mut();
         let mut ids = events.iter().filter_map(|it| it.event_id);
         let is_new = ids.all(|id| ledger.submissions_of(id.as_u128()).is_empty());
-        let op = if is_new { ledger.submit(submission) } else { ledger.submit_in_vain(submission) };
+        let op =
+            if is_new { ledger.submit(submission) } else { ledger.submit_conflicting(submission) };
         drop(ledger);
-        Self { attempt: world.begin(op, world.disks.boots()), key, events, conditions, is_new }
+        Self {
+            attempt: world.begin_append(op, world.disks.boot_count()),
+            key,
+            events,
+            conditions,
+            is_new,
+        }
     }
 
     pub(super) fn is_safe_to_retry(&self) -> bool {
@@ -86,23 +93,23 @@ impl Append {
     }
 
     /// Registers a retry of this append.
-    pub(super) fn retry(&self, world: &World) -> Self {
-        let attempt = world.begin(self.attempt.op, world.disks.boots());
+    pub(super) fn retry(&self, world: &Oracle) -> Self {
+        let attempt = world.begin_append(self.attempt.op, world.disks.boot_count());
         Self { attempt, is_new: false, ..self.clone() }
     }
 
     /// Returns the first event of the append, if this attempt stored it.
-    pub(super) fn first_stored(&self, world: &World) -> Option<Seen> {
+    pub(super) fn first_stored(&self, world: &Oracle) -> Option<SeenEvent> {
         let id = world.ledger.borrow().op(self.attempt.op).submission.events.first()?.id;
-        world.ghost.borrow().events().get(&id).filter(|_| self.is_new).cloned()
+        world.disk_log.borrow().events().get(&id).filter(|_| self.is_new).cloned()
     }
 
-    fn model(&self) -> Conditional {
-        Conditional { op: self.attempt.op, conditions: self.conditions.clone() }
+    fn to_conditional(&self) -> ConditionalWrite {
+        ConditionalWrite { op: self.attempt.op, conditions: self.conditions.clone() }
     }
 
-    fn ended(&self, world: &World) -> Attempt {
-        Attempt { boot: world.disks.boots(), ..self.attempt }
+    fn final_attempt(&self, world: &Oracle) -> AppendAttempt {
+        AppendAttempt { boot: world.disks.boot_count(), ..self.attempt }
     }
 }
 
@@ -134,30 +141,34 @@ pub(in crate::roles) fn checked_streams(
 }
 
 /// Checks the reply to one append against its stored events, and removes those events from the front of `events`.
-pub(super) fn check_reply(command: &Command, events: &mut &[Seen], reply: Reply<'_>) -> Checked {
+pub(super) fn check_reply(
+    command: &Command,
+    events: &mut &[SeenEvent],
+    reply: Reply<'_>,
+) -> CheckResult {
     let count = events_of(command).map_or(0, |(_, events)| events.len());
     let own = events.split_off(..count).unwrap_or_default();
-    reply.is("append", map(reply_fields(own, matches!(command, Command::EAppend(_)))))
+    reply.require("append", map(reply_fields(own, matches!(command, Command::EAppend(_)))))
 }
 
 /// Returns the expected reply fields for an append that stored the events `own`. `is_single` selects the reply format
 /// of `EAPPEND`.
-fn reply_fields(own: &[Seen], is_single: bool) -> Vec<(&'static str, Value)> {
+fn reply_fields(own: &[SeenEvent], is_single: bool) -> Vec<(&'static str, Value)> {
     let (Some(first), Some(last)) = (own.first(), own.last()) else {
         return Vec::new();
     };
     let key = ("partition_key", uuid(first.partition_key));
     let partition = ("partition_id", number(first.partition.into()));
-    let id = |it: &Seen| ("event_id", uuid(it.id));
-    let version = |it: &Seen| ("stream_version", number(it.version));
-    let time = |it: &Seen| ("timestamp", number(it.timestamp_ns / MS));
+    let id = |it: &SeenEvent| ("event_id", uuid(it.id));
+    let version = |it: &SeenEvent| ("stream_version", number(it.version));
+    let time = |it: &SeenEvent| ("timestamp", number(it.timestamp_ns / NS_PER_MS));
     if is_single {
         let sequence = ("partition_sequence", number(first.sequence));
         return vec![id(first), key, partition, sequence, version(first), time(first)];
     }
-    let stream = |it: &Seen| match it.stream.iter().any(u8::is_ascii_control) {
+    let stream = |it: &SeenEvent| match it.stream.iter().any(u8::is_ascii_control) {
         true => ("stream_id", bulk(&it.stream)),
-        false => ("stream_id", simple(&String::from_utf8_lossy(&it.stream))),
+        false => ("stream_id", simple_string(&String::from_utf8_lossy(&it.stream))),
     };
     let each = own.iter().map(|it| map([id(it), stream(it), version(it), time(it)]));
     vec![
@@ -171,81 +182,88 @@ fn reply_fields(own: &[Seen], is_single: bool) -> Vec<(&'static str, Value)> {
 
 impl Client<'_> {
     pub(super) fn transaction_limit(&self) -> u64 {
-        let default = TRANSACTION_BYTES.min(self.seat.spec().settings.segment_size_bytes / 4);
+        let default = TRANSACTION_BYTES.min(self.env.spec().settings.segment_size_bytes / 4);
         self.setting("append.max_transaction_bytes").unwrap_or(default)
     }
 
     /// Returns whether the append is safe to send: it must not create a stream under a partition key that other clients
     /// do not expect.
-    pub(super) fn is_harmless(&self, key: Uuid, events: &[AppendEvent]) -> bool {
+    pub(super) fn is_safe_append(&self, key: Uuid, events: &[AppendEvent]) -> bool {
         let partition = PartitionId::of_key(key, self.world.partitions).get();
         events.iter().all(|event| {
             let stream = (partition, event.stream_id.as_str().to_owned());
             let is_own = stream.1.starts_with(&self.samples.own_prefix());
             let own_key = is_own.then(|| default_partition_key(stream.1.as_bytes()));
-            own_key.or_else(|| self.world.places.key_of(&stream)) == Some(key)
+            own_key.or_else(|| self.world.keyspace.key_of(&stream)) == Some(key)
                 || self.world.ledger.borrow().version_floor(&stream) > 0
         })
     }
 
     /// Records that the outcome of an append is unknown.
-    pub(super) fn abandon(&self, append: Option<Append>) -> Checked {
+    pub(super) fn record_unknown(&self, append: Option<Append>) -> CheckResult {
         append.map_or(Ok(()), |it| {
-            self.world.refused(it.ended(self.world), &Failure::Unknown, "no reply")
+            self.world.check_failure(
+                it.final_attempt(self.world),
+                &AppendFailure::Unknown,
+                "no reply",
+            )
         })
     }
 
     /// Records that an append was refused before it reached the store.
-    pub(super) fn not_stored(&self, append: Option<Append>) -> Checked {
+    pub(super) fn record_not_stored(&self, append: Option<Append>) -> CheckResult {
         append.map_or(Ok(()), |it| {
-            self.world.refused(it.ended(self.world), &Failure::Busy, "refused")
+            self.world.check_failure(it.final_attempt(self.world), &AppendFailure::Busy, "refused")
         })
     }
 
     /// Checks the reply to `EWRITE`.
-    pub(super) fn judge_write(
+    pub(super) fn check_write(
         &mut self,
-        pending: &mut Pending,
+        pending: &mut PendingRequest,
         write: &EWrite,
         reply: Reply<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let (Some(append), Ok(_)) = (pending.append.clone(), key_of(write)) else {
-            return reply.is_refusal(&key_of(write).err().ok_or_else(|| reply.malformed())?);
+            return reply
+                .require_refusal(&key_of(write).err().ok_or_else(|| reply.format_violation())?);
         };
         if write.is_strict && self.is_refused_by_lookup(&append, reply.value)? {
-            return self.not_stored(pending.append.take());
+            return self.record_not_stored(pending.append.take());
         }
-        let Some(events) = self.judge_outcome(pending, reply)? else { return Ok(()) };
-        let repeated = reply.read("repeated", Value::boolean)?;
+        let Some(events) = self.check_outcome(pending, reply)? else { return Ok(()) };
+        let repeated = reply.parse_field("repeated", Value::boolean)?;
         // Only a single server must report a first attempt as not `repeated`, because a cluster node may retry a write
         // internally.
         let is_only = self.world.ledger.borrow().op(append.attempt.op).attempts == 1
             && self.is_single_server();
         ensure(if repeated { !is_only } else { !append.attempt.was_stored }, "repeated", || {
-            shown(reply.value)
+            short_debug(reply.value)
         })?;
         let mut fields = reply_fields(&events, false);
         fields.push(("repeated", Value::Boolean(repeated)));
-        reply.is("append", map(fields))?;
-        append.model().check_stored(self.world)
+        reply.require("append", map(fields))?;
+        append.to_conditional().check_stored(self.world)
     }
 
     /// Returns whether the lookup of a strict write, which precedes its other checks, explains `reply`.
-    fn is_refused_by_lookup(&self, append: &Append, reply: &Value) -> Checked<bool> {
+    fn is_refused_by_lookup(&self, append: &Append, reply: &Value) -> CheckResult<bool> {
         let Value::Error { code, text } = reply else { return Ok(false) };
-        self.world.advance()?;
+        self.world.read_disks()?;
         let written = append.events.iter().map(|it| &it.stream_id);
         for id in written.chain(checked_streams(&append.conditions)) {
             let key = default_partition_key(id.as_bytes());
             if key == append.key {
                 continue;
             }
-            if *reply == refused(&Refusal::SecondStream { stream_id: Quoted::new(id.as_bytes()) }) {
-                let first = Source::stream(self.world, id, None).at(self.world, 0);
+            if *reply
+                == refusal_reply(&Refusal::SecondStream { stream_id: Quoted::new(id.as_bytes()) })
+            {
+                let first = Source::stream(self.world, id, None).event_at(self.world, 0);
                 return Ok(!append.attempt.was_stored
                     && first.is_some_and(|it| it.partition_key == key.as_u128()));
             }
-            if self.seat.excuses_read(*code, text, false)? {
+            if self.env.allows_read_error(*code, text, false)? {
                 return Ok(true);
             }
         }
@@ -254,29 +272,33 @@ impl Client<'_> {
 
     /// Checks that the append's acknowledgement or rejection is correct. Returns the stored events, or `None` if the
     /// append was rejected.
-    pub(super) fn judge_outcome(
+    pub(super) fn check_outcome(
         &mut self,
-        pending: &mut Pending,
+        pending: &mut PendingRequest,
         reply: Reply<'_>,
-    ) -> Checked<Option<Vec<Seen>>> {
+    ) -> CheckResult<Option<Vec<SeenEvent>>> {
         let Some(append) = pending.append.take() else { return Ok(Some(Vec::new())) };
-        self.world.advance()?;
-        if let Some(refusal) = self.broken_rule(&append) {
-            reply.is_refusal(&refusal)?;
-            return self.not_stored(Some(append)).map(|()| None);
+        self.world.read_disks()?;
+        if let Some(refusal) = self.validation_error(&append) {
+            reply.require_refusal(&refusal)?;
+            return self.record_not_stored(Some(append)).map(|()| None);
         }
         if let Value::Error { code, text } = reply.value {
-            let failure = self.explain(pending, &append, *code, reply.value)?;
-            let failure = failure
-                .ok_or_else(|| Violation::new("commands", "append-refused", shown(reply.value)))?;
-            return self.world.refused(append.ended(self.world), &failure, text).map(|()| None);
+            let failure = self.classify_error(pending, &append, *code, reply.value)?;
+            let failure = failure.ok_or_else(|| {
+                Violation::new("commands", "append-refused", short_debug(reply.value))
+            })?;
+            return self
+                .world
+                .check_failure(append.final_attempt(self.world), &failure, text)
+                .map(|()| None);
         }
-        self.acknowledge(&append).map(Some)
+        self.check_stored(&append).map(Some)
     }
 
-    fn acknowledge(&mut self, append: &Append) -> Checked<Vec<Seen>> {
+    fn check_stored(&mut self, append: &Append) -> CheckResult<Vec<SeenEvent>> {
         let (world, op) = (self.world, self.world.ledger.borrow().op(append.attempt.op).clone());
-        let stored = |it: &Draft| world.ghost.borrow().events().get(&it.id).cloned();
+        let stored = |it: &SubmittedEvent| world.disk_log.borrow().events().get(&it.id).cloned();
         let events: Option<Vec<_>> = op.submission.events.iter().map(stored).collect();
         let events = events.ok_or_else(|| {
             Violation::new("ghost-local", "not-durable", "an acknowledged event is not in the log")
@@ -297,17 +319,17 @@ impl Client<'_> {
         })?;
         let (partition, first) =
             (op.submission.partition, events.first().map_or(0, |it| it.sequence));
-        let acked = Acked {
+        let acked = AppendAck {
             sequences: first..first + events.len() as u64,
             events: events
                 .iter()
-                .map(|it| (it.id, it.version, it.timestamp_ns / MS * MS))
+                .map(|it| (it.id, it.version, it.timestamp_ns / NS_PER_MS * NS_PER_MS))
                 .collect(),
             is_duplicate: op.attempts > 1,
         };
-        world.appended(append.ended(world), partition, &acked)?;
+        world.check_ack(append.final_attempt(world), partition, &acked)?;
         if !acked.is_duplicate {
-            self.seat.stage.in_order(self.seat.number, partition, first)?;
+            self.env.ctx.check_append_order(self.env.number, partition, first)?;
         }
         // Later pipelined reads must see this append. Later appends are exempt, because `WRONGVER` reports the
         // committed version, which excludes appends still in flight.
@@ -315,26 +337,26 @@ impl Client<'_> {
             let floor = later.floors.entry(partition).or_default();
             *floor = acked.sequences.end.max(*floor);
         }
-        self.seat.stage.count("drawn-appends");
+        self.env.ctx.count("drawn-appends");
         Ok(events)
     }
 
     /// Returns the first validation error of the append. These errors do not depend on stored data.
-    fn broken_rule(&self, append: &Append) -> Option<Refusal> {
+    fn validation_error(&self, append: &Append) -> Option<Refusal> {
         for event in &append.events {
             let expected = event.expected_version;
-            if self.is_on("append.strict_versioning")
+            if self.is_setting_on("append.strict_versioning")
                 && append.conditions.is_empty()
                 && matches!(expected, ExpectedVersion::Any | ExpectedVersion::Exists)
             {
                 return Some(Refusal::StrictVersioning { expected });
             }
-            if self.is_on("append.require_event_id") && event.event_id.is_none() {
+            if self.is_setting_on("append.require_event_id") && event.event_id.is_none() {
                 return Some(Refusal::NoEventId);
             }
         }
         if let Some(refusal) =
-            self.foreign_key(append.key, append.events.iter().map(|it| &it.stream_id))
+            self.strict_key_error(append.key, append.events.iter().map(|it| &it.stream_id))
         {
             return Some(refusal);
         }
@@ -343,7 +365,9 @@ impl Client<'_> {
         if let Some(event_id) = given.find(|id| !ids.insert(*id)) {
             return Some(Refusal::RepeatedEvent { event_id });
         }
-        if let Some(refusal) = self.foreign_key(append.key, checked_streams(&append.conditions)) {
+        if let Some(refusal) =
+            self.strict_key_error(append.key, checked_streams(&append.conditions))
+        {
             return Some(refusal);
         }
         let size_bytes = append.events.iter().map(|it| it.size_bytes() as u64).sum();
@@ -353,7 +377,7 @@ impl Client<'_> {
     }
 
     /// With `append.strict_keys`, returns the error for the first stream whose default key is not `got`.
-    fn foreign_key<'s>(
+    fn strict_key_error<'s>(
         &self,
         got: Uuid,
         streams: impl Iterator<Item = &'s StreamId>,
@@ -361,78 +385,79 @@ impl Client<'_> {
         let mut keys =
             streams.map(|it| (Quoted::new(it.as_bytes()), default_partition_key(it.as_bytes())));
         let (stream_id, expected) =
-            keys.find(|it| it.1 != got && self.is_on("append.strict_keys"))?;
+            keys.find(|it| it.1 != got && self.is_setting_on("append.strict_keys"))?;
         Some(Refusal::ForeignKey { stream_id, expected, got })
     }
 
     /// Classifies the error reply to an append. Returns `None` if neither the stored events nor an injected fault can
     /// justify the error.
-    fn explain(
+    fn classify_error(
         &self,
-        pending: &Pending,
+        pending: &PendingRequest,
         append: &Append,
         code: ErrorCode,
         error: &Value,
-    ) -> Checked<Option<Failure>> {
+    ) -> CheckResult<Option<AppendFailure>> {
         if let Value::Error { text, .. } = error
             && !append.attempt.was_stored
         {
             let partition = PartitionId::of_key(append.key, self.world.partitions).get();
             let floor = pending.floors.get(&partition).copied().unwrap_or(0);
-            if append.model().explains(self.world, floor, code, text)? {
-                return Ok(Some(Failure::Busy));
+            if append.to_conditional().explains_error(self.world, floor, code, text)? {
+                return Ok(Some(AppendFailure::Busy));
             }
         }
         Ok(match code {
-            ErrorCode::WrongVer => self.explain_version(pending, append, error),
+            ErrorCode::WrongVer => self.classify_conflict(pending, append, error),
             ErrorCode::DupEvent => {
-                let is_described = self.bounds(pending)?.is_complete
-                    && self.is_undisturbed()
+                let is_described = self.log_bounds(pending)?.is_complete
+                    && self.is_fault_free()
                     && self.session.user.is_none();
                 let mut errors = append
                     .events
                     .iter()
                     .flat_map(|it| self.duplicate_errors(append.key, it, is_described));
-                errors.any(|it| it == *error).then_some(Failure::Duplicate)
+                errors.any(|it| it == *error).then_some(AppendFailure::Duplicate)
             }
             ErrorCode::InvalidArg => {
                 let is_it = |stream_id: &StreamId| {
                     let source = Source::stream(self.world, stream_id, Some(append.key));
                     match source
-                        .at(self.world, 0)
+                        .event_at(self.world, 0)
                         .filter(|_| source.end(self.world, &pending.floors) > 0)
                     {
                         Some(first) => {
                             let (expected, got) =
                                 (Uuid::from_u128(first.partition_key), append.key);
                             expected != got
-                                && *error == refused(&Refusal::OtherPartitionKey { expected, got })
+                                && *error
+                                    == refusal_reply(&Refusal::OtherPartitionKey { expected, got })
                         }
                         // The stream's partition key is unknown, because an uncommitted append may have created the
                         // stream. Accept any key mismatch error.
-                        None => shown(error).contains("partition key must be the same"),
+                        None => short_debug(error).contains("partition key must be the same"),
                     }
                 };
                 let written = append.events.iter().map(|it| &it.stream_id);
                 let mut streams = written.chain(checked_streams(&append.conditions));
-                streams.any(is_it).then_some(Failure::KeyMismatch)
+                streams.any(is_it).then_some(AppendFailure::KeyMismatch)
             }
-            ErrorCode::TryAgain | ErrorCode::ClusterDown => Some(Failure::Busy),
-            ErrorCode::MisConf | ErrorCode::WriteErr => Some(Failure::Unavailable),
-            ErrorCode::ReadErr => Some(Failure::Unreadable),
-            ErrorCode::Timeout => Some(Failure::Unknown),
+            ErrorCode::TryAgain | ErrorCode::ClusterDown => Some(AppendFailure::Busy),
+            ErrorCode::MisConf | ErrorCode::WriteErr => Some(AppendFailure::Unavailable),
+            ErrorCode::ReadErr => Some(AppendFailure::Unreadable),
+            ErrorCode::Timeout => Some(AppendFailure::Unknown),
             _ => None,
         })
     }
 
-    fn explain_version(
+    fn classify_conflict(
         &self,
-        pending: &Pending,
+        pending: &PendingRequest,
         append: &Append,
         error: &Value,
-    ) -> Option<Failure> {
+    ) -> Option<AppendFailure> {
         let current = CurrentVersion::from(number_after(error, "current stream version is "));
-        let (next, ceilings) = (current.next()?, log::ceilings(self.world));
+        let (next, ceilings) = (current.next()?, log::durable_ends(self.world));
         let is_it = |(nth, event): &(usize, &AppendEvent)| {
             let (expected, stream_id) = (event.expected_version, event.stream_id.clone());
             let source = Source::stream(self.world, &stream_id, Some(append.key));
@@ -442,7 +467,7 @@ impl Client<'_> {
             };
             !expected.is_met_by(current)
                 && *error
-                    == refused(&Refusal::WrongVersion {
+                    == refusal_reply(&Refusal::WrongVersion {
                         current,
                         expected,
                         partition_key: append.key,
@@ -453,20 +478,20 @@ impl Client<'_> {
                     .contains(&next)
         };
         let (_, event) = append.events.iter().enumerate().find(is_it)?;
-        Some(Failure::WrongVersion { stream: event.stream_id.as_str().to_owned(), next })
+        Some(AppendFailure::WrongVersion { stream: event.stream_id.as_str().to_owned(), next })
     }
 
     /// Returns the acceptable `DUPEVENT` errors for `sent` if its event id is already stored.
     fn duplicate_errors(&self, key: Uuid, sent: &AppendEvent, is_described: bool) -> Vec<Value> {
-        let ghost = self.world.ghost.borrow();
-        let Some(stored) = sent.event_id.and_then(|id| ghost.events().get(&id.as_u128())) else {
+        let disk_log = self.world.disk_log.borrow();
+        let Some(stored) = sent.event_id.and_then(|id| disk_log.events().get(&id.as_u128())) else {
             return Vec::new();
         };
         let fields = [
             ("partition key", stored.partition_key == key.as_u128()),
             ("stream id", stored.stream == sent.stream_id.as_bytes()),
             ("event name", stored.name == sent.event_name.as_bytes()),
-            ("timestamp", sent.timestamp_ms.is_none_or(|ms| ms == stored.timestamp_ns / MS)),
+            ("timestamp", sent.timestamp_ms.is_none_or(|ms| ms == stored.timestamp_ns / NS_PER_MS)),
             ("payload", stored.payload == sent.payload),
             ("metadata", stored.metadata == sent.metadata),
             // This role reuses event ids only in appends without tags, so the sent event has no tags.
@@ -482,6 +507,7 @@ impl Client<'_> {
             (self.may_read(&stored.stream) != Some(false)).then(|| Some(Box::new(first)));
         let (event_id, partition) = (Uuid::from_u128(stored.id), PartitionId(stored.partition));
         let all = described.into_iter().chain((!is_described).then_some(None));
-        all.map(|first| refused(&Refusal::DuplicateEvent { event_id, partition, first })).collect()
+        all.map(|first| refusal_reply(&Refusal::DuplicateEvent { event_id, partition, first }))
+            .collect()
     }
 }

@@ -13,36 +13,36 @@ use sierradb_protocol::{ParseError, Value};
 
 use super::appends::Append;
 use super::encoding;
-use super::log::{self, Bounds, Ends};
-use super::replies::{Dialect, Reply, ensure, shown};
+use super::log::{self, LogBounds, PartitionEnds};
+use super::replies::{Dialect, Reply, ensure, short_debug};
 use super::session::Session;
-use super::values::Samples;
-use crate::config::Trouble;
-use crate::oracle::removals::Floors;
-use crate::oracle::rights::Ticket;
-use crate::roles::seat::SETTLE_MS;
-use crate::roles::{Link, Role, Seat, table, words};
-use crate::violation::{Checked, Violation};
-use crate::workload::judge::World;
-use crate::workload::stage::{now_ms, sleep_ms};
+use super::values::ArgGenerator;
+use crate::config::FaultClass;
+use crate::oracle::acl::PendingAclCheck;
+use crate::oracle::removals::RemovalCounts;
+use crate::roles::actor_env::SETTLE_MS;
+use crate::roles::{ActorEnv, Link, Role, command_table, split_args};
+use crate::violation::{CheckResult, Violation};
+use crate::workload::checks::Oracle;
+use crate::workload::context::{now_ms, sleep_ms};
 
 /// The reply timeouts during faults and in a fault-free cluster, respectively.
-const PATIENCE_MS: (u64, u64) = (3_000, 15_000);
+const TIMEOUT_MS: (u64, u64) = (3_000, 15_000);
 
 /// A request whose reply has not been checked yet.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingRequest {
     pub(super) request: Vec<Bytes>,
     pub(super) command: Result<AnyCommand, ParseError>,
     pub(super) sent_ms: u64,
-    pub(super) floors: Ends,
+    pub(super) floors: PartitionEnds,
     /// For each bucket, the number of erasure and trim records that the reply must reflect.
-    pub(super) removals: Floors,
+    pub(super) removals: RemovalCounts,
     /// The append that the request performs, if any.
     pub(super) append: Option<Append>,
     /// The data for checking the reply against the user's ACL rules, if a user with restricted permissions sent the
     /// request.
-    pub(super) ticket: Option<Ticket>,
+    pub(super) ticket: Option<PendingAclCheck>,
     /// For `EACK`, the number of events that the subscription had delivered when the request was sent.
     pub(super) received: u64,
     pub(super) is_muted: bool,
@@ -52,12 +52,12 @@ pub(super) struct Pending {
 
 /// The simulated client that tests every command. It has at most one connection at a time.
 pub(super) struct Client<'a> {
-    pub(super) seat: &'a Seat,
-    pub(super) world: &'a World,
-    pub(super) samples: Samples<'a>,
+    pub(super) env: &'a ActorEnv,
+    pub(super) world: &'a Oracle,
+    pub(super) samples: ArgGenerator<'a>,
     pub(super) link: Option<Link>,
     pub(super) session: Session,
-    pub(super) pending: VecDeque<Pending>,
+    pub(super) pending: VecDeque<PendingRequest>,
     /// Requests that are not sent yet.
     pub(super) output: Vec<u8>,
     /// Earlier appends that are safe to retry.
@@ -74,11 +74,11 @@ pub(super) struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
-    pub(super) fn new(seat: &'a Seat) -> Self {
+    pub(super) fn new(env: &'a ActorEnv) -> Self {
         Self {
-            seat,
-            world: &seat.stage.world,
-            samples: Samples::new(seat),
+            env,
+            world: &env.ctx.world,
+            samples: ArgGenerator::new(env),
             link: None,
             session: Session::default(),
             pending: VecDeque::new(),
@@ -93,36 +93,36 @@ impl<'a> Client<'a> {
     }
 
     /// Connects and logs in, unless the client is already connected.
-    pub(super) async fn connect(&mut self, draw: &mut Prng) -> Checked {
+    pub(super) async fn connect(&mut self, rng: &mut Prng) -> CheckResult {
         if self.link.as_ref().is_some_and(Link::is_open) {
             return Ok(());
         }
-        self.hang_up()?;
-        let (stage, fleet) = (&self.seat.stage, self.seat.fleet());
-        let machine = self.machine.unwrap_or_else(|| fleet.member(draw.next_u64()));
-        let Some(mut link) = self.seat.dial(machine).await else { return Ok(()) };
-        if std::mem::replace(&mut self.era, stage.era()) != stage.era() {
+        self.disconnect()?;
+        let (ctx, fleet) = (&self.env.ctx, self.env.fleet());
+        let machine = self.machine.unwrap_or_else(|| fleet.member(rng.next_u64()));
+        let Some(mut link) = self.env.dial(machine).await else { return Ok(()) };
+        if std::mem::replace(&mut self.era, ctx.era()) != ctx.era() {
             (self.samples.database_id, self.samples.cursors) = (None, Vec::new());
             self.retries.clear();
         }
-        self.settings = self.seat.spec().server_settings();
+        self.settings = self.env.spec().server_settings();
         self.settings.extend(fleet.machine(machine).own_settings.borrow().clone());
         self.session = Session { dialect: self.default_dialect(), ..Session::default() };
         self.connections += 1;
-        let limited = draw.pick(&stage.rights.logins(machine)).cloned();
-        let limited = limited.filter(|_| draw.chance(1, 3));
+        let limited = rng.pick(&ctx.acl.logins(machine)).cloned();
+        let limited = limited.filter(|_| rng.chance(1, 3));
         // Send `AUTH`, or `PING` if no login is needed, and give up on any error, such as the server's client limit.
         // Login failures are checked in `roles::users`, not here.
-        let first = match limited.clone().or_else(|| stage.login.clone()) {
+        let first = match limited.clone().or_else(|| ctx.login.clone()) {
             Some((user, password)) => vec!["AUTH".into(), user.into(), password.into()],
-            None => words("PING"),
+            None => split_args("PING"),
         };
-        if !matches!(link.ask(first).await, Some(Value::Simple(_))) {
+        if !matches!(link.request(first).await, Some(Value::Simple(_))) {
             return Ok(());
         }
         (self.link, self.session.user) = (Some(link), limited.map(|(user, _)| user));
-        let hello = super::pick(draw, &["HELLO", "HELLO 2", "HELLO 3", "HELLO 3", "HELLO 3"]);
-        self.push(draw, words(hello));
+        let hello = super::pick(rng, &["HELLO", "HELLO 2", "HELLO 3", "HELLO 3", "HELLO 3"]);
+        self.queue_request(rng, split_args(hello));
         self.flush().await
     }
 
@@ -131,7 +131,7 @@ impl<'a> Client<'a> {
         self.settings.get(key)?.parse().ok()
     }
 
-    pub(super) fn is_on(&self, key: &str) -> bool {
+    pub(super) fn is_setting_on(&self, key: &str) -> bool {
         self.settings.get(key).is_some_and(|it| it == "true")
     }
 
@@ -143,20 +143,24 @@ impl<'a> Client<'a> {
     }
 
     /// Adds a request to the pipeline. For an append, the caller must set `append` on the returned entry.
-    pub(super) fn push(&mut self, draw: &mut Prng, request: Vec<Bytes>) -> Option<&mut Pending> {
-        let (stage, machine) = (&self.seat.stage, self.link.as_ref()?.machine);
-        table::record(&mut stage.sent.borrow_mut(), &request);
-        stage.count("drawn-requests");
-        encoding::write(draw, &request, &mut self.output);
+    pub(super) fn queue_request(
+        &mut self,
+        rng: &mut Prng,
+        request: Vec<Bytes>,
+    ) -> Option<&mut PendingRequest> {
+        let (ctx, machine) = (&self.env.ctx, self.link.as_ref()?.machine);
+        command_table::record_coverage(&mut ctx.sent.borrow_mut(), &request);
+        ctx.count("drawn-requests");
+        encoding::write(rng, &request, &mut self.output);
         let command = AnyCommand::from_args(&request);
         let user = self.session.user.as_ref().filter(|_| command.is_ok());
-        let pending = Pending {
-            ticket: user.map(|user| stage.rights.sent(stage, machine, user, &request)),
+        let pending = PendingRequest {
+            ticket: user.map(|user| ctx.acl.begin_request(ctx, machine, user, &request)),
             received: command.as_ref().map_or(0, |it| self.before_sending(it)),
             request,
             command,
             sent_ms: now_ms(),
-            floors: log::floors(self.world),
+            floors: log::observed_ends(self.world),
             removals: self.world.acknowledged_removals(),
             append: None,
             is_muted: false,
@@ -169,7 +173,7 @@ impl<'a> Client<'a> {
     /// Sends the pipeline without waiting for replies.
     pub(super) async fn send(&mut self) {
         let output = std::mem::take(&mut self.output);
-        let can_split = self.is_reliable() && output.len().is_multiple_of(8);
+        let can_split = self.is_close_detectable() && output.len().is_multiple_of(8);
         let Some(link) = self.link.as_mut().filter(|_| !output.is_empty()) else { return };
         let (first, second) = output.split_at(if can_split { output.len() / 2 } else { 0 });
         if !first.is_empty() {
@@ -180,11 +184,11 @@ impl<'a> Client<'a> {
     }
 
     /// Sends the pipelined requests and checks all their replies.
-    pub(super) async fn flush(&mut self) -> Checked {
+    pub(super) async fn flush(&mut self) -> CheckResult {
         self.send().await;
         loop {
             while let Some(muted) = self.pending.pop_front_if(|it| it.is_muted) {
-                self.abandon(muted.append)?;
+                self.record_unknown(muted.append)?;
             }
             if self.session.is_closing {
                 return self.expect_close(None).await;
@@ -201,38 +205,38 @@ impl<'a> Client<'a> {
         &mut self,
         what: &str,
         is_void: impl Fn(&Self) -> bool,
-    ) -> Checked<bool> {
-        let patience_ms = self.patience_ms();
+    ) -> CheckResult<bool> {
+        let patience_ms = self.timeout_ms();
         let Some(link) = &mut self.link else { return Ok(false) };
         if let Some(value) = link.next(patience_ms).await {
-            self.take(&value)?;
+            self.handle_value(&value)?;
             return Ok(self.link.is_some());
         }
         let is_open = link.is_open();
-        self.world.advance()?;
-        let is_excused = patience_ms < PATIENCE_MS.1
+        self.world.read_disks()?;
+        let is_excused = patience_ms < TIMEOUT_MS.1
             || (is_open && self.world.has_removals && is_void(self))
-            || !self.is_undisturbed()
+            || !self.is_fault_free()
             || (!is_open && self.may_be_killed());
         ensure(is_excused, if is_open { "silent" } else { "closed" }, || {
             let request = self.pending.front().map(|it| &it.request);
             format!(
                 "no {what} from a healthy server: {} {}",
-                shown(&request),
-                shown(&self.session.subscriptions)
+                short_debug(&request),
+                short_debug(&self.session.subscriptions)
             )
         })?;
-        self.hang_up().map(|()| false)
+        self.disconnect().map(|()| false)
     }
 
     /// Receives and checks subscription frames for `ms` milliseconds.
-    pub(super) async fn listen(&mut self, ms: u64) -> Checked {
+    pub(super) async fn receive_frames(&mut self, ms: u64) -> CheckResult {
         let until = now_ms() + ms;
         while now_ms() < until {
             match self.link.as_mut().filter(|it| it.is_open()) {
                 Some(link) => {
                     if let Some(value) = link.next(until - now_ms()).await {
-                        self.take(&value)?;
+                        self.handle_value(&value)?;
                     }
                 }
                 None => sleep_ms(until - now_ms()).await,
@@ -242,38 +246,38 @@ impl<'a> Client<'a> {
     }
 
     /// Checks that the server closes the connection, and sends no reply other than `last` before closing.
-    pub(super) async fn expect_close(&mut self, mut last: Option<Value>) -> Checked {
-        let patience_ms = self.patience_ms();
+    pub(super) async fn expect_close(&mut self, mut last: Option<Value>) -> CheckResult {
+        let patience_ms = self.timeout_ms();
         while let Some(link) = &mut self.link {
             let Some(value) = link.next(patience_ms).await else {
                 let is_done = !link.is_open() && (last.is_none() || self.may_be_killed());
-                ensure(is_done || !self.is_undisturbed(), "not-closed", || {
+                ensure(is_done || !self.is_fault_free(), "not-closed", || {
                     format!("the server has not closed the connection, or not sent {last:?}")
                 })?;
                 break;
             };
-            if !self.take_frame(&value)? {
+            if !self.handle_frame(&value)? {
                 let expected = last.take();
                 ensure(expected.as_ref() == Some(&value), "after-close", || {
                     format!(
                         "expected {expected:?} and the end of the connection, got {}",
-                        shown(&value)
+                        short_debug(&value)
                     )
                 })?;
             }
         }
-        self.hang_up()
+        self.disconnect()
     }
 
-    fn take(&mut self, value: &Value) -> Checked {
-        if self.take_frame(value)? {
+    fn handle_value(&mut self, value: &Value) -> CheckResult {
+        if self.handle_frame(value)? {
             return Ok(());
         }
-        let unasked = || Violation::new("commands", "unasked", shown(value));
+        let unasked = || Violation::new("commands", "unasked", short_debug(value));
         let mut pending = self.pending.pop_front().ok_or_else(unasked)?;
         let reply = Reply { value, dialect: self.session.dialect };
-        let judged = self.judge(&mut pending, reply);
-        let is_done = judged.map_err(|it| it.during(shown(&pending.request)))?;
+        let judged = self.check_next_reply(&mut pending, reply);
+        let is_done = judged.map_err(|it| it.with_context(short_debug(&pending.request)))?;
         if !is_done {
             self.pending.push_front(pending);
         }
@@ -281,66 +285,68 @@ impl<'a> Client<'a> {
     }
 
     /// Drops the connection. The outcome of its appends in flight is unknown.
-    pub(super) fn hang_up(&mut self) -> Checked {
+    pub(super) fn disconnect(&mut self) -> CheckResult {
         (self.link, self.output) = (None, Vec::new());
         self.session = Session::default();
-        std::mem::take(&mut self.pending).into_iter().try_for_each(|it| self.abandon(it.append))
+        std::mem::take(&mut self.pending)
+            .into_iter()
+            .try_for_each(|it| self.record_unknown(it.append))
     }
 
-    fn patience_ms(&self) -> u64 {
-        if self.is_undisturbed() { PATIENCE_MS.1 } else { PATIENCE_MS.0 }
+    fn timeout_ms(&self) -> u64 {
+        if self.is_fault_free() { TIMEOUT_MS.1 } else { TIMEOUT_MS.0 }
     }
 
     /// Returns whether the cluster has been free of faults since the connection was opened.
-    pub(super) fn is_undisturbed(&self) -> bool {
-        self.link.as_ref().is_some_and(|link| self.is_calm_since(link.since_ms))
+    pub(super) fn is_fault_free(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| self.is_healthy_since(link.since_ms))
     }
 
     /// Returns whether the fault phase had ended and the cluster had recovered by time `ms`, and the cluster has been
     /// healthy ever since.
-    pub(super) fn is_calm_since(&self, ms: u64) -> bool {
-        let since = self.seat.fleet().calm_since_ms();
-        ms >= self.seat.spec().settings.faults_ms
-            && !self.seat.may_lack_majority()
-            && self.era == self.seat.stage.era()
-            && self.seat.is_calm()
+    pub(super) fn is_healthy_since(&self, ms: u64) -> bool {
+        let since = self.env.fleet().stable_since_ms();
+        ms >= self.env.spec().settings.faults_ms
+            && !self.env.may_lack_majority()
+            && self.era == self.env.ctx.era()
+            && self.env.is_stable()
             && since.is_some_and(|since| since + SETTLE_MS <= ms)
     }
 
     /// Returns whether this connection may be closed by a fault, by `CLIENT KILL` or by a change of its user.
     pub(super) fn may_be_killed(&self) -> bool {
         let may_kill = |role: &Role| matches!(role, Role::Monitor(_) | Role::Users(_));
-        !self.is_undisturbed() || self.seat.spec().roles.iter().any(may_kill)
+        !self.is_fault_free() || self.env.spec().roles.iter().any(may_kill)
     }
 
     /// Returns whether the server is sure to notice when this connection closes. Otherwise the server could keep a
     /// partial request or an open transaction forever, because the simulated network has no keep-alive.
-    pub(super) fn is_reliable(&self) -> bool {
-        let spec = self.seat.spec();
+    pub(super) fn is_close_detectable(&self) -> bool {
+        let spec = self.env.spec();
         let actors = spec.clients.len() + spec.roles.len();
         let mut victims = spec.nemesis.iter().filter_map(|it| it.act.client());
-        self.is_undisturbed() || !victims.any(|it| usize::from(it) % actors == self.seat.number)
+        self.is_fault_free() || !victims.any(|it| usize::from(it) % actors == self.env.number)
     }
 
     pub(super) fn is_single_server(&self) -> bool {
-        self.link.as_ref().is_some_and(|link| self.seat.is_single(link.machine))
+        self.link.as_ref().is_some_and(|link| self.env.is_standalone(link.machine))
     }
 
     /// Returns the oldest and newest log states that the reply to `pending` may reflect.
-    pub(super) fn bounds(&self, pending: &Pending) -> Checked<Bounds> {
-        self.world.advance()?;
-        let mut ceilings = log::ceilings(self.world);
+    pub(super) fn log_bounds(&self, pending: &PendingRequest) -> CheckResult<LogBounds> {
+        self.world.read_disks()?;
+        let mut ceilings = log::durable_ends(self.world);
         let later =
             self.pending.iter().filter_map(|it| it.append.as_ref()?.first_stored(self.world));
         for seen in later {
             ceilings.entry(seen.partition).and_modify(|it| *it = seen.sequence.min(*it));
         }
         let is_complete = match self.world.trouble {
-            Trouble::Rot => false,
-            Trouble::Crashes if self.is_single_server() => true,
-            _ => self.is_calm_since(pending.sent_ms),
+            FaultClass::Rot => false,
+            FaultClass::Crashes if self.is_single_server() => true,
+            _ => self.is_healthy_since(pending.sent_ms),
         };
-        Ok(Bounds {
+        Ok(LogBounds {
             floors: pending.floors.clone(),
             removals: pending.removals.clone(),
             ceilings,

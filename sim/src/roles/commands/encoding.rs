@@ -20,18 +20,18 @@ pub(super) fn write_array(request: &[Bytes], to: &mut Vec<u8>) {
 }
 
 /// Writes a request in any of the forms that a server accepts, sometimes after an empty request.
-pub(super) fn write(draw: &mut Prng, request: &[Bytes], to: &mut Vec<u8>) {
-    if draw.chance(1, 30) {
-        to.extend(pick(draw, &["\r\n", "*0\r\n", "*-1\r\n", "\n"]).bytes());
+pub(super) fn write(rng: &mut Prng, request: &[Bytes], to: &mut Vec<u8>) {
+    if rng.chance(1, 30) {
+        to.extend(pick(rng, &["\r\n", "*0\r\n", "*-1\r\n", "\n"]).bytes());
     }
-    match draw.below(12) {
+    match rng.below(12) {
         0 if request.iter().map(|it| it.len() + 3).sum::<usize>() < INLINE_BYTES => {
             request.iter().for_each(|argument| write_inline(argument, to));
-            to.extend(pick(draw, &["\r\n", "\n"]).bytes());
+            to.extend(pick(rng, &["\r\n", "\n"]).bytes());
         }
         1 => {
             to.extend(format!("*{}\r\n", request.len()).bytes());
-            request.iter().for_each(|argument| write_typed(argument, to));
+            request.iter().for_each(|argument| write_simple_or_int(argument, to));
         }
         _ => write_array(request, to),
     }
@@ -47,7 +47,7 @@ fn is_plain(argument: &[u8]) -> bool {
     (1..100).contains(&argument.len()) && argument.iter().all(u8::is_ascii_alphanumeric)
 }
 
-fn write_typed(argument: &[u8], to: &mut Vec<u8>) {
+fn write_simple_or_int(argument: &[u8], to: &mut Vec<u8>) {
     if !is_plain(argument) {
         return write_bulk(argument, to);
     }
@@ -68,12 +68,12 @@ fn write_inline(argument: &[u8], to: &mut Vec<u8>) {
 
 /// Returns malformed input that makes the server close the connection, and the expected error reply, if any. `limit` is
 /// `network.max_request_bytes`.
-pub(super) fn garbage(draw: &mut Prng, limit: u64) -> (Vec<u8>, Option<Value>) {
+pub(super) fn malformed_input(rng: &mut Prng, limit: u64) -> (Vec<u8>, Option<Value>) {
     let length = limit + 1;
     let too_large = format!(
         "invalid bulk length: {length} bytes, but the request limit is {limit} (network.max_request_bytes). Store large data elsewhere and put a reference in the event"
     );
-    let (bytes, text) = match draw.below(30) {
+    let (bytes, text) = match rng.below(30) {
         0..4 => ("*1\r\n*1\r\n".to_owned(), "expected '$', got '*'"),
         4..7 => ("*1048577\r\n".to_owned(), "invalid multibulk length"),
         7..10 => ("*x\r\n".to_owned(), "invalid multibulk length"),
@@ -88,12 +88,12 @@ pub(super) fn garbage(draw: &mut Prng, limit: u64) -> (Vec<u8>, Option<Value>) {
 }
 
 /// Modifies `request` at random so that an argument is missing, repeated, superfluous or invalid.
-pub(super) fn garble(draw: &mut Prng, request: &mut Vec<Bytes>) {
-    let at = super::narrow(draw.below(request.len() as u64));
+pub(super) fn mutate_request(rng: &mut Prng, request: &mut Vec<Bytes>) {
+    let at = super::to_usize(rng.below(request.len() as u64));
     let long = "x".repeat(256);
     let words = ["", "-1", "x", "GET", "COUNT", "a\r\n+OK", "18446744073709551616", "\0", &long];
-    let word = Bytes::from(pick(draw, &words).to_owned());
-    match draw.below(4) {
+    let word = Bytes::from(pick(rng, &words).to_owned());
+    match rng.below(4) {
         0 if request.len() > 1 => drop(request.remove(at.max(1))),
         1 => request.extend_from_within(request.len().saturating_sub(2)..),
         2 => request.push(word),

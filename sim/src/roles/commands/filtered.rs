@@ -4,16 +4,16 @@
 use sierradb_protocol::command::{EAllFiltered, EReadFiltered, FilteredSources};
 use sierradb_protocol::{Cursor, PartitionId, Value};
 
-use super::client::{Client, Pending};
-use super::log::{self, Bounds, Source, Starts, data_bytes};
+use super::client::{Client, PendingRequest};
+use super::log::{self, LogBounds, Source, StartPositions, data_bytes};
 use super::replies::{Reply, ensure};
-use crate::history::Seen;
-use crate::oracle::filter::{Span, Wanted};
-use crate::violation::Checked;
+use crate::history::SeenEvent;
+use crate::oracle::filter::{ReadFilter, SequenceSpan};
+use crate::violation::CheckResult;
 
 /// The reply to a filtered read, with the count and byte limits of its request.
 struct FilteredReply {
-    events: Vec<Seen>,
+    events: Vec<SeenEvent>,
     next: Vec<u64>,
     has_more: bool,
     count: u64,
@@ -22,30 +22,30 @@ struct FilteredReply {
 }
 
 impl Client<'_> {
-    pub(super) fn judge_search(
+    pub(super) fn check_search(
         &self,
-        pending: &Pending,
+        pending: &PendingRequest,
         command: &EReadFiltered,
         reply: Reply<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let (starts, key) = match &command.sources {
             FilteredSources::Key { key, from } => {
                 let partition = PartitionId::of_key(key.uuid(), self.world.partitions).get();
                 (
-                    vec![(Source::partition(partition), from.map(log::clamped))],
+                    vec![(Source::partition(partition), from.map(log::clamp_position))],
                     Some(key.uuid().as_u128()),
                 )
             }
             FilteredSources::Partitions(it) => match log::partition_starts(self.world, it) {
                 Ok(starts) => (starts, None),
-                Err(error) => return reply.is_refusal(&error.into()),
+                Err(error) => return reply.require_refusal(&error.into()),
             },
         };
         let (wanted, bounds) =
-            (Wanted { filter: command.filter.clone(), key }, self.bounds(pending)?);
-        let (events, field) = reply.matches(self.world, &wanted)?;
-        let has_more = reply.read("has_more", Value::boolean)?;
-        let (next, ahead) = reply.pulled(&starts, field, Some(has_more))?;
+            (ReadFilter { filter: command.filter.clone(), key }, self.log_bounds(pending)?);
+        let (events, field) = reply.check_filtered_events(self.world, &wanted)?;
+        let has_more = reply.parse_field("has_more", Value::boolean)?;
+        let (next, ahead) = reply.parse_eread(&starts, field, Some(has_more))?;
         self.check_ahead(&starts, &ahead, &bounds)?;
         let found = FilteredReply {
             events,
@@ -53,7 +53,7 @@ impl Client<'_> {
             has_more,
             count: command.count(),
             bytes: command.bytes,
-            trimmed: reply.trimmed(),
+            trimmed: reply.trimmed_count(),
         };
         self.check_found(&wanted, &starts, &bounds, &found)?;
         self.check_waited(
@@ -63,18 +63,18 @@ impl Client<'_> {
         )
     }
 
-    pub(super) fn judge_search_all(
+    pub(super) fn check_search_all(
         &mut self,
-        pending: &Pending,
+        pending: &PendingRequest,
         command: &EAllFiltered,
         reply: Reply<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let (wanted, bounds) =
-            (Wanted { filter: command.filter.clone(), key: None }, self.bounds(pending)?);
+            (ReadFilter { filter: command.filter.clone(), key: None }, self.log_bounds(pending)?);
         let Some(starts) = self.cursor_starts(&command.all.cursor, &bounds, reply)? else {
             return Ok(());
         };
-        let (events, field) = reply.matches(self.world, &wanted)?;
+        let (events, field) = reply.check_filtered_events(self.world, &wanted)?;
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
         let found = FilteredReply {
             events,
@@ -82,7 +82,7 @@ impl Client<'_> {
             has_more,
             count: command.all.count(),
             bytes: command.bytes,
-            trimmed: reply.trimmed(),
+            trimmed: reply.trimmed_count(),
         };
         let spans = self.check_found(&wanted, &starts, &bounds, &found)?;
         if command.is_ordered {
@@ -95,13 +95,13 @@ impl Client<'_> {
     /// partition.
     fn check_found(
         &self,
-        wanted: &Wanted,
-        starts: &Starts,
-        bounds: &Bounds,
+        wanted: &ReadFilter,
+        starts: &StartPositions,
+        bounds: &LogBounds,
         found: &FilteredReply,
-    ) -> Checked<Vec<Span>> {
+    ) -> CheckResult<Vec<SequenceSpan>> {
         let FilteredReply { events, next, has_more, count, .. } = found;
-        let size = |it: &Seen| {
+        let size = |it: &SeenEvent| {
             data_bytes(it) - if wanted.filter.omits_payload { it.payload.len() as u64 } else { 0 }
         };
         let (bytes, max_bytes) = (
@@ -114,17 +114,19 @@ impl Client<'_> {
         })?;
         let (mut spans, mut passed) = (Vec::new(), (0, 0));
         for ((source, start), next) in starts.iter().zip(next.iter().copied()) {
-            let (least, most) = bounds.of(self.world, source);
+            let (least, most) = bounds.len_range(self.world, source);
             let first = events.iter().find_map(|it| source.position(it)).unwrap_or(next);
-            let span = Span { partition: source.partition, start: start.unwrap_or(first), next };
+            let span =
+                SequenceSpan { partition: source.partition, start: start.unwrap_or(first), next };
             let is_right = next <= most.max(start.unwrap_or(0))
                 && (start.is_some() || first >= least)
                 && (*has_more || next >= least);
             ensure(is_right, "page", || {
                 format!("{span:?} with has_more {has_more}, for {least} to {most} events")
             })?;
-            let ghost = self.world.ghost.borrow();
-            let (window, partition) = (ghost.removals.since(&bounds.removals), source.partition);
+            let disk_log = self.world.disk_log.borrow();
+            let (window, partition) =
+                (disk_log.removals.window_since(&bounds.removals), source.partition);
             events
                 .iter()
                 .filter(|it| it.partition == partition)

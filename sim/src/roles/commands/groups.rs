@@ -4,29 +4,29 @@ use sierradb_protocol::command::EGroup;
 use sierradb_protocol::reply::{GroupBatch, GroupInfo, ParkedStream, SeekPreview};
 use sierradb_protocol::{ErrorCode, Value};
 
-use super::client::{Client, Pending};
-use super::replies::{Reply, ensure, shown};
-use crate::config::Trouble;
-use crate::violation::Checked;
+use super::client::{Client, PendingRequest};
+use super::replies::{Reply, ensure, short_debug};
+use crate::config::FaultClass;
+use crate::violation::CheckResult;
 
 impl Client<'_> {
-    pub(super) fn judge_group(
+    pub(super) fn check_group(
         &self,
-        pending: &Pending,
+        pending: &PendingRequest,
         command: &EGroup,
         reply: Reply<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let value = reply.value;
         let is_right = match (command, value) {
-            (EGroup::Help, _) => return self.judge_unmodelled(pending, reply),
-            _ if self.is_excused(pending, reply)? => true,
+            (EGroup::Help, _) => return self.check_unmodelled(pending, reply),
+            _ if self.is_error_excused(pending, reply)? => true,
             (_, Value::Error { code, text }) => self.may_refuse(pending, command, *code, text),
             (EGroup::List, Value::Array(names)) => {
                 names.iter().map(|it| it.text().ok()).is_sorted()
-                    && (names.is_empty() || self.seat.spec().has_groups())
+                    && (names.is_empty() || self.env.spec().has_groups())
             }
             (EGroup::Delete(_), Value::Integer(0)) => true,
-            _ if !self.seat.spec().has_groups() => false,
+            _ if !self.env.spec().has_groups() => false,
             (EGroup::Seek(seek), _) if seek.is_dry_run => SeekPreview::read(value).is_ok(),
             (
                 EGroup::Create(_) | EGroup::Update(_) | EGroup::Seek(_) | EGroup::Resume(_),
@@ -48,23 +48,34 @@ impl Client<'_> {
             // Commands that take a delivery number must fail, because this role never generates a valid one.
             _ => false,
         };
-        ensure(is_right, "group", || shown(value))
+        ensure(is_right, "group", || short_debug(value))
     }
 
     /// Returns whether an injected fault can explain this error from a command that writes an internal log record.
-    pub(super) fn may_fail_to_write(&self, pending: &Pending, code: ErrorCode, text: &str) -> bool {
-        let is_calm = self.is_calm_since(pending.sent_ms);
+    pub(super) fn may_fail_to_write(
+        &self,
+        pending: &PendingRequest,
+        code: ErrorCode,
+        text: &str,
+    ) -> bool {
+        let is_calm = self.is_healthy_since(pending.sent_ms);
         match code {
-            ErrorCode::TryAgain => self.seat.may_be_unconfirmed(text),
+            ErrorCode::TryAgain => self.env.is_flag_error_excused(text),
             ErrorCode::Timeout => !is_calm,
             ErrorCode::MisConf | ErrorCode::WriteErr => {
-                !is_calm && self.world.trouble != Trouble::Crashes
+                !is_calm && self.world.trouble != FaultClass::Crashes
             }
             _ => false,
         }
     }
 
-    fn may_refuse(&self, pending: &Pending, command: &EGroup, code: ErrorCode, text: &str) -> bool {
+    fn may_refuse(
+        &self,
+        pending: &PendingRequest,
+        command: &EGroup,
+        code: ErrorCode,
+        text: &str,
+    ) -> bool {
         match code {
             ErrorCode::NotFound => {
                 !matches!(command, EGroup::Create(_) | EGroup::Delete(_) | EGroup::List)

@@ -5,12 +5,12 @@ use bytes::Bytes;
 use sierradb_protocol::command::{EAll, ERead, EStreams, ReadSources};
 use sierradb_protocol::{Cursor, CursorFault, ErrorCode, Refusal, Value};
 
-use super::client::{Client, Pending};
-use super::log::{self, Bounds, Source, Starts, data_bytes};
-use super::replies::{Reply, bulk, ensure, map, number_after, shown, simple, uuid};
-use crate::history::Seen;
-use crate::violation::Checked;
-use crate::workload::stage::now_ms;
+use super::client::{Client, PendingRequest};
+use super::log::{self, LogBounds, Source, StartPositions, data_bytes};
+use super::replies::{Reply, bulk, ensure, map, number_after, short_debug, simple_string, uuid};
+use crate::history::SeenEvent;
+use crate::violation::CheckResult;
+use crate::workload::context::now_ms;
 
 /// The longest time for which a read blocks if its position is beyond the end of the log.
 const AHEAD_WAIT_MS: u64 = 1_000;
@@ -21,14 +21,14 @@ const MARKER_BYTES: u64 = 4;
 impl Client<'_> {
     /// Checks that a page ending at `next` respects the count and byte limits. Returns whether one more event might
     /// have exceeded a limit.
-    fn is_full(
+    fn is_page_full(
         &self,
-        starts: &Starts,
+        starts: &StartPositions,
         next: &[u64],
-        events: &[Seen],
+        events: &[SeenEvent],
         count: u64,
         max_bytes: u64,
-    ) -> Checked<bool> {
+    ) -> CheckResult<bool> {
         let (len, bytes) = (events.len() as u64, events.iter().map(data_bytes).sum::<u64>());
         ensure(len <= count && (len <= 1 || bytes <= max_bytes), "page-size", || {
             format!("got {len} events with {bytes} bytes; the limits are {count} and {max_bytes}")
@@ -36,18 +36,19 @@ impl Client<'_> {
         // Include the `erased` flags in the reply size. Then look for a following event that would not have fitted,
         // skipping over events that may be trimmed.
         let bytes = bytes + MARKER_BYTES * (events.iter().filter(|it| it.is_erased).count() as u64);
-        let ghost = self.world.ghost.borrow();
-        let window = ghost.removals.window();
+        let disk_log = self.world.disk_log.borrow();
+        let window = disk_log.removals.window();
         let mut following = starts.iter().zip(next).flat_map(|((source, _), next)| {
             let last = if source.stream.is_none() {
-                window.pass(source.partition, *next, u64::MAX)
+                window.skip_trimmed(source.partition, *next, u64::MAX)
             } else {
                 *next
             };
-            (*next..=last).filter_map(|it| source.at(self.world, it))
+            (*next..=last).filter_map(|it| source.event_at(self.world, it))
         });
-        let size =
-            |it: &Seen| data_bytes(it) + MARKER_BYTES * u64::from(window.may_blank(it.position()));
+        let size = |it: &SeenEvent| {
+            data_bytes(it) + MARKER_BYTES * u64::from(window.may_be_erased(it.position()))
+        };
         Ok(len == count || (len > 0 && following.any(|it| bytes + size(&it) > max_bytes)))
     }
 
@@ -55,21 +56,21 @@ impl Client<'_> {
     /// whether every source was read up to the end that clients had already observed.
     fn check_progress(
         &self,
-        starts: &Starts,
+        starts: &StartPositions,
         next: &[u64],
-        events: &[Seen],
+        events: &[SeenEvent],
         trimmed: u64,
-        bounds: &Bounds,
-    ) -> Checked<bool> {
+        bounds: &LogBounds,
+    ) -> CheckResult<bool> {
         let (mut total, mut has_all, mut passed, mut unknown) = (0, true, 0, 0);
         for ((source, start), next) in starts.iter().zip(next) {
-            let (least, most) = bounds.of(self.world, source);
+            let (least, most) = bounds.len_range(self.world, source);
             let found: Vec<_> = events.iter().filter_map(|it| source.position(it)).collect();
             let first = next.saturating_sub(found.len() as u64);
             let is_right = if source.has_removals(self.world) {
                 let first = start.unwrap_or(found.first().copied().unwrap_or(*next));
-                let ghost = &self.world.ghost.borrow();
-                let read = bounds.read(ghost, source);
+                let disk_log = &self.world.disk_log.borrow();
+                let read = bounds.read_checker(disk_log, source);
                 passed += read.check_span(
                     first..*next,
                     events.iter().filter(|it| it.partition == source.partition),
@@ -91,7 +92,7 @@ impl Client<'_> {
             ensure(is_right, "page", || {
                 format!(
                     "{source:?} from {start:?}, with {least} to {most} events: got {} and the position {next}",
-                    shown(&found)
+                    short_debug(&found)
                 )
             })?;
             total += found.len();
@@ -110,18 +111,18 @@ impl Client<'_> {
     /// end.
     pub(super) fn check_ahead(
         &self,
-        starts: &Starts,
+        starts: &StartPositions,
         ahead: &[(Bytes, u64)],
-        bounds: &Bounds,
-    ) -> Checked {
+        bounds: &LogBounds,
+    ) -> CheckResult {
         let is_true = |(name, end): &(Bytes, u64)| {
             starts.iter().any(|(source, start)| {
-                let (least, most) = bounds.of(self.world, source);
+                let (least, most) = bounds.len_range(self.world, source);
                 source.name() == name && Some(*end) < *start && (least..=most).contains(end)
             })
         };
         let is_missing = |(source, start): &(Source, Option<u64>)| {
-            *start > Some(bounds.of(self.world, source).1)
+            *start > Some(bounds.len_range(self.world, source).1)
                 && !ahead.iter().any(|it| it.0 == source.name())
         };
         let is_right =
@@ -129,23 +130,25 @@ impl Client<'_> {
         ensure(is_right, "ahead", || format!("got {ahead:?} for {starts:?} within {bounds:?}"))
     }
 
-    pub(super) fn judge_pull(
+    pub(super) fn check_eread(
         &self,
-        pending: &Pending,
+        pending: &PendingRequest,
         command: &ERead,
         reply: Reply<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let starts = match &command.sources {
             ReadSources::Streams(it) => log::stream_starts(self.world, it),
             ReadSources::Partitions(it) => match log::partition_starts(self.world, it) {
                 Ok(starts) => starts,
-                Err(error) => return reply.is_refusal(&error.into()),
+                Err(error) => return reply.require_refusal(&error.into()),
             },
         };
-        let ((events, field), bounds) = (reply.events(self.world)?, self.bounds(pending)?);
-        let (next, ahead) = reply.pulled(&starts, field, None)?;
-        let has_all = self.check_progress(&starts, &next, &events, reply.trimmed(), &bounds)?;
-        let is_full = self.is_full(
+        let ((events, field), bounds) =
+            (reply.check_events(self.world)?, self.log_bounds(pending)?);
+        let (next, ahead) = reply.parse_eread(&starts, field, None)?;
+        let has_all =
+            self.check_progress(&starts, &next, &events, reply.trimmed_count(), &bounds)?;
+        let is_full = self.is_page_full(
             &starts,
             &next,
             &events,
@@ -164,18 +167,18 @@ impl Client<'_> {
     /// Checks that a read with an empty reply has waited for `block_ms`.
     pub(super) fn check_waited(
         &self,
-        pending: &Pending,
+        pending: &PendingRequest,
         block_ms: Option<u64>,
         is_ahead: bool,
-    ) -> Checked {
+    ) -> CheckResult {
         let Some(block_ms) = block_ms else { return Ok(()) };
         let block_ms = if block_ms == 0 { u64::MAX } else { block_ms };
         let due_ms = if is_ahead { block_ms.min(AHEAD_WAIT_MS) } else { block_ms };
         let waited_ms = now_ms() - pending.sent_ms;
         // Allow slack for clock ticks and drift. During faults, also accept an early reply, which a server sends when
         // it shuts down.
-        let slack_ms = 2 * self.seat.spec().settings.tick_ms + 2;
-        ensure(waited_ms + slack_ms >= due_ms || !self.is_undisturbed(), "block", || {
+        let slack_ms = 2 * self.env.spec().settings.tick_ms + 2;
+        ensure(waited_ms + slack_ms >= due_ms || !self.is_fault_free(), "block", || {
             format!("the reply is empty after {waited_ms} of {due_ms} ms")
         })
     }
@@ -185,9 +188,9 @@ impl Client<'_> {
     pub(super) fn cursor_starts(
         &self,
         cursor: &Cursor,
-        bounds: &Bounds,
+        bounds: &LogBounds,
         reply: Reply<'_>,
-    ) -> Checked<Option<Starts>> {
+    ) -> CheckResult<Option<StartPositions>> {
         let (count, id) = (self.world.partitions, self.samples.database_id.unwrap_or_default());
         let next = match cursor.positions(id, count) {
             Ok(next) => next.iter().copied().chain(std::iter::repeat(0)),
@@ -197,10 +200,11 @@ impl Client<'_> {
                     CursorFault::Database => Refusal::ForeignCursor,
                     CursorFault::Changed => Refusal::ChangedCursor,
                 };
-                return reply.is_refusal(&refusal).map(|()| None);
+                return reply.require_refusal(&refusal).map(|()| None);
             }
         };
-        let starts: Starts = (0..count).map(Source::partition).zip(next.map(Some)).collect();
+        let starts: StartPositions =
+            (0..count).map(Source::partition).zip(next.map(Some)).collect();
         let marked =
             ["of partition ", "at sequence ", "has only "].map(|it| number_after(reply.value, it));
         let [Some(partition), Some(next), Some(end)] = marked else {
@@ -212,7 +216,7 @@ impl Client<'_> {
             .filter(|it| it.0.name() == partition && it.1 == Some(next))
             .collect();
         self.check_ahead(&named, &[(partition.clone().into(), end)], bounds)?;
-        reply.is_refusal(&Refusal::CursorAhead { partition, next, end }).map(|()| None)
+        reply.require_refusal(&Refusal::CursorAhead { partition, next, end }).map(|()| None)
     }
 
     /// Checks the format of an `EALL` or `ESTREAMS` reply. `items` builds the expected list of events or streams.
@@ -221,39 +225,47 @@ impl Client<'_> {
         &mut self,
         reply: Reply<'_>,
         items: impl FnOnce(&Self, &[u64]) -> (&'static str, Value),
-    ) -> Checked<(Cursor, bool)> {
-        let (text, has_more) =
-            (reply.read("cursor", Value::text)?, reply.read("has_more", Value::boolean)?);
-        let cursor = Cursor::from_word(text.as_bytes()).ok_or_else(|| reply.malformed())?;
+    ) -> CheckResult<(Cursor, bool)> {
+        let (text, has_more) = (
+            reply.parse_field("cursor", Value::text)?,
+            reply.parse_field("has_more", Value::boolean)?,
+        );
+        let cursor = Cursor::from_word(text.as_bytes()).ok_or_else(|| reply.format_violation())?;
         let id = self.samples.database_id.unwrap_or_default();
-        let next =
-            cursor.positions(id, self.world.partitions).map_err(|_| reply.malformed())?.to_vec();
+        let next = cursor
+            .positions(id, self.world.partitions)
+            .map_err(|_| reply.format_violation())?
+            .to_vec();
         let sealed = Cursor::sealed(cursor.turn, next.clone(), id).to_string();
-        let head = [("cursor", simple(&sealed)), ("has_more", Value::Boolean(has_more))];
+        let head = [("cursor", simple_string(&sealed)), ("has_more", Value::Boolean(has_more))];
         let fields = head.into_iter().chain([items(self, &next)]).chain(reply.trimmed_entry());
-        reply.is("page", map(fields))?;
+        reply.require("page", map(fields))?;
         let turn = cursor.turn;
         self.samples.cursors = vec![cursor];
         Ok((Cursor { turn, next }, has_more))
     }
 
     /// Checks a reply to `EALL`. Returns its events and next positions, which are empty if the cursor was refused.
-    pub(super) fn judge_all(
+    pub(super) fn check_eall(
         &mut self,
-        pending: &Pending,
+        pending: &PendingRequest,
         command: &EAll,
         reply: Reply<'_>,
-    ) -> Checked<(Vec<Seen>, Vec<u64>)> {
-        let bounds = self.bounds(pending)?;
+    ) -> CheckResult<(Vec<SeenEvent>, Vec<u64>)> {
+        let bounds = self.log_bounds(pending)?;
         let Some(starts) = self.cursor_starts(&command.cursor, &bounds, reply)? else {
             return Ok(Default::default());
         };
-        let (events, field) = reply.events(self.world)?;
+        let (events, field) = reply.check_events(self.world)?;
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
-        let has_all = self.check_progress(&starts, &next, &events, reply.trimmed(), &bounds)?;
-        let is_full = self.is_full(&starts, &next, &events, command.count(), self.reply_limit())?;
-        let has_rest =
-            starts.iter().zip(&next).any(|(it, next)| *next < bounds.of(self.world, &it.0).1);
+        let has_all =
+            self.check_progress(&starts, &next, &events, reply.trimmed_count(), &bounds)?;
+        let is_full =
+            self.is_page_full(&starts, &next, &events, command.count(), self.reply_limit())?;
+        let has_rest = starts
+            .iter()
+            .zip(&next)
+            .any(|(it, next)| *next < bounds.len_range(self.world, &it.0).1);
         let is_right = match has_more {
             true => !bounds.is_complete || (has_rest && (is_full || has_all)),
             false => has_all,
@@ -266,26 +278,30 @@ impl Client<'_> {
 
     /// Returns whether a fault explains the rejection of an ordered read. Ordered reads depend on every bucket's disk,
     /// and the first ordered read also needs every node to be reachable.
-    pub(super) fn is_unordered(&self, pending: &Pending, reply: Reply<'_>) -> bool {
+    pub(super) fn is_order_error_excused(
+        &self,
+        pending: &PendingRequest,
+        reply: Reply<'_>,
+    ) -> bool {
         let Value::Error { code: ErrorCode::TryAgain, text } = reply.value else { return false };
-        self.seat.may_be_unconfirmed(text)
-            || (text.contains("order is not final") && !self.is_calm_since(pending.sent_ms))
+        self.env.is_flag_error_excused(text)
+            || (text.contains("order is not final") && !self.is_healthy_since(pending.sent_ms))
     }
 
-    pub(super) fn judge_streams(
+    pub(super) fn check_estreams(
         &mut self,
-        pending: &Pending,
+        pending: &PendingRequest,
         command: &EStreams,
         reply: Reply<'_>,
-    ) -> Checked {
-        let bounds = self.bounds(pending)?;
+    ) -> CheckResult {
+        let bounds = self.log_bounds(pending)?;
         let Some(starts) = self.cursor_starts(&command.cursor, &bounds, reply)? else {
             return Ok(());
         };
         let prefix = command.prefix.clone().unwrap_or_default();
         let (cursor, has_more) = self.read_page(reply, |client, next| {
             let passed = starts.iter().zip(next).flat_map(|((source, start), next)| {
-                (start.unwrap_or(0)..*next).map_while(|it| source.at(client.world, it))
+                (start.unwrap_or(0)..*next).map_while(|it| source.event_at(client.world, it))
             });
             let listed = passed.filter(|it| it.version == 0 && it.stream.starts_with(&prefix));
             let listed = listed.map(|it| {
@@ -293,10 +309,10 @@ impl Client<'_> {
             });
             ("streams", Value::Array(listed.collect()))
         })?;
-        let len = reply.read("streams", Value::items)?.len() as u64;
+        let len = reply.parse_field("streams", Value::items)?.len() as u64;
         let finished = command.cursor.turn..if has_more { cursor.turn } else { u16::MAX };
         let is_placed = |((source, start), next): (&(Source, Option<u64>), &u64)| {
-            let ((least, most), start) = (bounds.of(self.world, source), start.unwrap_or(0));
+            let ((least, most), start) = (bounds.len_range(self.world, source), start.unwrap_or(0));
             (start..=most.max(start)).contains(next)
                 && (*next >= least || !finished.contains(&source.partition))
         };

@@ -5,14 +5,14 @@ use sierradb_protocol::command::{Command, EScan, EScanFields, MEMORY_SAMPLES, Me
 use sierradb_protocol::reply::read_position;
 use sierradb_protocol::{EventField, FieldList, PartitionSelector, Range, Value};
 
-use super::client::{Client, Pending};
-use super::log::{Bounds, MS, Source, data_bytes};
-use super::replies::{Reply, bulk, check_event, ensure, event_row, map, number, shown, uuid};
-use crate::history::Seen;
-use crate::oracle::filter::Wanted;
-use crate::oracle::times::Searched;
-use crate::oracle::trimmed::Scanned;
-use crate::violation::{Checked, Violation};
+use super::client::{Client, PendingRequest};
+use super::log::{LogBounds, NS_PER_MS, Source, data_bytes};
+use super::replies::{Reply, bulk, check_event, ensure, event_row, map, number, short_debug, uuid};
+use crate::history::SeenEvent;
+use crate::oracle::filter::ReadFilter;
+use crate::oracle::times::SeekTarget;
+use crate::oracle::trimmed::ScanSummary;
+use crate::violation::{CheckResult, Violation};
 
 /// The parameters of a scan.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +25,7 @@ struct Scan {
 }
 
 impl Scan {
-    fn of_stream(scan: &EScan, fields: Option<FieldList>) -> Self {
+    fn from_escan(scan: &EScan, fields: Option<FieldList>) -> Self {
         Self { range: scan.range, is_reversed: scan.is_reversed, count: scan.count(), fields }
     }
 }
@@ -34,26 +34,26 @@ impl Client<'_> {
     /// Whether the user could read a stream throughout the connection. `None` if that is unknown.
     pub(super) fn may_read(&self, stream: &[u8]) -> Option<bool> {
         let (Some(user), Some(link)) = (&self.session.user, &self.link) else { return Some(true) };
-        self.seat.stage.rights.may_read(link.machine, user, stream, link.since_ms)
+        self.env.ctx.acl.may_read(link.machine, user, stream, link.since_ms)
     }
 
     pub(super) fn reply_limit(&self) -> u64 {
         self.setting("network.reply_max_bytes").unwrap_or(u64::MAX)
     }
 
-    pub(super) fn judge_read(
+    pub(super) fn check_read(
         &self,
-        pending: &Pending,
+        pending: &PendingRequest,
         command: &Command,
         reply: Reply<'_>,
-    ) -> Checked {
-        let (world, bounds) = (self.world, &self.bounds(pending)?);
+    ) -> CheckResult {
+        let (world, bounds) = (self.world, &self.log_bounds(pending)?);
         let stream = |id, key| Ok(Source::stream(world, id, key));
         let partition = |it: PartitionSelector| {
             it.resolve(world.partitions).map(|it| Source::partition(it.get()))
         };
         let source = match command {
-            Command::EGet(it) => return self.judge_get(it.event_id.as_u128(), bounds, reply),
+            Command::EGet(it) => return self.check_get(it.event_id.as_u128(), bounds, reply),
             Command::EScan(it) => stream(&it.stream_id, it.partition_key),
             Command::ESVer(it) => stream(&it.stream_id, it.partition_key),
             Command::ESInfo(it) => stream(&it.stream_id, it.partition_key),
@@ -66,23 +66,23 @@ impl Client<'_> {
         };
         let source = &match source {
             Ok(source) => source,
-            Err(error) => return reply.is_refusal(&error.into()),
+            Err(error) => return reply.require_refusal(&error.into()),
         };
         let scan = match command {
             Command::EPSeek(it) if source.has_removals(world) || self.session.user.is_some() => {
                 let (found, floor) = (
-                    read_position(reply.value).map_err(|_| reply.malformed())?,
-                    bounds.of(world, source).0,
+                    read_position(reply.value).map_err(|_| reply.format_violation())?,
+                    bounds.len_range(world, source).0,
                 );
-                return world.sought(
-                    &Searched::Partition(source.partition),
+                return world.check_seek(
+                    &SeekTarget::Partition(source.partition),
                     it.timestamp_ms,
                     floor,
                     found,
                     |stream| self.may_read(stream),
                 );
             }
-            Command::EScan(it) => Scan::of_stream(it, None),
+            Command::EScan(it) => Scan::from_escan(it, None),
             Command::EPScan(it) => Scan {
                 range: it.range,
                 is_reversed: it.is_reversed,
@@ -90,42 +90,44 @@ impl Client<'_> {
                 fields: None,
             },
             _ => {
-                let (least, most) = bounds.of(world, source);
-                let is_right = |end| reply.is("", self.expected(command, source, end)).is_ok();
+                let (least, most) = bounds.len_range(world, source);
+                let is_right =
+                    |end| reply.require("", self.expected_reply(command, source, end)).is_ok();
                 if is_right(most) || (least..most).any(is_right) {
                     return Ok(());
                 }
-                return reply.is("read", self.expected(command, source, most));
+                return reply.require("read", self.expected_reply(command, source, most));
             }
         };
-        self.judge_scan(source, scan, bounds, reply)
+        self.check_scan(source, scan, bounds, reply)
     }
 
     /// Checks the reply to `ESCAN … FIELDS`.
-    pub(super) fn judge_rows(
+    pub(super) fn check_rows(
         &self,
-        pending: &Pending,
+        pending: &PendingRequest,
         command: &EScanFields,
         reply: Reply<'_>,
-    ) -> Checked {
-        let bounds = self.bounds(pending)?;
+    ) -> CheckResult {
+        let bounds = self.log_bounds(pending)?;
         let source =
             Source::stream(self.world, &command.scan.stream_id, command.scan.partition_key);
-        let scan = Scan::of_stream(&command.scan, Some(command.fields));
-        self.judge_scan(&source, scan, &bounds, reply)
+        let scan = Scan::from_escan(&command.scan, Some(command.fields));
+        self.check_scan(&source, scan, &bounds, reply)
     }
 
     /// Returns the expected reply to a read that returns no events, such as `ESVER` or `ESINFO`, assuming that `source`
     /// has `end` events.
-    fn expected(&self, command: &Command, source: &Source, end: u64) -> Value {
-        let at = |position| source.at(self.world, position);
-        let seek = |ms| (0..end).find(|it| at(*it).is_some_and(|it| it.timestamp_ns / MS >= ms));
+    fn expected_reply(&self, command: &Command, source: &Source, end: u64) -> Value {
+        let at = |position| source.event_at(self.world, position);
+        let seek =
+            |ms| (0..end).find(|it| at(*it).is_some_and(|it| it.timestamp_ns / NS_PER_MS >= ms));
         let Some(last) = end.checked_sub(1) else { return Value::Null };
         let value = match command {
             Command::ESeek(it) => seek(it.timestamp_ms).map(number),
             Command::EPSeek(it) => seek(it.timestamp_ms).map(number),
             Command::ESInfo(_) => {
-                at(0).zip(at(last)).map(|(first, last)| description(&first, &last))
+                at(0).zip(at(last)).map(|(first, last)| expected_stream_info(&first, &last))
             }
             Command::Memory(Memory::Usage { samples, .. }) => {
                 let samples = match samples.unwrap_or(MEMORY_SAMPLES) {
@@ -141,70 +143,72 @@ impl Client<'_> {
         value.unwrap_or(Value::Null)
     }
 
-    fn judge_get(&self, id: u128, bounds: &Bounds, reply: Reply<'_>) -> Checked {
+    fn check_get(&self, id: u128, bounds: &LogBounds, reply: Reply<'_>) -> CheckResult {
         if *reply.value != Value::Null {
-            let seen = reply.event(self.world, &Wanted::default())?;
-            self.world.ghost.borrow().removals.since(&bounds.removals).check(&seen)?;
+            let seen = reply.check_event(self.world, &ReadFilter::default())?;
+            self.world.disk_log.borrow().removals.window_since(&bounds.removals).check(&seen)?;
             let is_right = seen.id == id && self.may_read(&seen.stream) != Some(false);
-            return ensure(is_right, "get", || format!("got {}", shown(&seen)));
+            return ensure(is_right, "get", || format!("got {}", short_debug(&seen)));
         }
-        let stored = self.world.ghost.borrow().events().get(&id).cloned();
-        let is_due = |it: &Seen| {
+        let stored = self.world.disk_log.borrow().events().get(&id).cloned();
+        let is_due = |it: &SeenEvent| {
             bounds.floors.get(&it.partition).is_some_and(|floor| it.sequence < *floor)
                 && self.may_read(&it.stream) == Some(true)
                 && !self
                     .world
-                    .ghost
+                    .disk_log
                     .borrow()
                     .removals
-                    .since(&bounds.removals)
+                    .window_since(&bounds.removals)
                     .may_hide(it.position())
         };
         ensure(!stored.as_ref().is_some_and(is_due), "get", || {
-            format!("got null for {}", shown(&stored))
+            format!("got null for {}", short_debug(&stored))
         })
     }
 
-    fn judge_scan(
+    fn check_scan(
         &self,
         source: &Source,
         scan: Scan,
-        bounds: &Bounds,
+        bounds: &LogBounds,
         reply: Reply<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let (events, field) = match scan.fields {
             Some(fields) => self.events_of_rows(source, scan, fields, bounds, reply)?,
-            None => reply.events(self.world)?,
+            None => reply.check_events(self.world)?,
         };
-        let has_more = reply.read("has_more", Value::boolean)?;
+        let has_more = reply.parse_field("has_more", Value::boolean)?;
         let ahead = reply.field("ahead").and_then(|it| it.number::<u64>().ok());
         let fields = [("has_more", Value::Boolean(has_more)), ("events", field)];
         let fields = fields.into_iter().chain(reply.trimmed_entry());
-        reply.is("scan", map(fields.chain(ahead.map(|it| ("ahead", number(it))))))?;
+        reply.require("scan", map(fields.chain(ahead.map(|it| ("ahead", number(it))))))?;
         let found =
             (events.iter().map(|it| source.position(it).unwrap_or(u64::MAX)).collect(), has_more);
-        let (least, most) = bounds.of(self.world, source);
-        let is_right = |end| self.page(source, scan, end, events.len(), has_more) == found;
+        let (least, most) = bounds.len_range(self.world, source);
+        let is_right = |end| self.expected_page(source, scan, end, events.len(), has_more) == found;
         let is_right = if source.has_removals(self.world) {
             let (range, is_reversed) =
                 (scan.range.first()..scan.range.last().saturating_add(1), scan.is_reversed);
-            let scanned = Scanned {
+            let scanned = ScanSummary {
                 range,
                 is_reversed,
                 ends: (least, most),
                 has_more,
-                trimmed: reply.trimmed(),
+                trimmed: reply.trimmed_count(),
             };
             let ascending: Vec<_> =
                 if is_reversed { events.iter().rev().cloned().collect() } else { events.clone() };
-            let ghost = &self.world.ghost.borrow();
-            bounds.read(ghost, source).check_scan(&scanned, &ascending)?;
+            let disk_log = &self.world.disk_log.borrow();
+            bounds.read_checker(disk_log, source).check_scan(&scanned, &ascending)?;
             events.len() as u64 <= scan.count
                 && (!events.is_empty() || !has_more || scan.count == 0)
         } else {
-            reply.trimmed() == 0 && (is_right(most) || (least..most).any(is_right))
+            reply.trimmed_count() == 0 && (is_right(most) || (least..most).any(is_right))
         };
-        ensure(is_right, "scan", || format!("got {} of {least} to {most} events", shown(&found)))?;
+        ensure(is_right, "scan", || {
+            format!("got {} of {least} to {most} events", short_debug(&found))
+        })?;
         let (start, is_empty) = (scan.range.first(), scan.range.is_empty());
         let is_right = match ahead {
             Some(end) => (least..=most).contains(&end) && end < start && !is_empty,
@@ -223,25 +227,27 @@ impl Client<'_> {
         source: &Source,
         scan: Scan,
         fields: FieldList,
-        bounds: &Bounds,
+        bounds: &LogBounds,
         reply: Reply<'_>,
-    ) -> Checked<(Vec<Seen>, Value)> {
-        let rows = reply.read("events", Value::items)?;
-        let has_more = reply.read("has_more", Value::boolean)?;
+    ) -> CheckResult<(Vec<SeenEvent>, Value)> {
+        let rows = reply.parse_field("events", Value::items)?;
+        let has_more = reply.parse_field("has_more", Value::boolean)?;
         let event = |(position, row): (u64, &Value)| {
-            event_of_row(source.at(self.world, position)?, row, fields)
+            event_of_row(source.event_at(self.world, position)?, row, fields)
         };
-        let events_until = |end: u64| -> Option<Vec<Seen>> {
-            let (positions, is_cut) = self.page(source, scan, end, rows.len(), has_more);
+        let events_until = |end: u64| -> Option<Vec<SeenEvent>> {
+            let (positions, is_cut) = self.expected_page(source, scan, end, rows.len(), has_more);
             if positions.len() != rows.len() || is_cut != has_more {
                 return None;
             }
             positions.into_iter().zip(rows).map(event).collect()
         };
-        let (least, most) = bounds.of(self.world, source);
+        let (least, most) = bounds.len_range(self.world, source);
         let Some(events) = std::iter::once(most).chain(least..most).find_map(events_until) else {
-            let detail =
-                format!("got {} for {scan:?} of {least} to {most} events", shown(reply.value));
+            let detail = format!(
+                "got {} for {scan:?} of {least} to {most} events",
+                short_debug(reply.value)
+            );
             return Err(Violation::new("commands", "rows", detail));
         };
         // Without an identifying field, the rows of a backward scan may match several log states. Record the events in
@@ -254,9 +260,9 @@ impl Client<'_> {
         Ok((events, Value::Array(rows.to_vec())))
     }
 
-    /// Returns the result of [`Self::scanned`], cut to the reply's length if the page may have ended early: at bit
+    /// Returns the result of [`Self::expected_scan`], cut to the reply's length if the page may have ended early: at bit
     /// rot, or because a node with a slow disk has run out of time for a forwarded read.
-    fn page(
+    fn expected_page(
         &self,
         source: &Source,
         scan: Scan,
@@ -264,8 +270,8 @@ impl Client<'_> {
         len: usize,
         has_more: bool,
     ) -> (Vec<u64>, bool) {
-        let (mut positions, is_cut) = self.scanned(source, scan, end);
-        let mut machines = self.seat.fleet().machines.iter();
+        let (mut positions, is_cut) = self.expected_scan(source, scan, end);
+        let mut machines = self.env.fleet().machines.iter();
         let may_end_early =
             machines.any(|it| it.has_rot.get() || it.host.mark_hits("read.cut_by_time") > 0);
         if may_end_early && has_more && (1..positions.len()).contains(&len) {
@@ -276,11 +282,11 @@ impl Client<'_> {
     }
 
     /// Returns the positions that `scan` should return if `source` has `end` events, and the expected `has_more`.
-    fn scanned(&self, source: &Source, scan: Scan, end: u64) -> (Vec<u64>, bool) {
+    fn expected_scan(&self, source: &Source, scan: Scan, end: u64) -> (Vec<u64>, bool) {
         let mut left = scan.range.first()..end.min(scan.range.last().saturating_add(1));
         let (mut positions, mut bytes, limit) = (Vec::new(), 0, self.reply_limit());
         while let Some(position) = if scan.is_reversed { left.next_back() } else { left.next() } {
-            bytes += source.at(self.world, position).map_or(0, |it| data_bytes(&it));
+            bytes += source.event_at(self.world, position).map_or(0, |it| data_bytes(&it));
             if positions.len() as u64 == scan.count || (bytes > limit && !positions.is_empty()) {
                 return (positions, true);
             }
@@ -292,25 +298,29 @@ impl Client<'_> {
 
 /// If `row` matches the event `stored`, returns the event as a client sees it. The log model has no transaction ids, so
 /// the transaction id is taken from the row, and the ledger checks it later.
-fn event_of_row(stored: Seen, row: &Value, fields: FieldList) -> Option<Seen> {
+fn event_of_row(stored: SeenEvent, row: &Value, fields: FieldList) -> Option<SeenEvent> {
     let column = fields.as_slice().iter().position(|field| *field == EventField::TransactionId);
     let transaction_id = match column {
         Some(column) => Some(row.items().ok()?.get(column)?.uuid().ok()?.as_u128()),
         None => None,
     };
-    let seen = Seen { transaction_id, timestamp_ns: stored.timestamp_ns / MS * MS, ..stored };
+    let seen = SeenEvent {
+        transaction_id,
+        timestamp_ns: stored.timestamp_ns / NS_PER_MS * NS_PER_MS,
+        ..stored
+    };
     (event_row(&seen, fields) == *row).then_some(seen)
 }
 
 /// Returns the expected `ESINFO` reply for a stream with the given first and last events.
-fn description(first: &Seen, last: &Seen) -> Value {
+fn expected_stream_info(first: &SeenEvent, last: &SeenEvent) -> Value {
     map([
         ("stream_id", bulk(&last.stream)),
         ("partition_key", uuid(first.partition_key)),
         ("partition_id", number(last.partition.into())),
         ("stream_version", number(last.version)),
-        ("first_timestamp", number(first.timestamp_ns / MS)),
-        ("last_timestamp", number(last.timestamp_ns / MS)),
+        ("first_timestamp", number(first.timestamp_ns / NS_PER_MS)),
+        ("last_timestamp", number(last.timestamp_ns / NS_PER_MS)),
         ("last_event_id", uuid(last.id)),
         ("last_event_name", bulk(&last.name)),
         ("last_partition_sequence", number(last.sequence)),

@@ -6,30 +6,30 @@ use sierradb_protocol::command::{AnyCommand, EErasure, ERetain};
 use sierradb_protocol::reply::{ErasurePage, ListedRule, TagPage};
 use sierradb_protocol::{ErrorCode, Value};
 
-use super::client::{Client, Pending};
-use super::replies::{Reply, ensure, map, number, shown};
-use crate::violation::Checked;
+use super::client::{Client, PendingRequest};
+use super::replies::{Reply, ensure, map, number, short_debug};
+use crate::violation::CheckResult;
 
 impl Client<'_> {
-    pub(super) fn judge_removal(
+    pub(super) fn check_removal(
         &self,
-        pending: &Pending,
+        pending: &PendingRequest,
         command: &AnyCommand,
         reply: Reply<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let is_right = match (command, reply.value) {
             (AnyCommand::ERetain(ERetain::Help) | AnyCommand::EErasure(EErasure::Help), _) => {
-                return self.judge_unmodelled(pending, reply);
+                return self.check_unmodelled(pending, reply);
             }
-            _ if self.is_excused(pending, reply)? => true,
+            _ if self.is_error_excused(pending, reply)? => true,
             (_, Value::Error { code: ErrorCode::Timeout, .. }) => {
-                !self.is_calm_since(pending.sent_ms)
+                !self.is_healthy_since(pending.sent_ms)
             }
             // A multi-step command is aborted when its server starts to shut down.
             (_, Value::Error { code: ErrorCode::TryAgain, text })
                 if text.ends_with("is shutting down") =>
             {
-                !self.is_calm_since(pending.sent_ms)
+                !self.is_healthy_since(pending.sent_ms)
             }
             // `ERETAIN DELETE` first waits until the outcome of earlier internal log writes is known. That may require
             // another write, which can fail on a faulty disk.
@@ -37,22 +37,23 @@ impl Client<'_> {
                 AnyCommand::ERetain(ERetain::Delete(_)),
                 Value::Error { code: ErrorCode::MisConf | ErrorCode::WriteErr, .. },
             ) => {
-                self.seat.spec().has_removals()
-                    && self.world.is_troubled(0)
-                    && !self.is_calm_since(pending.sent_ms)
+                self.env.spec().has_removals()
+                    && self.world.may_reject_appends(0)
+                    && !self.is_healthy_since(pending.sent_ms)
             }
             (AnyCommand::ERetain(ERetain::DryRun(_)), _) => {
-                return reply.is("removal", map([("events", number(0)), ("bytes", number(0))]));
+                return reply
+                    .require("removal", map([("events", number(0)), ("bytes", number(0))]));
             }
             (AnyCommand::ERetain(ERetain::List), value) => ListedRule::read_all(value)
-                .is_ok_and(|it| it.is_empty() || self.seat.spec().has_removals()),
+                .is_ok_and(|it| it.is_empty() || self.env.spec().has_removals()),
             (AnyCommand::EErasure(EErasure::Find { .. }), value) => {
                 TagPage::read(value).is_ok_and(|it| it.events.is_empty())
             }
             (AnyCommand::EErasure(EErasure::List(_)), value) => ErasurePage::read(value)
-                .is_ok_and(|it| it.erasures.is_empty() || self.seat.spec().has_removals()),
+                .is_ok_and(|it| it.erasures.is_empty() || self.env.spec().has_removals()),
             (_, value) => matches!(value, Value::Error { code: ErrorCode::NotFound, .. }),
         };
-        ensure(is_right, "removal", || shown(reply.value))
+        ensure(is_right, "removal", || short_debug(reply.value))
     }
 }

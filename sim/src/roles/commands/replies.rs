@@ -5,13 +5,13 @@ use sierradb_protocol::reply::{Fields, TaggedEvent};
 use sierradb_protocol::{ErrorCode, EventField, FieldList, Refusal, Value};
 use uuid::Uuid;
 
-use super::log::{MS, Starts};
-use crate::history::Seen;
-use crate::oracle::filter::Wanted;
+use super::log::{NS_PER_MS, StartPositions};
+use crate::history::SeenEvent;
+use crate::oracle::filter::ReadFilter;
 pub(super) use crate::roles::reply::bulk;
-use crate::violation::{Checked, Violation, require};
-use crate::workload::answer;
-use crate::workload::judge::World;
+use crate::violation::{CheckResult, Violation, require};
+use crate::workload::checks::Oracle;
+use crate::workload::replies;
 
 /// Pairs of a stream id or partition number, and a position in that stream or partition.
 type Positions = Vec<(Bytes, u64)>;
@@ -35,19 +35,19 @@ pub(super) struct Reply<'a> {
 
 impl<'a> Reply<'a> {
     /// Checks that the reply equals `expected`. Pass `expected` in RESP3 form; it is converted for a RESP2 connection.
-    pub(super) fn is(self, code: &str, expected: Value) -> Checked {
-        let expected = if self.dialect == Dialect::Resp3 { expected } else { resp2(expected) };
+    pub(super) fn require(self, code: &str, expected: Value) -> CheckResult {
+        let expected = if self.dialect == Dialect::Resp3 { expected } else { to_resp2(expected) };
         ensure(*self.value == expected, code, || {
-            format!("expected {}, got {}", shown(&expected), shown(self.value))
+            format!("expected {}, got {}", short_debug(&expected), short_debug(self.value))
         })
     }
 
-    pub(super) fn is_refusal(self, refusal: &Refusal) -> Checked {
-        self.is("refusal", refused(refusal))
+    pub(super) fn require_refusal(self, refusal: &Refusal) -> CheckResult {
+        self.require("refusal", refusal_reply(refusal))
     }
 
     /// Wraps a nested `value` as a reply with the same RESP version.
-    pub(super) fn part(self, value: &'a Value) -> Self {
+    pub(super) fn nested(self, value: &'a Value) -> Self {
         Self { value, ..self }
     }
 
@@ -56,86 +56,100 @@ impl<'a> Reply<'a> {
     }
 
     /// Parses the field `name` with `read`.
-    pub(super) fn read<T, E>(
+    pub(super) fn parse_field<T, E>(
         self,
         name: &'static str,
         read: impl FnOnce(&'a Value) -> Result<T, E>,
-    ) -> Checked<T> {
-        self.field(name).and_then(|it| read(it).ok()).ok_or_else(|| self.malformed())
+    ) -> CheckResult<T> {
+        self.field(name).and_then(|it| read(it).ok()).ok_or_else(|| self.format_violation())
     }
 
     /// Returns the number of trimmed events that the reply reports.
-    pub(super) fn trimmed(self) -> u64 {
+    pub(super) fn trimmed_count(self) -> u64 {
         self.field("trimmed").and_then(|it| it.number().ok()).unwrap_or(0)
     }
 
-    /// Returns the expected `trimmed` field, or `None` if the count is 0, because the server must then omit the field.
+    /// Returns the expected `trimmed_count` field, or `None` if the count is 0, because the server must then omit the field.
     pub(super) fn trimmed_entry(self) -> Option<(&'static str, Value)> {
-        (self.trimmed() > 0).then(|| ("trimmed", number(self.trimmed())))
+        (self.trimmed_count() > 0).then(|| ("trimmed", number(self.trimmed_count())))
     }
 
     /// Checks the format of a reply to `EREAD`. Returns the next positions, and the sources that the reply lists under
     /// `ahead`.
-    pub(super) fn pulled(
+    pub(super) fn parse_eread(
         self,
-        starts: &Starts,
+        starts: &StartPositions,
         events: Value,
         has_more: Option<bool>,
-    ) -> Checked<(Vec<u64>, Positions)> {
-        let next = self.read("next", |it| positions(it).ok_or(()))?.into_iter().map(|it| it.1);
-        let ahead = self.field("ahead").and_then(positions).unwrap_or_default();
+    ) -> CheckResult<(Vec<u64>, Positions)> {
+        let next = self
+            .parse_field("next", |it| parse_positions(it).ok_or(()))?
+            .into_iter()
+            .map(|it| it.1);
+        let ahead = self.field("ahead").and_then(parse_positions).unwrap_or_default();
         let named: Vec<_> = starts.iter().map(|it| it.0.name()).zip(next.clone()).collect();
         let mut fields = vec![("events", events), ("next", position_map(&named))];
         fields.extend((!ahead.is_empty()).then(|| ("ahead", position_map(&ahead))));
         fields.extend(has_more.map(|it| ("has_more", Value::Boolean(it))));
         fields.extend(self.trimmed_entry());
-        self.is("page", map(fields)).map(|()| (next.collect(), ahead))
+        self.require("page", map(fields)).map(|()| (next.collect(), ahead))
     }
 
-    pub(super) fn malformed(self) -> Violation {
-        Violation::new("commands", "malformed", shown(self.value))
+    pub(super) fn format_violation(self) -> Violation {
+        Violation::new("commands", "malformed", short_debug(self.value))
     }
 
     /// Reads an event map, and checks it against the ledger and the log.
-    pub(super) fn event(self, world: &World, wanted: &Wanted) -> Checked<Seen> {
-        let seen = answer::seen(&TaggedEvent::read(self.value).map_err(|_| self.malformed())?);
+    pub(super) fn check_event(self, world: &Oracle, wanted: &ReadFilter) -> CheckResult<SeenEvent> {
+        let seen = replies::to_seen_event(
+            &TaggedEvent::read(self.value).map_err(|_| self.format_violation())?,
+        );
         let is_shown = |(name, _): &(&str, Value)| *name != "tags" || !seen.tags.is_empty();
         let marker = seen.is_erased.then_some(("erased", Value::Boolean(true)));
-        self.is("event", map(event_entries(&seen).into_iter().filter(is_shown).chain(marker)))?;
-        let seen = wanted.complete(world, seen)?;
+        self.require(
+            "event",
+            map(event_entries(&seen).into_iter().filter(is_shown).chain(marker)),
+        )?;
+        let seen = wanted.check_and_fill(world, seen)?;
         check_event(world, &seen)?;
         Ok(seen)
     }
 
     /// Checks the field `events`, and returns both its parsed events and its raw value.
-    pub(super) fn events(self, world: &World) -> Checked<(Vec<Seen>, Value)> {
-        self.matches(world, &Wanted::default())
+    pub(super) fn check_events(self, world: &Oracle) -> CheckResult<(Vec<SeenEvent>, Value)> {
+        self.check_filtered_events(world, &ReadFilter::default())
     }
 
     /// Like `events`, for a read with a filter.
-    pub(super) fn matches(self, world: &World, wanted: &Wanted) -> Checked<(Vec<Seen>, Value)> {
-        let items = self.read("events", Value::items)?;
-        let events =
-            items.iter().map(|it| self.part(it).event(world, wanted)).collect::<Result<_, _>>()?;
+    pub(super) fn check_filtered_events(
+        self,
+        world: &Oracle,
+        wanted: &ReadFilter,
+    ) -> CheckResult<(Vec<SeenEvent>, Value)> {
+        let items = self.parse_field("events", Value::items)?;
+        let events = items
+            .iter()
+            .map(|it| self.nested(it).check_event(world, wanted))
+            .collect::<Result<_, _>>()?;
         Ok((events, Value::Array(items.to_vec())))
     }
 }
 
 /// Checks that an event returned to a client exactly matches the event in the durable log.
-pub(super) fn check_event(world: &World, seen: &Seen) -> Checked {
-    world.event(seen)?;
-    let stored = world.ghost.borrow().events().get(&seen.id).cloned().map(|it| Seen {
+pub(super) fn check_event(world: &Oracle, seen: &SeenEvent) -> CheckResult {
+    world.check_event(seen)?;
+    let stored = world.disk_log.borrow().events().get(&seen.id).cloned().map(|it| SeenEvent {
         transaction_id: seen.transaction_id,
-        timestamp_ns: it.timestamp_ns / MS * MS,
+        timestamp_ns: it.timestamp_ns / NS_PER_MS * NS_PER_MS,
         ..it
     });
     ensure(stored.as_ref().is_some_and(|it| it.is_copy_of(seen)), "event", || {
-        format!("got {}, but the log has {}", shown(seen), shown(&stored))
+        format!("got {}, but the log has {}", short_debug(seen), short_debug(&stored))
     })
 }
 
 /// Returns the expected `ESCAN … FIELDS` row for an event. The row is identical in RESP2 and RESP3.
-pub(super) fn event_row(seen: &Seen, fields: FieldList) -> Value {
+pub(super) fn event_row(seen: &SeenEvent, fields: FieldList) -> Value {
     let entries = event_entries(seen);
     let value = |field: &EventField| {
         let entry = entries.iter().find(|(key, _)| *key == field.name());
@@ -145,7 +159,7 @@ pub(super) fn event_row(seen: &Seen, fields: FieldList) -> Value {
 }
 
 /// Returns the fields of the map that represents `seen` in a reply.
-fn event_entries(seen: &Seen) -> [(&'static str, Value); 12] {
+fn event_entries(seen: &SeenEvent) -> [(&'static str, Value); 12] {
     [
         ("event_id", uuid(seen.id)),
         ("partition_key", uuid(seen.partition_key)),
@@ -153,7 +167,7 @@ fn event_entries(seen: &Seen) -> [(&'static str, Value); 12] {
         ("transaction_id", uuid(seen.transaction_id.unwrap_or(0))),
         ("partition_sequence", number(seen.sequence)),
         ("stream_version", number(seen.version)),
-        ("timestamp", number(seen.timestamp_ns / MS)),
+        ("timestamp", number(seen.timestamp_ns / NS_PER_MS)),
         ("stream_id", bulk(&seen.stream)),
         ("event_name", bulk(&seen.name)),
         ("metadata", bulk(&seen.metadata)),
@@ -162,13 +176,13 @@ fn event_entries(seen: &Seen) -> [(&'static str, Value); 12] {
     ]
 }
 
-fn resp2(value: Value) -> Value {
+fn to_resp2(value: Value) -> Value {
     match value {
         Value::Map(entries) => Value::Array(
-            entries.into_iter().flat_map(|(key, value)| [resp2(key), resp2(value)]).collect(),
+            entries.into_iter().flat_map(|(key, value)| [to_resp2(key), to_resp2(value)]).collect(),
         ),
         Value::Array(items) | Value::Push(items) => {
-            Value::Array(items.into_iter().map(resp2).collect())
+            Value::Array(items.into_iter().map(to_resp2).collect())
         }
         Value::Boolean(value) => Value::Integer(value.into()),
         other => other,
@@ -176,7 +190,7 @@ fn resp2(value: Value) -> Value {
 }
 
 /// Parses a map from stream ids or partition numbers to positions, encoded as a RESP3 map or a flat RESP2 array.
-pub(super) fn positions(value: &Value) -> Option<Vec<(Bytes, u64)>> {
+pub(super) fn parse_positions(value: &Value) -> Option<Vec<(Bytes, u64)>> {
     let entry =
         |name: &Value, position: &Value| Some((name.bytes().ok()?, position.number().ok()?));
     match value {
@@ -191,10 +205,10 @@ pub(super) fn position_map(entries: &[(Bytes, u64)]) -> Value {
 }
 
 pub(super) fn map<'k>(entries: impl IntoIterator<Item = (&'k str, Value)>) -> Value {
-    Value::Map(entries.into_iter().map(|(key, value)| (simple(key), value)).collect())
+    Value::Map(entries.into_iter().map(|(key, value)| (simple_string(key), value)).collect())
 }
 
-pub(super) fn simple(text: &str) -> Value {
+pub(super) fn simple_string(text: &str) -> Value {
     Value::Simple(text.to_owned())
 }
 
@@ -211,7 +225,7 @@ pub(super) fn error(code: ErrorCode, text: &str) -> Value {
     Value::Error { code, text: text.replace(|it: char| it.is_ascii_control(), " ") }
 }
 
-pub(super) fn refused(refusal: &Refusal) -> Value {
+pub(super) fn refusal_reply(refusal: &Refusal) -> Value {
     error(refusal.code(), &refusal.to_string())
 }
 
@@ -222,10 +236,10 @@ pub(super) fn number_after(value: &Value, marker: &str) -> Option<u64> {
 }
 
 /// Returns the first 500 characters of a value's `Debug` output.
-pub(super) fn shown(value: &impl std::fmt::Debug) -> String {
+pub(super) fn short_debug(value: &impl std::fmt::Debug) -> String {
     format!("{value:?}").chars().take(500).collect()
 }
 
-pub(super) fn ensure(holds: bool, code: &str, detail: impl FnOnce() -> String) -> Checked {
+pub(super) fn ensure(holds: bool, code: &str, detail: impl FnOnce() -> String) -> CheckResult {
     require(holds, "commands", code, detail)
 }

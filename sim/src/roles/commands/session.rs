@@ -6,12 +6,12 @@ use sierradb_protocol::{ErrorCode, Filter, Refusal, Value};
 use uuid::Uuid;
 
 use super::appends::events_of;
-use super::client::{Client, Pending};
-use super::log::Ends;
-use super::replies::{Dialect, Reply, ensure, error, refused, simple};
+use super::client::{Client, PendingRequest};
+use super::log::PartitionEnds;
+use super::replies::{Dialect, Reply, ensure, error, refusal_reply, simple_string};
 use super::subscriptions::Subscription;
-use crate::oracle::rights::Ticket;
-use crate::violation::Checked;
+use crate::oracle::acl::PendingAclCheck;
+use crate::violation::CheckResult;
 
 /// The fixed overhead that a queued command other than an append adds to the size of its transaction.
 const QUEUED_COMMAND_BYTES: usize = 128;
@@ -22,7 +22,7 @@ pub(super) struct Session {
     pub(super) dialect: Dialect,
     /// The end position of each partition at the connection's last RESP version switch. Events before these positions
     /// may still be pushed in the previous RESP version.
-    pub(super) switched_at: Ends,
+    pub(super) switched_at: PartitionEnds,
     /// The logged-in user, or `None` if the connection has all permissions.
     pub(super) user: Option<String>,
     pub(super) id: Option<u64>,
@@ -37,7 +37,7 @@ pub(super) struct Session {
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
     commands: Vec<Command>,
-    tickets: Vec<Ticket>,
+    tickets: Vec<PendingAclCheck>,
     key: Option<Uuid>,
     bytes: u64,
     /// The error that `EXEC` must return because a command was rejected while queuing.
@@ -55,7 +55,7 @@ impl Session {
 
     /// Records that the command `name` was rejected without running. A rejected `EXEC` or `DISCARD` ends an open
     /// transaction, and any other rejection makes the later `EXEC` fail.
-    fn reject(&mut self, name: Option<&str>) {
+    fn record_rejection(&mut self, name: Option<&str>) {
         if matches!(name, Some("EXEC" | "DISCARD")) {
             self.transaction = None;
         } else if let Some(transaction) = &mut self.transaction {
@@ -93,17 +93,21 @@ impl Transaction {
 
 impl Client<'_> {
     /// Checks the next reply. Returns false if more reply values are expected for the same request.
-    pub(super) fn judge(&mut self, pending: &mut Pending, reply: Reply<'_>) -> Checked<bool> {
+    pub(super) fn check_next_reply(
+        &mut self,
+        pending: &mut PendingRequest,
+        reply: Reply<'_>,
+    ) -> CheckResult<bool> {
         let name = pending.request.first().and_then(|it| table::find(it)).map(|it| it.name);
         if self.is_rejected(pending, name, reply)? {
-            self.session.reject(name);
-            return self.not_stored(pending.append.take()).map(|()| true);
+            self.session.record_rejection(name);
+            return self.record_not_stored(pending.append.take()).map(|()| true);
         }
         let Ok(command) = pending.command.clone() else { return Ok(true) };
         let runs_at_once =
             matches!(name, Some("MULTI" | "EXEC" | "DISCARD" | "WATCH" | "QUIT" | "RESET"));
         if self.session.transaction.is_some() && !runs_at_once {
-            return self.queue(pending, &command, reply).map(|()| true);
+            return self.check_queued(pending, &command, reply).map(|()| true);
         }
         let is_read = matches!(name, Some("ESCAN" | "EALL" | "EREAD" | "EPSUB" | "EWRITTEN"));
         #[deny(
@@ -116,43 +120,44 @@ impl Client<'_> {
                 | Command::PSubscribe(_)
                 | Command::Unsubscribe(_)
                 | Command::PUnsubscribe(_)),
-            ) => return self.judge_channels(pending, command, reply),
-            AnyCommand::Base(command) => self.run(pending, command, reply)?,
-            AnyCommand::EAllOrdered(_) if self.is_unordered(pending, reply) => {}
-            AnyCommand::EAllFiltered(it) if it.is_ordered && self.is_unordered(pending, reply) => {}
-            _ if is_read && self.is_excused(pending, reply)? => {}
-            AnyCommand::EScanFields(it) => self.judge_rows(pending, it, reply)?,
+            ) => return self.check_channels(pending, command, reply),
+            AnyCommand::Base(command) => self.check_command(pending, command, reply)?,
+            AnyCommand::EAllOrdered(_) if self.is_order_error_excused(pending, reply) => {}
+            AnyCommand::EAllFiltered(it)
+                if it.is_ordered && self.is_order_error_excused(pending, reply) => {}
+            _ if is_read && self.is_error_excused(pending, reply)? => {}
+            AnyCommand::EScanFields(it) => self.check_rows(pending, it, reply)?,
             AnyCommand::EAllOrdered(it) => {
-                let (events, next) = self.judge_all(pending, &it.all, reply)?;
-                self.world.ordered_page(&events, &next)?
+                let (events, next) = self.check_eall(pending, &it.all, reply)?;
+                self.world.check_ordered_page(&events, &next)?
             }
-            AnyCommand::EAllFiltered(it) => self.judge_search_all(pending, it, reply)?,
-            AnyCommand::EReadFiltered(it) => self.judge_search(pending, it, reply)?,
+            AnyCommand::EAllFiltered(it) => self.check_search_all(pending, it, reply)?,
+            AnyCommand::EReadFiltered(it) => self.check_search(pending, it, reply)?,
             AnyCommand::EPSubFiltered(it) => {
                 let command = Command::EPSub(it.subscription.clone());
-                self.judge_subscribe(pending, &command, it.filter.clone(), reply)?
+                self.check_subscribe(pending, &command, it.filter.clone(), reply)?
             }
-            AnyCommand::EWrite(it) => self.judge_write(pending, it, reply)?,
+            AnyCommand::EWrite(it) => self.check_write(pending, it, reply)?,
             AnyCommand::EWritten(it) if it.key.is_none() => {
-                reply.is_refusal(&Refusal::WriteKeyMissing)?
+                reply.require_refusal(&Refusal::WriteKeyMissing)?
             }
             // This role asks only for unused write ids. The role `find` asks for the others.
-            AnyCommand::EWritten(_) => reply.is("written", Value::Null)?,
-            AnyCommand::EGroup(it) => self.judge_group(pending, it, reply)?,
+            AnyCommand::EWritten(_) => reply.require("written", Value::Null)?,
+            AnyCommand::EGroup(it) => self.check_group(pending, it, reply)?,
             AnyCommand::EErase(_)
             | AnyCommand::EErasure(_)
             | AnyCommand::ETrim(_)
-            | AnyCommand::ERetain(_) => self.judge_removal(pending, &command, reply)?,
-            AnyCommand::AclShare(_) => self.judge_share(pending, reply)?,
+            | AnyCommand::ERetain(_) => self.check_removal(pending, &command, reply)?,
+            AnyCommand::AclShare(_) => self.check_share(pending, reply)?,
             AnyCommand::CheckedHello(it) => {
-                self.judge_hello(&it.hello, Some(it.database_id), false, reply)?
+                self.check_hello(&it.hello, Some(it.database_id), false, reply)?
             }
             AnyCommand::LayoutHello(it) => {
-                self.judge_hello(&it.hello, it.database_id, true, reply)?
+                self.check_hello(&it.hello, it.database_id, true, reply)?
             }
             AnyCommand::AclDryRun(_)
             | AnyCommand::AclGenPass(_)
-            | AnyCommand::EGetPositioned(_) => self.judge_unmodelled(pending, reply)?,
+            | AnyCommand::EGetPositioned(_) => self.check_unmodelled(pending, reply)?,
             _ => ensure(false, "unexpected", || "this command has no check".to_owned())?,
         }
         Ok(true)
@@ -162,19 +167,21 @@ impl Client<'_> {
     /// permissions or subscriber mode.
     fn is_rejected(
         &mut self,
-        pending: &mut Pending,
+        pending: &mut PendingRequest,
         name: Option<&str>,
         reply: Reply<'_>,
-    ) -> Checked<bool> {
+    ) -> CheckResult<bool> {
         let spec = match &pending.command {
             Ok(command) => command.spec(),
             Err(_) if self.has_lost_login(reply) => return Ok(true),
             Err(cause) if name == Some("EXEC") => {
-                reply.is_refusal(&Refusal::DiscardedFor { cause: cause.to_string() })?;
+                reply.require_refusal(&Refusal::DiscardedFor { cause: cause.to_string() })?;
                 return Ok(true);
             }
             Err(cause) => {
-                return reply.is("syntax", error(cause.code(), &cause.to_string())).map(|()| true);
+                return reply
+                    .require("syntax", error(cause.code(), &cause.to_string()))
+                    .map(|()| true);
             }
         };
         if self.has_lost_login(reply) {
@@ -183,7 +190,7 @@ impl Client<'_> {
         if let Some(ticket) = pending.ticket.as_ref().filter(|_| pending.confirmations.is_empty()) {
             let transaction = self.session.transaction.as_ref().filter(|_| name == Some("EXEC"));
             let queued = transaction.map_or(&[][..], |it| &it.tickets);
-            self.seat.stage.rights.replied(&self.seat.stage, ticket, queued, reply.value)?;
+            self.env.ctx.acl.check_reply(&self.env.ctx, ticket, queued, reply.value)?;
             if let Value::Error { code, text } = reply.value
                 && (*code == ErrorCode::NoPerm || text.contains("because of: NOPERM"))
             {
@@ -192,7 +199,7 @@ impl Client<'_> {
         }
         if self.session.is_subscriber() && !spec.runs_in_subscriber_mode() {
             return reply
-                .is_refusal(&Refusal::SubscriberMode { command: spec.name })
+                .require_refusal(&Refusal::SubscriberMode { command: spec.name })
                 .map(|()| true);
         }
         Ok(false)
@@ -203,39 +210,44 @@ impl Client<'_> {
     fn has_lost_login(&self, reply: Reply<'_>) -> bool {
         let (Some(user), Some(link)) = (&self.session.user, &self.link) else { return false };
         matches!(reply.value, Value::Error { code, text } if *code == ErrorCode::NoAuth || text.contains("because of: NOAUTH"))
-            && self.seat.stage.rights.has_changed(link.machine, user, link.since_ms)
+            && self.env.ctx.acl.has_changed(link.machine, user, link.since_ms)
     }
 
-    fn queue(&mut self, pending: &Pending, command: &AnyCommand, reply: Reply<'_>) -> Checked {
+    fn check_queued(
+        &mut self,
+        pending: &PendingRequest,
+        command: &AnyCommand,
+        reply: Reply<'_>,
+    ) -> CheckResult {
         let (limit_bytes, has_knobs) =
-            (self.transaction_limit(), self.seat.spec().machine.has_knobs);
+            (self.transaction_limit(), self.env.spec().machine.has_knobs);
         let Some(transaction) = &mut self.session.transaction else { return Ok(()) };
         let added = match transaction.fault {
-            Some(_) => return reply.is("queued", simple("QUEUED")),
+            Some(_) => return reply.require("queued", simple_string("QUEUED")),
             None => transaction.add(command, limit_bytes),
         };
         let refusal = match added {
             // Accept `TooManyQueued` only if the simulation may have lowered the memory limit, because this role never
             // reaches the default limit.
-            Ok(()) if has_knobs && *reply.value == refused(&Refusal::TooManyQueued) => {
+            Ok(()) if has_knobs && *reply.value == refusal_reply(&Refusal::TooManyQueued) => {
                 Refusal::TooManyQueued
             }
             Ok(()) => {
                 transaction.tickets.extend(pending.ticket.clone());
-                return reply.is("queued", simple("QUEUED"));
+                return reply.require("queued", simple_string("QUEUED"));
             }
             Err(refusal) => refusal,
         };
         transaction.fault = Some(Refusal::DiscardedFor { cause: refusal.to_string() });
-        reply.is_refusal(&refusal)
+        reply.require_refusal(&refusal)
     }
 
-    fn execute(&mut self, pending: &mut Pending, reply: Reply<'_>) -> Checked {
+    fn check_exec(&mut self, pending: &mut PendingRequest, reply: Reply<'_>) -> CheckResult {
         let refusal = match self.session.transaction.take() {
             None => Refusal::WithoutMulti { command: "EXEC" },
             Some(Transaction { fault: Some(fault), .. }) => fault,
             Some(Transaction { commands, .. }) => {
-                let Some(events) = self.judge_outcome(pending, reply)? else { return Ok(()) };
+                let Some(events) = self.check_outcome(pending, reply)? else { return Ok(()) };
                 let (items, mut events) =
                     (reply.value.items().unwrap_or_default(), events.as_slice());
                 let is_array =
@@ -246,39 +258,46 @@ impl Client<'_> {
                 for (command, item) in commands.iter().zip(items) {
                     match events_of(command) {
                         Some(_) => {
-                            super::appends::check_reply(command, &mut events, reply.part(item))?
+                            super::appends::check_reply(command, &mut events, reply.nested(item))?
                         }
-                        None => self.judge_other(pending, command, reply.part(item))?,
+                        None => {
+                            self.check_connection_reply(pending, command, reply.nested(item))?
+                        }
                     }
                 }
                 return Ok(());
             }
         };
-        reply.is_refusal(&refusal)?;
-        self.not_stored(pending.append.take())
+        reply.require_refusal(&refusal)?;
+        self.record_not_stored(pending.append.take())
     }
 
-    fn run(&mut self, pending: &mut Pending, command: &Command, reply: Reply<'_>) -> Checked {
+    fn check_command(
+        &mut self,
+        pending: &mut PendingRequest,
+        command: &Command,
+        reply: Reply<'_>,
+    ) -> CheckResult {
         match command {
             Command::Multi if self.session.transaction.is_some() => {
-                reply.is_refusal(&Refusal::NestedMulti)
+                reply.require_refusal(&Refusal::NestedMulti)
             }
             Command::Multi => {
                 self.session.transaction = Some(Transaction::default());
-                reply.is("multi", simple("OK"))
+                reply.require("multi", simple_string("OK"))
             }
             Command::Discard => match self.session.transaction.take() {
-                Some(_) => reply.is("multi", simple("OK")),
-                None => reply.is_refusal(&Refusal::WithoutMulti { command: "DISCARD" }),
+                Some(_) => reply.require("multi", simple_string("OK")),
+                None => reply.require_refusal(&Refusal::WithoutMulti { command: "DISCARD" }),
             },
-            Command::Exec => self.execute(pending, reply),
+            Command::Exec => self.check_exec(pending, reply),
             Command::EAppend(_) | Command::EMAppend(_) => match self
-                .judge_outcome(pending, reply)?
+                .check_outcome(pending, reply)?
             {
                 Some(events) => super::appends::check_reply(command, &mut events.as_slice(), reply),
                 None => Ok(()),
             },
-            _ if self.is_excused(pending, reply)? => Ok(()),
+            _ if self.is_error_excused(pending, reply)? => Ok(()),
             Command::EGet(_)
             | Command::EScan(_)
             | Command::EPScan(_)
@@ -287,30 +306,36 @@ impl Client<'_> {
             | Command::ESInfo(_)
             | Command::ESeek(_)
             | Command::EPSeek(_)
-            | Command::Memory(Memory::Usage { .. }) => self.judge_read(pending, command, reply),
-            Command::ERead(read) => self.judge_pull(pending, read, reply),
-            Command::EAll(all) => self.judge_all(pending, all, reply).map(drop),
-            Command::EStreams(streams) => self.judge_streams(pending, streams, reply),
+            | Command::Memory(Memory::Usage { .. }) => self.check_read(pending, command, reply),
+            Command::ERead(read) => self.check_eread(pending, read, reply),
+            Command::EAll(all) => self.check_eall(pending, all, reply).map(drop),
+            Command::EStreams(streams) => self.check_estreams(pending, streams, reply),
             Command::ESub(_) | Command::EPSub(_) => {
-                self.judge_subscribe(pending, command, Filter::default(), reply)
+                self.check_subscribe(pending, command, Filter::default(), reply)
             }
-            Command::EAck(ack) => self.judge_ack(*ack, pending.received, reply),
-            Command::EUnsub(it) => self.judge_unsubscribe(it.subscription_id, reply),
-            Command::PubSub(query) => self.judge_pubsub(query, reply),
-            _ => self.judge_other(pending, command, reply),
+            Command::EAck(ack) => self.check_ack(*ack, pending.received, reply),
+            Command::EUnsub(it) => self.check_unsubscribe(it.subscription_id, reply),
+            Command::PubSub(query) => self.check_pubsub(query, reply),
+            _ => self.check_connection_reply(pending, command, reply),
         }
     }
 
     /// Returns whether the reply is an error that is acceptable because an injected fault may have caused it.
-    pub(super) fn is_excused(&self, pending: &Pending, reply: Reply<'_>) -> Checked<bool> {
+    pub(super) fn is_error_excused(
+        &self,
+        pending: &PendingRequest,
+        reply: Reply<'_>,
+    ) -> CheckResult<bool> {
         let Value::Error { code, text } = reply.value else { return Ok(false) };
         let is_backup = pending.command.as_ref().is_ok_and(|it| it.spec().name == "EBACKUP");
         match code {
             ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::ReadErr if is_backup => {
                 Ok(true)
             }
-            ErrorCode::TryAgain | ErrorCode::ClusterDown => Ok(!self.bounds(pending)?.is_complete),
-            ErrorCode::ReadErr => self.world.read_failed(None, text).map(|()| true),
+            ErrorCode::TryAgain | ErrorCode::ClusterDown => {
+                Ok(!self.log_bounds(pending)?.is_complete)
+            }
+            ErrorCode::ReadErr => self.world.check_read_error(None, text).map(|()| true),
             _ => Ok(false),
         }
     }

@@ -2,18 +2,18 @@
 
 use sierradb_protocol::{ErrorCode, Value};
 
-use super::client::{Client, Pending};
-use super::replies::{Reply, ensure, shown};
-use crate::config::Trouble;
-use crate::violation::Checked;
+use super::client::{Client, PendingRequest};
+use super::replies::{Reply, ensure, short_debug};
+use crate::config::FaultClass;
+use crate::violation::CheckResult;
 
 impl Client<'_> {
-    pub(super) fn judge_share(&self, pending: &Pending, reply: Reply<'_>) -> Checked {
-        let is_calm = self.is_calm_since(pending.sent_ms);
-        let may_fail = !is_calm && self.world.trouble != Trouble::Crashes;
+    pub(super) fn check_share(&self, pending: &PendingRequest, reply: Reply<'_>) -> CheckResult {
+        let is_calm = self.is_healthy_since(pending.sent_ms);
+        let may_fail = !is_calm && self.world.trouble != FaultClass::Crashes;
         let is_right = match reply.value {
             Value::Simple(text) => text == "OK",
-            _ if self.is_excused(pending, reply)? => true,
+            _ if self.is_error_excused(pending, reply)? => true,
             Value::Error { code: ErrorCode::Err, text } => {
                 let is_disturbed =
                     text.ends_with("is shutting down") || text.ends_with("the users; retry");
@@ -22,6 +22,6 @@ impl Client<'_> {
             Value::Error { code, text } => self.may_fail_to_write(pending, *code, text),
             _ => false,
         };
-        ensure(is_right, "share", || shown(reply.value))
+        ensure(is_right, "share", || short_debug(reply.value))
     }
 }

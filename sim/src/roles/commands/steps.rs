@@ -11,16 +11,16 @@ use uuid::Uuid;
 
 use super::appends::{Append, events_of, key_of};
 use super::client::Client;
-use super::log::{self, MS};
+use super::log::{self, NS_PER_MS};
 use super::replies::{Dialect, Reply};
-use super::{Kind, encoding, narrow, pick};
+use super::{StepKind, encoding, pick, to_usize};
 use crate::oracle::conditions;
-use crate::roles::table::{self, Entry};
-use crate::roles::words;
-use crate::violation::Checked;
+use crate::roles::command_table::{self, CommandEntry};
+use crate::roles::split_args;
+use crate::violation::CheckResult;
 
 /// Requests that this role leaves to other roles, because they change state that all clients share.
-const SHARED: [&str; 20] = [
+const GLOBAL_COMMANDS: [&str; 20] = [
     "ACL DELUSER",
     "ACL LOAD",
     "ACL LOG RESET",
@@ -44,13 +44,13 @@ const SHARED: [&str; 20] = [
 ];
 
 /// Above this many subscriptions, the client resets or closes its connection.
-const MOST_SUBSCRIPTIONS: usize = 8;
+const MAX_SUBSCRIPTIONS: usize = 8;
 
 /// The default of `network.max_request_bytes`.
 pub(super) const REQUEST_BYTES: u64 = 64 << 20;
 
-fn is_shared(request: &[Bytes]) -> bool {
-    SHARED.iter().any(|line| {
+fn has_global_effect(request: &[Bytes]) -> bool {
+    GLOBAL_COMMANDS.iter().any(|line| {
         let mut arguments = request.iter();
         line.split(' ')
             .all(|word| arguments.next().is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes())))
@@ -58,34 +58,34 @@ fn is_shared(request: &[Bytes]) -> bool {
 }
 
 /// Picks a random command table entry that `is_wanted` accepts.
-fn entry(draw: &mut Prng, is_wanted: impl Fn(&Entry) -> bool) -> Entry {
-    pick(draw, &table::entries().filter(is_wanted).collect::<Vec<_>>())
+fn random_command(rng: &mut Prng, is_wanted: impl Fn(&CommandEntry) -> bool) -> CommandEntry {
+    pick(rng, &command_table::entries().filter(is_wanted).collect::<Vec<_>>())
 }
 
-fn is_append(entry: &Entry) -> bool {
+fn is_append(entry: &CommandEntry) -> bool {
     matches!(entry.command.name, "EAPPEND" | "EMAPPEND")
 }
 
 impl Client<'_> {
-    pub(super) async fn step(&mut self, kind: Kind, draw: &mut Prng) -> Checked {
+    pub(super) async fn step(&mut self, kind: StepKind, rng: &mut Prng) -> CheckResult {
         let is_stuck = self.session.is_subscriber()
-            && !matches!(kind, Kind::Subscriptions | Kind::CatchUp)
-            && draw.chance(2, 3);
-        if is_stuck || self.session.subscriptions.len() > MOST_SUBSCRIPTIONS {
-            self.catch_up(draw).await?;
-            if draw.chance(1, 2) && self.session.user.is_none() {
-                self.submit(draw, words("RESET")).await?
+            && !matches!(kind, StepKind::Subscriptions | StepKind::CatchUp)
+            && rng.chance(2, 3);
+        if is_stuck || self.session.subscriptions.len() > MAX_SUBSCRIPTIONS {
+            self.catch_up(rng).await?;
+            if rng.chance(1, 2) && self.session.user.is_none() {
+                self.submit(rng, split_args("RESET")).await?
             } else {
-                self.hang_up()?
+                self.disconnect()?
             }
         }
-        self.connect(draw).await?;
-        let is_event = |it: &Entry| it.command.group == "event";
+        self.connect(rng).await?;
+        let is_event = |it: &CommandEntry| it.command.group == "event";
         match kind {
-            Kind::Any => self.pipeline(draw, |_| true).await?,
-            Kind::Events => self.pipeline(draw, is_event).await?,
-            Kind::Subscriptions => {
-                self.pipeline(draw, |it| {
+            StepKind::Any => self.send_random_pipeline(rng, |_| true).await?,
+            StepKind::Events => self.send_random_pipeline(rng, is_event).await?,
+            StepKind::Subscriptions => {
+                self.send_random_pipeline(rng, |it| {
                     let is_related = matches!(
                         it.names(),
                         ("HELLO" | "PING" | "EAPPEND", _) | ("CLIENT", "INFO" | "SETINFO")
@@ -94,50 +94,54 @@ impl Client<'_> {
                 })
                 .await?;
             }
-            Kind::Transaction => self.transaction(draw).await?,
-            Kind::Duplicate => self.duplicate(draw).await?,
-            Kind::Muted => self.muted(draw).await?,
-            Kind::Wake => self.wake(draw).await?,
-            Kind::CatchUp => self.catch_up(draw).await?,
-            Kind::Large => self.large(draw).await?,
-            Kind::Garbage => self.garbage(draw).await?,
-            Kind::Reconnect => {
-                self.pipeline(draw, is_event).await?;
+            StepKind::Transaction => self.test_transaction(rng).await?,
+            StepKind::Duplicate => self.test_duplicate(rng).await?,
+            StepKind::Muted => self.test_replies_off(rng).await?,
+            StepKind::Wake => self.test_blocking_read(rng).await?,
+            StepKind::CatchUp => self.catch_up(rng).await?,
+            StepKind::Large => self.test_large_requests(rng).await?,
+            StepKind::Garbage => self.test_malformed_input(rng).await?,
+            StepKind::Reconnect => {
+                self.send_random_pipeline(rng, is_event).await?;
                 self.send().await;
-                self.hang_up()?;
+                self.disconnect()?;
             }
-            Kind::Settings | Kind::Uploads => {}
+            StepKind::Settings | StepKind::Uploads => {}
         }
         self.flush().await
     }
 
     /// Generates a random request for `entry`, which is sometimes deliberately malformed.
-    fn drawn(&mut self, draw: &mut Prng, entry: Entry) -> Vec<Bytes> {
+    fn random_request(&mut self, rng: &mut Prng, entry: CommandEntry) -> Vec<Bytes> {
         let subscriptions = &self.session.subscriptions;
         self.samples.subscriptions =
             subscriptions.iter().filter_map(|it| Some((it.id?, it.received))).collect();
         self.samples.channels = subscriptions.iter().filter_map(|it| it.name().cloned()).collect();
-        let mut request = self.samples.request(draw, entry);
+        let mut request = self.samples.random_request(rng, entry);
         let mut garbled = request.clone();
-        encoding::garble(draw, &mut garbled);
-        if draw.chance(1, 10) && AnyCommand::from_args(&garbled).is_err() {
+        encoding::mutate_request(rng, &mut garbled);
+        if rng.chance(1, 10) && AnyCommand::from_args(&garbled).is_err() {
             return garbled;
         }
-        if draw.chance(1, 8) {
+        if rng.chance(1, 8) {
             request.iter_mut().take(1).for_each(|name| *name = name.to_ascii_lowercase().into());
         }
         request
     }
 
-    async fn pipeline(&mut self, draw: &mut Prng, is_wanted: impl Fn(&Entry) -> bool) -> Checked {
-        for _ in 0..pick(draw, &[1, 3, 6, 12]) {
-            let entry = entry(draw, &is_wanted);
+    async fn send_random_pipeline(
+        &mut self,
+        rng: &mut Prng,
+        is_wanted: impl Fn(&CommandEntry) -> bool,
+    ) -> CheckResult {
+        for _ in 0..pick(rng, &[1, 3, 6, 12]) {
+            let entry = random_command(rng, &is_wanted);
             match entry.names() {
-                ("MULTI", _) => self.transaction(draw).await?,
-                ("CLIENT", "REPLY") => self.muted(draw).await?,
+                ("MULTI", _) => self.test_transaction(rng).await?,
+                ("CLIENT", "REPLY") => self.test_replies_off(rng).await?,
                 _ => {
-                    let request = self.drawn(draw, entry);
-                    self.submit(draw, request).await?;
+                    let request = self.random_request(rng, entry);
+                    self.submit(rng, request).await?;
                 }
             }
         }
@@ -145,11 +149,11 @@ impl Client<'_> {
     }
 
     /// Adds a request outside a transaction to the pipeline, unless it would disturb other clients.
-    pub(super) async fn submit(&mut self, draw: &mut Prng, request: Vec<Bytes>) -> Checked {
-        let login = self.seat.stage.login.clone();
+    pub(super) async fn submit(&mut self, rng: &mut Prng, request: Vec<Bytes>) -> CheckResult {
+        let login = self.env.ctx.login.clone();
         let is_valid = |auth: &Auth| login.is_none() || auth.user.is_some();
         match AnyCommand::from_args(&request) {
-            Ok(_) if is_shared(&request) => {}
+            Ok(_) if has_global_effect(&request) => {}
             // Skip commands that could switch users, because the permissions model must know each request's user when
             // it is sent.
             Ok(it)
@@ -158,96 +162,98 @@ impl Client<'_> {
             // This role expects linearizable reads. The role `service` checks the others.
             Ok(AnyCommand::Base(Command::ReadOnly)) if self.session.user.is_some() => {}
             Ok(AnyCommand::Base(Command::ReadOnly)) => {
-                self.push(draw, request);
-                self.push(draw, vec!["READWRITE".into()]);
+                self.queue_request(rng, request);
+                self.queue_request(rng, vec!["READWRITE".into()]);
             }
             Ok(AnyCommand::Base(Command::Auth(auth))) if !is_valid(&auth) => {}
             Ok(AnyCommand::Base(Command::Reset)) => {
-                self.push(draw, request);
+                self.queue_request(rng, request);
                 if let Some((user, password)) = login {
-                    self.push(draw, vec!["AUTH".into(), user.into(), password.into()]);
+                    self.queue_request(rng, vec!["AUTH".into(), user.into(), password.into()]);
                 }
                 self.flush().await?;
             }
-            Ok(AnyCommand::Base(Command::Quit)) => self.close_with(draw, request).await?,
+            Ok(AnyCommand::Base(Command::Quit)) => self.close_with(rng, request).await?,
             Ok(
                 AnyCommand::CheckedHello(CheckedHello { database_id: id, .. })
                 | AnyCommand::LayoutHello(LayoutHello { database_id: Some(id), .. }),
             ) if Some(id) != self.samples.database_id => {
-                self.close_with(draw, request).await?;
+                self.close_with(rng, request).await?;
             }
             Ok(AnyCommand::Base(command)) if events_of(&command).is_some() => {
-                self.append(draw, request, &command)
+                self.submit_append(rng, request, &command)
             }
             // Only the `forget` role may set retention rules, because it keeps the model of them.
             Ok(AnyCommand::ERetain(ERetain::Set(_))) => {}
-            Ok(AnyCommand::EWrite(write)) => self.write(draw, request, &write),
-            Ok(AnyCommand::EGroup(EGroup::Create(_))) if !self.seat.spec().has_groups() => {}
+            Ok(AnyCommand::EWrite(write)) => self.submit_write(rng, request, &write),
+            Ok(AnyCommand::EGroup(EGroup::Create(_))) if !self.env.spec().has_groups() => {}
             // Skip `ACL SHARE` if the `users` role is active, because it could replace the users that the role models.
-            Ok(AnyCommand::AclShare(_)) if self.seat.spec().has_users() => {}
+            Ok(AnyCommand::AclShare(_)) if self.env.spec().has_users() => {}
             // Skip `EGROUP` for users with restricted permissions. Their access depends on the group's filter, which
             // the permissions model does not track.
             Ok(AnyCommand::EGroup(_))
-                if self.session.user.is_some() && self.seat.spec().has_groups() => {}
-            _ => drop(self.push(draw, request)),
+                if self.session.user.is_some() && self.env.spec().has_groups() => {}
+            _ => drop(self.queue_request(rng, request)),
         }
         Ok(())
     }
 
-    fn append(&mut self, draw: &mut Prng, request: Vec<Bytes>, command: &Command) {
+    fn submit_append(&mut self, rng: &mut Prng, request: Vec<Bytes>, command: &Command) {
         let Some((key, events)) = events_of(command) else { return };
-        if self.link.is_none() || !self.is_harmless(key, events) {
+        if self.link.is_none() || !self.is_safe_append(key, events) {
             return;
         }
         let append = Append::begin(self.world, key, events.to_vec());
-        self.push_append(draw, request, &append);
+        self.push_append(rng, request, &append);
     }
 
-    fn write(&mut self, draw: &mut Prng, request: Vec<Bytes>, write: &EWrite) {
+    fn submit_write(&mut self, rng: &mut Prng, request: Vec<Bytes>, write: &EWrite) {
         let Ok(key) = key_of(write) else {
-            self.push(draw, request);
+            self.queue_request(rng, request);
             return;
         };
         let events: Vec<_> = write.events.iter().map(|it| it.event.clone()).collect();
-        if self.link.is_some() && self.is_harmless(key, &events) {
-            let tagged = conditions::events_of(write, key);
+        if self.link.is_some() && self.is_safe_append(key, &events) {
+            let tagged = conditions::expected_events(write, key);
             let append = Append::begin_write(self.world, key, tagged, write.conditions.clone());
-            self.push_append(draw, request, &append);
+            self.push_append(rng, request, &append);
         }
     }
 
-    fn push_append(&mut self, draw: &mut Prng, request: Vec<Bytes>, append: &Append) {
+    fn push_append(&mut self, rng: &mut Prng, request: Vec<Bytes>, append: &Append) {
         if append.is_safe_to_retry() && request.len() < 100 {
             self.retries.push((request.clone(), append.clone()));
         }
-        self.push(draw, request).into_iter().for_each(|it| it.append = Some(append.clone()));
+        self.queue_request(rng, request)
+            .into_iter()
+            .for_each(|it| it.append = Some(append.clone()));
     }
 
     /// Adds an append to the output without recording it in the ledger of submitted appends, so that the simulation
     /// fails if the server stores it.
     fn add_forbidden_append(&mut self) {
         let request = format!("EAPPEND {}0 AfterTheEnd", self.samples.own_prefix());
-        encoding::write_array(&words(&request), &mut self.output);
+        encoding::write_array(&split_args(&request), &mut self.output);
     }
 
     /// Sends a request that closes the connection, followed by an append that the server must not run.
-    async fn close_with(&mut self, draw: &mut Prng, request: Vec<Bytes>) -> Checked {
+    async fn close_with(&mut self, rng: &mut Prng, request: Vec<Bytes>) -> CheckResult {
         self.flush().await?;
-        if self.push(draw, request).is_some() && !self.session.is_subscriber() {
+        if self.queue_request(rng, request).is_some() && !self.session.is_subscriber() {
             self.add_forbidden_append();
         }
         self.flush().await
     }
 
-    async fn garbage(&mut self, draw: &mut Prng) -> Checked {
-        let (bytes, reply) = encoding::garbage(
-            draw,
+    async fn test_malformed_input(&mut self, rng: &mut Prng) -> CheckResult {
+        let (bytes, reply) = encoding::malformed_input(
+            rng,
             self.setting("network.max_request_bytes").unwrap_or(REQUEST_BYTES),
         );
         if self.link.is_none() || self.session.user.is_some() {
             return Ok(());
         }
-        self.push(draw, words("PING"));
+        self.queue_request(rng, split_args("PING"));
         self.output.extend(bytes);
         if self.output.ends_with(b"\n") {
             self.add_forbidden_append();
@@ -256,40 +262,40 @@ impl Client<'_> {
         self.expect_close(reply).await
     }
 
-    async fn transaction(&mut self, draw: &mut Prng) -> Checked {
-        self.push(draw, words("MULTI"));
+    async fn test_transaction(&mut self, rng: &mut Prng) -> CheckResult {
+        self.queue_request(rng, split_args("MULTI"));
         self.flush().await?;
         if self.session.transaction.is_none() {
             return Ok(());
         }
         let (mut key, mut events) = (None, Vec::new());
-        for request in self.queued_requests(draw) {
+        for request in self.queued_requests(rng) {
             let command = Command::from_args(&request);
             if let Some((own_key, own)) = command.as_ref().ok().and_then(events_of) {
-                if !self.is_harmless(own_key, own) {
+                if !self.is_safe_append(own_key, own) {
                     continue;
                 }
                 key.get_or_insert(own_key);
                 events.extend_from_slice(own);
             }
-            self.push(draw, request);
+            self.queue_request(rng, request);
         }
-        if self.is_reliable() && draw.chance(1, 4) {
+        if self.is_close_detectable() && rng.chance(1, 4) {
             self.flush().await?;
-            self.listen(draw.below(400)).await?;
-            if draw.chance(1, 4) {
-                return self.hang_up();
+            self.receive_frames(rng.below(400)).await?;
+            if rng.chance(1, 4) {
+                return self.disconnect();
             }
         }
-        match pick(draw, &["DISCARD", "DISCARD now", "EXEC now", "RESET", "QUIT"]) {
+        match pick(rng, &["DISCARD", "DISCARD now", "EXEC now", "RESET", "QUIT"]) {
             "RESET" | "QUIT" if self.session.user.is_some() => {
-                self.push(draw, words("DISCARD"));
+                self.queue_request(rng, split_args("DISCARD"));
             }
-            "QUIT" if draw.chance(1, 3) => drop(self.push(draw, words("QUIT"))),
-            end if end != "QUIT" && draw.chance(1, 3) => self.submit(draw, words(end)).await?,
+            "QUIT" if rng.chance(1, 3) => drop(self.queue_request(rng, split_args("QUIT"))),
+            end if end != "QUIT" && rng.chance(1, 3) => self.submit(rng, split_args(end)).await?,
             _ => {
                 let world = self.world;
-                if let Some(pending) = self.push(draw, words("EXEC")) {
+                if let Some(pending) = self.queue_request(rng, split_args("EXEC")) {
                     pending.append = key.map(|key| Append::begin(world, key, events));
                 }
             }
@@ -298,42 +304,43 @@ impl Client<'_> {
     }
 
     /// Generates requests to send after `MULTI`. Most of them can be queued, and none ends the transaction.
-    fn queued_requests(&mut self, draw: &mut Prng) -> Vec<Vec<Bytes>> {
-        let key = self.samples.choose_key(draw);
+    fn queued_requests(&mut self, rng: &mut Prng) -> Vec<Vec<Bytes>> {
+        let key = self.samples.choose_key(rng);
         let mut requests = Vec::new();
-        for _ in 0..draw.below(6) {
-            self.samples.keeps_key = draw.chance(29, 30);
-            let entry = match draw.below(20) {
-                0 => entry(draw, |it| {
+        for _ in 0..rng.below(6) {
+            self.samples.keeps_key = rng.chance(29, 30);
+            let entry = match rng.below(20) {
+                0 => random_command(rng, |it| {
                     !matches!(it.command.name, "EXEC" | "DISCARD" | "RESET" | "QUIT")
                 }),
-                1 => entry(draw, |it| matches!(it.command.name, "MULTI" | "WATCH")),
-                2..7 => entry(draw, |it| it.command.waits_in_transaction()),
-                _ => entry(draw, is_append),
+                1 => random_command(rng, |it| matches!(it.command.name, "MULTI" | "WATCH")),
+                2..7 => random_command(rng, |it| it.command.waits_in_transaction()),
+                _ => random_command(rng, is_append),
             };
-            requests.push(self.drawn(draw, entry));
+            requests.push(self.random_request(rng, entry));
         }
         self.samples.keeps_key = false;
-        if draw.chance(1, 40) {
-            requests.push(self.many_events(draw, key));
+        if rng.chance(1, 40) {
+            requests.push(self.huge_append(rng, key));
         }
         requests
     }
 
     /// Retries an append, or reuses the id of a stored event.
-    async fn duplicate(&mut self, draw: &mut Prng) -> Checked {
+    async fn test_duplicate(&mut self, rng: &mut Prng) -> CheckResult {
         if let Some((request, append)) =
-            draw.pick(&self.retries).cloned().filter(|_| draw.chance(1, 2))
+            rng.pick(&self.retries).cloned().filter(|_| rng.chance(1, 2))
         {
             let world = self.world;
-            self.push(draw, request)
+            self.queue_request(rng, request)
                 .into_iter()
                 .for_each(|it| it.append = Some(append.retry(world)));
             return Ok(());
         }
         // Do not pick an event that may get erased, because the server cannot compare a duplicate's content with an
         // erased event.
-        let Some(seen) = self.samples.stored(draw).filter(|it| !it.is_removable()) else {
+        let Some(seen) = self.samples.random_stored_event(rng).filter(|it| !it.is_removable())
+        else {
             return Ok(());
         };
         let is_whole = self
@@ -343,13 +350,13 @@ impl Client<'_> {
             .submissions_of(seen.id)
             .iter()
             .any(|(op, _)| self.world.ledger.borrow().op(*op).submission.events.len() == 1);
-        let changes = (draw.below(32) & draw.below(32)).max(is_whole.into());
+        let changes = (rng.below(32) & rng.below(32)).max(is_whole.into());
         let changed = |bit: u64, bytes: &Bytes| {
-            Bytes::from([bytes.to_vec(), b"+".repeat(narrow(changes >> bit & 1))].concat())
+            Bytes::from([bytes.to_vec(), b"+".repeat(to_usize(changes >> bit & 1))].concat())
         };
         let text = |value: &dyn ToString| Bytes::from(value.to_string());
         let key = Uuid::from_u128(seen.partition_key ^ u128::from(changes >> 3 & 1));
-        let ms = (seen.timestamp_ns / MS) ^ (changes >> 4 & 1);
+        let ms = (seen.timestamp_ns / NS_PER_MS) ^ (changes >> 4 & 1);
         let event = [
             seen.stream.clone(),
             changed(1, &seen.name),
@@ -363,46 +370,49 @@ impl Client<'_> {
             text(&ms),
         ];
         let mut request = vec!["EMAPPEND".into(), text(&key)];
-        (0..pick(draw, &[1, 1, 1, 1, 2])).for_each(|_| request.extend(event.clone()));
-        self.submit(draw, request).await
+        (0..pick(rng, &[1, 1, 1, 1, 2])).for_each(|_| request.extend(event.clone()));
+        self.submit(rng, request).await
     }
 
-    async fn muted(&mut self, draw: &mut Prng) -> Checked {
+    async fn test_replies_off(&mut self, rng: &mut Prng) -> CheckResult {
         self.flush().await?;
         if self.session.user.is_some() || self.session.is_subscriber() {
             return Ok(());
         }
-        let is_skip = draw.chance(1, 2);
-        self.push(draw, words(if is_skip { "CLIENT REPLY SKIP" } else { "CLIENT REPLY OFF" }));
-        for _ in 0..draw.below(4) {
-            let entry = entry(draw, |it| {
+        let is_skip = rng.chance(1, 2);
+        self.queue_request(
+            rng,
+            split_args(if is_skip { "CLIENT REPLY SKIP" } else { "CLIENT REPLY OFF" }),
+        );
+        for _ in 0..rng.below(4) {
+            let entry = random_command(rng, |it| {
                 it.command.group == "event" && !matches!(it.command.name, "EREAD" | "EALL")
             });
-            let request = self.drawn(draw, entry);
-            self.submit(draw, request).await?;
+            let request = self.random_request(rng, entry);
+            self.submit(rng, request).await?;
         }
-        if !is_skip && draw.chance(1, 2) {
-            self.push(draw, words("CLIENT REPLY SKIP"));
-            self.push(draw, words("PING"));
-            self.push(draw, words("PING"));
+        if !is_skip && rng.chance(1, 2) {
+            self.queue_request(rng, split_args("CLIENT REPLY SKIP"));
+            self.queue_request(rng, split_args("PING"));
+            self.queue_request(rng, split_args("PING"));
         }
         self.pending
             .iter_mut()
             .take(if is_skip { 2 } else { usize::MAX })
             .for_each(|it| it.is_muted = true);
-        if !is_skip && draw.chance(1, 2) {
-            self.push(draw, words("PUNSUBSCRIBE none"));
+        if !is_skip && rng.chance(1, 2) {
+            self.queue_request(rng, split_args("PUNSUBSCRIBE none"));
         }
-        self.push(draw, words("CLIENT REPLY ON"));
+        self.queue_request(rng, split_args("CLIENT REPLY ON"));
         self.flush().await
     }
 
     /// Checks that an append through any node wakes a blocking read that would otherwise wait for a minute or forever.
-    async fn wake(&mut self, draw: &mut Prng) -> Checked {
-        let [key, stream] = [0; 2].map(|_| u32::try_from(draw.below(16)).unwrap_or(0));
+    async fn test_blocking_read(&mut self, rng: &mut Prng) -> CheckResult {
+        let [key, stream] = [0; 2].map(|_| u32::try_from(rng.below(16)).unwrap_or(0));
         let (place, home) =
-            (self.world.places.stream_at(key, stream), self.world.places.home_at(key));
-        let Some(mut other) = self.seat.connect_any(draw).await else {
+            (self.world.keyspace.stream_at(key, stream), self.world.keyspace.key_at(key));
+        let Some(mut other) = self.env.connect_any(rng).await else {
             return Ok(());
         };
         self.flush().await?;
@@ -410,7 +420,7 @@ impl Client<'_> {
             let ledger = self.world.ledger.borrow();
             (ledger.version_floor(&place), ledger.sequence_floor(place.0))
         };
-        let sources = match draw.below(4) {
+        let sources = match rng.below(4) {
             0 => format!("PARTITIONS {} FROM {sequence}", place.0),
             1 => format!("PARTITIONS * FROM MAP {}={sequence}", place.0),
             2 => format!("STREAMS {} PARTITION_KEY {} FROM {version}", place.1, home.key),
@@ -419,23 +429,23 @@ impl Client<'_> {
                 place.1, home.key
             ),
         };
-        let block_ms = pick(draw, &[0, 60_000]);
-        self.push(draw, words(&format!("EREAD {sources} BLOCK {block_ms}")));
+        let block_ms = pick(rng, &[0, 60_000]);
+        self.queue_request(rng, split_args(&format!("EREAD {sources} BLOCK {block_ms}")));
         self.send().await;
-        self.listen(draw.below(300)).await?;
+        self.receive_frames(rng.below(300)).await?;
         if self.pending.is_empty() {
             return Ok(());
         }
-        match self.seat.append(&mut other, key, stream).await? {
+        match self.env.append(&mut other, key, stream).await? {
             Some(Value::Map(_)) => Ok(()),
-            _ => self.hang_up(),
+            _ => self.disconnect(),
         }
     }
 
     /// Waits until every subscription has delivered its outstanding events, and sends `EACK` whenever a window is full.
-    async fn catch_up(&mut self, draw: &mut Prng) -> Checked {
+    async fn catch_up(&mut self, rng: &mut Prng) -> CheckResult {
         self.flush().await?;
-        let (floors, mut acks) = (log::floors(self.world), 0);
+        let (floors, mut acks) = (log::observed_ends(self.world), 0);
         while let Some((at, behind)) = self
             .session
             .subscriptions
@@ -458,10 +468,10 @@ impl Client<'_> {
             acks += 1;
             if acks > 6 {
                 break;
-            } else if draw.chance(1, 3) {
-                self.acknowledge_elsewhere(ack, behind.is_channel()).await?;
+            } else if rng.chance(1, 3) {
+                self.ack_on_new_connection(ack, behind.is_channel()).await?;
             } else {
-                self.push(draw, Command::EAck(ack).to_args());
+                self.queue_request(rng, Command::EAck(ack).to_args());
                 self.flush().await?;
             }
         }
@@ -470,29 +480,30 @@ impl Client<'_> {
 
     /// Sends `EACK` on a second connection to the same node. It must succeed for a channel, and fail for any other kind
     /// of subscription.
-    async fn acknowledge_elsewhere(&mut self, ack: EAck, is_channel: bool) -> Checked {
+    async fn ack_on_new_connection(&mut self, ack: EAck, is_channel: bool) -> CheckResult {
         let Some(machine) = self.link.as_ref().map(|it| it.machine) else { return Ok(()) };
-        let Some(mut other) = self.seat.connect(machine).await else { return Ok(()) };
-        let Some(value) = other.ask(Command::EAck(ack).to_args()).await else {
-            return self.hang_up();
+        let Some(mut other) = self.env.connect(machine).await else { return Ok(()) };
+        let Some(value) = other.request(Command::EAck(ack).to_args()).await else {
+            return self.disconnect();
         };
         let reply = Reply { value: &value, dialect: Dialect::Resp3 };
         match value {
-            _ if !is_channel => reply.is_refusal(&Refusal::NoSuchSubscription),
+            _ if !is_channel => reply.require_refusal(&Refusal::NoSuchSubscription),
             // The connection that owns the subscription may have been closed.
-            Value::Error { .. } if self.may_be_killed() => self.hang_up(),
-            _ => self.judge_ack(ack, ack.cursor + 1, reply),
+            Value::Error { .. } if self.may_be_killed() => self.disconnect(),
+            _ => self.check_ack(ack, ack.cursor + 1, reply),
         }
     }
 
     /// Builds an `EMAPPEND` with so many events that the server parses and stores it on another thread.
-    fn many_events(&mut self, draw: &mut Prng, key: Uuid) -> Vec<Bytes> {
-        let (stream, mut request) = (self.samples.stream(), words(&format!("EMAPPEND {key}")));
-        let has_ids = draw.chance(1, 2);
-        for nth in 0..draw.between(1_024, 1_026) {
+    fn huge_append(&mut self, rng: &mut Prng, key: Uuid) -> Vec<Bytes> {
+        let (stream, mut request) =
+            (self.samples.current_stream(), split_args(&format!("EMAPPEND {key}")));
+        let has_ids = rng.chance(1, 2);
+        for nth in 0..rng.between(1_024, 1_026) {
             let option = match has_ids || nth == 1 {
-                true => ["EVENT_ID".to_owned(), self.samples.new_event_id(draw).to_string()],
-                false => ["METADATA".to_owned(), self.samples.tag()],
+                true => ["EVENT_ID".to_owned(), self.samples.new_event_id(rng).to_string()],
+                false => ["METADATA".to_owned(), self.samples.unique_string()],
             };
             request.extend(
                 [stream.clone(), "Many".to_owned()].into_iter().chain(option).map(Bytes::from),
@@ -501,47 +512,50 @@ impl Client<'_> {
         request
     }
 
-    async fn large(&mut self, draw: &mut Prng) -> Checked {
-        let (key, limit) = (self.samples.choose_key(draw), self.transaction_limit());
-        let stream = self.samples.stream();
-        let is_fast = self.seat.spec().machine.chunk_bytes == 0;
-        match draw.below(12) {
-            0 if !self.samples.is_crowded() => {
-                let request = self.many_events(draw, key);
-                self.submit(draw, request).await?;
+    async fn test_large_requests(&mut self, rng: &mut Prng) -> CheckResult {
+        let (key, limit) = (self.samples.choose_key(rng), self.transaction_limit());
+        let stream = self.samples.current_stream();
+        let is_fast = self.env.spec().machine.chunk_bytes == 0;
+        match rng.below(12) {
+            0 if !self.samples.has_many_events() => {
+                let request = self.huge_append(rng, key);
+                self.submit(rng, request).await?;
             }
             1 if self.session.user.is_none() => {
                 for _ in 0..1_100 {
-                    self.push(draw, words("PING"));
+                    self.queue_request(rng, split_args("PING"));
                 }
             }
             2 => {
-                let mut request = words("SUBSCRIBE");
+                let mut request = split_args("SUBSCRIBE");
                 request.extend((0..1_025).map(|it| Bytes::from(format!("es:stream:none-{it}"))));
-                self.push(draw, request);
+                self.queue_request(rng, request);
             }
-            3 if is_fast => drop(self.push(draw, vec!["ECHO".into(), vec![7; 70_000].into()])),
+            3 if is_fast => {
+                drop(self.queue_request(rng, vec!["ECHO".into(), vec![7; 70_000].into()]))
+            }
             4..9 if is_fast && limit <= 256 << 10 => {
-                let id = self.samples.new_event_id(draw);
+                let id = self.samples.new_event_id(rng);
                 let mut request =
-                    words(&format!("EMAPPEND {key} {stream} Large EVENT_ID {id} PAYLOAD x"));
+                    split_args(&format!("EMAPPEND {key} {stream} Large EVENT_ID {id} PAYLOAD x"));
                 let Ok(Command::EMAppend(small)) = Command::from_args(&request) else {
                     return Ok(());
                 };
-                let fitting = narrow(limit) + 1
+                let fitting = to_usize(limit) + 1
                     - small.events.iter().map(AppendEvent::size_bytes).sum::<usize>();
                 request.pop();
                 request.push(
                     vec![
                         1;
-                        pick(draw, &[fitting, fitting, fitting + 1, fitting + 1, (1 << 20) + 1])
+                        pick(rng, &[fitting, fitting, fitting + 1, fitting + 1, (1 << 20) + 1])
                     ]
                     .into(),
                 );
-                self.submit(draw, request).await?;
+                self.submit(rng, request).await?;
             }
             _ => {}
         }
-        self.submit(draw, words(&format!("ESCAN {stream} + - PARTITION_KEY {key} COUNT 20"))).await
+        self.submit(rng, split_args(&format!("ESCAN {stream} + - PARTITION_KEY {key} COUNT 20")))
+            .await
     }
 }

@@ -11,23 +11,24 @@ use sierradb_protocol::{Value, glob_matches_exactly};
 use uuid::Uuid;
 
 use super::client::Client;
-use super::log::{self, Bounds, Ends, Source, Starts};
+use super::log::{self, LogBounds, PartitionEnds, Source, StartPositions};
 use super::replies::{
-    Dialect, Reply, bulk, check_event, ensure, number, positions, shown, simple, uuid,
+    Dialect, Reply, bulk, check_event, ensure, number, parse_positions, short_debug, simple_string,
+    uuid,
 };
 use super::session::Session;
-use crate::history::Seen;
-use crate::oracle::filter::Wanted;
-use crate::violation::{Checked, Violation};
-use crate::workload::judge::World;
+use crate::history::SeenEvent;
+use crate::oracle::filter::ReadFilter;
+use crate::violation::{CheckResult, Violation};
+use crate::workload::checks::Oracle;
 use crate::workload::message::{self, Message};
 
 mod commands;
 
 /// The kind of a subscription, which determines the format of its frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Form {
-    Frames(PushKind, Wanted),
+enum SubscriptionKind {
+    Frames(PushKind, ReadFilter),
     Channel(Bytes),
     Pattern { name: Bytes, glob: Bytes },
 }
@@ -35,7 +36,7 @@ enum Form {
 /// The range in which the next event delivered from a stream or partition must lie. The event is at `least` or later,
 /// and no event from `most` on may be skipped.
 #[derive(Debug)]
-struct Position {
+struct PositionRange {
     source: Source,
     least: u64,
     most: u64,
@@ -48,21 +49,21 @@ pub(super) struct Subscription {
     pub(super) id: Option<Uuid>,
     pub(super) received: u64,
     pub(super) acknowledged: u64,
-    form: Form,
+    form: SubscriptionKind,
     window: Option<u64>,
-    positions: Vec<Position>,
+    positions: Vec<PositionRange>,
     /// The subscription count expected in the initial `subscribe` frame. `None` once that frame has arrived.
     greeting: Option<u64>,
     has_told_ahead: bool,
     /// The messages that a pattern subscription must still deliver for its latest event, one per matching channel, as
     /// (channel, event id) pairs.
     repeats: VecDeque<(Bytes, u128)>,
-    starts: Starts,
+    starts: StartPositions,
     /// Lower and upper bounds on where each partition ended when the server ran the subscribe request.
-    bounds: Bounds,
+    bounds: LogBounds,
 }
 
-impl Form {
+impl SubscriptionKind {
     fn name(&self) -> Option<&Bytes> {
         match self {
             Self::Frames(..) => None,
@@ -76,7 +77,7 @@ impl Form {
 
     /// Returns the channels on which a pattern subscription delivers `seen`, or `None` if this is not a pattern
     /// subscription.
-    fn matches(&self, seen: &Seen) -> Option<Vec<Bytes>> {
+    fn matching_channels(&self, seen: &SeenEvent) -> Option<Vec<Bytes>> {
         let Self::Pattern { glob, .. } = self else { return None };
         let stream = [b"es:stream:".as_slice(), &seen.stream].concat();
         let all: [Bytes; 3] =
@@ -85,22 +86,28 @@ impl Form {
     }
 
     /// Returns whether the subscription must still deliver an event between `position` and `end`.
-    fn owes(&self, world: &World, position: &Position, end: u64) -> bool {
-        let mut events = (position.most..end).map_while(|it| position.source.at(world, it));
-        let ghost = world.ghost.borrow();
+    fn has_undelivered(&self, world: &Oracle, position: &PositionRange, end: u64) -> bool {
+        let mut events = (position.most..end).map_while(|it| position.source.event_at(world, it));
+        let disk_log = world.disk_log.borrow();
         events.any(|it| match self {
-            Self::Frames(_, wanted) => wanted.requires(&ghost, &it),
-            _ if ghost.removals.window().may_hide(it.position()) => false,
-            _ => self.matches(&it).is_none_or(|channels| !channels.is_empty()),
+            Self::Frames(_, wanted) => wanted.must_return(&disk_log, &it),
+            _ if disk_log.removals.window().may_hide(it.position()) => false,
+            _ => self.matching_channels(&it).is_none_or(|channels| !channels.is_empty()),
         })
     }
 }
 
 impl Subscription {
-    fn new(world: &World, form: Form, starts: Starts, bounds: Bounds) -> Self {
+    fn new(
+        world: &Oracle,
+        form: SubscriptionKind,
+        starts: StartPositions,
+        bounds: LogBounds,
+    ) -> Self {
         let position = |(source, start): &(Source, Option<u64>)| {
-            let (least, most) = start.map_or_else(|| bounds.of(world, source), |it| (it, it));
-            Position { source: source.clone(), least, most }
+            let (least, most) =
+                start.map_or_else(|| bounds.len_range(world, source), |it| (it, it));
+            PositionRange { source: source.clone(), least, most }
         };
         Self {
             id: None,
@@ -122,7 +129,7 @@ impl Subscription {
     }
 
     pub(super) fn is_channel(&self) -> bool {
-        matches!(self.form, Form::Channel(_))
+        matches!(self.form, SubscriptionKind::Channel(_))
     }
 
     pub(super) fn is_window_full(&self) -> bool {
@@ -130,8 +137,8 @@ impl Subscription {
     }
 
     /// Returns whether the server still has to send a frame, given that the partitions have reached `floors`.
-    pub(super) fn is_behind(&self, world: &World, floors: &Ends) -> bool {
-        let ceilings = log::ceilings(world);
+    pub(super) fn is_behind(&self, world: &Oracle, floors: &PartitionEnds) -> bool {
+        let ceilings = log::durable_ends(world);
         let is_ahead = |(source, start): &(Source, Option<u64>)| {
             *start > Some(source.end(world, &ceilings) + 100)
         };
@@ -142,21 +149,21 @@ impl Subscription {
             || self
                 .positions
                 .iter()
-                .any(|it| self.form.owes(world, it, it.source.end(world, floors)))
+                .any(|it| self.form.has_undelivered(world, it, it.source.end(world, floors)))
     }
 
     /// Checks that a delivered event is in order and within the flow-control window. `permitted` is one past the
     /// highest cursor that an in-flight `EACK` may already have acknowledged.
-    fn deliver(&mut self, world: &World, seen: &Seen, permitted: u64) -> Checked {
+    fn check_delivery(&mut self, world: &Oracle, seen: &SeenEvent, permitted: u64) -> CheckResult {
         if world.has_removals
             && !self.positions.iter().any(|it| it.source.position(seen) == Some(it.most))
         {
-            world.advance()?;
+            world.read_disks()?;
         }
         let form = &self.form;
         let fitting = self.positions.iter_mut().filter_map(|it| {
             let at = it.source.position(seen)?;
-            (at >= it.least && !form.owes(world, it, at)).then_some((at, it))
+            (at >= it.least && !form.has_undelivered(world, it, at)).then_some((at, it))
         });
         let Some((at, position)) = fitting.max_by_key(|(_, it)| it.least) else {
             let (partition, sequence, version) = (seen.partition, seen.sequence, seen.version);
@@ -190,7 +197,7 @@ impl Session {
         self.subscriptions.iter().filter(|it| it.form.is_pattern()).count()
     }
 
-    fn with_id(&mut self, id: Uuid) -> Option<&mut Subscription> {
+    fn find_subscription(&mut self, id: Uuid) -> Option<&mut Subscription> {
         self.subscriptions.iter_mut().find(|it| it.id == Some(id))
     }
 
@@ -203,30 +210,30 @@ impl Session {
 
 impl Client<'_> {
     /// If `value` is a subscription frame, checks it and returns true. Otherwise returns false.
-    pub(super) fn take_frame(&mut self, value: &Value) -> Checked<bool> {
+    pub(super) fn handle_frame(&mut self, value: &Value) -> CheckResult<bool> {
         let judged = match value.items().unwrap_or_default() {
             [Value::Simple(kind), Value::Simple(id), Value::Integer(_), rest @ ..]
                 if rest.len() <= 1 =>
             {
                 let Ok(id) = id.parse() else { return Ok(false) };
-                self.take_event_frame(kind, id, value, rest.first())
+                self.handle_event_frame(kind, id, value, rest.first())
             }
             [Value::Bulk(kind), Value::Bulk(name), Value::Bulk(text)] if kind == "message" => {
-                self.take_message(name, None, text, value)
+                self.handle_message(name, None, text, value)
             }
             [Value::Bulk(kind), Value::Bulk(name), Value::Bulk(channel), Value::Bulk(text)]
                 if kind == "pmessage" =>
             {
-                self.take_message(name, Some(channel), text, value)
+                self.handle_message(name, Some(channel), text, value)
             }
             _ => return Ok(false),
         };
-        self.seat.stage.count("drawn-frames");
+        self.env.ctx.count("drawn-frames");
         judged.map(|()| true)
     }
 
     /// Returns one past the highest cursor of subscription `id` in any in-flight `EACK`, or 0 if there is none.
-    fn permitted(&self, id: Option<Uuid>) -> u64 {
+    fn pending_ack_end(&self, id: Option<Uuid>) -> u64 {
         let acks = self.pending.iter().filter_map(|it| match &it.command {
             Ok(AnyCommand::Base(Command::EAck(ack))) if Some(ack.subscription_id) == id => {
                 Some(ack.cursor.saturating_add(1))
@@ -238,77 +245,83 @@ impl Client<'_> {
 
     /// Returns whether the frame for `seen` must use the connection's current RESP version, because no protocol switch
     /// can have raced with it.
-    fn has_fixed_dialect(&self, seen: &Seen) -> bool {
+    fn has_fixed_dialect(&self, seen: &SeenEvent) -> bool {
         let switches = |it: &AnyCommand| matches!(it.spec().name, "HELLO" | "RESET");
         self.session.switched_at.get(&seen.partition).is_none_or(|end| seen.sequence >= *end)
             && !self.pending.iter().any(|it| it.command.as_ref().is_ok_and(switches))
     }
 
-    fn take_event_frame(
+    fn handle_event_frame(
         &mut self,
         kind: &str,
         id: Uuid,
         frame: &Value,
         body: Option<&Value>,
-    ) -> Checked {
-        let (world, permitted) = (self.world, self.permitted(Some(id)));
-        let stray = || Violation::new("commands", "stray-frame", shown(frame));
-        let subscription = self.session.with_id(id).ok_or_else(stray)?;
+    ) -> CheckResult {
+        let (world, permitted) = (self.world, self.pending_ack_end(Some(id)));
+        let stray = || Violation::new("commands", "stray-frame", short_debug(frame));
+        let subscription = self.session.find_subscription(id).ok_or_else(stray)?;
         let head = frame.items().unwrap_or_default().get(..3).unwrap_or_default();
         let (due_kind, count) = match (subscription.greeting.take(), kind, &subscription.form) {
             (_, "end" | "error", _) => (kind, subscription.received),
             (Some(count), ..) => ("subscribe", count),
             (None, "ahead", _) if !subscription.has_told_ahead => (kind, subscription.received),
-            (None, "trimmed", Form::Frames(PushKind::Event, _)) if world.has_removals => {
+            (None, "trimmed", SubscriptionKind::Frames(PushKind::Event, _))
+                if world.has_removals =>
+            {
                 (kind, subscription.received)
             }
-            (None, _, Form::Frames(PushKind::Event, _)) => ("event", subscription.received),
+            (None, _, SubscriptionKind::Frames(PushKind::Event, _)) => {
+                ("event", subscription.received)
+            }
             (None, ..) => ("message", subscription.received),
         };
-        let expected = [simple(due_kind), uuid(id.as_u128()), number(count)];
+        let expected = [simple_string(due_kind), uuid(id.as_u128()), number(count)];
         ensure(head == expected, "frame", || {
-            format!("expected {expected:?}, got {}", shown(frame))
+            format!("expected {expected:?}, got {}", short_debug(frame))
         })?;
         match (kind, body) {
             ("subscribe", None) => Ok(()),
-            ("trimmed", Some(body)) => positions(body)
+            ("trimmed", Some(body)) => parse_positions(body)
                 .filter(|it| it.iter().all(|it| it.1 > 0))
                 .map(drop)
                 .ok_or_else(stray),
             ("ahead", Some(body)) => {
                 subscription.has_told_ahead = true;
-                world.advance()?;
+                world.read_disks()?;
                 let (starts, floors) =
                     (subscription.starts.clone(), subscription.bounds.floors.clone());
-                let bounds = Bounds {
+                let bounds = LogBounds {
                     floors,
-                    ceilings: log::ceilings(world),
+                    ceilings: log::durable_ends(world),
                     removals: Default::default(),
                     is_complete: false,
                 };
                 self.check_ahead(
                     &starts,
-                    &positions(body).filter(|it| !it.is_empty()).ok_or_else(stray)?,
+                    &parse_positions(body).filter(|it| !it.is_empty()).ok_or_else(stray)?,
                     &bounds,
                 )
             }
             ("end" | "error", Some(Value::Bulk(text))) => {
-                self.take_end(kind, &String::from_utf8_lossy(text))
+                self.handle_end_frame(kind, &String::from_utf8_lossy(text))
             }
             ("event" | "message", Some(body)) => {
-                let Form::Frames(_, wanted) = &subscription.form else { return Err(stray()) };
+                let SubscriptionKind::Frames(_, wanted) = &subscription.form else {
+                    return Err(stray());
+                };
                 let is_map = matches!(body, Value::Map(_));
                 let seen = Reply {
                     value: body,
                     dialect: if is_map { Dialect::Resp3 } else { Dialect::Resp2 },
                 }
-                .event(world, wanted)?;
-                subscription.deliver(world, &seen, permitted)?;
+                .check_event(world, wanted)?;
+                subscription.check_delivery(world, &seen, permitted)?;
                 let dialect = self.session.dialect;
                 let is_right = (matches!(frame, Value::Push(_)), is_map)
                     == (dialect != Dialect::Resp2, dialect == Dialect::Resp3);
                 ensure(is_right || !self.has_fixed_dialect(&seen), "frame-protocol", || {
-                    format!("{dialect:?}: {}", shown(frame))
+                    format!("{dialect:?}: {}", short_debug(frame))
                 })
             }
             _ => Err(stray()),
@@ -316,33 +329,36 @@ impl Client<'_> {
     }
 
     /// Checks the frame with which the server ends a subscription, and drops the connection.
-    fn take_end(&mut self, kind: &str, text: &str) -> Checked {
+    fn handle_end_frame(&mut self, kind: &str, text: &str) -> CheckResult {
         if kind == "error" {
-            self.world.read_failed(None, text)?;
+            self.world.check_read_error(None, text)?;
         } else {
             let is_right = text == "TRYAGAIN server is shutting down";
             ensure(is_right, "ended", || text.to_owned())?;
         }
-        self.hang_up()
+        self.disconnect()
     }
 
-    fn take_message(
+    fn handle_message(
         &mut self,
         name: &Bytes,
         channel: Option<&Bytes>,
         text: &[u8],
         frame: &Value,
-    ) -> Checked {
-        let stray = || Violation::new("commands", "stray-frame", shown(frame));
+    ) -> CheckResult {
+        let stray = || Violation::new("commands", "stray-frame", short_debug(frame));
         let at = self.session.find_channel(name, channel.is_some()).ok_or_else(stray)?;
-        let seen = match message::read(text)? {
+        let seen = match message::parse(text)? {
             Message::Event(seen) => *seen,
-            Message::Error(why) => return self.take_end("error", &why),
+            Message::Error(why) => return self.handle_end_frame("error", &why),
         };
         check_event(self.world, &seen)?;
         let is_right = matches!(frame, Value::Push(_)) == (self.session.dialect == Dialect::Resp3);
-        ensure(is_right || !self.has_fixed_dialect(&seen), "frame-protocol", || shown(frame))?;
-        let permitted = self.permitted(self.session.subscriptions.get(at).and_then(|it| it.id));
+        ensure(is_right || !self.has_fixed_dialect(&seen), "frame-protocol", || {
+            short_debug(frame)
+        })?;
+        let permitted =
+            self.pending_ack_end(self.session.subscriptions.get(at).and_then(|it| it.id));
         let subscription = self.session.subscriptions.get_mut(at).ok_or_else(stray)?;
         let fields: serde_json::Value = serde_json::from_slice(text).unwrap_or_default();
         let id = fields.get("subscription_id").and_then(|it| it.as_str()?.parse().ok());
@@ -352,20 +368,20 @@ impl Client<'_> {
             && id == subscription.id
             && id.is_some() == cursor.is_some()
             && fields.get("payload").is_some() == std::str::from_utf8(&seen.payload).is_ok();
-        ensure(is_right, "message", || shown(frame))?;
+        ensure(is_right, "message", || short_debug(frame))?;
         if subscription.repeats.is_empty() {
-            subscription.deliver(self.world, &seen, permitted)?;
-            let channels = subscription.form.matches(&seen).unwrap_or_default();
+            subscription.check_delivery(self.world, &seen, permitted)?;
+            let channels = subscription.form.matching_channels(&seen).unwrap_or_default();
             subscription.repeats = channels.into_iter().map(|it| (it, seen.id)).collect();
         }
         let expected = subscription.repeats.pop_front();
         ensure(expected == channel.map(|it| (it.clone(), seen.id)), "message", || {
-            format!("expected {expected:?}, got {}", shown(frame))
+            format!("expected {expected:?}, got {}", short_debug(frame))
         })
     }
 }
 
 /// Builds the expected confirmation of subscribing to or unsubscribing from a channel or pattern.
-fn confirmation(kind: &str, name: Option<&Bytes>, count: usize) -> Value {
+fn expected_confirmation(kind: &str, name: Option<&Bytes>, count: usize) -> Value {
     Value::Push(vec![bulk(kind), name.map_or(Value::Null, bulk), number(count as u64)])
 }

@@ -11,7 +11,7 @@ use super::pick;
 use super::vocabulary::Vocabulary;
 use crate::roles::reply::{field, info_value};
 use crate::spec::RunSpec;
-use crate::violation::{Checked, require};
+use crate::violation::{CheckResult, require};
 
 /// Returns the partition key that the database's key rule derives from the stream name.
 pub(super) fn default_key(spec: &RunSpec, name: &str) -> Uuid {
@@ -25,20 +25,24 @@ pub(super) fn default_key(spec: &RunSpec, name: &str) -> Uuid {
 
 /// Checks that the node reports the configured `key_rule`, and that it finds streams by name alone, without an explicit
 /// partition key.
-pub(super) async fn probe(words: &Vocabulary<'_>, machine: usize, draw: &mut Prng) -> Checked {
-    let (seat, world) = (words.seat, &words.seat.stage.world);
-    let Some(mut link) = seat.connect(machine).await else { return Ok(()) };
-    let Some(info @ Value::Bulk(_)) = link.ask_line("INFO server").await else { return Ok(()) };
-    let rule = seat.spec().key_rule_name();
+pub(super) async fn check_key_rule(
+    words: &Vocabulary<'_>,
+    machine: usize,
+    rng: &mut Prng,
+) -> CheckResult {
+    let (env, world) = (words.env, &words.env.ctx.world);
+    let Some(mut link) = env.connect(machine).await else { return Ok(()) };
+    let Some(info @ Value::Bulk(_)) = link.request_line("INFO server").await else { return Ok(()) };
+    let rule = env.spec().key_rule_name();
     let found = info_value::<String>(&info, "key_rule:");
     require(found.as_deref() == Some(rule), "keys", "rule", || {
         format!("n{} has the key rule {found:?}, not {rule}", machine + 1)
     })?;
-    for name in &words.topic(draw).streams {
-        let key = default_key(seat.spec(), name);
+    for name in &words.random_key_group(rng).streams {
+        let key = default_key(env.spec(), name);
         let stream = (PartitionId::of_key(key, world.partitions).get(), name.clone());
         let (floor, since_ms) =
-            (world.ledger.borrow().version_floor(&stream), words.seat.healthy_since_ms());
+            (world.ledger.borrow().version_floor(&stream), words.env.healthy_since_ms());
         let last = floor.saturating_sub(1);
         let lines = [
             format!("ESVER {name}"),
@@ -48,25 +52,26 @@ pub(super) async fn probe(words: &Vocabulary<'_>, machine: usize, draw: &mut Prn
             format!("ESCAN {name} + - COUNT 1"),
             format!("EREAD STREAMS {name} FROM {last} COUNT 1"),
         ];
-        let line = pick(draw, &lines);
-        let Some(reply) = link.ask_line(&line).await else { return Ok(()) };
+        let line = pick(rng, &lines);
+        let Some(reply) = link.request_line(&line).await else { return Ok(()) };
         if let Value::Error { code, text } = &reply {
-            words.excuse(since_ms, *code, text)?;
+            words.check_read_error(since_ms, *code, text)?;
             continue;
         }
-        world.advance()?;
-        let most = world.ghost.borrow().ids_of(stream.0, Some(&name.clone().into())).len() as u64;
-        require((floor..=most).contains(&shown_len(&reply)), "keys", "stream", || {
+        world.read_disks()?;
+        let most =
+            world.disk_log.borrow().event_ids(stream.0, Some(&name.clone().into())).len() as u64;
+        require((floor..=most).contains(&reported_len(&reply)), "keys", "stream", || {
             let reply = format!("{reply:?}");
             format!("{line} to n{} got {reply:.300}; it has {floor} to {most} events", machine + 1)
         })?;
-        seat.stage.count("find: names");
+        env.ctx.count("find: names");
     }
     Ok(())
 }
 
 /// Returns the stream length that a reply implies: its stream version plus one, or 0 if it has no version.
-fn shown_len(reply: &Value) -> u64 {
+fn reported_len(reply: &Value) -> u64 {
     let events = TaggedBatch::read(reply).map(|it| it.events);
     let version = match events.or_else(|_| FoundEvents::read(reply).map(|it| it.events)) {
         Ok(events) => events.first().map(|it| it.stream_version),

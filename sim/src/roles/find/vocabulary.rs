@@ -6,8 +6,8 @@ use sierradb_protocol::{ErrorCode, Filter, Key, PartitionId, Selector, StreamId}
 use uuid::Uuid;
 
 use super::{keys, pick};
-use crate::roles::Seat;
-use crate::violation::{Checked, require};
+use crate::roles::ActorEnv;
+use crate::violation::{CheckResult, require};
 
 /// The event names that this role writes and filters by. Other simulated clients also write `Event0` and `Event1`.
 pub(super) const NAMES: [&str; 5] = ["Opened", "Enrolled", "Geändert", "Event0", "Event1"];
@@ -21,7 +21,7 @@ pub(super) const EARLY_MS: u64 = 1_700_000_000_000;
 
 /// A partition key and the streams that this role writes under it.
 #[derive(Debug)]
-pub(super) struct Topic {
+pub(super) struct KeyGroup {
     /// The name from which the key is derived, or `None` for the key shared with other clients.
     name: Option<String>,
     pub(super) key: Uuid,
@@ -31,8 +31,8 @@ pub(super) struct Topic {
 
 #[derive(Debug)]
 pub(super) struct Vocabulary<'a> {
-    pub(super) seat: &'a Seat,
-    pub(super) topics: Vec<Topic>,
+    pub(super) env: &'a ActorEnv,
+    pub(super) topics: Vec<KeyGroup>,
 }
 
 pub(super) fn stream_id(name: &str) -> StreamId {
@@ -42,9 +42,9 @@ pub(super) fn stream_id(name: &str) -> StreamId {
 impl<'a> Vocabulary<'a> {
     /// Creates four topics: two with name-derived keys in the same partition, a third in any partition, and one whose
     /// key other clients also use.
-    pub(super) fn new(seat: &'a Seat) -> Self {
-        let world = &seat.stage.world;
-        let topic = |name: Option<String>, text: &str, key| Topic {
+    pub(super) fn new(env: &'a ActorEnv) -> Self {
+        let world = &env.ctx.world;
+        let topic = |name: Option<String>, text: &str, key| KeyGroup {
             name,
             key,
             partition: PartitionId::of_key(key, world.partitions).get(),
@@ -55,48 +55,48 @@ impl<'a> Vocabulary<'a> {
                 format!("{{}}{{{text}}}"),
             ],
         };
-        let mut named = (seat.spec().seed % 100..).map(|number| {
+        let mut named = (env.spec().seed % 100..).map(|number| {
             let name = format!("t{number}");
-            topic(Some(name.clone()), &name, keys::default_key(seat.spec(), &name))
+            topic(Some(name.clone()), &name, keys::default_key(env.spec(), &name))
         });
-        let mut topics: Vec<Topic> = named.by_ref().take(2).collect();
+        let mut topics: Vec<KeyGroup> = named.by_ref().take(2).collect();
         topics.extend(
             named.find(|it| topics.iter().take(1).any(|first| first.partition == it.partition)),
         );
-        topics.push(topic(None, "home", world.places.home_at(0).key));
-        Self { seat, topics }
+        topics.push(topic(None, "home", world.keyspace.key_at(0).key));
+        Self { env, topics }
     }
 
-    pub(super) fn topic(&self, draw: &mut Prng) -> &Topic {
-        draw.pick(&self.topics).expect("there are topics")
+    pub(super) fn random_key_group(&self, rng: &mut Prng) -> &KeyGroup {
+        rng.pick(&self.topics).expect("there are topics")
     }
 
     /// Returns whether the database's key rule maps `stream` to the partition key of `topic`.
-    pub(super) fn follows(&self, topic: &Topic, stream: &str) -> bool {
-        keys::default_key(self.seat.spec(), stream) == topic.key
+    pub(super) fn maps_to_key(&self, topic: &KeyGroup, stream: &str) -> bool {
+        keys::default_key(self.env.spec(), stream) == topic.key
     }
 
     /// Returns the partition key of `topic` in a randomly chosen form: a UUID, or a name that the key derives from.
-    pub(super) fn key(&self, topic: &Topic, draw: &mut Prng) -> Key {
-        let stream = pick(draw, &topic.streams);
-        match topic.name.as_ref().filter(|_| draw.chance(3, 4)) {
-            Some(_) if self.follows(topic, &stream) => Key::Name(stream_id(&stream)),
+    pub(super) fn random_key_form(&self, topic: &KeyGroup, rng: &mut Prng) -> Key {
+        let stream = pick(rng, &topic.streams);
+        match topic.name.as_ref().filter(|_| rng.chance(3, 4)) {
+            Some(_) if self.maps_to_key(topic, &stream) => Key::Name(stream_id(&stream)),
             Some(name) => Key::Name(stream_id(name)),
             None => Key::Uuid(topic.key),
         }
     }
 
     /// Generates a random selector with at least one tag, event name or stream prefix.
-    pub(super) fn selector(&self, draw: &mut Prng) -> Selector {
+    pub(super) fn random_selector(&self, rng: &mut Prng) -> Selector {
         let mut selector = Selector::new();
-        for _ in 0..pick(draw, &[1, 1, 1, 2, 2, 4]) {
-            selector = match draw.below(8) {
-                0..4 => selector.tag(pick(draw, &TAGS)),
-                4 | 5 => selector.name(pick(draw, &NAMES)),
-                6 => selector.prefix(pick(draw, &PREFIXES)),
+        for _ in 0..pick(rng, &[1, 1, 1, 2, 2, 4]) {
+            selector = match rng.below(8) {
+                0..4 => selector.tag(pick(rng, &TAGS)),
+                4 | 5 => selector.name(pick(rng, &NAMES)),
+                6 => selector.prefix(pick(rng, &PREFIXES)),
                 _ => {
-                    let streams = &self.topic(draw).streams;
-                    selector.prefix(pick(draw, streams))
+                    let streams = &self.random_key_group(rng).streams;
+                    selector.prefix(pick(rng, streams))
                 }
             };
         }
@@ -104,35 +104,41 @@ impl<'a> Vocabulary<'a> {
     }
 
     /// Generates a random non-empty filter.
-    pub(super) fn filter(&self, draw: &mut Prng) -> Filter {
+    pub(super) fn random_filter(&self, rng: &mut Prng) -> Filter {
         let mut filter = Filter::default();
-        for _ in 0..pick(draw, &[0, 1, 1, 1, 1, 2, 3]) {
-            filter = filter.or(self.selector(draw));
+        for _ in 0..pick(rng, &[0, 1, 1, 1, 1, 2, 3]) {
+            filter = filter.or(self.random_selector(rng));
         }
-        if filter.is_empty() || draw.chance(1, 5) {
-            let ghost = self.seat.stage.world.ghost.borrow();
-            let partition = self.topic(draw).partition;
-            let id = draw.pick(ghost.ids_of(partition, None));
-            let stored = id.and_then(|id| ghost.events().get(id));
+        if filter.is_empty() || rng.chance(1, 5) {
+            let disk_log = self.env.ctx.world.disk_log.borrow();
+            let partition = self.random_key_group(rng).partition;
+            let id = rng.pick(disk_log.event_ids(partition, None));
+            let stored = id.and_then(|id| disk_log.events().get(id));
             let ms = stored.map_or(EARLY_MS, |it| it.timestamp_ns / 1_000_000);
-            filter = filter.since((ms + draw.below(2)).min(TIMESTAMP_MAX_MS));
+            filter = filter.since((ms + rng.below(2)).min(TIMESTAMP_MAX_MS));
         }
-        if draw.chance(1, 3) { filter.without_payload() } else { filter }
+        if rng.chance(1, 3) { filter.without_payload() } else { filter }
     }
 
     /// Returns the number of events that clients have observed in a partition, which is a lower bound on its length.
-    pub(super) fn floor(&self, partition: u16) -> u64 {
-        self.seat.stage.world.ledger.borrow().sequence_floor(partition)
+    pub(super) fn observed_end(&self, partition: u16) -> u64 {
+        self.env.ctx.world.ledger.borrow().sequence_floor(partition)
     }
 
-    /// Whether there has been no fault since [`Seat::healthy_since_ms`] returned `since_ms`.
-    pub(super) fn has_stayed_calm(&self, since_ms: Option<u64>) -> bool {
-        since_ms.is_some() && self.seat.healthy_since_ms() == since_ms
+    /// Whether there has been no fault since [`ActorEnv::healthy_since_ms`] returned `since_ms`.
+    pub(super) fn has_stayed_healthy(&self, since_ms: Option<u64>) -> bool {
+        since_ms.is_some() && self.env.healthy_since_ms() == since_ms
     }
 
     /// Checks that a read error could have been caused by an injected fault, and reports a violation otherwise.
-    pub(super) fn excuse(&self, since_ms: Option<u64>, code: ErrorCode, text: &str) -> Checked {
-        let is_explained = self.seat.excuses_read(code, text, self.has_stayed_calm(since_ms))?;
+    pub(super) fn check_read_error(
+        &self,
+        since_ms: Option<u64>,
+        code: ErrorCode,
+        text: &str,
+    ) -> CheckResult {
+        let is_explained =
+            self.env.allows_read_error(code, text, self.has_stayed_healthy(since_ms))?;
         require(is_explained, "filter", "refused", || format!("{code} {text}"))
     }
 }

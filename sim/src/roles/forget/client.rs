@@ -7,19 +7,19 @@ use sierradb_io::Prng;
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
 
-use super::files::Files;
-use super::rules::{self, Rules};
+use super::files::ErasureSearch;
+use super::rules::{self, RuleStates};
 use super::writer::Write;
-use crate::history::Seen;
-use crate::oracle::mandates;
+use crate::history::SeenEvent;
+use crate::oracle::removal_permits;
 use crate::oracle::removals::REMOVABLE;
-use crate::roles::{Link, Seat, words};
-use crate::violation::{Checked, require};
-use crate::workload::judge::World;
-use crate::workload::stage::sleep_ms;
+use crate::roles::{ActorEnv, Link, split_args};
+use crate::violation::{CheckResult, require};
+use crate::workload::checks::Oracle;
+use crate::workload::context::sleep_ms;
 
 /// The reply timeouts during and after the fault phase. They are long because an erasure needs many round trips.
-const PATIENCE_MS: (u64, u64) = (3_000, 15_000);
+const TIMEOUT_MS: (u64, u64) = (3_000, 15_000);
 
 /// The interval between checks of the servers' logs, during and after the fault phase respectively.
 const WATCH_MS: (u64, u64) = (100, 500);
@@ -36,61 +36,61 @@ pub(super) struct Stream {
     pub(super) partition: u16,
 }
 
-pub(super) struct Application<'a> {
-    pub(super) seat: &'a Seat,
+pub(super) struct RoleState<'a> {
+    pub(super) env: &'a ActorEnv,
     /// The streams that this role writes. `Action::Fill` appends its large events to the first stream.
     pub(super) streams: Vec<Stream>,
     pub(super) writes: RefCell<Vec<Write>>,
     pub(super) serial: Cell<u32>,
-    pub(super) rules: RefCell<Rules>,
-    pub(super) files: RefCell<Files>,
+    pub(super) rules: RefCell<RuleStates>,
+    pub(super) files: RefCell<ErasureSearch>,
     era: Cell<usize>,
 }
 
 pub(super) struct Client<'a> {
-    pub(super) app: &'a Application<'a>,
-    pub(super) seat: &'a Seat,
-    pub(super) world: &'a World,
+    pub(super) app: &'a RoleState<'a>,
+    pub(super) env: &'a ActorEnv,
+    pub(super) world: &'a Oracle,
     pub(super) link: Option<Link>,
     /// The last error that was tolerated as the result of an injected fault.
     pub(super) last_error: String,
 }
 
-impl<'a> Application<'a> {
+impl<'a> RoleState<'a> {
     /// Creates the role's streams. They use two partition keys of their own, in partitions that other clients also use.
-    pub(super) fn new(seat: &'a Seat) -> Self {
+    pub(super) fn new(env: &'a ActorEnv) -> Self {
         let stems = ["a", "b"].map(|it| format!("{REMOVABLE}{it}")).into_iter();
         let mut streams = Vec::new();
-        for stem in stems.chain(rules::all().map(|rule| rule.prefix)) {
+        for stem in stems.chain(rules::all_rules().map(|rule| rule.prefix)) {
             streams.extend((0..2).map(|number| {
                 let (home, name) =
-                    (seat.stage.world.places.home_at(number), format!("{stem}{number}"));
+                    (env.ctx.world.keyspace.key_at(number), format!("{stem}{number}"));
                 let key = Uuid::from_u128(home.key.as_u128() ^ (0x100 << number));
                 Stream { id: name.clone().into(), name, key, partition: home.partition }
             }));
         }
         let (writes, serial, rules, files, era) = Default::default();
-        Self { seat, streams, writes, serial, rules, files, era }
+        Self { env, streams, writes, serial, rules, files, era }
     }
 
     /// Picks a random stream, preferring streams without a retention rule.
-    pub(super) fn stream(&self, draw: &mut Prng) -> &Stream {
-        draw.pick(&self.streams)
-            .filter(|_| draw.chance(1, 2))
-            .unwrap_or_else(|| self.plain_stream(draw))
+    pub(super) fn random_stream(&self, rng: &mut Prng) -> &Stream {
+        rng.pick(&self.streams)
+            .filter(|_| rng.chance(1, 2))
+            .unwrap_or_else(|| self.stream_without_rule(rng))
     }
 
     /// Picks a random stream that no retention rule covers.
-    pub(super) fn plain_stream(&self, draw: &mut Prng) -> &Stream {
+    pub(super) fn stream_without_rule(&self, rng: &mut Prng) -> &Stream {
         self.streams
-            .get(super::pick(draw, &[0_usize, 0, 0, 1, 2, 3]))
+            .get(super::pick(rng, &[0_usize, 0, 0, 1, 2, 3]))
             .expect("there are four such streams")
     }
 
     /// Resets the model if a restore or recovery has happened since the last call, because that may have undone writes
     /// and retention rules.
-    pub(super) fn follow_era(&self) {
-        if self.era.replace(self.seat.stage.era()) != self.seat.stage.era() {
+    pub(super) fn sync_era(&self) {
+        if self.era.replace(self.env.ctx.era()) != self.env.ctx.era() {
             self.writes.take();
             self.files.take();
             self.rules.borrow_mut().begin_era();
@@ -99,56 +99,50 @@ impl<'a> Application<'a> {
 
     /// Periodically checks new erase and trim records in the log, and searches files for erased content. Returns only
     /// on a violation.
-    pub(super) async fn watch(&self) -> Checked {
+    pub(super) async fn monitor_removals(&self) -> CheckResult {
         loop {
-            let pause_ms = if self.seat.stage.is_quiet() { WATCH_MS.1 } else { WATCH_MS.0 };
-            let step_ms = if self.seat.fleet().is_changing() { MOVE_WATCH_MS } else { pause_ms };
+            let pause_ms = if self.env.ctx.faults_ended() { WATCH_MS.1 } else { WATCH_MS.0 };
+            let step_ms = if self.env.fleet().is_changing() { MOVE_WATCH_MS } else { pause_ms };
             for _ in 0..pause_ms / step_ms {
                 sleep_ms(step_ms).await;
-                self.follow_era();
-                self.files.borrow_mut().search_new_replicas(self.seat)?;
+                self.sync_era();
+                self.files.borrow_mut().search_new_replicas(self.env)?;
             }
-            mandates::check(&self.seat.stage)?;
-            self.files.borrow_mut().search_if_due(self.seat)?;
+            removal_permits::check(&self.env.ctx)?;
+            self.files.borrow_mut().search_if_due(self.env)?;
             let bucket =
-                self.streams.first().map_or(0, |it| it.partition % self.seat.stage.world.buckets);
-            self.files.borrow_mut().check_compactions(self.seat, bucket)?;
+                self.streams.first().map_or(0, |it| it.partition % self.env.ctx.world.buckets);
+            self.files.borrow_mut().check_compactions(self.env, bucket)?;
         }
     }
 }
 
 impl Stream {
     /// Returns the stream's durable events, with their original content.
-    pub(super) fn stored(&self, world: &World) -> Vec<Seen> {
-        let ghost = world.ghost.borrow();
-        let ids = ghost.ids_of(self.partition, Some(&self.id)).iter();
-        ids.filter_map(|id| ghost.events().get(id).cloned()).collect()
+    pub(super) fn stored_events(&self, world: &Oracle) -> Vec<SeenEvent> {
+        let disk_log = world.disk_log.borrow();
+        let ids = disk_log.event_ids(self.partition, Some(&self.id)).iter();
+        ids.filter_map(|id| disk_log.events().get(id).cloned()).collect()
     }
 
     /// Returns the stream's events that are known to be committed.
-    pub(super) fn committed(&self, world: &World) -> Vec<Seen> {
+    pub(super) fn committed_events(&self, world: &Oracle) -> Vec<SeenEvent> {
         let floor = world.ledger.borrow().sequence_floor(self.partition);
-        self.stored(world).into_iter().filter(|it| it.sequence < floor).collect()
+        self.stored_events(world).into_iter().filter(|it| it.sequence < floor).collect()
     }
 }
 
 impl<'a> Client<'a> {
-    pub(super) fn new(app: &'a Application<'a>) -> Self {
-        Self {
-            app,
-            seat: app.seat,
-            world: &app.seat.stage.world,
-            link: None,
-            last_error: String::new(),
-        }
+    pub(super) fn new(app: &'a RoleState<'a>) -> Self {
+        Self { app, env: app.env, world: &app.env.ctx.world, link: None, last_error: String::new() }
     }
 
     /// Keeps the connection or connects to a random member. Returns whether the client is connected.
-    pub(super) async fn connect(&mut self, draw: &mut Prng) -> bool {
-        if !self.is_connected() || draw.chance(1, 3) {
-            self.link = self.seat.connect_any(draw).await;
+    pub(super) async fn connect(&mut self, rng: &mut Prng) -> bool {
+        if !self.is_connected() || rng.chance(1, 3) {
+            self.link = self.env.connect_any(rng).await;
         }
-        self.app.follow_era();
+        self.app.sync_era();
         self.is_connected()
     }
 
@@ -163,34 +157,39 @@ impl<'a> Client<'a> {
     }
 
     /// Returns the next reply. On a timeout, closes the connection and returns `None`.
-    pub(super) async fn next(&mut self) -> Option<Value> {
-        let patience_ms = if self.seat.stage.is_quiet() { PATIENCE_MS.1 } else { PATIENCE_MS.0 };
+    pub(super) async fn next_reply(&mut self) -> Option<Value> {
+        let patience_ms = if self.env.ctx.faults_ended() { TIMEOUT_MS.1 } else { TIMEOUT_MS.0 };
         self.link.as_mut()?.reply(patience_ms).await
     }
 
     /// Returns the next reply, or `None` on a timeout or an error that an injected fault can cause. The `finale` module
     /// checks that such errors stop once fault injection ends.
-    pub(super) async fn outcome(&mut self) -> Checked<Option<Value>> {
-        let reply = self.next().await;
-        mandates::check(&self.seat.stage)?;
+    pub(super) async fn next_outcome(&mut self) -> CheckResult<Option<Value>> {
+        let reply = self.next_reply().await;
+        removal_permits::check(&self.env.ctx)?;
         let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
         match code {
-            ErrorCode::ReadErr => self.world.read_failed(None, text)?,
+            ErrorCode::ReadErr => self.world.check_read_error(None, text)?,
             ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout => {}
-            ErrorCode::MisConf | ErrorCode::WriteErr if self.world.is_troubled(0) => {}
+            ErrorCode::MisConf | ErrorCode::WriteErr if self.world.may_reject_appends(0) => {}
             _ => return Ok(reply),
         }
         self.last_error = format!("{code} {text}");
         Ok(None)
     }
 
-    pub(super) async fn ask(&mut self, line: &str) -> Checked<Option<Value>> {
-        self.send(&[words(line)]).await;
-        self.outcome().await
+    pub(super) async fn request(&mut self, line: &str) -> CheckResult<Option<Value>> {
+        self.send(&[split_args(line)]).await;
+        self.next_outcome().await
     }
 }
 
 /// Fails with a violation that quotes the request `line` and its `reply`, unless `is_right` is true.
-pub(super) fn require_reply(is_right: bool, checker: &str, line: &str, reply: &Value) -> Checked {
+pub(super) fn require_reply(
+    is_right: bool,
+    checker: &str,
+    line: &str,
+    reply: &Value,
+) -> CheckResult {
     require(is_right, checker, "reply", || format!("{line} got {:.400}", format!("{reply:?}")))
 }

@@ -13,10 +13,10 @@ use sierradb_io::sim::SimHost;
 use super::pick;
 use crate::disks::DIR;
 use crate::roles::reply::{field, info_value};
-use crate::roles::scratch::{PATIENCE_MS, POLL_MS, Scratch, broken};
-use crate::violation::{Checked, require};
-use crate::workload::answer::unreadable;
-use crate::workload::stage::{now_ms, sleep_ms};
+use crate::roles::scratch::{POLL_MS, ScratchServer, TIMEOUT_MS, scratch_violation};
+use crate::violation::{CheckResult, require};
+use crate::workload::context::{now_ms, sleep_ms};
+use crate::workload::replies::parse_violation;
 
 const KEY: &str = "PARTITION_KEY 550e8400-e29b-41d4-a710-046655440000";
 
@@ -27,35 +27,36 @@ const STREAMS: [&str; 3] = ["t1", "t2", "kept"];
 /// The payload of the corrupt transaction.
 const MARKER: &[u8] = b"rotten";
 
-struct Bench {
-    server: Scratch,
+struct RetentionTest {
+    server: ScratchServer,
     /// The number of events in each stream.
     lens: BTreeMap<&'static str, u64>,
 }
 
 /// Tests retention with a corrupt transaction on a new machine, which has the same deliberate bugs enabled as the host
 /// `like`.
-pub(super) async fn check(like: &SimHost, seed: u64) -> Checked {
-    let mut bench = Bench { server: Scratch::start(like, seed, 0).await?, lens: BTreeMap::new() };
+pub(super) async fn check(like: &SimHost, seed: u64) -> CheckResult {
+    let mut bench =
+        RetentionTest { server: ScratchServer::start(like, seed, 0).await?, lens: BTreeMap::new() };
     let result = bench.run(&mut Prng::new(seed)).await;
     bench.server.finish(result)
 }
 
-impl Bench {
-    async fn run(&mut self, draw: &mut Prng) -> Checked {
-        let rotten: Vec<_> = (0..pick(draw, &[1, 1, 2, 3])).map(|_| pick(draw, &STREAMS)).collect();
-        for _ in 0..draw.below(4) {
-            self.write(&[pick(draw, &STREAMS)], "before").await?;
+impl RetentionTest {
+    async fn run(&mut self, rng: &mut Prng) -> CheckResult {
+        let rotten: Vec<_> = (0..pick(rng, &[1, 1, 2, 3])).map(|_| pick(rng, &STREAMS)).collect();
+        for _ in 0..rng.below(4) {
+            self.write(&[pick(rng, &STREAMS)], "before").await?;
         }
         let lens_before = self.lens.clone();
         self.write(&rotten, &String::from_utf8_lossy(MARKER)).await?;
         for stream in STREAMS.repeat(2) {
             self.write(&[stream], "after").await?;
         }
-        let (path, offset) = self.seal().await?;
+        let (path, offset) = self.seal_segment().await?;
         self.server.host.overwrite(&path, offset, b"ROTTEN");
 
-        let (limit, kept) = pick(draw, &[("AGE 1", 0), ("COUNT 1", 1)]);
+        let (limit, kept) = pick(rng, &[("AGE 1", 0), ("COUNT 1", 1)]);
         self.server.ask(&format!("ERETAIN SET t {limit}")).await?;
         // Trimming must stop before a corrupt transaction if that transaction also has an event of the stream `kept`,
         // which the retention rule does not cover.
@@ -67,8 +68,8 @@ impl Bench {
             _ => (*stream, 0),
         };
         let expected: BTreeMap<_, _> = self.lens.iter().map(least_first).collect();
-        let (goal, deadline_ms) = (expected.values().sum(), now_ms() + PATIENCE_MS);
-        while self.trimmed().await? < goal {
+        let (goal, deadline_ms) = (expected.values().sum(), now_ms() + TIMEOUT_MS);
+        while self.trimmed_count().await? < goal {
             require(now_ms() < deadline_ms, "retention", "corrupt-stuck", || {
                 format!("{limit} has not trimmed {expected:?} around the corrupt {rotten:?}")
             })?;
@@ -80,7 +81,8 @@ impl Bench {
         self.server.host.overwrite(&path, offset, MARKER);
         for stream in STREAMS {
             let reply = self.server.ask(&format!("ESCAN {stream} - + {KEY}")).await?;
-            let visible = field(&reply, "events").items().map_err(unreadable(&reply))?.len() as u64;
+            let visible =
+                field(&reply, "events").items().map_err(parse_violation(&reply))?.len() as u64;
             let wanted = self.lens.get(stream).zip(expected.get(stream)).map(|(len, it)| len - it);
             require(wanted == Some(visible), "retention", "corrupt-trimmed", || {
                 format!(
@@ -88,7 +90,7 @@ impl Bench {
                 )
             })?;
         }
-        let trimmed = self.trimmed().await?;
+        let trimmed = self.trimmed_count().await?;
         require(trimmed == goal, "retention", "corrupt-trimmed", || {
             format!(
                 "{limit} has trimmed {trimmed} events, not {expected:?}; {rotten:?} was corrupt"
@@ -98,12 +100,12 @@ impl Bench {
 
     /// Fills and seals the first segment, so that its frames are read from disk instead of memory. Returns the file
     /// path and offset of `MARKER`.
-    async fn seal(&mut self) -> Checked<(String, u64)> {
+    async fn seal_segment(&mut self) -> CheckResult<(String, u64)> {
         for _ in 0..8 {
             self.write(&["filler"], &"x".repeat(20_000)).await?;
         }
         let (stem, deadline_ms) =
-            (format!("{DIR}/buckets/00000/0000000001"), now_ms() + PATIENCE_MS);
+            (format!("{DIR}/buckets/00000/0000000001"), now_ms() + TIMEOUT_MS);
         while self.server.host.current_image(format!("{stem}.idx")).is_none()
             && now_ms() < deadline_ms
         {
@@ -112,10 +114,13 @@ impl Bench {
         let path = format!("{stem}.seg");
         let image = self.server.host.current_image(&path).unwrap_or_default();
         let offset = image.windows(MARKER.len()).position(|it| it == MARKER);
-        Ok((path, offset.ok_or_else(|| broken("the first segment lacks the marker"))? as u64))
+        Ok((
+            path,
+            offset.ok_or_else(|| scratch_violation("the first segment lacks the marker"))? as u64,
+        ))
     }
 
-    async fn write(&mut self, streams: &[&'static str], payload: &str) -> Checked {
+    async fn write(&mut self, streams: &[&'static str], payload: &str) -> CheckResult {
         let mut line = format!("EWRITE * {KEY}");
         for stream in streams {
             line += &format!(" EVENT {stream} E PAYLOAD {payload}");
@@ -124,8 +129,9 @@ impl Bench {
         self.server.ask(&line).await.map(drop)
     }
 
-    async fn trimmed(&mut self) -> Checked<u64> {
+    async fn trimmed_count(&mut self) -> CheckResult<u64> {
         let reply = self.server.ask("INFO persistence").await?;
-        info_value(&reply, "trimmed_events:").ok_or_else(|| broken("INFO lacks trimmed_events"))
+        info_value(&reply, "trimmed_events:")
+            .ok_or_else(|| scratch_violation("INFO lacks trimmed_events"))
     }
 }

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::disks::DIR;
-use crate::history::Seen;
-use crate::lane::everything::fleet::Standing;
-use crate::oracle::erased::{self, word_of};
-use crate::oracle::mandates;
-use crate::oracle::quorum::Durable;
+use crate::history::SeenEvent;
+use crate::lane::everything::fleet::MemberStatus;
+use crate::oracle::erased::{self, marker_of};
+use crate::oracle::quorum::DurableFiles;
+use crate::oracle::removal_permits;
 use crate::oracle::retention::content_bytes;
-use crate::reader::{Image, LogReader, compacted, segment_name};
-use crate::roles::Seat;
-use crate::roles::files::View;
-use crate::violation::{Checked, require};
-use crate::workload::stage::now_ms;
+use crate::reader::{BucketFiles, LogReader, compacted, segment_name};
+use crate::roles::ActorEnv;
+use crate::roles::files::DirView;
+use crate::violation::{CheckResult, require};
+use crate::workload::context::now_ms;
 
 /// How often the members' files are searched for erased content, which a restart, a repair or a new replica could bring
 /// back.
@@ -22,7 +22,7 @@ const SEARCH_MS: u64 = 2_000;
 
 /// The state of the search for erased content in server files. It is reset after a restore or recovery.
 #[derive(Debug, Default)]
-pub(super) struct Files {
+pub(super) struct ErasureSearch {
     /// The file paths seen on each machine, recorded before each erasure. They are kept because a file that was deleted
     /// since then may still be on the disk, and must be searched too.
     names: BTreeMap<usize, BTreeSet<PathBuf>>,
@@ -36,9 +36,9 @@ pub(super) struct Files {
     compacted: BTreeSet<(usize, u64, [u8; 32])>,
 }
 
-impl Files {
-    pub(super) fn remember_names(&mut self, seat: &Seat) {
-        for (number, machine) in seat.fleet().machines.iter().enumerate() {
+impl ErasureSearch {
+    pub(super) fn remember_names(&mut self, env: &ActorEnv) {
+        for (number, machine) in env.fleet().machines.iter().enumerate() {
             self.names
                 .entry(number)
                 .or_default()
@@ -47,37 +47,37 @@ impl Files {
     }
 
     /// Records that all nodes have erased these events, and checks that no file has their content.
-    pub(super) fn purged(&mut self, seat: &Seat, events: &[Seen]) -> Checked {
-        seat.stage.purged.borrow_mut().extend(events.iter().map(|it| word_of(it.id)));
+    pub(super) fn check_purged(&mut self, env: &ActorEnv, events: &[SeenEvent]) -> CheckResult {
+        env.ctx.purged.borrow_mut().extend(events.iter().map(|it| marker_of(it.id)));
         self.operations.clear();
         self.new_logs.clear();
-        for (number, machine) in seat.fleet().machines.iter().enumerate() {
-            let files = View::new(&machine.host, DIR).durable();
-            let is_absent = |bucket: &u16| !files.bucket(*bucket).has(segment_name(1));
+        for (number, machine) in env.fleet().machines.iter().enumerate() {
+            let files = DirView::new(&machine.host, DIR).durable();
+            let is_absent = |bucket: &u16| !files.bucket(*bucket).has_file(segment_name(1));
             self.new_logs.extend(
-                (0..seat.stage.world.buckets)
+                (0..env.ctx.world.buckets)
                     .filter(is_absent)
                     .map(|it| ((number, it), LogReader::new(it))),
             );
         }
-        self.search(seat, "left")
+        self.search(env, "left")
     }
 
     /// Searches the logs of new replicas for erased content that a leader wrongly sent. Must run often, because a
     /// replica redacts such content soon after receiving it.
-    pub(super) fn search_new_replicas(&mut self, seat: &Seat) -> Checked {
+    pub(super) fn search_new_replicas(&mut self, env: &ActorEnv) -> CheckResult {
         for ((number, bucket), reader) in &mut self.new_logs {
-            let (machine, words) = (seat.fleet().machine(*number), seat.stage.purged.borrow());
-            if !matches!(machine.standing.get(), Standing::Changing | Standing::Member) {
+            let (machine, words) = (env.fleet().machine(*number), env.ctx.purged.borrow());
+            if !matches!(machine.status.get(), MemberStatus::Changing | MemberStatus::Member) {
                 continue;
             }
-            let image = Durable::new(&machine.host, DIR, *bucket);
+            let image = DurableFiles::new(&machine.host, DIR, *bucket);
             let mut events =
                 std::iter::from_fn(|| reader.next_frame(&image).ok()).flat_map(|it| it.events);
             // Ignore content shorter than four bytes. In an unsalted frame it cannot be redacted, because redaction
             // needs four bytes to preserve the frame's checksum.
             let found = events.find(|it| {
-                it.is_removable() && content_bytes(it) >= 4 && words.contains(&word_of(it.id))
+                it.is_removable() && content_bytes(it) >= 4 && words.contains(&marker_of(it.id))
             });
             require(found.is_none(), "erased", "replicated", || {
                 format!("the new replica on {} has {found:?}", machine.name)
@@ -88,9 +88,9 @@ impl Files {
 
     /// As soon as one of the bucket's first two segments is compacted, checks that no event's content was dropped
     /// prematurely. A later check could miss this, because the trim may have become irreversible by then.
-    pub(super) fn check_compactions(&mut self, seat: &Seat, bucket: u16) -> Checked {
-        for number in seat.members() {
-            let files = View::new(&seat.fleet().machine(number).host, DIR).durable();
+    pub(super) fn check_compactions(&mut self, env: &ActorEnv, bucket: u16) -> CheckResult {
+        for number in env.members() {
+            let files = DirView::new(&env.fleet().machine(number).host, DIR).durable();
             let is_new = |segment| {
                 let mut head = [0; 32];
                 files.bucket(bucket).read(&segment_name(segment), 0, &mut head);
@@ -98,32 +98,28 @@ impl Files {
             };
             if (1..3).any(is_new) {
                 let redacted = files.events(bucket).filter(|it| it.is_erased);
-                mandates::check_redacted(&seat.stage, redacted.map(|it| it.id))?;
+                removal_permits::check_redacted(&env.ctx, redacted.map(|it| it.id))?;
             }
         }
         Ok(())
     }
 
-    pub(super) fn search_if_due(&mut self, seat: &Seat) -> Checked {
-        if now_ms() < self.searched_ms + SEARCH_MS {
-            Ok(())
-        } else {
-            self.search(seat, "came-back")
-        }
+    pub(super) fn search_if_due(&mut self, env: &ActorEnv) -> CheckResult {
+        if now_ms() < self.searched_ms + SEARCH_MS { Ok(()) } else { self.search(env, "came-back") }
     }
 
-    fn search(&mut self, seat: &Seat, code: &str) -> Checked {
+    fn search(&mut self, env: &ActorEnv, code: &str) -> CheckResult {
         self.searched_ms = now_ms();
-        for number in seat.members() {
-            let host = &seat.fleet().machine(number).host;
-            if self.operations.insert(number, host.completions()) != Some(host.completions()) {
+        for number in env.members() {
+            let host = &env.fleet().machine(number).host;
+            if self.operations.insert(number, host.disk_op_count()) != Some(host.disk_op_count()) {
                 let names = self.names.entry(number).or_default();
                 names.extend(erased::files_in(host, Path::new(DIR)));
-                erased::require_gone(
+                erased::require_erased(
                     code,
                     host,
                     names.iter().cloned(),
-                    &seat.stage.purged.borrow(),
+                    &env.ctx.purged.borrow(),
                 )?;
             }
         }

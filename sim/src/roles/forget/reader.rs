@@ -12,13 +12,13 @@ use uuid::Uuid;
 
 use super::client::{Client, Stream, require_reply};
 use super::pick;
-use crate::history::Seen;
-use crate::oracle::removals::{Floors, Window};
-use crate::oracle::trimmed::{Read, Scanned};
+use crate::history::SeenEvent;
+use crate::oracle::removals::{RemovalCounts, RemovalWindow};
+use crate::oracle::trimmed::{ReadChecker, ScanSummary};
 use crate::roles::reply::field;
-use crate::roles::words;
-use crate::violation::{Checked, Violation, require};
-use crate::workload::answer::{self, unreadable};
+use crate::roles::split_args;
+use crate::violation::{CheckResult, Violation, require};
+use crate::workload::replies::{self, parse_violation};
 
 /// The number of reads in one pipeline.
 const PIPELINE: usize = 3;
@@ -28,7 +28,7 @@ const LISTEN_MS: u64 = 100;
 
 /// The read command that a query uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum ReadKind {
     Scan,
     Reversed,
     Rows,
@@ -44,16 +44,16 @@ enum Form {
 /// A read request, with the model's state at the time it was sent.
 #[derive(Debug)]
 struct Query<'a> {
-    form: Form,
+    form: ReadKind,
     stream: &'a Stream,
     /// The stream id, or `None` if the read covers the whole partition.
     only: Option<&'a Bytes>,
     /// The event that the read looks for or starts at.
-    event: Seen,
+    event: SeenEvent,
     /// The positions that a scan asks for.
     range: std::ops::Range<u64>,
     count: u64,
-    floors: Floors,
+    floors: RemovalCounts,
     /// The number of events known to be committed in the stream or partition when the read was sent.
     least: u64,
     /// The start sequence of each partition, for the `EALL` cursor.
@@ -61,7 +61,7 @@ struct Query<'a> {
 }
 
 impl Query<'_> {
-    fn line(&self) -> String {
+    fn request_line(&self) -> String {
         let (Stream { name, key, partition, .. }, start, count) =
             (self.stream, self.range.start, self.count);
         let (stream, last) = (format!("{name} PARTITION_KEY {key}"), self.range.end - 1);
@@ -73,21 +73,21 @@ impl Query<'_> {
             None => format!("EPSCAN {partition} {start} {last} COUNT {count}{rest}"),
         };
         match self.form {
-            Form::Scan => scan(""),
-            Form::Reversed => scan(" REV"),
-            Form::Rows => scan(" FIELDS 4 stream_version payload metadata tags"),
-            Form::Pull if self.only.is_some() => {
+            ReadKind::Scan => scan(""),
+            ReadKind::Reversed => scan(" REV"),
+            ReadKind::Rows => scan(" FIELDS 4 stream_version payload metadata tags"),
+            ReadKind::Pull if self.only.is_some() => {
                 format!("EREAD STREAMS {stream} FROM {start} COUNT {count}")
             }
-            Form::Pull => format!("EREAD PARTITIONS {partition} FROM {start} COUNT {count}"),
-            Form::All => format!("EALL {cursor} COUNT {count}"),
-            Form::Ordered => format!("EALL {cursor} ORDERED COUNT {count}"),
-            Form::Tagged => {
+            ReadKind::Pull => format!("EREAD PARTITIONS {partition} FROM {start} COUNT {count}"),
+            ReadKind::All => format!("EALL {cursor} COUNT {count}"),
+            ReadKind::Ordered => format!("EALL {cursor} ORDERED COUNT {count}"),
+            ReadKind::Tagged => {
                 format!("EREAD PARTITIONS {partition} FROM {start} TAG a COUNT {count}")
             }
-            Form::Get => format!("EGET {}", Uuid::from_u128(self.event.id)),
-            Form::Info => format!("ESINFO {stream}"),
-            Form::Seek => format!(
+            ReadKind::Get => format!("EGET {}", Uuid::from_u128(self.event.id)),
+            ReadKind::Info => format!("ESINFO {stream}"),
+            ReadKind::Seek => format!(
                 "ESEEK {name} TIME {} PARTITION_KEY {key}",
                 self.event.timestamp_ns / 1_000_000
             ),
@@ -96,46 +96,55 @@ impl Query<'_> {
 }
 
 impl Client<'_> {
-    pub(super) async fn read(&mut self, stream: &Stream, draw: &mut Prng) -> Checked {
-        use Form::{All, Get, Info, Ordered, Pull, Reversed, Rows, Scan, Seek, Tagged};
-        let (events, mut queries) = (stream.committed(self.world), Vec::new());
+    pub(super) async fn read(&mut self, stream: &Stream, rng: &mut Prng) -> CheckResult {
+        use ReadKind::{All, Get, Info, Ordered, Pull, Reversed, Rows, Scan, Seek, Tagged};
+        let (events, mut queries) = (stream.committed_events(self.world), Vec::new());
         for _ in (0..PIPELINE).filter(|_| !events.is_empty()) {
             let form = pick(
-                draw,
+                rng,
                 &[
                     Scan, Scan, Reversed, Reversed, Rows, Pull, Pull, All, Ordered, Tagged, Get,
                     Get, Info, Seek,
                 ],
             );
             let is_stream = match form {
-                Scan | Reversed | Pull => draw.chance(2, 3),
+                Scan | Reversed | Pull => rng.chance(2, 3),
                 All | Ordered | Tagged => false,
                 Rows | Get | Info | Seek => true,
             };
-            let mut query = self.query(form, stream, is_stream, pick(draw, &events));
-            query.range.start = query.range.start.saturating_sub(pick(draw, &[0, 0, 1, 5]));
-            query.range.end = query.range.start + pick(draw, &[2, 6, 1_000_000]);
-            query.count = pick(draw, &[1, 2, 3, 12]);
+            let mut query = self.build_query(form, stream, is_stream, pick(rng, &events));
+            query.range.start = query.range.start.saturating_sub(pick(rng, &[0, 0, 1, 5]));
+            query.range.end = query.range.start + pick(rng, &[2, 6, 1_000_000]);
+            query.count = pick(rng, &[1, 2, 3, 12]);
             queries.push(query);
         }
-        self.run(&queries).await?;
-        if draw.chance(1, 8) { self.follow(stream).await } else { Ok(()) }
+        self.run_queries(&queries).await?;
+        if rng.chance(1, 8) { self.test_subscription(stream).await } else { Ok(()) }
     }
 
     /// Reads a stream from its first version.
-    pub(super) async fn read_whole(&mut self, stream: &Stream) -> Checked {
-        let Some(first) = stream.committed(self.world).into_iter().next() else { return Ok(()) };
-        self.run(
-            &[Form::Scan, Form::Info].map(|form| self.query(form, stream, true, first.clone())),
+    pub(super) async fn read_from_start(&mut self, stream: &Stream) -> CheckResult {
+        let Some(first) = stream.committed_events(self.world).into_iter().next() else {
+            return Ok(());
+        };
+        self.run_queries(
+            &[ReadKind::Scan, ReadKind::Info]
+                .map(|form| self.build_query(form, stream, true, first.clone())),
         )
         .await
     }
 
-    fn query<'s>(&self, form: Form, stream: &'s Stream, is_stream: bool, event: Seen) -> Query<'s> {
+    fn build_query<'s>(
+        &self,
+        form: ReadKind,
+        stream: &'s Stream,
+        is_stream: bool,
+        event: SeenEvent,
+    ) -> Query<'s> {
         let floor = |partition| self.world.ledger.borrow().sequence_floor(partition);
         let position = |it| if it == stream.partition { event.sequence } else { floor(it) };
         let (start, least) = match is_stream {
-            true => (event.version, stream.committed(self.world).len() as u64),
+            true => (event.version, stream.committed_events(self.world).len() as u64),
             false => (event.sequence, floor(stream.partition)),
         };
         let (cursor, floors) = (
@@ -156,37 +165,47 @@ impl Client<'_> {
         }
     }
 
-    async fn run(&mut self, queries: &[Query<'_>]) -> Checked {
-        self.send(&queries.iter().map(|it| words(&it.line())).collect::<Vec<_>>()).await;
+    async fn run_queries(&mut self, queries: &[Query<'_>]) -> CheckResult {
+        self.send(&queries.iter().map(|it| split_args(&it.request_line())).collect::<Vec<_>>())
+            .await;
         for query in queries {
-            let Some(reply) = self.outcome().await? else { continue };
+            let Some(reply) = self.next_outcome().await? else { continue };
             let judged = match query.form {
-                Form::Scan | Form::Reversed | Form::Rows => self.judge_scan(query, &reply),
-                Form::Pull | Form::All | Form::Ordered => self.judge_page(query, &reply),
-                Form::Tagged => self.judge_tagged(query, &reply),
-                Form::Get | Form::Info | Form::Seek => self.judge_lookup(query, &reply),
+                ReadKind::Scan | ReadKind::Reversed | ReadKind::Rows => {
+                    self.check_scan(query, &reply)
+                }
+                ReadKind::Pull | ReadKind::All | ReadKind::Ordered => {
+                    self.check_page(query, &reply)
+                }
+                ReadKind::Tagged => self.check_tagged(query, &reply),
+                ReadKind::Get | ReadKind::Info | ReadKind::Seek => self.check_lookup(query, &reply),
             };
-            judged.map_err(|it| it.during(query.line()))?;
-            self.seat.stage.count("forget: reads");
+            judged.map_err(|it| it.with_context(query.request_line()))?;
+            self.env.ctx.count("forget: reads");
         }
         Ok(())
     }
 
     /// Checks received events against the model, and records them.
-    fn take(&self, events: &[TaggedEvent]) -> Checked<Vec<Seen>> {
-        events.iter().map(answer::seen).map(|it| self.world.event(&it).map(|_| it)).collect()
+    fn check_events(&self, events: &[TaggedEvent]) -> CheckResult<Vec<SeenEvent>> {
+        events
+            .iter()
+            .map(replies::to_seen_event)
+            .map(|it| self.world.check_event(&it).map(|_| it))
+            .collect()
     }
 
-    fn judge_scan(&self, query: &Query<'_>, reply: &Value) -> Checked {
-        let (is_reversed, partition) = (query.form == Form::Reversed, query.stream.partition);
+    fn check_scan(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
+        let (is_reversed, partition) = (query.form == ReadKind::Reversed, query.stream.partition);
         let (events, has_more) = match query.form {
-            Form::Rows => rows(&query.stream.stored(self.world), reply).ok_or_else(|| {
-                Violation::new("erased", "rows", format!("{:.400}", format!("{reply:?}")))
-            })?,
-            _ => answer::batch(reply, is_reversed)?,
+            ReadKind::Rows => match_rows(&query.stream.stored_events(self.world), reply)
+                .ok_or_else(|| {
+                    Violation::new("erased", "rows", format!("{:.400}", format!("{reply:?}")))
+                })?,
+            _ => replies::parse_scan(reply, is_reversed)?,
         };
-        if query.form != Form::Rows {
-            events.iter().try_for_each(|it| self.world.event(it).map(drop))?;
+        if query.form != ReadKind::Rows {
+            events.iter().try_for_each(|it| self.world.check_event(it).map(drop))?;
         }
         require_reply(
             events.len() as u64 <= query.count && !(events.is_empty() && has_more),
@@ -194,31 +213,32 @@ impl Client<'_> {
             "it",
             reply,
         )?;
-        let ghost = &self.world.ghost.borrow();
-        let ends = (query.least, ghost.ids_of(partition, query.only).len() as u64);
-        let trimmed = read_trimmed(reply).map_err(unreadable(reply))?;
-        let scan = Scanned { range: query.range.clone(), is_reversed, ends, has_more, trimmed };
-        Read { ghost, floors: &query.floors, partition, stream: query.only }
+        let disk_log = &self.world.disk_log.borrow();
+        let ends = (query.least, disk_log.event_ids(partition, query.only).len() as u64);
+        let trimmed = read_trimmed(reply).map_err(parse_violation(reply))?;
+        let scan = ScanSummary { range: query.range.clone(), is_reversed, ends, has_more, trimmed };
+        ReadChecker { disk_log, floors: &query.floors, partition, stream: query.only }
             .check_scan(&scan, &events)
     }
 
-    fn judge_page(&self, query: &Query<'_>, reply: &Value) -> Checked {
-        let (events, spans, has_more): (_, Vec<_>, _) = if query.form == Form::Pull {
-            let page = FoundEvents::read(reply).map_err(unreadable(reply))?;
+    fn check_page(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
+        let (events, spans, has_more): (_, Vec<_>, _) = if query.form == ReadKind::Pull {
+            let page = FoundEvents::read(reply).map_err(parse_violation(reply))?;
             let spans =
                 page.next.iter().map(|it| (query.stream.partition, query.range.start..it.1));
-            (self.take(&page.events)?, spans.collect(), !page.events.is_empty())
+            (self.check_events(&page.events)?, spans.collect(), !page.events.is_empty())
         } else {
-            let page = FoundPage::read(reply).map_err(unreadable(reply))?;
+            let page = FoundPage::read(reply).map_err(parse_violation(reply))?;
             let ranges =
                 query.cursor.iter().zip(&page.cursor.next).map(|(start, next)| *start..*next);
-            (self.take(&page.events)?, (0..).zip(ranges).collect(), page.has_more)
+            (self.check_events(&page.events)?, (0..).zip(ranges).collect(), page.has_more)
         };
-        let (ghost, mut passed) = (&self.world.ghost.borrow(), 0);
+        let (disk_log, mut passed) = (&self.world.disk_log.borrow(), 0);
         let has_all =
             spans.iter().any(|it| it.0 == query.stream.partition && it.1.end >= query.least);
         for (partition, range) in spans {
-            let read = Read { ghost, floors: &query.floors, partition, stream: query.only };
+            let read =
+                ReadChecker { disk_log, floors: &query.floors, partition, stream: query.only };
             passed +=
                 read.check_span(range, events.iter().filter(|it| it.partition == partition))?;
         }
@@ -230,20 +250,21 @@ impl Client<'_> {
         )
     }
 
-    fn judge_tagged(&self, query: &Query<'_>, reply: &Value) -> Checked {
-        let page = FoundEvents::read(reply).map_err(unreadable(reply))?;
-        let (events, next) = (self.take(&page.events)?, page.next.first().map_or(0, |it| it.1));
-        let (ghost, has_tag) =
-            (self.world.ghost.borrow(), |it: &Seen| it.tags.iter().any(|tag| tag == "a"));
-        let window = ghost.removals.since(&query.floors);
+    fn check_tagged(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
+        let page = FoundEvents::read(reply).map_err(parse_violation(reply))?;
+        let (events, next) =
+            (self.check_events(&page.events)?, page.next.first().map_or(0, |it| it.1));
+        let (disk_log, has_tag) =
+            (self.world.disk_log.borrow(), |it: &SeenEvent| it.tags.iter().any(|tag| tag == "a"));
+        let window = disk_log.removals.window_since(&query.floors);
         events.iter().try_for_each(|it| window.check(it))?;
         let (mut least, mut most) = (0, 0);
-        for event in ghost
+        for event in disk_log
             .events_from(query.stream.partition, query.range.start)
             .take_while(|it| it.sequence < next)
         {
             let at = event.position();
-            let is_due = has_tag(event) && !window.may_hide(at) && !window.may_blank(at);
+            let is_due = has_tag(event) && !window.may_hide(at) && !window.may_be_erased(at);
             let is_present_if_due = !is_due || events.iter().any(|it| it.id == event.id);
             require(is_present_if_due, "trimmed", "missing", || format!("{at:?}"))?;
             least += u64::from(!window.may_show(at));
@@ -255,29 +276,30 @@ impl Client<'_> {
         require_reply(is_right, "trimmed", "it", reply)
     }
 
-    fn judge_lookup(&self, query: &Query<'_>, reply: &Value) -> Checked {
-        let (fault, stream) = (unreadable(reply), query.stream);
+    fn check_lookup(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
+        let (fault, stream) = (parse_violation(reply), query.stream);
         let mut found = Vec::new();
-        if query.form == Form::Get && *reply != Value::Null {
-            found = self.take(&[TaggedEvent::read(reply).map_err(fault)?])?;
-        } else if query.form == Form::Info {
+        if query.form == ReadKind::Get && *reply != Value::Null {
+            found = self.check_events(&[TaggedEvent::read(reply).map_err(fault)?])?;
+        } else if query.form == ReadKind::Info {
             let info = StreamInfo::read(reply).map_err(fault)?;
-            self.world.described(
+            self.world.check_stream_info(
                 &(stream.partition, stream.name.clone()),
                 info.as_ref(),
                 query.least,
             )?;
         }
-        let (ghost, mut events) = (self.world.ghost.borrow(), stream.stored(self.world));
-        let window = ghost.removals.since(&query.floors);
+        let (disk_log, mut events) =
+            (self.world.disk_log.borrow(), stream.stored_events(self.world));
+        let window = disk_log.removals.window_since(&query.floors);
         found.iter().try_for_each(|it| window.check(it))?;
         let first = match query.form {
-            Form::Info => {
+            ReadKind::Info => {
                 let last =
                     StreamInfo::read(reply).map_err(fault)?.map_or(0, |it| it.stream_version);
                 Some(read_first_version(reply).map_err(fault)?).filter(|first| *first != last + 1)
             }
-            Form::Seek => {
+            ReadKind::Seek => {
                 events.retain(|it| {
                     it.timestamp_ns / 1_000_000 >= query.event.timestamp_ns / 1_000_000
                 });
@@ -292,28 +314,33 @@ impl Client<'_> {
     }
 
     /// Subscribes briefly to a stream, and checks that a `trimmed` frame announces each gap in the versions.
-    async fn follow(&mut self, stream: &Stream) -> Checked {
+    async fn test_subscription(&mut self, stream: &Stream) -> CheckResult {
         let Some(mut link) = self.link.take() else { return Ok(()) };
         // Require acknowledged removals to be visible only on a single server, because a cluster node may not have
         // applied them yet.
-        let is_single = self.seat.is_single(link.machine);
-        let floors = &if is_single { self.world.acknowledged_removals() } else { Floors::new() };
+        let is_single = self.env.is_standalone(link.machine);
+        let floors =
+            &if is_single { self.world.acknowledged_removals() } else { RemovalCounts::new() };
         let line =
             format!("ESUB {} PARTITION_KEY {} FROM 0 WINDOW 8 PUSH event", stream.name, stream.key);
-        link.ask_line(&line).await;
+        link.request_line(&line).await;
         let (mut next, mut reported, mut passed) = (0, 0, 0);
         while let Some(frame) = link.next(LISTEN_MS).await {
-            if let Some(gap) = TrimmedFrame::read(&frame).map_err(unreadable(&frame))? {
+            if let Some(gap) = TrimmedFrame::read(&frame).map_err(parse_violation(&frame))? {
                 reported += gap.counts.iter().map(|it| it.1).sum::<u64>();
                 continue;
             }
-            let Some(event) = answer::pushed(&frame)? else { break };
+            let Some(event) = replies::pushed_event(&frame)? else { break };
             // A trim that is still in progress may have stored more records since the model last read the disks.
-            self.world.advance()?;
-            self.world.event(&event)?;
-            let (ghost, end) = (&self.world.ghost.borrow(), event.version + 1);
-            let read =
-                Read { ghost, floors, partition: stream.partition, stream: Some(&stream.id) };
+            self.world.read_disks()?;
+            self.world.check_event(&event)?;
+            let (disk_log, end) = (&self.world.disk_log.borrow(), event.version + 1);
+            let read = ReadChecker {
+                disk_log,
+                floors,
+                partition: stream.partition,
+                stream: Some(&stream.id),
+            };
             passed +=
                 read.check_span(std::mem::replace(&mut next, end)..end, [&event].into_iter())?;
             require(passed == reported, "trimmed", "count", || {
@@ -326,7 +353,12 @@ impl Client<'_> {
 
 /// Returns whether the model allows `version` to be the first untrimmed version among `events`. If `version` is `None`,
 /// returns whether all versions below `least` may have been trimmed.
-fn may_be_first(window: Window<'_>, events: &[Seen], version: Option<u64>, least: u64) -> bool {
+fn may_be_first(
+    window: RemovalWindow<'_>,
+    events: &[SeenEvent],
+    version: Option<u64>,
+    least: u64,
+) -> bool {
     let mut earlier = events.iter().filter(|it| it.version < version.unwrap_or(least));
     earlier.all(|it| window.may_hide(it.position()))
         && version.is_none_or(|version| {
@@ -336,11 +368,11 @@ fn may_be_first(window: Window<'_>, events: &[Seen], version: Option<u64>, least
 
 /// Matches the rows of a `FIELDS` reply to `stored` events, and returns them with `has_more`. Returns `None` unless
 /// every row is either complete or fully erased.
-fn rows(stored: &[Seen], reply: &Value) -> Option<(Vec<Seen>, bool)> {
+fn match_rows(stored: &[SeenEvent], reply: &Value) -> Option<(Vec<SeenEvent>, bool)> {
     let event = |row: &Value| {
         let [version, payload, metadata, tags] = row.items().ok()? else { return None };
         let whole = stored.get(version.number::<usize>().ok()?)?.clone();
-        let event = if *payload == Value::Null { whole.erased() } else { whole };
+        let event = if *payload == Value::Null { whole.into_erased() } else { whole };
         let is_equal = payload.bytes().unwrap_or_default() == event.payload
             && metadata.bytes().ok()? == event.metadata
             && tags.items().ok()?.iter().flat_map(Value::bytes).eq(event.tags.clone());

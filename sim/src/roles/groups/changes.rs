@@ -5,16 +5,16 @@ use sierradb_protocol::command::{AnyCommand, EGroup, GroupStart};
 use sierradb_protocol::reply::SeekPreview;
 use sierradb_protocol::{ErrorCode, PartitionId, Position, Value};
 
-use super::client::{Client, unexpected};
+use super::client::{Client, unexpected_reply};
 use super::pick;
-use crate::roles::words;
-use crate::violation::{Checked, require};
-use crate::workload::answer::unreadable;
-use crate::workload::stage::sleep_ms;
+use crate::roles::split_args;
+use crate::violation::{CheckResult, require};
+use crate::workload::context::sleep_ms;
+use crate::workload::replies::parse_violation;
 
 /// The state of the one `SEEK` that an actor can send.
 #[derive(Debug)]
-pub(super) enum Seek {
+pub(super) enum SeekState {
     /// The request is in flight, or its outcome is unknown.
     Sent,
     /// The request has succeeded in this era. `FROM CURRENT` has neither `starts` nor `after`.
@@ -23,19 +23,19 @@ pub(super) enum Seek {
 
 impl Client<'_> {
     /// Sends `EGROUP UPDATE`, and returns whether it has succeeded.
-    pub(super) async fn update(&mut self, settings: &str) -> Checked<bool> {
-        match AnyCommand::from_args(&words(&format!("EGROUP UPDATE g {settings}"))) {
+    pub(super) async fn update(&mut self, settings: &str) -> CheckResult<bool> {
+        match AnyCommand::from_args(&split_args(&format!("EGROUP UPDATE g {settings}"))) {
             Ok(AnyCommand::EGroup(EGroup::Update(update))) => {
-                self.group.model.borrow_mut().updating(&update)
+                self.group.model.borrow_mut().on_update_sent(&update)
             }
             other => unreachable!("{settings} is {other:?}"),
         }
-        match self.ask("UPDATE", settings).await? {
+        match self.request("UPDATE", settings).await? {
             Some(Value::Simple(_)) => {
-                self.seat.stage.count("groups: updates");
+                self.env.ctx.count("groups: updates");
                 Ok(true)
             }
-            Some(reply) => unexpected("UPDATE", &reply).map(|()| false),
+            Some(reply) => unexpected_reply("UPDATE", &reply).map(|()| false),
             None => {
                 self.group.has_lost_update.set(true);
                 Ok(false)
@@ -44,33 +44,33 @@ impl Client<'_> {
     }
 
     /// Previews a seek, changes the lease, or pauses the group for one read.
-    pub(super) async fn change(&mut self, draw: &mut Prng) -> Checked {
-        if draw.chance(1, 3) {
-            return self.preview(draw).await;
+    pub(super) async fn change_group(&mut self, rng: &mut Prng) -> CheckResult {
+        if rng.chance(1, 3) {
+            return self.preview_seek(rng).await;
         }
-        if draw.chance(1, 2) {
+        if rng.chance(1, 2) {
             return self
-                .update(pick(draw, &["LEASE 400", "LEASE 1500", "LEASE 2500"]))
+                .update(pick(rng, &["LEASE 400", "LEASE 1500", "LEASE 2500"]))
                 .await
                 .map(drop);
         }
         // A node of a cluster can be cut off from the change, and a failed read can delay it anywhere.
-        let is_certain = self.link.as_ref().is_some_and(|it| self.seat.is_single(it.machine))
-            && self.seat.is_calm();
+        let is_certain = self.link.as_ref().is_some_and(|it| self.env.is_standalone(it.machine))
+            && self.env.is_stable();
         if self.update("PAUSED yes").await? && is_certain && !self.group.has_lost_update.get() {
-            let batch = self.read("").await?.filter(|_| self.seat.is_calm());
+            let batch = self.read_batch("").await?.filter(|_| self.env.is_stable());
             require(batch.is_none(), "group", "paused-delivered", || format!("{batch:?}"))?;
         }
         self.update("PAUSED no").await.map(drop)
     }
 
     /// Sends a dry run of `SEEK`. The model notices if the group moves.
-    async fn preview(&mut self, draw: &mut Prng) -> Checked {
-        let from = pick(draw, &["0", "TIME 0", "LATEST"]);
-        let Some(reply) = self.ask("SEEK", &format!("FROM {from} DRYRUN")).await? else {
+    async fn preview_seek(&mut self, rng: &mut Prng) -> CheckResult {
+        let from = pick(rng, &["0", "TIME 0", "LATEST"]);
+        let Some(reply) = self.request("SEEK", &format!("FROM {from} DRYRUN")).await? else {
             return Ok(());
         };
-        let preview = SeekPreview::read(&reply).map_err(unreadable(&reply))?;
+        let preview = SeekPreview::read(&reply).map_err(parse_violation(&reply))?;
         let is_right = preview.filter == self.group.model.borrow().filter_args
             && (from == "LATEST" || preview.dropped == 0 || !preview.is_exact);
         require(is_right, "group", "preview", || format!("FROM {from} got {preview:?}"))
@@ -78,23 +78,24 @@ impl Client<'_> {
 
     /// Returns the position of the event before `sequence` in partition 0.
     fn position_before(&self, sequence: u64) -> Option<Position> {
-        let (ghost, sequence) = (self.seat.stage.world.ghost.borrow(), sequence.checked_sub(1)?);
-        let time_ns = ghost.timeline().time_of(ghost.events_from(0, sequence).next()?.id)?;
+        let (disk_log, sequence) = (self.env.ctx.world.disk_log.borrow(), sequence.checked_sub(1)?);
+        let time_ns =
+            disk_log.append_times().time_of(disk_log.events_from(0, sequence).next()?.id)?;
         Some(Position { time_ns, partition: PartitionId::new(0), sequence })
     }
 
     /// Moves the group. The model cannot tell whether later batches belong to the old or the new positions, so the workers
     /// drop them until the faults have ended.
-    pub(super) async fn seek(&mut self, draw: &mut Prng) -> Checked {
-        let back = |floor: u64| floor.saturating_sub(draw.below(12));
-        let starts: Vec<_> = self.seat.floors().into_iter().map(back).collect();
+    pub(super) async fn seek(&mut self, rng: &mut Prng) -> CheckResult {
+        let back = |floor: u64| floor.saturating_sub(rng.below(12));
+        let starts: Vec<_> = self.env.observed_ends().into_iter().map(back).collect();
         let entries: Vec<_> =
             starts.iter().enumerate().map(|(nth, it)| format!("{nth}={it}")).collect();
         let (starts, lanes, era) =
-            (draw.chance(1, 2).then_some(starts), pick(draw, &[1, 1, 2, 3]), self.seat.stage.era());
+            (rng.chance(1, 2).then_some(starts), pick(rng, &[1, 1, 2, 3]), self.env.ctx.era());
         let after = starts
             .as_ref()
-            .filter(|_| draw.chance(1, 2))
+            .filter(|_| rng.chance(1, 2))
             .and_then(|it| self.position_before(*it.first()?));
         let from = if let Some(position) = after {
             format!("AFTER {position}")
@@ -103,15 +104,15 @@ impl Client<'_> {
         } else {
             "CURRENT".to_owned()
         };
-        self.group.seek.replace(Some(Seek::Sent));
-        let outcome = match self.ask("SEEK", &format!("FROM {from} LANES {lanes}")).await? {
-            Some(Value::Simple(_)) => Some(Seek::Done { starts, after, lanes, era }),
+        self.group.seek.replace(Some(SeekState::Sent));
+        let outcome = match self.request("SEEK", &format!("FROM {from} LANES {lanes}")).await? {
+            Some(Value::Simple(_)) => Some(SeekState::Done { starts, after, lanes, era }),
             Some(Value::Error { code: ErrorCode::InvalidArg, text })
                 if starts.is_none() && text.contains("parked") =>
             {
                 None
             }
-            Some(reply) => return unexpected("SEEK", &reply),
+            Some(reply) => return unexpected_reply("SEEK", &reply),
             None => return Ok(()),
         };
         self.group.seek.replace(outcome);
@@ -119,26 +120,26 @@ impl Client<'_> {
     }
 
     /// Brings the model up to date with a `SEEK`, once every node has had time to learn of it.
-    pub(super) async fn settle_seek(&self) {
+    pub(super) async fn apply_seek_to_model(&self) {
         let Some(seek) = self.group.seek.take() else { return };
-        self.seat.until_calm().await;
+        self.env.wait_until_stable().await;
         sleep_ms(1_500).await;
         match seek {
-            Seek::Done { starts, after, lanes, era } if era == self.seat.stage.era() => {
-                self.seat.stage.count("groups: seeks");
-                let world = &self.seat.stage.world;
+            SeekState::Done { starts, after, lanes, era } if era == self.env.ctx.era() => {
+                self.env.ctx.count("groups: seeks");
+                let world = &self.env.ctx.world;
                 let starts = after
                     .map(|it| {
-                        self.group.model.borrow().starts_of(
-                            &world.ghost.borrow(),
+                        self.group.model.borrow().start_sequences(
+                            &world.disk_log.borrow(),
                             world.partitions,
                             GroupStart::After(it),
                         )
                     })
                     .or(starts);
-                self.group.model.borrow_mut().moved(starts.as_deref(), lanes);
+                self.group.model.borrow_mut().on_seek_ok(starts.as_deref(), lanes);
             }
-            _ => self.group.abandon(),
+            _ => self.group.switch_to_new_name(),
         }
     }
 }

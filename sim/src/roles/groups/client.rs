@@ -6,15 +6,15 @@ use sierradb_protocol::{ErrorCode, Value};
 
 use super::group::Group;
 use crate::oracle::group::Batch;
-use crate::roles::{Link, Role, Seat};
-use crate::violation::{Checked, require};
-use crate::workload::stage::now_ms;
+use crate::roles::{ActorEnv, Link, Role};
+use crate::violation::{CheckResult, require};
+use crate::workload::context::now_ms;
 
 /// A reply, or `None` if the outcome of the request is unknown.
-pub(super) type Outcome = Checked<Option<Value>>;
+pub(super) type RequestResult = CheckResult<Option<Value>>;
 
 pub(super) struct Client<'a> {
-    pub(super) seat: &'a Seat,
+    pub(super) env: &'a ActorEnv,
     pub(super) group: &'a Group<'a>,
     pub(super) link: Option<Link>,
     pub(super) consumer: String,
@@ -32,9 +32,9 @@ pub(super) struct Client<'a> {
 
 impl<'a> Client<'a> {
     pub(super) fn new(group: &'a Group<'a>, count: usize) -> Self {
-        let (seat, consumer) = (group.seat, group.new_consumer());
+        let (env, consumer) = (group.env, group.new_consumer());
         Self {
-            seat,
+            env,
             group,
             link: None,
             consumer,
@@ -46,66 +46,66 @@ impl<'a> Client<'a> {
     }
 
     /// Begins a step: connects, and creates the group if necessary. Returns whether the group exists.
-    pub(super) async fn prepare(&mut self, draw: &mut Prng) -> Checked<bool> {
-        let era = self.group.follow_era();
+    pub(super) async fn ensure_group(&mut self, rng: &mut Prng) -> CheckResult<bool> {
+        let era = self.group.sync_era();
         if std::mem::replace(&mut self.era, era) != era {
             self.kept = None;
         }
-        if draw.chance(1, 5) {
+        if rng.chance(1, 5) {
             self.link = None;
         }
-        self.connect(draw).await;
+        self.connect(rng).await;
         if !self.is_connected() || self.group.exists.get() {
             return Ok(self.is_connected());
         }
-        let (name, arguments) = (self.group.name.borrow().clone(), self.group.arguments(draw));
-        match self.ask("CREATE", &arguments).await? {
+        let (name, arguments) = (self.group.name.borrow().clone(), self.group.create_args(rng));
+        match self.request("CREATE", &arguments).await? {
             _ if name != *self.group.name.borrow() => {}
             Some(Value::Simple(_)) => {
-                self.seat.stage.world.advance()?;
-                self.group.created();
+                self.env.ctx.world.read_disks()?;
+                self.group.record_created();
             }
             // After a restore, the group's start position may lie beyond the end of the log.
             Some(Value::Error { code: ErrorCode::InvalidArg, .. })
                 if era > 0 && arguments.contains("MAP") =>
             {
-                self.group.abandon();
+                self.group.switch_to_new_name();
             }
-            Some(reply) => unexpected("CREATE", &reply)?,
+            Some(reply) => unexpected_reply("CREATE", &reply)?,
             None => {}
         }
         Ok(self.group.exists.get())
     }
 
     /// Connects to a random member, unless the client is already connected.
-    pub(super) async fn connect(&mut self, draw: &mut Prng) {
+    pub(super) async fn connect(&mut self, rng: &mut Prng) {
         if !self.is_connected() {
-            self.link = self.seat.connect_any(draw).await;
+            self.link = self.env.connect_any(rng).await;
         }
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        self.era == self.seat.stage.era() && self.link.as_ref().is_some_and(Link::is_open)
+        self.era == self.env.ctx.era() && self.link.as_ref().is_some_and(Link::is_open)
     }
 
     /// Returns whether `machine` has certainly reached no majority of any bucket since `since_ms`.
     fn lacks_majority(&self, machine: usize, since_ms: u64) -> bool {
-        let spec = self.seat.spec();
+        let spec = self.env.spec();
         // A restore or a membership change can leave a bucket with one voter, which is a majority on its own.
         spec.settings.factor.min(spec.settings.nodes) > 1
             && self.era == 0
             && !spec.roles.iter().any(|role| matches!(role, Role::Members(_)))
-            && self.seat.fleet().is_isolated(machine, since_ms)
+            && self.env.fleet().is_isolated(machine, since_ms)
     }
 
     /// Sends a subcommand of `EGROUP` for the group.
-    pub(super) async fn ask(&mut self, subcommand: &str, arguments: &str) -> Outcome {
+    pub(super) async fn request(&mut self, subcommand: &str, arguments: &str) -> RequestResult {
         let line = format!("EGROUP {subcommand} {} {arguments}", self.group.name.borrow());
         let is_moving = || self.group.seek.borrow().is_some() && subcommand != "SEEK";
         let is_connected = self.is_connected() && (subcommand == "READ" || !is_moving());
         let Some(link) = self.link.as_mut().filter(|_| is_connected) else { return Ok(None) };
         let (machine, sent_ms) = (link.machine, now_ms());
-        let reply = link.ask_line(line.trim_end()).await;
+        let reply = link.request_line(line.trim_end()).await;
         if matches!(subcommand, "READ" | "ACK" | "RELEASE" | "PARK" | "FAIL")
             && matches!(reply, Some(Value::Map(_) | Value::Simple(_)))
         {
@@ -120,7 +120,7 @@ impl<'a> Client<'a> {
         }
         let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
         match code {
-            ErrorCode::ReadErr => self.seat.stage.world.read_failed(None, text)?,
+            ErrorCode::ReadErr => self.env.ctx.world.check_read_error(None, text)?,
             // Tolerate these errors here. The `finale` module checks that they stop once fault injection ends.
             ErrorCode::TryAgain
             | ErrorCode::ClusterDown
@@ -135,6 +135,6 @@ impl<'a> Client<'a> {
 }
 
 /// Returns a violation that reports an unexpected reply to an `EGROUP` subcommand.
-pub(super) fn unexpected(subcommand: &str, reply: &Value) -> Checked {
+pub(super) fn unexpected_reply(subcommand: &str, reply: &Value) -> CheckResult {
     require(false, "group", "reply", || format!("{subcommand} got {:.300}", format!("{reply:?}")))
 }

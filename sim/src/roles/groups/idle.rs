@@ -5,10 +5,10 @@ use sierradb_io::Prng;
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::{GroupBatch, GroupInfo};
 
-use crate::lane::everything::fleet::Halt;
-use crate::roles::{Link, Seat, words};
-use crate::violation::{Checked, require};
-use crate::workload::stage::sleep_ms;
+use crate::lane::everything::fleet::StopMode;
+use crate::roles::{ActorEnv, Link, split_args};
+use crate::violation::{CheckResult, require};
+use crate::workload::context::sleep_ms;
 
 /// The time after which the manual promises that an idle group does not wait.
 const IDLE_MS: u64 = 15_000;
@@ -17,58 +17,58 @@ const IDLE_MS: u64 = 15_000;
 const STEP_MS: u64 = 1_500;
 
 /// Gives up at the first request that fails, because the other steps of the role judge availability.
-pub(super) async fn check(seat: &Seat, draw: &mut Prng) -> Checked {
-    seat.alone().await;
-    let (group, since_ms) = (format!("idle{}", seat.number), seat.healthy_since_ms());
-    let is_disturbed = || since_ms.is_none() || seat.healthy_since_ms() != since_ms;
-    let links = seat.connect_any(draw).await.zip(seat.connect_any(draw).await);
+pub(super) async fn check(env: &ActorEnv, rng: &mut Prng) -> CheckResult {
+    env.wait_for_exclusive().await;
+    let (group, since_ms) = (format!("idle{}", env.number), env.healthy_since_ms());
+    let is_disturbed = || since_ms.is_none() || env.healthy_since_ms() != since_ms;
+    let links = env.connect_any(rng).await.zip(env.connect_any(rng).await);
     let Some((mut link, mut gone)) = links else { return Ok(()) };
-    let stream = seat.stage.world.places.stream_at(0, 0).1;
+    let stream = env.ctx.world.keyspace.stream_at(0, 0).1;
     let created = link
-        .ask_line(&format!("EGROUP CREATE {group} FROM LATEST LEASE 600000 PREFIX {stream}"))
+        .request_line(&format!("EGROUP CREATE {group} FROM LATEST LEASE 600000 PREFIX {stream}"))
         .await;
     if !matches!(created, Some(Value::Simple(_))) {
         return Ok(());
     }
-    gone.send(&[words(&format!("EGROUP READ {group} gone BLOCK 0"))]).await;
+    gone.send(&[split_args(&format!("EGROUP READ {group} gone BLOCK 0"))]).await;
     if gone.next(STEP_MS).await.is_some() {
         return Ok(());
     }
     gone.close();
     sleep_ms(STEP_MS).await;
-    seat.append(&mut link, 0, 0).await?;
+    env.append(&mut link, 0, 0).await?;
     sleep_ms(STEP_MS).await;
-    let Some(before) = info(&mut link, &group).await.filter(|_| !is_disturbed()) else {
+    let Some(before) = fetch_info(&mut link, &group).await.filter(|_| !is_disturbed()) else {
         return Ok(());
     };
     let is_free = before.partitions.iter().all(|it| it.consumer.is_none());
     require(is_free, "group", "closed-reader", || format!("{before:?}"))?;
 
-    if handle(&mut link, &group).await.is_none() {
+    if process_batch(&mut link, &group).await.is_none() {
         return Ok(());
     }
     sleep_ms(IDLE_MS).await;
     // An election before the group became idle makes it wait, rightly.
     let waits = |info: &GroupInfo| info.partitions.iter().any(|it| it.resumes_in_ms > 0);
-    if info(&mut link, &group).await.is_none_or(|it| waits(&it)) || is_disturbed() {
+    if fetch_info(&mut link, &group).await.is_none_or(|it| waits(&it)) || is_disturbed() {
         return Ok(());
     }
-    let is_leased = draw.chance(1, 2);
+    let is_leased = rng.chance(1, 2);
     if is_leased {
-        seat.append(&mut link, 0, 0).await?;
-        let Some(Value::Map(_)) = link.ask_line(&format!("EGROUP READ {group} worker")).await
+        env.append(&mut link, 0, 0).await?;
+        let Some(Value::Map(_)) = link.request_line(&format!("EGROUP READ {group} worker")).await
         else {
             return Ok(());
         };
-        link.ask_line(&format!("EGROUP UPDATE {group} LEASE 100")).await;
+        link.request_line(&format!("EGROUP UPDATE {group} LEASE 100")).await;
     }
-    let (_turn, number) = (seat.fleet().turn().await, seat.fleet().member(draw.next_u64()));
-    seat.fleet().machine(number).stop(Halt::Kill).await;
-    seat.fleet().machine(number).start();
-    seat.until_calm().await;
-    let Some(mut link) = seat.connect_any(draw).await else { return Ok(()) };
-    let Some(after) = info(&mut link, &group).await else { return Ok(()) };
-    seat.stage.count("groups: idle crashes");
+    let (_turn, number) = (env.fleet().lock_servers().await, env.fleet().member(rng.next_u64()));
+    env.fleet().machine(number).stop(StopMode::Kill).await;
+    env.fleet().machine(number).start();
+    env.wait_until_stable().await;
+    let Some(mut link) = env.connect_any(rng).await else { return Ok(()) };
+    let Some(after) = fetch_info(&mut link, &group).await else { return Ok(()) };
+    env.ctx.count("groups: idle crashes");
     if is_leased {
         let is_held = waits(&after) || after.partitions.iter().any(|it| it.consumer.is_some());
         return require(is_held, "group", "lease-forgotten", || format!("{after:?}"));
@@ -76,14 +76,14 @@ pub(super) async fn check(seat: &Seat, draw: &mut Prng) -> Checked {
     require(!waits(&after), "group", "idle-waits", || format!("{after:?}"))
 }
 
-async fn info(link: &mut Link, group: &str) -> Option<GroupInfo> {
-    GroupInfo::read(&link.ask_line(&format!("EGROUP INFO {group}")).await?).ok()
+async fn fetch_info(link: &mut Link, group: &str) -> Option<GroupInfo> {
+    GroupInfo::read(&link.request_line(&format!("EGROUP INFO {group}")).await?).ok()
 }
 
 /// Reads and acknowledges one batch.
-async fn handle(link: &mut Link, group: &str) -> Option<()> {
-    let reply = link.ask_line(&format!("EGROUP READ {group} worker")).await?;
+async fn process_batch(link: &mut Link, group: &str) -> Option<()> {
+    let reply = link.request_line(&format!("EGROUP READ {group} worker")).await?;
     let GroupBatch { delivery, next, .. } = GroupBatch::read(&reply).ok()??;
     let ack = format!("EGROUP ACK {group} {} {} {next}", delivery.partition, delivery.number);
-    matches!(link.ask_line(&ack).await?, Value::Simple(_)).then_some(())
+    matches!(link.request_line(&ack).await?, Value::Simple(_)).then_some(())
 }

@@ -5,65 +5,69 @@ use sierradb_io::Prng;
 use sierradb_protocol::reply::{GroupBatch, read_positioned};
 use sierradb_protocol::{ErrorCode, EventField, FieldList, Value};
 
-use super::client::{Client, unexpected};
+use super::client::{Client, unexpected_reply};
 use super::pick;
-use crate::history::Seen;
+use crate::history::SeenEvent;
 use crate::oracle::group::Batch;
 use crate::oracle::times;
-use crate::roles::focus;
-use crate::violation::{Checked, Violation, require};
-use crate::workload::answer;
-use crate::workload::stage::{now_ms, sleep_ms};
+use crate::roles::random_subset;
+use crate::violation::{CheckResult, Violation, require};
+use crate::workload::context::{now_ms, sleep_ms};
+use crate::workload::replies;
 
 /// The read option that returns only event ids, which is much cheaper than whole events.
 pub(super) const IDS_ONLY: &str = " FIELDS 1 event_id";
 const WHOLE: &str = " WHOLE";
 
 impl Client<'_> {
-    pub(super) async fn work(&mut self, draw: &mut Prng) -> Checked {
-        let mut options = pick(draw, &["", IDS_ONLY, " BLOCK 300", " BLOCK 900 WITHPOSITION"]);
-        if options.is_empty() && self.group.model.borrow().allows_whole() && draw.chance(2, 3) {
+    pub(super) async fn run_worker_step(&mut self, rng: &mut Prng) -> CheckResult {
+        let mut options = pick(rng, &["", IDS_ONLY, " BLOCK 300", " BLOCK 900 WITHPOSITION"]);
+        if options.is_empty() && self.group.model.borrow().allows_whole_option() && rng.chance(2, 3)
+        {
             options = WHOLE;
         }
-        let batch = self.read(options).await?;
+        let batch = self.read_batch(options).await?;
         if let Some(old) = self.kept.take() {
-            self.finish("ACK", &old, old.next, draw).await?;
+            self.finish_batch("ACK", &old, old.next, rng).await?;
         }
         let Some(batch) = batch else { return Ok(()) };
-        let (event, lease_ms) = (pick(draw, &batch.events), self.group.model.borrow().lease_ms);
-        match pick(draw, &focus(self.seat.spec(), "groups", &Vec::from_iter(0..15))) {
-            0 => return self.finish("RELEASE", &batch, event.sequence, draw).await.map(drop),
-            1..3 => return self.park(&batch, &event, draw).await,
+        let (event, lease_ms) = (pick(rng, &batch.events), self.group.model.borrow().lease_ms);
+        match pick(rng, &random_subset(self.env.spec(), "groups", &Vec::from_iter(0..15))) {
+            0 => return self.finish_batch("RELEASE", &batch, event.sequence, rng).await.map(drop),
+            1..3 => return self.park(&batch, &event, rng).await,
             3 => {
                 self.kept = Some(batch);
                 return Ok(());
             }
-            4 => sleep_ms(lease_ms + draw.below(600)).await,
+            4 => sleep_ms(lease_ms + rng.below(600)).await,
             5..8 => {
-                sleep_ms(draw.below(lease_ms / 2)).await;
-                self.finish("ACK", &batch, event.sequence, draw).await?;
-                sleep_ms(draw.below(lease_ms)).await;
+                sleep_ms(rng.below(lease_ms / 2)).await;
+                self.finish_batch("ACK", &batch, event.sequence, rng).await?;
+                sleep_ms(rng.below(lease_ms)).await;
             }
-            12.. => return self.fail(&batch, &event, draw).await,
+            12.. => return self.fail_batch(&batch, &event, rng).await,
             _ => {}
         }
-        self.finish("ACK", &batch, batch.next, draw).await.map(drop)
+        self.finish_batch("ACK", &batch, batch.next, rng).await.map(drop)
     }
 
     /// Reads the next batch of the group, and checks it against the model.
-    pub(super) async fn read(&mut self, options: &str) -> Checked<Option<Batch>> {
-        let (world, count, sent_ms) = (&self.seat.stage.world, self.count, now_ms());
-        self.group.model.borrow_mut().reading(&self.consumer);
+    pub(super) async fn read_batch(&mut self, options: &str) -> CheckResult<Option<Batch>> {
+        let (world, count, sent_ms) = (&self.env.ctx.world, self.count, now_ms());
+        self.group.model.borrow_mut().on_read_sent(&self.consumer);
         let Some(reply) =
-            self.ask("READ", &format!("{} COUNT {count}{options}", self.consumer)).await?
+            self.request("READ", &format!("{} COUNT {count}{options}", self.consumer)).await?
         else {
             // Switch consumer names: the unanswered request may still arrive, and would replace a later delivery to the
             // old name.
             self.consumer = self.group.new_consumer();
             return Ok(None);
         };
-        let batch =
-            if options == IDS_ONLY { self.take_rows(&reply) } else { self.take_maps(&reply) };
+        let batch = if options == IDS_ONLY {
+            self.parse_row_batch(&reply)
+        } else {
+            self.parse_map_batch(&reply)
+        };
         let Some((batch, tries)) = batch? else { return Ok(None) };
         let places: Vec<_> = batch.events.iter().map(|it| (it.partition, it.sequence)).collect();
         let is_indivisible = options == WHOLE
@@ -81,88 +85,96 @@ impl Client<'_> {
                 batch.partition, batch.next
             )
         })?;
-        self.seat.stage.count("groups: batches");
-        world.advance()?;
+        self.env.ctx.count("groups: batches");
+        world.read_disks()?;
         let mut model = self.group.model.borrow_mut();
-        model.delivered(&world.ghost.borrow(), &batch, &self.consumer, sent_ms)?;
-        model.tried(&world.ghost.borrow(), &batch, tries, is_indivisible)?;
+        model.check_delivery(&world.disk_log.borrow(), &batch, &self.consumer, sent_ms)?;
+        model.check_tries(&world.disk_log.borrow(), &batch, tries, is_indivisible)?;
         if options == WHOLE {
-            model.check_whole(&world.ghost.borrow(), &batch)?;
+            model.check_whole_option(&world.disk_log.borrow(), &batch)?;
         }
         if let Some(last) = batch.events.last().filter(|_| options.contains("WITHPOSITION")) {
-            let got = read_positioned(&reply).map_err(answer::unreadable(&reply))?;
-            let ghost = world.ghost.borrow();
-            let is_right = got.map_or(ghost.removals.window().may_hide(last.position()), |it| {
+            let got = read_positioned(&reply).map_err(replies::parse_violation(&reply))?;
+            let disk_log = world.disk_log.borrow();
+            let is_right = got.map_or(disk_log.removals.window().may_hide(last.position()), |it| {
                 (Some(it.time_ns), it.partition.get(), it.sequence)
-                    == (ghost.timeline().time_of(last.id), last.partition, last.sequence)
+                    == (disk_log.append_times().time_of(last.id), last.partition, last.sequence)
             });
             require(is_right, "group", "position", || {
                 format!("{got:?} for {:?}", last.position())
             })?;
         }
         for event in batch.events.iter().filter(|_| model.delay_ms > 0) {
-            let appended_ns = world.ghost.borrow().timeline().time_of(event.id).unwrap_or(0);
-            times::is_due(&self.seat.stage, appended_ns + model.delay_ms * 1_000_000)?;
+            let appended_ns = world.disk_log.borrow().append_times().time_of(event.id).unwrap_or(0);
+            times::check_not_in_future(&self.env.ctx, appended_ns + model.delay_ms * 1_000_000)?;
         }
         Ok(Some(batch))
     }
 
-    fn take_maps(&self, reply: &Value) -> Checked<Option<(Batch, u32)>> {
-        let (world, model) = (&self.seat.stage.world, self.group.model.borrow());
-        convert(GroupBatch::read(reply).map_err(answer::unreadable(reply))?, |event| {
-            let seen = model.wanted.complete(world, answer::seen(event))?;
-            world.event(&seen).map(|_| seen)
+    fn parse_map_batch(&self, reply: &Value) -> CheckResult<Option<(Batch, u32)>> {
+        let (world, model) = (&self.env.ctx.world, self.group.model.borrow());
+        convert_batch(GroupBatch::read(reply).map_err(replies::parse_violation(reply))?, |event| {
+            let seen = model.wanted.check_and_fill(world, replies::to_seen_event(event))?;
+            world.check_event(&seen).map(|_| seen)
         })
     }
 
-    fn take_rows(&self, reply: &Value) -> Checked<Option<(Batch, u32)>> {
-        let world = &self.seat.stage.world;
-        let fields = FieldList::of([EventField::EventId]).expect("one field is a list");
-        world.advance()?;
-        convert(GroupBatch::read_rows(reply, fields).map_err(answer::unreadable(reply))?, |row| {
-            let stored = row
-                .event_id
-                .and_then(|id| world.ghost.borrow().events().get(&id.as_u128()).cloned());
-            stored.ok_or_else(|| Violation::new("group", "invented", format!("{row:?}")))
-        })
+    fn parse_row_batch(&self, reply: &Value) -> CheckResult<Option<(Batch, u32)>> {
+        let world = &self.env.ctx.world;
+        let fields = FieldList::of([EventField::EventId]).expect("a single field is a valid list");
+        world.read_disks()?;
+        convert_batch(
+            GroupBatch::read_rows(reply, fields).map_err(replies::parse_violation(reply))?,
+            |row| {
+                let stored = row
+                    .event_id
+                    .and_then(|id| world.disk_log.borrow().events().get(&id.as_u128()).cloned());
+                stored.ok_or_else(|| Violation::new("group", "invented", format!("{row:?}")))
+            },
+        )
     }
 
-    async fn park(&mut self, batch: &Batch, event: &Seen, draw: &mut Prng) -> Checked {
-        self.group.model.borrow_mut().parking(batch, event);
-        if self.finish("PARK", batch, event.sequence, draw).await? {
-            self.group.model.borrow_mut().parked(batch);
-            self.seat.stage.count("groups: parks");
+    async fn park(&mut self, batch: &Batch, event: &SeenEvent, rng: &mut Prng) -> CheckResult {
+        self.group.model.borrow_mut().on_park_sent(batch, event);
+        if self.finish_batch("PARK", batch, event.sequence, rng).await? {
+            self.group.model.borrow_mut().on_park_ok(batch);
+            self.env.ctx.count("groups: parks");
         }
         Ok(())
     }
 
     /// Reports a failure of `event` or of the whole batch, sometimes twice.
-    async fn fail(&mut self, batch: &Batch, event: &Seen, draw: &mut Prng) -> Checked {
-        let (sent_ms, delay_ms) = (now_ms(), pick(draw, &[0, 200, 800]));
-        let (next, failed) = if draw.chance(1, 4) {
+    async fn fail_batch(
+        &mut self,
+        batch: &Batch,
+        event: &SeenEvent,
+        rng: &mut Prng,
+    ) -> CheckResult {
+        let (sent_ms, delay_ms) = (now_ms(), pick(rng, &[0, 200, 800]));
+        let (next, failed) = if rng.chance(1, 4) {
             (0, "*".to_owned())
         } else {
             (event.sequence, event.sequence.to_string())
         };
-        for _ in 0..draw.between(1, 2) {
-            if self.send_finish("FAIL", batch, next, &format!("{failed} {delay_ms}"), draw).await? {
-                self.group.model.borrow_mut().failed(batch, next, sent_ms + delay_ms)?;
-                self.seat.stage.count("groups: failures");
+        for _ in 0..rng.between(1, 2) {
+            if self.send_finish("FAIL", batch, next, &format!("{failed} {delay_ms}"), rng).await? {
+                self.group.model.borrow_mut().on_fail_ok(batch, next, sent_ms + delay_ms)?;
+                self.env.ctx.count("groups: failures");
             }
         }
         Ok(())
     }
 
     /// Sends `ACK`, `RELEASE` or `PARK`, and repeats it once if the outcome is unknown. Returns whether it has succeeded.
-    pub(super) async fn finish(
+    pub(super) async fn finish_batch(
         &mut self,
         subcommand: &str,
         batch: &Batch,
         next: u64,
-        draw: &mut Prng,
-    ) -> Checked<bool> {
+        rng: &mut Prng,
+    ) -> CheckResult<bool> {
         let reason = if subcommand == "PARK" { " broken" } else { "" };
-        self.send_finish(subcommand, batch, next, &format!("{next}{reason}"), draw).await
+        self.send_finish(subcommand, batch, next, &format!("{next}{reason}"), rng).await
     }
 
     /// Sends a request that marks the events before `next` as done. `rest` has its arguments after the delivery.
@@ -172,35 +184,35 @@ impl Client<'_> {
         batch: &Batch,
         next: u64,
         rest: &str,
-        draw: &mut Prng,
-    ) -> Checked<bool> {
+        rng: &mut Prng,
+    ) -> CheckResult<bool> {
         let arguments = format!("{} {} {rest}", batch.partition, batch.number);
         for _ in 0..2 {
-            self.connect(draw).await;
+            self.connect(rng).await;
             let Some(link) = self.link.as_ref().filter(|_| self.is_connected()) else { continue };
-            let is_single = self.seat.is_single(link.machine);
+            let is_single = self.env.is_standalone(link.machine);
             let (sent_ms, ends) = (now_ms(), subcommand != "ACK" || next == batch.next);
-            let may_succeed = self.group.model.borrow_mut().finishing(batch, next, ends);
-            let Some(reply) = self.ask(subcommand, &arguments).await? else { continue };
+            let may_succeed = self.group.model.borrow_mut().on_finish_sent(batch, next, ends);
+            let Some(reply) = self.request(subcommand, &arguments).await? else { continue };
             let mut model = self.group.model.borrow_mut();
             match &reply {
                 Value::Simple(_) => {
                     require(may_succeed, "group", "replaced-accepted", || {
                         format!("{subcommand} {arguments}")
                     })?;
-                    return model.finished(batch, next, sent_ms).map(|()| true);
+                    return model.on_finish_ok(batch, next, sent_ms).map(|()| true);
                 }
                 Value::Error { code: ErrorCode::NotFound, text }
                     if text.starts_with("delivery") =>
                 {
-                    self.seat.stage.count("groups: expired");
+                    self.env.ctx.count("groups: expired");
                     // Only on a single server does this error prove that the request had no effect. In a cluster, a
                     // previous leader may have applied it.
                     if may_succeed && is_single {
-                        model.not_finished(batch, next);
+                        model.on_finish_rejected(batch, next);
                     }
                 }
-                reply => unexpected(subcommand, reply)?,
+                reply => unexpected_reply(subcommand, reply)?,
             }
             break;
         }
@@ -209,10 +221,10 @@ impl Client<'_> {
 }
 
 /// Returns the batch and its `tries`.
-fn convert<E>(
+fn convert_batch<E>(
     batch: Option<GroupBatch<E>>,
-    event: impl Fn(&E) -> Checked<Seen>,
-) -> Checked<Option<(Batch, u32)>> {
+    event: impl Fn(&E) -> CheckResult<SeenEvent>,
+) -> CheckResult<Option<(Batch, u32)>> {
     let Some(GroupBatch { delivery, next, tries, events, lane, .. }) = batch else {
         return Ok(None);
     };

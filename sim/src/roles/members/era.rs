@@ -9,12 +9,12 @@ use uuid::Uuid;
 
 use super::joins;
 use super::operator::Operator;
-use crate::lane::everything::fleet::Standing;
+use crate::lane::everything::fleet::MemberStatus;
 use crate::roles::reply::field;
-use crate::roles::{Link, Seat, words};
-use crate::violation::{Checked, Violation, require};
-use crate::workload::answer::seen;
-use crate::workload::stage::now_ms;
+use crate::roles::{ActorEnv, Link, split_args};
+use crate::violation::{CheckResult, Violation, require};
+use crate::workload::context::now_ms;
+use crate::workload::replies::to_seen_event;
 
 /// The page sizes of the `EALL` reads that collect cursors before the database is replaced.
 const PAGES: [u64; 3] = [2, 10_000, 10_000];
@@ -24,23 +24,23 @@ type Positions = BTreeMap<u16, u64>;
 
 /// The database id and the cursors that a client obtained before the database was replaced.
 #[derive(Debug, Default)]
-pub(in crate::roles) struct Memory {
+pub(in crate::roles) struct OldClientState {
     database_id: Option<Uuid>,
     cursors: Vec<(String, Positions)>,
 }
 
-impl Memory {
+impl OldClientState {
     /// Fetches the database id and a few `EALL` cursors from a member. Faults may leave the result incomplete.
-    pub(in crate::roles) async fn of(seat: &Seat) -> Self {
+    pub(in crate::roles) async fn capture(env: &ActorEnv) -> Self {
         let mut memory = Self::default();
-        let Some(mut link) = seat.connect(seat.fleet().member(0)).await else { return memory };
+        let Some(mut link) = env.connect(env.fleet().member(0)).await else { return memory };
         memory.database_id =
-            link.ask_line("HELLO 3").await.and_then(|it| field(&it, "database_id").uuid().ok());
+            link.request_line("HELLO 3").await.and_then(|it| field(&it, "database_id").uuid().ok());
         let (mut cursor, mut positions) = ("0".to_owned(), Positions::new());
         for count in PAGES {
-            let reply = link.ask_line(&format!("EALL {cursor} COUNT {count}")).await;
+            let reply = link.request_line(&format!("EALL {cursor} COUNT {count}")).await;
             let Some(page) = reply.and_then(|it| FoundPage::read(&it).ok()) else { break };
-            let next = (0..seat.stage.world.partitions).zip(page.cursor.next.iter().copied());
+            let next = (0..env.ctx.world.partitions).zip(page.cursor.next.iter().copied());
             positions.extend(next.filter(|(_, next)| *next > 0));
             cursor = page.cursor.to_string();
             memory.cursors.push((cursor.clone(), positions.clone()));
@@ -50,22 +50,22 @@ impl Memory {
 }
 
 /// Lets spare machines join the first node of the new database, and waits until the cluster has settled.
-pub(in crate::roles) async fn rebuild(
-    seat: &Seat,
+pub(in crate::roles) async fn rebuild_cluster(
+    env: &ActorEnv,
     joiners: usize,
-    memory: Memory,
+    memory: OldClientState,
     _turn: MutexGuard<'_, ()>,
-) -> Checked {
-    let (mut operator, era) = (Operator::new(seat), seat.stage.era());
+) -> CheckResult {
+    let (mut operator, era) = (Operator::new(env), env.ctx.era());
     let spares: Vec<usize> =
-        seat.fleet().with_standing(Standing::Spare).into_iter().take(joiners).collect();
-    joins::add(&mut operator, 0, &spares).await?;
-    operator.settle().await?;
-    let kept = seat.stage.eras.borrow().get(era - 1).cloned().unwrap_or_default();
-    for machine in seat.members() {
+        env.fleet().with_status(MemberStatus::Spare).into_iter().take(joiners).collect();
+    joins::join_spares(&mut operator, 0, &spares).await?;
+    operator.await_convergence().await?;
+    let kept = env.ctx.eras.borrow().get(era - 1).cloned().unwrap_or_default();
+    for machine in env.members() {
         let began_ms = now_ms();
-        while check_old_client(seat, machine, &memory, &kept).await?.is_none() {
-            operator.pause(began_ms, "replies to an old client").await?;
+        while check_old_client(env, machine, &memory, &kept).await?.is_none() {
+            operator.wait_before_retry(began_ms, "replies to an old client").await?;
         }
     }
     Ok(())
@@ -73,15 +73,15 @@ pub(in crate::roles) async fn rebuild(
 
 /// Checks how a node treats the old cursors and database id. Returns `None` if the node did not reply.
 async fn check_old_client(
-    seat: &Seat,
+    env: &ActorEnv,
     machine: usize,
-    memory: &Memory,
+    memory: &OldClientState,
     kept: &Positions,
-) -> Checked<Option<()>> {
-    let Some(mut link) = seat.connect(machine).await else { return Ok(None) };
+) -> CheckResult<Option<()>> {
+    let Some(mut link) = env.connect(machine).await else { return Ok(None) };
     for (cursor, positions) in &memory.cursors {
         let is_kept = positions.iter().all(|(it, next)| kept.get(it).is_some_and(|it| it >= next));
-        let Some(reply) = link.ask_line(&format!("EALL {cursor} COUNT 50")).await else {
+        let Some(reply) = link.request_line(&format!("EALL {cursor} COUNT 50")).await else {
             return Ok(None);
         };
         let fail = |code| {
@@ -95,16 +95,16 @@ async fn check_old_client(
             Value::Error { code: ErrorCode::InvalidArg, text } => {
                 let (_, next) =
                     text.rsplit_once("go on from ").ok_or_else(|| fail("cursor-refused"))?;
-                if check_rewound(seat, &mut link, next, positions, kept).await?.is_none() {
+                if check_suggested_cursor(env, &mut link, next, positions, kept).await?.is_none() {
                     return Ok(None);
                 }
             }
             Value::Error { .. } => return Ok(None),
             _ if !is_kept => return Err(fail("late-cursor-accepted")),
             _ => {
-                for (partition, first) in first_sequences(seat, &reply)? {
+                for (partition, first) in first_sequences(env, &reply)? {
                     let start = positions.get(&partition).copied().unwrap_or(0);
-                    if seat.stage.world.pass_trimmed(partition, start, first)? != first {
+                    if env.ctx.world.skip_trimmed(partition, start, first)? != first {
                         return Err(fail("cursor-moved"));
                     }
                 }
@@ -112,7 +112,7 @@ async fn check_old_client(
         }
     }
     let Some(old) = memory.database_id else { return Ok(Some(())) };
-    let Some(reply) = link.ask(words(&format!("HELLO 3 DATABASE_ID {old}"))).await else {
+    let Some(reply) = link.request(split_args(&format!("HELLO 3 DATABASE_ID {old}"))).await else {
         return Ok(None);
     };
     require(matches!(reply, Value::Error { .. }), "era", "old-id-accepted", || {
@@ -123,20 +123,20 @@ async fn check_old_client(
 
 /// Checks the replacement cursor that the server suggests when it rejects an old cursor. It must skip neither events
 /// that the client has not seen nor events written after the restore.
-async fn check_rewound(
-    seat: &Seat,
+async fn check_suggested_cursor(
+    env: &ActorEnv,
     link: &mut Link,
     cursor: &str,
     positions: &Positions,
     kept: &Positions,
-) -> Checked<Option<()>> {
-    let reply = link.ask_line(&format!("EALL {cursor} COUNT 50")).await;
+) -> CheckResult<Option<()>> {
+    let reply = link.request_line(&format!("EALL {cursor} COUNT 50")).await;
     let is_unavailable =
         |it: &Value| matches!(it, Value::Error { code, .. } if *code != ErrorCode::InvalidArg);
     let Some(reply) = reply.filter(|it| !is_unavailable(it)) else { return Ok(None) };
-    for (partition, first) in first_sequences(seat, &reply)? {
+    for (partition, first) in first_sequences(env, &reply)? {
         let shared = positions.get(&partition).min(kept.get(&partition)).copied().unwrap_or(0);
-        let skips_nothing = first <= seat.stage.world.pass_trimmed(partition, shared, first)?;
+        let skips_nothing = first <= env.ctx.world.skip_trimmed(partition, shared, first)?;
         require(skips_nothing, "era", "cursor-skips", || {
             format!(
                 "partition {partition} continues at {first}, but the histories share only {shared} events"
@@ -147,12 +147,12 @@ async fn check_rewound(
 }
 
 /// Returns the sequence of each partition's first event in an `EALL` reply.
-fn first_sequences(seat: &Seat, reply: &Value) -> Checked<Positions> {
+fn first_sequences(env: &ActorEnv, reply: &Value) -> CheckResult<Positions> {
     let page = FoundPage::read(reply)
         .map_err(|error| Violation::new("era", "cursor-refused", error.to_string()))?;
     let mut firsts = Positions::new();
-    for event in page.events.iter().map(seen) {
-        seat.stage.world.event(&event)?;
+    for event in page.events.iter().map(to_seen_event) {
+        env.ctx.world.check_event(&event)?;
         firsts.entry(event.partition).or_insert(event.sequence);
     }
     Ok(firsts)

@@ -3,65 +3,75 @@
 use sierradb_io::sim::{CrashKind, CrashPoint};
 
 use super::operator::Operator;
-use crate::lane::everything::fleet::{Halt, Launch, Standing};
-use crate::violation::{Checked, require};
-use crate::workload::stage::{now_ms, sleep_ms};
+use crate::lane::everything::fleet::{MemberStatus, StartMode, StopMode};
+use crate::violation::{CheckResult, require};
+use crate::workload::context::{now_ms, sleep_ms};
 
 /// Joins up to `count` spare machines to the cluster, and waits until they serve clients.
-pub(super) async fn join(operator: &mut Operator<'_>, via: u8, count: u8, factor: u8) -> Checked {
-    let fleet = operator.seat.fleet();
+pub(super) async fn join(
+    operator: &mut Operator<'_>,
+    via: u8,
+    count: u8,
+    factor: u8,
+) -> CheckResult {
+    let fleet = operator.env.fleet();
     if !operator.is_cluster() {
         let first = fleet.machine(fleet.member(0));
         fleet.factor.set(factor);
         operator.begin_changes().await?;
-        first.stop(Halt::Shutdown).await;
-        first.launch.set(Launch::First(factor));
+        first.stop(StopMode::Shutdown).await;
+        first.launch.set(StartMode::First(factor));
         first.start();
     }
-    let spares = fleet.with_standing(Standing::Spare);
-    add(operator, via, spares.get(..spares.len().min(count.into())).unwrap_or_default()).await
+    let spares = fleet.with_status(MemberStatus::Spare);
+    join_spares(operator, via, spares.get(..spares.len().min(count.into())).unwrap_or_default())
+        .await
 }
 
 /// Joins the machines in `spares` to the cluster, and waits until they serve clients.
-pub(super) async fn add(operator: &mut Operator<'_>, via: u8, spares: &[usize]) -> Checked {
-    let fleet = operator.seat.fleet();
+pub(super) async fn join_spares(
+    operator: &mut Operator<'_>,
+    via: u8,
+    spares: &[usize],
+) -> CheckResult {
+    let fleet = operator.env.fleet();
     operator.begin_changes().await?;
     spares.iter().for_each(|spare| start_joiner(operator, *spare, via));
     for spare in spares {
-        let number = operator.number_of(*spare).await?;
+        let number = operator.node_number(*spare).await?;
         let holders = operator.numbers.values().filter(|it| **it == number).count();
         require(holders == 1, "members", "number-reused", || format!("{:?}", operator.numbers))?;
-        fleet.machine(*spare).standing.set(Standing::Member);
-        operator.seat.stage.count("joins");
+        fleet.machine(*spare).status.set(MemberStatus::Member);
+        operator.env.ctx.count("joins");
     }
     Ok(())
 }
 
 fn start_joiner(operator: &Operator<'_>, spare: usize, via: u8) {
-    let (fleet, disks) = (operator.seat.fleet(), &operator.seat.stage.world.disks);
+    let (fleet, disks) = (operator.env.fleet(), &operator.env.ctx.world.disks);
     let machine = fleet.machine(spare);
-    operator.seat.note("op.join", &[("n", spare as u64 + 1)]);
+    operator.env.trace_event("op.join", &[("n", spare as u64 + 1)]);
     machine.exits.take();
     disks.expect_join(spare);
-    machine.launch.set(Launch::Join(fleet.member(via.into())));
-    machine.standing.set(Standing::Changing);
+    machine.launch.set(StartMode::Join(fleet.member(via.into())));
+    machine.status.set(MemberStatus::Changing);
     machine.start();
 }
 
 /// Kills a machine's server and makes it a spare with an empty disk.
-pub(super) async fn retire(operator: &Operator<'_>, number: usize) {
-    let machine = operator.seat.fleet().machine(number);
-    machine.stop(Halt::Kill).await;
+pub(super) async fn reset_to_spare(operator: &Operator<'_>, number: usize) {
+    let machine = operator.env.fleet().machine(number);
+    machine.stop(StopMode::Kill).await;
     machine.wipe();
     machine.own_settings.take();
-    machine.standing.set(Standing::Spare);
-    operator.seat.stage.world.disks.forget(number);
+    machine.status.set(MemberStatus::Spare);
+    operator.env.ctx.world.disks.forget_machine(number);
 }
 
 /// Destroys a joining node before it serves. The cluster must continue without it.
-pub(super) async fn abandon(operator: &mut Operator<'_>, via: u8, after_ms: u64) -> Checked {
-    let fleet = operator.seat.fleet();
-    let spare = fleet.with_standing(Standing::Spare).pop();
+pub(super) async fn abort_join(operator: &mut Operator<'_>, via: u8, after_ms: u64) -> CheckResult {
+    let fleet = operator.env.fleet();
+    let spare = fleet.with_status(MemberStatus::Spare).pop();
     let Some(spare) = spare.filter(|_| operator.is_cluster()) else { return Ok(()) };
     operator.begin_changes().await?;
     start_joiner(operator, spare, via);
@@ -69,25 +79,25 @@ pub(super) async fn abandon(operator: &mut Operator<'_>, via: u8, after_ms: u64)
     let (machine, until_ms) = (fleet.machine(spare), now_ms() + after_ms);
     machine.forbid_restart();
     machine.host.crash_at(CrashPoint::Mark("node.admitted", 1), CrashKind::Kill);
-    let boots = machine.host.boots();
+    let boots = machine.host.boot_count();
     // The scheduled crash is cancelled when the fault phase ends, so kill the node then if it is still running.
-    let was_quiet = operator.seat.stage.is_quiet();
+    let was_quiet = operator.env.ctx.faults_ended();
     while now_ms() < until_ms
-        && operator.seat.stage.is_quiet() == was_quiet
-        && (machine.host.boots() == boots || machine.host.is_up())
+        && operator.env.ctx.faults_ended() == was_quiet
+        && (machine.host.boot_count() == boots || machine.host.is_up())
     {
         sleep_ms(1).await;
     }
-    retire(operator, spare).await;
-    machine.host.heal();
+    reset_to_spare(operator, spare).await;
+    machine.host.clear_faults();
     operator.abandoned += 1;
     Ok(())
 }
 
 /// Starts a joining node with the wrong cluster name. It must exit without being added as a member.
-pub(super) async fn with_other_name(operator: &mut Operator<'_>, via: u8) -> Checked {
-    let fleet = operator.seat.fleet();
-    let spare = fleet.with_standing(Standing::Spare).pop();
+pub(super) async fn join_with_wrong_name(operator: &mut Operator<'_>, via: u8) -> CheckResult {
+    let fleet = operator.env.fleet();
+    let spare = fleet.with_status(MemberStatus::Spare).pop();
     let Some(spare) = spare.filter(|_| operator.is_cluster()) else { return Ok(()) };
     operator.begin_changes().await?;
     let (machine, began_ms) = (fleet.machine(spare), now_ms());
@@ -100,9 +110,12 @@ pub(super) async fn with_other_name(operator: &mut Operator<'_>, via: u8) -> Che
             format!("{} serves although its cluster.name differs", machine.name)
         })?;
         operator
-            .pause(began_ms, format_args!("{} to exit: {:?}", machine.name, machine.exits))
+            .wait_before_retry(
+                began_ms,
+                format_args!("{} to exit: {:?}", machine.name, machine.exits),
+            )
             .await?;
     }
-    retire(operator, spare).await;
+    reset_to_spare(operator, spare).await;
     Ok(())
 }

@@ -1,40 +1,42 @@
 //! Destroys a disk, a replica or a machine, after waiting until every bucket has enough replicas to survive the loss.
 
 use super::operator::Operator;
-use super::{Verb, orders};
-use crate::config::Trouble;
+use super::{TargetState, commands};
+use crate::config::FaultClass;
 use crate::disks::DIR;
-use crate::lane::everything::fleet::{Halt, Launch, Standing};
-use crate::violation::{Checked, require};
-use crate::workload::stage::{now_ms, sleep_ms};
+use crate::lane::everything::fleet::{MemberStatus, StartMode, StopMode};
+use crate::violation::{CheckResult, require};
+use crate::workload::context::{now_ms, sleep_ms};
 
 /// How long the operator waits for every bucket to have three voters.
 const REDUNDANT_WITHIN_MS: u64 = 4_000;
 
 /// How long to leave a wiped node running before replacing it. This exceeds the time that a cluster's first node,
 /// restarted on an empty disk, waits for its former peers to contact it.
-const LISTENS_MS: u64 = 5_000;
+const WIPED_RUN_MS: u64 = 5_000;
 
 /// Kills a member's server if the cluster can survive losing that member's data. Returns the member's machine number
 /// and node number.
 ///
 /// Only one member may lose data until a restore or recovery replaces the cluster, and none may if another fault could
 /// destroy a second replica.
-async fn stop_victim(operator: &mut Operator<'_>, node: u8) -> Checked<Option<(usize, usize)>> {
-    let (fleet, world) = (operator.seat.fleet(), &operator.seat.stage.world);
+async fn stop_victim(operator: &mut Operator<'_>, node: u8) -> CheckResult<Option<(usize, usize)>> {
+    let (fleet, world) = (operator.env.fleet(), &operator.env.ctx.world);
     let machine = fleet.member(node.into());
-    let is_wished =
-        operator.wishes.values().all(|it| it.verb != Verb::Remove && it.in_doubt.is_none());
-    if world.trouble == Trouble::Rot
+    let is_wished = operator
+        .requested
+        .values()
+        .all(|it| it.verb != TargetState::Remove && it.in_doubt.is_none());
+    if world.trouble == FaultClass::Rot
         || fleet.factor.get() < 3
         || !is_wished
         || operator.dead.is_some()
     {
         return Ok(None);
     }
-    let number = operator.number_of(machine).await?;
+    let number = operator.node_number(machine).await?;
     operator.begin_changes().await?;
-    let is_bearable = || world.disks.members(|it| it.unsound.is_none() && it.is_redundant());
+    let is_bearable = || world.disks.with_members(|it| it.unsound.is_none() && it.is_redundant());
     let until_ms = now_ms() + REDUNDANT_WITHIN_MS;
     while is_bearable() != Some(true) {
         if now_ms() > until_ms {
@@ -42,109 +44,114 @@ async fn stop_victim(operator: &mut Operator<'_>, node: u8) -> Checked<Option<(u
         }
         sleep_ms(100).await;
     }
-    fleet.machine(machine).stop(Halt::Kill).await;
-    world.advance()?;
+    fleet.machine(machine).stop(StopMode::Kill).await;
+    world.read_disks()?;
     if is_bearable() != Some(true) {
         fleet.machine(machine).start();
         return Ok(None);
     }
-    world.disks.members(|members| (members.unsound, members.undisturbed) = (Some(number), None));
-    operator.seat.note("op.loss", &[("n", machine as u64 + 1)]);
+    world
+        .disks
+        .with_members(|members| (members.unsound, members.undisturbed) = (Some(number), None));
+    operator.env.trace_event("op.loss", &[("n", machine as u64 + 1)]);
     Ok(Some((machine, number)))
 }
 
 /// Restarts a node on an empty disk. The node must not serve clients before `ECLUSTER REPLACE`, and must keep its node
 /// number afterwards.
-pub(super) async fn disk(
+pub(super) async fn destroy_disk(
     operator: &mut Operator<'_>,
     node: u8,
     via: u8,
     old_disk_returns: bool,
-) -> Checked {
-    let fleet = operator.seat.fleet();
+) -> CheckResult {
+    let fleet = operator.env.fleet();
     // Let the cluster settle before wiping its first node. If no member contacts that node in time, it creates a new
     // database, as `members.md` warns.
     let launch = fleet.machine(fleet.member(node.into())).launch.get();
-    if matches!(launch, Launch::First(_)) {
-        operator.settle().await?;
+    if matches!(launch, StartMode::First(_)) {
+        operator.await_convergence().await?;
     }
     let Some((victim, number)) = stop_victim(operator, node).await? else { return Ok(()) };
     let machine = fleet.machine(victim);
-    if let Some(spare) = fleet.with_standing(Standing::Spare).pop().filter(|_| old_disk_returns) {
+    if let Some(spare) = fleet.with_status(MemberStatus::Spare).pop().filter(|_| old_disk_returns) {
         let other = fleet.machine(spare);
         other.host.swap_disks(&machine.host);
-        other.standing.set(Standing::Impostor);
+        other.status.set(MemberStatus::Impostor);
         other.launch.set(launch);
         operator.old_disks.insert(spare);
     }
     machine.wipe();
-    machine.standing.set(Standing::Changing);
+    machine.status.set(MemberStatus::Changing);
     machine.start();
     let unconfirmed =
         || format!("{} serves from an empty disk that nobody has confirmed", machine.name);
-    sleep_ms(if via.is_multiple_of(2) { LISTENS_MS } else { 500 }).await;
+    sleep_ms(if via.is_multiple_of(2) { WIPED_RUN_MS } else { 500 }).await;
     let (began_ms, mut may_be_replaced) = (now_ms(), false);
     for via in (0..=u8::MAX).cycle().skip(via.into()) {
         if machine.is_serving() {
             require(may_be_replaced, "members", "empty-disk-serves", unconfirmed)?;
             break;
         }
-        let outcome = operator.insist(via, &format!("ECLUSTER REPLACE {number}")).await?;
+        let outcome =
+            operator.retry_until_decided(via, &format!("ECLUSTER REPLACE {number}")).await?;
         may_be_replaced |= outcome.is_in_doubt || outcome.refusal.is_none();
-        operator.pause(began_ms, format_args!("the replacement of {number}: {outcome:?}")).await?;
+        operator
+            .wait_before_retry(began_ms, format_args!("the replacement of {number}: {outcome:?}"))
+            .await?;
     }
     operator.numbers.remove(&victim);
-    let new = operator.number_of(victim).await?;
+    let new = operator.node_number(victim).await?;
     require(new == number, "members", "replaced-as-other", || {
         format!("node {number} is now {new}")
     })?;
-    machine.standing.set(Standing::Member);
-    operator.seat.stage.count("replaced");
+    machine.status.set(MemberStatus::Member);
+    operator.env.ctx.count("replaced");
     Ok(())
 }
 
 /// Deletes the state file of a replica, or all of its files. The cluster must add the replica again by itself.
-pub(super) async fn replica(
+pub(super) async fn destroy_replica(
     operator: &mut Operator<'_>,
     node: u8,
     bucket: u16,
     is_whole: bool,
-) -> Checked {
+) -> CheckResult {
     let Some((victim, _)) = stop_victim(operator, node).await? else { return Ok(()) };
-    let machine = operator.seat.fleet().machine(victim);
-    let folder = format!("{DIR}/buckets/{:05}", bucket % operator.seat.stage.world.buckets);
+    let machine = operator.env.fleet().machine(victim);
+    let folder = format!("{DIR}/buckets/{:05}", bucket % operator.env.ctx.world.buckets);
     for (path, _) in machine.host.files() {
         if path.starts_with(&folder) && (is_whole || path.ends_with("state")) {
             machine.host.remove_file(path);
         }
     }
     machine.start();
-    operator.seat.stage.count("replicas lost");
+    operator.env.ctx.count("replicas lost");
     Ok(())
 }
 
 /// Permanently powers off a member, provided that enough members remain for the replication factor.
-pub(super) async fn machine(operator: &mut Operator<'_>, node: u8, via: u8) -> Checked {
-    let fleet = operator.seat.fleet();
-    let is_kept = operator.wishes.values().all(|wish| wish.verb == Verb::Keep);
-    if !is_kept || fleet.with_standing(Standing::Member).len() <= fleet.factor.get().into() {
+pub(super) async fn destroy_machine(operator: &mut Operator<'_>, node: u8, via: u8) -> CheckResult {
+    let fleet = operator.env.fleet();
+    let is_kept = operator.requested.values().all(|wish| wish.verb == TargetState::Keep);
+    if !is_kept || fleet.with_status(MemberStatus::Member).len() <= fleet.factor.get().into() {
         return Ok(());
     }
     let Some((victim, _)) = stop_victim(operator, node).await? else { return Ok(()) };
     operator.dead = Some(victim);
-    fleet.machine(victim).standing.set(Standing::Dead);
-    operator.seat.stage.count("machines lost");
+    fleet.machine(victim).status.set(MemberStatus::Dead);
+    operator.env.ctx.count("machines lost");
     // The last node of a zone is not replaced automatically.
-    if operator.seat.replaces_soon() && !operator.seat.spec().has_zones() {
+    if operator.env.has_fast_replacement() && !operator.env.spec().has_zones() {
         return Ok(());
     }
     let began_ms = now_ms();
     loop {
-        orders::send(operator, &[(victim, Verb::Remove, via)]).await?;
-        fleet.machine(victim).standing.set(Standing::Dead);
-        if operator.wishes.get(&victim).is_some_and(|wish| wish.verb == Verb::Remove) {
+        commands::send(operator, &[(victim, TargetState::Remove, via)]).await?;
+        fleet.machine(victim).status.set(MemberStatus::Dead);
+        if operator.requested.get(&victim).is_some_and(|wish| wish.verb == TargetState::Remove) {
             return Ok(());
         }
-        operator.pause(began_ms, "the removal of the dead node").await?;
+        operator.wait_before_retry(began_ms, "the removal of the dead node").await?;
     }
 }

@@ -5,38 +5,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use sierradb_protocol::{ErrorCode, Value};
 use tokio::sync::MutexGuard;
 
-use super::{Verb, copies, settle};
+use super::{TargetState, convergence, directory_copies};
 use crate::disks::DIR;
-use crate::lane::everything::fleet::Standing;
-use crate::oracle::quorum::Durable;
+use crate::lane::everything::fleet::MemberStatus;
+use crate::oracle::quorum::DurableFiles;
 use crate::reader::first_voters;
-use crate::roles::Seat;
+use crate::roles::ActorEnv;
 use crate::roles::reply;
-use crate::violation::{Checked, Violation};
-use crate::workload::stage::{now_ms, sleep_ms, within_ms};
+use crate::violation::{CheckResult, Violation};
+use crate::workload::context::{now_ms, sleep_ms, timeout_after};
 
 /// The delay before the operator retries a request or polls again.
 pub(super) const RETRY_MS: u64 = 200;
 
 /// How long an operator step may keep retrying after fault injection ends before it is reported as stuck.
-const PATIENCE_MS: u64 = 60_000;
+const TIMEOUT_MS: u64 = 60_000;
 
 /// The timeout for acquiring the lock on stopping and starting servers. On a timeout the operator completes its pending
 /// membership changes, because the role holding the lock may be waiting for them.
-const TURN_MS: u64 = 5_000;
+const LOCK_TIMEOUT_MS: u64 = 5_000;
 
 /// The state that the operator last requested for a node.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Wish {
-    pub(super) verb: Verb,
+pub(super) struct RequestedState {
+    pub(super) verb: TargetState,
     /// An unanswered command that may still take effect. No other command is sent for this node until the cluster has
     /// settled.
-    pub(super) in_doubt: Option<Verb>,
+    pub(super) in_doubt: Option<TargetState>,
 }
 
 /// The outcome of a membership command that was retried until a node answered.
 #[derive(Debug)]
-pub(super) struct Outcome {
+pub(super) struct CommandOutcome {
     /// The error text, if the command was rejected.
     pub(super) refusal: Option<String>,
     /// Whether an earlier attempt may still take effect.
@@ -45,14 +45,14 @@ pub(super) struct Outcome {
 
 /// The state of the simulated cluster operator. It is reset when a restore or recovery replaces the cluster.
 pub(super) struct Operator<'a> {
-    pub(super) seat: &'a Seat,
+    pub(super) env: &'a ActorEnv,
     era: usize,
     /// Whether the cluster may have changed since it last settled.
     is_unsettled: bool,
     /// The node number of each machine, as far as it is known.
     pub(super) numbers: BTreeMap<usize, usize>,
     /// The requested state of each machine. The default is `Keep`.
-    pub(super) wishes: BTreeMap<usize, Wish>,
+    pub(super) requested: BTreeMap<usize, RequestedState>,
     /// The machine that is switched off for good.
     pub(super) dead: Option<usize>,
     /// The number of nodes destroyed while joining. Each may remain in the member list without ever coming up.
@@ -66,13 +66,13 @@ pub(super) struct Operator<'a> {
 }
 
 impl<'a> Operator<'a> {
-    pub(super) fn new(seat: &'a Seat) -> Self {
+    pub(super) fn new(env: &'a ActorEnv) -> Self {
         Self {
-            seat,
-            era: seat.stage.era(),
+            env,
+            era: env.ctx.era(),
             is_unsettled: false,
             numbers: BTreeMap::new(),
-            wishes: BTreeMap::new(),
+            requested: BTreeMap::new(),
             dead: None,
             abandoned: 0,
             may_pause: false,
@@ -82,82 +82,82 @@ impl<'a> Operator<'a> {
     }
 
     /// Resets the operator's state if a restore or recovery has replaced the cluster.
-    fn follow_era(&mut self) {
-        if self.era != self.seat.stage.era() {
-            *self = Self::new(self.seat);
+    fn sync_era(&mut self) {
+        if self.era != self.env.ctx.era() {
+            *self = Self::new(self.env);
         }
     }
 
     /// Acquires the lock that lets only one role at a time stop or start servers.
-    pub(super) async fn take_turn(&mut self) -> Checked<MutexGuard<'a, ()>> {
+    pub(super) async fn lock_servers(&mut self) -> CheckResult<MutexGuard<'a, ()>> {
         loop {
-            let turn = within_ms(TURN_MS, self.seat.fleet().turn()).await;
-            self.follow_era();
+            let turn = timeout_after(LOCK_TIMEOUT_MS, self.env.fleet().lock_servers()).await;
+            self.sync_era();
             match turn {
                 Some(turn) => return Ok(turn),
-                None if self.seat.stage.is_quiet() => self.settle().await?,
+                None if self.env.ctx.faults_ended() => self.await_convergence().await?,
                 None => {}
             }
         }
     }
 
     /// Waits for the end of the faults, and checks that the cluster reaches the requested state.
-    pub(super) async fn settle(&mut self) -> Checked {
-        while !self.seat.stage.is_quiet() {
+    pub(super) async fn await_convergence(&mut self) -> CheckResult {
+        while !self.env.ctx.faults_ended() {
             sleep_ms(RETRY_MS).await;
         }
-        self.follow_era();
+        self.sync_era();
         if self.is_unsettled {
-            settle::run(self).await?;
+            convergence::run(self).await?;
             self.is_unsettled = false;
-            self.seat.fleet().set_changing(false);
+            self.env.fleet().set_changing(false);
         }
         Ok(())
     }
 
     /// Lets the cluster settle, and checks that it refuses the old disk of a replaced node.
-    pub(super) async fn finish(&mut self) -> Checked {
-        self.settle().await?;
+    pub(super) async fn finish(&mut self) -> CheckResult {
+        self.await_convergence().await?;
         if let Some(spare) = self.old_disks.pop_first() {
-            let _turn = self.take_turn().await?;
-            copies::run_refused(self, spare).await?;
-            self.settle().await?;
+            let _turn = self.lock_servers().await?;
+            directory_copies::run_outdated_copy(self, spare).await?;
+            self.await_convergence().await?;
         }
         Ok(())
     }
 
     /// Whether the server is a cluster node, and not a single-node server.
     pub(super) fn is_cluster(&self) -> bool {
-        !self.seat.is_single(self.seat.fleet().member(0))
+        !self.env.is_standalone(self.env.fleet().member(0))
     }
 
     /// Returns the number of voters per bucket in a cluster with `active` active nodes.
     pub(super) fn voter_count(&self, active: usize) -> usize {
-        let factor = usize::from(self.seat.fleet().factor.get());
+        let factor = usize::from(self.env.fleet().factor.get());
         let copies = active.min(factor);
         if factor % 2 == 1 && copies.is_multiple_of(2) { copies.saturating_sub(1) } else { copies }
     }
 
     /// Prepares the model for membership changes, after waiting until the founding nodes have created the buckets.
-    pub(super) async fn begin_changes(&mut self) -> Checked {
-        let (fleet, disks) = (self.seat.fleet(), &self.seat.stage.world.disks);
+    pub(super) async fn begin_changes(&mut self) -> CheckResult {
+        let (fleet, disks) = (self.env.fleet(), &self.env.ctx.world.disks);
         let began_ms = now_ms();
-        while disks.members(|_| ()).is_none() {
+        while disks.with_members(|_| ()).is_none() {
             match self.first_voters() {
-                Some(first) => disks.expect_changes(first),
-                None => self.pause(began_ms, "the first start of the cluster").await?,
+                Some(first) => disks.track_membership(first),
+                None => self.wait_before_retry(began_ms, "the first start of the cluster").await?,
             }
         }
         let rotten = fleet.machines.iter().position(|machine| machine.has_rot.get());
         let rotten = rotten.and_then(|machine| disks.node_on(machine));
         // Treat the run as fault-free only if this is the only role, because other roles also stop servers.
-        let spec = self.seat.spec();
+        let spec = self.env.spec();
         let is_undisturbed = spec.nemesis.is_empty()
             && spec.roles.len() == 1
-            && !self.seat.replaces_soon()
+            && !self.env.has_fast_replacement()
             && !self.has_killed;
         let undisturbed = is_undisturbed.then(|| fleet.factor.get().into());
-        disks.members(|members| {
+        disks.with_members(|members| {
             members.unsound = members.unsound.or(rotten);
             members.undisturbed =
                 undisturbed.filter(|_| members.unsound.is_none() && self.dead.is_none());
@@ -169,22 +169,26 @@ impl<'a> Operator<'a> {
 
     /// Returns the replica ids of each bucket's initial voters, or `None` if they are not on any disk yet.
     fn first_voters(&self) -> Option<Vec<Vec<u64>>> {
-        let (fleet, buckets) = (self.seat.fleet(), self.seat.stage.world.buckets);
-        let members = fleet.with_standing(Standing::Member);
+        let (fleet, buckets) = (self.env.fleet(), self.env.ctx.world.buckets);
+        let members = fleet.with_status(MemberStatus::Member);
         if members.len() == 1 {
             return Some(vec![vec![1]; buckets.into()]);
         }
         let voters = |bucket| {
-            let disk = |it: &usize| Durable::new(&fleet.machine(*it).host, DIR, bucket);
+            let disk = |it: &usize| DurableFiles::new(&fleet.machine(*it).host, DIR, bucket);
             members.iter().find_map(|it| first_voters(&disk(it)))
         };
         (0..buckets).map(voters).collect()
     }
 
     /// Sleeps before a retry. Fails if the operation that began at `began_ms` has taken too long.
-    pub(super) async fn pause(&self, began_ms: u64, what: impl std::fmt::Display) -> Checked {
-        if now_ms() > began_ms.max(self.seat.spec().settings.faults_ms) + PATIENCE_MS {
-            let detail = format!("still waiting for {what}, {PATIENCE_MS} ms after the faults");
+    pub(super) async fn wait_before_retry(
+        &self,
+        began_ms: u64,
+        what: impl std::fmt::Display,
+    ) -> CheckResult {
+        if now_ms() > began_ms.max(self.env.spec().settings.faults_ms) + TIMEOUT_MS {
+            let detail = format!("still waiting for {what}, {TIMEOUT_MS} ms after the faults");
             return Err(Violation::new("members", "stuck", detail));
         }
         sleep_ms(RETRY_MS).await;
@@ -192,43 +196,50 @@ impl<'a> Operator<'a> {
     }
 
     /// Returns the node number of a machine, and queries the machine if it is not cached.
-    pub(super) async fn number_of(&mut self, machine: usize) -> Checked<usize> {
+    pub(super) async fn node_number(&mut self, machine: usize) -> CheckResult<usize> {
         let began_ms = now_ms();
         loop {
             if let Some(number) = self.numbers.get(&machine) {
                 return Ok(*number);
             }
-            match self.status(machine, "node_id").await {
+            match self.status_field(machine, "node_id").await {
                 Some(number) => drop(self.numbers.insert(machine, number)),
-                None => self.pause(began_ms, format_args!("n{} to serve", machine + 1)).await?,
+                None => {
+                    self.wait_before_retry(began_ms, format_args!("n{} to serve", machine + 1))
+                        .await?
+                }
             }
         }
     }
 
     /// Returns a numeric field of a machine's `ECLUSTER STATUS`.
-    pub(super) async fn status(&self, machine: usize, name: &str) -> Option<usize> {
-        reply::number(&self.ask(machine, "ECLUSTER STATUS").await?, name)
+    pub(super) async fn status_field(&self, machine: usize, name: &str) -> Option<usize> {
+        reply::number(&self.request(machine, "ECLUSTER STATUS").await?, name)
     }
 
     /// Sends one request on a new connection.
-    pub(super) async fn ask(&self, machine: usize, line: &str) -> Option<Value> {
-        self.seat.connect(machine).await?.ask_line(line).await
+    pub(super) async fn request(&self, machine: usize, line: &str) -> Option<Value> {
+        self.env.connect(machine).await?.request_line(line).await
     }
 
     /// Sends the command `line` to each member in turn until one acknowledges or rejects it.
-    pub(super) async fn insist(&self, via: u8, line: &str) -> Checked<Outcome> {
+    pub(super) async fn retry_until_decided(
+        &self,
+        via: u8,
+        line: &str,
+    ) -> CheckResult<CommandOutcome> {
         let (began_ms, mut is_in_doubt, mut via) = (now_ms(), false, u64::from(via));
         loop {
-            if let Some(mut link) = self.seat.connect(self.seat.fleet().member(via)).await {
-                self.seat.note("op.order", &[("n", link.machine as u64 + 1)]);
-                match link.ask_line(line).await {
+            if let Some(mut link) = self.env.connect(self.env.fleet().member(via)).await {
+                self.env.trace_event("op.order", &[("n", link.machine as u64 + 1)]);
+                match link.request_line(line).await {
                     Some(Value::Simple(text)) if text == "OK" => {
-                        self.seat.stage.count("orders");
-                        return Ok(Outcome { refusal: None, is_in_doubt });
+                        self.env.ctx.count("orders");
+                        return Ok(CommandOutcome { refusal: None, is_in_doubt });
                     }
                     Some(Value::Error { code: ErrorCode::InvalidArg, text }) => {
-                        self.seat.stage.count("refused orders");
-                        return Ok(Outcome { refusal: Some(text), is_in_doubt });
+                        self.env.ctx.count("refused orders");
+                        return Ok(CommandOutcome { refusal: Some(text), is_in_doubt });
                     }
                     None
                     | Some(Value::Error {
@@ -247,7 +258,7 @@ impl<'a> Operator<'a> {
                 }
             }
             via += 1;
-            self.pause(began_ms, format_args!("a reply to {line}")).await?;
+            self.wait_before_retry(began_ms, format_args!("a reply to {line}")).await?;
         }
     }
 }

@@ -6,16 +6,16 @@ use sierradb_io::Prng;
 use sierradb_protocol::Value;
 
 use super::operator::{Operator, RETRY_MS};
-use super::view::{self, NodeRow};
-use super::{Step, Verb, order, small};
+use super::replies::{self, NodeRow};
+use super::{Step, TargetState, random_command, random_index};
 use crate::disks::DIR;
-use crate::lane::everything::fleet::Halt;
-use crate::oracle::notes::required_flags;
-use crate::roles::{Script, Seat, Timed, pick};
+use crate::lane::everything::fleet::StopMode;
+use crate::oracle::notes::manifest_flags;
+use crate::roles::{ActorEnv, Script, TimedStep, pick};
 use crate::spec::RunSpec;
-use crate::violation::{Checked, require};
-use crate::workload::generate::Places;
-use crate::workload::stage::{now_ms, sleep_ms};
+use crate::violation::{CheckResult, require};
+use crate::workload::context::{now_ms, sleep_ms};
+use crate::workload::keyspace::Keyspace;
 
 /// The time allowed to detect dead links and elect leaders after a zone is cut off, and again for each append.
 const FAILOVER_MS: u64 = 8_000;
@@ -27,89 +27,90 @@ const LOST_MS: u64 = 12_000;
 const MAX_KEYS: u32 = 64;
 
 /// Gives zones to a quarter of the ordinary runs. In half of those, a node changes its zone.
-pub(super) fn add_to(script: &mut Script<Step>, spec: &mut RunSpec) {
-    let draw = &mut Prng::new(spec.seed ^ 0x007a_6f6e_6573);
-    if draw.chance(3, 4) {
+pub(super) fn assign_zones(script: &mut Script<Step>, spec: &mut RunSpec) {
+    let rng = &mut Prng::new(spec.seed ^ 0x007a_6f6e_6573);
+    if rng.chance(3, 4) {
         return;
     }
-    spec.settings.zones = pick(draw, &[1, 2, 2, 3, 3, 3, 4]);
-    if draw.chance(1, 2) {
-        let at_ms = draw.below(spec.settings.faults_ms);
-        let step = Step::ChangeZone { node: small(draw), zone: small(draw) % 4 };
-        script.insert(script.partition_point(|it| it.at_ms <= at_ms), Timed { at_ms, step });
+    spec.settings.zones = pick(rng, &[1, 2, 2, 3, 3, 3, 4]);
+    if rng.chance(1, 2) {
+        let at_ms = rng.below(spec.settings.faults_ms);
+        let step = Step::ChangeZone { node: random_index(rng), zone: random_index(rng) % 4 };
+        script.insert(script.partition_point(|it| it.at_ms <= at_ms), TimedStep { at_ms, step });
     }
 }
 
 /// Generates the script of a large cluster in three zones: some membership changes, and then the loss of a zone.
-pub(super) fn draw_loss(draw: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
+pub(super) fn generate_outage(rng: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
     (spec.settings.zones, spec.settings.spares, spec.settings.tick_ms) = (3, 1, 10);
     let buckets = spec.settings.buckets;
     while spec.settings.keys < MAX_KEYS
-        && keys_by_bucket(&Places::new(spec.places()), buckets).len() < buckets.into()
+        && keys_by_bucket(&Keyspace::new(spec.keyspace_size()), buckets).len() < buckets.into()
     {
         spec.settings.keys += 1;
     }
-    if draw.chance(2, 3) {
+    if rng.chance(2, 3) {
         spec.settings.extra.insert("cluster.replace_after_ms".to_owned(), "3000".to_owned());
     }
-    let (node, via, faults_ms) = (small(draw), small(draw), spec.settings.faults_ms);
+    let (node, via, faults_ms) = (random_index(rng), random_index(rng), spec.settings.faults_ms);
     let changes = [
         Step::Join { via, count: 1, factor: 3 },
-        Step::Orders { orders: vec![order(draw, node)] },
-        Step::LoseDisk { node: small(draw), via, old_disk_returns: false },
+        Step::Orders { orders: vec![random_command(rng, node)] },
+        Step::LoseDisk { node: random_index(rng), via, old_disk_returns: false },
     ];
     let timed =
-        |step| draw.chance(1, 2).then(|| Timed { at_ms: draw.below(faults_ms * 3 / 2), step });
+        |step| rng.chance(1, 2).then(|| TimedStep { at_ms: rng.below(faults_ms * 3 / 2), step });
     let mut script: Script<Step> = changes.into_iter().filter_map(timed).collect();
     script.sort_by_key(|it| it.at_ms);
-    script.push(Timed { at_ms: 2 * faults_ms, step: Step::LoseZone { node: small(draw) } });
+    script
+        .push(TimedStep { at_ms: 2 * faults_ms, step: Step::LoseZone { node: random_index(rng) } });
     script
 }
 
 /// Returns the index of one partition key for each bucket that has one.
-fn keys_by_bucket(places: &Places, buckets: u16) -> BTreeMap<u16, u32> {
-    places.homes.iter().map(|home| home.partition % buckets).zip(0..).collect()
+fn keys_by_bucket(places: &Keyspace, buckets: u16) -> BTreeMap<u16, u32> {
+    places.keys.iter().map(|home| home.partition % buckets).zip(0..).collect()
 }
 
 /// Restarts a member in another zone. It does nothing after the faults, because clients then expect replies.
-pub(super) async fn change(operator: &mut Operator<'_>, node: u8, zone: u8) -> Checked {
-    let seat = operator.seat;
-    if !seat.spec().has_zones() || !operator.is_cluster() || seat.stage.is_quiet() {
+pub(super) async fn change_zone(operator: &mut Operator<'_>, node: u8, zone: u8) -> CheckResult {
+    let env = operator.env;
+    if !env.spec().has_zones() || !operator.is_cluster() || env.ctx.faults_ended() {
         return Ok(());
     }
     operator.has_killed = true;
     operator.begin_changes().await?;
-    let machine = seat.fleet().machine(seat.fleet().member(node.into()));
-    machine.stop(Halt::Kill).await;
+    let machine = env.fleet().machine(env.fleet().member(node.into()));
+    machine.stop(StopMode::Kill).await;
     machine.zone.set(Some(zone.into()));
     machine.start();
-    seat.stage.count("zones: changed");
+    env.ctx.count("zones: changed");
     Ok(())
 }
 
 /// Checks the zones in the `ECLUSTER NODES` of `machine`, and that no replica could move to a zone that has two fewer
 /// replicas of its bucket. `holders` has the voters and the learners of each bucket, according to the disks.
-pub(super) fn compare(
+pub(super) fn check_spread(
     operator: &Operator<'_>,
     machine: usize,
     nodes: &BTreeMap<usize, NodeRow>,
     holders: &[[Vec<usize>; 2]],
-) -> Checked {
-    let (seat, fleet) = (operator.seat, operator.seat.fleet());
+) -> CheckResult {
+    let (env, fleet) = (operator.env, operator.env.fleet());
     // Zones take effect only once there are several nodes and all are up. An abandoned join prevents that.
-    let is_due = seat.spec().has_zones() && nodes.len() > 1 && nodes.len() == seat.members().len();
+    let is_due = env.spec().has_zones() && nodes.len() > 1 && nodes.len() == env.members().len();
     if !is_due && nodes.values().all(|row| row.zone.is_none()) {
         return Ok(());
     }
     let zone = |node: &usize| nodes.get(node).and_then(|row| row.zone);
-    for member in seat.members() {
+    for member in env.members() {
         let expected = fleet.machine(member).zone.get();
         let is_recorded = operator.numbers.get(&member).and_then(zone) == expected;
         require(is_recorded, "zones", "not-recorded", || {
             format!("n{} is in zone {expected:?}, but n{} shows {nodes:?}", member + 1, machine + 1)
         })?;
     }
-    let flags = required_flags(&fleet.machine(machine).host, DIR);
+    let flags = manifest_flags(&fleet.machine(machine).host, DIR);
     require(flags.contains("zones"), "zones", "flag-missing", || {
         format!("n{} uses zones, but its manifest requires only {flags:?}", machine + 1)
     })?;
@@ -122,55 +123,56 @@ pub(super) fn compare(
             format!("a bucket is on {holders:?} of {nodes:?}")
         })?;
     }
-    seat.stage.count("zones: settled");
+    env.ctx.count("zones: settled");
     Ok(())
 }
 
 /// Cuts off one of three zones. Every bucket must accept appends, and the cluster must wait for the zone to return. Runs
 /// while no other client is active.
-pub(super) async fn lose(operator: &mut Operator<'_>, node: u8) -> Checked {
-    let (seat, fleet, world) = (operator.seat, operator.seat.fleet(), &operator.seat.stage.world);
+pub(super) async fn test_outage(operator: &mut Operator<'_>, node: u8) -> CheckResult {
+    let (env, fleet, world) = (operator.env, operator.env.fleet(), &operator.env.ctx.world);
     let zone_of = |machine: &usize| fleet.machine(*machine).zone.get();
-    let is_kept = |it: &&usize| operator.wishes.get(it).is_none_or(|wish| wish.verb == Verb::Keep);
-    let zones: BTreeSet<_> = seat.members().iter().filter(is_kept).map(zone_of).collect();
+    let is_kept =
+        |it: &&usize| operator.requested.get(it).is_none_or(|wish| wish.verb == TargetState::Keep);
+    let zones: BTreeSet<_> = env.members().iter().filter(is_kept).map(zone_of).collect();
     if zones.len() != 3 || fleet.factor.get() != 3 {
         return Ok(());
     }
     let zone = zone_of(&fleet.member(node.into()));
     let (lost, others): (Vec<usize>, Vec<usize>) =
-        seat.members().into_iter().partition(|it| zone_of(it) == zone);
+        env.members().into_iter().partition(|it| zone_of(it) == zone);
     let name = |machine: &usize| fleet.machine(*machine).name.as_str();
     let links =
         || lost.iter().flat_map(|one| others.iter().map(move |other| (name(one), name(other))));
     operator.begin_changes().await?;
-    seat.note("op.lose_zone", &[("n", fleet.member(node.into()) as u64 + 1)]);
+    env.trace_event("op.lose_zone", &[("n", fleet.member(node.into()) as u64 + 1)]);
     links().for_each(|(one, other)| turmoil::partition(one, other));
     let until_ms = now_ms() + LOST_MS;
     sleep_ms(FAILOVER_MS).await;
     for (key, via) in
-        keys_by_bucket(&world.places, world.buckets).into_values().zip(others.iter().cycle())
+        keys_by_bucket(&world.keyspace, world.buckets).into_values().zip(others.iter().cycle())
     {
-        append(seat, *via, key).await?;
+        append(env, *via, key).await?;
     }
     sleep_ms(until_ms.saturating_sub(now_ms())).await;
     for via in &others {
-        let Some(mut link) = seat.connect(*via).await else { continue };
-        let Some(nodes) = view::nodes(&mut link).await else { continue };
+        let Some(mut link) = env.connect(*via).await else { continue };
+        let Some(nodes) = replies::fetch_nodes(&mut link).await else { continue };
         let is_awaited = nodes.values().any(|row| row.zone == zone && row.state == "active");
         require(is_awaited, "zones", "given-up", || {
             format!("zone {zone:?} has no active node: {nodes:?}")
         })?;
     }
     links().for_each(|(one, other)| turmoil::repair(one, other));
-    seat.stage.count("zones: lost");
-    operator.settle().await
+    env.ctx.count("zones: lost");
+    operator.await_convergence().await
 }
 
-async fn append(seat: &Seat, via: usize, key: u32) -> Checked {
+async fn append(env: &ActorEnv, via: usize, key: u32) -> CheckResult {
     let until_ms = now_ms() + FAILOVER_MS;
     loop {
-        let reply = match seat.connect(via).await {
-            Some(mut link) => seat.append(&mut link, key, 0).await?,
+        let reply = match env.connect(via).await {
+            Some(mut link) => env.append(&mut link, key, 0).await?,
             None => None,
         };
         if matches!(reply, Some(Value::Map(_))) {

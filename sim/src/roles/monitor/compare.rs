@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 use sierradb_protocol::Value;
 
 pub(super) use crate::roles::pick;
-use crate::violation::{Checked, Violation, require};
+use crate::violation::{CheckResult, Violation, require};
 
 /// The name of this role's checker.
 const CHECKER: &str = "monitor";
@@ -17,33 +17,38 @@ pub(super) fn violation(code: &str, detail: impl Into<String>) -> Violation {
 }
 
 /// Fails with `code` unless the condition holds.
-pub(super) fn ensure(holds: bool, code: &str, detail: impl FnOnce() -> String) -> Checked {
+pub(super) fn ensure(holds: bool, code: &str, detail: impl FnOnce() -> String) -> CheckResult {
     require(holds, CHECKER, code, detail)
 }
 
 /// Fails with `code` unless both values are equal.
-pub(super) fn same<T: PartialEq + Debug>(code: &str, what: &str, found: T, expected: T) -> Checked {
+pub(super) fn ensure_eq<T: PartialEq + Debug>(
+    code: &str,
+    what: &str,
+    found: T,
+    expected: T,
+) -> CheckResult {
     ensure(found == expected, code, || format!("{what} is {found:?}; expected {expected:?}"))
 }
 
 /// Fails with `code` unless both JSON values are equal.
-pub(super) fn same_json(code: &str, what: &str, found: &Json, expected: &Json) -> Checked {
+pub(super) fn ensure_json_eq(code: &str, what: &str, found: &Json, expected: &Json) -> CheckResult {
     ensure(found == expected, code, || format!("{what} is {found}; expected {expected}"))
 }
 
 /// Converts a RESP reply to JSON. An error becomes `{"error": "<CODE> <text>"}`.
-pub(super) fn json_of(value: &Value) -> Json {
+pub(super) fn to_json(value: &Value) -> Json {
     match value {
         Value::Simple(text) => json!(text),
         Value::Bulk(bytes) => json!(String::from_utf8_lossy(bytes)),
         Value::Integer(number) => json!(number),
         Value::Boolean(is_true) => json!(is_true),
         Value::Null => Json::Null,
-        Value::Array(items) | Value::Push(items) => items.iter().map(json_of).collect(),
+        Value::Array(items) | Value::Push(items) => items.iter().map(to_json).collect(),
         Value::Map(entries) => {
-            let entry = |(key, value): &(Value, Value)| match json_of(key) {
-                Json::String(name) => (name, json_of(value)),
-                other => (other.to_string(), json_of(value)),
+            let entry = |(key, value): &(Value, Value)| match to_json(key) {
+                Json::String(name) => (name, to_json(value)),
+                other => (other.to_string(), to_json(value)),
             };
             Json::Object(entries.iter().map(entry).collect())
         }
@@ -85,7 +90,7 @@ pub(super) fn extend(object: &mut Json, more: Json) {
 }
 
 /// Checks that every field of `expected` has the same value in `found`.
-pub(super) fn same_fields(code: &str, found: &Json, expected: &Json) -> Checked {
+pub(super) fn ensure_fields(code: &str, found: &Json, expected: &Json) -> CheckResult {
     let mut fields = expected.as_object().into_iter().flatten();
     let has_all = fields.all(|(name, value)| field(found, name) == value);
     ensure(has_all, code, || format!("expected {expected} in {found}"))

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use sierradb_io::Prng;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::compare::{pick, same};
-use super::figures::Figures;
-use crate::violation::Checked;
+use super::compare::{ensure_eq, pick};
+use super::stats::Stats;
+use crate::violation::CheckResult;
 
 /// The HTTP port of every server.
 pub(super) const HTTP_PORT: u16 = 9190;
@@ -66,7 +66,7 @@ impl Message {
 }
 
 /// Sends one request, such as `GET /livez`, and reads the response. It returns `None` if the connection fails.
-pub(super) async fn exchange(
+pub(super) async fn send_request(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     request: &str,
     headers: &str,
@@ -79,15 +79,15 @@ pub(super) async fn exchange(
 }
 
 /// Picks random `Accept` headers for a scrape. Also returns whether they prefer OpenMetrics.
-pub(super) fn draw_accept(draw: &mut Prng) -> (&'static str, bool) {
-    pick(draw, &ACCEPT)
+pub(super) fn random_accept(rng: &mut Prng) -> (&'static str, bool) {
+    pick(rng, &ACCEPT)
 }
 
 /// Checks the format of a scrape and returns its samples.
-pub(super) fn samples(response: &Message, is_open_metrics: bool) -> Checked<Figures> {
+pub(super) fn parse_scrape(response: &Message, is_open_metrics: bool) -> CheckResult<Stats> {
     let kind = response.header("content-type").split(';').next().unwrap_or_default();
     let expected = if is_open_metrics { "application/openmetrics-text" } else { "text/plain" };
     let found = (response.status(), kind, response.header("vary"));
-    same("http/format", "the head of a scrape", found, ("200", expected, "Accept"))?;
-    Figures::of_metrics(&response.body, is_open_metrics)
+    ensure_eq("http/format", "the head of a scrape", found, ("200", expected, "Accept"))?;
+    Stats::parse_metrics(&response.body, is_open_metrics)
 }

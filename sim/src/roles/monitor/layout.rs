@@ -7,10 +7,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
 
-use super::compare::{ensure, field, items, number, same, same_fields, same_json, text};
-use super::figures::Figures;
-use super::holdings::Holdings;
-use crate::violation::Checked;
+use super::compare::{
+    ensure, ensure_eq, ensure_fields, ensure_json_eq, field, items, number, text,
+};
+use super::disk_contents::DiskContents;
+use super::stats::Stats;
+use crate::violation::CheckResult;
 
 /// A member of the cluster.
 #[derive(Debug)]
@@ -18,7 +20,7 @@ pub(super) struct Member {
     pub(super) machine: usize,
     pub(super) address: String,
     pub(super) is_up: bool,
-    pub(super) holdings: Holdings,
+    pub(super) contents: DiskContents,
 }
 
 #[derive(Debug)]
@@ -31,18 +33,18 @@ pub(super) struct Bucket {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Layout {
+pub(super) struct ClusterLayout {
     /// The members by node number.
     pub(super) members: BTreeMap<u64, Member>,
     /// The disks of the nodes that have died. A disk with bit rot is `None`, because its logs may be unreadable.
-    pub(super) dead: BTreeMap<u64, Option<Holdings>>,
+    pub(super) dead: BTreeMap<u64, Option<DiskContents>>,
     pub(super) buckets: Vec<Bucket>,
     pub(super) partitions: u16,
 }
 
 impl Bucket {
     /// Reads the reply to `ECLUSTER PARTITIONS`.
-    pub(super) fn all_of(reply: &Json) -> Vec<Self> {
+    pub(super) fn parse_all(reply: &Json) -> Vec<Self> {
         let nodes = |bucket, name| {
             items(field(bucket, name)).iter().map(|it| number(it, "node_id")).collect()
         };
@@ -56,12 +58,12 @@ impl Bucket {
         (0..).zip(items(reply)).map(bucket).collect()
     }
 
-    pub(super) fn holders(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn replica_nodes(&self) -> impl Iterator<Item = u64> {
         self.voters.iter().chain(&self.learners).copied()
     }
 }
 
-impl Layout {
+impl ClusterLayout {
     pub(super) fn is_up(&self, node: u64) -> bool {
         self.members.get(&node).is_some_and(|it| it.is_up)
     }
@@ -73,12 +75,12 @@ impl Layout {
     }
 
     /// Returns the buckets that do not have a majority of their voters up.
-    pub(super) fn lost(&self) -> Vec<&Bucket> {
+    pub(super) fn unavailable_buckets(&self) -> Vec<&Bucket> {
         self.buckets.iter().filter(|it| !self.has_majority(it, None)).collect()
     }
 
     /// Returns the error text that names the unavailable voters of these buckets.
-    pub(super) fn no_majority(&self, buckets: &[&Bucket]) -> String {
+    pub(super) fn no_majority_text(&self, buckets: &[&Bucket]) -> String {
         let is_missing =
             |node: &u64| !self.is_up(*node) && buckets.iter().any(|it| it.voters.contains(node));
         let down: Vec<String> = (0..64).filter(is_missing).map(|node| node.to_string()).collect();
@@ -92,29 +94,29 @@ impl Layout {
 
     /// Returns the index of the last log entry of `bucket` on the member `node`.
     fn last_index(&self, node: u64, bucket: &Bucket) -> Option<u64> {
-        Some(self.members.get(&node)?.holdings.last_index(bucket.id))
+        Some(self.members.get(&node)?.contents.last_index(bucket.id))
     }
 
     /// Returns the lowest and highest index that the leader may know `node` to have stored. A dead node may not have
     /// acknowledged its entries to this leader.
-    fn matched(&self, node: u64, bucket: &Bucket) -> (u64, u64) {
+    fn match_index_range(&self, node: u64, bucket: &Bucket) -> (u64, u64) {
         match self.dead.get(&node) {
             Some(disk) => (0, disk.as_ref().map_or(u64::MAX, |it| it.last_index(bucket.id))),
             None => self.last_index(node, bucket).map_or((0, 0), |it| (it, it)),
         }
     }
 
-    fn led_by(&self, node: u64) -> impl Iterator<Item = &Bucket> {
+    fn buckets_led_by(&self, node: u64) -> impl Iterator<Item = &Bucket> {
         self.buckets.iter().filter(move |it| it.leader == Some(node))
     }
 
-    fn voted_in(&self, node: u64) -> u64 {
+    fn voter_bucket_count(&self, node: u64) -> u64 {
         self.buckets.iter().filter(|it| it.voters.contains(&node)).count() as u64
     }
 
     /// Checks that a bucket has a leader if and only if a majority of its voters is up, and that the leader is one of
     /// those voters.
-    pub(super) fn check_leaders(&self) -> Checked {
+    pub(super) fn check_leaders(&self) -> CheckResult {
         self.buckets.iter().try_for_each(|bucket| {
             let is_right = match bucket.leader {
                 Some(leader) => {
@@ -146,13 +148,13 @@ impl Layout {
 
     /// Checks a bucket in node `own`'s reply to `ECLUSTER PARTITIONS <partition>`, while all members are up. A node that has
     /// died can still be a voter.
-    pub(super) fn check_bucket(&self, own: u64, bucket: &Bucket, found: &Json) -> Checked {
+    pub(super) fn check_bucket(&self, own: u64, bucket: &Bucket, found: &Json) -> CheckResult {
         let matched = |node: u64| {
             let lists = items(found)
                 .iter()
                 .flat_map(|it| ["replicas", "learners"].map(|name| field(it, name)));
             let listed = lists.flat_map(items).find(|it| number(it, "node_id") == node);
-            let (low, high) = self.matched(node, bucket);
+            let (low, high) = self.match_index_range(node, bucket);
             listed.map(|it| number(it, "match").clamp(low, high))
         };
         let replica = |node: &u64| {
@@ -163,7 +165,8 @@ impl Layout {
                 "caught_up": bucket.voters.contains(node).then(|| self.is_up(*node)),
             })
         };
-        let commit = self.last_index(own, bucket).filter(|_| bucket.holders().any(|it| it == own));
+        let commit =
+            self.last_index(own, bucket).filter(|_| bucket.replica_nodes().any(|it| it == own));
         let expected = json!([{
             "bucket": bucket.id,
             "partitions": (bucket.id..self.partitions).step_by(self.buckets.len()).collect::<Json>(),
@@ -173,11 +176,11 @@ impl Layout {
             "replicas": bucket.voters.iter().map(replica).collect::<Json>(),
             "learners": bucket.learners.iter().map(replica).collect::<Json>(),
         }]);
-        same_json("cluster/partitions", &format!("a bucket on node {own}"), found, &expected)
+        ensure_json_eq("cluster/partitions", &format!("a bucket on node {own}"), found, &expected)
     }
 
     /// Checks a reply to `ECLUSTER NODES`.
-    pub(super) fn check_nodes(&self, nodes: &Json) -> Checked {
+    pub(super) fn check_nodes(&self, nodes: &Json) -> CheckResult {
         let listed = |id: &u64| items(nodes).iter().any(|it| number(it, "node_id") == *id);
         ensure(self.members.keys().all(listed), "cluster/nodes", || {
             format!("a member is missing in {nodes}")
@@ -187,27 +190,27 @@ impl Layout {
             let Some(member) = self.members.get(&id) else { continue };
             let expected = json!({
                 "client_address": member.address, "status": if member.is_up { "up" } else { "down" },
-                "reason": "", "waiting": false, "leaders": self.led_by(id).count(), "replicas": self.voted_in(id),
+                "reason": "", "waiting": false, "leaders": self.buckets_led_by(id).count(), "replicas": self.voter_bucket_count(id),
             });
-            same_fields("cluster/nodes", node, &expected)?;
+            ensure_fields("cluster/nodes", node, &expected)?;
         }
         Ok(())
     }
 
     /// Checks node `own`'s reply to `ECLUSTER STATUS`, given its replies to `ECLUSTER NODES` and `ECLUSTER MOVES`.
-    pub(super) fn check_status(&self, own: u64, [status, nodes, moves]: [&Json; 3]) -> Checked {
+    pub(super) fn check_status(&self, own: u64, [status, nodes, moves]: [&Json; 3]) -> CheckResult {
         let expected = json!({
             "node_id": own,
             "nodes_up": self.members.values().filter(|it| it.is_up).count(),
             "nodes_total": items(nodes).len(),
             "buckets": self.buckets.len(),
-            "without_leader": self.lost().len(),
+            "without_leader": self.unavailable_buckets().len(),
             "quarantined": 0,
-            "ready": self.lost().is_empty(),
+            "ready": self.unavailable_buckets().is_empty(),
             "voters": self.buckets.iter().map(|it| it.voters.len()).min(),
             "moving": items(moves).len(),
         });
-        same_fields("cluster/status", status, &expected)?;
+        ensure_fields("cluster/status", status, &expected)?;
         let id = text(field(status, "cluster_id"));
         ensure(id.len() == 16 && id != "0000000000000000", "cluster/status", || {
             format!("the cluster has the id {id}")
@@ -215,21 +218,22 @@ impl Layout {
     }
 
     /// Returns the reason that `INFO`, `/readyz` and `ping` must report for the first bucket that refuses appends.
-    pub(super) fn cause(&self) -> Option<String> {
-        self.lost()
+    pub(super) fn unready_reason(&self) -> Option<String> {
+        self.unavailable_buckets()
             .first()
-            .map(|it| format!("bucket {} has no leader: {}", it.id, self.no_majority(&[it])))
+            .map(|it| format!("bucket {} has no leader: {}", it.id, self.no_majority_text(&[it])))
     }
 
     /// Checks the cluster statistics in the `INFO` and metrics of node `own`.
-    pub(super) fn check_figures(
+    pub(super) fn check_stats(
         &self,
         own: u64,
         nodes: &Json,
-        info: &Figures,
-        metrics: &Figures,
-    ) -> Checked {
-        let (led, lost) = (self.led_by(own).count() as u64, self.lost().len() as u64);
+        info: &Stats,
+        metrics: &Stats,
+    ) -> CheckResult {
+        let (led, lost) =
+            (self.buckets_led_by(own).count() as u64, self.unavailable_buckets().len() as u64);
         info.expect_all(&[
             ("consensus.node_index", own),
             ("consensus.node_count", items(nodes).len() as u64),
@@ -242,25 +246,26 @@ impl Layout {
             ("persistence.append_refusing_buckets", lost),
             (
                 "partitions.held",
-                self.voted_in(own) * u64::from(self.partitions) / self.buckets.len() as u64,
+                self.voter_bucket_count(own) * u64::from(self.partitions)
+                    / self.buckets.len() as u64,
             ),
         ])?;
-        same(
+        ensure_eq(
             "cluster/cause",
             "the cause",
             info.get("persistence.append_refusing_cause"),
-            self.cause().as_deref(),
+            self.unready_reason().as_deref(),
         )?;
-        metrics.expect("sierradb_buckets_led", led)?;
+        metrics.expect_value("sierradb_buckets_led", led)?;
         for node in items(nodes).iter().map(|it| number(it, "node_id")) {
-            metrics.expect(
+            metrics.expect_value(
                 &format!("sierradb_node_up{{node=\"{node}\"}}"),
                 u64::from(self.is_up(node)),
             )?;
         }
         let mut samples = 0;
-        for bucket in self.led_by(own) {
-            for node in bucket.holders() {
+        for bucket in self.buckets_led_by(own) {
+            for node in bucket.replica_nodes() {
                 let name = format!(
                     "sierradb_replication_lag_entries{{bucket=\"{}\",node=\"{node}\"}}",
                     bucket.id
@@ -268,7 +273,7 @@ impl Layout {
                 // The lag metric may be absent for a replica that has been down since the leader was elected.
                 if self.is_up(node) || metrics.get(&name).is_some() {
                     let ahead = self.last_index(own, bucket).unwrap_or(0);
-                    let (low, high) = self.matched(node, bucket);
+                    let (low, high) = self.match_index_range(node, bucket);
                     metrics.expect_between(
                         &name,
                         ahead.saturating_sub(high),
@@ -278,10 +283,10 @@ impl Layout {
                 }
             }
         }
-        same(
+        ensure_eq(
             "cluster/lag",
             "the number of lags",
-            metrics.below("sierradb_replication_lag_entries").len(),
+            metrics.with_prefix("sierradb_replication_lag_entries").len(),
             samples,
         )
     }

@@ -24,12 +24,12 @@ use sierradb_server::Server;
 use self::clock::{ManualClock, SECOND};
 use self::connection::Connection;
 use self::journal::RequestLog;
-use self::lifecycle::Setup;
+use self::lifecycle::SandboxSettings;
 pub use self::script::run_script;
 use super::compare::{ensure, pick};
-use super::holdings::Holdings;
-use crate::violation::Checked;
-use crate::workload::stage::sleep_ms;
+use super::disk_contents::DiskContents;
+use crate::violation::CheckResult;
+use crate::workload::context::sleep_ms;
 
 const PORT: u16 = 9090;
 
@@ -40,7 +40,7 @@ const CONTROL: u64 = 1;
 /// minutes of uptime, from disturbing other checks.
 const UPTIME_BEFORE_SCRUB_US: u64 = 300 * SECOND;
 
-/// An action on the sandbox server. Each is described at the method of the same name.
+/// An action on the sandbox server. Each is described at the method that runs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
@@ -82,11 +82,11 @@ pub(super) struct Sandbox {
     host: SimHost,
     clock: std::sync::Arc<ManualClock>,
     io: Io,
-    setup: Setup,
+    setup: SandboxSettings,
     server: Option<Server>,
-    process: Process,
+    process: ProcessModel,
     connections: BTreeMap<u64, Connection>,
-    holdings: Holdings,
+    contents: DiskContents,
     requests: RequestLog,
     /// The expected lines of the `events` ring log, excluding `bucket` and `damage` events.
     events: Vec<serde_json::Value>,
@@ -98,7 +98,7 @@ pub(super) struct Sandbox {
 
 /// The model of one server process. A restart resets it.
 #[derive(Debug, Default)]
-struct Process {
+struct ProcessModel {
     started_us: u64,
     started_wall_us: u64,
     /// The number of accepted connections, which is also the id of the latest one.
@@ -116,55 +116,55 @@ struct Process {
     /// The number of buckets that refuse appends.
     refusing: usize,
     /// The bucket, segment and offset of the corrupt frame that the server has found.
-    damaged: Option<(u16, u64, u64)>,
+    corrupt: Option<(u16, u64, u64)>,
     scrub_passes: u64,
     scrub_bytes: u64,
 }
 
 /// Lets all tasks run until they block. Sleeping achieves this, because simulated time advances only when all tasks are
 /// blocked.
-async fn settle() {
+async fn run_until_idle() {
     sleep_ms(1).await;
 }
 
 impl Sandbox {
     /// Performs one action on the sandbox server, and then sometimes verifies its statistics.
-    pub(super) async fn step(&mut self, action: Action, draw: &mut Prng) -> Checked {
+    pub(super) async fn step(&mut self, action: Action, rng: &mut Prng) -> CheckResult {
         if self.setup.has_periodic_scrub() && self.uptime_us() > UPTIME_BEFORE_SCRUB_US {
-            self.restart(draw).await?;
+            self.restart(rng).await?;
         }
-        let mut result = Box::pin(self.act(action, draw)).await;
-        if result.is_ok() && draw.chance(1, 2) {
-            result = self.verify(draw).await;
+        let mut result = Box::pin(self.run_action(action, rng)).await;
+        if result.is_ok() && rng.chance(1, 2) {
+            result = self.verify(rng).await;
         }
         let panics = self.host.panics();
         ensure(panics.is_empty(), "sandbox/panic", || panics.join("; "))?;
         result
     }
 
-    async fn act(&mut self, action: Action, draw: &mut Prng) -> Checked {
+    async fn run_action(&mut self, action: Action, rng: &mut Prng) -> CheckResult {
         match action {
-            Action::Append => self.append(draw).await,
-            Action::FillSegment => self.fill_segment(draw).await,
-            Action::SlowAppend => self.slow_append(draw).await,
-            Action::Read => self.read(draw).await,
-            Action::Transaction => self.transaction(draw).await,
-            Action::BlockingRead => self.blocking_read(draw).await,
-            Action::BadRequest => self.bad_request(draw).await,
-            Action::Flood => self.flood(draw).await,
-            Action::Administer => self.administer().await,
-            Action::Crowd => self.crowd(draw).await,
+            Action::Append => self.append(rng).await,
+            Action::FillSegment => self.fill_segment(rng).await,
+            Action::SlowAppend => self.slow_append(rng).await,
+            Action::Read => self.read(rng).await,
+            Action::Transaction => self.run_transaction(rng).await,
+            Action::BlockingRead => self.blocking_read(rng).await,
+            Action::BadRequest => self.bad_request(rng).await,
+            Action::Flood => self.flood_request_log(rng).await,
+            Action::Administer => self.send_admin_requests().await,
+            Action::Crowd => self.test_client_limit(rng).await,
             Action::FailLogin => self.fail_login().await,
-            Action::Wait => self.wait(draw).await,
-            Action::RequestHttp => self.request_http(draw).await,
-            Action::RunTools => self.run_tools(draw).await,
-            Action::FillDisk => self.fill_disk(draw).await,
-            Action::FailDisk => self.fail_disk(draw).await,
-            Action::StallDisk => self.stall_disk(draw).await,
-            Action::Scrub => self.scrub(draw).await,
-            Action::PeriodicScrub => self.periodic_scrub(draw).await,
-            Action::Restart => self.restart(draw).await,
-            Action::Conflict => self.conflict(draw).await,
+            Action::Wait => self.wait(rng).await,
+            Action::RequestHttp => self.test_http(rng).await,
+            Action::RunTools => self.run_tools(rng).await,
+            Action::FillDisk => self.fill_disk(rng).await,
+            Action::FailDisk => self.fail_disk(rng).await,
+            Action::StallDisk => self.stall_disk(rng).await,
+            Action::Scrub => self.scrub(rng).await,
+            Action::PeriodicScrub => self.periodic_scrub(rng).await,
+            Action::Restart => self.restart(rng).await,
+            Action::Conflict => self.test_startup_error(rng).await,
         }
     }
 
@@ -173,21 +173,21 @@ impl Sandbox {
     }
 
     /// Lets time pass, sometimes after a jump of the wall clock.
-    async fn wait(&mut self, draw: &mut Prng) -> Checked {
-        if draw.chance(1, 4) {
-            self.clock.step_wall(pick(draw, &[-5_000, -1_000, -999, 999, 1_000, 60_000]));
+    async fn wait(&mut self, rng: &mut Prng) -> CheckResult {
+        if rng.chance(1, 4) {
+            self.clock.jump_wall_clock(pick(rng, &[-5_000, -1_000, -999, 999, 1_000, 60_000]));
         }
         let longest = if self.setup.has_periodic_scrub() { 70 } else { 100_000 };
         let to_sample = self.until_sample_us();
-        let anything = draw.below(3 * SECOND);
+        let anything = rng.below(3 * SECOND);
         let choices =
             [anything, to_sample, to_sample + 499_999, to_sample + 500_000, longest * SECOND];
-        self.advance(pick(draw, &choices)).await
+        self.advance_clock(pick(rng, &choices)).await
     }
 
     /// Runs the final checks and stops the server.
-    pub(super) async fn end(mut self, draw: &mut Prng) -> Checked {
-        self.verify(draw).await?;
+    pub(super) async fn shut_down(mut self, rng: &mut Prng) -> CheckResult {
+        self.verify(rng).await?;
         self.stop(true).await
     }
 }

@@ -4,12 +4,12 @@ use std::io::Write;
 
 use clap::Parser;
 use sierradb_io::Io;
-use sierradb_server::tool::{ClusterArgs, Console, PingArgs, run_cluster_on, run_ping_on};
+use sierradb_server::tool::{ClusterArgs, PingArgs, ToolOutput, run_cluster_on, run_ping_on};
 
-use super::compare::{ensure, same};
+use super::compare::{ensure, ensure_eq};
 use super::http::Message;
-use crate::roles::console::Printed;
-use crate::violation::Checked;
+use crate::roles::console::CapturedText;
+use crate::violation::CheckResult;
 
 /// The exit code of a tool that failed.
 pub(super) const FAILED: u8 = 3;
@@ -24,22 +24,22 @@ enum Tool {
 
 /// The exit code and the output of a tool.
 #[derive(Debug, Clone)]
-pub(super) struct Exit {
+pub(super) struct ToolRun {
     line: String,
     pub(super) code: u8,
     pub(super) out: String,
     pub(super) err: String,
 }
 
-impl Exit {
+impl ToolRun {
     /// Checks the exit code, and that stderr contains `message`. If `message` is empty, stderr must be empty.
-    pub(super) fn expect(&self, code: u8, message: &str) -> Checked {
+    pub(super) fn expect(&self, code: u8, message: &str) -> CheckResult {
         let has_message = self.err.contains(message) && self.err.is_empty() == message.is_empty();
         self.ensure(self.code == code && has_message, &format!("{code} and {message:?}"))
     }
 
     /// Fails with the tool's output unless the condition holds.
-    pub(super) fn ensure(&self, holds: bool, expected: &str) -> Checked {
+    pub(super) fn ensure(&self, holds: bool, expected: &str) -> CheckResult {
         let Self { line, code, out, err } = self;
         let name: Vec<&str> =
             line.split(' ').take_while(|it| it.starts_with(char::is_alphabetic)).collect();
@@ -53,27 +53,27 @@ impl Exit {
 
 /// The stdout and stderr of one tool invocation.
 #[derive(Default)]
-struct Buffers {
-    out: Printed,
-    err: Printed,
+struct OutputBuffers {
+    out: CapturedText,
+    err: CapturedText,
 }
 
-impl Console for Buffers {
-    fn out(&self) -> Box<dyn Write + '_> {
+impl ToolOutput for OutputBuffers {
+    fn stdout(&self) -> Box<dyn Write + '_> {
         Box::new(&self.out)
     }
 
-    fn err(&self) -> Box<dyn Write + '_> {
+    fn stderr(&self) -> Box<dyn Write + '_> {
         Box::new(&self.err)
     }
 }
 
 /// Runs a command line such as `cluster status --server n1:9090`. `http_address` stands in for the `http.address` that
 /// `ping` would read from the local configuration.
-pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> Exit {
+pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> ToolRun {
     let words = ["sierradb"].into_iter().chain(line.split_whitespace());
     let tool = Tool::try_parse_from(words).expect("the role writes valid command lines");
-    let console = Buffers::default();
+    let console = OutputBuffers::default();
     let code = match tool {
         Tool::Ping(mut args) => {
             args.server.http_address = http_address.map(str::to_owned);
@@ -81,8 +81,8 @@ pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> Exit
         }
         Tool::Cluster(args) => run_cluster_on(io, &args, &console).await,
     };
-    let [out, err] = [console.out, console.err].map(Printed::into_text);
-    Exit { line: line.to_owned(), code: code.expect("a vector accepts all output"), out, err }
+    let [out, err] = [console.out, console.err].map(CapturedText::into_text);
+    ToolRun { line: line.to_owned(), code: code.expect("a vector accepts all output"), out, err }
 }
 
 /// The expected exit code and message of `ping`. They also determine the expected `/readyz` response.
@@ -93,7 +93,7 @@ pub(super) struct Readiness {
 
 impl Readiness {
     /// Predicts the readiness of a server on which `refusing` of its `buckets` refuse appends.
-    pub(super) fn of(refusing: usize, buckets: usize, cause: &str) -> Self {
+    pub(super) fn predict(refusing: usize, buckets: usize, cause: &str) -> Self {
         let (code, message) = match refusing {
             0 => (0, String::new()),
             some if some < buckets => (0, format!("some appends are refused: {cause}")),
@@ -102,10 +102,10 @@ impl Readiness {
         Self { code, message }
     }
 
-    pub(super) fn check(&self, response: &Message) -> Checked {
+    pub(super) fn check(&self, response: &Message) -> CheckResult {
         let status = if self.code == 0 { "200" } else { "503" };
         let body = if self.message.is_empty() { "ready" } else { &self.message };
         let found = (response.status(), response.body.trim_end(), response.header("allow"));
-        same("http/response", "/readyz", found, (status, body, ""))
+        ensure_eq("http/response", "/readyz", found, (status, body, ""))
     }
 }

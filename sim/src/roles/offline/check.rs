@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use crate::violation::{Checked, Violation};
+use crate::violation::{CheckResult, Violation};
 
 /// The maximum number of characters of a value quoted in a violation message.
 const MAX_VALUE_CHARS: usize = 1_500;
@@ -20,33 +20,43 @@ pub(super) fn violation(code: &str, detail: impl Into<String>) -> Violation {
 }
 
 /// Requires that two values are equal.
-pub(super) fn same<T: PartialEq + Debug>(code: &str, found: T, expected: T) -> Checked {
-    ensure!(found == expected, code, "found {}, expected {}", brief(&found), brief(&expected));
+pub(super) fn ensure_eq<T: PartialEq + Debug>(code: &str, found: T, expected: T) -> CheckResult {
+    ensure!(
+        found == expected,
+        code,
+        "found {}, expected {}",
+        short_debug(&found),
+        short_debug(&expected)
+    );
     Ok(())
 }
 
 /// Requires that two lists are equal, and names the first difference.
-pub(super) fn same_items<T: PartialEq + Debug>(code: &str, found: &[T], expected: &[T]) -> Checked {
+pub(super) fn ensure_items_eq<T: PartialEq + Debug>(
+    code: &str,
+    found: &[T],
+    expected: &[T],
+) -> CheckResult {
     let equal = found.iter().zip(expected).take_while(|(one, other)| one == other).count();
-    same(code, (equal, found.get(equal)), (equal, expected.get(equal)))
+    ensure_eq(code, (equal, found.get(equal)), (equal, expected.get(equal)))
 }
 
 /// Requires that a call has succeeded.
-pub(super) fn succeeds<T, E: Debug>(code: &str, result: Result<T, E>) -> Checked<T> {
-    result.map_err(|error| violation(code, brief(&error)))
+pub(super) fn ensure_ok<T, E: Debug>(code: &str, result: Result<T, E>) -> CheckResult<T> {
+    result.map_err(|error| violation(code, short_debug(&error)))
 }
 
 /// Requires that a call has failed with the error that `is_expected` accepts.
-pub(super) fn fails<T, E: Debug>(
+pub(super) fn ensure_err<T, E: Debug>(
     code: &str,
     result: Result<T, E>,
     is_expected: impl FnOnce(&E) -> bool,
-) -> Checked {
+) -> CheckResult {
     let error = result.err();
-    ensure!(error.as_ref().is_some_and(is_expected), code, "the error is {}", brief(&error));
+    ensure!(error.as_ref().is_some_and(is_expected), code, "the error is {}", short_debug(&error));
     Ok(())
 }
 
-fn brief(value: &impl Debug) -> String {
+fn short_debug(value: &impl Debug) -> String {
     format!("{value:?}").chars().take(MAX_VALUE_CHARS).collect()
 }

@@ -6,8 +6,8 @@ use std::path::Path;
 use bytes::Bytes;
 use sierradb_io::sim::{Fault, SimHost};
 
-use crate::reader::{Image, compacted};
-pub(super) use crate::roles::narrow;
+use crate::reader::{BucketFiles, compacted};
+pub(super) use crate::roles::to_usize;
 
 pub(super) const PAGE: u64 = 4_096;
 
@@ -36,7 +36,7 @@ impl Directory {
             }
             let mut bytes = host.current_image(&file).unwrap_or_default();
             if name.ends_with(".seg") {
-                bytes.truncate(narrow(used_len(&bytes).next_multiple_of(PAGE) + KEPT_ZEROS));
+                bytes.truncate(to_usize(used_len(&bytes).next_multiple_of(PAGE) + KEPT_ZEROS));
                 bytes.shrink_to_fit();
             }
             files.insert(name.to_owned(), bytes.into());
@@ -59,7 +59,7 @@ impl Directory {
         self.files.get(name).map_or(&[], |bytes| bytes)
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(super) fn has_file(&self, name: &str) -> bool {
         self.files.contains_key(name)
     }
 
@@ -68,10 +68,10 @@ impl Directory {
     }
 
     /// Returns a copy in which no segment is compacted.
-    pub(super) fn expanded(&self) -> Self {
+    pub(super) fn decompressed(&self) -> Self {
         let mut copy = self.clone();
         for file in copy.files.values_mut() {
-            if let Some(plain) = compacted::expand(file) {
+            if let Some(plain) = compacted::decompress(file) {
                 *file = plain.into();
             }
         }
@@ -104,7 +104,7 @@ impl Directory {
     }
 
     /// Returns the numbers of the segments of a bucket that have a file with this extension.
-    pub(super) fn numbers(&self, bucket: u16, extension: &str) -> Vec<u64> {
+    pub(super) fn segment_numbers(&self, bucket: u16, extension: &str) -> Vec<u64> {
         let number = |name: &str| name.strip_suffix(extension)?.strip_suffix('.')?.parse().ok();
         self.names_in(bucket).filter_map(number).collect()
     }
@@ -114,14 +114,18 @@ impl Directory {
         let names: BTreeSet<&String> = self.files.keys().chain(other.files.keys()).collect();
         let content = |dir: &'a Self, name: &str| {
             let bytes = dir.files.get(name)?;
-            Some(if name.ends_with(".seg") { span(bytes, 0, used_len(bytes)) } else { bytes })
+            Some(if name.ends_with(".seg") {
+                clamped_slice(bytes, 0, used_len(bytes))
+            } else {
+                bytes
+            })
         };
         let differs = |name: &&str| content(self, name) != content(other, name);
         names.into_iter().map(String::as_str).filter(differs).collect()
     }
 
-    /// Returns a bucket's files as an `Image`, the input of the simulator's own log parser.
-    pub(super) fn image(&self, bucket: u16) -> impl Image {
+    /// Returns a bucket's files as an `BucketFiles`, the input of the simulator's own log parser.
+    pub(super) fn bucket_files(&self, bucket: u16) -> impl BucketFiles {
         BucketImage { directory: self, bucket }
     }
 }
@@ -131,12 +135,12 @@ struct BucketImage<'a> {
     bucket: u16,
 }
 
-impl Image for BucketImage<'_> {
+impl BucketFiles for BucketImage<'_> {
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
         let bytes = self.directory.files.get(&bucket_file(self.bucket, file))?;
         buf.fill(0);
-        put(buf, 0, span(bytes, offset, wide(buf.len())));
-        Some(wide(bytes.len()))
+        write_at(buf, 0, clamped_slice(bytes, offset, to_u64(buf.len())));
+        Some(to_u64(bytes.len()))
     }
 }
 
@@ -149,30 +153,33 @@ pub(super) fn segment_file(bucket: u16, segment: u64, extension: &str) -> String
 }
 
 /// Returns a range of `bytes`, clamped to its length.
-pub(super) fn span(bytes: &[u8], offset: u64, len: u64) -> &[u8] {
-    let rest = bytes.get(narrow(offset)..).unwrap_or_default();
-    rest.get(..narrow(len)).unwrap_or(rest)
+pub(super) fn clamped_slice(bytes: &[u8], offset: u64, len: u64) -> &[u8] {
+    let rest = bytes.get(to_usize(offset)..).unwrap_or_default();
+    rest.get(..to_usize(len)).unwrap_or(rest)
 }
 
 /// Writes `new` at `offset`, clamped to the length of `bytes`.
-pub(super) fn put(bytes: &mut [u8], offset: u64, new: &[u8]) {
-    let rest = bytes.get_mut(narrow(offset)..).unwrap_or_default();
-    let new = span(new, 0, wide(rest.len()));
+pub(super) fn write_at(bytes: &mut [u8], offset: u64, new: &[u8]) {
+    let rest = bytes.get_mut(to_usize(offset)..).unwrap_or_default();
+    let new = clamped_slice(new, 0, to_u64(rest.len()));
     rest.split_at_mut(new.len()).0.copy_from_slice(new);
 }
 
 /// Reads a little-endian number of `len` bytes.
-pub(super) fn number(bytes: &[u8], offset: u64, len: u64) -> u64 {
-    span(bytes, offset, len).iter().rev().fold(0, |value, byte| (value << 8) | u64::from(*byte))
+pub(super) fn read_le(bytes: &[u8], offset: u64, len: u64) -> u64 {
+    clamped_slice(bytes, offset, len)
+        .iter()
+        .rev()
+        .fold(0, |value, byte| (value << 8) | u64::from(*byte))
 }
 
 /// Returns the offset after the last byte that is not zero.
 pub(super) fn used_len(bytes: &[u8]) -> u64 {
     let zero_blocks = bytes.rchunks_exact(512).take_while(|block| **block == [0; 512]).count();
-    let rest = span(bytes, 0, wide(bytes.len() - 512 * zero_blocks));
-    rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| wide(last) + 1)
+    let rest = clamped_slice(bytes, 0, to_u64(bytes.len() - 512 * zero_blocks));
+    rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| to_u64(last) + 1)
 }
 
-pub(super) fn wide(len: usize) -> u64 {
+pub(super) fn to_u64(len: usize) -> u64 {
     len as u64
 }

@@ -10,25 +10,25 @@ use sierradb::export::{Export, ExportDepth, ExportOptions, ExportedPart, Filler}
 use sierradb::{BucketReport, Finding, PartitionReport, Problem, VerifyOptions, VerifyReport};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bench::{Bench, dir};
-use super::check::{ensure, same, same_items, succeeds};
+use super::check::{ensure, ensure_eq, ensure_items_eq, ensure_ok};
 use super::database::SECRET;
-use super::directory::{Directory, PAGE, narrow, put, span, used_len, wide};
-use super::findings::{Item, item};
-use super::formats::{Checkpoint, Log, Sizes, has_removals, manifest_value};
+use super::directory::{Directory, PAGE, clamped_slice, to_u64, to_usize, used_len, write_at};
+use super::findings::{FindingKey, finding_key};
+use super::formats::{Checkpoint, Log, ManifestSizes, has_removals, manifest_value};
+use super::test_bench::{TestBench, dir};
 use super::verify;
-use crate::history::Seen;
+use crate::history::SeenEvent;
 use crate::oracle::retention::content_bytes;
-use crate::oracle::sharing::stored;
+use crate::oracle::shared_users::storage;
 use crate::oracle::{erased, notes};
-use crate::violation::Checked;
+use crate::violation::CheckResult;
 
 /// An exported part with its bytes.
-type Part = (ExportedPart, Vec<u8>);
+type PartWithBytes = (ExportedPart, Vec<u8>);
 
 /// The part of a file that an export includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Share {
+enum ExportExtent {
     All,
     FirstPage,
     LastPage,
@@ -45,20 +45,20 @@ enum Redaction {
 
 /// Exports `source` with random options, and checks the result. `source` must already be loaded on `bench`'s disk,
 /// which this function may overwrite with the export.
-pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
+pub(super) async fn check(bench: &mut TestBench, source: &Directory) -> CheckResult {
     let depths = [ExportDepth::Meta, ExportDepth::Tail, ExportDepth::Full, ExportDepth::Full];
-    let depth = bench.draw.pick(&depths).copied().unwrap_or(ExportDepth::Full);
-    let filler = bench.draw.chance(2, 3).then(|| Filler::new(bench.draw.next_u64()));
+    let depth = bench.rng.pick(&depths).copied().unwrap_or(ExportDepth::Full);
+    let filler = bench.rng.chance(2, 3).then(|| Filler::new(bench.rng.next_u64()));
     bench.actions.push(format!("export {depth:?}, redacted: {}", filler.is_some()));
     let (parts, failed) = run(bench, ExportOptions { depth, filler }).await?;
     bench.require_unchanged("export/changed", source)?;
-    let source = &source.expanded();
-    let erased_words = erased::words_in(Log::read_all(source).iter().flat_map(Log::events));
+    let source = &source.decompressed();
+    let erased_words = erased::erased_markers(Log::read_all(source).iter().flat_map(Log::events));
     let unexplained = failed.iter().find(|name| !explains_failure(source, name));
-    same("export/failed", unexplained, None)?;
+    ensure_eq("export/failed", unexplained, None)?;
 
     let log = Log::read(source, 0);
-    let users = stored::stream(log.notes());
+    let users = storage::user_notes(log.notes());
     // If the manifest is unreadable, the export must assume that the `users` feature flag is set.
     let flags = manifest_value::<String>(source, "requires")
         .filter(|_| !source.unreadable.contains_key("manifest"));
@@ -75,23 +75,23 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
     for (part, bytes) in parts.iter().filter(|(part, _)| !failed.contains(&part.file)) {
         let share = expected.remove(&part.file);
         ensure!(share.is_some(), "export/extra-file", "{part:?}");
-        check_part(source, part, bytes, share.unwrap_or(Share::All), redaction)?;
+        check_part(source, part, bytes, share.unwrap_or(ExportExtent::All), redaction)?;
         if part.file.starts_with("buckets/00000/") && !users.is_empty() {
             let text = String::from_utf8_lossy(bytes);
             let mut payloads = users.iter().filter_map(|note| str::from_utf8(&note.payload).ok());
             let leak = payloads.find(|it| it.contains("user ") && text.contains(it));
             ensure!(leak.is_none(), "export/users", "{} holds {leak:?}", part.file);
         }
-        same(
+        ensure_eq(
             "export/erased",
-            (&part.file, erased::find(bytes, &erased_words)),
+            (&part.file, erased::find_marker(bytes, &erased_words)),
             (&part.file, None),
         )?;
-        let mut file = vec![0; narrow(part.file_len)];
-        put(&mut file, part.offset, bytes);
+        let mut file = vec![0; to_usize(part.file_len)];
+        write_at(&mut file, part.offset, bytes);
         export.files.insert(part.file.clone(), file.into());
     }
-    same("export/missing-file", expected.keys().find(|name| !failed.contains(*name)), None)?;
+    ensure_eq("export/missing-file", expected.keys().find(|name| !failed.contains(*name)), None)?;
     bench.count("offline-exports");
     match redaction != Redaction::Nothing
         && depth == ExportDepth::Full
@@ -103,10 +103,13 @@ pub(super) async fn check(bench: &mut Bench, source: &Directory) -> Checked {
 }
 
 /// Runs an export. Returns each exported file part with its bytes, and the names of the files that could not be read.
-async fn run(bench: &Bench, options: ExportOptions) -> Checked<(Vec<Part>, BTreeSet<String>)> {
+async fn run(
+    bench: &TestBench,
+    options: ExportOptions,
+) -> CheckResult<(Vec<PartWithBytes>, BTreeSet<String>)> {
     let (mut export, unlisted) =
-        succeeds("export/open", Export::open(&bench.io, dir(), options).await)?;
-    same("export/open", unlisted, Vec::new())?;
+        ensure_ok("export/open", Export::open(&bench.io, dir(), options).await)?;
+    ensure_eq("export/open", unlisted, Vec::new())?;
     let (mut parts, mut failed) = (Vec::new(), BTreeSet::new());
     while let Some(next) = export.next().await.transpose() {
         let part = match next {
@@ -134,19 +137,21 @@ fn explains_failure(source: &Directory, name: &str) -> bool {
     [name, &name.replace(".idx", ".seg")].iter().any(|it| source.unreadable.contains_key(*it))
 }
 
-fn expected_files(source: &Directory, depth: ExportDepth) -> BTreeMap<String, Share> {
+fn expected_files(source: &Directory, depth: ExportDepth) -> BTreeMap<String, ExportExtent> {
     let share = |name: &str| {
         let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));
-        let has = |extension| source.has(&format!("{stem}.{extension}"));
+        let has = |extension| source.has_file(&format!("{stem}.{extension}"));
         let has_frames = depth == ExportDepth::Full || (depth == ExportDepth::Tail && !has("idx"));
         match name.split('/').collect::<Vec<_>>().as_slice() {
-            [top] => (top.starts_with("manifest") || *top == "ends").then_some(Share::All),
-            ["buckets", _, "state" | "damage.list" | "removals"] => Some(Share::All),
-            ["buckets", _, "damaged", _] => (depth != ExportDepth::Meta).then_some(Share::All),
+            [top] => (top.starts_with("manifest") || *top == "ends").then_some(ExportExtent::All),
+            ["buckets", _, "state" | "damage.list" | "removals"] => Some(ExportExtent::All),
+            ["buckets", _, "damaged", _] => {
+                (depth != ExportDepth::Meta).then_some(ExportExtent::All)
+            }
             ["buckets", _, _] if has("seg") => match extension {
-                "seg" | "idx" | "ckp" if has_frames => Some(Share::All),
-                "seg" => Some(Share::FirstPage),
-                "idx" => Some(Share::LastPage),
+                "seg" | "idx" | "ckp" if has_frames => Some(ExportExtent::All),
+                "seg" => Some(ExportExtent::FirstPage),
+                "idx" => Some(ExportExtent::LastPage),
                 _ => None,
             },
             _ => None,
@@ -159,50 +164,51 @@ fn check_part(
     source: &Directory,
     part: &ExportedPart,
     bytes: &[u8],
-    share: Share,
+    share: ExportExtent,
     redaction: Redaction,
-) -> Checked {
+) -> CheckResult {
     let (name, file) = (&part.file, source.bytes(&part.file));
-    let (file_len, has_frames) = (wide(file.len()), name.contains(".seg") || name.contains(".bin"));
+    let (file_len, has_frames) =
+        (to_u64(file.len()), name.contains(".seg") || name.contains(".bin"));
     let (offset, len) = match share {
-        Share::All if has_frames => (0, used_len(file).next_multiple_of(PAGE).min(file_len)),
-        Share::All => (0, file_len),
-        Share::FirstPage => (0, PAGE.min(file_len)),
-        Share::LastPage => (file_len.saturating_sub(PAGE), PAGE.min(file_len)),
+        ExportExtent::All if has_frames => (0, used_len(file).next_multiple_of(PAGE).min(file_len)),
+        ExportExtent::All => (0, file_len),
+        ExportExtent::FirstPage => (0, PAGE.min(file_len)),
+        ExportExtent::LastPage => (file_len.saturating_sub(PAGE), PAGE.min(file_len)),
     };
-    let is_complete = share == Share::All;
-    same(
+    let is_complete = share == ExportExtent::All;
+    ensure_eq(
         "export/part",
         part,
         &ExportedPart { file: name.clone(), offset, len, file_len, is_complete },
     )?;
-    same("export/length", (name, wide(bytes.len())), (name, len))?;
+    ensure_eq("export/length", (name, to_u64(bytes.len())), (name, len))?;
     let is_rewritten = has_frames || name.ends_with(".idx") || name.ends_with(".ckp");
     if redaction != Redaction::Nothing && is_complete && is_rewritten {
         let has_secret =
             redaction == Redaction::All && String::from_utf8_lossy(bytes).contains(SECRET);
         ensure!(!has_secret, "export/leak", "{name} holds a payload, metadata or a tag");
     } else {
-        ensure!(bytes == span(file, offset, len), "export/bytes", "{name} differs");
+        ensure!(bytes == clamped_slice(file, offset, len), "export/bytes", "{name} differs");
     }
     Ok(())
 }
 
 /// Compares a full redacted export with its source.
 async fn check_redacted(
-    bench: &mut Bench,
+    bench: &mut TestBench,
     source: &Directory,
     export: &Directory,
     filler: Option<Filler>,
-) -> Checked {
-    for bucket in 0..Sizes::of(source).buckets {
+) -> CheckResult {
+    for bucket in 0..ManifestSizes::read(source).buckets {
         let (plain, redacted) = (Log::read(source, bucket), Log::read(export, bucket));
         let shape = |log: &Log| -> Vec<_> {
             log.frames.iter().map(|it| (it.segment, it.offset, it.len, it.term, it.kind)).collect()
         };
-        same_items("export/frames", &shape(&redacted), &shape(&plain))?;
-        let users = stored::stream(plain.notes());
-        let targets = erased::targets_of(plain.notes());
+        ensure_items_eq("export/frames", &shape(&redacted), &shape(&plain))?;
+        let users = storage::user_notes(plain.notes());
+        let targets = erased::erased_positions(plain.notes());
         for (plain, redacted) in plain.events().zip(redacted.events()) {
             // Content shorter than four bytes may remain. In an unsalted frame it cannot be redacted, because redaction
             // needs four bytes to preserve the frame's checksum.
@@ -210,24 +216,24 @@ async fn check_redacted(
                 && (redacted.is_erased || content_bytes(plain) >= 4);
             match filler {
                 _ if is_erased || plain.is_erased => {
-                    same("export/event", redacted, &plain.clone().erased())?
+                    ensure_eq("export/event", redacted, &plain.clone().into_erased())?
                 }
                 // The log records of erasures and trims determine which events are visible, so the export redacts only
                 // their metadata (user and reason).
-                Some(_) if notes::is_of_removals(plain) => same(
+                Some(_) if notes::is_removal_note(plain) => ensure_eq(
                     "export/event",
                     redacted,
-                    &Seen { metadata: redacted.metadata.clone(), ..plain.clone() },
+                    &SeenEvent { metadata: redacted.metadata.clone(), ..plain.clone() },
                 )?,
                 Some(filler) => check_event(plain, redacted, filler)?,
                 None if users.contains(&plain) => {
                     let payload = redacted.payload.clone();
-                    same("export/event", redacted, &Seen { payload, ..plain.clone() })?;
+                    ensure_eq("export/event", redacted, &SeenEvent { payload, ..plain.clone() })?;
                 }
-                None => same("export/event", redacted, plain)?,
+                None => ensure_eq("export/event", redacted, plain)?,
             }
         }
-        for segment in export.numbers(bucket, "ckp") {
+        for segment in export.segment_numbers(bucket, "ckp") {
             // Returns, for each checkpoint record, whether its stored frame checksum matches the frame in the log.
             let matches = |directory, log: &Log| -> Vec<bool> {
                 let links = Checkpoint::read(directory, bucket, segment).links;
@@ -235,7 +241,7 @@ async fn check_redacted(
                 let fits = |link| frames.iter().any(|it| (it.end(), it.header_crc) == link);
                 links.into_iter().map(fits).collect()
             };
-            same("export/checkpoint", matches(export, &redacted), matches(source, &plain))?;
+            ensure_eq("export/checkpoint", matches(export, &redacted), matches(source, &plain))?;
         }
     }
     let mut reports = Vec::new();
@@ -243,19 +249,19 @@ async fn check_redacted(
         // Remove merged indexes and the markers of unfinished work before comparing, because exports omit them.
         let mut comparable = directory.clone();
         comparable.remove(|name| {
-            name.starts_with("buckets/") && !export.has(name) && !name.ends_with("/redaction")
+            name.starts_with("buckets/") && !export.has_file(name) && !name.ends_with("/redaction")
         });
         bench.load(&comparable);
         let report = verify::run(bench, VerifyOptions::default()).await?;
         reports.push(comparable_parts(report));
     }
-    same("export/verify", reports.last(), reports.first())
+    ensure_eq("export/verify", reports.last(), reports.first())
 }
 
 /// Returns the parts of a report that must be equal for a directory and its redacted export.
 fn comparable_parts(
     mut report: VerifyReport,
-) -> (BTreeSet<(u16, Item)>, Vec<BucketReport>, Vec<PartitionReport>) {
+) -> (BTreeSet<(u16, FindingKey)>, Vec<BucketReport>, Vec<PartitionReport>) {
     let mut findings = BTreeSet::new();
     for finding in &report.findings {
         let is_too_long = |other: &Finding| {
@@ -280,16 +286,16 @@ fn comparable_parts(
                     .insert((finding.bucket_id, (finding.segment, finding.offset, String::new())));
                 report.buckets.clear();
             }
-            _ => findings.extend([(finding.bucket_id, item(finding).0)]),
+            _ => findings.extend([(finding.bucket_id, finding_key(finding).0)]),
         }
     }
     (findings, report.buckets, report.partitions)
 }
 
-fn check_event(plain: &Seen, redacted: &Seen, filler: Filler) -> Checked {
+fn check_event(plain: &SeenEvent, redacted: &SeenEvent, filler: Filler) -> CheckResult {
     let (payload, metadata) = (redacted.payload.clone(), redacted.metadata.clone());
     let tags = redacted.tags.clone();
-    same("export/event", redacted, &Seen { payload, metadata, tags, ..plain.clone() })?;
+    ensure_eq("export/event", redacted, &SeenEvent { payload, metadata, tags, ..plain.clone() })?;
     for (plain, redacted) in
         [(&plain.payload, &redacted.payload), (&plain.metadata, &redacted.metadata)]
     {

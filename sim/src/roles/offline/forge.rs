@@ -4,12 +4,14 @@
 use sierradb::{DumpItem, Finding, Problem, VerifyOptions};
 use uuid::Uuid;
 
-use super::bench::Bench;
 use super::check::ensure;
-use super::directory::{Directory, PAGE, number, put, segment_file, span, wide};
-use super::formats::{FRAME_HEADER, Frame, Log, Sizes, flip, forge_frame, forge_header};
+use super::directory::{Directory, PAGE, clamped_slice, read_le, segment_file, to_u64, write_at};
+use super::formats::{
+    FRAME_HEADER, Frame, Log, ManifestSizes, flip_bit, forge_frame, forge_header,
+};
+use super::test_bench::TestBench;
 use super::verify;
-use crate::violation::Checked;
+use crate::violation::CheckResult;
 
 /// The byte offset of the first event within a transaction frame.
 const EVENT: u64 = FRAME_HEADER + 24;
@@ -30,15 +32,15 @@ const HEADER_FIELDS: [(&str, u64, u64); 7] = [
 ];
 
 /// An expected finding: segment, offset and problem. The cause text of a malformed transaction is omitted.
-type Expected = (Option<u64>, Option<u64>, Problem);
+type ExpectedFinding = (Option<u64>, Option<u64>, Problem);
 
 /// Writes wrong data with a valid checksum into a frame, segment header or index page of `copy`, and checks that
 /// `verify` reports it.
-pub(super) async fn check(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Checked {
-    let expected = match bench.draw.below(6) {
-        0 | 1 => header(bench, copy, log),
-        2 => index_page(bench, copy, log),
-        _ => last_frame(bench, copy, log),
+pub(super) async fn check(bench: &mut TestBench, copy: &mut Directory, log: &Log) -> CheckResult {
+    let expected = match bench.rng.below(6) {
+        0 | 1 => forge_header_field(bench, copy, log),
+        2 => forge_index_page(bench, copy, log),
+        _ => forge_last_frame(bench, copy, log),
     };
     bench.load(copy);
     let Some(expected) = expected else { return Ok(()) };
@@ -47,7 +49,7 @@ pub(super) async fn check(bench: &mut Bench, copy: &mut Directory, log: &Log) ->
     let report = verify::run(bench, options).await?;
     let is_expected = |finding: &Finding| {
         let problem = match (finding.problem.clone(), &expected.2) {
-            (Problem::Transaction { index, .. }, _) => malformed(index),
+            (Problem::Transaction { index, .. }, _) => malformed_problem(index),
             // The index file's structural checks may detect the forgery before the content comparison does.
             (Problem::Index { .. }, Problem::IndexContent { .. }) => expected.2.clone(),
             (problem, _) => problem,
@@ -64,42 +66,56 @@ pub(super) async fn check(bench: &mut Bench, copy: &mut Directory, log: &Log) ->
     Ok(())
 }
 
-fn malformed(index: u64) -> Problem {
+fn malformed_problem(index: u64) -> Problem {
     Problem::Transaction { index, cause: String::new() }
 }
 
-fn header(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
-    let (field, at, len) = *bench.draw.pick(&HEADER_FIELDS)?;
+fn forge_header_field(
+    bench: &mut TestBench,
+    copy: &mut Directory,
+    log: &Log,
+) -> Option<ExpectedFinding> {
+    let (field, at, len) = *bench.rng.pick(&HEADER_FIELDS)?;
     // Forge `first index` and `checksum chain` only in the first segment. In a later segment they link to the previous
     // segment, so `verify` would report missing frames instead of a wrong field.
     let is_link = matches!(field, "first index" | "checksum chain");
-    let segment = if is_link { 1 } else { bench.draw.between(1, log.last_segment()) };
+    let segment = if is_link { 1 } else { bench.rng.between(1, log.last_segment()) };
     let name = segment_file(log.bucket, segment, "seg");
-    let expected = number(copy.bytes(&name), at, len);
+    let expected = read_le(copy.bytes(&name), at, len);
     // Flip a bit in the field's second byte, which keeps any field within its valid range.
     forge_header(copy, log.bucket, segment, at + 1);
     let problem = Problem::HeaderField { field, expected, found: expected ^ 0x100 };
     Some((Some(segment), Some(0), problem))
 }
 
-fn index_page(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
-    let segment = *bench.draw.pick(&copy.numbers(log.bucket, "idx"))?;
+fn forge_index_page(
+    bench: &mut TestBench,
+    copy: &mut Directory,
+    log: &Log,
+) -> Option<ExpectedFinding> {
+    let segment = *bench.rng.pick(&copy.segment_numbers(log.bucket, "idx"))?;
     let name = segment_file(log.bucket, segment, "idx");
-    let page = bench.draw.below((wide(copy.bytes(&name).len()) / PAGE).checked_sub(1)?);
-    let place = [segment.to_le_bytes().as_slice(), span(&page.to_le_bytes(), 0, 4)].concat();
+    let page = bench.rng.below((to_u64(copy.bytes(&name).len()) / PAGE).checked_sub(1)?);
+    let place =
+        [segment.to_le_bytes().as_slice(), clamped_slice(&page.to_le_bytes(), 0, 4)].concat();
     copy.edit(&name, |file| {
-        flip(file, page * PAGE + bench.draw.between(8, PAGE - 1), 0);
-        let checksum = crc32c::crc32c(&[&place, span(file, page * PAGE + 4, PAGE - 4)].concat());
-        put(file, page * PAGE, &checksum.to_le_bytes());
+        flip_bit(file, page * PAGE + bench.rng.between(8, PAGE - 1), 0);
+        let checksum =
+            crc32c::crc32c(&[&place, clamped_slice(file, page * PAGE + 4, PAGE - 4)].concat());
+        write_at(file, page * PAGE, &checksum.to_le_bytes());
     });
     (segment < log.last_segment()).then_some((Some(segment), None, Problem::IndexContent { page }))
 }
 
 /// Forges a field of the log's last frame. Only that frame can change without breaking the checksum chain of later
 /// frames.
-fn last_frame(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expected> {
+fn forge_last_frame(
+    bench: &mut TestBench,
+    copy: &mut Directory,
+    log: &Log,
+) -> Option<ExpectedFinding> {
     let (frame, earlier) = log.frames.split_last().filter(|(frame, _)| frame.mask == 0)?;
-    let (at, bytes, problem) = draw_change(bench, copy, log.bucket, frame, earlier)?;
+    let (at, bytes, problem) = random_forgery(bench, copy, log.bucket, frame, earlier)?;
     forge_frame(copy, log.bucket, frame, at, &bytes);
     Some(match problem {
         Problem::RepeatedId { .. } => (None, None, problem),
@@ -109,8 +125,8 @@ fn last_frame(bench: &mut Bench, copy: &mut Directory, log: &Log) -> Option<Expe
 
 /// Picks a random forgery for `frame`. Returns the offset within the frame, the bytes to write there, and the problem
 /// that `verify` must report.
-fn draw_change(
-    bench: &mut Bench,
+fn random_forgery(
+    bench: &mut TestBench,
     copy: &Directory,
     bucket: u16,
     frame: &Frame,
@@ -120,11 +136,11 @@ fn draw_change(
     let (partition_id, stream_id) =
         (event.partition, String::from_utf8_lossy(&event.stream).into());
     let bytes = |number: u64| number.to_le_bytes().to_vec();
-    let wrong = |bench: &mut Bench, right: u64| match bench.draw.chance(1, 2) {
+    let wrong = |bench: &mut TestBench, right: u64| match bench.rng.chance(1, 2) {
         true => right.checked_sub(1).unwrap_or(1),
         false => right + 1,
     };
-    Some(match bench.draw.below(10) {
+    Some(match bench.rng.below(10) {
         0 => {
             let (expected, found) = (event.sequence, wrong(bench, event.sequence));
             (24, bytes(found), Problem::Sequence { partition_id, expected, found })
@@ -146,21 +162,29 @@ fn draw_change(
             let before =
                 earlier.iter().rfind(|it| !it.events.is_empty()).filter(|it| it.mask == 0)?;
             let file = copy.bytes(&segment_file(bucket, before.segment, "seg"));
-            let last = number(file, before.offset + FRAME_HEADER + 16, 8);
+            let last = read_le(file, before.offset + FRAME_HEADER + 16, 8);
             let found = last.checked_sub(1)?;
             (FRAME_HEADER + 16, bytes(found), Problem::AppendTime { last, found })
         }
         4 | 5 => {
-            let other = bench.draw.pick(earlier)?.events.first()?;
+            let other = bench.rng.pick(earlier)?.events.first()?;
             let event_id = (other.partition == partition_id).then(|| Uuid::from_u128(other.id))?;
             (EVENT, event_id.as_bytes().to_vec(), Problem::RepeatedId { partition_id, event_id })
         }
-        6 if Sizes::of(copy).buckets > 1 => {
+        6 if ManifestSizes::read(copy).buckets > 1 => {
             let partition_id = partition_id + 1;
             (20, partition_id.to_le_bytes().to_vec(), Problem::ForeignPartition { partition_id })
         }
-        7 => (EVENT + EVENT_FIELDS, vec![*bench.draw.pick(&[0, 0xff])?], malformed(frame.index)),
-        8 => (EVENT + EVENT_FIELDS + wide(event.stream.len()), vec![0xff], malformed(frame.index)),
-        _ => (22, vec![u8::try_from(frame.events.len() + 1).ok()?], malformed(frame.index)),
+        7 => (
+            EVENT + EVENT_FIELDS,
+            vec![*bench.rng.pick(&[0, 0xff])?],
+            malformed_problem(frame.index),
+        ),
+        8 => (
+            EVENT + EVENT_FIELDS + to_u64(event.stream.len()),
+            vec![0xff],
+            malformed_problem(frame.index),
+        ),
+        _ => (22, vec![u8::try_from(frame.events.len() + 1).ok()?], malformed_problem(frame.index)),
     })
 }

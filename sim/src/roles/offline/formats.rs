@@ -3,9 +3,9 @@
 use uuid::Uuid;
 
 use super::directory::{
-    Directory, PAGE, bucket_file, number, put, segment_file, span, used_len, wide,
+    Directory, PAGE, bucket_file, clamped_slice, read_le, segment_file, to_u64, used_len, write_at,
 };
-use crate::history::Seen;
+use crate::history::SeenEvent;
 use crate::reader::LogReader;
 use crate::roles::files::decode;
 
@@ -25,7 +25,7 @@ pub(super) struct Frame {
     pub(super) commit_hint: u64,
     pub(super) header_crc: u64,
     /// The frame's events. If `is_note` is set, they are internal log records that clients cannot see.
-    pub(super) events: Vec<Seen>,
+    pub(super) events: Vec<SeenEvent>,
     pub(super) is_note: bool,
 }
 
@@ -49,15 +49,15 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn read(directory: &Directory, bucket: u16) -> Self {
-        let directory = &directory.expanded();
-        let (image, mut reader) = (directory.image(bucket), LogReader::new(bucket));
+        let directory = &directory.decompressed();
+        let (image, mut reader) = (directory.bucket_files(bucket), LogReader::new(bucket));
         let mut frames = Vec::new();
         while let Ok(stored) = reader.next_frame(&image) {
             let file = directory.bytes(&segment_file(bucket, stored.segment, "seg"));
-            if stored.offset == PAGE && used_len(span(file, 0, PAGE)) > 64 {
+            if stored.offset == PAGE && used_len(clamped_slice(file, 0, PAGE)) > 64 {
                 break; // the rest of a segment header must be zero
             }
-            let field = |at, len| number(file, stored.offset + at, len);
+            let field = |at, len| read_le(file, stored.offset + at, len);
             frames.push(Frame {
                 segment: stored.segment,
                 offset: stored.offset,
@@ -77,7 +77,9 @@ impl Log {
     }
 
     pub(super) fn read_all(directory: &Directory) -> Vec<Self> {
-        (0..Sizes::of(directory).buckets).map(|bucket| Self::read(directory, bucket)).collect()
+        (0..ManifestSizes::read(directory).buckets)
+            .map(|bucket| Self::read(directory, bucket))
+            .collect()
     }
 
     pub(super) fn segment(&self, segment: u64) -> &[Frame] {
@@ -104,30 +106,30 @@ impl Log {
     }
 
     /// Returns all events in the log, including notes (internal log records).
-    pub(super) fn events(&self) -> impl Iterator<Item = &Seen> {
+    pub(super) fn events(&self) -> impl Iterator<Item = &SeenEvent> {
         self.frames.iter().flat_map(|frame| &frame.events)
     }
 
     /// Returns the events that clients can see.
-    pub(super) fn visible_events(&self) -> impl Iterator<Item = &Seen> {
+    pub(super) fn visible_events(&self) -> impl Iterator<Item = &SeenEvent> {
         self.frames.iter().filter(|frame| !frame.is_note).flat_map(|frame| &frame.events)
     }
 
-    pub(super) fn notes(&self) -> impl Iterator<Item = &Seen> {
+    pub(super) fn notes(&self) -> impl Iterator<Item = &SeenEvent> {
         self.frames.iter().filter(|frame| frame.is_note).flat_map(|frame| &frame.events)
     }
 }
 
 /// The partition count, bucket count and segment size from a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Sizes {
+pub(super) struct ManifestSizes {
     pub(super) partitions: u16,
     pub(super) buckets: u16,
     pub(super) segment_bytes: u64,
 }
 
-impl Sizes {
-    pub(super) fn of(directory: &Directory) -> Self {
+impl ManifestSizes {
+    pub(super) fn read(directory: &Directory) -> Self {
         Self {
             partitions: manifest_value(directory, "partition_count").unwrap_or(0),
             buckets: manifest_value(directory, "bucket_count").unwrap_or(0),
@@ -164,19 +166,19 @@ pub(super) struct StateSlot {
 
 impl StateSlot {
     pub(super) fn read(directory: &Directory, bucket: u16) -> Option<Self> {
-        let slots = slots(directory, bucket).filter(|slot| is_valid_slot(slot));
-        let slot = slots.max_by_key(|slot| number(slot, 16, 8))?;
-        let (voters, earlier) = (number(slot, 104, 1), number(slot, 105, 1));
-        let id = |nth| number(slot, 112 + 8 * nth, 8);
+        let slots = state_slots(directory, bucket).filter(|slot| is_valid_slot(slot));
+        let slot = slots.max_by_key(|slot| read_le(slot, 16, 8))?;
+        let (voters, earlier) = (read_le(slot, 104, 1), read_le(slot, 105, 1));
+        let id = |nth| read_le(slot, 112 + 8 * nth, 8);
         Some(Self {
-            is_suspended: number(slot, 14, 2) & 3 != 0,
-            durable_index: number(slot, 40, 8),
-            replica: number(slot, 48, 8),
-            incarnation: Uuid::from_slice(span(slot, 56, 16)).ok()?,
-            members_index: number(slot, 72, 8),
+            is_suspended: read_le(slot, 14, 2) & 3 != 0,
+            durable_index: read_le(slot, 40, 8),
+            replica: read_le(slot, 48, 8),
+            incarnation: Uuid::from_slice(clamped_slice(slot, 56, 16)).ok()?,
+            members_index: read_le(slot, 72, 8),
             voters: (0..voters).map(id).collect(),
             earlier_voters: (voters..voters + earlier).map(id).collect(),
-            has_learners: number(slot, 106, 2) != 0,
+            has_learners: read_le(slot, 106, 2) != 0,
         })
     }
 
@@ -185,12 +187,12 @@ impl StateSlot {
         self.voters == own && (self.earlier_voters.is_empty() || self.earlier_voters == own)
     }
 
-    pub(super) fn is_alone(&self) -> bool {
+    pub(super) fn is_sole_replica(&self) -> bool {
         self.is_sole_voter() && !self.has_learners
     }
 }
 
-pub(super) fn slots(directory: &Directory, bucket: u16) -> impl Iterator<Item = &[u8]> {
+pub(super) fn state_slots(directory: &Directory, bucket: u16) -> impl Iterator<Item = &[u8]> {
     directory.bytes(&bucket_file(bucket, "state")).chunks(4_096).take(2)
 }
 
@@ -200,8 +202,8 @@ pub(super) fn is_valid_slot(slot: &[u8]) -> bool {
 
 /// Returns whether the last four of the first `len` bytes are the CRC-32C of the preceding bytes.
 fn ends_in_checksum(bytes: &[u8], len: u64) -> bool {
-    let actual = crc32c::crc32c(span(bytes, 0, len - 4));
-    wide(bytes.len()) >= len && number(bytes, len - 4, 4) == u64::from(actual)
+    let actual = crc32c::crc32c(clamped_slice(bytes, 0, len - 4));
+    to_u64(bytes.len()) >= len && read_le(bytes, len - 4, 4) == u64::from(actual)
 }
 
 /// The valid records of a checkpoint file.
@@ -220,24 +222,29 @@ impl Checkpoint {
     pub(super) fn read(directory: &Directory, bucket: u16, segment: u64) -> Self {
         let name = segment_file(bucket, segment, "ckp");
         let (bytes, mut found) = (directory.bytes(&name), Self::default());
-        let has_header = ends_in_checksum(bytes, 64) && used_len(span(bytes, 0, PAGE)) <= 64;
+        let has_header =
+            ends_in_checksum(bytes, 64) && used_len(clamped_slice(bytes, 0, PAGE)) <= 64;
         if directory.unreadable.contains_key(&name) || !has_header {
             return found;
         }
-        for marker in span(bytes, PAGE, PAGE).chunks(32).filter(|it| ends_in_checksum(it, 32)) {
-            found.synced_index = found.synced_index.max(number(marker, 0, 8));
-            found.links.push((number(marker, 8, 8), number(marker, 16, 4)));
+        for marker in
+            clamped_slice(bytes, PAGE, PAGE).chunks(32).filter(|it| ends_in_checksum(it, 32))
+        {
+            found.synced_index = found.synced_index.max(read_le(marker, 0, 8));
+            found.links.push((read_le(marker, 8, 8), read_le(marker, 16, 4)));
         }
         let mut offset = 2 * PAGE;
         loop {
-            let len = 28 + number(bytes, offset, 4);
-            let delta = span(bytes, offset, len);
-            let actual = crc32c::crc32c(&[span(delta, 0, 4), span(delta, 8, len)].concat());
-            if wide(delta.len()) < len || number(delta, 4, 4) != u64::from(actual) {
+            let len = 28 + read_le(bytes, offset, 4);
+            let delta = clamped_slice(bytes, offset, len);
+            let actual = crc32c::crc32c(
+                &[clamped_slice(delta, 0, 4), clamped_slice(delta, 8, len)].concat(),
+            );
+            if to_u64(delta.len()) < len || read_le(delta, 4, 4) != u64::from(actual) {
                 return found;
             }
-            found.covered = 8 * number(delta, 16, 4);
-            found.links.push((found.covered, number(delta, 20, 4)));
+            found.covered = 8 * read_le(delta, 16, 4);
+            found.links.push((found.covered, read_le(delta, 20, 4)));
             offset += len;
         }
     }
@@ -253,26 +260,26 @@ pub(super) fn forge_frame(
 ) {
     directory.remove(|name| name == segment_file(bucket, frame.segment, "ckp"));
     directory.edit(&segment_file(bucket, frame.segment, "seg"), |file| {
-        put(file, frame.offset + at, new);
-        let body = crc32c::crc32c(span(file, frame.offset + FRAME_HEADER, frame.body_len));
-        put(file, frame.offset + 8, &body.to_le_bytes());
-        let header = crc32c::crc32c(span(file, frame.offset + 8, FRAME_HEADER - 8));
-        put(file, frame.offset + 4, &header.to_le_bytes());
+        write_at(file, frame.offset + at, new);
+        let body = crc32c::crc32c(clamped_slice(file, frame.offset + FRAME_HEADER, frame.body_len));
+        write_at(file, frame.offset + 8, &body.to_le_bytes());
+        let header = crc32c::crc32c(clamped_slice(file, frame.offset + 8, FRAME_HEADER - 8));
+        write_at(file, frame.offset + 4, &header.to_le_bytes());
     });
 }
 
 /// Flips the lowest bit of the byte at offset `at` in a segment header, and recomputes the header's checksum.
 pub(super) fn forge_header(directory: &mut Directory, bucket: u16, segment: u64, at: u64) {
     directory.edit(&segment_file(bucket, segment, "seg"), |file| {
-        flip(file, at, 0);
-        let checksum = crc32c::crc32c(span(file, 0, 60));
-        put(file, 60, &checksum.to_le_bytes());
+        flip_bit(file, at, 0);
+        let checksum = crc32c::crc32c(clamped_slice(file, 0, 60));
+        write_at(file, 60, &checksum.to_le_bytes());
     });
 }
 
-pub(super) fn flip(bytes: &mut [u8], at: u64, bit: u64) {
-    let flipped = (number(bytes, at, 1) ^ (1 << bit)).to_le_bytes();
-    put(bytes, at, span(&flipped, 0, 1));
+pub(super) fn flip_bit(bytes: &mut [u8], at: u64, bit: u64) {
+    let flipped = (read_le(bytes, at, 1) ^ (1 << bit)).to_le_bytes();
+    write_at(bytes, at, clamped_slice(&flipped, 0, 1));
 }
 
 /// Returns whether the manifest requires the `redaction` or `trim` feature, so that the directory may contain erased or

@@ -6,17 +6,17 @@ use sierradb::{
 };
 use uuid::Uuid;
 
-use super::bench::{Bench, dir};
-use super::check::{ensure, fails, same, same_items};
+use super::check::{ensure, ensure_eq, ensure_err, ensure_items_eq};
 use super::directory::{Directory, PAGE, bucket_file, segment_file, used_len};
-use super::formats::{Checkpoint, Log, Sizes, StateSlot, recorded_end};
+use super::formats::{Checkpoint, Log, ManifestSizes, StateSlot, recorded_end};
+use super::test_bench::{TestBench, dir};
 use super::{database, export, verify};
 use crate::oracle::removals::REMOVABLE;
-use crate::violation::Checked;
+use crate::violation::CheckResult;
 
 /// A copy of a server's directory.
 #[derive(Clone)]
-pub(super) struct Node {
+pub(super) struct NodeCopy {
     pub(super) directory: Directory,
     /// Whether an injected fault may have corrupted the directory.
     pub(super) may_be_corrupt: bool,
@@ -32,7 +32,7 @@ pub(super) struct Replica {
 
 /// The membership data in the file `cluster`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Record {
+pub(super) struct ClusterFile {
     pub(super) cluster: Uuid,
     pub(super) database: Uuid,
     pub(super) incarnation: Uuid,
@@ -41,7 +41,7 @@ pub(super) struct Record {
     pub(super) is_marked: bool,
 }
 
-impl Record {
+impl ClusterFile {
     pub(super) fn read(directory: &Directory) -> Option<Self> {
         let file: toml::Table =
             std::str::from_utf8(directory.bytes("cluster")).ok()?.parse().ok()?;
@@ -71,7 +71,7 @@ impl Replica {
         let (log, state) = (Log::read(directory, bucket), StateSlot::read(directory, bucket));
         let indexed = (1..=log.last_segment()).filter_map(|segment| {
             let successor = directory.bytes(&segment_file(bucket, segment + 1, "seg"));
-            if directory.has(&segment_file(bucket, segment, "idx"))
+            if directory.has_file(&segment_file(bucket, segment, "idx"))
                 && successor.starts_with(b"SIERR")
             {
                 return Some(log.segment(segment).last()?.index);
@@ -91,16 +91,16 @@ impl Replica {
     }
 }
 
-impl Node {
+impl NodeCopy {
     pub(super) fn replicas(&self) -> Vec<Option<Replica>> {
-        let buckets = 0..Sizes::of(&self.directory).buckets;
+        let buckets = 0..ManifestSizes::read(&self.directory).buckets;
         buckets.map(|bucket| Replica::read(&self.directory, bucket)).collect()
     }
 
     /// Loads and verifies the directory. Returns whether all of its replicas are intact and in service.
-    pub(super) async fn verify(&self, bench: &mut Bench) -> Checked<bool> {
+    pub(super) async fn verify(&self, bench: &mut TestBench) -> CheckResult<bool> {
         bench.load(&self.directory);
-        let is_quick = !self.may_be_corrupt && bench.draw.chance(1, 3);
+        let is_quick = !self.may_be_corrupt && bench.rng.chance(1, 3);
         let depth = if is_quick { VerifyDepth::Quick } else { VerifyDepth::Full };
         let report = verify::run(bench, VerifyOptions { bucket_id: None, depth }).await?;
         let (mut is_intact, replicas) = (true, self.replicas());
@@ -113,27 +113,31 @@ impl Node {
                 is_intact = false;
                 continue;
             }
-            same("verify/false-alarm/server", corruption, None)?;
+            ensure_eq("verify/false-alarm/server", corruption, None)?;
             verify::check_counts(&report, &replica.log)?;
             let ending = report.buckets.get(usize::from(bucket)).map(|it| it.ending);
             let expected =
                 if self.is_torn(&replica.log) { LogEnding::Torn } else { LogEnding::Clean };
-            same("verify/ending/server", ending, Some(expected))?;
+            ensure_eq("verify/ending/server", ending, Some(expected))?;
         }
         bench.count("offline-inspections");
         Ok(is_intact)
     }
 
     /// Checks that `verify` reports no findings for buckets that are replicated only on other nodes.
-    fn check_other_buckets(&self, report: &VerifyReport, replicas: &[Option<Replica>]) -> Checked {
+    fn check_other_buckets(
+        &self,
+        report: &VerifyReport,
+        replicas: &[Option<Replica>],
+    ) -> CheckResult {
         let mut states = replicas.iter().flatten().filter_map(|it| it.state.as_ref());
-        let has_peers = states.any(|state| !state.is_alone());
+        let has_peers = states.any(|state| !state.is_sole_replica());
         let is_elsewhere = |bucket| {
             has_peers
                 && self.directory.names_in(bucket).next().is_none()
                 && recorded_end(&self.directory, bucket).is_none()
         };
-        same(
+        ensure_eq(
             "verify/false-alarm/not-held",
             report.findings.iter().find(|it| is_elsewhere(it.bucket_id)),
             None,
@@ -143,17 +147,17 @@ impl Node {
     /// Whether any segment has bytes after the last frame of the log.
     fn is_torn(&self, log: &Log) -> bool {
         let end = log.frames.last().map_or((1, PAGE), |last| (last.segment, last.end()));
-        self.directory.numbers(log.bucket, "seg").into_iter().any(|segment| {
+        self.directory.segment_numbers(log.bucket, "seg").into_iter().any(|segment| {
             let used = used_len(self.directory.bytes(&segment_file(log.bucket, segment, "seg")));
             used > PAGE && (segment, used) > end
         })
     }
 
     /// Runs and checks the read-only tools on the loaded directory, which must be intact.
-    pub(super) async fn inspect(&self, bench: &mut Bench) -> Checked {
+    pub(super) async fn inspect(&self, bench: &mut TestBench) -> CheckResult {
         let replicas: Vec<Replica> = self.replicas().into_iter().flatten().collect();
-        if let Some(Replica { log, state: Some(state), .. }) = bench.draw.pick(&replicas) {
-            if let Some(frame) = bench.draw.pick(&log.frames) {
+        if let Some(Replica { log, state: Some(state), .. }) = bench.rng.pick(&replicas) {
+            if let Some(frame) = bench.rng.pick(&log.frames) {
                 let name = segment_file(log.bucket, frame.segment, "seg");
                 let mut expected: Vec<_> =
                     log.segment(frame.segment).iter().flat_map(verify::frame_items).collect();
@@ -161,21 +165,23 @@ impl Node {
                 let mut items: Vec<_> = items.into_iter().skip(1).take(expected.len()).collect();
                 // While a redaction is unfinished, `dump` shows its events as redacted even if their frames have not
                 // been overwritten yet.
-                if self.directory.has(&bucket_file(log.bucket, "redaction")) {
+                if self.directory.has_file(&bucket_file(log.bucket, "redaction")) {
                     items.iter_mut().chain(&mut expected).for_each(ignore_removable_content);
                 }
-                same_items("dump/items/server", &items, &expected)?;
+                ensure_items_eq("dump/items/server", &items, &expected)?;
             }
             check_voters(bench, log.bucket, state).await?;
         }
         bench.require_unchanged("verify/changed", &self.directory)?;
         export::check(bench, &self.directory).await?;
-        if replicas.iter().filter_map(|it| it.state.as_ref()).any(|state| !state.is_alone()) {
+        if replicas.iter().filter_map(|it| it.state.as_ref()).any(|state| !state.is_sole_replica())
+        {
             bench.load(&self.directory);
             // If this node holds only some buckets, opening may fail with `Incomplete` before it detects the cluster.
-            let lacks_buckets = replicas.len() < Sizes::of(&self.directory).buckets.into();
-            let opened = database::open(bench, Sizes::of(&self.directory)).await;
-            fails("refusal/clustered", opened, |error| match error {
+            let lacks_buckets =
+                replicas.len() < ManifestSizes::read(&self.directory).buckets.into();
+            let opened = database::open(bench, ManifestSizes::read(&self.directory)).await;
+            ensure_err("refusal/clustered", opened, |error| match error {
                 OpenError::Incomplete { .. } => lacks_buckets,
                 other => matches!(other, OpenError::Clustered { .. }),
             })?;
@@ -186,7 +192,7 @@ impl Node {
 
 /// Checks that `repair` refuses a bucket with several voters, and finds nothing to repair in an intact bucket with one
 /// voter.
-async fn check_voters(bench: &Bench, bucket: u16, state: &StateSlot) -> Checked {
+async fn check_voters(bench: &TestBench, bucket: u16, state: &StateSlot) -> CheckResult {
     let is_sole = is_sole_voter(&bench.io, dir(), bucket).await;
     ensure!(
         matches!(is_sole, Ok(it) if it == state.is_sole_voter()),
@@ -199,8 +205,8 @@ async fn check_voters(bench: &Bench, bucket: u16, state: &StateSlot) -> Checked 
         }
         other => state.is_sole_voter() && matches!(other, RepairError::LogSound { .. }),
     };
-    fails("repair/voters", find_tail_loss(&bench.io, dir(), bucket).await, is_expected)?;
-    fails("repair/voters", find_hole_loss(&bench.io, dir(), bucket).await, is_expected)
+    ensure_err("repair/voters", find_tail_loss(&bench.io, dir(), bucket).await, is_expected)?;
+    ensure_err("repair/voters", find_hole_loss(&bench.io, dir(), bucket).await, is_expected)
 }
 
 fn ignore_removable_content(item: &mut DumpItem) {

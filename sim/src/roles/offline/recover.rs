@@ -8,26 +8,28 @@
 use std::path::PathBuf;
 
 use sierradb::backup::Fork;
-use sierradb_cluster::{Integrity, Recovery, RecoveryError, RecoveryProgress, Salvage};
+use sierradb_cluster::{
+    BucketRecovery, IntegrityReport, QuorumRecovery, RecoveryError, RecoveryProgress,
+};
 use sierradb_io::Io;
 use uuid::Uuid;
 
-use super::bench::{Bench, DIR, dir};
-use super::check::{ensure, same, succeeds};
+use super::check::{ensure, ensure_eq, ensure_ok};
 use super::directory::{Directory, bucket_file, segment_file};
-use super::formats::{Log, Sizes, flip, manifest_value};
-use super::node::{Node, Record, Replica};
+use super::formats::{Log, ManifestSizes, flip_bit, manifest_value};
+use super::node::{ClusterFile, NodeCopy, Replica};
+use super::recovery_model::{CorruptFrame, RecoveryModel, frame_at};
 use super::repair::{self, Operator};
-use super::salvage::{Model, Victim, frame};
+use super::test_bench::{DIR, TestBench, dir};
 use super::{database, verify};
-use crate::violation::Checked;
+use crate::violation::CheckResult;
 
 /// The output of `recover`.
 #[derive(Debug)]
 pub(super) struct Report {
     pub(super) warnings: Vec<String>,
-    pub(super) salvage: Vec<Salvage>,
-    pub(super) integrity: Integrity,
+    pub(super) salvage: Vec<BucketRecovery>,
+    pub(super) integrity: IntegrityReport,
     /// The new database id, unless this was a preview.
     identity: Option<Uuid>,
     pub(super) is_progress_valid: bool,
@@ -42,16 +44,16 @@ impl Report {
     }
 }
 
-pub(super) fn path(nth: usize) -> String {
+pub(super) fn directory_path(nth: usize) -> String {
     if nth == 0 { DIR.to_owned() } else { format!("/with-{nth}") }
 }
 
-pub(super) fn load(bench: &mut Bench, directories: &[Directory]) -> Vec<PathBuf> {
+pub(super) fn load(bench: &mut TestBench, directories: &[Directory]) -> Vec<PathBuf> {
     bench.load(&Directory::default());
     for (nth, directory) in directories.iter().enumerate() {
-        directory.write(&bench.host, &path(nth));
+        directory.write(&bench.host, &directory_path(nth));
     }
-    (1..directories.len()).map(|nth| path(nth).into()).collect()
+    (1..directories.len()).map(|nth| directory_path(nth).into()).collect()
 }
 
 /// Runs the steps of `sierradb recover`, as a preview unless `is_accepted`.
@@ -70,8 +72,8 @@ async fn run_with(
     others: &[PathBuf],
     on_accept: Option<impl FnOnce()>,
 ) -> Result<Report, RecoveryError> {
-    let recovery = Recovery::open(io, dir(), others).await?;
-    let (warnings, salvage) = (recovery.warnings(), recovery.salvage());
+    let recovery = QuorumRecovery::open(io, dir(), others).await?;
+    let (warnings, salvage) = (recovery.warnings(), recovery.plan());
     let (mut done_bytes, mut is_progress_valid) = (0, true);
     let mut on_progress = |now: RecoveryProgress| {
         is_progress_valid &= (done_bytes..=now.total_bytes).contains(&now.done_bytes);
@@ -80,7 +82,7 @@ async fn run_with(
     let (integrity, identity) = match (recovery.verify(&mut on_progress).await, on_accept) {
         (Ok(integrity), Some(on_accept)) => {
             on_accept();
-            let identity = recovery.carry_out(&integrity, &mut |_| {}).await?;
+            let identity = recovery.run(&integrity, &mut |_| {}).await?;
             (integrity, Some(identity))
         }
         (verified, _) => {
@@ -93,40 +95,48 @@ async fn run_with(
 
 /// Runs `recover` on the first of the intact `nodes`, with the rest as sources. Returns the recovered directory, or
 /// `None` if the recovery was correctly refused.
-pub(super) async fn drill(
-    bench: &mut Bench,
-    nodes: &[Node],
+pub(super) async fn test_recovery(
+    bench: &mut TestBench,
+    nodes: &[NodeCopy],
     corrupts: bool,
-) -> Checked<Option<Directory>> {
+) -> CheckResult<Option<Directory>> {
     let mut directories: Vec<Directory> = nodes.iter().map(|it| it.directory.clone()).collect();
-    let mut model = Model { replicas: nodes.iter().map(Node::replicas).collect(), victim: None };
+    let mut model =
+        RecoveryModel { replicas: nodes.iter().map(NodeCopy::replicas).collect(), victim: None };
     if corrupts {
         model.victim = corrupt(bench, &model, &mut directories);
     }
     bench.actions.push(format!("recover {} directories with {:?}", nodes.len(), model.victim));
     let Some(first) = directories.first() else { return Ok(None) };
     let others = load(bench, &directories);
-    let before = bench.host.completions();
+    let before = bench.host.disk_op_count();
     let mut report = match run(&bench.io, &others, true).await {
-        Err(error) if model.explains(&error) => return Ok(None),
-        outcome => succeeds("recover/failed", outcome)?,
+        Err(error) if model.explains_error(&error) => return Ok(None),
+        outcome => ensure_ok("recover/failed", outcome)?,
     };
-    let operations = bench.host.completions() - before;
+    let operations = bench.host.disk_op_count() - before;
     bench.power_cycle();
     model.check_report(&report)?;
     let fork = model.check_history(bench, first, &report).await?;
-    let is_complete = (0..Sizes::of(first).buckets).all(|bucket| report.is_complete(bucket));
-    if (is_complete || model.victim.is_none()) && bench.draw.chance(2, 3) {
+    let is_complete =
+        (0..ManifestSizes::read(first).buckets).all(|bucket| report.is_complete(bucket));
+    if (is_complete || model.victim.is_none()) && bench.rng.chance(2, 3) {
         model.check_logs(&bench.snapshot(), &report)?;
         load(bench, &directories);
         report.identity = interrupt(bench, first, &others, operations).await?;
-        same("recover/history-differs", Fork::load(&bench.io, dir()).await, Some(fork))?;
+        ensure_eq("recover/history-differs", Fork::load(&bench.io, dir()).await, Some(fork))?;
     }
     for (nth, directory) in directories.iter().enumerate().skip(1) {
-        let after = Directory::read(&bench.host, &path(nth));
-        let mut held = (0..Sizes::of(first).buckets).filter_map(|it| Replica::read(directory, it));
+        let after = Directory::read(&bench.host, &directory_path(nth));
+        let mut held =
+            (0..ManifestSizes::read(first).buckets).filter_map(|it| Replica::read(directory, it));
         let is_same = held.all(|it| Log::read(&after, it.log.bucket).is_later_copy_of(&it.log));
-        ensure!(is_same && after.has("cluster"), "recover/input-changed", "{}", path(nth));
+        ensure!(
+            is_same && after.has_file("cluster"),
+            "recover/input-changed",
+            "{}",
+            directory_path(nth)
+        );
     }
     let directory = check_result(bench, &model, first, &report).await?;
     bench.count("offline-recoveries");
@@ -134,45 +144,51 @@ pub(super) async fn drill(
 }
 
 /// Corrupts one committed frame, either in a single input directory or in all of them.
-fn corrupt(bench: &mut Bench, model: &Model, directories: &mut [Directory]) -> Option<Victim> {
-    let nth = if bench.draw.chance(2, 3) { 0 } else { directories.len() - 1 };
-    let replica = bench.draw.pick(model.replicas.get(nth)?)?.as_ref()?;
+fn corrupt(
+    bench: &mut TestBench,
+    model: &RecoveryModel,
+    directories: &mut [Directory],
+) -> Option<CorruptFrame> {
+    let nth = if bench.rng.chance(2, 3) { 0 } else { directories.len() - 1 };
+    let replica = bench.rng.pick(model.replicas.get(nth)?)?.as_ref()?;
     let frames = &replica.log.frames;
     let (committed, _) =
         frames.split_at(frames.partition_point(|it| it.index <= replica.committed));
-    let chosen = bench.draw.pick(committed)?;
+    let chosen = bench.rng.pick(committed)?;
     let (bucket, at, is_everywhere) =
-        (replica.log.bucket, bench.draw.below(chosen.len), bench.draw.chance(1, 4));
+        (replica.log.bucket, bench.rng.below(chosen.len), bench.rng.chance(1, 4));
     // Give up if the segment is compacted, which changes its offsets, or if an unfinished redaction could overwrite the
     // corrupt byte.
     let (name, journal) =
         (segment_file(bucket, chosen.segment, "seg"), bucket_file(bucket, "redaction"));
-    if directories.iter().any(|it| it.is_compacted(&name) || it.has(&journal)) {
+    if directories.iter().any(|it| it.is_compacted(&name) || it.has_file(&journal)) {
         return None;
     }
     let mut places = Vec::new();
-    for (holder, replica) in model.holders(bucket).filter(|(it, _)| is_everywhere || *it == nth) {
-        let Some(frame) = frame(replica, chosen.index).filter(|it| it.term == chosen.term) else {
+    for (holder, replica) in model.replicas_of(bucket).filter(|(it, _)| is_everywhere || *it == nth)
+    {
+        let Some(frame) = frame_at(replica, chosen.index).filter(|it| it.term == chosen.term)
+        else {
             continue;
         };
         directories.get_mut(holder)?.edit(&segment_file(bucket, frame.segment, "seg"), |file| {
-            (0..8).for_each(|bit| flip(file, frame.offset + at, bit));
+            (0..8).for_each(|bit| flip_bit(file, frame.offset + at, bit));
         });
         places.push((holder, frame.segment, frame.offset));
     }
-    Some(Victim { bucket, index: chosen.index, places })
+    Some(CorruptFrame { bucket, index: chosen.index, places })
 }
 
 /// Interrupts a recovery and then repeats it. Returns the new database id if either attempt reported it.
 async fn interrupt(
-    bench: &mut Bench,
+    bench: &mut TestBench,
     first: &Directory,
     others: &[PathBuf],
     operations: u64,
-) -> Checked<Option<Uuid>> {
-    let fault = bench.draw.chance(1, 2).then(|| bench.disk_error());
+) -> CheckResult<Option<Uuid>> {
+    let fault = bench.rng.chance(1, 2).then(|| bench.random_disk_error());
     if fault.is_none() {
-        let end = operations - bench.draw.below(operations / 2 + 1);
+        let end = operations - bench.rng.below(operations / 2 + 1);
         bench.arm_interruption(end);
     }
     let inject = || fault.into_iter().for_each(|fault| bench.host.inject(fault));
@@ -182,17 +198,17 @@ async fn interrupt(
         return Ok(report.identity);
     }
     let left = bench.snapshot();
-    if !left.has("cluster") {
+    if !left.has_file("cluster") {
         return Ok(None);
     }
-    let is_closed = sierradb_cluster::Node::belonging(&bench.io, dir()).await.is_err();
+    let is_closed = sierradb_cluster::Node::stored_membership(&bench.io, dir()).await.is_err();
     let voters = |directory: &Directory, bucket| {
         Replica::read(directory, bucket).map(|it| it.state.map(|state| state.replica))
     };
     let is_untouched = left.files.get("history") == first.files.get("history")
-        && (0..Sizes::of(first).buckets).all(|it| voters(&left, it) == voters(first, it));
+        && (0..ManifestSizes::read(first).buckets).all(|it| voters(&left, it) == voters(first, it));
     ensure!(is_closed || is_untouched, "recover/half-done-starts", "a server would start");
-    let report = succeeds("recover/repeat", run(&bench.io, others, true).await)?;
+    let report = ensure_ok("recover/repeat", run(&bench.io, others, true).await)?;
     let is_warned =
         report.warnings.iter().any(|it| it.contains("was interrupted") && it.contains("recovery"));
     ensure!(is_warned == is_closed, "recover/warning/interrupted", "{:?}", report.warnings);
@@ -204,24 +220,25 @@ async fn interrupt(
 /// Runs the repairs that the `recover` report calls for, then checks that the recovered directory verifies, opens and
 /// returns its events.
 async fn check_result(
-    bench: &mut Bench,
-    model: &Model,
+    bench: &mut TestBench,
+    model: &RecoveryModel,
     first: &Directory,
     report: &Report,
-) -> Checked<Directory> {
-    let sizes = Sizes::of(first);
+) -> CheckResult<Directory> {
+    let sizes = ManifestSizes::read(first);
     model.check_logs(&bench.snapshot(), report)?;
     let cut_short = report.salvage.iter().filter(|it| it.ends_in_corruption).map(|it| it.bucket);
     for bucket in cut_short.chain(report.integrity.unrepairable.iter().map(|it| it.bucket)) {
         repair::finish(bench, &mut Operator::new(bucket, sizes, false)).await?;
     }
     let directory = bench.snapshot();
-    ensure!(!directory.has("cluster"), "recover/still-member", "the file `cluster` exists");
+    ensure!(!directory.has_file("cluster"), "recover/still-member", "the file `cluster` exists");
     let logs = Log::read_all(&directory);
     verify::check_result(bench, "recover/corrupt-result", &logs).await?;
     let identity = database::read_back(bench, sizes, &logs).await?;
-    same("recover/identity", identity, report.identity.unwrap_or(identity))?;
-    let old = [Record::read(first).map(|it| it.database), manifest_value(first, "incarnation")];
+    ensure_eq("recover/identity", identity, report.identity.unwrap_or(identity))?;
+    let old =
+        [ClusterFile::read(first).map(|it| it.database), manifest_value(first, "incarnation")];
     ensure!(!old.contains(&Some(identity)), "recover/old-identity", "{identity}");
     Ok(directory)
 }

@@ -9,117 +9,132 @@ use sierradb::repair::{
 use sierradb::{Database, OpenError, VerifyError, VerifyOptions, verify};
 use sierradb_io::Io;
 
-use super::bench::{Bench, dir};
-use super::check::{ensure, fails, same, succeeds};
+use super::check::{ensure, ensure_eq, ensure_err, ensure_ok};
 use super::database::{self, open};
 use super::directory::{Directory, bucket_file};
-use super::formats::{Sizes, recorded_end};
+use super::formats::{ManifestSizes, recorded_end};
+use super::test_bench::{TestBench, dir};
 use crate::roles::files::{decode, encode};
-use crate::violation::Checked;
+use crate::violation::CheckResult;
 
-pub(super) async fn drill(bench: &mut Bench, original: &Directory) -> Checked {
-    let sizes = Sizes::of(original);
+pub(super) async fn run(bench: &mut TestBench, original: &Directory) -> CheckResult {
+    let sizes = ManifestSizes::read(original);
     bench.load(original);
     bench.count("offline-refusals");
-    match bench.draw.below(7) {
-        0 => other_sizes(bench, original, sizes).await,
-        1 => locked(bench, sizes).await,
-        2 => wrong_arguments(bench, original, sizes).await,
-        3 => other_manifest(bench, original, sizes).await,
-        4 => not_a_database(bench, original, sizes).await,
-        5 => corrupt_marker(bench, original, sizes).await,
-        _ => new_directory(bench, sizes).await,
+    match bench.rng.below(7) {
+        0 => test_wrong_sizes(bench, original, sizes).await,
+        1 => test_locked(bench, sizes).await,
+        2 => test_wrong_arguments(bench, original, sizes).await,
+        3 => test_edited_manifest(bench, original, sizes).await,
+        4 => test_not_a_database(bench, original, sizes).await,
+        5 => test_corrupt_marker(bench, original, sizes).await,
+        _ => test_new_directory(bench, sizes).await,
     }
 }
 
-async fn other_sizes(bench: &Bench, original: &Directory, sizes: Sizes) -> Checked {
-    let Sizes { partitions, buckets, segment_bytes } = sizes;
+async fn test_wrong_sizes(
+    bench: &TestBench,
+    original: &Directory,
+    sizes: ManifestSizes,
+) -> CheckResult {
+    let ManifestSizes { partitions, buckets, segment_bytes } = sizes;
     let other_buckets = if buckets > 1 { 1 } else { partitions };
     let cases = [
         (
-            Sizes { partitions: 2 * partitions, ..sizes },
+            ManifestSizes { partitions: 2 * partitions, ..sizes },
             ("partition.count", 2 * partitions, partitions),
         ),
-        (Sizes { buckets: other_buckets, ..sizes }, ("bucket.count", other_buckets, buckets)),
+        (
+            ManifestSizes { buckets: other_buckets, ..sizes },
+            ("bucket.count", other_buckets, buckets),
+        ),
     ];
     for (other, (setting, new, old)) in cases.into_iter().filter(|(other, _)| *other != sizes) {
-        fails("refusal/fixed", open(bench, other).await, |error| {
+        ensure_err("refusal/fixed", open(bench, other).await, |error| {
             matches!(error, OpenError::Fixed { name, configured, stored }
                 if (*name, *configured, *stored) == (setting, new.into(), old.into()))
         })?;
     }
     bench.require_unchanged("refusal/changed", original)?;
-    let larger = open(bench, Sizes { segment_bytes: 2 * segment_bytes, ..sizes }).await;
-    let database = succeeds("refusal/segment-size", larger)?;
+    let larger = open(bench, ManifestSizes { segment_bytes: 2 * segment_bytes, ..sizes }).await;
+    let database = ensure_ok("refusal/segment-size", larger)?;
     database.close().await;
     let limits = (database.segment_size_bytes(), database.max_transaction_bytes());
-    same("refusal/segment-size", limits, (segment_bytes, segment_bytes / 4))
+    ensure_eq("refusal/segment-size", limits, (segment_bytes, segment_bytes / 4))
 }
 
 /// Requires that every repair of `bucket` fails with an error that `is_expected` accepts.
-async fn all_repairs_fail(
+async fn require_repairs_fail(
     io: &Io,
     dir: &Path,
     bucket: u16,
     code: &str,
     is_expected: impl Fn(&RepairError) -> bool,
-) -> Checked {
-    fails(code, find_tail_loss(io, dir, bucket).await, &is_expected)?;
-    fails(code, find_holes(io, dir, bucket).await, &is_expected)?;
-    fails(code, find_hole_loss(io, dir, bucket).await, &is_expected)?;
-    fails(code, finish_repair(io, dir, bucket).await, &is_expected)?;
-    fails(code, is_sole_voter(io, dir, bucket).await, &is_expected)
+) -> CheckResult {
+    ensure_err(code, find_tail_loss(io, dir, bucket).await, &is_expected)?;
+    ensure_err(code, find_holes(io, dir, bucket).await, &is_expected)?;
+    ensure_err(code, find_hole_loss(io, dir, bucket).await, &is_expected)?;
+    ensure_err(code, finish_repair(io, dir, bucket).await, &is_expected)?;
+    ensure_err(code, is_sole_voter(io, dir, bucket).await, &is_expected)
 }
 
-async fn locked(bench: &Bench, sizes: Sizes) -> Checked {
+async fn test_locked(bench: &TestBench, sizes: ManifestSizes) -> CheckResult {
     let (io, code) = (&bench.io, "refusal/locked");
-    let database = succeeds("open/failed", open(bench, sizes).await)?;
-    fails(code, open(bench, sizes).await, |it| matches!(it, OpenError::Locked { .. }))?;
+    let database = ensure_ok("open/failed", open(bench, sizes).await)?;
+    ensure_err(code, open(bench, sizes).await, |it| matches!(it, OpenError::Locked { .. }))?;
     let verified = verify(io, dir(), VerifyOptions::default(), &mut |_| {}).await;
-    fails(code, verified, |it| matches!(it, VerifyError::Open(OpenError::Locked { .. })))?;
+    ensure_err(code, verified, |it| matches!(it, VerifyError::Open(OpenError::Locked { .. })))?;
     let is_locked = |it: &RepairError| matches!(it, RepairError::Open(OpenError::Locked { .. }));
-    all_repairs_fail(io, dir(), 0, code, is_locked).await?;
-    fails(code, find_manifest(io, dir()).await, is_locked)?;
-    fails(code, renew_identity(io, dir()).await, is_locked)?;
+    require_repairs_fail(io, dir(), 0, code, is_locked).await?;
+    ensure_err(code, find_manifest(io, dir()).await, is_locked)?;
+    ensure_err(code, renew_identity(io, dir()).await, is_locked)?;
     // Startup must wait briefly for the directory lock, in case its holder is about to exit.
     let close_soon = async {
         io.sleep(std::time::Duration::from_millis(500)).await;
         database.close().await;
     };
     let (next, ()) = futures_util::future::join(open(bench, sizes), close_soon).await;
-    succeeds("refusal/lock-not-awaited", next)?.close().await;
+    ensure_ok("refusal/lock-not-awaited", next)?.close().await;
     Ok(())
 }
 
-async fn wrong_arguments(bench: &Bench, original: &Directory, sizes: Sizes) -> Checked {
+async fn test_wrong_arguments(
+    bench: &TestBench,
+    original: &Directory,
+    sizes: ManifestSizes,
+) -> CheckResult {
     let (io, code, expected) = (&bench.io, "refusal/bucket", (sizes.buckets, sizes.buckets - 1));
     let options = VerifyOptions { bucket_id: Some(sizes.buckets), ..VerifyOptions::default() };
-    fails(
+    ensure_err(
         code,
         verify(io, dir(), options, &mut |_| {}).await,
         |error| matches!(error, VerifyError::NoSuchBucket { bucket_id, last } if (*bucket_id, *last) == expected),
     )?;
     let is_missing = |error: &RepairError| matches!(error, RepairError::NoSuchBucket { bucket_id, last } if (*bucket_id, *last) == expected);
-    all_repairs_fail(io, dir(), sizes.buckets, code, is_missing).await?;
+    require_repairs_fail(io, dir(), sizes.buckets, code, is_missing).await?;
 
     let (code, empty) = ("refusal/no-database", Path::new("/empty"));
     bench.host.make_dir(empty);
     let verified = verify(io, empty, VerifyOptions::default(), &mut |_| {}).await;
-    fails(code, verified, |it| matches!(it, VerifyError::NoDatabase { .. }))?;
+    ensure_err(code, verified, |it| matches!(it, VerifyError::NoDatabase { .. }))?;
     let is_empty = |it: &RepairError| matches!(it, RepairError::NoDatabase { .. });
-    all_repairs_fail(io, empty, 0, code, is_empty).await?;
-    fails(code, find_manifest(io, empty).await, is_empty)?;
-    same(code, io.disk().list(empty).await, Ok(Vec::new()))?;
+    require_repairs_fail(io, empty, 0, code, is_empty).await?;
+    ensure_err(code, find_manifest(io, empty).await, is_empty)?;
+    ensure_eq(code, io.disk().list(empty).await, Ok(Vec::new()))?;
 
     let found = find_manifest(io, dir()).await;
-    fails("refusal/intact", found, |it| matches!(it, RepairError::ManifestSound))?;
-    same("refusal/intact", finish_repair(io, dir(), 0).await.ok(), Some(false))?;
+    ensure_err("refusal/intact", found, |it| matches!(it, RepairError::ManifestSound))?;
+    ensure_eq("refusal/intact", finish_repair(io, dir(), 0).await.ok(), Some(false))?;
     bench.require_unchanged("refusal/changed", original)
 }
 
 /// Edits one manifest field, and checks that the database opens only if the manifest is valid and this release supports
 /// its format and features.
-async fn other_manifest(bench: &mut Bench, original: &Directory, sizes: Sizes) -> Checked {
+async fn test_edited_manifest(
+    bench: &mut TestBench,
+    original: &Directory,
+    sizes: ManifestSizes,
+) -> CheckResult {
     let cases = [
         ("format", Some("2.0"), Some("needs format 2.0")),
         ("format", Some("1.7"), None),
@@ -130,7 +145,7 @@ async fn other_manifest(bench: &mut Bench, original: &Directory, sizes: Sizes) -
         ("created_ms", Some("soon"), Some("value 'soon' of created_ms")),
         ("bucket_count", Some("0"), Some("invalid sizes")),
     ];
-    let Some((key, value, refusal)) = bench.draw.pick(&cases).copied() else { return Ok(()) };
+    let Some((key, value, refusal)) = bench.rng.pick(&cases).copied() else { return Ok(()) };
     bench.actions.push(format!("set {key} in the manifest to {value:?}"));
     let mut values = decode(original.bytes("manifest")).unwrap_or_default();
     values.remove(key);
@@ -140,22 +155,26 @@ async fn other_manifest(bench: &mut Bench, original: &Directory, sizes: Sizes) -
     bench.load(&copy);
     let opened = open(bench, sizes).await;
     let Some(text) = refusal else {
-        succeeds("refusal/manifest", opened)?.close().await;
+        ensure_ok("refusal/manifest", opened)?.close().await;
         return Ok(());
     };
-    fails("refusal/manifest", opened, |error| error.to_string().contains(text))?;
+    ensure_err("refusal/manifest", opened, |error| error.to_string().contains(text))?;
     if matches!(key, "format" | "requires") {
         let found = find_manifest(&bench.io, dir()).await;
-        fails("refusal/manifest", found, |error| error.to_string().contains(text))?;
+        ensure_err("refusal/manifest", found, |error| error.to_string().contains(text))?;
     }
     bench.require_unchanged("refusal/changed", &copy)
 }
 
 /// Checks that opening does not create a new database in a backup, in an unfinished restore, or in a directory whose
 /// data has disappeared.
-async fn not_a_database(bench: &mut Bench, original: &Directory, sizes: Sizes) -> Checked {
+async fn test_not_a_database(
+    bench: &mut TestBench,
+    original: &Directory,
+    sizes: ManifestSizes,
+) -> CheckResult {
     let mut copy = original.clone();
-    let is_expected: fn(&OpenError) -> bool = match bench.draw.below(3) {
+    let is_expected: fn(&OpenError) -> bool = match bench.rng.below(3) {
         0 if (0..sizes.buckets).any(|bucket| recorded_end(original, bucket).is_some()) => {
             copy.remove(|name| name != "ends");
             |it| matches!(it, OpenError::Emptied { .. })
@@ -172,36 +191,40 @@ async fn not_a_database(bench: &mut Bench, original: &Directory, sizes: Sizes) -
         }
     };
     bench.load(&copy);
-    fails("refusal/not-a-database", open(bench, sizes).await, is_expected)?;
+    ensure_err("refusal/not-a-database", open(bench, sizes).await, is_expected)?;
     bench.require_unchanged("refusal/changed", &copy)
 }
 
 /// Checks that a corrupt `replacing` marker makes both finishing the repair and opening the database fail.
-async fn corrupt_marker(bench: &mut Bench, original: &Directory, sizes: Sizes) -> Checked {
+async fn test_corrupt_marker(
+    bench: &mut TestBench,
+    original: &Directory,
+    sizes: ManifestSizes,
+) -> CheckResult {
     let (mut copy, mut marker, code) = (original.clone(), vec![0; 32], "refusal/marker");
-    bench.draw.fill(&mut marker);
+    bench.rng.fill(&mut marker);
     copy.files.insert(bucket_file(0, "replacing"), marker.into());
     bench.load(&copy);
     let finished = finish_repair(&bench.io, dir(), 0).await;
-    fails(code, finished, |it| matches!(it, RepairError::Interrupted { .. }))?;
+    ensure_err(code, finished, |it| matches!(it, RepairError::Interrupted { .. }))?;
     bench.require_unchanged("refusal/changed", &copy)?;
     let opened = open(bench, sizes).await;
-    fails(code, opened, |it| matches!(it, OpenError::Repairing { bucket_id: 0, .. }))
+    ensure_err(code, opened, |it| matches!(it, OpenError::Repairing { bucket_id: 0, .. }))
 }
 
 /// Checks that a new database can be created under missing parent directories or next to entries such as `lost+found`,
 /// and that it survives a power loss.
-async fn new_directory(bench: &mut Bench, sizes: Sizes) -> Checked {
+async fn test_new_directory(bench: &mut TestBench, sizes: ManifestSizes) -> CheckResult {
     let path = Path::new("/mnt/new/data");
-    if bench.draw.chance(1, 2) {
-        let name = bench.draw.pick(&["lost+found", ".snapshot", "@eaDir"]).copied();
+    if bench.rng.chance(1, 2) {
+        let name = bench.rng.pick(&["lost+found", ".snapshot", "@eaDir"]).copied();
         let foreign = path.join("buckets").join(name.unwrap_or_default());
         bench.host.put_file(foreign.join("0000000001.seg"), b"not ours");
     }
     let mut identities = Vec::new();
     for _ in 0..2 {
         let opened = Database::open_with(bench.io.clone(), path, database::options(sizes)).await;
-        let database = succeeds("open/new", opened)?;
+        let database = ensure_ok("open/new", opened)?;
         identities.push(database.identity());
         bench.power_cycle();
     }

@@ -13,14 +13,14 @@ use sierradb::repair::{
 use sierradb::{Database, OpenError, Problem, VerifyOptions};
 use sierradb_io::Io;
 
-use super::bench::{Bench, DIR, dir};
-use super::case::{Case, Fate};
-use super::check::{ensure, fails, same, succeeds, violation};
-use super::directory::{Directory, bucket_file, segment_file, span, used_len, wide};
-use super::formats::{Frame, Log, Sizes};
+use super::check::{ensure, ensure_eq, ensure_err, ensure_ok, violation};
+use super::corruption_case::{CorruptionCase, FrameOutcome};
+use super::directory::{Directory, bucket_file, clamped_slice, segment_file, to_u64, used_len};
+use super::formats::{Frame, Log, ManifestSizes};
+use super::test_bench::{DIR, TestBench, dir};
 use super::{database, verify};
-use crate::history::Seen;
-use crate::violation::Checked;
+use crate::history::SeenEvent;
+use crate::violation::CheckResult;
 
 /// The maximum number of times that `repair` is run on a bucket. Several may be needed, because one repair can uncover
 /// corruption that an index file or a checkpoint was hiding.
@@ -30,7 +30,7 @@ const MAX_REPAIRS: usize = 12;
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     bucket: u16,
-    sizes: Sizes,
+    sizes: ManifestSizes,
     cuts_tail: bool,
     /// The index of the last frame that `--accept-tail-loss` has kept.
     cut: Option<u64>,
@@ -42,7 +42,7 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    pub(super) fn new(bucket: u16, sizes: Sizes, cuts_tail: bool) -> Self {
+    pub(super) fn new(bucket: u16, sizes: ManifestSizes, cuts_tail: bool) -> Self {
         Self { bucket, sizes, cuts_tail, ..Self::default() }
     }
 
@@ -99,22 +99,28 @@ impl Operator {
 
 /// Repairs the corrupted directory loaded on `bench`, and returns the result. Sometimes reloads the corrupted directory
 /// and repeats the repair, interrupting it with a power loss or disk error.
-pub(super) async fn drill(bench: &mut Bench, case: Case<'_>) -> Checked<Directory> {
-    let (bucket, sizes) = (case.log.bucket, Sizes::of(case.original));
-    let cuts_tail = bench.draw.chance(1, 3);
+pub(super) async fn test_repair(
+    bench: &mut TestBench,
+    case: CorruptionCase<'_>,
+) -> CheckResult<Directory> {
+    let (bucket, sizes) = (case.log.bucket, ManifestSizes::read(case.original));
+    let cuts_tail = bench.rng.chance(1, 3);
     bench.actions.push(format!("repair of bucket {bucket}, cutting the tail: {cuts_tail}"));
     let mut operator = Operator::new(bucket, sizes, cuts_tail);
-    let before = bench.host.completions();
+    let before = bench.host.disk_op_count();
     finish(bench, &mut operator).await?;
-    let operations = bench.host.completions() - before;
+    let operations = bench.host.disk_op_count() - before;
     let has_repaired = operator.cut.is_some() || !operator.holes.is_empty();
-    if has_repaired && bench.draw.chance(1, 2) {
+    if has_repaired && bench.rng.chance(1, 2) {
         check_files(bench, case, &operator)?;
         // Subtract the disk operations of the final pass, which only confirms that nothing is left to repair, so that
         // the interruption is scheduled during actual repair work.
-        let last_run = bench.host.completions();
-        succeeds("repair/failed", Operator::new(bucket, sizes, cuts_tail).repair(&bench.io).await)?;
-        let operations = operations.saturating_sub(bench.host.completions() - last_run);
+        let last_run = bench.host.disk_op_count();
+        ensure_ok(
+            "repair/failed",
+            Operator::new(bucket, sizes, cuts_tail).repair(&bench.io).await,
+        )?;
+        let operations = operations.saturating_sub(bench.host.disk_op_count() - last_run);
         bench.load(case.copy);
         operator = Operator { is_interrupted: true, ..Operator::new(bucket, sizes, cuts_tail) };
         interrupt(bench, &mut operator, operations).await?;
@@ -123,20 +129,20 @@ pub(super) async fn drill(bench: &mut Bench, case: Case<'_>) -> Checked<Director
     let logs = Log::read_all(&repaired);
     verify::check_result(bench, "repair/still-corrupt", &logs).await?;
     database::read_back(bench, sizes, &logs).await?;
-    verify::check_settled(bench, &case.copy.differences(case.original)).await?;
+    verify::check_after_reopen(bench, &case.copy.differences(case.original)).await?;
     bench.count(if operator.cut.is_some() { "offline-cuts" } else { "offline-repairs" });
     Ok(repaired)
 }
 
 /// Runs the repair to completion without injected faults, then simulates a power loss to expose unsynced changes.
-pub(super) async fn finish(bench: &mut Bench, operator: &mut Operator) -> Checked {
-    let is_done = succeeds("repair/failed", operator.repair(&bench.io).await)?;
+pub(super) async fn finish(bench: &mut TestBench, operator: &mut Operator) -> CheckResult {
+    let is_done = ensure_ok("repair/failed", operator.repair(&bench.io).await)?;
     ensure!(is_done, "repair/endless", "the bucket is corrupt after {MAX_REPAIRS} repairs");
     bench.power_cycle();
     Ok(())
 }
 
-async fn interrupt(bench: &mut Bench, operator: &mut Operator, operations: u64) -> Checked {
+async fn interrupt(bench: &mut TestBench, operator: &mut Operator, operations: u64) -> CheckResult {
     bench.arm_interruption(operations);
     let outcome = bench.host.until_crash(operator.repair(&bench.io)).await;
     bench.power_cycle();
@@ -148,34 +154,40 @@ async fn interrupt(bench: &mut Bench, operator: &mut Operator, operations: u64) 
     let marker = format!("{DIR}/{}", bucket_file(operator.bucket, "replacing"));
     if bench.host.read_current(marker, 0, &mut []).is_some() {
         let opened = database::open(bench, operator.sizes).await;
-        fails("repair/half-done-opens", opened, |it| matches!(it, OpenError::Repairing { .. }))?;
+        ensure_err("repair/half-done-opens", opened, |it| {
+            matches!(it, OpenError::Repairing { .. })
+        })?;
         operator.has_started_server = true;
         let finished = finish_repair(&bench.io, dir(), operator.bucket).await;
-        same("repair/not-resumed", succeeds("repair/resume", finished)?, true)?;
+        ensure_eq("repair/not-resumed", ensure_ok("repair/resume", finished)?, true)?;
         bench.count("offline-resumed");
     }
     finish(bench, operator).await
 }
 
 /// Compares the files of the repaired directory with the model, and returns them.
-fn check_files(bench: &Bench, case: Case<'_>, operator: &Operator) -> Checked<Directory> {
+fn check_files(
+    bench: &TestBench,
+    case: CorruptionCase<'_>,
+    operator: &Operator,
+) -> CheckResult<Directory> {
     let (repaired, prefix) = (bench.snapshot(), bucket_file(operator.bucket, ""));
     if !operator.has_started_server {
         let is_foreign = |name: &&str| !name.starts_with(&prefix) && !name.starts_with("ends");
         let changed = repaired.differences(case.copy).into_iter().find(is_foreign);
-        same("repair/other-file-changed", changed, None)?;
+        ensure_eq("repair/other-file-changed", changed, None)?;
     }
     // After one repair, only the state file still proves which frames were durable. Without that proof, a second repair
     // may mistake corruption for a torn write.
     let is_one_run = operator.cut.is_none() && !operator.is_interrupted;
-    let is_proven = case.is_recorded() || (is_one_run && case.is_proven());
+    let is_proven = case.is_marked_durable() || (is_one_run && case.is_provably_durable());
     let log = Log::read(&repaired, operator.bucket);
     let placeholders = check_events(case, operator, is_proven, &log)?;
     if !operator.is_interrupted {
-        check_announced(operator, &placeholders)?;
+        check_placeholder_count(operator, &placeholders)?;
     }
     if is_proven {
-        check_saved(case, operator, &repaired)?;
+        check_quarantined(case, operator, &repaired)?;
     }
     Ok(repaired)
 }
@@ -183,25 +195,25 @@ fn check_files(bench: &Bench, case: Case<'_>, operator: &Operator) -> Checked<Di
 /// Checks that each event of the repaired log is either the original or a valid placeholder at the same position.
 /// Returns the new placeholders.
 fn check_events<'a>(
-    case: Case<'_>,
+    case: CorruptionCase<'_>,
     operator: &Operator,
     is_proven: bool,
     log: &'a Log,
-) -> Checked<Vec<&'a Seen>> {
+) -> CheckResult<Vec<&'a SeenEvent>> {
     let cut = operator.cut.unwrap_or(u64::MAX);
-    let fates = case.fates().filter(|_| operator.cut.is_none());
-    let first_affected = case.affected().next().map_or(u64::MAX, |frame| frame.index);
-    let mut found: BTreeMap<(u16, u64), &Seen> =
+    let fates = case.frame_outcomes().filter(|_| operator.cut.is_none());
+    let first_affected = case.affected_frames().next().map_or(u64::MAX, |frame| frame.index);
+    let mut found: BTreeMap<(u16, u64), &SeenEvent> =
         log.events().map(|it| ((it.partition, it.sequence), it)).collect();
     let (mut placeholders, mut lost) = (Vec::new(), BTreeSet::new());
     for (nth, frame) in case.log.frames.iter().enumerate().take_while(|(_, it)| it.index <= cut) {
         if frame.index < first_affected {
-            same("repair/earlier-frame-changed", log.frames.get(nth), Some(frame))?;
+            ensure_eq("repair/earlier-frame-changed", log.frames.get(nth), Some(frame))?;
         }
         let fate = fates.as_ref().and_then(|fates| fates.get(nth).copied());
-        let is_kept = fate == Some(Fate::Kept) || (is_proven && case.is_intact(frame));
+        let is_kept = fate == Some(FrameOutcome::Kept) || (is_proven && case.is_intact(frame));
         let is_counted =
-            fate.is_some_and(|it| it == Fate::Identified || case.knows_all_sequences());
+            fate.is_some_and(|it| it == FrameOutcome::Identified || case.knows_all_sequences());
         for event in &frame.events {
             let now = found.remove(&(event.partition, event.sequence));
             if now == Some(event) {
@@ -219,10 +231,10 @@ fn check_events<'a>(
             placeholders.extend(now);
         }
     }
-    same("repair/extra-event", found.first_key_value(), None)?;
+    ensure_eq("repair/extra-event", found.first_key_value(), None)?;
     let is_checkpointed = fates.is_some()
-        && case.is_covered()
-        && case.affected().all(|frame| frame.segment == case.log.last_segment());
+        && case.is_checkpointed()
+        && case.affected_frames().all(|frame| frame.segment == case.log.last_segment());
     for it in &placeholders {
         let is_empty =
             it.name == LOST_EVENT_NAME && it.payload.is_empty() && it.metadata.is_empty();
@@ -239,27 +251,32 @@ fn check_events<'a>(
 
 /// Checks that the number of placeholder events written equals the number of lost events announced in the repair
 /// previews.
-fn check_announced(operator: &Operator, placeholders: &[&Seen]) -> Checked {
+fn check_placeholder_count(operator: &Operator, placeholders: &[&SeenEvent]) -> CheckResult {
     let (mut announced, mut written) = (BTreeMap::new(), BTreeMap::new());
     for lost in operator.holes.iter().flat_map(|loss| &loss.partitions) {
         *announced.entry(lost.partition_id).or_insert(0) += lost.events;
     }
     placeholders.iter().for_each(|it| *written.entry(it.partition).or_insert(0) += 1);
-    same("repair/announced", written, announced)?;
+    ensure_eq("repair/announced", written, announced)?;
     let unknown =
         placeholders.iter().filter(|it| it.stream.starts_with(LOST_STREAM_PREFIX.as_bytes()));
     let announced = operator.holes.iter().map(|loss| loss.unknown_streams).sum();
-    same("repair/announced-streams", wide(unknown.count()), announced)
+    ensure_eq("repair/announced-streams", to_u64(unknown.count()), announced)
 }
 
 /// Checks that `damaged/` contains the remaining bytes of every corrupt or truncated frame.
-fn check_saved(case: Case<'_>, operator: &Operator, repaired: &Directory) -> Checked {
+fn check_quarantined(
+    case: CorruptionCase<'_>,
+    operator: &Operator,
+    repaired: &Directory,
+) -> CheckResult {
     let cut = operator.cut.unwrap_or(u64::MAX);
     let is_removed = |frame: &&Frame| frame.index > cut || !case.is_intact(frame);
     for frame in case.log.frames.iter().filter(is_removed) {
-        let remains = span(case.file(frame.segment), frame.offset, frame.len);
-        let remains = span(remains, 0, used_len(remains));
-        if remains.is_empty() || case.copy.unreadable.contains_key(&case.name(frame.segment, "seg"))
+        let remains = clamped_slice(case.file(frame.segment), frame.offset, frame.len);
+        let remains = clamped_slice(remains, 0, used_len(remains));
+        if remains.is_empty()
+            || case.copy.unreadable.contains_key(&case.file_name(frame.segment, "seg"))
         {
             continue;
         }
@@ -268,7 +285,8 @@ fn check_saved(case: Case<'_>, operator: &Operator, repaired: &Directory) -> Che
             let Some(rest) = name.strip_prefix(&prefix) else { return false };
             let start = rest.strip_prefix('-').and_then(|it| it.split('.').next()?.parse().ok());
             let offset = frame.offset.checked_sub(start.unwrap_or(0));
-            offset.is_some_and(|offset| span(bytes, offset, frame.len).starts_with(remains))
+            offset
+                .is_some_and(|offset| clamped_slice(bytes, offset, frame.len).starts_with(remains))
         });
         ensure!(is_saved, "repair/not-saved", "frame {} is not in damaged/", frame.index);
     }

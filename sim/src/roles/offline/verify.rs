@@ -8,35 +8,36 @@ use sierradb::{
 };
 use uuid::Uuid;
 
-use super::bench::{Bench, dir};
-use super::case::Case;
-use super::check::{ensure, same, same_items, succeeds};
-use super::directory::{Directory, PAGE, wide};
-use super::findings::{Item, Prediction, item};
+use super::check::{ensure, ensure_eq, ensure_items_eq, ensure_ok};
+use super::corruption_case::CorruptionCase;
+use super::directory::{Directory, PAGE, to_u64};
+use super::findings::{ExpectedReport, FindingKey, finding_key};
 use super::formats::{Frame, Log};
-use crate::violation::Checked;
+use super::test_bench::{TestBench, dir};
+use crate::violation::CheckResult;
 
 /// Runs `verify`, and checks that the report is consistent in itself.
-pub(super) async fn run(bench: &Bench, options: VerifyOptions) -> Checked<VerifyReport> {
+pub(super) async fn run(bench: &TestBench, options: VerifyOptions) -> CheckResult<VerifyReport> {
     let mut told = BTreeSet::new();
     let mut on_progress = |at: sierradb::VerifyProgress| {
         told.insert(at.bucket_id);
     };
     let report =
-        succeeds("verify/failed", verify(&bench.io, dir(), options, &mut on_progress).await)?;
+        ensure_ok("verify/failed", verify(&bench.io, dir(), options, &mut on_progress).await)?;
     for finding in &report.findings {
-        let soundness = if item(finding).1 { Soundness::Damaged } else { Soundness::Repairable };
+        let soundness =
+            if finding_key(finding).1 { Soundness::Damaged } else { Soundness::Repairable };
         ensure!(finding.soundness == soundness, "verify/soundness", "{finding:?}");
         let place = format!("bucket {}", finding.bucket_id);
         ensure!(finding.to_string().starts_with(&place), "verify/text", "{finding}");
     }
     if report.unlisted_findings == 0 {
         let worst = report.findings.iter().map(|it| it.soundness).max();
-        same("verify/soundness", report.soundness, worst.unwrap_or(Soundness::Sound))?;
+        ensure_eq("verify/soundness", report.soundness, worst.unwrap_or(Soundness::Sound))?;
     }
     if options.depth == VerifyDepth::Full {
         let read = report.buckets.iter().filter(|it| it.frames > 0).map(|it| it.bucket_id);
-        same("verify/progress", told, read.collect())?;
+        ensure_eq("verify/progress", told, read.collect())?;
     }
     ensure!(report.partitions.is_sorted_by_key(|it| it.partition_id), "verify/order", "{report:?}");
     Ok(report)
@@ -45,21 +46,24 @@ pub(super) async fn run(bench: &Bench, options: VerifyOptions) -> Checked<Verify
 /// Runs `verify` with random options on `copy`, a corrupted copy of `original` that must already be loaded. Checks that
 /// the report matches the model's prediction.
 pub(super) async fn check(
-    bench: &mut Bench,
+    bench: &mut TestBench,
     original: &Directory,
     copy: &Directory,
     logs: &[Log],
     bucket: u16,
-) -> Checked {
-    let depth = if bench.draw.chance(1, 3) { VerifyDepth::Quick } else { VerifyDepth::Full };
-    let bucket_id = bench.draw.chance(1, 3).then_some(bucket);
+) -> CheckResult {
+    let depth = if bench.rng.chance(1, 3) { VerifyDepth::Quick } else { VerifyDepth::Full };
+    let bucket_id = bench.rng.chance(1, 3).then_some(bucket);
     let options = VerifyOptions { bucket_id, depth };
     bench.actions.push(format!("{options:?}"));
     let report = run(bench, options).await?;
     let checked = || logs.iter().filter(|log| bucket_id.is_none_or(|it| it == log.bucket));
     let listed: Vec<u16> = report.buckets.iter().map(|it| it.bucket_id).collect();
-    same("verify/buckets", listed, checked().map(|log| log.bucket).collect())?;
-    for case in checked().map(|log| Case::new(original, copy, log)).filter(Case::is_proven) {
+    ensure_eq("verify/buckets", listed, checked().map(|log| log.bucket).collect())?;
+    for case in checked()
+        .map(|log| CorruptionCase::new(original, copy, log))
+        .filter(CorruptionCase::is_provably_durable)
+    {
         check_bucket(&report, case, depth, logs.len())?;
         bench.count("offline-verified");
     }
@@ -68,20 +72,22 @@ pub(super) async fn check(
 
 fn check_bucket(
     report: &VerifyReport,
-    case: Case<'_>,
+    case: CorruptionCase<'_>,
     depth: VerifyDepth,
     buckets: usize,
-) -> Checked {
-    let (predicted, bucket) = (Prediction::of(case, depth), case.log.bucket);
+) -> CheckResult {
+    let (predicted, bucket) = (ExpectedReport::predict(case, depth), case.log.bucket);
     // A quick `verify` reads events from the index files, so it reports neither frame offsets nor version gaps.
-    let comparable = |(segment, offset, text): Item| match depth {
+    let comparable = |(segment, offset, text): FindingKey| match depth {
         VerifyDepth::Quick if text.starts_with("version") => None,
         VerifyDepth::Quick if text.starts_with("sequence") => Some((segment, None, text)),
         VerifyDepth::Quick | VerifyDepth::Full => Some((segment, offset, text)),
     };
     let findings = report.findings.iter().filter(|it| it.bucket_id == bucket);
-    let found: BTreeSet<Item> = findings.map(|it| item(it).0).filter_map(comparable).collect();
-    let required: BTreeSet<Item> = predicted.required.into_iter().filter_map(comparable).collect();
+    let found: BTreeSet<FindingKey> =
+        findings.map(|it| finding_key(it).0).filter_map(comparable).collect();
+    let required: BTreeSet<FindingKey> =
+        predicted.required.into_iter().filter_map(comparable).collect();
     if report.unlisted_findings == 0 {
         let missed: Vec<_> = required.difference(&found).collect();
         ensure!(missed.is_empty(), "verify/missed", "{missed:?} is not among {found:?}");
@@ -90,24 +96,28 @@ fn check_bucket(
     // A quick `verify` does not read sealed segments, so it misses their corrupt frames.
     let is_hidden = depth == VerifyDepth::Quick
         && predicted.report.ending == LogEnding::Holed
-        && case.affected().all(|frame| case.is_sealed(frame.segment));
+        && case.affected_frames().all(|frame| case.is_sealed(frame.segment));
     let is_torn = required.iter().any(|(_, _, text)| text.starts_with("torn"));
     let ending = match (is_hidden, is_torn) {
         (true, true) => LogEnding::Torn,
         (true, false) => LogEnding::Clean,
         (false, _) => predicted.report.ending,
     };
-    same("verify/ending", counts.map(|it| it.ending), Some(ending))?;
+    ensure_eq("verify/ending", counts.map(|it| it.ending), Some(ending))?;
     if predicted.is_partial {
         return Ok(());
     }
     let extra = found.iter().find(|it| !required.contains(it) && !predicted.optional.contains(it));
     ensure!(extra.is_none(), "verify/false-alarm", "{extra:?} is not among {required:?}");
-    same("verify/counts", counts, Some(&sierradb::BucketReport { ending, ..predicted.report }))?;
+    ensure_eq(
+        "verify/counts",
+        counts,
+        Some(&sierradb::BucketReport { ending, ..predicted.report }),
+    )?;
     let partitions = report.partitions.iter();
     let partitions =
         partitions.filter(|it| usize::from(it.partition_id) % buckets == usize::from(bucket));
-    same(
+    ensure_eq(
         "verify/partitions",
         partitions.collect::<Vec<_>>(),
         predicted.partitions.values().collect(),
@@ -115,27 +125,27 @@ fn check_bucket(
 }
 
 /// Runs `verify` on a directory that a tool has produced. It must report no corruption, and counts that match `logs`.
-pub(super) async fn check_result(bench: &Bench, code: &str, logs: &[Log]) -> Checked {
+pub(super) async fn check_result(bench: &TestBench, code: &str, logs: &[Log]) -> CheckResult {
     let report = run(bench, VerifyOptions::default()).await?;
     ensure!(report.soundness != Soundness::Damaged, code, "{:?}", report.findings);
     logs.iter().try_for_each(|log| check_counts(&report, log))
 }
 
 /// Checks that the report's frame, event and byte counts for a bucket match `log`, which the simulator parsed itself.
-pub(super) fn check_counts(report: &VerifyReport, log: &Log) -> Checked {
+pub(super) fn check_counts(report: &VerifyReport, log: &Log) -> CheckResult {
     let found = report.buckets.iter().find(|it| it.bucket_id == log.bucket);
     let found = found.map(|it| (it.frames, it.events, it.frame_bytes, it.last_index));
-    let (frames, bytes) = (wide(log.frames.len()), log.frames.iter().map(|it| it.len).sum());
-    same(
+    let (frames, bytes) = (to_u64(log.frames.len()), log.frames.iter().map(|it| it.len).sum());
+    ensure_eq(
         "verify/counts",
         found,
-        Some((frames, wide(log.visible_events().count()), bytes, log.last_index())),
+        Some((frames, to_u64(log.visible_events().count()), bytes, log.last_index())),
     )
 }
 
 /// Checks that `verify` finds nothing once the database has been opened and closed. Corrupted index and state files are
 /// exempt, because they are rebuilt only when used or written.
-pub(super) async fn check_settled(bench: &Bench, corrupt_files: &[&str]) -> Checked {
+pub(super) async fn check_after_reopen(bench: &TestBench, corrupt_files: &[&str]) -> CheckResult {
     let report = run(bench, VerifyOptions::default()).await?;
     let was_corrupt = |suffix| corrupt_files.iter().any(|name| name.ends_with(suffix));
     let left = report.findings.iter().find(|finding| match finding.problem {
@@ -145,12 +155,12 @@ pub(super) async fn check_settled(bench: &Bench, corrupt_files: &[&str]) -> Chec
         Problem::Garbage { .. } => !was_corrupt(".idx"),
         _ => true,
     });
-    same("verify/after-startup", left, None)
+    ensure_eq("verify/after-startup", left, None)
 }
 
 /// Runs `dump` on a segment and normalises its items: error causes are cleared, and redacted events get a payload
 /// length of 0.
-pub(super) async fn dump(bench: &Bench, name: &str) -> Checked<Vec<DumpItem>> {
+pub(super) async fn dump(bench: &TestBench, name: &str) -> CheckResult<Vec<DumpItem>> {
     let mut items = Vec::new();
     let mut add = |item| match (item, items.last_mut()) {
         (DumpItem::Compacted { .. }, Some(DumpItem::Header { .. })) => {}
@@ -158,7 +168,7 @@ pub(super) async fn dump(bench: &Bench, name: &str) -> Checked<Vec<DumpItem>> {
         (item, _) => items.push(item),
     };
     let dumped = dump_segment(&bench.io, &dir().join(name), &mut add).await;
-    succeeds("dump/failed", dumped)?;
+    ensure_ok("dump/failed", dumped)?;
     for it in &mut items {
         let line = it.to_string();
         ensure!(!line.contains('\n'), "dump/text", "{line:?} is more than one line");
@@ -170,17 +180,21 @@ pub(super) async fn dump(bench: &Bench, name: &str) -> Checked<Vec<DumpItem>> {
 }
 
 /// Dumps a segment, and checks that the output lists exactly the intact frames and their events.
-pub(super) async fn check_dump(bench: &Bench, case: Case<'_>, segment: u64) -> Checked {
-    let name = case.name(segment, "seg");
-    if !case.copy.has(&name) || case.copy.unreadable.get(&name) == Some(&0) {
+pub(super) async fn check_dump(
+    bench: &TestBench,
+    case: CorruptionCase<'_>,
+    segment: u64,
+) -> CheckResult {
+    let name = case.file_name(segment, "seg");
+    if !case.copy.has_file(&name) || case.copy.unreadable.get(&name) == Some(&0) {
         let dumped = dump_segment(&bench.io, &dir().join(name), &mut |_| {}).await;
         ensure!(dumped.is_err(), "dump/unreadable", "the dump of segment {segment} succeeded");
         return Ok(());
     }
-    same_items("dump/items", &dump(bench, &name).await?, &expected_dump(case, segment))
+    ensure_items_eq("dump/items", &dump(bench, &name).await?, &expected_dump(case, segment))
 }
 
-fn expected_dump(case: Case<'_>, segment: u64) -> Vec<DumpItem> {
+fn expected_dump(case: CorruptionCase<'_>, segment: u64) -> Vec<DumpItem> {
     let bad = |offset| DumpItem::Bad { offset, cause: String::new() };
     if !case.has_header(segment) {
         return vec![bad(0)];
@@ -198,11 +212,11 @@ fn expected_dump(case: Case<'_>, segment: u64) -> Vec<DumpItem> {
         items.extend(read.iter().flat_map(frame_items));
         offset = read.last().map_or(offset, Frame::end);
         if case.is_zero_from(segment, offset) {
-            items.push(DumpItem::End { offset, file_len: wide(case.file(segment).len()) });
+            items.push(DumpItem::End { offset, file_len: to_u64(case.file(segment).len()) });
             return items;
         }
         items.push(bad(offset));
-        let Some(run) = case.last_run(rest) else { return items };
+        let Some(run) = case.last_intact_frames(rest) else { return items };
         left = run;
     }
 }

@@ -6,9 +6,9 @@ use futures_util::future::{try_join, try_join_all};
 use sierradb_io::Prng;
 use sierradb_protocol::Value;
 
-use crate::roles::{Seat, reply};
-use crate::violation::{Checked, require};
-use crate::workload::stage::{now_ms, sleep_ms};
+use crate::roles::{ActorEnv, reply};
+use crate::violation::{CheckResult, require};
+use crate::workload::context::{now_ms, sleep_ms};
 
 /// The promised second, with a margin for the drift of clocks.
 const LAG_MS: u64 = 1_200;
@@ -16,56 +16,56 @@ const LAG_MS: u64 = 1_200;
 const PAUSE_MS: u64 = 200;
 
 /// The number of events that clients had seen in each partition, at several times.
-type Floors = RefCell<Vec<(u64, Vec<u64>)>>;
+type ObservedEnds = RefCell<Vec<(u64, Vec<u64>)>>;
 
 /// Reads through each of the first nodes until the faults end.
-pub(super) async fn check(seat: &Seat) -> Checked {
-    let floors = Floors::default();
+pub(super) async fn check(env: &ActorEnv) -> CheckResult {
+    let floors = ObservedEnds::default();
     let record = async {
-        while !seat.stage.is_quiet() {
-            floors.borrow_mut().push((now_ms(), seat.floors()));
+        while !env.ctx.faults_ended() {
+            floors.borrow_mut().push((now_ms(), env.observed_ends()));
             sleep_ms(PAUSE_MS).await;
         }
         Ok(())
     };
     let on_node = async |node: u64| {
-        let mut draw = Prng::new(seat.spec().seed ^ 0x6c6f_6361 ^ node);
-        while !seat.stage.is_quiet() {
+        let mut rng = Prng::new(env.spec().seed ^ 0x6c6f_6361 ^ node);
+        while !env.ctx.faults_ended() {
             sleep_ms(PAUSE_MS).await;
-            read_until_disconnected(seat, seat.fleet().member(node), &floors, &mut draw).await?;
+            read_until_disconnected(env, env.fleet().member(node), &floors, &mut rng).await?;
         }
         Ok(())
     };
-    let nodes = 0..u64::from(seat.spec().settings.nodes);
+    let nodes = 0..u64::from(env.spec().settings.nodes);
     try_join(record, try_join_all(nodes.map(&on_node))).await.map(drop)
 }
 
 async fn read_until_disconnected(
-    seat: &Seat,
+    env: &ActorEnv,
     machine: usize,
-    floors: &Floors,
-    draw: &mut Prng,
-) -> Checked {
-    let Some(mut link) = seat.connect(machine).await else { return Ok(()) };
+    floors: &ObservedEnds,
+    rng: &mut Prng,
+) -> CheckResult {
+    let Some(mut link) = env.connect(machine).await else { return Ok(()) };
     // A restore discards events, but it also ends all connections.
-    let (world, connected_ms) = (&seat.stage.world, now_ms());
+    let (world, connected_ms) = (&env.ctx.world, now_ms());
     let mut seen = vec![0; world.partitions.into()];
-    while !seat.stage.is_quiet() {
-        let is_local = draw.chance(7, 8);
+    while !env.ctx.faults_ended() {
+        let is_local = rng.chance(7, 8);
         let mode = if is_local { "READONLY" } else { "READWRITE" };
-        if link.ask_line(mode).await != Some(reply::ok()) {
+        if link.request_line(mode).await != Some(reply::ok()) {
             break;
         }
-        let partition = world.places.home_at(u32::try_from(draw.below(8)).unwrap_or(0)).partition;
+        let partition = world.keyspace.key_at(u32::try_from(rng.below(8)).unwrap_or(0)).partition;
         let of_partition = |all: &[u64]| all.get(usize::from(partition)).copied().unwrap_or(0);
         let is_due = |at_ms: u64| at_ms >= connected_ms && at_ms + LAG_MS <= now_ms();
         let floor = match is_local {
             true => {
                 floors.borrow().iter().rfind(|it| is_due(it.0)).map_or(0, |it| of_partition(&it.1))
             }
-            false => of_partition(&seat.floors()),
+            false => of_partition(&env.observed_ends()),
         };
-        let count = match link.ask_line(&format!("EPSEQ {partition}")).await {
+        let count = match link.request_line(&format!("EPSEQ {partition}")).await {
             Some(Value::Null) => 0,
             Some(Value::Integer(last)) => last.unsigned_abs() + 1,
             _ => break,
@@ -78,8 +78,8 @@ async fn read_until_disconnected(
                 machine + 1
             )
         })?;
-        seat.stage.count("service: local reads");
-        sleep_ms(draw.between(1, 2 * PAUSE_MS)).await;
+        env.ctx.count("service: local reads");
+        sleep_ms(rng.between(1, 2 * PAUSE_MS)).await;
     }
     Ok(())
 }

@@ -7,29 +7,29 @@ use bytes::Bytes;
 use sierradb_protocol::Value;
 
 use crate::roles::reply::number;
-use crate::roles::{Link, Seat, words};
+use crate::roles::{ActorEnv, Link, split_args};
 use crate::violation::Violation;
 
 /// The reply timeout. It must be longer than the maximum time by which the server delays its reply to a wrong password.
-pub(super) const PATIENCE_MS: u64 = 2_800;
+pub(super) const TIMEOUT_MS: u64 = 2_800;
 
 /// Why a step has ended early.
 #[derive(Debug)]
-pub(super) enum Stop {
+pub(super) enum StepError {
     /// An injected fault interrupted the step, or the step's preconditions were not met.
     Interrupted,
     /// The server violated one of its guarantees.
     Violated(Violation),
 }
 
-impl From<Violation> for Stop {
+impl From<Violation> for StepError {
     fn from(violation: Violation) -> Self {
         Self::Violated(violation)
     }
 }
 
 /// The result of a step, or of a part of one.
-pub(super) type Attempt<T = ()> = Result<T, Stop>;
+pub(super) type StepResult<T = ()> = Result<T, StepError>;
 
 /// Identifies a connection uniquely across all servers and their restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(super) struct ClientId {
 }
 
 /// Connections that were dropped with requests in flight. A server may still receive those requests.
-pub(super) type Abandoned = Rc<RefCell<Vec<ClientId>>>;
+pub(super) type AbandonedClients = Rc<RefCell<Vec<ClientId>>>;
 
 /// A RESP3 connection that has logged in.
 #[derive(Debug)]
@@ -49,27 +49,29 @@ pub(super) struct Connection {
     pub(super) client: ClientId,
     pub(super) user: String,
     unanswered: usize,
-    abandoned: Abandoned,
+    abandoned: AbandonedClients,
 }
 
 impl Connection {
     /// Connects, and logs in unless `login` is `None`. Checks the login's result against the model.
     pub(super) async fn open(
-        seat: &Seat,
+        env: &ActorEnv,
         machine: usize,
         login: Option<(&str, &str)>,
-        abandoned: &Abandoned,
-    ) -> Attempt<Self> {
-        let (stage, host) = (&seat.stage, &seat.fleet().machine(machine).host);
-        let (boot, watch) = (host.boots(), stage.rights.watch(stage, machine));
-        let mut link = seat.dial(machine).await.ok_or(Stop::Interrupted)?;
+        abandoned: &AbandonedClients,
+    ) -> StepResult<Self> {
+        let (ctx, host) = (&env.ctx, &env.fleet().machine(machine).host);
+        let (boot, watch) = (host.boot_count(), ctx.acl.cursor(ctx, machine));
+        let mut link = env.dial(machine).await.ok_or(StepError::Interrupted)?;
         let auth = login.map(|(user, password)| format!(" AUTH {user} {password}"));
         let hello = format!("HELLO 3{}", auth.unwrap_or_default());
-        let reply = link.ask_within(&hello, PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
+        let reply = link.request_within(&hello, TIMEOUT_MS).await.ok_or(StepError::Interrupted)?;
         if let Some((user, password)) = login {
-            stage.rights.logged_in(stage, watch, Some(user), password, &reply)?;
+            ctx.acl.check_login(ctx, watch, Some(user), password, &reply)?;
         }
-        let id = number(&reply, "id").filter(|_| host.boots() == boot).ok_or(Stop::Interrupted)?;
+        let id = number(&reply, "id")
+            .filter(|_| host.boot_count() == boot)
+            .ok_or(StepError::Interrupted)?;
         Ok(Self {
             link,
             client: ClientId { machine, boot, id },
@@ -85,9 +87,9 @@ impl Connection {
     }
 
     /// Returns the next reply, skipping push messages.
-    pub(super) async fn reply(&mut self) -> Attempt<Value> {
+    pub(super) async fn reply(&mut self) -> StepResult<Value> {
         loop {
-            let value = self.link.next(PATIENCE_MS).await.ok_or(Stop::Interrupted)?;
+            let value = self.link.next(TIMEOUT_MS).await.ok_or(StepError::Interrupted)?;
             if !matches!(value, Value::Push(_)) {
                 self.unanswered = self.unanswered.saturating_sub(1);
                 return Ok(value);
@@ -95,17 +97,17 @@ impl Connection {
         }
     }
 
-    pub(super) async fn ask(&mut self, line: &str) -> Attempt<Value> {
-        self.send(&[words(line)]).await;
+    pub(super) async fn request(&mut self, line: &str) -> StepResult<Value> {
+        self.send(&[split_args(line)]).await;
         self.reply().await
     }
 
     /// Sends requests as one pipeline and returns their replies.
-    pub(super) async fn ask_all<const N: usize>(
+    pub(super) async fn request_all<const N: usize>(
         &mut self,
         lines: [&str; N],
-    ) -> Attempt<[Value; N]> {
-        self.send(&lines.map(words)).await;
+    ) -> StepResult<[Value; N]> {
+        self.send(&lines.map(split_args)).await;
         let mut replies = [const { Value::Null }; N];
         for reply in &mut replies {
             *reply = self.reply().await?;
@@ -114,9 +116,9 @@ impl Connection {
     }
 
     /// Returns whether neither the server nor the network link has had a fault since this connection was opened.
-    pub(super) fn is_undisturbed(&self, seat: &Seat) -> bool {
-        is_undisturbed(seat, self.client.machine, self.link.since_ms)
-            && seat.fleet().machine(self.client.machine).host.boots() == self.client.boot
+    pub(super) fn is_fault_free(&self, env: &ActorEnv) -> bool {
+        is_fault_free(env, self.client.machine, self.link.since_ms)
+            && env.fleet().machine(self.client.machine).host.boot_count() == self.client.boot
     }
 }
 
@@ -129,7 +131,7 @@ impl Drop for Connection {
 }
 
 /// Returns whether `machine` and this actor's network links have been free of faults since `since_ms`.
-pub(super) fn is_undisturbed(seat: &Seat, machine: usize, since_ms: u64) -> bool {
-    let calm_ms = seat.fleet().machine(machine).calm_since_ms();
-    calm_ms.is_some_and(|it| it.max(seat.fleet().cut_until_ms(seat.number)) < since_ms)
+pub(super) fn is_fault_free(env: &ActorEnv, machine: usize, since_ms: u64) -> bool {
+    let calm_ms = env.fleet().machine(machine).stable_since_ms();
+    calm_ms.is_some_and(|it| it.max(env.fleet().client_cut_until_ms(env.number)) < since_ms)
 }

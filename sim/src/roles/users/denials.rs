@@ -9,24 +9,24 @@ use sierradb_io::Prng;
 use sierradb_protocol::Value;
 
 use super::admin::Admin;
-use super::connection::{Attempt, Connection};
-use super::limited::{ask_judged, stored_event};
+use super::connection::{Connection, StepResult};
 use super::pick;
+use super::restricted_user::{request_and_check, stored_event};
 use crate::nemesis::act::Act;
 use crate::oracle::removals::REMOVABLE;
 use crate::roles::reply::{field, info_value, items, number, ok, text};
-use crate::roles::words;
-use crate::violation::{Checked, require};
-use crate::workload::stage::now_ms;
+use crate::roles::split_args;
+use crate::violation::{CheckResult, require};
+use crate::workload::context::now_ms;
 
 const USER: &str = "dee";
 const RULES: &str = "reset on nopass %R~log-* +acl|log +esver +eappend +epscan +eget +@transaction";
 
 /// A user that does not exist.
-const GHOST: &str = "ghost";
+const UNKNOWN_USER: &str = "ghost";
 
 /// The maximum number of entries in `ACL LOG`.
-const KEPT: usize = 128;
+const MAX_LOG_ENTRIES: usize = 128;
 
 /// The simulation time until which repeated denials are certain to share one `ACL LOG` entry. It is just under the
 /// minute for which the server groups similar denials.
@@ -49,16 +49,16 @@ const COUNTERS: [(&str, &str); 3] = [
 ];
 
 /// The user, reason, context and object that identify an `ACL LOG` entry.
-type Key = [String; 4];
+type LogKey = [String; 4];
 
-fn key_of(entry: &Value) -> Key {
+fn key_of(entry: &Value) -> LogKey {
     ["username", "reason", "context", "object"].map(|name| text(field(entry, name)))
 }
 
 fn own_entries(log: &Value) -> impl Iterator<Item = &Value> {
     items(log)
         .iter()
-        .filter(|entry| [USER, GHOST].contains(&text(field(entry, "username")).as_str()))
+        .filter(|entry| [USER, UNKNOWN_USER].contains(&text(field(entry, "username")).as_str()))
 }
 
 /// The server's record of denied requests at one moment: the `ACL LOG` reply, and how it differs from the `INFO`
@@ -70,8 +70,9 @@ struct Snapshot {
     unlogged: Option<[i64; 3]>,
 }
 
-async fn snapshot(visit: &mut Connection) -> Attempt<Snapshot> {
-    let [earlier, info, log] = visit.ask_all(["ACL LOG 200", "INFO stats", "ACL LOG 200"]).await?;
+async fn snapshot(visit: &mut Connection) -> StepResult<Snapshot> {
+    let [earlier, info, log] =
+        visit.request_all(["ACL LOG 200", "INFO stats", "ACL LOG 200"]).await?;
     let logged = |log: &Value, reason: &str| -> i64 {
         let entries = items(log).iter().filter(|entry| text(field(entry, "reason")) == reason);
         entries.flat_map(|entry| field(entry, "count").number::<i64>()).sum()
@@ -84,67 +85,64 @@ async fn snapshot(visit: &mut Connection) -> Attempt<Snapshot> {
     Ok(Snapshot { log, unlogged: is_still.then_some(unlogged) })
 }
 
-pub(super) async fn run(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
-    let mut visit = admin.visit(machine).await?;
-    admin.set(&mut visit, USER, RULES).await?;
+pub(super) async fn run(admin: &Admin<'_>, rng: &mut Prng, machine: usize) -> StepResult {
+    let mut visit = admin.connect_and_sync(machine).await?;
+    admin.set_user(&mut visit, USER, RULES).await?;
     let mut connection = admin.log_in(&visit, USER).await?;
     let before = snapshot(&mut visit).await?;
-    let Some(caused) = cause(admin, draw, &mut connection).await? else { return Ok(()) };
+    let Some(caused) = provoke_denials(admin, rng, &mut connection).await? else { return Ok(()) };
     // Send a denied `ACL DRYRUN`, which must not add an entry to `ACL LOG`.
-    visit.ask(&format!("ACL DRYRUN {USER} PING")).await?;
+    visit.request(&format!("ACL DRYRUN {USER} PING")).await?;
     let after = snapshot(&mut visit).await?;
-    if items(&after.log).len() < KEPT && connection.client.boot == visit.client.boot {
-        admin.seat.stage.count("users: logs compared");
+    if items(&after.log).len() < MAX_LOG_ENTRIES && connection.client.boot == visit.client.boot {
+        admin.env.ctx.count("users: logs compared");
         check_counts(&before, &after, &caused)?;
         let jumps =
-            admin.seat.spec().nemesis.iter().any(|it| matches!(it.act, Act::ClockJump { .. }));
+            admin.env.spec().nemesis.iter().any(|it| matches!(it.act, Act::ClockJump { .. }));
         if !jumps && now_ms() < GROUPED_MS {
             check_entries(&before.log, &after.log, &caused, connection.client.id)?;
         }
-        check_redaction(&connection.ask("ACL LOG 200").await?, &after.log)?;
+        check_redaction(&connection.request("ACL LOG 200").await?, &after.log)?;
     }
-    if draw.chance(1, 3) {
-        fill_and_reset(admin, &mut visit, &mut connection).await
-    } else {
-        Ok(())
-    }
+    if rng.chance(1, 3) { fill_and_reset(admin, &mut visit, &mut connection).await } else { Ok(()) }
 }
 
 /// Sends denied requests, and returns the expected `ACL LOG` keys in order. Returns `None` if an `EGET` failed, because
 /// its denial may or may not have been logged.
-async fn cause(
+async fn provoke_denials(
     admin: &Admin<'_>,
-    draw: &mut Prng,
+    rng: &mut Prng,
     connection: &mut Connection,
-) -> Attempt<Option<Vec<Key>>> {
+) -> StepResult<Option<Vec<LogKey>>> {
     let (mut lines, mut keys) = (Vec::new(), Vec::new());
-    for _ in 0..draw.between(2, 6) {
-        let (line, reason, object) = pick(draw, &DENIED);
-        let is_queued = draw.chance(1, 4);
+    for _ in 0..rng.between(2, 6) {
+        let (line, reason, object) = pick(rng, &DENIED);
+        let is_queued = rng.chance(1, 4);
         lines.extend(if is_queued { vec!["MULTI", line, "DISCARD"] } else { vec![line] });
         keys.push([USER, reason, if is_queued { "multi" } else { "toplevel" }, object]);
     }
-    ask_judged(admin, connection, &lines.into_iter().map(words).collect::<Vec<_>>()).await?;
+    request_and_check(admin, connection, &lines.into_iter().map(split_args).collect::<Vec<_>>())
+        .await?;
     // Avoid removable events: `EGET` does not find a trimmed event, and so logs no denial.
-    let event = stored_event(admin.seat, draw).filter(|it| !it.stream.starts_with(REMOVABLE));
-    if let Some(event) = event.filter(|_| draw.chance(1, 2)) {
-        if connection.ask(&format!("EGET {}", event.id)).await? != Value::Null {
+    let event = stored_event(admin.env, rng).filter(|it| !it.stream.starts_with(REMOVABLE));
+    if let Some(event) = event.filter(|_| rng.chance(1, 2)) {
+        if connection.request(&format!("EGET {}", event.id)).await? != Value::Null {
             return Ok(None);
         }
         keys.push([USER, "key", "toplevel", "EGET"]);
     }
-    if draw.chance(1, 4) {
-        let (command, start) = pick(draw, &[("AUTH", "AUTH"), ("HELLO", "HELLO 3 AUTH")]);
-        connection.ask(&format!("{start} {GHOST} wrong")).await?;
-        keys.push([GHOST, "auth", "toplevel", command]);
+    if rng.chance(1, 4) {
+        let (command, start) = pick(rng, &[("AUTH", "AUTH"), ("HELLO", "HELLO 3 AUTH")]);
+        connection.request(&format!("{start} {UNKNOWN_USER} wrong")).await?;
+        keys.push([UNKNOWN_USER, "auth", "toplevel", command]);
     }
     Ok(Some(keys.into_iter().map(|key| key.map(str::to_owned)).collect()))
 }
 
-fn check_counts(before: &Snapshot, after: &Snapshot, caused: &[Key]) -> Checked {
-    let counts = |log: &Value, more: &[Key]| {
+fn check_counts(before: &Snapshot, after: &Snapshot, caused: &[LogKey]) -> CheckResult {
+    let counts = |log: &Value, more: &[LogKey]| {
         let logged = own_entries(log).map(|it| (key_of(it), number(it, "count").unwrap_or(0)));
-        let mut counts: BTreeMap<Key, usize> = BTreeMap::new();
+        let mut counts: BTreeMap<LogKey, usize> = BTreeMap::new();
         for (key, count) in logged.chain(more.iter().map(|key| (key.clone(), 1))) {
             *counts.entry(key).or_default() += count;
         }
@@ -163,8 +161,8 @@ fn check_counts(before: &Snapshot, after: &Snapshot, caused: &[Key]) -> Checked 
 
 /// Checks that `ACL LOG` has one entry per key, most recently denied first, and that an updated entry keeps its id and
 /// creation time.
-fn check_entries(before: &Value, after: &Value, caused: &[Key], client: usize) -> Checked {
-    let mut order: Vec<Key> = Vec::new();
+fn check_entries(before: &Value, after: &Value, caused: &[LogKey], client: usize) -> CheckResult {
+    let mut order: Vec<LogKey> = Vec::new();
     for key in caused.iter().rev().cloned().chain(own_entries(before).map(key_of)) {
         if !order.contains(&key) {
             order.push(key);
@@ -201,7 +199,7 @@ fn check_entries(before: &Value, after: &Value, caused: &[Key], client: usize) -
 
 /// Checks that a user with restricted permissions sees the same `ACL LOG` entries as the administrator, except that the
 /// ids of streams it may not read are redacted.
-fn check_redaction(seen: &Value, log: &Value) -> Checked {
+fn check_redaction(seen: &Value, log: &Value) -> CheckResult {
     let redacted = |entry| {
         let [user, reason, context, object] = key_of(entry);
         [
@@ -212,7 +210,7 @@ fn check_redaction(seen: &Value, log: &Value) -> Checked {
         ]
     };
     let is_right = own_entries(seen).map(key_of).eq(own_entries(log).map(redacted));
-    require(is_right || items(seen).len() == KEPT, "rights", "revealed", || {
+    require(is_right || items(seen).len() == MAX_LOG_ENTRIES, "rights", "revealed", || {
         format!("{USER} sees {seen:?} of {log:?}")
     })
 }
@@ -221,14 +219,16 @@ async fn fill_and_reset(
     admin: &Admin<'_>,
     visit: &mut Connection,
     connection: &mut Connection,
-) -> Attempt {
-    let requests: Vec<_> = (0..KEPT + 2).map(|it| words(&format!("ESVER hidden-{it}"))).collect();
-    ask_judged(admin, connection, &requests).await?;
+) -> StepResult {
+    let requests: Vec<_> =
+        (0..MAX_LOG_ENTRIES + 2).map(|it| split_args(&format!("ESVER hidden-{it}"))).collect();
+    request_and_check(admin, connection, &requests).await?;
     let lines =
         ["ACL LOG 200", "ACL LOG", "ACL LOG 3", "ACL LOG -1", "ACL LOG RESET", "ACL LOG 200"];
-    let [all, usual, three, none, reset, rest] = visit.ask_all(lines).await?;
+    let [all, usual, three, none, reset, rest] = visit.request_all(lines).await?;
     let lengths = [all, usual, three, none].map(|log| items(&log).len());
-    let is_right = lengths == [KEPT, 10, 3, 0] && reset == ok() && own_entries(&rest).count() == 0;
+    let is_right =
+        lengths == [MAX_LOG_ENTRIES, 10, 3, 0] && reset == ok() && own_entries(&rest).count() == 0;
     Ok(require(is_right, "rights", "acl-log-length", || {
         format!("the logs have {lengths:?} entries, and after {reset:?} the log is {rest:?}")
     })?)

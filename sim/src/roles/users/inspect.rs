@@ -6,20 +6,20 @@ use sierradb_protocol::command::AnyCommand;
 use sierradb_protocol::{ErrorCode, ParseError, Quoted, Value};
 
 use super::admin::Admin;
-use super::connection::{Attempt, Connection};
+use super::connection::{Connection, StepResult};
 use super::rules::{self, OWN_USER, USERS};
 use super::setup::VIEWER;
 use super::{edits, pick, requests};
-use crate::oracle::rights::categories::{self, CATEGORIES, EMPTY_CATEGORIES};
-use crate::oracle::rights::file::{Anonymous, Change, Table, list};
-use crate::oracle::rights::needs::{Need, name_of, needs};
-use crate::oracle::rights::passwords::without_salts;
-use crate::oracle::rights::user::User;
-use crate::oracle::sharing::is_reserved;
+use crate::oracle::acl::categories::{self, CATEGORIES, EMPTY_CATEGORIES};
+use crate::oracle::acl::passwords::without_salts;
+use crate::oracle::acl::permissions::{Permission, command_name, required_permissions};
+use crate::oracle::acl::user::User;
+use crate::oracle::acl::users_file::{AclChange, AnonymousAccess, UserTable, acl_list};
+use crate::oracle::shared_users::is_reserved;
 use crate::roles::reply::{bulk, field, items, ok, text};
-use crate::roles::words;
-use crate::violation::{Checked, require};
-use crate::workload::stage::sleep_ms;
+use crate::roles::split_args;
+use crate::violation::{CheckResult, require};
+use crate::workload::context::sleep_ms;
 
 const DRY_RUNS: usize = 12;
 
@@ -27,38 +27,48 @@ const DRY_RUNS: usize = 12;
 const PUBLISH_MS: u64 = 1_500;
 
 /// Checks `ACL LIST`, `USERS`, `GETUSER`, `WHOAMI` and some `DRYRUN`s.
-pub(super) async fn compare(admin: &Admin<'_>, visit: &mut Connection, draw: &mut Prng) -> Attempt {
+pub(super) async fn compare_users(
+    admin: &Admin<'_>,
+    visit: &mut Connection,
+    rng: &mut Prng,
+) -> StepResult {
     let users = admin.users(visit)?;
-    let some_name = |draw: &mut Prng| match draw.chance(1, 5) {
-        true => pick(draw, &["default", VIEWER, "nobody"]),
-        false => pick(draw, &USERS),
+    let some_name = |rng: &mut Prng| match rng.chance(1, 5) {
+        true => pick(rng, &["default", VIEWER, "nobody"]),
+        false => pick(rng, &USERS),
     };
-    let name = some_name(draw);
+    let name = some_name(rng);
     let mut checks = vec![
-        (words("ACL LIST"), texts(list(&users))),
-        (words("ACL USERS"), texts(users.keys())),
-        (words("ACL WHOAMI"), bulk(&visit.user)),
-        (words(&format!("ACL GETUSER {name}")), users.get(name).map_or(Value::Null, described)),
+        (split_args("ACL LIST"), string_array(acl_list(&users))),
+        (split_args("ACL USERS"), string_array(users.keys())),
+        (split_args("ACL WHOAMI"), bulk(&visit.user)),
+        (
+            split_args(&format!("ACL GETUSER {name}")),
+            users.get(name).map_or(Value::Null, expected_getuser),
+        ),
     ];
     for _ in 0..DRY_RUNS {
-        let (name, mut request) = (some_name(draw), requests::draw(draw));
-        match draw.below(24) {
-            0 => request = words(pick(draw, &["GET k", "CLIENT NOTHING", "ESVER", "ACL LOG many"])),
+        let (name, mut request) = (some_name(rng), requests::generate(rng));
+        match rng.below(24) {
+            0 => {
+                request =
+                    split_args(pick(rng, &["GET k", "CLIENT NOTHING", "ESVER", "ACL LOG many"]))
+            }
             1 => request.push("surplus".into()),
             _ => {}
         }
-        let expected = dry_run(&users, name, &request);
-        checks.push(([words(&format!("ACL DRYRUN {name}")), request].concat(), expected));
+        let expected = expected_dry_run(&users, name, &request);
+        checks.push(([split_args(&format!("ACL DRYRUN {name}")), request].concat(), expected));
     }
     expect_all(visit, checks).await
 }
 
-async fn expect_all(visit: &mut Connection, checks: Vec<(Vec<Bytes>, Value)>) -> Attempt {
+async fn expect_all(visit: &mut Connection, checks: Vec<(Vec<Bytes>, Value)>) -> StepResult {
     let (requests, expected): (Vec<_>, Vec<_>) = checks.into_iter().unzip();
     visit.send(&requests).await;
     for (request, expected) in requests.iter().zip(expected) {
-        let reply = predictable(visit.reply().await?);
-        let code = name_of(request).unwrap_or_default().replace('|', "-");
+        let reply = strip_unpredictable(visit.reply().await?);
+        let code = command_name(request).unwrap_or_default().replace('|', "-");
         require(reply == expected, "rights", &code, || {
             format!("{request:?} got {reply:?}, but the model has {expected:?}")
         })?;
@@ -67,20 +77,24 @@ async fn expect_all(visit: &mut Connection, checks: Vec<(Vec<Bytes>, Value)>) ->
 }
 
 /// Removes what the model cannot predict: salts, and the users that change concurrently.
-fn predictable(value: Value) -> Value {
+fn strip_unpredictable(value: Value) -> Value {
     match value {
         Value::Bulk(_) => bulk(without_salts(&text(&value))),
         Value::Array(items) => Value::Array(
-            items.into_iter().filter(|it| !is_reserved(&text(it))).map(predictable).collect(),
+            items
+                .into_iter()
+                .filter(|it| !is_reserved(&text(it)))
+                .map(strip_unpredictable)
+                .collect(),
         ),
         Value::Map(all) => {
-            Value::Map(all.into_iter().map(|(key, it)| (key, predictable(it))).collect())
+            Value::Map(all.into_iter().map(|(key, it)| (key, strip_unpredictable(it))).collect())
         }
         other => other,
     }
 }
 
-fn texts(all: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Value {
+fn string_array(all: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Value {
     Value::Array(all.into_iter().map(bulk).collect())
 }
 
@@ -88,10 +102,10 @@ fn error(text: impl Into<String>) -> Value {
     Value::Error { code: ErrorCode::Err, text: text.into() }
 }
 
-fn described(user: &User) -> Value {
+fn expected_getuser(user: &User) -> Value {
     let fields = [
-        ("flags", texts(user.flags())),
-        ("passwords", texts(&user.hashes)),
+        ("flags", string_array(user.flags())),
+        ("passwords", string_array(&user.hashes)),
         ("commands", bulk(user.commands())),
         ("keys", bulk(user.keys())),
         ("channels", bulk("")),
@@ -101,48 +115,54 @@ fn described(user: &User) -> Value {
 }
 
 /// Returns the expected reply to `ACL DRYRUN`.
-fn dry_run(users: &Table, name: &str, request: &[Bytes]) -> Value {
+fn expected_dry_run(users: &UserTable, name: &str, request: &[Bytes]) -> Value {
     let Some(user) = users.get(name) else { return error(format!("User '{name}' not found")) };
-    let denial = |needs: &[Need]| user.lacks(needs).map(|need| bulk(need.denial(name)));
+    let denial = |needs: &[Permission]| {
+        user.missing_permission(needs).map(|need| bulk(need.denial_text(name)))
+    };
     let invalid = |it: &ParseError| Value::Error { code: it.code(), text: it.to_string() };
     match AnyCommand::from_args(request) {
-        Ok(_) => denial(&needs(request).unwrap_or_default()).unwrap_or_else(ok),
+        Ok(_) => denial(&required_permissions(request).unwrap_or_default()).unwrap_or_else(ok),
         Err(ParseError::UnknownCommand { .. } | ParseError::UnknownSubcommand { .. }) => {
             let command = Quoted::new(request.first().map_or(&[], |it| it));
             error(format!("Command {command} not found"))
         }
         Err(cause @ ParseError::WrongArity { .. }) => invalid(&cause),
         Err(cause) => {
-            let command = Need::Command(name_of(request).unwrap_or_default());
+            let command = Permission::Command(command_name(request).unwrap_or_default());
             denial(&[command]).unwrap_or_else(|| invalid(&cause))
         }
     }
 }
 
 /// Checks `ACL CAT`, `HELP` and `GENPASS`.
-pub(super) async fn look_up(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
-    let mut visit = admin.visit(machine).await?;
+pub(super) async fn check_info_commands(
+    admin: &Admin<'_>,
+    rng: &mut Prng,
+    machine: usize,
+) -> StepResult {
+    let mut visit = admin.connect_and_sync(machine).await?;
     let bad_bits = "ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096";
     let unknown = "Unknown category 'nothing': run ACL CAT to list the categories";
     let mut checks = vec![
-        (words("ACL CAT"), texts(CATEGORIES)),
-        (words("ACL CAT nothing"), error(unknown)),
+        (split_args("ACL CAT"), string_array(CATEGORIES)),
+        (split_args("ACL CAT nothing"), error(unknown)),
         (
-            words(pick(draw, &["ACL GENPASS 0", "ACL GENPASS 4097", "ACL GENPASS -8"])),
+            split_args(pick(rng, &["ACL GENPASS 0", "ACL GENPASS 4097", "ACL GENPASS -8"])),
             error(bad_bits),
         ),
     ];
-    for category in CATEGORIES.into_iter().chain([pick(draw, &EMPTY_CATEGORIES)]) {
+    for category in CATEGORIES.into_iter().chain([pick(rng, &EMPTY_CATEGORIES)]) {
         let spelled = [category.to_owned(), category.to_ascii_uppercase(), format!("@{category}")];
-        let request = format!("ACL CAT {}", pick(draw, &spelled.each_ref()));
-        let names = categories::names().filter(|name| categories::contains(category, name));
-        checks.push((words(&request), texts(names)));
+        let request = format!("ACL CAT {}", pick(rng, &spelled.each_ref()));
+        let names = categories::command_names().filter(|name| categories::contains(category, name));
+        checks.push((split_args(&request), string_array(names)));
     }
     expect_all(&mut visit, checks).await?;
-    let bits = draw.between(1, 300);
+    let bits = rng.between(1, 300);
     let some = format!("ACL GENPASS {bits}");
     let lines = ["ACL GENPASS", "ACL GENPASS", &some, "ACL GENPASS 4096", "ACL HELP"];
-    let [first, second, some, most, help] = visit.ask_all(lines).await?;
+    let [first, second, some, most, help] = visit.request_all(lines).await?;
     let has_digits = |reply: &Value, count: u64| {
         let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         text(reply).len() as u64 == count && text(reply).bytes().all(is_digit)
@@ -159,30 +179,30 @@ pub(super) async fn look_up(admin: &Admin<'_>, draw: &mut Prng, machine: usize) 
 }
 
 /// After the faults, checks every member's users, and the `anonymous` and `users_digest` fields of `ECLUSTER NODES`.
-pub(super) async fn audit(admin: &Admin<'_>, draw: &mut Prng) -> Attempt {
+pub(super) async fn audit(admin: &Admin<'_>, rng: &mut Prng) -> StepResult {
     let mut visits = Vec::new();
-    for machine in admin.seat.members() {
-        let mut visit = admin.visit(machine).await?;
-        compare(admin, &mut visit, draw).await?;
+    for machine in admin.env.members() {
+        let mut visit = admin.connect_and_sync(machine).await?;
+        compare_users(admin, &mut visit, rng).await?;
         visits.push(visit);
     }
     let [first, second, ..] = visits.as_mut_slice() else { return Ok(()) };
     if !admin.is_shared {
-        make_similar(admin, draw, first, second).await?;
+        test_digest(admin, rng, first, second).await?;
     }
     sleep_ms(PUBLISH_MS).await;
-    let nodes = first.ask("ECLUSTER NODES").await?;
+    let nodes = first.request("ECLUSTER NODES").await?;
     let mut rows = Vec::new();
     for visit in &visits {
-        let address = admin.seat.fleet().machine(visit.client.machine).address();
+        let address = admin.env.fleet().machine(visit.client.machine).address();
         let is_it = |row: &&Value| {
             text(field(row, "client_address")) == address && text(field(row, "status")) == "up"
         };
         let users = admin.users(visit)?;
         rows.extend(items(&nodes).iter().find(is_it).map(|row| (row, users)));
     }
-    if admin.seat.is_calm() {
-        admin.seat.stage.count("users: digests compared");
+    if admin.env.is_stable() {
+        admin.env.ctx.count("users: digests compared");
         rows.iter().try_for_each(|(row, users)| check_row(row, users, &rows))?;
     }
     Ok(())
@@ -190,38 +210,42 @@ pub(super) async fn audit(admin: &Admin<'_>, draw: &mut Prng) -> Attempt {
 
 /// Tests `users_digest`: gives two machines identical users, then either changes one user slightly or only reorders its
 /// rules on the second machine.
-async fn make_similar(
+async fn test_digest(
     admin: &Admin<'_>,
-    draw: &mut Prng,
+    rng: &mut Prng,
     first: &mut Connection,
     second: &mut Connection,
-) -> Attempt {
-    admin.set(first, OWN_USER, "reset on nopass ~k1-* %R~k0-* +@read").await?;
+) -> StepResult {
+    admin.set_user(first, OWN_USER, "reset on nopass ~k1-* %R~k0-* +@read").await?;
     let file = admin.file(first);
-    if admin.is_safe(second, file.as_deref(), &Change::Load) {
-        edits::put(admin, second, &file.unwrap_or_default())?;
-        admin.change(second, &Change::Load).await?;
+    if admin.is_safe_change(second, file.as_deref(), &AclChange::Load) {
+        edits::write_users_file(admin, second, &file.unwrap_or_default())?;
+        admin.change_users(second, &AclChange::Load).await?;
     }
     let reordered = "reset +@read %R~k0-* ~k1-* nopass on";
     let difference =
-        pick(draw, &[reordered, "off", "resetpass", "%W~k0-*", "~shared", "+ping", "-eget"]);
-    admin.change(second, &rules::set(OWN_USER, difference)).await.map(drop)
+        pick(rng, &[reordered, "off", "resetpass", "%W~k0-*", "~shared", "+ping", "-eget"]);
+    admin.change_users(second, &rules::set_user(OWN_USER, difference)).await.map(drop)
 }
 
-fn check_row(row: &Value, users: &Table, rows: &[(&Value, std::rc::Rc<Table>)]) -> Checked {
-    let anonymous = format!("{:?}", Anonymous::of(users)).to_lowercase();
+fn check_row(
+    row: &Value,
+    users: &UserTable,
+    rows: &[(&Value, std::rc::Rc<UserTable>)],
+) -> CheckResult {
+    let anonymous = format!("{:?}", AnonymousAccess::from_users(users)).to_lowercase();
     require(text(field(row, "anonymous")) == anonymous, "rights", "anonymous", || {
         format!("a node with the access {anonymous} is shown as {row:?}")
     })?;
-    let summary = |users: &Table| -> Vec<String> {
-        users.iter().map(|(name, user)| format!("{name} {}", user.summary())).collect()
+    let summary = |users: &UserTable| -> Vec<String> {
+        users.iter().map(|(name, user)| format!("{name} {}", user.digest_input())).collect()
     };
     let (digest, own) = (field(row, "users_digest").number::<i64>().ok(), summary(users));
     rows.iter().try_for_each(|(other_row, other)| {
         let is_right =
             (digest == field(other_row, "users_digest").number().ok()) == (own == summary(other));
         require(digest.is_some() && is_right, "rights", "digest", || {
-            format!("{row:?} has {:?}; {other_row:?} has {:?}", list(users), list(other))
+            format!("{row:?} has {:?}; {other_row:?} has {:?}", acl_list(users), acl_list(other))
         })
     })
 }

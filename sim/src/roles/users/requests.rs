@@ -5,12 +5,12 @@ use sierradb_io::Prng;
 use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind};
 
 use super::pick;
-use crate::oracle::rights::Access;
-use crate::oracle::rights::categories::contains;
-use crate::oracle::rights::needs::name_of;
-use crate::oracle::rights::user::User;
-use crate::roles::table::{self, Entry, Values};
-use crate::roles::words;
+use crate::oracle::acl::Access;
+use crate::oracle::acl::categories::contains;
+use crate::oracle::acl::permissions::command_name;
+use crate::oracle::acl::user::User;
+use crate::roles::command_table::{self, ArgSource, CommandEntry};
+use crate::roles::split_args;
 
 /// Stream names that the workload uses, and similar names that test pattern matching.
 pub(super) const STREAMS: [&str; 11] = [
@@ -30,23 +30,23 @@ const HARMLESS: &str = "acl|cat acl|users acl|whoami client|id client|info comma
                         memory|usage ping pubsub|channels pubsub|numpat pubsub|numsub role select slowlog|get time";
 
 /// A position that no partition or stream reaches.
-const FAR: &str = "1000000000";
+const FAR_POSITION: &str = "1000000000";
 
-struct Arguments;
+struct ArgGenerator;
 
-impl Values for Arguments {
-    fn value(&mut self, draw: &mut Prng, _entry: Entry, argument: &Argument) -> Bytes {
-        let (stream, prefix) = (pick(draw, &STREAMS), pick(draw, &PREFIXES));
+impl ArgSource for ArgGenerator {
+    fn value(&mut self, rng: &mut Prng, _entry: CommandEntry, argument: &Argument) -> Bytes {
+        let (stream, prefix) = (pick(rng, &STREAMS), pick(rng, &PREFIXES));
         let text = match (argument.name, argument.kind) {
             ("stream_id" | "name", _) => stream,
             ("prefix" | "text", _) => prefix,
-            ("channel", _) if draw.chance(3, 4) => return format!("es:stream:{stream}").into(),
-            ("channel", _) => pick(draw, &["es:all", "es:partition:0"]),
-            ("pattern", _) if draw.chance(3, 4) => {
-                return format!("es:stream:{prefix}{}", pick(draw, &["*", "?*", "[a-z]*", ""]))
+            ("channel", _) if rng.chance(3, 4) => return format!("es:stream:{stream}").into(),
+            ("channel", _) => pick(rng, &["es:all", "es:partition:0"]),
+            ("pattern", _) if rng.chance(3, 4) => {
+                return format!("es:stream:{prefix}{}", pick(rng, &["*", "?*", "[a-z]*", ""]))
                     .into();
             }
-            ("pattern", _) => pick(draw, &["es:*", "es:stream:*", "es:partition:*", "*"]),
+            ("pattern", _) => pick(rng, &["es:*", "es:stream:*", "es:partition:*", "*"]),
             (
                 "partition_key" | "event_id" | "subscription_id" | "database_id" | "directory_id",
                 _,
@@ -65,42 +65,49 @@ impl Values for Arguments {
         Bytes::from_static(text.as_bytes())
     }
 
-    fn includes(&mut self, draw: &mut Prng, entry: Entry, argument: &Argument) -> bool {
+    fn includes_optional(
+        &mut self,
+        rng: &mut Prng,
+        entry: CommandEntry,
+        argument: &Argument,
+    ) -> bool {
         match argument.name {
-            _ if entry.is_about_order(argument) => false,
+            _ if entry.is_order_argument(argument) => false,
             "count" => true, // it keeps replies small
-            "prefix" | "text" => draw.chance(3, 4),
-            "fields" | "filter" | "condition" => draw.chance(1, 2),
-            _ => draw.chance(1, 4),
+            "prefix" | "text" => rng.chance(3, 4),
+            "fields" | "filter" | "condition" => rng.chance(1, 2),
+            _ => rng.chance(1, 4),
         }
     }
 }
 
 /// Generates a random request, which is usually valid.
-pub(super) fn draw(draw: &mut Prng) -> Vec<Bytes> {
+pub(super) fn generate(rng: &mut Prng) -> Vec<Bytes> {
     let commands: Vec<&str> = STREAM_COMMANDS.split(' ').collect();
-    let command = draw.chance(3, 5).then(|| pick(draw, &commands));
-    let is_wanted = |entry: &Entry| command.is_none_or(|name| name == entry.command.name);
-    let entry = pick(draw, &table::entries().filter(is_wanted).collect::<Vec<_>>());
-    let mut request = entry.draw(draw, &mut Arguments);
+    let command = rng.chance(3, 5).then(|| pick(rng, &commands));
+    let is_wanted = |entry: &CommandEntry| command.is_none_or(|name| name == entry.command.name);
+    let entry = pick(rng, &command_table::entries().filter(is_wanted).collect::<Vec<_>>());
+    let mut request = entry.random_request(rng, &mut ArgGenerator);
     if AnyCommand::from_args(&request).is_err() {
-        request = entry.draw(draw, &mut Arguments);
+        request = entry.random_request(rng, &mut ArgGenerator);
     }
     request
 }
 
 /// Generates a request whose permissions depend on its filter, condition or stream. Prefers stream prefixes that `user`
 /// may read.
-pub(super) fn draw_filtered(draw: &mut Prng, user: &User) -> Vec<Bytes> {
+pub(super) fn random_filtered(rng: &mut Prng, user: &User) -> Vec<Bytes> {
     let readable: Vec<&str> =
-        PREFIXES.into_iter().filter(|it| user.may_read_all_from(it.as_bytes())).collect();
+        PREFIXES.into_iter().filter(|it| user.may_read_prefix(it.as_bytes())).collect();
     let mut prefix = || {
-        let any = pick(draw, &PREFIXES);
-        draw.pick(&readable).copied().filter(|_| draw.chance(2, 3)).unwrap_or(any)
+        let any = pick(rng, &PREFIXES);
+        rng.pick(&readable).copied().filter(|_| rng.chance(2, 3)).unwrap_or(any)
     };
-    let (first, second, other) = (prefix(), prefix(), pick(draw, &STREAMS));
-    let own =
-        STREAMS.into_iter().find(|it| user.may(Access::Append, it.as_bytes())).unwrap_or(other);
+    let (first, second, other) = (prefix(), prefix(), pick(rng, &STREAMS));
+    let own = STREAMS
+        .into_iter()
+        .find(|it| user.may_access(Access::Append, it.as_bytes()))
+        .unwrap_or(other);
     let lines = [
         format!("EALL 0 PREFIX {first} PREFIX {second} COUNT 2"),
         format!("EALL 0 PREFIX {first} OR NAME Event0 COUNT 2"),
@@ -108,24 +115,24 @@ pub(super) fn draw_filtered(draw: &mut Prng, user: &User) -> Vec<Bytes> {
         format!("EREAD PARTITIONS * FROM 0 PREFIX {first} PREFIX {second} COUNT 2"),
         format!("EPSUB * PREFIX {first} PREFIX {second}"),
         format!("EERASE STREAM {own}"),
-        // The conditions refer to the unreachable position `FAR`, so these writes store nothing even if they are
+        // The conditions refer to the unreachable position `FAR_POSITION`, so these writes store nothing even if they are
         // permitted.
         format!(
-            "EWRITE * KEY {own} CHECK PREFIX {first} PREFIX {second} FROM {FAR} EVENT {own} Denied"
+            "EWRITE * KEY {own} CHECK PREFIX {first} PREFIX {second} FROM {FAR_POSITION} EVENT {own} Denied"
         ),
-        format!("EWRITE * KEY {own} CHECK STREAM {other} {FAR} EVENT {own} Denied"),
-        format!("EWRITE * KEY {own} CHECK TAG a FROM {FAR} EVENT {own} Denied"),
+        format!("EWRITE * KEY {own} CHECK STREAM {other} {FAR_POSITION} EVENT {own} Denied"),
+        format!("EWRITE * KEY {own} CHECK TAG a FROM {FAR_POSITION} EVENT {own} Denied"),
     ];
-    words(draw.pick(&lines).map_or("PING", String::as_str))
+    split_args(rng.pick(&lines).map_or("PING", String::as_str))
 }
 
 /// Returns whether a request has no side effects, so that it is safe to send even if it is permitted.
 pub(super) fn is_harmless(request: &[Bytes]) -> bool {
-    name_of(request).is_some_and(|name| {
+    command_name(request).is_some_and(|name| {
         let is_read =
             contains("read", &name) && !contains("pubsub", &name) && !contains("admin", &name);
         is_read
-            || request.iter().any(|it| it == FAR)
+            || request.iter().any(|it| it == FAR_POSITION)
             || name.ends_with("|help")
             || HARMLESS.split(' ').any(|it| it == name)
     })
@@ -136,17 +143,20 @@ mod tests {
     use sierradb_protocol::command::{Needs, Profile};
 
     use super::*;
-    use crate::oracle::rights::needs::needs;
+    use crate::oracle::acl::permissions::required_permissions;
 
     #[test]
     fn every_command_with_stream_permissions_is_modelled_and_drawn_often() {
-        let draw = &mut Prng::new(0);
-        for entry in table::entries().flat_map(|entry| [entry; 20]) {
-            let request = entry.draw(draw, &mut Arguments);
+        let rng = &mut Prng::new(0);
+        for entry in command_table::entries().flat_map(|entry| [entry; 20]) {
+            let request = entry.random_request(rng, &mut ArgGenerator);
             let Ok(command) = AnyCommand::from_args(&request) else { continue };
             if !matches!(Profile::of(&command).needs, Needs::Nothing) {
                 let name = entry.command.name;
-                assert!(needs(&request).unwrap().len() > 1, "add {request:?} to `stream_needs`");
+                assert!(
+                    required_permissions(&request).unwrap().len() > 1,
+                    "add {request:?} to `stream_needs`"
+                );
                 assert!(
                     STREAM_COMMANDS.split(' ').any(|it| it == name),
                     "add {name} to `STREAM_COMMANDS`"

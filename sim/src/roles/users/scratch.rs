@@ -15,14 +15,14 @@ use sierradb_server::Server;
 use uuid::Uuid;
 
 use super::admin::{Admin, marker_path};
-use super::connection::{Attempt, Stop};
+use super::connection::{StepError, StepResult};
 use super::edits;
 use crate::disks::DIR;
-use crate::roles::Seat;
+use crate::roles::ActorEnv;
 use crate::roles::reply::{field, ok, text};
-use crate::roles::scratch::{Client, broken, configure};
+use crate::roles::scratch::{Client, load_config, scratch_violation};
 use crate::violation::require;
-use crate::workload::stage::sleep_ms;
+use crate::workload::context::sleep_ms;
 
 const SETTINGS: &str = "bucket.count = 1\npartition.count = 4\nsegment.size_bytes = 131072\nstorage.min_free_bytes = 0\n";
 
@@ -32,38 +32,42 @@ const SHARED_FILE: &str = "/shared/users.acl";
 const LOCK_TIMEOUT_MS: u64 = 10_000;
 
 /// Boots the role's machine with an empty disk, and with sockets that only this machine can reach.
-fn boot(seat: &Seat) -> Io {
-    seat.host.wipe();
-    seat.host.make_dir(DIR);
-    seat.host.boot_at(turmoil::sim_elapsed().unwrap_or_default())
+fn boot(env: &ActorEnv) -> Io {
+    env.host.wipe();
+    env.host.make_dir(DIR);
+    env.host.boot_at(turmoil::sim_elapsed().unwrap_or_default())
 }
 
 /// Checks that a server refuses to start with a member's `auth` settings, its `users.required` marker, and a broken
 /// copy of its users file.
-pub(super) async fn start_broken(admin: &Admin<'_>, draw: &mut Prng, machine: usize) -> Attempt {
-    let (seat, setup) = (admin.seat, &admin.setup);
-    let member = &seat.fleet().machine(machine).host;
-    let known = seat.stage.rights.stored(&seat.stage, machine).ok_or(Stop::Interrupted)?;
+pub(super) async fn test_invalid_file(
+    admin: &Admin<'_>,
+    rng: &mut Prng,
+    machine: usize,
+) -> StepResult {
+    let (env, setup) = (admin.env, &admin.setup);
+    let member = &env.fleet().machine(machine).host;
+    let known = env.ctx.acl.stored_file(&env.ctx, machine).ok_or(StepError::Interrupted)?;
     let marker = member.current_image(marker_path());
-    let file = edits::broken(draw, setup, member.current_image(&setup.path).as_deref());
-    let expected = match setup.read(file.as_deref()) {
+    let file = edits::corrupt_users_file(rng, setup, member.current_image(&setup.path).as_deref());
+    let expected = match setup.load_file(file.as_deref()) {
         Err(part) => part,
         Ok(stored) if marker.is_some() && setup.has_lost_default(&known, &stored) => {
             "this server used to restrict clients without a login".to_owned()
         }
         Ok(_) => return Ok(()),
     };
-    let settings = seat.spec().settings.extra.iter().filter(|(key, _)| key.starts_with("auth."));
+    let settings = env.spec().settings.extra.iter().filter(|(key, _)| key.starts_with("auth."));
     let auth: String = settings.map(|(key, value)| format!("{key} = {value}\n")).collect();
-    let config = configure(&format!("{SETTINGS}{auth}"))?;
-    let io = boot(seat);
+    let config = load_config(&format!("{SETTINGS}{auth}"))?;
+    let io = boot(env);
     for (path, bytes) in [(marker_path(), marker), (setup.path.clone(), file)] {
-        bytes.iter().for_each(|bytes| seat.host.put_file(&path, bytes));
+        bytes.iter().for_each(|bytes| env.host.put_file(&path, bytes));
     }
-    let started = seat.host.until_crash(Server::start(io, config)).await;
+    let started = env.host.until_crash(Server::start(io, config)).await;
     let error = started.and_then(Result::err).map(|error| error.to_string());
-    seat.shut_down(&seat.host);
-    seat.stage.count("users: startups refused");
+    env.shut_down(&env.host);
+    env.ctx.count("users: startups refused");
     Ok(require(
         error.as_ref().is_some_and(|it| it.contains(&expected)),
         "rights",
@@ -74,23 +78,23 @@ pub(super) async fn start_broken(admin: &Admin<'_>, draw: &mut Prng, machine: us
 
 /// Stores the same event id in streams of several partitions, then sends `EGET` as users who may read only some of
 /// those streams.
-pub(super) async fn read_same_id(seat: &Seat, draw: &mut Prng) -> Attempt {
-    let (io, config) = (boot(seat), configure(SETTINGS)?);
+pub(super) async fn test_shared_event_id(env: &ActorEnv, rng: &mut Prng) -> StepResult {
+    let (io, config) = (boot(env), load_config(SETTINGS)?);
     let body = async {
-        let _server = Server::start(io.clone(), config).await.map_err(broken)?;
+        let _server = Server::start(io.clone(), config).await.map_err(scratch_violation)?;
         let mut client = Client::connect(&io).await?;
-        check_same_id(draw, &mut client).await?;
-        check_opening(seat, &io, &mut client).await
+        check_same_id(rng, &mut client).await?;
+        check_implicit_default(env, &io, &mut client).await
     };
-    let result = seat.host.until_crash(body).await;
-    seat.shut_down(&seat.host);
-    result.unwrap_or(Err(Stop::Interrupted))
+    let result = env.host.until_crash(body).await;
+    env.shut_down(&env.host);
+    result.unwrap_or(Err(StepError::Interrupted))
 }
 
-async fn check_same_id(draw: &mut Prng, client: &mut Client) -> Attempt {
-    let (id, mut streams) = (Uuid::from_u64_pair(draw.next_u64(), draw.next_u64()), Vec::new());
+async fn check_same_id(rng: &mut Prng, client: &mut Client) -> StepResult {
+    let (id, mut streams) = (Uuid::from_u64_pair(rng.next_u64(), rng.next_u64()), Vec::new());
     client.ask("HELLO 3").await?;
-    for stream in (0..4).map(|_| format!("s{}", draw.below(1_000))) {
+    for stream in (0..4).map(|_| format!("s{}", rng.below(1_000))) {
         if matches!(
             client.ask(&format!("EAPPEND {stream} Event EVENT_ID {id}")).await?,
             Value::Map(_)
@@ -99,7 +103,7 @@ async fn check_same_id(draw: &mut Prng, client: &mut Client) -> Attempt {
         }
     }
     for _ in 0..4 {
-        let readable: Vec<&String> = streams.iter().filter(|_| draw.chance(2, 5)).collect();
+        let readable: Vec<&String> = streams.iter().filter(|_| rng.chance(2, 5)).collect();
         let patterns: String = readable.iter().map(|stream| format!(" %R~{stream}")).collect();
         client.ask("AUTH default any").await?;
         client.ask(&format!("ACL SETUSER reader reset on nopass +eget{patterns}")).await?;
@@ -118,13 +122,13 @@ async fn check_same_id(draw: &mut Prng, client: &mut Client) -> Attempt {
 
 /// Checks that, as in Redis, `ACL LOAD` allows access without a login if the users file defines other users but not
 /// `default`.
-async fn check_opening(seat: &Seat, io: &Io, client: &mut Client) -> Attempt {
+async fn check_implicit_default(env: &ActorEnv, io: &Io, client: &mut Client) -> StepResult {
     client.ask("AUTH default any").await?;
     client.ask("ACL SETUSER default off").await?;
-    seat.host.put_file(format!("{DIR}/users.acl"), b"user reader off\n");
+    env.host.put_file(format!("{DIR}/users.acl"), b"user reader off\n");
     let loaded = client.ask("ACL LOAD").await?;
     let pong = Client::connect(io).await?.ask("PING").await?;
-    let marker = seat.host.durable_image(marker_path());
+    let marker = env.host.durable_image(marker_path());
     Ok(require(
         loaded == ok() && text(&pong) == "PONG" && marker.is_none(),
         "rights",
@@ -135,58 +139,62 @@ async fn check_opening(seat: &Seat, io: &Io, client: &mut Client) -> Attempt {
 
 /// Tests `ACL SETUSER` against concurrent writers of the users file: first another node that takes the file's lock,
 /// then a text editor that ignores the lock.
-pub(super) async fn share_file(seat: &Seat, draw: &mut Prng) -> Attempt {
+pub(super) async fn test_concurrent_writers(env: &ActorEnv, rng: &mut Prng) -> StepResult {
     let (io, config) =
-        (boot(seat), configure(&format!("{SETTINGS}auth.users_file = '{SHARED_FILE}'"))?);
-    seat.host.put_file(SHARED_FILE, b"user first\n");
-    let held_ms = if draw.chance(1, 8) { LOCK_TIMEOUT_MS + 1_000 } else { 300 };
+        (boot(env), load_config(&format!("{SETTINGS}auth.users_file = '{SHARED_FILE}'"))?);
+    env.host.put_file(SHARED_FILE, b"user first\n");
+    let held_ms = if rng.chance(1, 8) { LOCK_TIMEOUT_MS + 1_000 } else { 300 };
     let body = async {
-        let _server = Server::start(io.clone(), config).await.map_err(broken)?;
+        let _server = Server::start(io.clone(), config).await.map_err(scratch_violation)?;
         let mut client = Client::connect(&io).await?;
-        check_lock(seat, &io, &mut client, held_ms).await?;
-        check_editor(seat, &mut client).await
+        check_lock(env, &io, &mut client, held_ms).await?;
+        check_concurrent_edit(env, &mut client).await
     };
-    let result = seat.host.until_crash(body).await;
-    seat.shut_down(&seat.host);
-    result.unwrap_or(Err(Stop::Interrupted))
+    let result = env.host.until_crash(body).await;
+    env.shut_down(&env.host);
+    result.unwrap_or(Err(StepError::Interrupted))
 }
 
 /// Holds the users file's lock for `held_ms`, and checks that `ACL SETUSER` either waits and keeps the lock holder's
 /// edit, or times out.
-async fn check_lock(seat: &Seat, io: &Io, client: &mut Client, held_ms: u64) -> Attempt {
-    let lock = io.disk().lock(Path::new(&format!("{SHARED_FILE}.lock"))).await.map_err(broken)?;
+async fn check_lock(env: &ActorEnv, io: &Io, client: &mut Client, held_ms: u64) -> StepResult {
+    let lock = io
+        .disk()
+        .lock(Path::new(&format!("{SHARED_FILE}.lock")))
+        .await
+        .map_err(scratch_violation)?;
     let other_node = async {
         sleep_ms(held_ms).await;
-        seat.host.put_file(SHARED_FILE, b"user other\n");
+        env.host.put_file(SHARED_FILE, b"user other\n");
         drop(lock);
     };
     let (reply, ()) = futures_util::future::join(client.ask("ACL SETUSER own"), other_node).await;
     match held_ms < LOCK_TIMEOUT_MS {
-        true => expect_file(seat, &reply?, "OK", "user other\nuser own off -@all\n"),
-        false => expect_file(seat, &reply?, "another process is changing", "user other\n"),
+        true => expect_file(env, &reply?, "OK", "user other\nuser own off -@all\n"),
+        false => expect_file(env, &reply?, "another process is changing", "user other\n"),
     }
 }
 
 /// Checks that `ACL SETUSER` fails if the users file is edited while the server is writing the new version.
-async fn check_editor(seat: &Seat, client: &mut Client) -> Attempt {
+async fn check_concurrent_edit(env: &ActorEnv, client: &mut Client) -> StepResult {
     let temporary = format!("{SHARED_FILE}.tmp");
     let (target, fault) =
         (Target::Suffix(temporary.clone()), OpFault::Stall(Duration::from_millis(200)));
-    seat.host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
+    env.host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
     let editor = async {
         for _ in 0..LOCK_TIMEOUT_MS {
-            if seat.host.current_image(&temporary).is_some() {
-                return seat.host.put_file(SHARED_FILE, b"user edited\n");
+            if env.host.current_image(&temporary).is_some() {
+                return env.host.put_file(SHARED_FILE, b"user edited\n");
             }
             sleep_ms(1).await;
         }
     };
     let (reply, ()) = futures_util::future::join(client.ask("ACL SETUSER late"), editor).await;
-    expect_file(seat, &reply?, "another process is changing", "user edited\n")
+    expect_file(env, &reply?, "another process is changing", "user edited\n")
 }
 
-fn expect_file(seat: &Seat, reply: &Value, part: &str, expected: &str) -> Attempt {
-    let file = seat.host.durable_image(SHARED_FILE).unwrap_or_default();
+fn expect_file(env: &ActorEnv, reply: &Value, part: &str, expected: &str) -> StepResult {
+    let file = env.host.durable_image(SHARED_FILE).unwrap_or_default();
     let found = String::from_utf8_lossy(&file);
     Ok(require(text(reply).contains(part) && found == expected, "rights", "shared-file", || {
         format!(

@@ -5,7 +5,7 @@ use sierradb_io::Prng;
 use super::pick;
 use super::rules::{self, USERS};
 use crate::disks::DIR;
-use crate::oracle::rights::passwords::{JOINING, PASSWORDS, TRUSTED};
+use crate::oracle::acl::passwords::{JOINING, PASSWORDS, TRUSTED};
 use crate::spec::Settings;
 
 /// The user with full permissions that the ordinary workload clients log in as, unless they use `default`.
@@ -21,7 +21,7 @@ pub(super) const VIEWER: &str = "viewer";
 pub(super) const LIMITED_DEFAULT: &str = "reset on nopass %R~k0-* +ping +esver +escan +acl|whoami";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
+enum AuthMode {
     /// Nobody needs a login.
     Open,
     /// `auth.password` is set.
@@ -37,55 +37,55 @@ enum Mode {
     Later,
 }
 
-const MODES: [Mode; 9] = [
-    Mode::Open,
-    Mode::Password,
-    Mode::DataFile,
-    Mode::DataFile,
-    Mode::DataFile,
-    Mode::Fixed,
-    Mode::NamedFile,
-    Mode::Later,
-    Mode::Later,
+const MODES: [AuthMode; 9] = [
+    AuthMode::Open,
+    AuthMode::Password,
+    AuthMode::DataFile,
+    AuthMode::DataFile,
+    AuthMode::DataFile,
+    AuthMode::Fixed,
+    AuthMode::NamedFile,
+    AuthMode::Later,
+    AuthMode::Later,
 ];
 
 /// Adds random authentication settings and a users file to `settings`. Returns whether the administrator must restrict
 /// the `default` user during the run.
-pub(super) fn draw(draw: &mut Prng, settings: &mut Settings) -> bool {
-    let mode = pick(draw, &MODES);
+pub(super) fn generate(rng: &mut Prng, settings: &mut Settings) -> bool {
+    let mode = pick(rng, &MODES);
     let trusted = format!(
         "user {ROOT} on #{} ~* +@all\nuser {JOINER} on #{} +ecluster\n",
         TRUSTED.1, JOINING.1
     );
-    let with_password = format!("on #{} ~* +@all", pick(draw, &PASSWORDS).hash);
-    let default = pick(draw, &["off", "off", &with_password, LIMITED_DEFAULT]);
+    let with_password = format!("on #{} ~* +@all", pick(rng, &PASSWORDS).hash);
+    let default = pick(rng, &["off", "off", &with_password, LIMITED_DEFAULT]);
     let closed = format!("{trusted}user default {default}\n");
     let (mut fixed, mut file) = match mode {
-        Mode::Open | Mode::Password => (String::new(), String::new()),
-        Mode::DataFile | Mode::NamedFile => (String::new(), closed),
-        Mode::Fixed => (closed, String::new()),
-        Mode::Later => (trusted, "user default on nopass ~* +@all\n".to_owned()),
+        AuthMode::Open | AuthMode::Password => (String::new(), String::new()),
+        AuthMode::DataFile | AuthMode::NamedFile => (String::new(), closed),
+        AuthMode::Fixed => (closed, String::new()),
+        AuthMode::Later => (trusted, "user default on nopass ~* +@all\n".to_owned()),
     };
-    if draw.chance(1, 2) {
-        fixed += &format!("user {VIEWER} {}\n", rules::definition(draw).join(" "));
+    if rng.chance(1, 2) {
+        fixed += &format!("user {VIEWER} {}\n", rules::random_definition(rng).join(" "));
     }
-    let has_users = draw.chance(4, 5);
+    let has_users = rng.chance(4, 5);
     for name in USERS.iter().filter(|_| has_users) {
-        file += &format!("user {name} {}\n", rules::definition(draw).join(" "));
+        file += &format!("user {name} {}\n", rules::random_definition(rng).join(" "));
     }
     let mut set =
         |key: &str, text: &str| settings.extra.insert(key.to_owned(), format!("'''{text}'''"));
     if !fixed.is_empty() {
         set("auth.users", &fixed);
     }
-    let dir = if mode == Mode::NamedFile { "/etc/sierradb" } else { DIR };
+    let dir = if mode == AuthMode::NamedFile { "/etc/sierradb" } else { DIR };
     let path = format!("{dir}/users.acl");
-    if mode == Mode::NamedFile {
+    if mode == AuthMode::NamedFile {
         set("auth.users_file", &path);
     }
     let login = match mode {
-        Mode::Open => None,
-        Mode::Password => {
+        AuthMode::Open => None,
+        AuthMode::Password => {
             set("auth.password", TRUSTED.0);
             Some("default".to_owned())
         }
@@ -99,5 +99,5 @@ pub(super) fn draw(draw: &mut Prng, settings: &mut Settings) -> bool {
     if !file.is_empty() {
         settings.files.insert(path, file);
     }
-    mode == Mode::Later
+    mode == AuthMode::Later
 }

@@ -153,7 +153,7 @@ proptest! {
             sector_bytes: 512,
             sectors: sim::SectorWrites::Atomic,
             latency: None,
-            yields: sim::Yields::Never,
+            yields: sim::YieldRate::Never,
             ..SimConfig::swarm(seed)
         };
         sim::run_with(seed, config, |host| async move {

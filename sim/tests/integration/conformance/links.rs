@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb_io::sim::{DeadTasks, SimConfig, SimHost, converse};
+use sierradb_io::sim::{SimConfig, SimHost, TaskCleanup, check_link_conformance};
 use sierradb_io::{ClusterLink, Fut, NodeId};
 use sierradb_net::{LinkOptions, LinkPort, Links};
-use sim::net::WorldNet;
+use sim::net::TurmoilNet;
 
 const NODES: u32 = 3;
 /// The base port. Each restart of a node listens one port higher.
@@ -25,13 +25,13 @@ fn cluster_links_pass_the_conformance_suite_over_simulated_tcp() {
         for node in 1..=NODES {
             let config = SimConfig {
                 host: node.into(),
-                dead_tasks: DeadTasks::Hold,
+                dead_tasks: TaskCleanup::Hold,
                 ..SimConfig::default()
             };
             let host = SimHost::new(seed, config);
             world.client(format!("n{node}"), async move {
                 let io = host.boot();
-                let net = WorldNet::new(seed ^ u64::from(node), 0);
+                let net = TurmoilNet::new(seed ^ u64::from(node), 0);
                 let io = io.with_net(Arc::new(net));
                 let links = |life: u32| {
                     let port = PORT + u16::try_from(life).unwrap();
@@ -46,7 +46,7 @@ fn cluster_links_pass_the_conformance_suite_over_simulated_tcp() {
                     });
                     links
                 };
-                converse(&io, NODES, links).await?;
+                check_link_conformance(&io, NODES, links).await?;
                 Ok(())
             });
         }

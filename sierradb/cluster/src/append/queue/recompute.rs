@@ -5,13 +5,16 @@ use super::{QueueSlot, lock};
 impl QueueSlot {
     /// The batch must have been sent just now.
     pub(crate) fn recompute(&self) {
-        let (state, own) = (lock(&self.line.0), self.number);
+        let (state, own) = (lock(&self.queue.0), self.number);
         for (number, standing) in state.places.range(..=own) {
-            assert!(standing.way.is_some(), "recomputed append order: {own} overtook {number}");
+            assert!(
+                standing.destination.is_some(),
+                "recomputed append order: {own} overtook {number}"
+            );
             assert!(!standing.marks.is_empty(), "recomputed append marks: {number} has none");
         }
-        for number in &state.back {
-            let way = state.places.get(number).map(|it| it.way);
+        for number in &state.awaiting_retry {
+            let way = state.places.get(number).map(|it| it.destination);
             assert_eq!(way, Some(None), "recomputed retry of batch {number}");
         }
     }

@@ -9,7 +9,7 @@ impl LogStorage {
         assert_eq!(self.applied, applied, "recomputed applied index of the log storage");
         let bytes: u64 = self.ring.iter().map(size_of_entry).sum();
         assert_eq!(self.ring_bytes, bytes, "recomputed size of the entries in memory");
-        let (evicted, last, terms) = (self.last_on_disk_only(), self.last_index, &self.terms);
+        let (evicted, last, terms) = (self.last_evicted_index(), self.last_index, &self.terms);
         assert!(evicted <= applied, "recomputed eviction: {evicted} is not applied");
         let is_whole = self.ring.iter().map(|it| it.index).eq(evicted + 1..=last);
         assert!(is_whole, "recomputed entries in memory: not those after {evicted} up to {last}");

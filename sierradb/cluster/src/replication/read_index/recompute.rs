@@ -1,29 +1,33 @@
 //! Checks in simulation that no reader waits without a reason.
 
-use super::{Answered, Reads};
+use super::{AwaitingApply, ReadIndexQueue};
 use crate::base::knobs::READ_INDEX_REQUESTS;
-use crate::base::limits::READ_AGAIN_TICKS;
+use crate::base::limits::READ_RETRY_TICKS;
 use crate::replication::Status;
 
-impl Reads {
+impl ReadIndexQueue {
     pub(crate) fn recompute(&self, status: &Status) {
         if self.asking.len() < READ_INDEX_REQUESTS.get() {
             assert_eq!(self.waiting.len(), 0, "recomputed readers without a request");
         }
         if !self.asking.is_empty() {
             let age = self.age_ticks;
-            assert!(age < READ_AGAIN_TICKS, "recomputed read request: no retry for {age} ticks");
+            assert!(age < READ_RETRY_TICKS, "recomputed read request: no retry for {age} ticks");
         }
         let missing = status.applied + 1..=self.committed;
-        assert_eq!(self.lacks(status.applied), !missing.is_empty(), "recomputed lag: {missing:?}");
-        for Answered { index, .. } in &self.answered {
+        assert_eq!(
+            self.is_behind(status.applied),
+            !missing.is_empty(),
+            "recomputed lag: {missing:?}"
+        );
+        for AwaitingApply { index, .. } in &self.answered {
             assert!(missing.contains(index), "recomputed read index: {index} not in {missing:?}");
         }
         let lags = status.is_behind && !missing.is_empty();
         let answered = self.answered.iter().flat_map(|it| &it.readers);
         let asking = self.asking.iter().flat_map(|(_, readers)| readers);
         for reader in answered.chain(asking).chain(&self.waiting) {
-            let must_leave = !status.serves() || (lags && reader.may_leave);
+            let must_leave = !status.can_serve() || (lags && reader.can_forward);
             assert!(!must_leave, "recomputed readers: one waits despite {status:?}");
         }
     }

@@ -29,29 +29,29 @@ impl Bucket {
         }
     }
 
-    fn verdict(&self, wish: &[u32], voter_count: usize) -> Verdict {
+    fn verdict(&self, wish: &[u32], voter_count: usize) -> Decision {
         let wish: Vec<NodeId> = wish.iter().copied().map(NodeId).collect();
         let reachable: Vec<NodeId> =
             wish.iter().copied().filter(|it| !self.down.contains(&it.0)).collect();
         let is_level = |id: &u64| !self.lost.contains(id) && !self.slow.contains(id);
-        let situation = Situation {
+        let situation = MovePlanner {
             members: &self.members,
             own: self.leader,
-            wish: &wish,
+            target: &wish,
             voter_count,
-            level: self.members.replicas().filter(is_level).collect(),
+            caught_up: self.members.replicas().filter(is_level).collect(),
             lost: self.lost.clone(),
             reachable: &reachable,
             zones: self.zones.as_ref(),
-            bugs: Bugs::default(),
+            bugs: DeliberateBugs::default(),
         };
-        situation.verdict()
+        situation.decide()
     }
 
     /// Applies steps until none is left, and returns them as text with node ids.
     fn settle(&mut self, wish: &[u32], voter_count: usize) -> String {
         let mut told = Vec::new();
-        while let Verdict::Take(step) = self.verdict(wish, voter_count) {
+        while let Decision::Take(step) = self.verdict(wish, voter_count) {
             let word = format!("{step:?}");
             told.push(format!("{} {}", word.split('(').next().unwrap(), node_of(step.replica()).0));
             assert!(told.len() < 50 && step != Step::Remove(self.leader), "{told:?}");
@@ -86,7 +86,7 @@ fn an_outgoing_leader_transfers_leadership_and_is_then_removed_by_the_new_leader
 fn a_second_node_stays_a_learner_until_a_third_joins() {
     let mut bucket = Bucket::of(&[1], &[]);
     assert_eq!(bucket.settle(&[1, 2], 1), "AddLearner 2");
-    assert!(matches!(bucket.verdict(&[1, 2], 1), Verdict::Learning(_)));
+    assert!(matches!(bucket.verdict(&[1, 2], 1), Decision::Learning(_)));
     assert_eq!(bucket.settle(&[1, 2, 3], 3), "AddLearner 3, Promote 2, Promote 3, Confirm 3");
     assert_eq!(Bucket::of(&[1], &[]).settle(&[1, 2], 2), "AddLearner 2, Promote 2, Confirm 2");
 }
@@ -105,14 +105,14 @@ fn membership_changes_wait_until_a_majority_of_voters_is_caught_up() {
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4, Promote 4, Remove 3, Confirm 3");
     let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2, 3], &[3]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "");
-    assert!(matches!(bucket.verdict(&[1, 2, 4], 3), Verdict::AwaitsMajority(_)));
+    assert!(matches!(bucket.verdict(&[1, 2, 4], 3), Decision::AwaitsMajority(_)));
 }
 
 #[test]
 fn no_live_voter_is_removed_while_another_voter_is_down() {
     let mut bucket = Bucket { slow: vec![2], down: vec![2], ..Bucket::of(&[1, 2, 3], &[]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4");
-    assert_eq!(bucket.verdict(&[1, 2, 4], 3), Verdict::AwaitsNode(NodeId(2)));
+    assert_eq!(bucket.verdict(&[1, 2, 4], 3), Decision::AwaitsNode(NodeId(2)));
     // Node 2 is back with an empty disk.
     (bucket.down, bucket.lost) = (Vec::new(), vec![2]);
     let steps = "Remove 2, Promote 4, AddLearner 2, Promote 2, Remove 3, Confirm 3";
@@ -126,7 +126,7 @@ fn a_lagging_learner_is_not_promoted() {
     let learner = replica_id(1, NodeId(4));
     let mut bucket = Bucket { slow: vec![learner], ..Bucket::of(&[1, 2, 3], &[]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4");
-    assert_eq!(bucket.verdict(&[1, 2, 4], 3), Verdict::Copying(learner));
+    assert_eq!(bucket.verdict(&[1, 2, 4], 3), Decision::Copying(learner));
     assert_eq!(bucket.settle(&[1, 2, 3], 3), "Remove 4", "the wish is another one now");
 }
 
@@ -151,7 +151,7 @@ proptest! {
         wish.sort_unstable();
         let mut bucket = Bucket::of(&voters, &lost);
         let steps = bucket.settle(&wish, factor);
-        prop_assert_eq!(bucket.verdict(&wish, factor), Verdict::Rest, "{}", steps);
+        prop_assert_eq!(bucket.verdict(&wish, factor), Decision::Done, "{}", steps);
         let mut nodes: Vec<u32> = bucket.members.replicas().map(|id| node_of(id).0).collect();
         nodes.sort_unstable();
         prop_assert_eq!(&nodes, &wish);

@@ -21,7 +21,7 @@ proptest! {
     fn every_bucket_is_fully_replicated_and_no_node_exceeds_the_load_limit(
         nodes in any_nodes(), bucket_count in 0..200_u16, factor in 0..6_u16,
     ) {
-        let placement = place(&nodes, bucket_count, factor);
+        let placement = place_buckets(&nodes, bucket_count, factor);
         prop_assert_eq!(placement.len(), usize::from(bucket_count));
         for bucket in &placement {
             let distinct: BTreeSet<_> = bucket.iter().collect();
@@ -36,7 +36,7 @@ proptest! {
     #[test]
     fn placement_is_independent_of_the_order_of_the_node_list(nodes in any_nodes(), factor in 1..4_u16) {
         let reversed: Vec<_> = nodes.iter().rev().cloned().collect();
-        prop_assert_eq!(place(&nodes, 32, factor), place(&reversed, 32, factor));
+        prop_assert_eq!(place_buckets(&nodes, 32, factor), place_buckets(&reversed, 32, factor));
     }
 }
 
@@ -45,14 +45,14 @@ fn the_load_limit_is_110_percent_of_an_even_share_rounded_up() {
     assert_eq!(load_limit(4 * 3, 3), 5);
     assert_eq!(load_limit(64 * 3, 5), 43, "38.4 · 1.1 = 42.24");
     assert_eq!(load_limit(4, 1), 5, "one node, one replica each");
-    assert_eq!(place(&[], 4, 3), vec![Vec::<Uuid>::new(); 4]);
+    assert_eq!(place_buckets(&[], 4, 3), vec![Vec::<Uuid>::new(); 4]);
 }
 
 #[test]
 fn adding_a_node_moves_at_most_150_percent_of_its_even_share_of_replicas() {
     for count in 3..9 {
-        let before = place(&nodes(count), 256, 3);
-        let after = place(&nodes(count + 1), 256, 3);
+        let before = place_buckets(&nodes(count), 256, 3);
+        let after = place_buckets(&nodes(count + 1), 256, 3);
         let added =
             |(old, new): (&Vec<_>, &Vec<_>)| new.iter().filter(|id| !old.contains(*id)).count();
         let moved: usize = before.iter().zip(&after).map(added).sum();
@@ -71,7 +71,7 @@ fn the_placement_score_matches_a_pinned_value() {
 fn the_initial_placement_matches_a_pinned_value() {
     let mut charter = crate::topology::node_table::tests::table(5, 3).charter;
     (charter.cluster, charter.bucket_count) = (Uuid::from_u64_pair(7, 7), 16);
-    let holders = charter.first_holders();
+    let holders = charter.initial_placement();
     let digits = holders.iter().map(|nodes| nodes.iter().map(|it| it.0.to_string()).collect());
     assert_eq!(
         digits.collect::<Vec<String>>().join(" "),

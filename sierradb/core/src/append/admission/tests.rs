@@ -4,7 +4,7 @@ use sierradb_protocol::{EventName, ExpectedVersion, StreamId};
 use uuid::Uuid;
 
 use super::super::planner::PlanStart;
-use super::super::testing::{Committed, PLACE, key};
+use super::super::testing::{FakeView, PLACE, key};
 use super::*;
 use crate::base::event::AppendResult;
 use crate::base::transaction::{EventDraft, IdOrigin, NewEvent};
@@ -27,15 +27,15 @@ fn event(id: u128, stream: &str) -> NewEvent {
 fn submit(admission: &mut Admission, id: u128, expected: ExpectedVersion) -> PendingAppend {
     let event = NewEvent { stream_version: expected, ..event(id, "s") };
     let transaction = Transaction::new(key(1), key(1), vec![event]).unwrap();
-    let job = Job { transaction, partition: PartitionId::new(0), begun: Mono(0) };
-    admission.submit(job, &Committed::default(), 0).0
+    let job = AppendRequest { transaction, partition: PartitionId::new(0), begun: Mono(0) };
+    admission.submit(job, &FakeView::default(), 0).0
 }
 
 /// Runs `work` and sends the replies that it collects.
-fn at(work: impl FnOnce(&mut Answers)) {
-    let mut answers = Answers::default();
+fn with_replies(work: impl FnOnce(&mut ReplyBatch)) {
+    let mut answers = ReplyBatch::default();
     work(&mut answers);
-    answers.give();
+    answers.send();
 }
 
 fn take(admission: &mut Admission) -> usize {
@@ -62,7 +62,7 @@ fn a_failed_sync_gives_started_writes_an_unknown_outcome_and_rejects_other_appen
     assert_eq!(take(&mut admission), 1);
     let planned = submit(&mut admission, 14, ExpectedVersion::Any);
     let held_by_planned = submit(&mut admission, 15, ExpectedVersion::Exact(5));
-    at(|answers| admission.poison("a sync failed", Mono(0), answers));
+    with_replies(|answers| admission.poison("a sync failed", Mono(0), answers));
     assert!(is_unknown(begun) && is_unknown(begun_again) && is_unknown(held));
     assert!(is_refused(taken) && is_refused(planned) && is_refused(held_by_planned));
     assert!(!admission.begin_write(3), "nothing is written any more");
@@ -77,17 +77,17 @@ fn a_bucket_that_turns_read_only_commits_written_entries_and_rejects_other_appen
     assert_eq!(take(&mut admission), 2);
     let planned = submit(&mut admission, 13, ExpectedVersion::Any);
     let held = submit(&mut admission, 14, ExpectedVersion::Exact(9));
-    at(|answers| admission.stop("no segment can be sealed", answers));
+    with_replies(|answers| admission.set_read_only("no segment can be sealed", answers));
     assert!(is_refused(submit(&mut admission, 15, ExpectedVersion::Any)));
     assert!(admission.begin_write(2), "its disk is well");
     let mut applied = Vec::new();
     admission.take_committed(2, &mut applied);
-    at(|answers| admission.release(&applied, PLACE.segment, answers));
+    with_replies(|answers| admission.release_applied(&applied, PLACE.segment, answers));
     assert!(matches!(written.now_or_never(), Some(Ok(_))));
     let full = Health::Full { free_bytes: 0, needed_bytes: 1 };
-    at(|answers| admission.refuse_unwritten(start(2), full, answers));
+    with_replies(|answers| admission.reject_unwritten(start(2), full, answers));
     assert!(is_refused(taken) && is_refused(planned) && is_refused(held));
-    admission.set_space(Health::Serving);
+    admission.set_space_health(Health::Serving);
     assert!(admission.health().is_read_only() && admission.is_idle());
     assert!(is_refused(submit(&mut admission, 16, ExpectedVersion::Any)));
 }
@@ -95,12 +95,12 @@ fn a_bucket_that_turns_read_only_commits_written_entries_and_rejects_other_appen
 #[test]
 fn freeing_space_stopping_or_closing_a_bucket_does_not_clear_its_sync_failure() {
     let mut admission = admission();
-    at(|answers| admission.poison("a sync failed", Mono(0), answers));
+    with_replies(|answers| admission.poison("a sync failed", Mono(0), answers));
     let full = Health::Full { free_bytes: 0, needed_bytes: 1 };
-    at(|answers| admission.refuse_unwritten(start(1), full, answers));
-    admission.set_space(Health::Serving);
-    at(|answers| admission.stop("no segment can be sealed", answers));
-    at(|answers| admission.close(answers));
+    with_replies(|answers| admission.reject_unwritten(start(1), full, answers));
+    admission.set_space_health(Health::Serving);
+    with_replies(|answers| admission.set_read_only("no segment can be sealed", answers));
+    with_replies(|answers| admission.close(answers));
     assert!(admission.health().is_poisoned());
 }
 
@@ -109,11 +109,11 @@ fn a_closing_bucket_still_rejects_appends_after_its_disk_fills_and_is_freed() {
     let mut admission = admission();
     let taken = submit(&mut admission, 11, ExpectedVersion::Any);
     assert_eq!(take(&mut admission), 1);
-    at(|answers| admission.close(answers));
+    with_replies(|answers| admission.close(answers));
     let full = Health::Full { free_bytes: 0, needed_bytes: 1 };
-    at(|answers| admission.refuse_unwritten(start(1), full, answers));
+    with_replies(|answers| admission.reject_unwritten(start(1), full, answers));
     assert!(matches!(taken.now_or_never(), Some(Err(AppendError::Closing))));
-    admission.set_space(Health::Serving);
+    admission.set_space_health(Health::Serving);
     let late = submit(&mut admission, 12, ExpectedVersion::Any);
     assert!(matches!(late.now_or_never(), Some(Err(AppendError::Closing))));
 }
@@ -123,7 +123,7 @@ fn commit(admission: &mut Admission, index: u64) {
     let mut applied = Vec::new();
     assert!(admission.begin_write(index));
     admission.take_committed(index, &mut applied);
-    at(|answers| admission.release(&applied, PLACE.segment, answers));
+    with_replies(|answers| admission.release_applied(&applied, PLACE.segment, answers));
 }
 
 #[test]
@@ -132,8 +132,8 @@ fn reusing_an_in_flight_event_id_succeeds_for_a_retry_and_fails_for_another_even
     let first = submit(&mut admission, 11, ExpectedVersion::Any);
     let retry = submit(&mut admission, 11, ExpectedVersion::Any);
     let other = Transaction::new(key(1), key(1), vec![event(11, "t")]).unwrap();
-    let job = Job { transaction: other, partition: PartitionId::new(0), begun: Mono(0) };
-    let other = admission.submit(job, &Committed::default(), 0).0;
+    let job = AppendRequest { transaction: other, partition: PartitionId::new(0), begun: Mono(0) };
+    let other = admission.submit(job, &FakeView::default(), 0).0;
     assert_eq!(take(&mut admission), 1);
     commit(&mut admission, 2);
     let first = first.now_or_never().unwrap().unwrap();
@@ -152,15 +152,19 @@ fn a_retry_of_a_just_committed_entry_waits_until_the_entry_is_indexed() {
     let mut applied = Vec::new();
     admission.take_committed(2, &mut applied);
     let retry = submit(&mut admission, 11, ExpectedVersion::Any);
-    let view = Committed::default();
-    at(|answers| {
-        assert_eq!(admission.resume(&view, 0, answers), Wakes::default(), "nothing to read")
+    let view = FakeView::default();
+    with_replies(|answers| {
+        assert_eq!(
+            admission.replan_waiting(&view, 0, answers),
+            Wakeups::default(),
+            "nothing to read"
+        )
     });
-    assert_eq!((admission.waiting_count(), admission.take_needs(2).len()), (1, 0));
-    at(|answers| admission.release(&applied, PLACE.segment, answers));
+    assert_eq!((admission.waiting_count(), admission.take_lookups(2).len()), (1, 0));
+    with_replies(|answers| admission.release_applied(&applied, PLACE.segment, answers));
     assert!(matches!(first.now_or_never(), Some(Ok(_))));
-    at(|answers| {
-        admission.resume(&view, 0, answers);
+    with_replies(|answers| {
+        admission.replan_waiting(&view, 0, answers);
     });
     assert_eq!(admission.waiting_count(), 0, "it is judged by what is committed");
     drop(retry);
@@ -175,7 +179,7 @@ fn a_leader_that_steps_down_rejects_waiting_appends() {
     admission.take_committed(2, &mut Vec::new());
     let retry = submit(&mut admission, 11, ExpectedVersion::Any);
     assert_eq!(admission.waiting_count(), 1);
-    at(|answers| admission.follow(answers));
+    with_replies(|answers| admission.step_down(answers));
     assert_eq!(retry.now_or_never(), Some(Err(AppendError::NotLeader { bucket_id: 0 })));
 }
 
@@ -189,8 +193,8 @@ fn entries_synced_before_a_disk_failure_are_still_acknowledged() {
     assert!(admission.begin_write(3));
     let mut applied = Vec::new();
     admission.take_committed(2, &mut applied);
-    at(|answers| admission.poison("a sync failed", Mono(0), answers));
-    at(|answers| admission.release(&applied, PLACE.segment, answers));
+    with_replies(|answers| admission.poison("a sync failed", Mono(0), answers));
+    with_replies(|answers| admission.release_applied(&applied, PLACE.segment, answers));
     assert!(matches!(first.now_or_never(), Some(Ok(_))));
     assert!(matches!(retry.now_or_never(), Some(Ok(AppendResult { duplicate: true, .. }))));
     assert!(matches!(second.now_or_never(), Some(Err(AppendError::OutcomeUnknown { .. }))));
@@ -201,8 +205,8 @@ fn a_rolled_back_append_stays_rejected_when_its_log_index_is_reused() {
     let mut admission = admission();
     let refused = submit(&mut admission, 11, ExpectedVersion::Any);
     let full = Health::Full { free_bytes: 0, needed_bytes: 1 };
-    at(|answers| admission.refuse_unwritten(start(1), full, answers));
-    admission.set_space(Health::Serving);
+    with_replies(|answers| admission.reject_unwritten(start(1), full, answers));
+    admission.set_space_health(Health::Serving);
     let stored = submit(&mut admission, 12, ExpectedVersion::Any);
     assert_eq!(take(&mut admission), 1);
     commit(&mut admission, 2);
@@ -236,8 +240,8 @@ fn a_pending_append_does_not_retain_the_receive_buffer() {
     for (id, (id_origin, expected)) in (11..).zip(appends) {
         let events = vec![draft(id, id_origin, expected)];
         let transaction = Transaction::from_drafts(key(1), key(1), events).unwrap();
-        let job = Job { transaction, partition: PartitionId::new(0), begun: Mono(0) };
-        pending.push(admission.submit(job, &Committed::default(), 0).0);
+        let job = AppendRequest { transaction, partition: PartitionId::new(0), begun: Mono(0) };
+        pending.push(admission.submit(job, &FakeView::default(), 0).0);
         assert!(received.is_unique(), "append {id} still holds a part of it");
     }
     assert_eq!((take(&mut admission), admission.waiting_count()), (2, 1));
@@ -263,8 +267,8 @@ fn the_writer_is_woken_only_when_its_queue_becomes_non_empty() {
     let mut admission = admission();
     let wakes_writer = |admission: &mut Admission, id| {
         let transaction = Transaction::new(key(1), key(1), vec![event(id, "s")]).unwrap();
-        let job = Job { transaction, partition: PartitionId::new(0), begun: Mono(0) };
-        admission.submit(job, &Committed::default(), 0).1.writer
+        let job = AppendRequest { transaction, partition: PartitionId::new(0), begun: Mono(0) };
+        admission.submit(job, &FakeView::default(), 0).1.writer
     };
     assert!(wakes_writer(&mut admission, 11));
     assert!(!wakes_writer(&mut admission, 12));
@@ -292,9 +296,9 @@ fn waiting_append_tasks_are_woken_even_if_their_replies_are_dropped_unsent() {
     assert!(first.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     assert_eq!(take(&mut admission), 1);
     assert!(admission.begin_write(2));
-    let (mut applied, mut answers) = (Vec::new(), Answers::default());
+    let (mut applied, mut answers) = (Vec::new(), ReplyBatch::default());
     admission.take_committed(2, &mut applied);
-    admission.release(&applied, PLACE.segment, &mut answers);
+    admission.release_applied(&applied, PLACE.segment, &mut answers);
     assert!(!woken.0.load(Ordering::Relaxed), "not under the lock");
     drop(answers);
     assert!(woken.0.load(Ordering::Relaxed));

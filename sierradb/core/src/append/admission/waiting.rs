@@ -6,35 +6,35 @@ use std::collections::VecDeque;
 use sierradb_io::Mono;
 use sierradb_protocol::PartitionId;
 
-use super::{Admission, Answers, Applied, Held, Job, Wakes};
-use crate::append::planner::{ColdNeed, Facts, Planner, Verdict, View};
-use crate::append::waiters::{PendingAppend, Waiter};
+use super::{Admission, AppendRequest, BeingIndexed, HeldReply, ReplyBatch, Wakeups};
+use crate::append::planner::{CommittedView, LookupRequest, LookupResults, PlanOutcome, Planner};
+use crate::append::waiters::{PendingAppend, ReplySender};
 use crate::base::error::AppendError;
 use crate::base::knobs::LOOKS_AT_ONCE;
 use crate::base::limits::MAX_WAITING_APPENDS;
 
 /// A disk read that a waiting append needs. The start time and the partition identify the append.
-pub(crate) type WaitingNeed = (Mono, PartitionId, ColdNeed);
+pub(crate) type PendingLookup = (Mono, PartitionId, LookupRequest);
 
 /// A queued append that could not be planned (checked, and assigned its versions) yet.
 #[derive(Debug)]
-pub(super) struct Waiting {
-    pub(super) job: Job,
-    pub(super) waiter: Waiter,
+pub(super) struct WaitingAppend {
+    pub(super) job: AppendRequest,
+    pub(super) waiter: ReplySender,
     /// Whether the append waits for in-flight capacity. If so, all later appends queue behind it.
     is_for_room: bool,
     /// The data that must be read from disk before the append can be planned.
-    need: Option<ColdNeed>,
+    need: Option<LookupRequest>,
     /// Whether the read for `need` is in progress or finished.
     is_read: bool,
-    facts: Option<Facts>,
+    facts: Option<LookupResults>,
     /// The last sealed segment at the time `need` was determined.
     last_sealed: u64,
 }
 
-impl Waiting {
+impl WaitingAppend {
     /// Whether the append needs a disk read that has not been started.
-    fn is_unread(&self) -> bool {
+    fn has_unstarted_read(&self) -> bool {
         self.need.is_some() && !self.is_read
     }
 
@@ -48,7 +48,7 @@ impl Waiting {
     /// Returns true if it is pointless to retry planning this append until its disk read finishes. Returns false if the
     /// append needs only one stream's head, because an earlier append may have loaded that head meanwhile.
     fn awaits_read(&self) -> bool {
-        let is_much = |need: &ColdNeed| {
+        let is_much = |need: &LookupRequest| {
             !need.ids.is_empty() || !need.searches.is_empty() || need.streams.len() > 1
         };
         self.facts.is_none() && self.need.as_ref().is_some_and(is_much)
@@ -56,11 +56,11 @@ impl Waiting {
 
     /// Requests a disk read for `need` plus all data that this append requested earlier. If each request replaced the
     /// previous one, two requests could alternate forever without both being satisfied.
-    fn ask_for(&mut self, need: ColdNeed) {
+    fn request_lookup(&mut self, need: LookupRequest) {
         if let (Some(earlier), Some(facts)) = (&mut self.need, &self.facts) {
             earlier.skip_searched(facts);
         }
-        let all = Some(self.need.iter().cloned().fold(need, ColdNeed::with));
+        let all = Some(self.need.iter().cloned().fold(need, LookupRequest::merge));
         self.is_read &= self.facts.take().is_none() && all == self.need;
         self.need = all;
     }
@@ -68,7 +68,7 @@ impl Waiting {
     /// Discards disk read results from before the latest segment was sealed, because they do not cover that segment. If
     /// `may` is set, also recomputes the reads that the append needs, once per sealed segment. Returns true if they
     /// were recomputed.
-    fn look_again(&mut self, planner: &Planner, view: &dyn View, may: bool) -> bool {
+    fn refresh_lookup(&mut self, planner: &Planner, view: &dyn CommittedView, may: bool) -> bool {
         let last_sealed = view.last_sealed();
         if self.facts.take_if(|facts| facts.through_segment < last_sealed).is_some() {
             self.is_read = false;
@@ -78,9 +78,10 @@ impl Waiting {
         }
         self.last_sealed = last_sealed;
         if self.facts.is_none()
-            && let Some(need) = planner.foresee(&self.job.transaction, self.job.partition, view)
+            && let Some(need) =
+                planner.predict_lookups(&self.job.transaction, self.job.partition, view)
         {
-            self.ask_for(need);
+            self.request_lookup(need);
         }
         true
     }
@@ -88,34 +89,38 @@ impl Waiting {
 
 impl Admission {
     /// Whether a new append to `partition` must queue behind waiting appends.
-    pub(super) fn is_behind(&self, partition: PartitionId) -> bool {
+    pub(super) fn must_queue(&self, partition: PartitionId) -> bool {
         let mut waiting = self.waiting.iter();
         waiting.any(|waiting| waiting.is_for_room || waiting.job.partition == partition)
     }
 
     /// Queues a job behind others of its partition and prefetches the data it needs, so that pipelined appends do not
     /// wait for the disk one at a time.
-    pub(super) fn wait_behind(&mut self, job: Job, view: &dyn View) -> (PendingAppend, Wakes) {
-        let need = self.planner.foresee(&job.transaction, job.partition, view);
-        self.wait(job, need, view)
+    pub(super) fn enqueue_behind(
+        &mut self,
+        job: AppendRequest,
+        view: &dyn CommittedView,
+    ) -> (PendingAppend, Wakeups) {
+        let need = self.planner.predict_lookups(&job.transaction, job.partition, view);
+        self.enqueue(job, need, view)
     }
 
     /// Queues a job until its disk read finishes or there is in-flight capacity.
-    pub(super) fn wait(
+    pub(super) fn enqueue(
         &mut self,
-        mut job: Job,
-        need: Option<ColdNeed>,
-        view: &dyn View,
-    ) -> (PendingAppend, Wakes) {
+        mut job: AppendRequest,
+        need: Option<LookupRequest>,
+        view: &dyn CommittedView,
+    ) -> (PendingAppend, Wakeups) {
         if self.waiting.len() >= MAX_WAITING_APPENDS {
             let busy = AppendError::Busy { partition_id: job.partition.get() };
-            return (PendingAppend::ready(Err(busy)), Wakes::default());
+            return (PendingAppend::ready(Err(busy)), Wakeups::default());
         }
-        job.transaction.detach();
-        let wakes = Wakes { reader: need.is_some(), writer: false };
-        let is_for_room = !self.has_room();
-        let (waiter, pending) = PendingAppend::waiting(self.bucket_id);
-        self.waiting.push_back(Waiting {
+        job.transaction.unshare_buffers();
+        let wakes = Wakeups { reader: need.is_some(), writer: false };
+        let is_for_room = !self.has_capacity();
+        let (waiter, pending) = PendingAppend::channel(self.bucket_id);
+        self.waiting.push_back(WaitingAppend {
             job,
             waiter,
             is_for_room,
@@ -128,8 +133,13 @@ impl Admission {
     }
 
     /// Tries again to plan the waiting appends, in order of arrival.
-    pub(crate) fn resume(&mut self, view: &dyn View, now_ns: u64, answers: &mut Answers) -> Wakes {
-        let mut wakes = Wakes::default();
+    pub(crate) fn replan_waiting(
+        &mut self,
+        view: &dyn CommittedView,
+        now_ns: u64,
+        answers: &mut ReplyBatch,
+    ) -> Wakeups {
+        let mut wakes = Wakeups::default();
         if self.waiting.is_empty() {
             return wakes;
         }
@@ -137,16 +147,19 @@ impl Admission {
         let mut blocked: Vec<PartitionId> = Vec::new();
         let mut kept = VecDeque::new();
         while let Some(mut waiting) = self.waiting.pop_front() {
-            waiting.is_for_room = !self.has_room();
+            waiting.is_for_room = !self.has_capacity();
             if waiting.is_for_room {
                 kept.push_back(waiting);
                 break;
             }
-            looks +=
-                usize::from(waiting.look_again(&self.planner, view, looks < LOOKS_AT_ONCE.get()));
+            looks += usize::from(waiting.refresh_lookup(
+                &self.planner,
+                view,
+                looks < LOOKS_AT_ONCE.get(),
+            ));
             let partition = waiting.job.partition;
             if !blocked.contains(&partition) && !waiting.awaits_read() {
-                match self.judge(waiting, view, now_ns, answers) {
+                match self.try_replan(waiting, view, now_ns, answers) {
                     Ok(more) => {
                         wakes.writer |= more.writer;
                         continue;
@@ -157,7 +170,7 @@ impl Admission {
             if !blocked.contains(&partition) {
                 blocked.push(partition);
             }
-            wakes.reader |= waiting.is_unread();
+            wakes.reader |= waiting.has_unstarted_read();
             kept.push_back(waiting);
         }
         kept.append(&mut self.waiting);
@@ -166,19 +179,19 @@ impl Admission {
     }
 
     /// Tries again to plan a waiting job. Returns the job as the error if it must keep waiting.
-    fn judge(
+    fn try_replan(
         &mut self,
-        mut waiting: Waiting,
-        view: &dyn View,
+        mut waiting: WaitingAppend,
+        view: &dyn CommittedView,
         now_ns: u64,
-        answers: &mut Answers,
-    ) -> Result<Wakes, Box<Waiting>> {
+        answers: &mut ReplyBatch,
+    ) -> Result<Wakeups, Box<WaitingAppend>> {
         let job = &waiting.job;
-        if let Some(refusal) = self.refusal_of(&job.transaction) {
+        if let Some(refusal) = self.rejection_for(&job.transaction) {
             answers.push(waiting.waiter, Err(refusal));
-            return Ok(Wakes::default());
+            return Ok(Wakeups::default());
         }
-        let (index, answer) = match self.planner.plan(
+        let (index, reply) = match self.planner.plan(
             &job.transaction,
             job.partition,
             waiting.facts.as_ref(),
@@ -186,36 +199,38 @@ impl Admission {
             now_ns,
         ) {
             Ok(planned) => {
-                let answer = Ok(planned.result(&job.transaction.events));
-                let Waiting { job, waiter, .. } = waiting;
-                self.hold(planned.index, Held { waiter, answer, begun: job.begun });
-                return Ok(self.launch(planned, job.transaction));
+                let reply = Ok(planned.result(&job.transaction.events));
+                let WaitingAppend { job, waiter, .. } = waiting;
+                self.hold_reply(planned.index, HeldReply { waiter, reply, begun: job.begun });
+                return Ok(self.queue_for_writer(planned, job.transaction));
             }
-            Err(Verdict::Answered(answer)) => {
-                answers.push(waiting.waiter, answer);
-                return Ok(Wakes::default());
+            Err(PlanOutcome::Reply(reply)) => {
+                answers.push(waiting.waiter, reply);
+                return Ok(Wakeups::default());
             }
-            Err(Verdict::Held { index, error }) => (index, Err(error)),
-            Err(Verdict::Attached { index }) => match self.retry(&job.transaction, index) {
-                Ok(answer) => (index, answer),
-                Err(Applied) => {
-                    (waiting.need, waiting.is_read, waiting.facts) = (None, false, None);
-                    return Err(Box::new(waiting));
+            Err(PlanOutcome::Held { index, error }) => (index, Err(error)),
+            Err(PlanOutcome::RetryOf { index }) => {
+                match self.reply_for_retry(&job.transaction, index) {
+                    Ok(reply) => (index, reply),
+                    Err(BeingIndexed) => {
+                        (waiting.need, waiting.is_read, waiting.facts) = (None, false, None);
+                        return Err(Box::new(waiting));
+                    }
                 }
-            },
-            Err(Verdict::AfterCommit) => return Err(Box::new(waiting)),
-            Err(Verdict::Cold(need)) => {
-                waiting.ask_for(need);
+            }
+            Err(PlanOutcome::AfterCommit) => return Err(Box::new(waiting)),
+            Err(PlanOutcome::NeedsLookup(need)) => {
+                waiting.request_lookup(need);
                 return Err(Box::new(waiting));
             }
         };
-        let Waiting { job, waiter, .. } = waiting;
-        self.hold(index, Held { waiter, answer, begun: job.begun });
-        Ok(Wakes::default())
+        let WaitingAppend { job, waiter, .. } = waiting;
+        self.hold_reply(index, HeldReply { waiter, reply, begun: job.begun });
+        Ok(Wakeups::default())
     }
 
     /// Returns up to `count` pending disk reads, oldest first. Each is returned only once.
-    pub(crate) fn take_needs(&mut self, count: usize) -> Vec<WaitingNeed> {
+    pub(crate) fn take_lookups(&mut self, count: usize) -> Vec<PendingLookup> {
         let mut needs = Vec::new();
         for waiting in &mut self.waiting {
             if needs.len() >= count {
@@ -231,11 +246,11 @@ impl Admission {
 
     /// Delivers the result of a disk read to the waiting append that requested it, identified by its start time,
     /// partition and request. A read error fails the append.
-    pub(crate) fn provide(
+    pub(crate) fn complete_lookup(
         &mut self,
-        (begun, partition, need): WaitingNeed,
-        facts: Result<Facts, AppendError>,
-        answers: &mut Answers,
+        (begun, partition, need): PendingLookup,
+        facts: Result<LookupResults, AppendError>,
+        answers: &mut ReplyBatch,
     ) {
         let found = self.waiting.iter().position(|waiting| {
             waiting.is_read

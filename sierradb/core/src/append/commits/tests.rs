@@ -7,15 +7,19 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_nanos(10);
 
 #[derive(Default)]
-struct Woken(AtomicU32);
+struct WakeCounter(AtomicU32);
 
-impl Wake for Woken {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-fn poll(commits: &Commits, index: u64, woken: &Arc<Woken>) -> Poll<Result<(), AppendError>> {
+fn poll(
+    commits: &CommitTracker,
+    index: u64,
+    woken: &Arc<WakeCounter>,
+) -> Poll<Result<(), AppendError>> {
     let waker = Waker::from(woken.clone());
     commits.poll(index, Mono(index), &Context::from_waker(&waker))
 }
@@ -38,14 +42,14 @@ fn unknown_after(polled: Poll<Result<(), AppendError>>) -> Option<Duration> {
 
 #[test]
 fn a_commit_resolves_all_earlier_entries_and_calls_the_latest_waker() {
-    let commits = Commits::new(3, TIMEOUT, 4);
-    let [first, second, late] = [(); 3].map(|()| Arc::new(Woken::default()));
+    let commits = CommitTracker::new(3, TIMEOUT, 4);
+    let [first, second, late] = [(); 3].map(|()| Arc::new(WakeCounter::default()));
     assert_eq!(poll(&commits, 4, &first), Poll::Ready(Ok(())));
     assert!(poll(&commits, 5, &first).is_pending());
     assert!(poll(&commits, 5, &second).is_pending());
     assert!(poll(&commits, 8, &late).is_pending());
     assert_eq!(wakes(|wakers| commits.commit(7, wakers)), 1);
-    let count = |woken: &Woken| woken.0.load(Ordering::Relaxed);
+    let count = |woken: &WakeCounter| woken.0.load(Ordering::Relaxed);
     assert_eq!((count(&first), count(&second), count(&late)), (0, 1, 0));
     for index in 5..=7 {
         assert_eq!(poll(&commits, index, &first), Poll::Ready(Ok(())));
@@ -55,38 +59,38 @@ fn a_commit_resolves_all_earlier_entries_and_calls_the_latest_waker() {
 
 #[test]
 fn a_disk_error_fails_unsynced_entries_and_reports_started_writes_as_unknown() {
-    let (commits, woken) = (Commits::new(3, TIMEOUT, 4), Arc::new(Woken::default()));
+    let (commits, woken) = (CommitTracker::new(3, TIMEOUT, 4), Arc::new(WakeCounter::default()));
     for index in 5..=7 {
         assert!(poll(&commits, index, &woken).is_pending());
     }
-    let ending = Ending::Poisoned { begun_index: 6, cause: "x".to_owned(), at: Mono(9) };
-    assert_eq!(wakes(|wakers| commits.end(5, ending, wakers)), 2);
+    let ending = CommitFailure::Poisoned { begun_index: 6, cause: "x".to_owned(), at: Mono(9) };
+    assert_eq!(wakes(|wakers| commits.fail_after(5, ending, wakers)), 2);
     assert!(poll(&commits, 5, &woken).is_pending(), "it is being answered");
     assert_eq!(unknown_after(poll(&commits, 6, &woken)), Some(Duration::from_nanos(3)));
     let refused = AppendError::ReadOnly { bucket_id: 3, cause: "x".to_owned() };
     assert_eq!(poll(&commits, 7, &woken), Poll::Ready(Err(refused)));
     assert_eq!(wakes(|wakers| commits.commit(5, wakers)), 1);
-    assert_eq!(wakes(|wakers| commits.end(0, Ending::Abandoned, wakers)), 0);
+    assert_eq!(wakes(|wakers| commits.fail_after(0, CommitFailure::Abandoned, wakers)), 0);
     assert_eq!(poll(&commits, 5, &woken), Poll::Ready(Ok(())));
     assert_eq!(unknown_after(poll(&commits, 6, &woken)), Some(Duration::from_nanos(3)));
 }
 
 #[test]
 fn entries_still_uncommitted_when_the_database_stops_have_an_unknown_outcome() {
-    let (commits, woken) = (Commits::new(3, TIMEOUT, 4), Arc::new(Woken::default()));
+    let (commits, woken) = (CommitTracker::new(3, TIMEOUT, 4), Arc::new(WakeCounter::default()));
     assert!(poll(&commits, 5, &woken).is_pending());
-    assert_eq!(wakes(|wakers| commits.end(0, Ending::Abandoned, wakers)), 1);
+    assert_eq!(wakes(|wakers| commits.fail_after(0, CommitFailure::Abandoned, wakers)), 1);
     assert_eq!(poll(&commits, 4, &woken), Poll::Ready(Ok(())));
     assert_eq!(unknown_after(poll(&commits, 5, &woken)), Some(Duration::ZERO));
 }
 
 #[test]
 fn an_entry_times_out_even_if_it_was_never_polled() {
-    let (commits, woken) = (Commits::new(3, TIMEOUT, 4), Arc::new(Woken::default()));
+    let (commits, woken) = (CommitTracker::new(3, TIMEOUT, 4), Arc::new(WakeCounter::default()));
     assert!(poll(&commits, 5, &woken).is_pending());
     assert!(poll(&commits, 7, &woken).is_pending());
-    assert_eq!(wakes(|wakers| commits.expire(Mono(14), wakers)), 0);
-    assert_eq!(wakes(|wakers| commits.expire(Mono(16), wakers)), 1);
+    assert_eq!(wakes(|wakers| commits.expire_overdue(Mono(14), wakers)), 0);
+    assert_eq!(wakes(|wakers| commits.expire_overdue(Mono(16), wakers)), 1);
     for (index, waited) in [(5, Some(11)), (6, Some(10)), (7, None)] {
         let waited = waited.map(Duration::from_nanos);
         assert_eq!(unknown_after(poll(&commits, index, &woken)), waited, "{index}");
@@ -112,9 +116,9 @@ impl Wake for Unpark {
 fn woken(
     rounds: u64,
     patience: Duration,
-    poll: fn(&Commits, u64, &Context<'_>) -> Poll<Result<(), AppendError>>,
+    poll: fn(&CommitTracker, u64, &Context<'_>) -> Poll<Result<(), AppendError>>,
 ) -> u64 {
-    let commits = Commits::new(3, Duration::from_secs(1_000), 0);
+    let commits = CommitTracker::new(3, Duration::from_secs(1_000), 0);
     let (waited_for, wait) = std::sync::mpsc::sync_channel(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -145,17 +149,18 @@ fn woken(
 #[test]
 fn a_commit_on_another_thread_never_loses_a_wakeup() {
     const ROUNDS: u64 = 20_000;
-    let poll =
-        |commits: &Commits, index, context: &Context<'_>| commits.poll(index, Mono(0), context);
+    let poll = |commits: &CommitTracker, index, context: &Context<'_>| {
+        commits.poll(index, Mono(0), context)
+    };
     assert_eq!(woken(ROUNDS, Duration::from_secs(10), poll), ROUNDS);
     // To prove that this test can detect a lost wakeup, check that one is lost with a faulty poll, which does not check
     // again under the lock.
-    let hasty = |commits: &Commits, index, context: &Context<'_>| {
-        if commits.has(index) {
+    let hasty = |commits: &CommitTracker, index, context: &Context<'_>| {
+        if commits.is_committed(index) {
             return Poll::Ready(Ok(()));
         }
         std::thread::yield_now();
-        let call = Call { begun: Mono(0), waker: context.waker().clone() };
+        let call = CommitWaiter { begun: Mono(0), waker: context.waker().clone() };
         commits.lock().calls.insert(index, call);
         Poll::Pending
     };

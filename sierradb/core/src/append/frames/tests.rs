@@ -7,15 +7,15 @@ use uuid::Uuid;
 use super::super::planned::PlannedEvent;
 use super::*;
 use crate::base::transaction::{EventDraft, IdOrigin};
-use crate::index::lookup::StreamPlace;
+use crate::index::lookup::StreamLocation;
 use crate::index::memory::streams::StreamRef;
-use crate::segment::event_codec::event_keys;
+use crate::segment::event_codec::decode_events;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentHeader};
 use crate::segment::frame::decode;
 
 /// Adds a single-event entry to `outbox` and returns its frame length. The payload is `payload_len` copies of `byte`,
 /// and the stream is already indexed in segment `known_in`.
-fn push(outbox: &mut Outbox, index: u64, byte: u8, payload_len: u64, known_in: u64) -> u64 {
+fn push(outbox: &mut WriteQueue, index: u64, byte: u8, payload_len: u64, known_in: u64) -> u64 {
     let drafts = [EventDraft {
         event_id: Uuid::nil(),
         id_origin: IdOrigin::Assigned,
@@ -27,13 +27,13 @@ fn push(outbox: &mut Outbox, index: u64, byte: u8, payload_len: u64, known_in: u
         metadata: Bytes::new(),
         extensions: Bytes::new(),
     }];
-    let place = Some(StreamPlace { segment: known_in, stream: StreamRef(9) });
-    let planned = Planned {
+    let place = Some(StreamLocation { segment: known_in, stream: StreamRef(9) });
+    let planned = PlannedEntry {
         index,
         fields: EntryFields::transaction(0, 1, index, 0),
         partition_key: Uuid::nil(),
         append_time_ns: 0,
-        body_len: Planned::body_len(&drafts, 0),
+        body_len: PlannedEntry::body_len(&drafts, 0),
         salt: None,
         events: smallvec![PlannedEvent {
             id_hash: 0,
@@ -42,7 +42,7 @@ fn push(outbox: &mut Outbox, index: u64, byte: u8, payload_len: u64, known_in: u
             stream_hash: 0,
             place
         }],
-        terms: crate::index::secondary::terms::Terms::default(),
+        terms: crate::index::secondary::terms::IndexTerms::default(),
         given: Vec::new(),
     };
     outbox.push(&planned, |body| planned.put_body(&drafts, body));
@@ -51,29 +51,30 @@ fn push(outbox: &mut Outbox, index: u64, byte: u8, payload_len: u64, known_in: u
 
 /// Builds a batch at the start of segment 1, with one event per payload length in `lens`. It includes the segment
 /// header unless `has_header` is set. All streams but the first are already indexed in that segment.
-fn made(lens: &[u64], has_header: bool) -> Made {
+fn finalized_batch(lens: &[u64], has_header: bool) -> FinalizedBatch {
     let before = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 32));
-    let mut outbox = Outbox::default();
+    let mut outbox = WriteQueue::default();
     let known_in = once(2).chain(std::iter::repeat(1));
     let entries = (before.end().next_index..).zip((1..).zip(lens)).zip(known_in);
     for ((index, (byte, len)), known_in) in entries {
         push(&mut outbox, index, byte, *len, known_in);
     }
-    let batch = Batch::take(&mut outbox.take(), BatchPlace { before, has_header, term: 1 });
+    let batch =
+        Batch::take_from(&mut outbox.take_batch(), BatchPosition { before, has_header, term: 1 });
     assert_eq!(outbox.len(), 0);
-    batch.make()
+    batch.finalize()
 }
 
 #[test]
 fn a_batch_reuses_an_earlier_buffer_of_similar_size() {
-    let mut outbox = Outbox::default();
+    let mut outbox = WriteQueue::default();
     let mut before = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 32));
     let mut batch_of_100 = |spare: Option<Vec<u8>>| {
-        spare.into_iter().for_each(|spare| outbox.reuse(spare));
+        spare.into_iter().for_each(|spare| outbox.recycle_buffer(spare));
         let next = before.end().next_index;
         let bytes: u64 = (next..next + 100).map(|index| push(&mut outbox, index, 7, 500, 1)).sum();
-        let place = BatchPlace { before, has_header: true, term: 1 };
-        let made = Batch::take(&mut outbox.take(), place).make();
+        let place = BatchPosition { before, has_header: true, term: 1 };
+        let made = Batch::take_from(&mut outbox.take_batch(), place).finalize();
         before = made.after;
         drop(made.written);
         let [memory] = <[Bytes; 1]>::try_from(made.buffers).unwrap();
@@ -96,7 +97,7 @@ fn retained_buffers_match_the_written_bytes_at_their_offsets() {
     let long = JOINED_FRAME_BYTES.get() + 1;
     for lens in [&[10, long, 20, 30][..], &[long, 10], &[10, long], &[long, long], &[10, 20]] {
         for has_header in [true, false] {
-            let batch = made(lens, has_header);
+            let batch = finalized_batch(lens, has_header);
             let active = batch.after;
             let start = if has_header { FIRST_FRAME_OFFSET } else { 0 };
             let bytes = Bytes::from(batch.buffers.concat());
@@ -111,7 +112,7 @@ fn retained_buffers_match_the_written_bytes_at_their_offsets() {
             assert_eq!(batch.written.names.iter().collect::<Vec<_>>(), [b"s1"], "{lens:?}");
             for ((offset, len), byte) in batch.written.offsets.iter().zip(lens).zip(1..) {
                 let frame = decode(bytes.slice(at(*offset)..), *offset).unwrap();
-                let payload = event_keys(&frame).unwrap().1.next().unwrap().unwrap().payload;
+                let payload = decode_events(&frame).unwrap().1.next().unwrap().unwrap().payload;
                 assert_eq!(payload, vec![byte; usize::try_from(*len).unwrap()], "{lens:?}");
                 let is_kept = batch
                     .written
@@ -135,14 +136,15 @@ fn a_batch_contains_the_frames_that_fit_the_segment_and_reports_its_exact_size()
     for lens in [[300; 60], [1_000; 60], [long; 60]] {
         for at_long in [0, 7, 30] {
             for has_header in [true, false] {
-                let mut outbox = Outbox::default();
+                let mut outbox = WriteQueue::default();
                 let mut frame_lens = Vec::new();
                 for (index, (number, len)) in (first..).zip(lens.iter().enumerate()) {
                     let len = if number == at_long { long } else { *len };
                     frame_lens.push(push(&mut outbox, index, 7, len, 1));
                 }
-                let mut frames = outbox.take();
-                let batch = Batch::take(&mut frames, BatchPlace { before, has_header, term: 1 });
+                let mut frames = outbox.take_batch();
+                let batch =
+                    Batch::take_from(&mut frames, BatchPosition { before, has_header, term: 1 });
                 let room = segment_size - FIRST_FRAME_OFFSET;
                 let sums = frame_lens.iter().scan(0, |sum, len| {
                     *sum += len;
@@ -155,7 +157,7 @@ fn a_batch_contains_the_frames_that_fit_the_segment_and_reports_its_exact_size()
                 assert_eq!(frames.bytes(), frame_lens[fitting..].iter().sum::<u64>());
                 assert_eq!(batch.offset(), if has_header { FIRST_FRAME_OFFSET } else { 0 });
                 let (bytes, end, last) = (batch.bytes(), batch.end_offset(), batch.last_index());
-                let made = batch.make();
+                let made = batch.finalize();
                 let written: usize = made.buffers.iter().map(Bytes::len).sum();
                 assert_eq!(u64::try_from(written).unwrap(), bytes);
                 let after = made.after.end();
@@ -163,8 +165,11 @@ fn a_batch_contains_the_frames_that_fit_the_segment_and_reports_its_exact_size()
                 assert_eq!(made.written.next_index(), last + 1);
                 // The remaining frames go into the next segment.
                 let next = ActiveSegment::new(made.after.roll().next_header());
-                let place = BatchPlace { before: next, has_header: false, term: 1 };
-                assert_eq!(Batch::take(&mut frames, place).make().written.first_index, last + 1);
+                let place = BatchPosition { before: next, has_header: false, term: 1 };
+                assert_eq!(
+                    Batch::take_from(&mut frames, place).finalize().written.first_index,
+                    last + 1
+                );
             }
         }
     }
@@ -172,16 +177,16 @@ fn a_batch_contains_the_frames_that_fit_the_segment_and_reports_its_exact_size()
 
 #[test]
 fn batches_respect_the_size_limits_that_recovery_assumes() {
-    let mut outbox = Outbox::default();
+    let mut outbox = WriteQueue::default();
     let count = MAX_BATCH_FRAMES + 5;
     for index in 1..=count {
         push(&mut outbox, index, 1, 1, 1);
     }
     assert_eq!(u64::try_from(outbox.len()).unwrap(), count);
-    assert_eq!(u64::try_from(outbox.take().len()).unwrap(), MAX_BATCH_FRAMES);
-    assert_eq!((outbox.take().len(), outbox.take().len()), (5, 0));
+    assert_eq!(u64::try_from(outbox.take_batch().len()).unwrap(), MAX_BATCH_FRAMES);
+    assert_eq!((outbox.take_batch().len(), outbox.take_batch().len()), (5, 0));
     for index in 1..=3 {
         push(&mut outbox, index, 1, MAX_BATCH_BYTES / 2, 1);
     }
-    assert_eq!((outbox.take().len(), outbox.take().len(), outbox.len()), (2, 1, 0));
+    assert_eq!((outbox.take_batch().len(), outbox.take_batch().len(), outbox.len()), (2, 1, 0));
 }

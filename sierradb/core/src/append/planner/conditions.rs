@@ -11,13 +11,13 @@
 use sierradb_io::{Io, MutantFlag, mutant_flag};
 use sierradb_protocol::{Condition, Key, Selector};
 
-use super::{Attempt, Planner, Verdict, check_key, check_version};
+use super::{PlanAttempt, PlanOutcome, Planner, check_key, check_version};
 use crate::base::error::AppendError;
-use crate::base::hash::{Term, term_hash};
+use crate::base::hash::{TermKind, term_hash};
 
 /// A log search that must run before a condition can be checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SearchNeed {
+pub(crate) struct ConditionSearch {
     pub(crate) selector: Selector,
     /// The transaction's partition key, to which the search is limited. It is the same for all conditions of the
     /// transaction.
@@ -28,7 +28,7 @@ pub(crate) struct SearchNeed {
 
 /// The result of searching the log for events that violate a condition.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Searched {
+pub(crate) enum SearchOutcome {
     /// The event with this sequence breaks the condition.
     Match(u64),
     /// No event before this sequence breaks the condition.
@@ -46,7 +46,7 @@ pub(crate) struct Bugs {
 
 impl Bugs {
     /// Returns the bugs that are switched on in `io`.
-    pub(crate) fn of(io: &Io) -> Self {
+    pub(crate) fn from_io(io: &Io) -> Self {
         Self {
             ignores_tags_in_flight: mutant_flag!(io, tags_in_flight_unseen),
             checks_repeats: mutant_flag!(io, repeat_checked_again),
@@ -58,24 +58,27 @@ impl Bugs {
 
 impl Planner {
     /// Checks the conditions against in-memory data, and records in `attempt` the disk reads needed for the rest.
-    pub(super) fn check_conditions(&self, attempt: &mut Attempt<'_>) -> Result<(), Verdict> {
+    pub(super) fn check_conditions(
+        &self,
+        attempt: &mut PlanAttempt<'_>,
+    ) -> Result<(), PlanOutcome> {
         let transaction = attempt.transaction;
         let mut must_wait = false;
         for (nth, condition) in transaction.conditions().iter().enumerate() {
             match condition {
                 Condition::Stream { stream_id, expected } => {
-                    match self.head(attempt, stream_id, None) {
+                    match self.stream_state(attempt, stream_id, None) {
                         Some(stream) => {
                             check_key(transaction, stream_id, &stream)?;
                             check_version(transaction, stream_id, *expected, stream.standing)?;
                         }
-                        None => drop(attempt.need().streams.insert(stream_id.clone())),
+                        None => drop(attempt.lookup_mut().streams.insert(stream_id.clone())),
                     }
                 }
                 Condition::Absent { selector, from } => {
                     let partition_id = attempt.partition.get();
                     if *from > self.next_sequence(attempt.partition) {
-                        return Err(Verdict::Answered(Err(AppendError::BeyondEnd {
+                        return Err(PlanOutcome::Reply(Err(AppendError::BeyondEnd {
                             partition_id,
                             from: *from,
                         })));
@@ -85,18 +88,18 @@ impl Planner {
                 }
             }
         }
-        if must_wait && attempt.need.is_none() { Err(Verdict::AfterCommit) } else { Ok(()) }
+        if must_wait && attempt.need.is_none() { Err(PlanOutcome::AfterCommit) } else { Ok(()) }
     }
 
     /// Records the disk reads that the conditions need, without evaluating the conditions.
-    pub(super) fn add_cold_conditions(&self, attempt: &mut Attempt<'_>) {
+    pub(super) fn request_condition_reads(&self, attempt: &mut PlanAttempt<'_>) {
         let transaction = attempt.transaction;
         for (nth, condition) in transaction.conditions().iter().enumerate() {
             match condition {
                 Condition::Stream { stream_id, .. }
-                    if self.head(attempt, stream_id, None).is_none() =>
+                    if self.stream_state(attempt, stream_id, None).is_none() =>
                 {
-                    attempt.need().streams.insert(stream_id.clone());
+                    attempt.lookup_mut().streams.insert(stream_id.clone());
                 }
                 Condition::Stream { .. } => {}
                 Condition::Absent { selector, from } => {
@@ -109,35 +112,40 @@ impl Planner {
     /// Checks condition `nth` against committed events, and returns the first sequence that is left to check.
     fn check_committed(
         &self,
-        attempt: &mut Attempt<'_>,
+        attempt: &mut PlanAttempt<'_>,
         nth: usize,
         selector: &Selector,
         from: u64,
-    ) -> Result<u64, Verdict> {
+    ) -> Result<u64, PlanOutcome> {
         let (partition, bugs) = (attempt.partition, self.bugs.conditions);
         let end = attempt.view.committed_end(partition);
         let start = match attempt.facts.and_then(|facts| facts.searches.get(&nth)) {
-            Some(&Searched::Match(sequence)) => {
+            Some(&SearchOutcome::Match(sequence)) => {
                 let (partition_id, matched) = (partition.get(), selector.to_string());
                 let error = AppendError::ConditionFailed { partition_id, sequence, matched, from };
-                return Err(Verdict::Answered(Err(error)));
+                return Err(PlanOutcome::Reply(Err(error)));
             }
-            Some(Searched::ClearUntil(_)) if bugs.ignores_later_commits.is_on() => {
+            Some(SearchOutcome::ClearUntil(_)) if bugs.ignores_later_commits.is_on() => {
                 return Ok(u64::MAX);
             }
-            Some(&Searched::ClearUntil(sequence)) => sequence.max(from),
+            Some(&SearchOutcome::ClearUntil(sequence)) => sequence.max(from),
             None => from,
         };
         let lacks = |hash| attempt.view.live_lacks_tag(partition, hash, start..end);
         if start < end && !self.tag_hashes(partition.get(), selector).any(lacks) {
             let key = (!bugs.counts_other_keys.is_on()).then(|| attempt.transaction.key());
-            let need = SearchNeed { selector: selector.clone(), key, start };
-            attempt.need().searches.insert(nth, need);
+            let need = ConditionSearch { selector: selector.clone(), key, start };
+            attempt.lookup_mut().searches.insert(nth, need);
         }
         Ok(start.max(end))
     }
 
-    fn may_match_in_flight(&self, attempt: &Attempt<'_>, selector: &Selector, start: u64) -> bool {
+    fn may_match_in_flight(
+        &self,
+        attempt: &PlanAttempt<'_>,
+        selector: &Selector,
+        start: u64,
+    ) -> bool {
         let is_blind = self.bugs.conditions.ignores_tags_in_flight.is_on();
         let is_in_flight =
             |hash| !is_blind && self.overlay.last_with_tag(hash).is_some_and(|last| last >= start);
@@ -146,6 +154,9 @@ impl Planner {
     }
 
     fn tag_hashes(&self, partition: u16, selector: &Selector) -> impl Iterator<Item = u64> {
-        selector.tags.iter().map(move |tag| term_hash(self.hash_seed, Term::Tag, partition, tag))
+        selector
+            .tags
+            .iter()
+            .map(move |tag| term_hash(self.hash_seed, TermKind::Tag, partition, tag))
     }
 }

@@ -1,21 +1,21 @@
 use sierradb_protocol::{CurrentVersion, ExpectedVersion};
 
-use super::super::testing::{Committed, PLACE, key};
+use super::super::testing::{FakeView, PLACE, key};
 use super::*;
 use crate::base::transaction::{DefaultKey, NewEvent};
 use crate::segment::testing::new_event;
 
-struct Bench {
+struct PlannerFixture {
     planner: Planner,
-    view: Committed,
+    view: FakeView,
     next_id: u128,
 }
 
-impl Bench {
+impl PlannerFixture {
     /// Creates a planner over one stream that has `next_version` committed events.
     fn new(next_version: u64) -> Self {
         let start = PlanStart { last_index: 1, next_sequences: vec![0], last_append_time_ns: 0 };
-        let view = Committed { next_version, ..Committed::default() };
+        let view = FakeView { next_version, ..FakeView::default() };
         Self { planner: Planner::new(0, 1, 7, start), view, next_id: 100 }
     }
 
@@ -24,7 +24,7 @@ impl Bench {
         &mut self,
         partition_key: Uuid,
         expected: &[ExpectedVersion],
-    ) -> Result<Planned, Verdict> {
+    ) -> Result<PlannedEntry, PlanOutcome> {
         let events: Vec<NewEvent> = expected
             .iter()
             .map(|expected| {
@@ -36,7 +36,7 @@ impl Bench {
         self.planner.plan(&transaction, PartitionId::new(0), None, &self.view, 0)
     }
 
-    fn planned(&mut self, expected: ExpectedVersion) -> Planned {
+    fn planned(&mut self, expected: ExpectedVersion) -> PlannedEntry {
         match self.plan(key(1), &[expected]) {
             Ok(planned) => planned,
             other => panic!("{other:?}"),
@@ -48,13 +48,13 @@ fn event(id: u128, expected: ExpectedVersion) -> NewEvent {
     NewEvent { stream_version: expected, ..new_event(id, "s", vec![]) }
 }
 
-fn version(planned: &Planned) -> u64 {
+fn version(planned: &PlannedEntry) -> u64 {
     planned.events[0].version
 }
 
 #[test]
 fn an_append_matching_the_in_flight_head_needs_no_index_lookup() {
-    let mut bench = Bench::new(3);
+    let mut bench = PlannerFixture::new(3);
     assert_eq!(version(&bench.planned(ExpectedVersion::Exact(2))), 3);
     assert_eq!(bench.view.looks.get(), 1);
     assert_eq!(version(&bench.planned(ExpectedVersion::Exact(3))), 4);
@@ -64,33 +64,34 @@ fn an_append_matching_the_in_flight_head_needs_no_index_lookup() {
 
 #[test]
 fn a_committed_head_stays_cached_until_the_segment_changes() {
-    let mut bench = Bench::new(3);
+    let mut bench = PlannerFixture::new(3);
     let first = bench.planned(ExpectedVersion::Any);
-    bench.planner.release(&[first], PLACE.segment);
+    bench.planner.release_applied(&[first], PLACE.segment);
     let refusal = bench.plan(key(1), &[ExpectedVersion::Exact(2)]);
-    let Err(Verdict::Answered(Err(AppendError::WrongVersion { current, .. }))) = refusal else {
+    let Err(PlanOutcome::Reply(Err(AppendError::WrongVersion { current, .. }))) = refusal else {
         panic!("{refusal:?}");
     };
     assert_eq!(current, CurrentVersion::Current(3));
     let second = bench.planned(ExpectedVersion::Exact(3));
     assert_eq!((version(&second), bench.view.looks.get()), (4, 1));
-    bench.planner.release(&[second], PLACE.segment + 1);
+    bench.planner.release_applied(&[second], PLACE.segment + 1);
     bench.planned(ExpectedVersion::Any);
     assert_eq!(bench.view.looks.get(), 2, "that segment numbers its streams anew");
 }
 
 #[test]
 fn a_conflict_with_an_in_flight_entry_is_reported_only_after_that_entry_commits() {
-    let mut bench = Bench::new(0);
+    let mut bench = PlannerFixture::new(0);
     let first = bench.planned(ExpectedVersion::Empty).index;
     let verdict = bench.plan(key(1), &[ExpectedVersion::Empty]);
-    let Err(Verdict::Held { index, error: AppendError::WrongVersion { current, .. } }) = verdict
+    let Err(PlanOutcome::Held { index, error: AppendError::WrongVersion { current, .. } }) =
+        verdict
     else {
         panic!("{verdict:?}");
     };
     assert_eq!((index, current), (first, CurrentVersion::Current(0)));
     let verdict = bench.plan(key(2), &[ExpectedVersion::Any]);
-    let Err(Verdict::Held { index, error: AppendError::KeyMismatch { expected, got, .. } }) =
+    let Err(PlanOutcome::Held { index, error: AppendError::KeyMismatch { expected, got, .. } }) =
         verdict
     else {
         panic!("{verdict:?}");
@@ -100,7 +101,7 @@ fn a_conflict_with_an_in_flight_entry_is_reported_only_after_that_entry_commits(
 
 #[test]
 fn a_cluster_leader_reports_no_version_while_the_stream_has_an_entry_in_flight() {
-    let mut bench = Bench::new(3);
+    let mut bench = PlannerFixture::new(3);
     bench.planner.restart(PlanStart {
         last_index: 1,
         next_sequences: vec![3],
@@ -108,7 +109,8 @@ fn a_cluster_leader_reports_no_version_while_the_stream_has_an_entry_in_flight()
     });
     let in_flight = bench.planned(ExpectedVersion::Any).index;
     let verdict = bench.plan(key(1), &[ExpectedVersion::Empty]);
-    let Err(Verdict::Held { index, error: AppendError::WrongVersion { current, .. } }) = verdict
+    let Err(PlanOutcome::Held { index, error: AppendError::WrongVersion { current, .. } }) =
+        verdict
     else {
         panic!("{verdict:?}");
     };
@@ -117,46 +119,51 @@ fn a_cluster_leader_reports_no_version_while_the_stream_has_an_entry_in_flight()
 
 #[test]
 fn a_conflict_with_committed_events_is_rejected_immediately() {
-    let mut bench = Bench::new(3);
+    let mut bench = PlannerFixture::new(3);
     bench.planned(ExpectedVersion::Any);
     for expected in
         [&[ExpectedVersion::Empty] as &[_], &[ExpectedVersion::Any, ExpectedVersion::Empty]]
     {
         let verdict = bench.plan(key(1), expected);
-        let Err(Verdict::Answered(Err(AppendError::WrongVersion { current, .. }))) = verdict else {
+        let Err(PlanOutcome::Reply(Err(AppendError::WrongVersion { current, .. }))) = verdict
+        else {
             panic!("{verdict:?}");
         };
         assert_eq!(current, CurrentVersion::Current(2), "what is in flight is not shown");
     }
     let verdict = bench.plan(key(2), &[ExpectedVersion::Any]);
-    assert!(matches!(verdict, Err(Verdict::Answered(Err(AppendError::KeyMismatch { .. })))));
+    assert!(matches!(verdict, Err(PlanOutcome::Reply(Err(AppendError::KeyMismatch { .. })))));
 }
 
 #[test]
 fn a_planned_entry_reports_a_segment_only_if_that_segment_indexes_all_its_streams() {
-    let mut bench = Bench::new(3);
+    let mut bench = PlannerFixture::new(3);
     for _ in 0..2 {
         let planned = bench.planned(ExpectedVersion::Any);
-        assert_eq!(planned.known_in(), Some(PLACE.segment));
-        assert!(planned.events[0].is_known_in(PLACE.segment));
-        assert!(!planned.events[0].is_known_in(PLACE.segment + 1));
+        assert_eq!(planned.indexed_segment(), Some(PLACE.segment));
+        assert!(planned.events[0].is_indexed_in(PLACE.segment));
+        assert!(!planned.events[0].is_indexed_in(PLACE.segment + 1));
     }
     let mut planned = bench.planned(ExpectedVersion::Any);
-    let elsewhere = StreamPlace { segment: PLACE.segment + 1, ..PLACE };
+    let elsewhere = StreamLocation { segment: PLACE.segment + 1, ..PLACE };
     let event = planned.events[0];
     planned.events.push(PlannedEvent { place: Some(elsewhere), ..event });
-    assert_eq!(planned.known_in(), None);
+    assert_eq!(planned.indexed_segment(), None);
     planned.events[1].place = None;
-    assert_eq!(planned.known_in(), None);
-    let mut bench = Bench::new(0);
+    assert_eq!(planned.indexed_segment(), None);
+    let mut bench = PlannerFixture::new(0);
     for _ in 0..2 {
-        assert_eq!(bench.planned(ExpectedVersion::Any).known_in(), None, "no index has it yet");
+        assert_eq!(
+            bench.planned(ExpectedVersion::Any).indexed_segment(),
+            None,
+            "no index has it yet"
+        );
     }
 }
 
 #[test]
 fn a_stream_with_a_default_key_accepts_only_the_key_derived_from_its_own_id() {
-    let mut bench = Bench::new(3);
+    let mut bench = PlannerFixture::new(3);
     bench.view.key = Some(StreamKey::Default);
     let [own, other] = ["s", "t"].map(|id| DefaultKey::of(&StreamId::new(id).unwrap()));
     let mut plan = |key: &DefaultKey| {
@@ -166,13 +173,13 @@ fn a_stream_with_a_default_key_accepts_only_the_key_derived_from_its_own_id() {
         bench.planner.plan(&transaction, PartitionId::new(0), None, &bench.view, 0)
     };
     let refusal = plan(&other);
-    let Err(Verdict::Answered(Err(AppendError::KeyMismatch { expected, got, .. }))) = refusal
+    let Err(PlanOutcome::Reply(Err(AppendError::KeyMismatch { expected, got, .. }))) = refusal
     else {
         panic!("{refusal:?}");
     };
     assert_eq!((expected, got), (own.partition_key(), other.partition_key()));
     assert!(plan(&own).is_ok());
-    let mut bench = Bench::new(3);
+    let mut bench = PlannerFixture::new(3);
     bench.view.key = Some(StreamKey::Default);
     let chosen = bench.plan(own.partition_key(), &[ExpectedVersion::Any]);
     assert!(chosen.is_ok(), "the default key may be chosen, too");

@@ -3,13 +3,13 @@
 use sierradb_io::{Precondition, mutant};
 
 use super::ObjectMirror;
-use super::pieces::{BUCKETS, Pieces, epoch_of};
+use super::pieces::{BUCKETS, Pieces, parse_epoch};
 use crate::backup::catalog::{Catalog, INVALID, SPARE_NAME};
 use crate::backup::error::BackupError;
 use crate::backup::report::{Corruption, OnReport, Report};
 use crate::base::limits::SPARE_CATALOG_ATTEMPTS;
-use crate::base::lines;
-use crate::directory::data_dir::{CATALOG_NAME, is_foreign};
+use crate::base::text_file;
+use crate::directory::data_dir::{CATALOG_NAME, is_system_entry};
 
 /// No release reads this format from a directory, so a copy of the objects is refused instead of misread.
 const FORMAT: &str = "3";
@@ -37,11 +37,11 @@ struct StoredCatalog {
 }
 
 impl ObjectMirror {
-    async fn fetch(&self, name: &str) -> Result<StoredCatalog, BackupError> {
+    async fn fetch_catalog(&self, name: &str) -> Result<StoredCatalog, BackupError> {
         let Some(object) = self.objects.get(name, None).await? else {
             return Ok(StoredCatalog { tag: None, catalog: Ok(None), pieces: None });
         };
-        let fields = lines::decode(&object.bytes).map_err(|it| it.to_string());
+        let fields = text_file::decode(&object.bytes).map_err(|it| it.to_string());
         if let Some(format) =
             fields.as_ref().ok().and_then(|it| it.get("format")).filter(|it| **it != FORMAT)
         {
@@ -51,7 +51,7 @@ impl ObjectMirror {
             });
         }
         let read = fields.and_then(|it| {
-            Catalog::read(&it).zip(Pieces::read(&it)).ok_or_else(|| INVALID.to_owned())
+            Catalog::parse(&it).zip(Pieces::parse(&it)).ok_or_else(|| INVALID.to_owned())
         });
         let (catalog, pieces) =
             read.map_or_else(|cause| (Err(cause), None), |it| (Ok(Some(it.0)), Some(it.1)));
@@ -59,12 +59,12 @@ impl ObjectMirror {
     }
 
     /// Like [`Catalog::load`]. The mirror then has the pieces of that catalog.
-    pub(in crate::backup) async fn load(&self) -> Result<Option<Catalog>, BackupError> {
-        let main = self.fetch(CATALOG_NAME).await?;
+    pub(in crate::backup) async fn load_catalog(&self) -> Result<Option<Catalog>, BackupError> {
+        let main = self.fetch_catalog(CATALOG_NAME).await?;
         let (catalog, pieces) = match main.catalog {
             Ok(Some(catalog)) => (Some(catalog), main.pieces),
             unusable => {
-                let spare = self.fetch(SPARE_NAME).await?;
+                let spare = self.fetch_catalog(SPARE_NAME).await?;
                 (Catalog::from_spare(&self.url, unusable.err(), spare.catalog)?, spare.pieces)
             }
         };
@@ -73,22 +73,20 @@ impl ObjectMirror {
         Ok(catalog)
     }
 
-    pub(in crate::backup) async fn fault_of_spare(
-        &self,
-    ) -> Result<Option<Corruption>, BackupError> {
-        let cause = self.fetch(SPARE_NAME).await?.catalog.err();
+    pub(in crate::backup) async fn check_spare(&self) -> Result<Option<Corruption>, BackupError> {
+        let cause = self.fetch_catalog(SPARE_NAME).await?.catalog.err();
         Ok(cause.map(|cause| Corruption { path: self.url.join(SPARE_NAME), offset: 0, cause }))
     }
 
     /// Checks that a backup may be written here, and returns the catalog if there is one.
-    pub(in crate::backup) async fn prepare(
+    pub(in crate::backup) async fn prepare_backup(
         &self,
         on_report: OnReport<'_>,
     ) -> Result<Option<Catalog>, BackupError> {
         // The listing comes first, because another first run writes its catalog before any piece.
         let mut found = self.objects.list("", SAMPLED_OBJECTS).await?;
-        found.retain(|(key, len)| *len > 0 && key != TEST_NAME && !is_foreign(key));
-        let catalog = self.load().await?;
+        found.retain(|(key, len)| *len > 0 && key != TEST_NAME && !is_system_entry(key));
+        let catalog = self.load_catalog().await?;
         if let (None, Some((name, _))) = (&catalog, found.pop()) {
             return Err(BackupError::NotEmpty { dir: self.url.clone(), name });
         }
@@ -124,8 +122,11 @@ impl ObjectMirror {
     }
 
     /// Raises the epoch, and deletes what earlier runs have left behind.
-    pub(in crate::backup) async fn begin(&self, catalog: &Catalog) -> Result<(), BackupError> {
-        let ends = catalog.ends();
+    pub(in crate::backup) async fn begin_epoch(
+        &self,
+        catalog: &Catalog,
+    ) -> Result<(), BackupError> {
+        let ends = catalog.log_ends();
         {
             let mut state = self.state();
             (state.is_writing, state.pieces.epoch) = (true, state.pieces.epoch + 1);
@@ -140,13 +141,18 @@ impl ObjectMirror {
     }
 
     /// Writes the catalog with the current pieces, unless another run has written it since this one did.
-    pub(in crate::backup) async fn store(&self, catalog: &Catalog) -> Result<(), BackupError> {
+    pub(in crate::backup) async fn store_catalog(
+        &self,
+        catalog: &Catalog,
+    ) -> Result<(), BackupError> {
         let mut tag = self.state().tag.clone();
         if mutant!(self.io, catalog_put_unconditional) {
-            tag = self.fetch(CATALOG_NAME).await?.tag;
+            tag = self.fetch_catalog(CATALOG_NAME).await?.tag;
         }
-        let tag =
-            self.replace(CATALOG_NAME, tag, catalog).await?.ok_or_else(|| self.superseded())?;
+        let tag = self
+            .replace_catalog(CATALOG_NAME, tag, catalog)
+            .await?
+            .ok_or_else(|| self.superseded_error())?;
         self.state().tag = Some(tag);
         Ok(())
     }
@@ -158,28 +164,28 @@ impl ObjectMirror {
         catalog: &Catalog,
     ) -> Result<(), BackupError> {
         if mutant!(self.io, pieces_deleted_before_catalog) {
-            self.sweep().await?;
+            self.delete_unlisted().await?;
         }
-        self.store(catalog).await?;
+        self.store_catalog(catalog).await?;
         // Each earlier run can still write the spare copy once.
         for _ in 0..SPARE_CATALOG_ATTEMPTS {
-            let spare = self.fetch(SPARE_NAME).await?;
+            let spare = self.fetch_catalog(SPARE_NAME).await?;
             let epoch = self.state().pieces.epoch;
             if spare.pieces.is_some_and(|it| it.epoch > epoch) && self.is_superseded().await? {
                 break;
             }
-            if self.replace(SPARE_NAME, spare.tag, catalog).await?.is_some() {
-                return self.sweep().await;
+            if self.replace_catalog(SPARE_NAME, spare.tag, catalog).await?.is_some() {
+                return self.delete_unlisted().await;
             }
         }
-        Err(self.superseded())
+        Err(self.superseded_error())
     }
 
-    async fn sweep(&self) -> Result<(), BackupError> {
+    async fn delete_unlisted(&self) -> Result<(), BackupError> {
         let listed = self.state().pieces.keys();
         let epoch = self.state().pieces.epoch;
         for (key, _) in self.objects.list(BUCKETS, usize::MAX).await? {
-            let is_earlier = epoch_of(&key).is_some_and(|it| it < epoch)
+            let is_earlier = parse_epoch(&key).is_some_and(|it| it < epoch)
                 && !mutant!(self.io, replaced_pieces_kept);
             if !listed.contains(&key) && (is_earlier || self.state().uploaded.contains(&key)) {
                 self.delete(key).await;
@@ -189,11 +195,11 @@ impl ObjectMirror {
     }
 
     /// Deletes the uploads of a failed run, except those that a catalog lists. No write of the catalog may be in doubt.
-    pub(in crate::backup) async fn withdraw(&self) -> Result<(), BackupError> {
+    pub(in crate::backup) async fn discard_uploads(&self) -> Result<(), BackupError> {
         drop(self.uploading.write().await);
         let mut unlisted = std::mem::take(&mut self.state().uploaded);
         for name in [CATALOG_NAME, SPARE_NAME] {
-            let Some(pieces) = self.fetch(name).await?.pieces else { return Ok(()) };
+            let Some(pieces) = self.fetch_catalog(name).await?.pieces else { return Ok(()) };
             unlisted = &unlisted - &pieces.keys();
         }
         for key in unlisted {
@@ -203,27 +209,27 @@ impl ObjectMirror {
     }
 
     /// Writes a copy of the catalog if it still has `tag`, and returns its new tag.
-    async fn replace(
+    async fn replace_catalog(
         &self,
         name: &str,
         tag: Option<String>,
         catalog: &Catalog,
     ) -> Result<Option<String>, BackupError> {
-        let pieces = self.state().pieces.text();
-        let bytes = lines::encode(&format!(
+        let pieces = self.state().pieces.to_text();
+        let bytes = text_file::encode(&format!(
             "{}write = {}\n{pieces}",
-            catalog.text_as(FORMAT),
-            self.random()
+            catalog.to_text_as(FORMAT),
+            self.random_u64()
         ));
         let mut sent = tag.clone();
-        let expected = tag.as_deref().map(unquoted);
+        let expected = tag.as_deref().map(unquote_etag);
         loop {
             let precondition = sent.clone().map_or(Precondition::Absent, Precondition::Matches);
             if let Some(revision) = self.objects.put(name, bytes.clone(), precondition).await? {
                 return Ok(Some(revision.tag));
             }
             let found = self.objects.get(name, None).await?;
-            if found.as_ref().map(|it| unquoted(&it.tag)) != expected {
+            if found.as_ref().map(|it| unquote_etag(&it.tag)) != expected {
                 // The write has succeeded after all if only its reply was lost, and its retry was refused.
                 return Ok(found.filter(|it| it.bytes == bytes).map(|it| it.tag));
             }
@@ -239,15 +245,15 @@ impl ObjectMirror {
     /// Returns whether another run has written the catalog since this one read or wrote it.
     pub(super) async fn is_superseded(&self) -> Result<bool, BackupError> {
         let tag = self.objects.get(CATALOG_NAME, None).await?.map(|it| it.tag);
-        Ok(tag.as_deref().map(unquoted) != self.state().tag.as_deref().map(unquoted))
+        Ok(tag.as_deref().map(unquote_etag) != self.state().tag.as_deref().map(unquote_etag))
     }
 
-    pub(super) fn superseded(&self) -> BackupError {
+    pub(super) fn superseded_error(&self) -> BackupError {
         BackupError::Superseded { dir: self.url.clone() }
     }
 }
 
 /// Removes the quotes of an entity tag, and the prefix with which a proxy may have marked it as weak.
-fn unquoted(tag: &str) -> &str {
+fn unquote_etag(tag: &str) -> &str {
     tag.trim_start_matches("W/").trim_matches('"')
 }

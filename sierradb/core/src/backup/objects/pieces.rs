@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::backup::catalog::{joined, numbers, value};
+use crate::backup::catalog::{join_numbers, parse_field, parse_numbers};
 use crate::segment::file::FIRST_FRAME_OFFSET;
 
 /// The folder with the objects of all buckets.
@@ -40,7 +40,7 @@ pub(in crate::backup) struct Pieces {
 
 impl Piece {
     pub(super) fn key(&self, (bucket_id, number): SegmentId) -> String {
-        format!("{}{number:010}-{}-{:016x}.seg", folder_of(bucket_id), self.epoch, self.id)
+        format!("{}{number:010}-{}-{:016x}.seg", bucket_folder(bucket_id), self.epoch, self.id)
     }
 }
 
@@ -52,21 +52,23 @@ impl Pieces {
             .collect()
     }
 
-    pub(in crate::backup) fn text(&self) -> String {
+    pub(in crate::backup) fn to_text(&self) -> String {
         let mut text = format!("epoch = {}\n", self.epoch);
         for ((bucket_id, number), pieces) in &self.segments {
             let fields = |it: &Piece| [it.epoch, it.id, it.len, it.stored_len, it.checksum.into()];
             let numbers: Vec<_> = pieces.iter().flat_map(fields).collect();
-            text += &format!("pieces.{bucket_id}.{number} = {}\n", joined(&numbers));
+            text += &format!("pieces.{bucket_id}.{number} = {}\n", join_numbers(&numbers));
         }
         text
     }
 
-    pub(in crate::backup) fn read(fields: &BTreeMap<&str, &str>) -> Option<Self> {
-        let (size, mut segments) = (value::<u64>(fields, "segment_size_bytes")?, BTreeMap::new());
+    pub(in crate::backup) fn parse(fields: &BTreeMap<&str, &str>) -> Option<Self> {
+        let (size, mut segments) =
+            (parse_field::<u64>(fields, "segment_size_bytes")?, BTreeMap::new());
         for (key, name) in fields.keys().filter_map(|key| Some((key, key.strip_prefix("pieces.")?)))
         {
-            let ((bucket_id, number), numbers) = (name.split_once('.')?, numbers(fields, key)?);
+            let ((bucket_id, number), numbers) =
+                (name.split_once('.')?, parse_numbers(fields, key)?);
             let (rows, []) = numbers.as_chunks() else { return None };
             let piece = |&[epoch, id, len, stored_len, checksum]: &[u64; 5]| {
                 (len > 0).then_some(Piece {
@@ -78,19 +80,19 @@ impl Pieces {
                 })
             };
             let pieces: Vec<_> = rows.iter().map(piece).collect::<Option<_>>()?;
-            (end_of(&pieces) <= size).then_some(())?;
+            (segment_end(&pieces) <= size).then_some(())?;
             segments.insert((bucket_id.parse().ok()?, number.parse().ok()?), pieces);
         }
-        Some(Self { epoch: value(fields, "epoch").filter(|it| *it < u64::MAX)?, segments })
+        Some(Self { epoch: parse_field(fields, "epoch").filter(|it| *it < u64::MAX)?, segments })
     }
 }
 
-pub(super) fn folder_of(bucket_id: u16) -> String {
+pub(super) fn bucket_folder(bucket_id: u16) -> String {
     format!("{BUCKETS}{bucket_id:05}/")
 }
 
 /// Returns the epoch in the key of a piece, or `None` for any other key.
-pub(super) fn epoch_of(key: &str) -> Option<u64> {
+pub(super) fn parse_epoch(key: &str) -> Option<u64> {
     let parts: Vec<_> =
         key.strip_prefix(BUCKETS)?.strip_suffix(".seg")?.split(['/', '-']).collect();
     let [bucket_id, number, epoch, id] = *parts else { return None };
@@ -98,12 +100,12 @@ pub(super) fn epoch_of(key: &str) -> Option<u64> {
 }
 
 /// Returns the offset at which a segment with these pieces ends.
-pub(super) fn end_of(pieces: &[Piece]) -> u64 {
+pub(super) fn segment_end(pieces: &[Piece]) -> u64 {
     pieces.iter().fold(FIRST_FRAME_OFFSET, |end, it| end.saturating_add(it.len))
 }
 
 /// Pairs each piece of a segment with the offsets of its frames.
-pub(super) fn placed(pieces: Vec<Piece>) -> impl Iterator<Item = (Range<u64>, Piece)> {
+pub(super) fn with_offsets(pieces: Vec<Piece>) -> impl Iterator<Item = (Range<u64>, Piece)> {
     pieces.into_iter().scan(FIRST_FRAME_OFFSET, |end, piece| {
         *end += piece.len;
         Some((*end - piece.len..*end, piece))
@@ -118,7 +120,7 @@ mod tests {
     fn pieces_may_fill_a_segment_but_not_exceed_it() {
         for (row, is_valid) in [("1 2 61440 9 9", true), ("1 2 61448 9 9", false)] {
             let fields = [("segment_size_bytes", "65536"), ("epoch", "1"), ("pieces.0.1", row)];
-            assert_eq!(Pieces::read(&fields.into()).is_some(), is_valid, "{row}");
+            assert_eq!(Pieces::parse(&fields.into()).is_some(), is_valid, "{row}");
         }
     }
 }

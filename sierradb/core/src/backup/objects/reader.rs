@@ -9,18 +9,18 @@ use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, DiskErrorKind, DiskFut, DiskOp, File, Fut, site};
 
 use super::ObjectMirror;
-use super::pieces::{Piece, SegmentId, end_of, placed};
+use super::pieces::{Piece, SegmentId, segment_end, with_offsets};
 use crate::backup::error::BackupError;
 use crate::backup::report::Corruption;
 use crate::base::limits::PIECE_RELOADS;
-use crate::segment::around::UNREADABLE;
-use crate::segment::compacted::format::{HEAD_LEN, Head, len_of};
+use crate::segment::compacted::format::{CompactedHeader, HEADER_LEN, range_len};
 use crate::segment::compacted::unpack;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SEGMENT_HEADER_LEN, SegmentHeader};
+use crate::segment::tolerant_read::UNREADABLE;
 use crate::segment::view::SegmentView;
 
 /// A piece that was downloaded and decompressed.
-pub(super) struct Unpacked {
+pub(super) struct UnpackedPiece {
     piece: Piece,
     pub(super) header: Option<SegmentHeader>,
     pub(super) frames: Bytes,
@@ -42,11 +42,11 @@ impl ObjectMirror {
     /// # Errors
     /// Fails with [`BackupError::Superseded`] if another run has replaced the piece. In a check or a restore, the
     /// mirror then lists the new pieces.
-    pub(super) async fn unpacked(
+    pub(super) async fn load_piece(
         &self,
         segment: SegmentId,
         piece: Piece,
-    ) -> Result<Arc<Unpacked>, BackupError> {
+    ) -> Result<Arc<UnpackedPiece>, BackupError> {
         if let Some(recent) = self.state().recent.iter().find(|it| it.piece == piece) {
             return Ok(Arc::clone(recent));
         }
@@ -54,7 +54,7 @@ impl ObjectMirror {
         let object = self.objects.get(&key, None).await?.map(|it| it.bytes);
         if object.is_none() && self.is_replaced(segment, piece).await? {
             self.io.mark(site!("backup.piece_replaced"));
-            return Err(self.superseded());
+            return Err(self.superseded_error());
         }
         let cause = if object.is_some() {
             "the object does not match its checksum"
@@ -64,9 +64,11 @@ impl ObjectMirror {
         let object = object.unwrap_or_default();
         let is_intact =
             (object.len() as u64, crc32c::crc32c(&object)) == (piece.stored_len, piece.checksum);
-        let (header, frames) = unpack(&object, len_of(&(0..piece.len)));
-        let (unpacked, mut state) =
-            (Arc::new(Unpacked { piece, header, frames: frames.into(), is_intact }), self.state());
+        let (header, frames) = unpack(&object, range_len(&(0..piece.len)));
+        let (unpacked, mut state) = (
+            Arc::new(UnpackedPiece { piece, header, frames: frames.into(), is_intact }),
+            self.state(),
+        );
         if !is_intact {
             let fault = Corruption { path: self.url.join(key), offset: 0, cause: cause.to_owned() };
             state.faults.entry(segment).or_insert(fault);
@@ -80,7 +82,7 @@ impl ObjectMirror {
         if self.state().is_writing {
             return self.is_superseded().await;
         }
-        self.load().await?;
+        self.load_catalog().await?;
         Ok(!self.pieces_of(segment).contains(&piece))
     }
 }
@@ -94,16 +96,17 @@ impl PieceFile {
     /// Replaces the content of `out` with the bytes in `range`.
     async fn read_into(&self, out: &mut BytesMut, range: &Range<u64>) -> Result<(), BackupError> {
         let part_of = |whole: &Range<u64>| {
-            let index = |offset: u64| len_of(&(whole.start..offset.clamp(whole.start, whole.end)));
+            let index =
+                |offset: u64| range_len(&(whole.start..offset.clamp(whole.start, whole.end)));
             index(range.start)..index(range.end)
         };
         out.clear();
-        for (place, piece) in placed(self.mirror.pieces_of(self.segment)) {
+        for (place, piece) in with_offsets(self.mirror.pieces_of(self.segment)) {
             if place.start == FIRST_FRAME_OFFSET && range.start < place.start {
                 out.extend_from_slice(&self.header(piece).await?.slice(part_of(&(0..place.start))));
             }
             if !part_of(&place).is_empty() {
-                let unpacked = self.mirror.unpacked(self.segment, piece).await?;
+                let unpacked = self.mirror.load_piece(self.segment, piece).await?;
                 out.extend_from_slice(&unpacked.frames.slice(part_of(&place)));
             }
         }
@@ -113,15 +116,15 @@ impl PieceFile {
     /// Returns the segment header in a piece. This usually downloads only the first bytes.
     async fn header(&self, piece: Piece) -> Result<Bytes, BackupError> {
         let start =
-            self.mirror.objects.get(&piece.key(self.segment), Some(0..HEAD_LEN as u64)).await?;
-        let header = match start.and_then(|it| Head::decode(&it.bytes)) {
+            self.mirror.objects.get(&piece.key(self.segment), Some(0..HEADER_LEN as u64)).await?;
+        let header = match start.and_then(|it| CompactedHeader::decode(&it.bytes)) {
             Some(head) => Some(head.segment),
-            None => self.mirror.unpacked(self.segment, piece).await?.header,
+            None => self.mirror.load_piece(self.segment, piece).await?.header,
         };
         Ok(header.map_or_else(|| vec![UNREADABLE; SEGMENT_HEADER_LEN].into(), |it| it.encode()))
     }
 
-    fn refuse(&self, op: DiskOp) -> DiskFut<'_, ()> {
+    fn read_only_error(&self, op: DiskOp) -> DiskFut<'_, ()> {
         let (path, kind) = (self.mirror.url.clone(), DiskErrorKind::ReadOnly);
         Box::pin(std::future::ready(Err(DiskError { op, path, offset: None, kind, errno: None })))
     }
@@ -143,7 +146,7 @@ impl File for PieceFile {
                     read => break read.map(|()| buf.len()),
                 }
             };
-            (buf, read.map_err(|cause| self.mirror.failed(DiskOp::Read, cause)))
+            (buf, read.map_err(|cause| self.mirror.record_failure(DiskOp::Read, cause)))
         })
     }
 
@@ -152,26 +155,26 @@ impl File for PieceFile {
     }
 
     fn len(&self) -> DiskFut<'_, u64> {
-        Box::pin(std::future::ready(Ok(end_of(&self.mirror.pieces_of(self.segment)))))
+        Box::pin(std::future::ready(Ok(segment_end(&self.mirror.pieces_of(self.segment)))))
     }
 
     fn write_all_at(&self, _bufs: Vec<Bytes>, _offset: u64) -> DiskFut<'_, ()> {
-        self.refuse(DiskOp::Write)
+        self.read_only_error(DiskOp::Write)
     }
 
     fn sync_data(&self) -> DiskFut<'_, ()> {
-        self.refuse(DiskOp::Sync)
+        self.read_only_error(DiskOp::Sync)
     }
 
     fn allocate(&self, _len: u64) -> DiskFut<'_, ()> {
-        self.refuse(DiskOp::Allocate)
+        self.read_only_error(DiskOp::Allocate)
     }
 
     fn zero_range(&self, _offset: u64, _len: u64) -> DiskFut<'_, ()> {
-        self.refuse(DiskOp::Zero)
+        self.read_only_error(DiskOp::Zero)
     }
 
     fn set_len(&self, _len: u64) -> DiskFut<'_, ()> {
-        self.refuse(DiskOp::SetLen)
+        self.read_only_error(DiskOp::SetLen)
     }
 }

@@ -12,15 +12,15 @@ use sierradb_io::{Precondition, TaskName, site};
 use tokio::sync::oneshot;
 
 use super::ObjectMirror;
-use super::pieces::{Piece, SegmentId, placed};
-use crate::backup::copy::Copied;
+use super::pieces::{Piece, SegmentId, with_offsets};
+use crate::backup::copy::CopyEnd;
 use crate::backup::error::BackupError;
 use crate::backup::files::mark_name;
 use crate::backup::origin::LogPlace;
 use crate::base::error::OpenError;
 use crate::base::knobs::PIECE_BYTES;
 use crate::base::limits::PIECE_UPLOADS;
-use crate::segment::compacted::format::len_of;
+use crate::segment::compacted::format::range_len;
 use crate::segment::compacted::pack;
 use crate::segment::file::SegmentHeader;
 
@@ -33,15 +33,15 @@ impl Upload {
     }
 }
 
-fn id_of(header: &SegmentHeader) -> SegmentId {
+fn segment_id(header: &SegmentHeader) -> SegmentId {
     (header.group - 1, header.number)
 }
 
 impl ObjectMirror {
     async fn upload(self: &Arc<Self>, header: SegmentHeader, frames: Vec<u8>) -> Upload {
         let (epoch, len) = (self.state().pieces.epoch, frames.len() as u64);
-        let piece = Piece { epoch, id: self.random(), len, stored_len: 0, checksum: 0 };
-        let (mirror, key) = (Arc::clone(self), piece.key(id_of(&header)));
+        let piece = Piece { epoch, id: self.random_u64(), len, stored_len: 0, checksum: 0 };
+        let (mirror, key) = (Arc::clone(self), piece.key(segment_id(&header)));
         self.state().uploaded.insert(key.clone());
         let in_flight = Arc::clone(&self.uploading).read_owned().await;
         let work = async move {
@@ -73,9 +73,9 @@ impl ObjectMirror {
         change: &(dyn Fn(u64, &Bytes) -> Vec<u8> + Sync),
     ) -> Result<(), BackupError> {
         let mut pieces = Vec::new();
-        for (place, mut piece) in placed(self.pieces_of(segment)) {
+        for (place, mut piece) in with_offsets(self.pieces_of(segment)) {
             if is_affected(place.clone()) {
-                let old = self.unpacked(segment, piece).await?;
+                let old = self.load_piece(segment, piece).await?;
                 let start = LogPlace {
                     bucket_id: segment.0,
                     segment: segment.1,
@@ -85,7 +85,7 @@ impl ObjectMirror {
                 let header = old
                     .header
                     .filter(|_| old.is_intact)
-                    .ok_or_else(|| start.lacks("the object is corrupt"))?;
+                    .ok_or_else(|| start.no_frame_error("the object is corrupt"))?;
                 let frames = change(place.start, &old.frames);
                 if frames.is_empty() {
                     break;
@@ -106,9 +106,9 @@ impl ObjectMirror {
     /// Fails like [`Self::rewrite`].
     pub(in crate::backup) async fn truncate(
         self: &Arc<Self>,
-        log: Copied,
+        log: CopyEnd,
     ) -> Result<(), BackupError> {
-        let LogPlace { bucket_id, segment, offset: end, .. } = log.place();
+        let LogPlace { bucket_id, segment, offset: end, .. } = log.position();
         self.state()
             .pieces
             .segments
@@ -116,8 +116,9 @@ impl ObjectMirror {
         if !log.has_frames() {
             return Ok(());
         }
-        let cut =
-            |start: u64, frames: &Bytes| frames.slice(..len_of(&(start..end.max(start)))).to_vec();
+        let cut = |start: u64, frames: &Bytes| {
+            frames.slice(..range_len(&(start..end.max(start)))).to_vec()
+        };
         self.rewrite((bucket_id, segment), &|place| place.end > end, &cut).await
     }
 }
@@ -143,7 +144,7 @@ impl PieceWriter {
 
     /// Creates a writer that continues the segment with this header.
     pub(in crate::backup) fn resume(mirror: &Arc<ObjectMirror>, header: SegmentHeader) -> Self {
-        let segments = [(id_of(&header), mirror.pieces_of(id_of(&header)))].into();
+        let segments = [(segment_id(&header), mirror.pieces_of(segment_id(&header)))].into();
         Self { segments, ..Self::create(mirror, header) }
     }
 
@@ -168,19 +169,19 @@ impl PieceWriter {
     /// Waits until all frames are uploaded, and hands their pieces to the mirror.
     pub(in crate::backup) async fn sync(&mut self) -> Result<(), BackupError> {
         self.flush(false).await?;
-        self.wait(0).await?;
+        self.wait_for_uploads(0).await?;
         let mut state = self.mirror.state();
         for (segment, pieces) in self.segments.iter().filter(|it| !it.1.is_empty()) {
             state.pieces.segments.insert(*segment, pieces.clone());
             state.faults.remove(segment);
         }
         state.recent.clear(); // so that a corrupt piece that is still listed is noticed again
-        self.segments.retain(|segment, _| *segment == id_of(&self.header));
+        self.segments.retain(|segment, _| *segment == segment_id(&self.header));
         Ok(())
     }
 
     async fn flush(&mut self, is_full: bool) -> Result<(), BackupError> {
-        let (segment, mut frames) = (id_of(&self.header), std::mem::take(&mut self.frames));
+        let (segment, mut frames) = (segment_id(&self.header), std::mem::take(&mut self.frames));
         if frames.is_empty() {
             return Ok(());
         }
@@ -190,7 +191,7 @@ impl PieceWriter {
             && last.len + frames.len() as u64 <= PIECE_BYTES.get() as u64
             && (is_full || last.len < 2 * frames.len() as u64)
         {
-            let earlier = self.mirror.unpacked(segment, last).await?;
+            let earlier = self.mirror.load_piece(segment, last).await?;
             if !earlier.is_intact {
                 self.mirror.set(segment.0, &mark_name(segment.1), Some(Bytes::new())).await?;
                 break;
@@ -199,13 +200,13 @@ impl PieceWriter {
             frames = [&earlier.frames, frames.as_slice()].concat();
             pieces.pop();
         }
-        self.wait(PIECE_UPLOADS - 1).await?;
+        self.wait_for_uploads(PIECE_UPLOADS - 1).await?;
         self.uploads.push_back((segment, self.mirror.upload(self.header, frames).await));
         Ok(())
     }
 
     /// Waits until at most `count` uploads are in flight.
-    async fn wait(&mut self, count: usize) -> Result<(), BackupError> {
+    async fn wait_for_uploads(&mut self, count: usize) -> Result<(), BackupError> {
         while self.uploads.len() > count
             && let Some((segment, upload)) = self.uploads.pop_front()
         {

@@ -8,7 +8,7 @@ use crate::base::event::PLACEHOLDER_NAME;
 use crate::base::id::uuid_v7_with_partition_hash_in;
 use crate::base::note::{NoteStream, PROGRESS_NAME};
 use crate::base::removal::Removal;
-use crate::segment::event_codec::{EventFlags, NewEventRef, event_keys};
+use crate::segment::event_codec::{EventFlags, NewEventRef, decode_events};
 use crate::segment::frame::Frame;
 
 impl SplitWriter<'_, '_> {
@@ -17,9 +17,9 @@ impl SplitWriter<'_, '_> {
         frame: &Frame,
         place: LogPlace,
     ) -> Result<(), BackupError> {
-        let (key, events) = event_keys(frame).map_err(|it| place.lacks(it))?;
+        let (key, events) = decode_events(frame).map_err(|it| place.no_frame_error(it))?;
         for event in events {
-            let event = event.map_err(|it| place.lacks(it))?;
+            let event = event.map_err(|it| place.no_frame_error(it))?;
             let note = NewEventRef {
                 event_id: event.event_id,
                 stream_version: event.stream_version,
@@ -37,7 +37,9 @@ impl SplitWriter<'_, '_> {
                 Some(NoteStream::Ticks) => {}
                 Some(NoteStream::Progress) => self.split.groups.add(note.payload),
                 Some(NoteStream::Removals) => self.add_removal(note).await?,
-                None if note.name != PLACEHOLDER_NAME.as_bytes() => return Err(self.unknown(note)),
+                None if note.name != PLACEHOLDER_NAME.as_bytes() => {
+                    return Err(self.unknown_note_error(note));
+                }
                 // These notes describe the whole database, or replace a lost note of an unknown stream. They stay in
                 // their bucket.
                 Some(
@@ -48,7 +50,7 @@ impl SplitWriter<'_, '_> {
                 )
                 | None => {
                     let time_ns = self.time_ns;
-                    self.part_of(place.bucket_id).push_note(key, time_ns, note).await?;
+                    self.log_for(place.bucket_id).push_note(key, time_ns, note).await?;
                 }
             }
         }
@@ -60,10 +62,10 @@ impl SplitWriter<'_, '_> {
         match &removal {
             Some(Removal::Erase(targets) | Removal::Trim(targets) | Removal::Restore(targets)) => {
                 let stays = mutant!(self.io, split_leaves_removals_behind);
-                let part = self.part_of(if stays { 0 } else { targets.partition.get() });
+                let part = self.log_for(if stays { 0 } else { targets.partition.get() });
                 part.push_removal(time_ns, note, removal.as_ref()).await
             }
-            None if note.name != PLACEHOLDER_NAME.as_bytes() => Err(self.unknown(note)),
+            None if note.name != PLACEHOLDER_NAME.as_bytes() => Err(self.unknown_note_error(note)),
             // Elapsed time ages the pending trims of all partitions, and a placeholder undoes them.
             Some(Removal::Elapsed { .. }) | None => {
                 for part in &mut self.parts {
@@ -85,7 +87,7 @@ impl SplitWriter<'_, '_> {
             max_transaction_bytes: self.moment.max_transaction_bytes,
         };
         let mut payloads = self.split.groups.finish(shape).map_err(|cause| {
-            self.unsupported(&format!(
+            self.unsupported_error(&format!(
                 "positions of consumer groups that cannot be divided ({cause})"
             ))
         })?;
@@ -113,9 +115,9 @@ impl SplitWriter<'_, '_> {
         Ok(())
     }
 
-    fn unknown(&self, note: NewEventRef<'_>) -> BackupError {
+    fn unknown_note_error(&self, note: NewEventRef<'_>) -> BackupError {
         let (name, stream) = (note.name.escape_ascii(), note.stream_id.escape_ascii());
-        self.split.refuse(format!(
+        self.split.split_error(format!(
             "the backup has an unknown internal record ('{name}' in '{stream}'); restore it with the version that wrote it"
         ))
     }

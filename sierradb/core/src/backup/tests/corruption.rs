@@ -11,7 +11,7 @@ use super::*;
 use crate::repair::LOST_EVENT_NAME;
 use crate::{ReadRange, Soundness, VerifyOptions, verify};
 
-type Harm = fn(&SimHost);
+type Corruptor = fn(&SimHost);
 
 fn segment(number: u64) -> String {
     format!("/mirror/buckets/00000/{number:010}.seg")
@@ -44,7 +44,7 @@ fn small_share() -> SimConfig {
 
 #[test]
 fn a_backup_run_repairs_segment_files_that_are_missing_or_have_the_wrong_length() {
-    let harms: [Harm; 7] = [
+    let harms: [Corruptor; 7] = [
         |host| assert!(host.truncate_file(segment(3), 30_000)),
         |host| assert!(host.truncate_file(segment(3), frame(host, 2))),
         |host| assert!(host.truncate_file(segment(3), 0)),
@@ -59,10 +59,10 @@ fn a_backup_run_repairs_segment_files_that_are_missing_or_have_the_wrong_length(
     ];
     for (seed, harm) in (0..).zip(harms) {
         run_with(seed, small_share(), |host| async move {
-            let (io, database, _) = mirrored(&host).await;
+            let (io, database, _) = backed_up_database(&host).await;
             let good = segments(&host);
             harm(&host);
-            let (done, reports) = reported(&io, &database).await;
+            let (done, reports) = back_up_with_reports(&io, &database).await;
             done.unwrap();
             assert!(!repaired(&reports).is_empty(), "harm {seed}");
             assert!(segments(&host) == good, "harm {seed}");
@@ -74,11 +74,11 @@ fn a_backup_run_repairs_segment_files_that_are_missing_or_have_the_wrong_length(
 #[test]
 fn successive_backups_verify_and_repair_old_segments_in_round_robin_order() {
     run_with(1, small_share(), |host| async move {
-        let (io, database, _) = mirrored(&host).await;
+        let (io, database, _) = backed_up_database(&host).await;
         let good = segments(&host);
         (1..=4).for_each(|number| assert!(host.flip_bit(segment(number), 9_000, 1)));
         for number in [2, 3, 4, 1] {
-            let (_, reports) = reported(&io, &database).await;
+            let (_, reports) = back_up_with_reports(&io, &database).await;
             assert_eq!(repaired(&reports), [PathBuf::from(segment(number))]);
         }
         assert!(segments(&host) == good);
@@ -88,7 +88,7 @@ fn successive_backups_verify_and_repair_old_segments_in_round_robin_order() {
 #[test]
 fn a_check_lists_corrupt_files_and_the_next_backup_repairs_them() {
     run_with(2, small_share(), |host| async move {
-        let (io, database, [first, second]) = mirrored(&host).await;
+        let (io, database, [first, second]) = backed_up_database(&host).await;
         let good = segments(&host);
         host.flip_bit(segment(3), 9_000, 1);
         host.flip_bit(segment(4), 20, 1);
@@ -99,7 +99,7 @@ fn a_check_lists_corrupt_files_and_the_next_backup_repairs_them() {
         assert_eq!(found.corrupt.iter().map(|it| it.path.clone()).collect::<Vec<_>>(), files);
         assert_eq!(found.corrupt[0].offset, 4096);
 
-        assert_eq!(repaired(&reported(&io, &database).await.1), files);
+        assert_eq!(repaired(&back_up_with_reports(&io, &database).await.1), files);
         assert!(segments(&host) == good);
         assert!(host.files().iter().all(|(path, _)| !path.ends_with("0000000003.corrupt")));
     });
@@ -108,7 +108,7 @@ fn a_check_lists_corrupt_files_and_the_next_backup_repairs_them() {
 #[test]
 fn backups_fail_while_the_same_frame_is_corrupt_in_the_backup_and_the_source() {
     run_with(3, small_share(), |host| async move {
-        let (io, database, _) = mirrored(&host).await;
+        let (io, database, _) = backed_up_database(&host).await;
         let (good, at_origin) = (segments(&host), "/data/buckets/00000/0000000002.seg");
         host.flip_bit(SEGMENT, 9_000, 1);
         host.flip_bit(at_origin, 9_000, 1);
@@ -130,13 +130,13 @@ fn backups_fail_while_the_same_frame_is_corrupt_in_the_backup_and_the_source() {
 #[test]
 fn a_corrupt_catalog_is_replaced_from_its_spare_copy() {
     run(4, |host| async move {
-        let (io, database, moments) = mirrored(&host).await;
+        let (io, database, moments) = backed_up_database(&host).await;
         host.flip_bit("/mirror/backup", 30, 1);
         let found = inspected(&io).await;
         assert_eq!(found.good, moments);
         assert_eq!(found.corrupt[0].path, Path::new("/mirror/backup"));
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
-        let (_, reports) = reported(&io, &database).await;
+        let (_, reports) = back_up_with_reports(&io, &database).await;
         assert!(matches!(reports[0], Report::SpareCatalogUsed(_)), "{reports:?}");
         assert_eq!(inspected(&io).await.corrupt, []);
     });
@@ -175,7 +175,7 @@ fn lose_header(host: &SimHost, number: u64, nth: u64) {
 
 #[test]
 fn a_restore_that_skips_corruption_keeps_every_readable_event() {
-    let cases: [(Harm, &[u64], u64); 8] = [
+    let cases: [(Corruptor, &[u64], u64); 8] = [
         (|host| assert!(host.flip_bit(SEGMENT, 4_120, 1)), &[], 20),
         (|host| assert!(host.overwrite(SEGMENT, 9_000, b"rotten")), &[6], 20),
         (|host| lose_header(host, 1, 0), &[0], 20),
@@ -187,7 +187,7 @@ fn a_restore_that_skips_corruption_keeps_every_readable_event() {
     ];
     for (seed, (harm, lost, count)) in (0..).zip(cases) {
         run(seed, |host| async move {
-            let (io, _database, [_, newest]) = mirrored(&host).await;
+            let (io, _database, [_, newest]) = backed_up_database(&host).await;
             harm(&host);
             let found = restored_with_holes(&io, &newest).await.unwrap();
             assert_eq!(found, (lost.to_vec(), count), "case {seed}");
@@ -198,7 +198,7 @@ fn a_restore_that_skips_corruption_keeps_every_readable_event() {
 #[test]
 fn restoring_a_corrupt_older_snapshot_never_includes_events_from_after_it() {
     type Expected = Option<(&'static [u64], u64)>;
-    let cases: [(Harm, Expected); 4] = [
+    let cases: [(Corruptor, Expected); 4] = [
         (|host| assert!(host.overwrite(segment(1), 9_000, b"rotten")), Some((&[0], 8))),
         (|host| lose_header(host, 1, 3), Some((&[3], 8))),
         (|host| lose_header(host, 2, 1), Some((&[], 7))),
@@ -206,7 +206,7 @@ fn restoring_a_corrupt_older_snapshot_never_includes_events_from_after_it() {
     ];
     for (seed, (harm, expected)) in (0..).zip(cases) {
         run(seed, |host| async move {
-            let (io, _database, [older, _]) = mirrored(&host).await;
+            let (io, _database, [older, _]) = backed_up_database(&host).await;
             harm(&host);
             let found = restored_with_holes(&io, &older).await.ok();
             assert_eq!(found, expected.map(|(lost, count)| (lost.to_vec(), count)), "case {seed}");
@@ -220,7 +220,7 @@ fn an_older_snapshot_is_restored_in_full_despite_a_flipped_bit_in_a_frame_header
     let cases: [&[(u64, u64)]; 3] = [&[(2, 1)], &[(2, 0), (2, 1)], &[(1, 3), (3, 3)]];
     for (seed, frames) in (0..).zip(cases) {
         run(seed, |host| async move {
-            let (io, _database, [older, _]) = mirrored(&host).await;
+            let (io, _database, [older, _]) = backed_up_database(&host).await;
             for (number, nth) in frames {
                 assert!(host.flip_bit(segment(*number), frame(&host, *nth) + 24, 1));
             }

@@ -44,7 +44,7 @@ fn a_first_backup_finishes_despite_repeated_power_loss() {
 #[test]
 fn an_interrupted_backups_progress_is_discarded_if_the_source_has_diverged() {
     run(2, |host| async move {
-        let (io, database, _) = mirrored(&host).await;
+        let (io, database, _) = backed_up_database(&host).await;
         restored(&io, "/copy", None).await.unwrap();
         // Simulate a file-level copy of the source database that then diverges: give `/copy` the source's database id,
         // and append different events to it below.
@@ -70,10 +70,10 @@ async fn interrupt_restore(host: SimHost, operation: u64, kind: CrashKind) -> u6
     host.kill();
 
     let (from, dir, on_progress) = (Path::new("/mirror"), Path::new("/new"), &mut |_| {});
-    let (io, before) = (host.boot(), host.completions());
+    let (io, before) = (host.boot(), host.disk_op_count());
     host.crash_at(CrashPoint::Completion(operation), kind);
     host.until_crash(restore(&io, from, dir, None, on_progress)).await;
-    let completed = host.completions() - before;
+    let completed = host.disk_op_count() - before;
     if host.is_up() {
         return completed;
     }
@@ -127,7 +127,7 @@ fn a_restore_is_durable_even_if_its_parent_directory_was_created_but_never_synce
 #[test]
 fn a_restore_does_not_mistake_a_used_database_for_an_interrupted_restore() {
     run(4, |host| async move {
-        let (io, _database, _) = mirrored(&host).await;
+        let (io, _database, _) = backed_up_database(&host).await;
         restored(&io, "/new", None).await.unwrap();
         host.make_dir("/new/restore.partial");
         let used = open(&io, "/new").await.unwrap();
@@ -141,7 +141,7 @@ fn a_restore_does_not_mistake_a_used_database_for_an_interrupted_restore() {
 #[test]
 fn a_restore_does_not_wait_for_an_index_that_does_not_fit_on_the_disk() {
     run(1, |host| async move {
-        let (io, database, [first, _]) = mirrored(&host).await;
+        let (io, database, [first, _]) = backed_up_database(&host).await;
         database.close().await;
         for after in 0..100 {
             let target = Target::Suffix(".idx.tmp".to_owned());
@@ -150,6 +150,6 @@ fn a_restore_does_not_wait_for_an_index_that_does_not_fit_on_the_disk() {
         let restoring = Box::pin(restored(&io, "/new", Some(first.time_ms)));
         let ended = io.timeout(Duration::from_secs(10), restoring).await;
         assert_eq!(ended.map(Result::unwrap), Some(8));
-        assert!(!host.faults_struck().is_empty());
+        assert!(!host.fault_counts().is_empty());
     });
 }

@@ -211,7 +211,7 @@ fn a_split_can_be_repeated_after_a_full_disk_or_a_power_loss() {
         database.close().await;
         host.inject(Fault::Fill { free_bytes: 50_000 });
         assert!(matches!(split(&io, "/new", 8, usual).await, Err(BackupError::Disk(_))));
-        host.heal();
+        host.clear_faults();
         for operation in (10..200).step_by(17) {
             host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
             assert!(host.until_crash(split(&io, "/new", 8, usual)).await.is_none());

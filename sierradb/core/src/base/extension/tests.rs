@@ -38,7 +38,7 @@ fn the_extension_encoding_is_stable() {
 fn replacing_values_keeps_idempotency_keys_and_transaction_ids() {
     let swap = |value: &[u8]| value.iter().map(|byte| byte ^ 3).collect();
     let original = built(&all());
-    let replaced = replaced(&original, swap).unwrap();
+    let replaced = map_values(&original, swap).unwrap();
     assert_eq!(replaced.len(), original.len());
     let list = decode(&replaced).unwrap();
     // Tags are sorted again by their new values.

@@ -65,7 +65,9 @@ fn eviction_prefers_a_block_without_a_recent_hit() {
 #[test]
 fn concurrent_misses_share_one_load() {
     let cache = cache(4);
-    let Entered::Load(flight) = cache.enter(key(1, 1)) else { panic!("nobody loads it yet") };
+    let BlockLookup::Load(flight) = cache.get_or_claim(key(1, 1)) else {
+        panic!("nobody loads it yet")
+    };
     let loads = Cell::new(0);
     let load = || {
         loads.set(loads.get() + 1);
@@ -74,7 +76,7 @@ fn concurrent_misses_share_one_load() {
     let mut second = Box::pin(cache.get_or_load(key(1, 1), load));
     let mut third = Box::pin(cache.get_or_load(key(1, 1), load));
     assert_eq!((second.as_mut().now_or_never(), third.as_mut().now_or_never()), (None, None));
-    flight.land(block(5));
+    flight.complete(block(5));
     assert_eq!(second.now_or_never(), Some(Ok(block(5))));
     assert_eq!(third.now_or_never(), Some(Ok(block(5))));
     assert_eq!((loads.get(), cache.stats().joins), (0, 2));
@@ -99,12 +101,16 @@ fn block_load_started_before_a_file_invalidation_is_not_cached() {
     let cache = cache(4);
     load_now(&cache, key(1, 0), 1);
     load_now(&cache, key(2, 0), 2);
-    let Entered::Load(old) = cache.enter(key(1, 1)) else { panic!("nobody loads it yet") };
+    let BlockLookup::Load(old) = cache.get_or_claim(key(1, 1)) else {
+        panic!("nobody loads it yet")
+    };
     cache.invalidate(FileId(1));
-    let Entered::Load(new) = cache.enter(key(1, 1)) else { panic!("the old load is void") };
-    old.land(block(8));
+    let BlockLookup::Load(new) = cache.get_or_claim(key(1, 1)) else {
+        panic!("the old load is void")
+    };
+    old.complete(block(8));
     assert_eq!(cache.get(key(1, 1)), None, "landed with bytes from before");
-    new.land(block(9));
+    new.complete(block(9));
     assert_eq!(cache.get(key(1, 1)), Some(block(9)));
     assert_eq!(cache.get(key(1, 0)), None);
     assert_eq!(cache.get(key(2, 0)), Some(block(2)));

@@ -24,13 +24,13 @@ pub(super) const MAX_LEN: usize = 64 << 10;
 
 /// The stream and partition key that all events of an entry share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Owner<'a> {
+pub(super) struct StreamIdentity<'a> {
     pub(super) partition: u16,
     pub(super) partition_key: Uuid,
     pub(super) stream_id: &'a [u8],
 }
 
-impl Owner<'_> {
+impl StreamIdentity<'_> {
     pub(super) fn header_len(&self) -> usize {
         HEADER_LEN + self.stream_id.len()
     }
@@ -43,7 +43,7 @@ pub(crate) struct Entry(pub(in crate::cache) Bytes);
 impl Entry {
     /// Builds an entry from `parts`, which hold the [encoded](encode) events of `versions`. `None` if it would be too large.
     pub(super) fn new<'a>(
-        owner: Owner<'_>,
+        owner: StreamIdentity<'_>,
         versions: Range<u64>,
         parts: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Option<Self> {
@@ -61,17 +61,17 @@ impl Entry {
 
     /// Returns the range of versions in the entry.
     pub(crate) fn versions(&self) -> Range<u64> {
-        versions_of(&self.0)
+        decode_versions(&self.0)
     }
 
-    pub(super) fn owner(&self) -> Owner<'_> {
-        self.split().0
+    pub(super) fn identity(&self) -> StreamIdentity<'_> {
+        self.split_header().0
     }
 
     /// Iterates over the entry's events within `wanted`, in ascending order.
     pub(crate) fn events(&self, wanted: Range<u64>) -> impl Iterator<Item = EventRef<'_>> {
-        let (Owner { partition, partition_key, stream_id }, mut rest) =
-            (self.owner(), self.encoded_from(wanted.start));
+        let (StreamIdentity { partition, partition_key, stream_id }, mut rest) =
+            (self.identity(), self.encoded_from(wanted.start));
         let held = self.versions();
         (held.start.max(wanted.start)..held.end.min(wanted.end)).map(move |stream_version| {
             // This runs for every event of a load. `array::map` and `Buf` are not inlined here in a release build.
@@ -79,8 +79,9 @@ impl Entry {
             let transaction_id = Uuid::from_bytes(take_array(&mut rest));
             let partition_sequence = u64::from_le_bytes(take_array(&mut rest));
             let timestamp_ns = u64::from_le_bytes(take_array(&mut rest));
-            let mut lens = take(&mut rest, 4 * size_of::<u16>());
-            let mut field = || take(&mut rest, u16::from_le_bytes(take_array(&mut lens)).into());
+            let mut lens = take_bytes(&mut rest, 4 * size_of::<u16>());
+            let mut field =
+                || take_bytes(&mut rest, u16::from_le_bytes(take_array(&mut lens)).into());
             EventRef {
                 event_id,
                 partition_key,
@@ -101,13 +102,13 @@ impl Entry {
 
     /// The encoded events before `version`.
     pub(super) fn encoded_before(&self, version: u64) -> &[u8] {
-        let all = self.split().1;
+        let all = self.split_header().1;
         all.split_at(all.len() - self.encoded_from(version).len()).0
     }
 
     /// The encoded events from `version` on.
     pub(crate) fn encoded_from(&self, version: u64) -> &[u8] {
-        let (held, mut rest) = (self.versions(), self.split().1);
+        let (held, mut rest) = (self.versions(), self.split_header().1);
         if version >= held.end {
             return &[];
         }
@@ -119,17 +120,17 @@ impl Entry {
         rest
     }
 
-    fn split(&self) -> (Owner<'_>, &[u8]) {
+    fn split_header(&self) -> (StreamIdentity<'_>, &[u8]) {
         let mut rest = self.0.split_at(size_of::<u64>() + size_of::<u16>()).1;
         let (partition, partition_key) = (rest.get_u16_le(), Uuid::from_u128(rest.get_u128()));
         let len = rest.get_u16_le();
-        let stream_id = take(&mut rest, len.into());
-        (Owner { partition, partition_key, stream_id }, rest)
+        let stream_id = take_bytes(&mut rest, len.into());
+        (StreamIdentity { partition, partition_key, stream_id }, rest)
     }
 }
 
 /// Decodes the range of stream versions from the header of an encoded entry.
-pub(super) fn versions_of(mut bytes: &[u8]) -> Range<u64> {
+pub(super) fn decode_versions(mut bytes: &[u8]) -> Range<u64> {
     let first = bytes.get_u64_le();
     first..first + u64::from(bytes.get_u16_le())
 }
@@ -155,11 +156,11 @@ pub(super) fn encode(event: &EventRef<'_>, out: &mut Vec<u8>, max_len: usize) ->
 
 #[inline(always)]
 fn take_array<const N: usize>(rest: &mut &[u8]) -> [u8; N] {
-    *take(rest, N).first_chunk().expect("the slice has N bytes")
+    *take_bytes(rest, N).first_chunk().expect("the slice has N bytes")
 }
 
 #[inline(always)]
-fn take<'a>(rest: &mut &'a [u8], len: usize) -> &'a [u8] {
+fn take_bytes<'a>(rest: &mut &'a [u8], len: usize) -> &'a [u8] {
     let (taken, after) = rest.split_at(len);
     *rest = after;
     taken

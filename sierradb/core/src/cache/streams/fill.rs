@@ -3,12 +3,12 @@
 use smallvec::SmallVec;
 use uuid::Uuid;
 
-use super::entry::{self, MAX_LEN, Owner};
+use super::entry::{self, MAX_LEN, StreamIdentity};
 use super::{StreamCache, StreamName};
 use crate::base::event::EventRef;
 
 /// Buffers events of one stream for the cache, in ascending or descending order. Dropping it flushes the buffer.
-pub(crate) struct Fill<'a> {
+pub(crate) struct FillBuffer<'a> {
     cache: &'a StreamCache,
     name: StreamName<'a>,
     partition_key: Uuid,
@@ -24,7 +24,7 @@ pub(crate) struct Fill<'a> {
     full: Option<u64>,
 }
 
-impl<'a> Fill<'a> {
+impl<'a> FillBuffer<'a> {
     pub(crate) fn new(cache: &'a StreamCache, name: StreamName<'a>) -> Self {
         let (bytes, starts) = (Vec::new(), SmallVec::new());
         let partition_key = Uuid::nil();
@@ -32,18 +32,19 @@ impl<'a> Fill<'a> {
     }
 
     /// Whether this buffer collects the events of `stream_id`.
-    pub(crate) fn is_for(&self, stream_id: &[u8]) -> bool {
+    pub(crate) fn is_for_stream(&self, stream_id: &[u8]) -> bool {
         self.name.stream_id == stream_id
     }
 
     /// Adds a verified, committed event.
     pub(crate) fn add(&mut self, event: &EventRef<'_>) {
-        let (version, number) = (event.stream_version, self.cache.number_of(event.stream_version));
+        let (version, number) =
+            (event.stream_version, self.cache.entry_number(event.stream_version));
         if self.full == Some(number) {
             return;
         }
         let continues = version.abs_diff(self.last) == 1
-            && number == self.cache.number_of(self.last)
+            && number == self.cache.entry_number(self.last)
             && event.partition_key == self.partition_key;
         if !continues {
             self.flush();
@@ -51,7 +52,7 @@ impl<'a> Fill<'a> {
         if self.starts.is_empty() {
             (self.first, self.partition_key) = (version, event.partition_key);
         }
-        let (start, room) = (self.bytes.len(), MAX_LEN - self.owner().header_len());
+        let (start, room) = (self.bytes.len(), MAX_LEN - self.identity().header_len());
         if entry::encode(event, &mut self.bytes, room) {
             self.starts.push(start);
             self.last = version;
@@ -65,7 +66,7 @@ impl<'a> Fill<'a> {
         if self.starts.is_empty() {
             return;
         }
-        let (name, owner) = (self.name, self.owner());
+        let (name, owner) = (self.name, self.identity());
         if self.first <= self.last {
             self.cache.add(name, owner, self.first..self.last + 1, &[&self.bytes]);
         } else {
@@ -78,13 +79,13 @@ impl<'a> Fill<'a> {
         self.starts.clear();
     }
 
-    fn owner(&self) -> Owner<'a> {
+    fn identity(&self) -> StreamIdentity<'a> {
         let StreamName { partition, stream_id, .. } = self.name;
-        Owner { partition, partition_key: self.partition_key, stream_id }
+        StreamIdentity { partition, partition_key: self.partition_key, stream_id }
     }
 }
 
-impl Drop for Fill<'_> {
+impl Drop for FillBuffer<'_> {
     fn drop(&mut self) {
         self.flush();
     }

@@ -31,7 +31,7 @@ fn event(version: u64, len: usize) -> EventRecord {
     }
 }
 
-impl EventVisitor for Fill<'_> {
+impl EventVisitor for FillBuffer<'_> {
     fn expect(&mut self, _: usize) {}
 
     fn event(&mut self, event: &EventRef<'_>) {
@@ -40,7 +40,8 @@ impl EventVisitor for Fill<'_> {
 }
 
 fn fill(cache: &StreamCache, events: impl Iterator<Item = EventRecord>) {
-    EventBatch { events: events.collect(), has_more: false }.show(&mut Fill::new(cache, NAME));
+    EventBatch { events: events.collect(), has_more: false }
+        .show(&mut FillBuffer::new(cache, NAME));
 }
 
 fn cached(cache: &StreamCache, version: u64) -> Option<EventRecord> {
@@ -56,7 +57,7 @@ fn adjacent_reads_merge_into_one_cache_entry_per_64_versions() {
     let held = |version| cache.get(NAME, version).map(|entry| entry.versions());
     assert_eq!([4, 5, 63, 64, 70].map(held), [None, Some(5..64), Some(5..64), Some(64..70), None]);
     assert_eq!(
-        [0, 63, 64, 70, 71].map(|it| cache.awaits(NAME.hash, it)),
+        [0, 63, 64, 70, 71].map(|it| cache.should_extend(NAME.hash, it)),
         [false, false, true, true, false]
     );
 }
@@ -66,7 +67,7 @@ fn commits_extend_a_cache_entry_at_most_eight_times_between_reads() {
     let cache = cache(1 << 20);
     fill(&cache, (0..3).map(|it| event(it, 9)));
     let extend_from = |first: u64| {
-        let awaited = (first..1_000).take_while(|it| cache.awaits(NAME.hash, *it));
+        let awaited = (first..1_000).take_while(|it| cache.should_extend(NAME.hash, *it));
         awaited.map(|it| fill(&cache, [event(it, 9)].into_iter())).count()
     };
     assert_eq!(extend_from(3), 8);

@@ -3,16 +3,16 @@ use proptest::prelude::*;
 use sierradb_protocol::id::default_partition_key;
 
 use super::*;
-use crate::index::memory::live::{EventAt, LiveEvent, LiveStream};
+use crate::index::memory::live::{EventOffset, LiveEvent, LiveStream};
 
 /// A randomly generated frame: (partition, whether the partition key is explicit, the id hash and stream of each
 /// event). If the first event's id hash is odd, that event also gets an idempotency key.
-type Drawn = (u16, bool, Vec<(u32, u8)>);
+type RandomFrame = (u16, bool, Vec<(u32, u8)>);
 
 const SEED: u64 = 11;
 
 /// Builds an index from `frames`, and returns it with its encoded deltas, one per `per_delta` frames.
-fn saved(frames: &[Drawn], per_delta: usize) -> (LiveIndex, Vec<Bytes>) {
+fn build_deltas(frames: &[RandomFrame], per_delta: usize) -> (LiveIndex, Vec<Bytes>) {
     let mut index = LiveIndex::new(SEED);
     let mut builder = DeltaBuilder::new(&index);
     let mut deltas = Vec::new();
@@ -61,8 +61,8 @@ fn saved(frames: &[Drawn], per_delta: usize) -> (LiveIndex, Vec<Bytes>) {
     (index, deltas)
 }
 
-fn recalled(file: &[u8]) -> Result<LiveIndex, DeltaError> {
-    let mut index = Recall::new(SEED);
+fn load_index(file: &[u8]) -> Result<LiveIndex, DeltaError> {
+    let mut index = IndexLoader::new(SEED);
     let mut left = file;
     while !left.is_empty() {
         let delta = Delta::decode(left)?;
@@ -74,20 +74,23 @@ fn recalled(file: &[u8]) -> Result<LiveIndex, DeltaError> {
 
 /// Builds an index from a single delta.
 fn applied(delta: Delta<'_>) -> Result<LiveIndex, DeltaError> {
-    let mut recall = Recall::new(SEED);
+    let mut recall = IndexLoader::new(SEED);
     delta.apply(&mut recall)?;
     recall.finish()
 }
 
 /// Collects the results of all queries on an index, for comparison.
-fn told(index: &LiveIndex, frames: &[Drawn]) -> impl PartialEq + std::fmt::Debug + use<> {
+fn query_results(
+    index: &LiveIndex,
+    frames: &[RandomFrame],
+) -> impl PartialEq + std::fmt::Debug + use<> {
     let offsets: Vec<_> = (0..index.len()).map(|ordinal| index.frame_offset(ordinal)).collect();
     let partitions: Vec<_> =
         index.partitions().map(|partition| (partition, index.partition_span(partition))).collect();
     let streams: Vec<_> = (0..index.stream_count())
         .map(|number| {
             let stream = StreamRef(number);
-            let mut places: Vec<EventAt> = Vec::new();
+            let mut places: Vec<EventOffset> = Vec::new();
             let span = index.stream_span(stream).unwrap();
             index.stream_offsets(stream, span.first_version, usize::MAX, &mut places);
             let (partition, id) = index.stream_name(stream).unwrap();
@@ -103,7 +106,7 @@ fn told(index: &LiveIndex, frames: &[Drawn]) -> impl PartialEq + std::fmt::Debug
     (offsets, partitions, streams, ids)
 }
 
-fn frames() -> impl Strategy<Value = Vec<Drawn>> {
+fn frames() -> impl Strategy<Value = Vec<RandomFrame>> {
     let events = proptest::collection::vec((any::<u32>(), 0..5_u8), 1..6);
     proptest::collection::vec((0..3_u16, any::<bool>(), events), 1..40)
 }
@@ -113,14 +116,14 @@ proptest! {
 
     #[test]
     fn applying_deltas_restores_the_original_index(frames in frames(), per_delta in 1..20_usize) {
-        let (index, deltas) = saved(&frames, per_delta);
-        let again = recalled(&deltas.concat()).unwrap();
-        prop_assert_eq!(told(&again, &frames), told(&index, &frames));
+        let (index, deltas) = build_deltas(&frames, per_delta);
+        let again = load_index(&deltas.concat()).unwrap();
+        prop_assert_eq!(query_results(&again, &frames), query_results(&index, &frames));
     }
 
     #[test]
     fn every_bit_flip_and_truncation_is_rejected(frames in frames(), at: prop::sample::Index) {
-        let (_, deltas) = saved(&frames, usize::MAX);
+        let (_, deltas) = build_deltas(&frames, usize::MAX);
         let bit = at.index(deltas[0].len() * 8);
         let mut bytes = deltas[0].to_vec();
         bytes[bit / 8] ^= 1 << (bit % 8);
@@ -133,7 +136,7 @@ proptest! {
         frames in frames(),
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
-        let (_, deltas) = saved(&frames, usize::MAX);
+        let (_, deltas) = build_deltas(&frames, usize::MAX);
         let mut bytes = deltas[0].to_vec();
         for (at, byte) in &changes {
             let at = 8 + at.index(bytes.len() - 8);
@@ -158,17 +161,17 @@ proptest! {
 #[test]
 fn deltas_must_be_applied_in_order() {
     let frames = vec![(0, false, vec![(2, 0)]), (0, false, vec![(4, 0)])];
-    let (_, deltas) = saved(&frames, 1);
-    assert_eq!(recalled(&deltas[1]).unwrap_err(), DeltaError::Order { found: 1, expected: 0 });
-    assert_eq!(recalled(&deltas.concat()).unwrap().len(), 2);
+    let (_, deltas) = build_deltas(&frames, 1);
+    assert_eq!(load_index(&deltas[1]).unwrap_err(), DeltaError::Order { found: 1, expected: 0 });
+    assert_eq!(load_index(&deltas.concat()).unwrap().len(), 2);
     let twice = [deltas[0].as_ref(), &deltas[0]].concat();
-    assert_eq!(recalled(&twice).unwrap_err(), DeltaError::Order { found: 0, expected: 1 });
+    assert_eq!(load_index(&twice).unwrap_err(), DeltaError::Order { found: 0, expected: 1 });
 }
 
 #[test]
 fn a_stream_declared_twice_in_one_frame_is_rejected() {
     let frames = vec![(0, false, vec![(2, 0), (4, 1)])];
-    let (_, deltas) = saved(&frames, usize::MAX);
+    let (_, deltas) = build_deltas(&frames, usize::MAX);
     // Rename the second stream from "bb" to "a", the id of the first. An id is encoded as length and bytes.
     let mut body = deltas[0][HEADER_LEN..].to_vec();
     let second = body.windows(3).position(|bytes| bytes == [2, b'b', b'b']).unwrap();
@@ -186,8 +189,8 @@ fn zero_padding_does_not_decode_as_a_delta() {
 
 #[test]
 fn delta_encodes_a_typical_event_in_under_eight_bytes() {
-    let frames: Vec<Drawn> = (0..100).map(|nth| (0, false, vec![(nth * 2, 0)])).collect();
-    let (_, deltas) = saved(&frames, usize::MAX);
+    let frames: Vec<RandomFrame> = (0..100).map(|nth| (0, false, vec![(nth * 2, 0)])).collect();
+    let (_, deltas) = build_deltas(&frames, usize::MAX);
     let len = deltas[0].len() - HEADER_LEN;
     assert!(len < 100 * 8, "{len} bytes");
 }
@@ -199,7 +202,7 @@ fn the_delta_encoding_is_stable() {
         (1, false, vec![(2, 1)]),
         (2, false, vec![(4, 2)]),
     ];
-    let (_, deltas) = saved(&frames, usize::MAX);
+    let (_, deltas) = build_deltas(&frames, usize::MAX);
     assert_eq!(deltas[0].as_ref(), PINNED, "{:?}", deltas[0].as_ref());
 }
 

@@ -14,10 +14,12 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::build_streams::{StreamEvent, StreamFacts, Streams};
+use super::build_streams::{StreamCollector, StreamEvent, StreamSummary};
 use super::footer::{Footer, Format};
-use super::id_times::IdTimes;
-use super::layout::{Lists, pack, prefix, put_filter, put_together, sorted_by_hash};
+use super::id_times::IdTimeRanges;
+use super::layout::{
+    OffsetLists, hash_prefix, pack_entry, put_filter, put_prefix_group, sorted_by_hash,
+};
 use super::page::{Extent, PageWriter, Section};
 use crate::base::hash::{event_id_hash, idempotency_hash};
 
@@ -38,26 +40,26 @@ pub(crate) struct IndexBuilder {
     event_partitions: Vec<u16>,
     /// For each idempotency key: its hash, and the offset of its frame divided by 8.
     keys: Vec<(u64, u32)>,
-    streams: Streams,
+    streams: StreamCollector,
     /// The partitions, in order of first appearance.
-    partitions: Vec<PartitionFacts>,
+    partitions: Vec<PartitionSummary>,
     /// Maps a partition id to its index in `partitions` plus 1, or to 0 if it has not been seen.
     partition_places: Vec<u32>,
     log: Vec<LogEntry>,
-    last: Option<FrameFact>,
+    last: Option<FrameInfo>,
     /// The byte offset of the last frame, divided by 8.
     last_offset: u32,
     last_has_events: bool,
     /// Whether only 32 hash bits are known for some event ids, because their frames are corrupt. If so, every event
     /// entry stores just 32 hash bits, and no event filter is built.
     is_coarse: bool,
-    id_times: IdTimes,
+    id_times: IdTimeRanges,
     min_append_ns: u64,
     max_append_ns: u64,
     error: Option<BuildError>,
 }
 
-struct PartitionFacts {
+struct PartitionSummary {
     partition: u16,
     first_sequence: u64,
     first_offset: u32,
@@ -83,7 +85,7 @@ impl IndexBuilder {
             offsets: Vec::with_capacity(expected),
             event_partitions: Vec::with_capacity(expected),
             keys: Vec::new(),
-            streams: Streams::new(expected),
+            streams: StreamCollector::new(expected),
             partitions: Vec::new(),
             partition_places: Vec::new(),
             log: Vec::new(),
@@ -91,7 +93,7 @@ impl IndexBuilder {
             last_offset: 0,
             last_has_events: false,
             is_coarse: false,
-            id_times: IdTimes::default(),
+            id_times: IdTimeRanges::default(),
             min_append_ns: u64::MAX,
             max_append_ns: 0,
             error: None,
@@ -99,34 +101,34 @@ impl IndexBuilder {
     }
 
     /// Adds the next frame, which may be of any kind.
-    pub(crate) fn frame(&mut self, frame: FrameFact) {
-        let outcome = self.try_frame(frame);
-        self.note(outcome);
+    pub(crate) fn add_frame(&mut self, frame: FrameInfo) {
+        let outcome = self.try_add_frame(frame);
+        self.record_error(outcome);
     }
 
     /// Adds the next event of the current frame.
-    pub(crate) fn event(&mut self, event: EventFact<'_>) {
-        let outcome = self.try_event(event);
-        self.note(outcome);
+    pub(crate) fn add_event(&mut self, event: EventInfo<'_>) {
+        let outcome = self.try_add_event(event);
+        self.record_error(outcome);
     }
 
     /// Adds the next event of the current frame when that frame is corrupt. The index then stores only 32 bits of each
     /// id hash, which is safe because every lookup checks the frame anyway.
-    pub(crate) fn lost_event(&mut self, event: LostEventFact<'_>) {
-        let outcome = self.try_lost_event(event);
-        self.note(outcome);
+    pub(crate) fn add_lost_event(&mut self, event: LostEventInfo<'_>) {
+        let outcome = self.try_add_lost_event(event);
+        self.record_error(outcome);
     }
 
     /// Records the error in `outcome` unless one is already recorded. Buffered stream events are validated first, so
     /// that the earliest error in log order is reported.
-    fn note(&mut self, outcome: Result<(), BuildError>) {
+    fn record_error(&mut self, outcome: Result<(), BuildError>) {
         if let Err(error) = outcome {
-            let first = self.streams.settle().err().unwrap_or(error);
+            let first = self.streams.flush().err().unwrap_or(error);
             self.error.get_or_insert(first);
         }
     }
 
-    fn try_frame(&mut self, frame: FrameFact) -> Result<(), BuildError> {
+    fn try_add_frame(&mut self, frame: FrameInfo) -> Result<(), BuildError> {
         let before = self.last.map_or(0, |last| last.offset);
         let misplaced = BuildError::FrameOffset { before, offset: frame.offset };
         let units = u32::try_from(frame.offset / 8).map_err(|_| misplaced)?;
@@ -150,10 +152,10 @@ impl IndexBuilder {
         Ok(())
     }
 
-    fn try_event(&mut self, event: EventFact<'_>) -> Result<(), BuildError> {
+    fn try_add_event(&mut self, event: EventInfo<'_>) -> Result<(), BuildError> {
         let hash = event_id_hash(self.options.hash_seed, event.event_id);
         let key = Some(event.partition_key);
-        let frame = self.count(event.stream_id, key, event.stream_version, hash)?;
+        let frame = self.record_event(event.stream_id, key, event.stream_version, hash)?;
         self.id_times.add(event.event_id);
         if let Some(key) = event.idempotency_key {
             let hash = idempotency_hash(self.options.hash_seed, frame.partition, key);
@@ -162,25 +164,25 @@ impl IndexBuilder {
         Ok(())
     }
 
-    fn try_lost_event(&mut self, event: LostEventFact<'_>) -> Result<(), BuildError> {
+    fn try_add_lost_event(&mut self, event: LostEventInfo<'_>) -> Result<(), BuildError> {
         self.is_coarse = true;
-        self.id_times = IdTimes::any();
+        self.id_times = IdTimeRanges::unbounded();
         let mut hashes = event.hashes.iter().map(|hash| u64::from(*hash) << 32);
         let first = hashes.next().ok_or(BuildError::UnknownId { version: event.stream_version })?;
-        self.count(event.stream_id, None, event.stream_version, first)?;
+        self.record_event(event.stream_id, None, event.stream_version, first)?;
         let offset = self.last_offset;
         self.keys.extend(hashes.map(|hash| (hash, offset)));
         Ok(())
     }
 
     /// Records an event of the current frame, and returns that frame.
-    fn count(
+    fn record_event(
         &mut self,
         stream_id: &[u8],
         partition_key: Option<&Uuid>,
         version: u64,
         hash: u64,
-    ) -> Result<FrameFact, BuildError> {
+    ) -> Result<FrameInfo, BuildError> {
         let frame = self.last.ok_or(BuildError::EventWithoutFrame)?;
         let partition = self.count_in_partition(frame)?;
         let event =
@@ -196,8 +198,8 @@ impl IndexBuilder {
     }
 
     /// Counts an event in its partition, and returns the partition's index in `partitions`.
-    fn count_in_partition(&mut self, frame: FrameFact) -> Result<u16, BuildError> {
-        let place = self.place_of(frame)?;
+    fn count_in_partition(&mut self, frame: FrameInfo) -> Result<u16, BuildError> {
+        let place = self.partition_slot(frame)?;
         let too_many = BuildError::TooMany { what: "events" };
         let facts = self.partitions.get_mut(usize::from(place)).ok_or(too_many)?;
         let expected = facts.first_sequence.saturating_add(u64::from(facts.count));
@@ -210,7 +212,7 @@ impl IndexBuilder {
     }
 
     /// Returns the index of the frame's partition in `partitions`, adding the partition if it is new.
-    fn place_of(&mut self, frame: FrameFact) -> Result<u16, BuildError> {
+    fn partition_slot(&mut self, frame: FrameInfo) -> Result<u16, BuildError> {
         let too_many = BuildError::TooMany { what: "partitions" };
         let at = usize::from(frame.partition);
         if self.partition_places.len() <= at {
@@ -218,7 +220,7 @@ impl IndexBuilder {
         }
         let place = self.partition_places.get_mut(at).ok_or(too_many)?;
         if *place == 0 {
-            self.partitions.push(PartitionFacts {
+            self.partitions.push(PartitionSummary {
                 partition: frame.partition,
                 first_sequence: frame.first_sequence,
                 first_offset: self.last_offset,
@@ -234,13 +236,13 @@ impl IndexBuilder {
     /// # Errors
     /// Fails with the first inconsistency within the input, or between the input and `end`.
     pub(crate) fn finish(mut self, end: SegmentEnd) -> Result<Vec<Bytes>, BuildError> {
-        let settled = self.streams.settle();
-        self.note(settled);
+        let settled = self.streams.flush();
+        self.record_error(settled);
         self.check_end(end)?;
         if self.is_coarse {
             self.offset_bits = MAX_OFFSET_BITS;
         }
-        self.streams.forget_hashes();
+        self.streams.free_table();
         let mut writer = PageWriter::new(self.options.segment_number);
         let mut fences = Vec::new();
         let mut sections = [Extent::default(); 9];
@@ -269,9 +271,9 @@ impl IndexBuilder {
         let (stream_filter, extent) = put_filter(&mut writer, Section::StreamFilter, stream_hashes);
         note(Section::StreamFilter, extent);
         note(Section::Partitions, self.put_partitions(&mut writer, &partition_lists));
-        writer.begin(Section::Fences);
-        fences.iter().for_each(|fence: &u32| writer.entry(&fence.to_le_bytes()));
-        note(Section::Fences, writer.end());
+        writer.begin_section(Section::Fences);
+        fences.iter().for_each(|fence: &u32| writer.put_entry(&fence.to_le_bytes()));
+        note(Section::Fences, writer.end_section());
         let footer = Footer {
             format: self.options.format,
             id_times: self.id_times,
@@ -293,9 +295,9 @@ impl IndexBuilder {
             stream_filter,
             sections,
         };
-        writer.begin(Section::Footer);
-        writer.bytes(&footer.encode());
-        writer.end();
+        writer.begin_section(Section::Footer);
+        writer.put_bytes(&footer.encode());
+        writer.end_section();
         Ok(writer.finish())
     }
 
@@ -335,21 +337,22 @@ impl IndexBuilder {
         let entries = events.iter().copied().zip(self.offsets.iter().copied());
         let entries = sorted_by_hash(entries.chain(self.keys.iter().copied()));
         drop(events);
-        writer.begin(Section::Events);
+        writer.begin_section(Section::Events);
         let mut packed: Vec<u64> = Vec::new();
-        for equal in entries.chunk_by(|a, b| prefix(a.0) == prefix(b.0)) {
+        for equal in entries.chunk_by(|a, b| hash_prefix(a.0) == hash_prefix(b.0)) {
             packed.clear();
-            packed
-                .extend(equal.iter().map(|(hash, offset)| pack(*hash, *offset, self.offset_bits)));
+            packed.extend(
+                equal.iter().map(|(hash, offset)| pack_entry(*hash, *offset, self.offset_bits)),
+            );
             packed.sort_unstable(); // sort again, because offsets replaced the low hash bits
-            put_together(
+            put_prefix_group(
                 writer,
                 fences,
-                packed.iter().map(|entry| (prefix(*entry), entry.to_le_bytes())),
+                packed.iter().map(|entry| (hash_prefix(*entry), entry.to_le_bytes())),
             );
         }
         hashes.extend(entries.iter().map(|(hash, _)| *hash));
-        writer.end()
+        writer.end_section()
     }
 
     /// Writes the frame offset lists of all streams, ordered by stream hash. Returns the section's extent and, in that
@@ -360,7 +363,7 @@ impl IndexBuilder {
     ) -> Result<(Extent, Vec<(u32, u32)>), BuildError> {
         let counts: Vec<u32> = self.streams.facts.iter().map(|stream| stream.count).collect();
         let groups = std::mem::take(&mut self.streams.of_events);
-        let lists = Lists::new(&counts, groups.into_iter(), &self.offsets);
+        let lists = OffsetLists::new(&counts, groups.into_iter(), &self.offsets);
         let mut order = sorted_by_hash(self.streams.facts.iter().map(|it| it.hash).zip(0..));
         for equal in order.chunk_by_mut(|a, b| a.0 == b.0) {
             equal.sort_unstable_by_key(|(_, number)| {
@@ -368,9 +371,9 @@ impl IndexBuilder {
             });
         }
         let order: Vec<u32> = order.into_iter().map(|(_, number)| number).collect();
-        writer.begin(Section::StreamPostings);
+        writer.begin_section(Section::StreamPostings);
         let starts = lists.put(writer, order.iter().copied())?;
-        Ok((writer.end(), order.into_iter().zip(starts).collect()))
+        Ok((writer.end_section(), order.into_iter().zip(starts).collect()))
     }
 
     fn put_streams(
@@ -380,19 +383,19 @@ impl IndexBuilder {
         fences: &mut Vec<u32>,
         hashes: &mut Vec<u64>,
     ) -> Extent {
-        let streams: Vec<(&StreamFacts, u32)> = lists
+        let streams: Vec<(&StreamSummary, u32)> = lists
             .iter()
             .filter_map(|(number, start)| Some((self.streams.get(*number)?, *start)))
             .collect();
-        writer.begin(Section::Streams);
-        for equal in streams.chunk_by(|a, b| prefix(a.0.hash) == prefix(b.0.hash)) {
+        writer.begin_section(Section::Streams);
+        for equal in streams.chunk_by(|a, b| hash_prefix(a.0.hash) == hash_prefix(b.0.hash)) {
             hashes.extend(equal.iter().map(|(stream, _)| stream.hash));
             let entries = equal.iter().map(|(stream, start)| {
-                (prefix(stream.hash), stream.entry(*start, self.options.format))
+                (hash_prefix(stream.hash), stream.encode_entry(*start, self.options.format))
             });
-            put_together(writer, fences, entries);
+            put_prefix_group(writer, fences, entries);
         }
-        writer.end()
+        writer.end_section()
     }
 
     /// Writes the frame offset lists of all partitions, ordered by id. Returns the section's extent and, for each
@@ -403,15 +406,15 @@ impl IndexBuilder {
     ) -> Result<(Extent, Vec<(u32, u32)>), BuildError> {
         let counts: Vec<u32> = self.partitions.iter().map(|facts| facts.count).collect();
         let groups = self.event_partitions.iter().map(|place| u32::from(*place));
-        let lists = Lists::new(&counts, groups, &self.offsets);
+        let lists = OffsetLists::new(&counts, groups, &self.offsets);
         let order = self.partition_places.iter().filter_map(|place| place.checked_sub(1));
-        writer.begin(Section::PartitionPostings);
+        writer.begin_section(Section::PartitionPostings);
         let starts = lists.put(writer, order.clone())?;
-        Ok((writer.end(), order.zip(starts).collect()))
+        Ok((writer.end_section(), order.zip(starts).collect()))
     }
 
     fn put_partitions(&self, writer: &mut PageWriter, lists: &[(u32, u32)]) -> Extent {
-        writer.begin(Section::Partitions);
+        writer.begin_section(Section::Partitions);
         for (place, start) in lists {
             let place = usize::try_from(*place).ok();
             let Some(facts) = place.and_then(|place| self.partitions.get(place)) else { continue };
@@ -422,13 +425,13 @@ impl IndexBuilder {
             entry.extend(facts.first_sequence.to_le_bytes());
             entry.extend(start.to_le_bytes());
             entry.extend(facts.first_offset.to_le_bytes());
-            writer.entry(&entry);
+            writer.put_entry(&entry);
         }
-        writer.end()
+        writer.end_section()
     }
 
     fn put_log(&self, writer: &mut PageWriter, fences: &mut Vec<u32>) -> Extent {
-        writer.begin(Section::Log);
+        writer.begin_section(Section::Log);
         for entry in &self.log {
             if writer.at_page_start() {
                 // The distance fits in a `u32` because a segment has fewer than 2^32 frames: each frame has a distinct
@@ -441,9 +444,9 @@ impl IndexBuilder {
             for (to, from) in bytes.iter_mut().zip(fields.into_iter().flat_map(u64::to_le_bytes)) {
                 *to = from;
             }
-            writer.entry(&bytes);
+            writer.put_entry(&bytes);
         }
-        writer.end()
+        writer.end_section()
     }
 }
 
@@ -465,7 +468,7 @@ pub(crate) struct BuildOptions {
 
 /// The fields of a frame that the index needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FrameFact {
+pub(crate) struct FrameInfo {
     /// The frame's offset in the segment.
     pub(crate) offset: u64,
     /// The frame's log index.
@@ -484,7 +487,7 @@ pub(crate) struct FrameFact {
 
 /// The fields of an event that the index needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct EventFact<'a> {
+pub(crate) struct EventInfo<'a> {
     pub(crate) event_id: &'a Uuid,
     /// The partition key of the event's transaction.
     pub(crate) partition_key: &'a Uuid,
@@ -496,7 +499,7 @@ pub(crate) struct EventFact<'a> {
 
 /// The index fields of an event whose frame is corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LostEventFact<'a> {
+pub(crate) struct LostEventInfo<'a> {
     pub(crate) stream_id: &'a [u8],
     pub(crate) stream_version: u64,
     /// The upper 32 bits of each hash under which the event is indexed. The list includes at least the hash of its

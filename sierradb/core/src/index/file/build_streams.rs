@@ -6,7 +6,7 @@
 use bytes::BufMut;
 use uuid::Uuid;
 
-use super::build::{BuildError, FrameFact};
+use super::build::{BuildError, FrameInfo};
 use super::footer::Format;
 use super::layout::StreamTable;
 use crate::base::hash::{NO_CHECK_WORD, check_word, second_hash, stream_hash};
@@ -16,9 +16,9 @@ use crate::base::hash::{NO_CHECK_WORD, check_word, second_hash, stream_hash};
 const GROUP_LEN: usize = 64;
 
 /// Assigns the events of a segment to their streams while the index is built.
-pub(crate) struct Streams {
+pub(crate) struct StreamCollector {
     /// The streams, in order of first appearance.
-    pub(crate) facts: Vec<StreamFacts>,
+    pub(crate) facts: Vec<StreamSummary>,
     /// For each event in log order, the index of its stream in `facts`.
     pub(crate) of_events: Vec<u32>,
     by_hash: StreamTable,
@@ -27,7 +27,7 @@ pub(crate) struct Streams {
 }
 
 /// A stream in this segment.
-pub(crate) struct StreamFacts {
+pub(crate) struct StreamSummary {
     pub(crate) hash: u64,
     /// An independent second hash of the partition and stream id. Together with `hash`, it identifies the stream by 128
     /// bits.
@@ -56,7 +56,7 @@ impl StreamEvent {
     /// Hashes the stream of an event in `frame`. `partition_key` is `None` if the frame is corrupt.
     pub(crate) fn new(
         hash_seed: u64,
-        frame: FrameFact,
+        frame: FrameInfo,
         stream_id: &[u8],
         partition_key: Option<&Uuid>,
         version: u64,
@@ -75,7 +75,7 @@ impl StreamEvent {
     }
 }
 
-impl Streams {
+impl StreamCollector {
     /// Creates an empty table with capacity for `expected_events` events.
     pub(crate) fn new(expected_events: usize) -> Self {
         Self {
@@ -91,22 +91,22 @@ impl Streams {
     /// Buffers the next event, and processes the group when it is full.
     ///
     /// # Errors
-    /// Fails like [`Self::settle`], possibly for an earlier event.
+    /// Fails like [`Self::flush`], possibly for an earlier event.
     pub(crate) fn push(&mut self, event: StreamEvent) -> Result<(), BuildError> {
         self.waiting.push(event);
-        if self.waiting.len() < GROUP_LEN { Ok(()) } else { self.settle() }
+        if self.waiting.len() < GROUP_LEN { Ok(()) } else { self.flush() }
     }
 
     /// Assigns all buffered events to their streams.
     ///
     /// # Errors
     /// Fails at the first event that is inconsistent with earlier ones, and discards the rest.
-    pub(crate) fn settle(&mut self) -> Result<(), BuildError> {
+    pub(crate) fn flush(&mut self) -> Result<(), BuildError> {
         let mut waiting = std::mem::take(&mut self.waiting);
-        let seen = waiting.iter().fold(0, |seen, event| seen ^ self.look(event.hash));
+        let seen = waiting.iter().fold(0, |seen, event| seen ^ self.prefetch(event.hash));
         std::hint::black_box(seen); // keep the prefetches from being optimized away
         let outcome = waiting.iter().try_for_each(|event| {
-            let number = self.count(event)?;
+            let number = self.add_to_stream(event)?;
             self.of_events.push(number);
             Ok(())
         });
@@ -116,12 +116,15 @@ impl Streams {
     }
 
     /// Prefetches the table slot and the stream for `hash` into the CPU cache.
-    fn look(&self, hash: u64) -> u32 {
-        self.by_hash.first(hash).and_then(|number| self.get(number)).map_or(0, |found| found.count)
+    fn prefetch(&self, hash: u64) -> u32 {
+        self.by_hash
+            .first_candidate(hash)
+            .and_then(|number| self.get(number))
+            .map_or(0, |found| found.count)
     }
 
     /// Adds the event to its stream; returns the stream's number.
-    fn count(&mut self, event: &StreamEvent) -> Result<u32, BuildError> {
+    fn add_to_stream(&mut self, event: &StreamEvent) -> Result<u32, BuildError> {
         let StreamEvent { hash, second, version: found, frame_offset: offset, .. } = *event;
         let partition = event.partition;
         let facts = &self.facts;
@@ -142,7 +145,7 @@ impl Streams {
         let bad_id = BuildError::StreamId { offset, len: event.id_len };
         let number = u32::try_from(self.facts.len());
         let number = number.map_err(|_| BuildError::TooMany { what: "streams" })?;
-        self.facts.push(StreamFacts {
+        self.facts.push(StreamSummary {
             hash,
             second,
             first_version: found,
@@ -157,19 +160,19 @@ impl Streams {
     }
 
     /// The stream with this number.
-    pub(crate) fn get(&self, number: u32) -> Option<&StreamFacts> {
+    pub(crate) fn get(&self, number: u32) -> Option<&StreamSummary> {
         stream_at(&self.facts, number)
     }
 
     /// Frees the hash table once all events have been assigned.
-    pub(crate) fn forget_hashes(&mut self) {
+    pub(crate) fn free_table(&mut self) {
         self.by_hash = StreamTable::default();
     }
 }
 
-impl StreamFacts {
+impl StreamSummary {
     /// Encodes the stream's 32-byte entry for the streams section.
-    pub(crate) fn entry(&self, list_start: u32, format: Format) -> [u8; 32] {
+    pub(crate) fn encode_entry(&self, list_start: u32, format: Format) -> [u8; 32] {
         let mut bytes = [0; 32];
         let mut rest = bytes.as_mut_slice();
         rest.put_u64_le(self.hash);
@@ -185,6 +188,6 @@ impl StreamFacts {
     }
 }
 
-fn stream_at(facts: &[StreamFacts], number: u32) -> Option<&StreamFacts> {
+fn stream_at(facts: &[StreamSummary], number: u32) -> Option<&StreamSummary> {
     facts.get(usize::try_from(number).ok()?)
 }

@@ -2,12 +2,12 @@
 //!
 //! This does not check that the file matches its segment. For that, rebuild the index and compare the bytes.
 
-use super::entries::{log_position, stream_entry};
-use super::layout::prefix;
-use super::page::{Keys, Section};
-use super::pages::IndexError;
-use super::sealed::{List, MAX_OFFSETS, SealedIndex};
-use super::sorted_pages::key_of;
+use super::entries::{decode_log_position, decode_stream};
+use super::layout::hash_prefix;
+use super::page::{KeyKind, Section};
+use super::page_reader::IndexError;
+use super::sealed::{MAX_OFFSETS, OffsetList, SealedIndex};
+use super::sorted_pages::entry_key;
 
 impl SealedIndex {
     /// Reads and verifies the whole file, bypassing the cache.
@@ -31,13 +31,13 @@ impl SealedIndex {
             let extent = self.footer.extent(*section);
             page.checked_sub(extent.first_page).is_some_and(|nth| nth < extent.pages)
         };
-        let section = Section::TABLED.into_iter().find(has_it).unwrap_or(Section::Footer);
+        let section = Section::IN_FOOTER.into_iter().find(has_it).unwrap_or(Section::Footer);
         self.pages.entries_uncached(section, page).await.map(drop)
     }
 
     /// Verifies the checksum and section tag of every page, including those that no other check reads.
     async fn check_pages(&self) -> Result<(), IndexError> {
-        for section in Section::TABLED {
+        for section in Section::IN_FOOTER {
             let extent = self.footer.extent(section);
             let mut entries = 0;
             for page in extent.first_page..extent.first_page + extent.pages {
@@ -45,14 +45,14 @@ impl SealedIndex {
                 entries += u64::try_from(body.len() / section.entry_len()).unwrap_or(0);
             }
             if entries != extent.entries {
-                return Err(IndexError::content(
+                return Err(IndexError::invalid_content(
                     section,
                     extent.first_page,
                     "entry count differs from the footer",
                 ));
             }
         }
-        self.pages.entries_uncached(Section::Footer, self.pages.count() - 1).await.map(drop)
+        self.pages.entries_uncached(Section::Footer, self.pages.page_count() - 1).await.map(drop)
     }
 
     async fn check_events(&self) -> Result<(), IndexError> {
@@ -60,10 +60,11 @@ impl SealedIndex {
         let mask = (1_u64 << self.footer.offset_bits) - 1;
         let mut last = 0;
         for (page, fence) in (extent.first_page..).zip(&self.event_fences) {
-            let wrong = |what| IndexError::content(Section::Events, page, what);
+            let wrong = |what| IndexError::invalid_content(Section::Events, page, what);
             let body = self.pages.entries_uncached(Section::Events, page).await?;
             let entries = body.as_chunks::<8>().0;
-            if entries.first().map(|entry| prefix(u64::from_le_bytes(*entry))) != Some(*fence) {
+            if entries.first().map(|entry| hash_prefix(u64::from_le_bytes(*entry))) != Some(*fence)
+            {
                 return Err(wrong("first entry differs from its fence"));
             }
             for entry in entries {
@@ -72,7 +73,7 @@ impl SealedIndex {
                     return Err(wrong("entries out of order"));
                 }
                 last = entry;
-                self.offset(Section::Events, page, entry & mask)?;
+                self.checked_offset(Section::Events, page, entry & mask)?;
             }
         }
         Ok(())
@@ -80,31 +81,31 @@ impl SealedIndex {
 
     async fn check_streams(&self) -> Result<(), IndexError> {
         let extent = self.footer.extent(Section::Streams);
-        let filter = self.read_filter(Keys::Streams).await?;
+        let filter = self.read_filter(KeyKind::Streams).await?;
         let (mut last, mut events) = (0, 0);
         for (page, fence) in (extent.first_page..).zip(&self.stream_fences) {
-            let wrong = |what| IndexError::content(Section::Streams, page, what);
+            let wrong = |what| IndexError::invalid_content(Section::Streams, page, what);
             let body = self.pages.entries_uncached(Section::Streams, page).await?;
             let entries = body.as_chunks::<32>().0;
-            if entries.first().map(|entry| prefix(key_of(entry))) != Some(*fence) {
+            if entries.first().map(|entry| hash_prefix(entry_key(entry))) != Some(*fence) {
                 return Err(wrong("first entry differs from its fence"));
             }
-            for (hash, entry) in entries.iter().map(|it| stream_entry(it, self.footer.format)) {
+            for (hash, entry) in entries.iter().map(|it| decode_stream(it, self.footer.format)) {
                 if hash < last {
                     return Err(wrong("entries out of order"));
                 }
                 last = hash;
-                if filter.lacks(hash) {
+                if filter.excludes(hash) {
                     return Err(wrong("a stream is missing from the filter"));
                 }
                 events += u64::from(entry.count);
-                self.check_list(List::of_stream(&entry)).await?;
+                self.check_list(OffsetList::for_stream(&entry)).await?;
             }
         }
         if events == self.footer.events {
             return Ok(());
         }
-        Err(IndexError::content(
+        Err(IndexError::invalid_content(
             Section::Streams,
             extent.first_page,
             "stream event counts do not add up to the total",
@@ -113,14 +114,14 @@ impl SealedIndex {
 
     async fn check_partitions(&self) -> Result<(), IndexError> {
         let page = self.footer.extent(Section::Partitions).first_page;
-        let wrong = |what| IndexError::content(Section::Partitions, page, what);
+        let wrong = |what| IndexError::invalid_content(Section::Partitions, page, what);
         if !self.partitions.is_sorted_by(|a, b| a.partition < b.partition) {
             return Err(wrong("entries out of order"));
         }
         let mut events = 0;
         for entry in &self.partitions {
             events += u64::from(entry.count);
-            self.check_list(List::of_partition(entry)).await?;
+            self.check_list(OffsetList::for_partition(entry)).await?;
         }
         if events == self.footer.events {
             return Ok(());
@@ -129,7 +130,7 @@ impl SealedIndex {
     }
 
     /// Checks that an offset list is sorted, and that each entry of its skip table agrees with a sequential read.
-    async fn check_list(&self, list: List) -> Result<(), IndexError> {
+    async fn check_list(&self, list: OffsetList) -> Result<(), IndexError> {
         let mut nth = 0;
         let mut last = None;
         while nth < list.count {
@@ -137,7 +138,11 @@ impl SealedIndex {
             for offset in &offsets {
                 if last.is_some_and(|last| *offset < last) {
                     let page = self.footer.extent(list.section).first_page;
-                    return Err(IndexError::content(list.section, page, "unsorted offsets"));
+                    return Err(IndexError::invalid_content(
+                        list.section,
+                        page,
+                        "unsorted offsets",
+                    ));
                 }
                 last = Some(*offset);
             }
@@ -146,14 +151,14 @@ impl SealedIndex {
         self.check_skips(list).await
     }
 
-    async fn check_skips(&self, list: List) -> Result<(), IndexError> {
+    async fn check_skips(&self, list: OffsetList) -> Result<(), IndexError> {
         let mut nth = super::postings::SKIP_EVERY;
         while nth < list.count {
             let (jumped, walked) =
                 (self.offsets(list, nth, 1).await?, self.offsets(list, nth - 1, 2).await?);
             if jumped.first() != walked.last() {
                 let page = self.footer.extent(list.section).first_page;
-                return Err(IndexError::content(
+                return Err(IndexError::invalid_content(
                     list.section,
                     page,
                     "a skip entry points to the wrong position",
@@ -168,9 +173,9 @@ impl SealedIndex {
         let extent = self.footer.extent(Section::Log);
         let mut last = None;
         for (page, fence) in (extent.first_page..).zip(&self.log_fences) {
-            let wrong = |what| IndexError::content(Section::Log, page, what);
+            let wrong = |what| IndexError::invalid_content(Section::Log, page, what);
             let body = self.pages.entries_uncached(Section::Log, page).await?;
-            let positions = body.as_chunks::<24>().0.iter().map(log_position);
+            let positions = body.as_chunks::<24>().0.iter().map(decode_log_position);
             let first = positions.clone().next().map(|position| position.index);
             if first != self.footer.first_index.checked_add(u64::from(*fence)) {
                 return Err(wrong("first entry differs from its fence"));

@@ -65,7 +65,7 @@ pub(crate) struct LogPosition {
 }
 
 /// Decodes a stream entry into its hash and its other fields.
-pub(crate) fn stream_entry(mut rest: &[u8], format: Format) -> (u64, StreamEntry) {
+pub(crate) fn decode_stream(mut rest: &[u8], format: Format) -> (u64, StreamEntry) {
     let hash = take(&mut rest).map_or(0, u64::from_le_bytes);
     let entry = StreamEntry {
         first_version: take(&mut rest).map_or(0, u64::from_le_bytes),
@@ -82,7 +82,7 @@ pub(crate) fn stream_entry(mut rest: &[u8], format: Format) -> (u64, StreamEntry
 
 /// Returns the range of packed event entry values that match `hash`. It is a range because the low `offset_bits` of an
 /// entry store a frame offset instead of hash bits.
-pub(crate) fn event_keys(hash: u64, offset_bits: u8) -> RangeInclusive<u64> {
+pub(crate) fn event_key_range(hash: u64, offset_bits: u8) -> RangeInclusive<u64> {
     let offset = (1 << offset_bits) - 1;
     hash & !offset..=hash | offset
 }
@@ -93,7 +93,7 @@ pub(crate) fn segment_in_run(entry: &[u8]) -> u16 {
     entry.last_chunk().map_or(0, |bytes| u16::from_le_bytes(*bytes))
 }
 
-pub(crate) fn partition_entry(bytes: &[u8; 24]) -> PartitionEntry {
+pub(crate) fn decode_partition(bytes: &[u8; 24]) -> PartitionEntry {
     let mut rest = bytes.as_slice();
     let partition = take(&mut rest).map_or(0, u16::from_le_bytes);
     let _zero: Option<[u8; 2]> = take(&mut rest);
@@ -106,7 +106,7 @@ pub(crate) fn partition_entry(bytes: &[u8; 24]) -> PartitionEntry {
     }
 }
 
-pub(crate) fn log_position(bytes: &[u8; 24]) -> LogPosition {
+pub(crate) fn decode_log_position(bytes: &[u8; 24]) -> LogPosition {
     let mut rest = bytes.as_slice();
     LogPosition {
         index: take(&mut rest).map_or(0, u64::from_le_bytes),

@@ -34,15 +34,16 @@ impl Filter {
         for shape in shapes {
             parts.push((shape, start));
             if let Some(shape) = shape {
-                start = start.checked_add(shape.len as usize).filter(|_| shape.is_sound())?;
+                start = start.checked_add(shape.len as usize).filter(|_| shape.is_valid())?;
             }
         }
         (start == fingerprints.len()).then_some(Self { parts, fingerprints, ignored_bits })
     }
 
     /// Whether `hash` is surely not in the set.
-    pub(crate) fn lacks(&self, hash: u64) -> bool {
-        let part = usize::try_from(range_of(hash, self.parts.len() as u64)).unwrap_or(usize::MAX);
+    pub(crate) fn excludes(&self, hash: u64) -> bool {
+        let part =
+            usize::try_from(hash_range_index(hash, self.parts.len() as u64)).unwrap_or(usize::MAX);
         let Some((Some(shape), start)) = self.parts.get(part) else { return false };
         let fingerprints = self.fingerprints.get(*start..).unwrap_or_default();
         may_contain(shape, fingerprints, hash >> self.ignored_bits) == Some(false)
@@ -51,7 +52,7 @@ impl Filter {
 
 /// Divides the hash space into `count` equal ranges, and returns the index of the range that contains `hash`. Only its
 /// upper 32 bits are used.
-pub(crate) fn range_of(hash: u64, count: u64) -> u64 {
+pub(crate) fn hash_range_index(hash: u64, count: u64) -> u64 {
     (hash >> 32).saturating_mul(count) >> 32
 }
 
@@ -98,7 +99,7 @@ impl FilterShape {
     }
 
     /// Returns the three fingerprint positions to check for `hash`, and their expected XOR. The positions are below
-    /// `len` if the shape [`is_sound`](Self::is_sound).
+    /// `len` if the shape [`is_valid`](Self::is_valid).
     pub(crate) fn probe(&self, hash: u64) -> FilterProbe {
         let mixed = mix(hash.wrapping_add(self.seed));
         let wide = (u128::from(mixed) * u128::from(self.segment_count_length)) >> 64;
@@ -112,7 +113,7 @@ impl FilterShape {
     }
 
     /// Whether every probe stays inside `len` fingerprints.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let needed = u64::from(self.segment_count_length) + 2 * u64::from(self.segment_length);
         self.segment_length.is_power_of_two()
             && self.segment_count_length > 0
@@ -152,7 +153,7 @@ pub(crate) fn build(hashes: &mut Vec<u64>) -> Option<(FilterShape, Box<[u8]>)> {
     };
     // A false negative would give wrong results, so verify that the filter contains every hash.
     let holds = |hash: &u64| may_contain(&shape, &built.fingerprints, *hash) == Some(true);
-    (shape.is_sound() && hashes.iter().all(holds)).then_some((shape, built.fingerprints))
+    (shape.is_valid() && hashes.iter().all(holds)).then_some((shape, built.fingerprints))
 }
 
 /// Returns whether the filter may contain `hash`, or `None` if `fingerprints` is too short.
@@ -182,7 +183,7 @@ mod tests {
         ) {
             hashes.extend_from_within(..hashes.len() / 3);
             let (shape, fingerprints) = build(&mut hashes).expect("few hashes always fit");
-            prop_assert!(shape.is_sound());
+            prop_assert!(shape.is_valid());
             let theirs = BinaryFuse8::try_from_iterator(hashes.iter().copied()).unwrap();
             for hash in hashes.iter().chain(&absent) {
                 let ours = may_contain(&shape, &fingerprints, *hash);
@@ -202,7 +203,7 @@ mod tests {
             let segment_count_length = segments * segment_length;
             let len = segment_count_length + 2 * segment_length;
             let shape = FilterShape { seed, segment_length, segment_count_length, len };
-            prop_assert!(shape.is_sound());
+            prop_assert!(shape.is_valid());
             prop_assert!(shape.probe(hash).at.iter().all(|at| *at < len));
         }
     }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::footer::Format;
 use super::sealed::{LogPosition, SealedIndex};
 use crate::base::hash::{event_id_hash, stream_hash};
-use crate::bucket::seal::{Request, pages};
+use crate::bucket::seal::{SealRequest, encode_index};
 use crate::index::testing::cache;
 use crate::segment::reader::read_segment_header;
 
@@ -28,8 +28,8 @@ fn written(format: Format) -> Vec<u8> {
         let header = read_segment_header(file.as_ref()).await.unwrap();
         let dir = Path::new("/");
         let (hash_seed, used_len, memory) = (SEED, None, None);
-        let request = Request { dir, file, header, hash_seed, used_len, next: None, memory };
-        pages(&request, format).await.unwrap().pages.concat()
+        let request = SealRequest { dir, file, header, hash_seed, used_len, next: None, memory };
+        encode_index(&request, format).await.unwrap().pages.concat()
     })
 }
 
@@ -62,7 +62,7 @@ fn format_1_index_fixture_opens_and_answers_lookups() {
             offsets.extend(index.event_offsets(hash).await.unwrap());
         }
         assert_eq!(offsets[0], offsets[1], "one transaction");
-        let streams = index.stream(stream_hash(SEED, 7, STREAM)).await.unwrap();
+        let streams = index.stream_entries(stream_hash(SEED, 7, STREAM)).await.unwrap();
         assert_eq!(streams[0].versions(), 0..3);
         assert_eq!(index.stream_offsets(&streams[0], 0, 9).await.unwrap(), offsets);
         let partition = index.partition(7).unwrap();

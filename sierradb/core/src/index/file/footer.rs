@@ -10,14 +10,14 @@
 //! | 32 | 8 | first index | | 120 | 20 | event filter: seed u64, segment length, segments' length, fingerprints u32 |
 //! | 40 | 8 | last index | | 140 | 20 | stream filter, likewise; no fingerprints = no filter |
 //! | 48 | 8 | last term | | 160 | 9 × 16 | sections by tag: first page u32, pages u32, entries u64 |
-//! | 56 | 8 | smallest append time, ns | | 304 | 4 + n × 16 | from major 2 on: [times of ids](IdTimes::encode) |
+//! | 56 | 8 | smallest append time, ns | | 304 | 4 + n × 16 | from major 2 on: [times of ids](IdTimeRanges::encode) |
 //! | 64 | 8 | largest append time, ns | | | | |
 //! | 72 | 8 | used length of the segment | | | | |
 
 use super::build::MAX_OFFSET_BITS;
 use super::filter::FilterShape;
-use super::id_times::IdTimes;
-use super::page::{Extent, PAGE_LEN, PageFault, PagePlace, Section, entries, take};
+use super::id_times::IdTimeRanges;
+use super::page::{Extent, PAGE_LEN, PageError, PageId, Section, entries, take};
 
 /// First bytes of the footer.
 const MAGIC: [u8; 8] = *b"SIERRIDX";
@@ -73,9 +73,9 @@ pub(crate) struct Footer {
     pub(crate) event_filter: Option<FilterShape>,
     /// The filter over the hashes in the streams section. With `None`, lookups must search the section.
     pub(crate) stream_filter: Option<FilterShape>,
-    /// The page range and entry count of each section, in the order of [`Section::TABLED`].
+    /// The page range and entry count of each section, in the order of [`Section::IN_FOOTER`].
     pub(crate) sections: [Extent; 9],
-    pub(crate) id_times: IdTimes,
+    pub(crate) id_times: IdTimeRanges,
 }
 
 impl Footer {
@@ -122,33 +122,33 @@ impl Footer {
     ///
     /// # Errors
     /// Fails if the page is corrupt, has a newer format, or has inconsistent fields.
-    pub(crate) fn decode(page: &[u8], pages: u32) -> Result<Self, FooterFault> {
+    pub(crate) fn decode(page: &[u8], pages: u32) -> Result<Self, FooterError> {
         let mut body = entries(page, Section::Footer)?;
         let segment_number = body.get(16..24).and_then(|bytes| bytes.first_chunk::<8>());
         let segment_number = segment_number.map_or(0, |bytes| u64::from_le_bytes(*bytes));
-        let last = pages.checked_sub(1).ok_or(PageFault::Short { available: 0 })?;
-        PagePlace { segment_number, page: last }.verify(page)?;
+        let last = pages.checked_sub(1).ok_or(PageError::Short { available: 0 })?;
+        PageId { segment_number, page: last }.verify(page)?;
         let magic: [u8; 8] = take(&mut body).unwrap_or_default();
         if magic != MAGIC {
-            return Err(FooterFault::Magic { found: magic });
+            return Err(FooterError::Magic { found: magic });
         }
         let versions = take::<2>(&mut body).zip(take::<2>(&mut body));
         let Some((major, minor)) = versions else {
-            return Err(PageFault::Short { available: page.len() }.into());
+            return Err(PageError::Short { available: page.len() }.into());
         };
         let (major, minor) = (u16::from_le_bytes(major), u16::from_le_bytes(minor));
         let format = match major {
             1 => Format::V1,
             MAJOR => Format::V2,
-            _ => return Err(FooterFault::Version { major, minor }),
+            _ => return Err(FooterError::Version { major, minor }),
         };
-        let footer = Self::fields(format, &mut body);
-        let footer = footer.ok_or(PageFault::Short { available: page.len() })?;
+        let footer = Self::decode_fields(format, &mut body);
+        let footer = footer.ok_or(PageError::Short { available: page.len() })?;
         footer.check(pages)?;
         Ok(footer)
     }
 
-    fn fields(format: Format, body: &mut &[u8]) -> Option<Self> {
+    fn decode_fields(format: Format, body: &mut &[u8]) -> Option<Self> {
         let [offset_bits, ..] = take::<4>(body)?;
         Some(Self {
             format,
@@ -176,25 +176,25 @@ impl Footer {
                 sections
             },
             id_times: match format {
-                Format::V1 => IdTimes::any(),
-                Format::V2 => IdTimes::decode(body)?,
+                Format::V1 => IdTimeRanges::unbounded(),
+                Format::V2 => IdTimeRanges::decode(body)?,
             },
         })
     }
 
     /// Checks the invariants that the builder guarantees and readers rely on.
-    fn check(&self, pages: u32) -> Result<(), FooterFault> {
+    fn check(&self, pages: u32) -> Result<(), FooterError> {
         if self.pages != pages {
-            return Err(FooterFault::Length { expected: self.pages, found: pages });
+            return Err(FooterError::Length { expected: self.pages, found: pages });
         }
         if self.offset_bits > MAX_OFFSET_BITS {
-            return Err(FooterFault::Content { what: "more than 32 offset bits" });
+            return Err(FooterError::Content { what: "more than 32 offset bits" });
         }
-        for (section, extent) in Section::TABLED.iter().zip(self.sections) {
+        for (section, extent) in Section::IN_FOOTER.iter().zip(self.sections) {
             let end = u64::from(extent.first_page) + u64::from(extent.pages);
             let most = u64::from(extent.pages) * u64::try_from(section.capacity()).unwrap_or(0);
             if end >= u64::from(pages) && extent.pages > 0 || extent.entries > most {
-                return Err(FooterFault::Content { what: "a section larger than the file" });
+                return Err(FooterError::Content { what: "a section larger than the file" });
             }
         }
         let filters = [
@@ -204,9 +204,9 @@ impl Footer {
         for (filter, section) in filters {
             let stored = self.extent(section).entries;
             let sound =
-                filter.is_none_or(|shape| shape.is_sound() && u64::from(shape.len) == stored);
+                filter.is_none_or(|shape| shape.is_valid() && u64::from(shape.len) == stored);
             if !sound {
-                return Err(FooterFault::Content { what: "invalid filter parameters" });
+                return Err(FooterError::Content { what: "invalid filter parameters" });
             }
         }
         Ok(())
@@ -215,9 +215,9 @@ impl Footer {
 
 /// Why a file has no usable footer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum FooterFault {
+pub(crate) enum FooterError {
     #[error(transparent)]
-    Page(#[from] PageFault),
+    Page(#[from] PageError),
     #[error("wrong magic number {found:02x?}")]
     Magic { found: [u8; 8] },
     #[error("unsupported format {major}.{minor}; this version reads up to {MAJOR}.x")]
@@ -243,7 +243,7 @@ mod tests {
         sections[5] = Extent { first_page: 2, pages: 1, entries: 12 };
         Footer {
             format: Format::V1,
-            id_times: IdTimes::any(),
+            id_times: IdTimeRanges::unbounded(),
             offset_bits: 25,
             segment_number: 7,
             hash_seed: 0x5eed,
@@ -272,13 +272,13 @@ mod tests {
     fn page_of(footer: &Footer) -> Vec<u8> {
         let mut writer = PageWriter::new(footer.segment_number);
         for page in 1..footer.pages {
-            writer.begin(Section::Log);
-            writer.entry(&[0; 24]);
-            assert_eq!(writer.end().first_page, page - 1);
+            writer.begin_section(Section::Log);
+            writer.put_entry(&[0; 24]);
+            assert_eq!(writer.end_section().first_page, page - 1);
         }
-        writer.begin(Section::Footer);
-        writer.bytes(&footer.encode());
-        writer.end();
+        writer.begin_section(Section::Footer);
+        writer.put_bytes(&footer.encode());
+        writer.end_section();
         writer.finish().concat().split_off(usize::try_from(footer.pages - 1).unwrap() * PAGE_LEN)
     }
 
@@ -324,14 +324,14 @@ mod tests {
             change(&mut footer);
             Footer::decode(&page_of(&footer), footer.pages).unwrap_err()
         };
-        let content = |what| FooterFault::Content { what };
+        let content = |what| FooterError::Content { what };
         assert_eq!(refused(|f| f.offset_bits = 33), content("more than 32 offset bits"));
         let large = content("a section larger than the file");
         assert_eq!(refused(|f| f.sections[0].pages = 9), large);
         assert_eq!(refused(|f| f.sections[4].entries = 1), large);
         assert_eq!(refused(|f| f.sections[5].entries = 11), content("invalid filter parameters"));
         let page = page_of(&sample());
-        assert!(matches!(Footer::decode(&page, 5), Err(FooterFault::Page(_))));
+        assert!(matches!(Footer::decode(&page, 5), Err(FooterError::Page(_))));
     }
 
     #[test]
@@ -340,11 +340,11 @@ mod tests {
         let mut body = footer.encode();
         body[8] = 3;
         let mut writer = PageWriter::new(7);
-        writer.begin(Section::Footer);
-        writer.bytes(&body);
-        writer.end();
+        writer.begin_section(Section::Footer);
+        writer.put_bytes(&body);
+        writer.end_section();
         let page = writer.finish().concat();
-        assert_eq!(Footer::decode(&page, 1), Err(FooterFault::Version { major: 3, minor: 0 }));
+        assert_eq!(Footer::decode(&page, 1), Err(FooterError::Version { major: 3, minor: 0 }));
     }
 
     const PINNED: u32 = 3_462_813_994;

@@ -14,28 +14,28 @@ const MAX_INTERVALS: usize = 8;
 
 /// Inclusive intervals of milliseconds, sorted and disjoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct IdTimes(pub(super) SmallVec<[(u64, u64); MAX_INTERVALS + 1]>);
+pub(crate) struct IdTimeRanges(pub(super) SmallVec<[(u64, u64); MAX_INTERVALS + 1]>);
 
-impl IdTimes {
+impl IdTimeRanges {
     /// Returns intervals that cover all times, for use when the ids are unknown.
-    pub(crate) fn any() -> Self {
+    pub(crate) fn unbounded() -> Self {
         Self(SmallVec::from_slice(&[(0, u64::MAX)]))
     }
 
     pub(crate) fn add(&mut self, id: &Uuid) {
-        if let Some(time) = time_ms(id).filter(|time| !self.has(*time)) {
-            self.cover((time, time));
+        if let Some(time) = time_ms(id).filter(|time| !self.contains(*time)) {
+            self.add_interval((time, time));
         }
     }
 
     /// Extends the intervals to also cover those of `other`.
-    pub(crate) fn join(&mut self, other: &Self) {
-        other.0.iter().for_each(|interval| self.cover(*interval));
+    pub(crate) fn merge(&mut self, other: &Self) {
+        other.0.iter().for_each(|interval| self.add_interval(*interval));
     }
 
     /// Whether `id` is certainly absent, because it is a UUIDv7 whose timestamp lies outside all intervals.
-    pub(crate) fn lacks(&self, id: &Uuid) -> bool {
-        time_ms(id).is_some_and(|time| !self.has(time))
+    pub(crate) fn excludes(&self, id: &Uuid) -> bool {
+        time_ms(id).is_some_and(|time| !self.contains(time))
     }
 
     /// Encodes the interval count as u32, then the first and last millisecond of each interval as u64.
@@ -54,11 +54,11 @@ impl IdTimes {
         (0..count).map(|_| end().zip(end())).collect::<Option<_>>().map(Self)
     }
 
-    fn has(&self, time: u64) -> bool {
+    fn contains(&self, time: u64) -> bool {
         self.0.iter().rev().any(|(first, last)| (*first..=*last).contains(&time))
     }
 
-    fn cover(&mut self, interval: (u64, u64)) {
+    fn add_interval(&mut self, interval: (u64, u64)) {
         self.0.insert(self.0.partition_point(|other| *other < interval), interval);
         while let Some((gap, at)) = self.narrowest_gap()
             && (gap <= 1 || self.0.len() > MAX_INTERVALS)
@@ -92,8 +92,8 @@ mod tests {
         uuid_v7_with_partition_hash_from(time_ms, 1, 2, 3)
     }
 
-    fn of(times: impl IntoIterator<Item = u64>) -> IdTimes {
-        let mut all = IdTimes::default();
+    fn from_times(times: impl IntoIterator<Item = u64>) -> IdTimeRanges {
+        let mut all = IdTimeRanges::default();
         times.into_iter().for_each(|time| all.add(&id(time)));
         all
     }
@@ -104,19 +104,19 @@ mod tests {
             own in prop::collection::vec(0_u64..300, 0..40),
             other in prop::collection::vec(0_u64..300, 0..40),
         ) {
-            let mut times = of(own.clone());
-            times.join(&of(other.clone()));
+            let mut times = from_times(own.clone());
+            times.merge(&from_times(other.clone()));
             let mut bytes = Vec::new();
             times.encode(&mut bytes);
-            let times = IdTimes::decode(&mut bytes.as_slice()).unwrap();
-            prop_assert!(own.iter().chain(&other).all(|time| !times.lacks(&id(*time))));
+            let times = IdTimeRanges::decode(&mut bytes.as_slice()).unwrap();
+            prop_assert!(own.iter().chain(&other).all(|time| !times.excludes(&id(*time))));
         }
     }
 
     #[test]
     fn id_time_ranges_exclude_newer_ids_despite_outlier_timestamps() {
-        let times = of([5, 1 << 47].into_iter().chain((1_000_000..1_010_000).step_by(3)));
-        assert!(times.lacks(&id(1_010_001)));
-        assert!(!times.lacks(&Uuid::from_u128(9)), "other ids tell no time");
+        let times = from_times([5, 1 << 47].into_iter().chain((1_000_000..1_010_000).step_by(3)));
+        assert!(times.excludes(&id(1_010_001)));
+        assert!(!times.excludes(&Uuid::from_u128(9)), "other ids tell no time");
     }
 }

@@ -24,16 +24,16 @@ pub(crate) async fn write(
     number: u64,
     pages: Vec<Bytes>,
 ) -> Result<(), DiskError> {
-    write_on(io.disk(), dir, number, pages).await
+    write_to_disk(io.disk(), dir, number, pages).await
 }
 
-async fn write_on(
+async fn write_to_disk(
     disk: &dyn Disk,
     dir: &Path,
     number: u64,
     pages: Vec<Bytes>,
 ) -> Result<(), DiskError> {
-    let mut draft = Draft::create(disk, dir, &file_name(number)).await?;
+    let mut draft = TempIndexFile::create(disk, dir, &file_name(number)).await?;
     for piece in pages {
         draft.append(piece).await?;
     }
@@ -41,7 +41,7 @@ async fn write_on(
 }
 
 /// An index file that is being written as `<name>.tmp`.
-pub(crate) struct Draft {
+pub(crate) struct TempIndexFile {
     pub(crate) file: Arc<dyn File>,
     /// The number of bytes written so far.
     pub(crate) len: u64,
@@ -49,7 +49,7 @@ pub(crate) struct Draft {
     name: String,
 }
 
-impl Draft {
+impl TempIndexFile {
     /// The file name suffix of an incomplete index file.
     pub(crate) const SUFFIX: &str = ".tmp";
 
@@ -98,7 +98,7 @@ mod tests {
         let bytes = Sample::new(5, SHAPE).build();
         let pieces = bytes.chunks(5000).map(Bytes::copy_from_slice).collect();
         let dir = Path::new("/b");
-        write_on(&disk, dir, SEGMENT, pieces).now_or_never().unwrap().unwrap();
+        write_to_disk(&disk, dir, SEGMENT, pieces).now_or_never().unwrap().unwrap();
         let files = disk.files.lock().unwrap();
         let names: Vec<_> = files.keys().map(|path| path.display().to_string()).collect();
         assert_eq!(names, ["/b/0000000007.idx"]);

@@ -6,7 +6,7 @@ use super::page::{Extent, PageWriter, Section};
 use super::postings;
 
 /// Writes entries that share a hash prefix. Starts a new page first if they do not all fit into the current page.
-pub(crate) fn put_together<const N: usize>(
+pub(crate) fn put_prefix_group<const N: usize>(
     writer: &mut PageWriter,
     fences: &mut Vec<u32>,
     entries: impl ExactSizeIterator<Item = (u32, [u8; N])>,
@@ -18,31 +18,31 @@ pub(crate) fn put_together<const N: usize>(
         if writer.at_page_start() {
             fences.push(prefix);
         }
-        writer.entry(&entry);
+        writer.put_entry(&entry);
     }
 }
 
 /// Packs an event entry: the hash in the high bits, and the offset in the low `offset_bits`.
-pub(crate) fn pack(hash: u64, offset_units: u32, offset_bits: u8) -> u64 {
+pub(crate) fn pack_entry(hash: u64, offset_units: u32, offset_bits: u8) -> u64 {
     hash >> offset_bits << offset_bits | u64::from(offset_units)
 }
 
 /// The first 32 bits of a hash or entry.
-pub(crate) fn prefix(hash: u64) -> u32 {
+pub(crate) fn hash_prefix(hash: u64) -> u32 {
     let [.., a, b, c, d] = hash.to_le_bytes();
     u32::from_le_bytes([a, b, c, d])
 }
 
 /// The target number of entries per sort bucket, small enough to stay in the CPU cache.
-const SORTED_TOGETHER: usize = 64;
+const SORT_BUCKET_LEN: usize = 64;
 /// The maximum number of hash bits used for bucketing. Scattering into more buckets costs more than it saves.
-const MAX_PARTING_BITS: u32 = 13;
+const MAX_BUCKET_BITS: u32 = 13;
 
 /// Sorts (hash, offset) pairs. Hashes are uniformly distributed, so a first pass scatters them by their upper bits into
 /// buckets of about 64 entries, and each bucket is then sorted by comparison.
 pub(crate) fn sorted_by_hash(entries: impl Iterator<Item = (u64, u32)> + Clone) -> Vec<(u64, u32)> {
     let count = entries.clone().count();
-    let bits = (count / SORTED_TOGETHER).max(1).ilog2().clamp(1, MAX_PARTING_BITS);
+    let bits = (count / SORT_BUCKET_LEN).max(1).ilog2().clamp(1, MAX_BUCKET_BITS);
     let part_of = |hash: u64| usize::try_from(hash >> (u64::BITS - bits)).unwrap_or(0);
     let mut places = vec![0_usize; 1 << bits];
     for (hash, _) in entries.clone() {
@@ -80,22 +80,22 @@ pub(crate) fn put_filter(
 ) -> (Option<FilterShape>, Extent) {
     let built = filter::build(&mut hashes);
     drop(hashes);
-    writer.begin(section);
+    writer.begin_section(section);
     let shape = built.map(|(shape, fingerprints)| {
-        writer.bytes(&fingerprints);
+        writer.put_bytes(&fingerprints);
         shape
     });
-    (shape, writer.end())
+    (shape, writer.end_section())
 }
 
 /// The frame offsets of all events, grouped by stream or by partition. Within a group, the offsets are in log order.
-pub(crate) struct Lists {
+pub(crate) struct OffsetLists {
     offsets: Vec<u32>,
     /// End of each group in `offsets`.
     ends: Vec<u32>,
 }
 
-impl Lists {
+impl OffsetLists {
     pub(crate) fn new(counts: &[u32], groups: impl Iterator<Item = u32>, offsets: &[u32]) -> Self {
         let mut next: Vec<u32> = Vec::with_capacity(counts.len());
         let mut sum = 0_u32;
@@ -129,7 +129,7 @@ impl Lists {
             list.clear();
             let offsets = self.group(group).ok_or(too_many)?;
             postings::encode(offsets, &mut list).ok_or(too_many)?;
-            writer.bytes(&list);
+            writer.put_bytes(&list);
             starts.push(start);
             let len = u32::try_from(list.len()).map_err(|_| too_many)?;
             start = start.checked_add(len).ok_or(too_many)?;
@@ -157,21 +157,21 @@ pub(crate) struct StreamTable {
 
 impl StreamTable {
     /// Returns the stream number in the first slot that `hash` probes.
-    pub(crate) fn first(&self, hash: u64) -> Option<u32> {
-        self.slots.get(self.home(low_bits(hash)))?.1.checked_sub(1)
+    pub(crate) fn first_candidate(&self, hash: u64) -> Option<u32> {
+        self.slots.get(self.home_slot(low_bits(hash)))?.1.checked_sub(1)
     }
 
     /// Returns the number of the first stream with this hash for which `is_it` returns `true`.
     pub(crate) fn find(&self, hash: u64, is_it: impl Fn(u32) -> bool) -> Option<u32> {
         let tag = low_bits(hash);
-        let mut at = self.home(tag);
+        let mut at = self.home_slot(tag);
         loop {
             let &(found, number) = self.slots.get(at)?;
             let number = number.checked_sub(1)?;
             if found == tag && is_it(number) {
                 return Some(number);
             }
-            at = self.after(at);
+            at = self.next_slot(at);
         }
     }
 
@@ -181,29 +181,29 @@ impl StreamTable {
             let larger = vec![(0, 0); (self.slots.len() * 2).max(64)];
             for (tag, number) in std::mem::replace(&mut self.slots, larger) {
                 if number != 0 {
-                    self.place(tag, number);
+                    self.insert_slot(tag, number);
                 }
             }
         }
-        self.place(low_bits(hash), number.saturating_add(1));
+        self.insert_slot(low_bits(hash), number.saturating_add(1));
         self.taken += 1;
     }
 
-    fn place(&mut self, tag: u32, entry: u32) {
-        let mut at = self.home(tag);
+    fn insert_slot(&mut self, tag: u32, entry: u32) {
+        let mut at = self.home_slot(tag);
         while self.slots.get(at).is_some_and(|(_, entry)| *entry != 0) {
-            at = self.after(at);
+            at = self.next_slot(at);
         }
         if let Some(slot) = self.slots.get_mut(at) {
             *slot = (tag, entry);
         }
     }
 
-    fn home(&self, tag: u32) -> usize {
+    fn home_slot(&self, tag: u32) -> usize {
         usize::try_from(tag).unwrap_or(0) & self.slots.len().wrapping_sub(1)
     }
 
-    fn after(&self, at: usize) -> usize {
+    fn next_slot(&self, at: usize) -> usize {
         (at + 1) & self.slots.len().wrapping_sub(1)
     }
 }

@@ -8,7 +8,7 @@
 //! - Writing: `build` collects a segment's events with the help of `build_streams`, `layout` arranges them in pages, and
 //!   `index_file` stores the result.
 //! - Reading: `sealed` opens a file from its last pages (`tail`) and answers lookups. It searches a section with
-//!   `sorted_pages`, and loads pages through the block cache with `pages`.
+//!   `sorted_pages`, and loads pages through the block cache with `page_reader`.
 //! - `check` validates a whole file, and `run` merges the files of many segments.
 //!
 //! # Invariants
@@ -31,7 +31,7 @@ pub(crate) mod id_times;
 pub(crate) mod index_file;
 pub(crate) mod layout;
 pub(crate) mod page;
-pub(crate) mod pages;
+pub(crate) mod page_reader;
 pub(crate) mod postings;
 pub(crate) mod run;
 pub(crate) mod sealed;

@@ -70,24 +70,24 @@ pub(crate) enum Section {
 
 /// The kinds of keys that are looked up by hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keys {
+pub(crate) enum KeyKind {
     Streams,
     Events,
 }
 
-impl Keys {
+impl KeyKind {
     /// Both kinds of keys, in priority order: a stream filter is more useful to keep in memory than an event filter.
     pub(crate) const ALL: [Self; 2] = [Self::Streams, Self::Events];
 
     /// Returns the section that stores this kind of key in a run (merged index file).
-    pub(crate) const fn of_run(self) -> Section {
+    pub(crate) const fn run_section(self) -> Section {
         match self {
             Self::Streams => Section::RunStreams,
             Self::Events => Section::RunEvents,
         }
     }
 
-    pub(crate) const fn filter(self) -> Section {
+    pub(crate) const fn filter_section(self) -> Section {
         match self {
             Self::Streams => Section::StreamFilter,
             Self::Events => Section::EventFilter,
@@ -106,7 +106,7 @@ impl Keys {
 
 impl Section {
     /// All sections of a segment's index but the footer, in the order of their tags.
-    pub(crate) const TABLED: [Self; 9] = [
+    pub(crate) const IN_FOOTER: [Self; 9] = [
         Self::Events,
         Self::Streams,
         Self::StreamPostings,
@@ -190,7 +190,7 @@ impl std::fmt::Display for Section {
 
 /// The reason why a page is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PageFault {
+pub(crate) enum PageError {
     #[error("truncated page: only {available} of {PAGE_LEN} bytes")]
     Short { available: usize },
     #[error("checksum mismatch (stored {stored:#010x}, actual {computed:#010x})")]
@@ -214,14 +214,14 @@ pub(crate) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 
 /// The expected location of a page, which its checksum covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PagePlace {
-    /// The number of the segment that the index file belongs to, or `Span::page_owner` for a merged index file.
+pub(crate) struct PageId {
+    /// The number of the segment that the index file belongs to, or `Span::checksum_id` for a merged index file.
     pub(crate) segment_number: u64,
     /// Number of the page in the file, from 0.
     pub(crate) page: u32,
 }
 
-impl PagePlace {
+impl PageId {
     /// Checksum of a page's bytes after the checksum field.
     fn checksum(self, rest: &[u8]) -> u32 {
         let mut place = [0; 12];
@@ -233,7 +233,7 @@ impl PagePlace {
     }
 
     /// Computes and stores the checksum of `page`.
-    pub(crate) fn seal(self, page: &mut [u8]) {
+    pub(crate) fn write_checksum(self, page: &mut [u8]) {
         if let Some((crc, rest)) = page.split_first_chunk_mut::<4>() {
             *crc = self.checksum(rest).to_le_bytes();
         }
@@ -243,8 +243,8 @@ impl PagePlace {
     ///
     /// # Errors
     /// Fails with the first check that does not hold.
-    pub(crate) fn verify(self, bytes: &[u8]) -> Result<(), PageFault> {
-        let short = PageFault::Short { available: bytes.len() };
+    pub(crate) fn verify(self, bytes: &[u8]) -> Result<(), PageError> {
+        let short = PageError::Short { available: bytes.len() };
         if bytes.len() != PAGE_LEN {
             return Err(short);
         }
@@ -252,11 +252,11 @@ impl PagePlace {
         let stored = u32::from_le_bytes(take(&mut rest).ok_or(short)?);
         let computed = self.checksum(rest);
         if stored != computed {
-            return Err(PageFault::Checksum { stored, computed });
+            return Err(PageError::Checksum { stored, computed });
         }
         match rest.get(1) {
             Some(&PAGE_VERSION) => Ok(()),
-            found => Err(PageFault::Version { found: found.copied().unwrap_or(0) }),
+            found => Err(PageError::Version { found: found.copied().unwrap_or(0) }),
         }
     }
 }
@@ -265,15 +265,15 @@ impl PagePlace {
 ///
 /// # Errors
 /// Fails if the page is truncated, belongs to another section, or has an entry count above its capacity.
-pub(crate) fn entries(bytes: &[u8], section: Section) -> Result<&[u8], PageFault> {
-    let short = PageFault::Short { available: bytes.len() };
+pub(crate) fn entries(bytes: &[u8], section: Section) -> Result<&[u8], PageError> {
+    let short = PageError::Short { available: bytes.len() };
     let (head, body) = bytes.split_first_chunk::<HEADER_LEN>().ok_or(short)?;
     let [_, _, _, _, found, _, low, high] = *head;
     if found != section.tag() {
-        return Err(PageFault::OtherSection { expected: section.tag(), found });
+        return Err(PageError::OtherSection { expected: section.tag(), found });
     }
     let count = usize::from(u16::from_le_bytes([low, high]));
-    let too_many = PageFault::Entries { found: count, capacity: section.capacity() };
+    let too_many = PageError::Entries { found: count, capacity: section.capacity() };
     if count > section.capacity() {
         return Err(too_many);
     }
@@ -308,7 +308,7 @@ impl Extent {
 
     /// Maps a position in a byte section to a page number and an offset in that page's body. The position is not
     /// checked against the section's end.
-    pub(crate) fn place(&self, position: u32) -> (u32, usize) {
+    pub(crate) fn locate(&self, position: u32) -> (u32, usize) {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         let page = u32::try_from(position / BODY_LEN).unwrap_or(u32::MAX);
         (self.first_page.saturating_add(page), position % BODY_LEN)
@@ -342,8 +342,8 @@ impl PageWriter {
         }
     }
 
-    /// Starts writing `section`. The previous section must have been finished with `end`.
-    pub(crate) fn begin(&mut self, section: Section) {
+    /// Starts writing `section`. The previous section must have been finished with `end_section`.
+    pub(crate) fn begin_section(&mut self, section: Section) {
         assert!(self.body.is_empty(), "section {} has an open page", self.section);
         self.section = section;
         self.extent = Extent { first_page: self.next_page, pages: 0, entries: 0 };
@@ -360,7 +360,7 @@ impl PageWriter {
     }
 
     /// Appends one entry, on a new page if the open one is full.
-    pub(crate) fn entry(&mut self, entry: &[u8]) {
+    pub(crate) fn put_entry(&mut self, entry: &[u8]) {
         assert_eq!(entry.len(), self.section.entry_len(), "entry of section {}", self.section);
         self.body.extend_from_slice(entry);
         self.extent.entries += 1;
@@ -370,7 +370,7 @@ impl PageWriter {
     }
 
     /// Appends `bytes` to the current section, which must store raw bytes. Continues on new pages as needed.
-    pub(crate) fn bytes(&mut self, mut bytes: &[u8]) {
+    pub(crate) fn put_bytes(&mut self, mut bytes: &[u8]) {
         assert_eq!(self.section.entry_len(), 1, "section {} has entries", self.section);
         while !bytes.is_empty() {
             let room = BODY_LEN - self.body.len();
@@ -399,8 +399,8 @@ impl PageWriter {
                 *to = *from;
             }
         }
-        let place = PagePlace { segment_number: self.segment_number, page: self.next_page };
-        place.seal(&mut page);
+        let place = PageId { segment_number: self.segment_number, page: self.next_page };
+        place.write_checksum(&mut page);
         if self.chunk.capacity() == 0 {
             self.chunk.reserve(CHUNK_PAGES * PAGE_LEN);
         }
@@ -414,7 +414,7 @@ impl PageWriter {
     }
 
     /// Finishes the current section and returns its page range and entry count.
-    pub(crate) fn end(&mut self) -> Extent {
+    pub(crate) fn end_section(&mut self) -> Extent {
         self.close_page();
         self.extent
     }
@@ -427,11 +427,11 @@ impl PageWriter {
     /// Returns all remaining pages, in large chunks.
     pub(crate) fn finish(mut self) -> Vec<Bytes> {
         assert!(self.body.is_empty(), "section {} has an open page", self.section);
-        self.take_closed()
+        self.take_finished()
     }
 
     /// Removes and returns the pages that were finished since the last call.
-    pub(crate) fn take_closed(&mut self) -> Vec<Bytes> {
+    pub(crate) fn take_finished(&mut self) -> Vec<Bytes> {
         if !self.chunk.is_empty() {
             self.done.push(self.chunk.split().freeze());
         }
@@ -445,13 +445,13 @@ mod tests {
 
     use super::*;
 
-    const PLACE: PagePlace = PagePlace { segment_number: 7, page: 0 };
+    const PLACE: PageId = PageId { segment_number: 7, page: 0 };
 
     fn one_page(section: Section, entries: &[u8]) -> Vec<u8> {
         let mut writer = PageWriter::new(7);
-        writer.begin(section);
-        entries.chunks(section.entry_len()).for_each(|entry| writer.entry(entry));
-        writer.end();
+        writer.begin_section(section);
+        entries.chunks(section.entry_len()).for_each(|entry| writer.put_entry(entry));
+        writer.end_section();
         writer.finish().concat()
     }
 
@@ -473,7 +473,7 @@ mod tests {
         #[test]
         fn decoding_arbitrary_bytes_as_a_page_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..PAGE_LEN + 9)) {
             prop_assert!(PLACE.verify(&bytes).is_err());
-            for section in Section::TABLED {
+            for section in Section::IN_FOOTER {
                 if let Ok(found) = entries(&bytes, section) {
                     prop_assert!(found.len() <= BODY_LEN);
                 }
@@ -484,11 +484,11 @@ mod tests {
     #[test]
     fn page_with_the_wrong_page_number_segment_or_section_is_rejected() {
         let page = one_page(Section::Log, &[1; 24]);
-        assert!(PagePlace { page: 1, ..PLACE }.verify(&page).is_err());
-        assert!(PagePlace { segment_number: 8, ..PLACE }.verify(&page).is_err());
+        assert!(PageId { page: 1, ..PLACE }.verify(&page).is_err());
+        assert!(PageId { segment_number: 8, ..PLACE }.verify(&page).is_err());
         assert_eq!(
             entries(&page, Section::Partitions),
-            Err(PageFault::OtherSection { expected: 8, found: 5 })
+            Err(PageError::OtherSection { expected: 8, found: 5 })
         );
     }
 
@@ -498,7 +498,7 @@ mod tests {
         page[5] = 2;
         let crc = PLACE.checksum(&page[4..]);
         page[..4].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(PLACE.verify(&page), Err(PageFault::Version { found: 2 }));
+        assert_eq!(PLACE.verify(&page), Err(PageError::Version { found: 2 }));
     }
 
     #[test]
@@ -512,17 +512,17 @@ mod tests {
     #[test]
     fn byte_sections_span_pages_and_report_their_extent() {
         let mut writer = PageWriter::new(7);
-        writer.begin(Section::StreamPostings);
+        writer.begin_section(Section::StreamPostings);
         let bytes: Vec<u8> =
             (0..2 * BODY_LEN + 5).map(|i| u8::try_from(i % 253).unwrap()).collect();
-        bytes.chunks(1000).for_each(|part| writer.bytes(part));
-        assert_eq!(writer.end(), Extent { first_page: 0, pages: 3, entries: 2 * 4088 + 5 });
-        writer.begin(Section::Log);
-        assert_eq!(writer.end(), Extent { first_page: 3, pages: 0, entries: 0 });
+        bytes.chunks(1000).for_each(|part| writer.put_bytes(part));
+        assert_eq!(writer.end_section(), Extent { first_page: 0, pages: 3, entries: 2 * 4088 + 5 });
+        writer.begin_section(Section::Log);
+        assert_eq!(writer.end_section(), Extent { first_page: 3, pages: 0, entries: 0 });
         let file = writer.finish().concat();
         let mut read = Vec::new();
         for (number, page) in (0..).zip(file.chunks(PAGE_LEN)) {
-            PagePlace { page: number, ..PLACE }.verify(page).unwrap();
+            PageId { page: number, ..PLACE }.verify(page).unwrap();
             read.extend_from_slice(entries(page, Section::StreamPostings).unwrap());
         }
         assert_eq!(read, bytes);

@@ -71,7 +71,7 @@ pub(crate) struct Decoder {
 
 impl Decoder {
     /// Creates a decoder whose first delta is relative to `offset`.
-    pub(crate) const fn after(offset: u32) -> Self {
+    pub(crate) const fn starting_at(offset: u32) -> Self {
         Self { offset, partial: 0, shift: 0 }
     }
 
@@ -118,7 +118,7 @@ mod tests {
                 (field(0), usize::try_from(field(4)).unwrap())
             }
         };
-        let mut decoder = Decoder::after(offset);
+        let mut decoder = Decoder::starting_at(offset);
         let mut found = vec![offset];
         for byte in &deltas[position..] {
             found.extend(decoder.push(*byte).unwrap());
@@ -151,7 +151,7 @@ mod tests {
         fn decoding_arbitrary_bytes_gives_nondecreasing_offsets_or_an_overflow_error(
             bytes in prop::collection::vec(any::<u8>(), 0..100), offset: u32,
         ) {
-            let mut decoder = Decoder::after(offset);
+            let mut decoder = Decoder::starting_at(offset);
             let mut last = offset;
             for byte in bytes {
                 match decoder.push(byte) {
@@ -181,11 +181,11 @@ mod tests {
     #[test]
     fn decreasing_offsets_and_overflowing_deltas_are_rejected() {
         assert_eq!(encode(&[5, 4], &mut vec![]), None);
-        let mut decoder = Decoder::after(0);
+        let mut decoder = Decoder::starting_at(0);
         let pushed: Vec<_> = [0xff, 0xff, 0xff, 0xff, 0x7f].map(|byte| decoder.push(byte)).into();
         assert_eq!(pushed[3], Ok(None));
         assert_eq!(pushed[4], Err(Overflow));
-        assert_eq!(Decoder::after(u32::MAX).push(1), Err(Overflow));
+        assert_eq!(Decoder::starting_at(u32::MAX).push(1), Err(Overflow));
     }
 
     #[test]

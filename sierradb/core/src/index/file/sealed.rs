@@ -16,23 +16,23 @@ use sierradb_io::{Disk, Io, OpenOptions, mutant};
 use smallvec::SmallVec;
 
 pub(crate) use super::entries::{LogPosition, PartitionEntry, StreamEntry};
-use super::entries::{event_keys, log_position, partition_entry, stream_entry};
+use super::entries::{decode_log_position, decode_partition, decode_stream, event_key_range};
 use super::filter::Filter;
-use super::footer::{Footer, FooterFault};
-use super::page::{Keys, PageFault, Section, take};
-use super::pages::{Bugs, IndexError, Pages};
+use super::footer::{Footer, FooterError};
+use super::page::{KeyKind, PageError, Section, take};
+use super::page_reader::{Bugs, IndexError, PageReader};
 use super::postings::{Decoder, SKIP_EVERY, SKIP_LEN, skip_entries};
-use super::sorted_pages::{SortedPages, key_of};
-use super::tail::Tail;
+use super::sorted_pages::{SortedPages, entry_key};
+use super::tail::TailPages;
 use crate::cache::block_cache::BlockCache;
-use crate::index::lookup::new_streams::NewStreams;
+use crate::index::lookup::new_streams::NewStreamCount;
 
 /// The maximum number of offsets that one call returns.
 pub(crate) const MAX_OFFSETS: u32 = 65_536;
 
 /// The properties of a segment that its index file must match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Expect {
+pub(crate) struct ExpectedSegment {
     /// Number of the segment.
     pub(crate) segment_number: u64,
     /// The database's hash seed. An index built with another seed would miss existing events.
@@ -48,31 +48,31 @@ pub(crate) struct Expect {
 /// The open index file of a sealed segment.
 #[derive(Debug)]
 pub(crate) struct SealedIndex {
-    pub(crate) pages: Pages,
+    pub(crate) pages: PageReader,
     pub(crate) footer: Footer,
     pub(crate) event_fences: Box<[u32]>,
     pub(crate) stream_fences: Box<[u32]>,
     pub(crate) log_fences: Box<[u32]>,
     pub(crate) partitions: Box<[PartitionEntry]>,
-    pub(crate) new_streams: NewStreams,
+    pub(crate) new_streams: NewStreamCount,
 }
 
 /// A list of frame offsets in the stream or partition postings section.
 #[derive(Clone, Copy)]
-pub(crate) struct List {
+pub(crate) struct OffsetList {
     pub(crate) section: Section,
     pub(crate) start: u32,
     pub(crate) count: u32,
     pub(crate) first_offset: u64,
 }
 
-impl List {
-    pub(super) fn of_stream(entry: &StreamEntry) -> Self {
+impl OffsetList {
+    pub(super) fn for_stream(entry: &StreamEntry) -> Self {
         let StreamEntry { postings: start, count, first_offset, .. } = *entry;
         Self { section: Section::StreamPostings, start, count, first_offset }
     }
 
-    pub(super) fn of_partition(entry: &PartitionEntry) -> Self {
+    pub(super) fn for_partition(entry: &PartitionEntry) -> Self {
         let PartitionEntry { postings: start, count, first_offset, .. } = *entry;
         Self { section: Section::PartitionPostings, start, count, first_offset }
     }
@@ -88,32 +88,33 @@ impl SealedIndex {
     pub(crate) async fn open(
         io: &Io,
         path: &Path,
-        expect: Option<Expect>,
+        expect: Option<ExpectedSegment>,
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
-        let mut index = Self::open_on(io.disk(), path, expect, cache).await?;
-        index.pages.bugs = Bugs::of(io);
+        let mut index = Self::open_from_disk(io.disk(), path, expect, cache).await?;
+        index.pages.bugs = Bugs::from_io(io);
         if mutant!(io, id_time_too_narrow) {
             index.footer.id_times.0.pop();
         }
         Ok(index)
     }
 
-    pub(crate) async fn open_on(
+    pub(crate) async fn open_from_disk(
         disk: &dyn Disk,
         path: &Path,
-        expect: Option<Expect>,
+        expect: Option<ExpectedSegment>,
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
         let file = disk.open_closable(path, OpenOptions::READ).await?;
-        let tail = Tail::read(file.as_ref()).await?;
+        let tail = TailPages::read(file.as_ref()).await?;
         let footer = Footer::decode(tail.last_page(), tail.pages).map_err(IndexError::Footer)?;
         if let Some(expect) = expect {
-            compare(&footer, expect)?;
+            check_footer(&footer, expect)?;
         }
-        let tail = tail.cover(file.as_ref(), footer.extent(Section::Partitions).first_page).await?;
+        let tail =
+            tail.extend_to(file.as_ref(), footer.extent(Section::Partitions).first_page).await?;
         let partitions = tail.section(&footer, Section::Partitions)?;
-        let partitions = partitions.as_chunks::<24>().0.iter().map(partition_entry).collect();
+        let partitions = partitions.as_chunks::<24>().0.iter().map(decode_partition).collect();
         let fences = tail.section(&footer, Section::Fences)?;
         let mut fences = fences.as_chunks::<4>().0.iter().map(|bytes| u32::from_le_bytes(*bytes));
         let mut take = |section: Section| -> Result<Box<[u32]>, IndexError> {
@@ -122,12 +123,12 @@ impl SealedIndex {
             if taken.len() == pages {
                 return Ok(taken);
             }
-            Err(IndexError::Footer(FooterFault::Content { what: "fewer fences than pages" }))
+            Err(IndexError::Footer(FooterError::Content { what: "fewer fences than pages" }))
         };
         let event_fences = take(Section::Events)?;
         let stream_fences = take(Section::Streams)?;
         let log_fences = take(Section::Log)?;
-        let pages = Pages::new(file, cache, footer.segment_number, footer.pages);
+        let pages = PageReader::new(file, cache, footer.segment_number, footer.pages);
         Ok(Self {
             pages,
             footer,
@@ -135,7 +136,7 @@ impl SealedIndex {
             stream_fences,
             log_fences,
             partitions,
-            new_streams: NewStreams::default(),
+            new_streams: NewStreamCount::default(),
         })
     }
 
@@ -153,25 +154,25 @@ impl SealedIndex {
     ///
     /// # Errors
     /// Fails on a corrupt page or a disk error.
-    pub(crate) async fn read_filter(&self, keys: Keys) -> Result<Filter, IndexError> {
+    pub(crate) async fn read_filter(&self, keys: KeyKind) -> Result<Filter, IndexError> {
         let shape = match keys {
-            Keys::Events => self.footer.event_filter,
-            Keys::Streams => self.footer.stream_filter,
+            KeyKind::Events => self.footer.event_filter,
+            KeyKind::Streams => self.footer.stream_filter,
         };
-        let extent = self.footer.extent(keys.filter());
-        let fingerprints = self.pages.section(keys.filter(), extent).await?;
+        let extent = self.footer.extent(keys.filter_section());
+        let fingerprints = self.pages.read_section(keys.filter_section(), extent).await?;
         let what = "fingerprint count differs from the footer";
-        Filter::new([shape], fingerprints, 0).ok_or(IndexError::content(
-            keys.filter(),
+        Filter::new([shape], fingerprints, 0).ok_or(IndexError::invalid_content(
+            keys.filter_section(),
             extent.first_page,
             what,
         ))
     }
 
-    pub(crate) fn sorted(&self, keys: Keys) -> SortedPages<'_> {
+    pub(crate) fn sorted_pages(&self, keys: KeyKind) -> SortedPages<'_> {
         let (section, fences) = match keys {
-            Keys::Events => (Section::Events, &self.event_fences),
-            Keys::Streams => (Section::Streams, &self.stream_fences),
+            KeyKind::Events => (Section::Events, &self.event_fences),
+            KeyKind::Streams => (Section::Streams, &self.stream_fences),
         };
         SortedPages { pages: &self.pages, section, extent: self.footer.extent(section), fences }
     }
@@ -182,16 +183,17 @@ impl SealedIndex {
     /// # Errors
     /// Fails on a corrupt page or a disk error.
     pub(crate) async fn event_offsets(&self, hash: u64) -> Result<Vec<u64>, IndexError> {
-        let (mut sorted, mut found) = (self.sorted(Keys::Events), Vec::new());
+        let (mut sorted, mut found) = (self.sorted_pages(KeyKind::Events), Vec::new());
         if self.pages.bugs.misses.is_on() && hash.is_multiple_of(1_000) {
             return Ok(found);
         }
         if self.pages.bugs.ends_early.is_on() {
             sorted.fences = sorted.fences.get(..1).unwrap_or_default();
         }
-        let keys = event_keys(hash, self.footer.offset_bits);
-        let keep =
-            |entry: &[u8]| self.in_bytes(key_of(entry) ^ keys.start()).map(|it| found.push(it));
+        let keys = event_key_range(hash, self.footer.offset_bits);
+        let keep = |entry: &[u8]| {
+            self.to_byte_offset(entry_key(entry) ^ keys.start()).map(|it| found.push(it))
+        };
         sorted.find(keys.clone(), keep).await?;
         found.dedup();
         Ok(found)
@@ -201,16 +203,19 @@ impl SealedIndex {
     ///
     /// # Errors
     /// Fails on a corrupt page or a disk error.
-    pub(crate) async fn stream(&self, hash: u64) -> Result<SmallVec<[StreamEntry; 1]>, IndexError> {
+    pub(crate) async fn stream_entries(
+        &self,
+        hash: u64,
+    ) -> Result<SmallVec<[StreamEntry; 1]>, IndexError> {
         let mut found = SmallVec::new();
         if self.pages.bugs.misses.is_on() && hash.is_multiple_of(1_000) {
             return Ok(found);
         }
         let keep = |entry: &[u8]| {
-            found.push(stream_entry(entry, self.footer.format).1);
+            found.push(decode_stream(entry, self.footer.format).1);
             Ok(())
         };
-        self.sorted(Keys::Streams).find(hash..=hash, keep).await?;
+        self.sorted_pages(KeyKind::Streams).find(hash..=hash, keep).await?;
         Ok(found)
     }
 
@@ -231,13 +236,13 @@ impl SealedIndex {
         from_nth: u32,
         count: u32,
     ) -> Result<Vec<u64>, IndexError> {
-        self.offsets(List::of_stream(entry), from_nth, count).await
+        self.offsets(OffsetList::for_stream(entry), from_nth, count).await
     }
 
     /// Starts to read the first page that [`SealedIndex::stream_offsets`] needs, without waiting for it.
     pub(crate) fn prefetch_stream_offsets(&self, entry: &StreamEntry) {
         let extent = self.footer.extent(Section::StreamPostings);
-        let (page, _) = extent.place(entry.postings);
+        let (page, _) = extent.locate(entry.postings);
         if entry.count > 1 && page < extent.first_page.saturating_add(extent.pages) {
             self.pages.try_entries(Section::StreamPostings, page);
         }
@@ -253,7 +258,7 @@ impl SealedIndex {
         from_nth: u32,
         count: u32,
     ) -> Result<Vec<u64>, IndexError> {
-        self.offsets(List::of_partition(entry), from_nth, count).await
+        self.offsets(OffsetList::for_partition(entry), from_nth, count).await
     }
 
     /// Returns the position of the nearest indexed frame at or before log entry `index`, which is at most 63 frames
@@ -273,11 +278,11 @@ impl SealedIndex {
         let page = self.footer.extent(Section::Log).first_page.saturating_add(nth);
         let body = self.pages.entries(Section::Log, page).await?;
         let entries = body.as_chunks::<24>().0;
-        let later = entries.partition_point(|entry| log_position(entry).index <= index);
+        let later = entries.partition_point(|entry| decode_log_position(entry).index <= index);
         let entry = later.checked_sub(1).and_then(|at| entries.get(at));
-        let Some(position) = entry.map(log_position) else {
-            let fault = PageFault::Content { what: "an entry above its fence" };
-            return Err(IndexError::Damaged { section: Section::Log, page, fault });
+        let Some(position) = entry.map(decode_log_position) else {
+            let fault = PageError::Content { what: "an entry above its fence" };
+            return Err(IndexError::Corrupt { section: Section::Log, page, fault });
         };
         Ok(Some(position))
     }
@@ -286,7 +291,7 @@ impl SealedIndex {
     /// encoding.
     pub(crate) async fn offsets(
         &self,
-        list: List,
+        list: OffsetList,
         from_nth: u32,
         count: u32,
     ) -> Result<Vec<u64>, IndexError> {
@@ -296,68 +301,72 @@ impl SealedIndex {
             return Ok(Vec::new());
         }
         let mut found = Vec::with_capacity(wanted);
-        let (mut nth, unit, mut position) = self.entry_point(list, from_nth).await?;
+        let (mut nth, unit, mut position) = self.seek_list(list, from_nth).await?;
         let extent = self.footer.extent(list.section);
-        let (page, _) = extent.place(position);
+        let (page, _) = extent.locate(position);
         if nth == from_nth {
-            found.push(self.offset(list.section, page, unit.into())?);
+            found.push(self.checked_offset(list.section, page, unit.into())?);
         }
-        let mut decoder = Decoder::after(unit);
+        let mut decoder = Decoder::starting_at(unit);
         while found.len() < wanted {
-            let (page, skip) = extent.place(position);
+            let (page, skip) = extent.locate(position);
             let body = self.list_page(list.section, page).await?;
             let bytes = body.get(skip..).unwrap_or_default();
-            let damaged = |what| IndexError::content(list.section, page, what);
+            let corrupt = |what| IndexError::invalid_content(list.section, page, what);
             if bytes.is_empty() {
-                return Err(damaged("list out of bounds"));
+                return Err(corrupt("list out of bounds"));
             }
             for byte in bytes {
                 let pushed = decoder.push(*byte);
-                let Some(unit) = pushed.map_err(|_| damaged("delta too large"))? else {
+                let Some(unit) = pushed.map_err(|_| corrupt("delta too large"))? else {
                     continue;
                 };
                 nth += 1;
                 if nth >= from_nth {
-                    found.push(self.offset(list.section, page, unit.into())?);
+                    found.push(self.checked_offset(list.section, page, unit.into())?);
                 }
                 if found.len() == wanted {
                     break;
                 }
             }
             let read = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-            position = position.checked_add(read).ok_or_else(|| damaged("list too long"))?;
+            position = position.checked_add(read).ok_or_else(|| corrupt("list too long"))?;
         }
         Ok(found)
     }
 
     /// Uses the skip table to find where to start decoding `list` to reach event `nth`. Returns the starting event's
     /// index in the list, its frame offset in 8-byte units, and the position of the delta that follows it.
-    async fn entry_point(&self, list: List, nth: u32) -> Result<(u32, u32, u32), IndexError> {
+    async fn seek_list(&self, list: OffsetList, nth: u32) -> Result<(u32, u32, u32), IndexError> {
         let extent = self.footer.extent(list.section);
-        let (page, _) = extent.place(list.start);
-        let damaged = || IndexError::content(list.section, page, "list too long");
+        let (page, _) = extent.locate(list.start);
+        let corrupt = || IndexError::invalid_content(list.section, page, "list too long");
         let deltas = list.start.checked_add(skip_entries(list.count) * SKIP_LEN);
-        let deltas = deltas.ok_or_else(damaged)?;
+        let deltas = deltas.ok_or_else(corrupt)?;
         let Some(entry) = (nth / SKIP_EVERY).checked_sub(1) else {
-            let unit = u32::try_from(list.first_offset / 8).map_err(|_| damaged())?;
+            let unit = u32::try_from(list.first_offset / 8).map_err(|_| corrupt())?;
             return Ok((0, unit, deltas));
         };
         let start = list.start + entry * SKIP_LEN; // below `deltas`
         let mut bytes = Vec::with_capacity(8);
         while bytes.len() < 8 {
             let done = u32::try_from(bytes.len()).unwrap_or(SKIP_LEN);
-            let (page, skip) = extent.place(start + done);
+            let (page, skip) = extent.locate(start + done);
             let body = self.list_page(list.section, page).await?;
             let more = body.get(skip..).unwrap_or_default();
             if more.is_empty() {
-                return Err(IndexError::content(list.section, page, "skip table out of bounds"));
+                return Err(IndexError::invalid_content(
+                    list.section,
+                    page,
+                    "skip table out of bounds",
+                ));
             }
             bytes.extend(more.iter().take(8 - bytes.len()));
         }
         let mut bytes = bytes.as_slice();
         let unit = take(&mut bytes).map_or(0, u32::from_le_bytes);
         let position = take(&mut bytes).map_or(0, u32::from_le_bytes);
-        let position = deltas.checked_add(position).ok_or_else(damaged)?;
+        let position = deltas.checked_add(position).ok_or_else(corrupt)?;
         Ok(((entry + 1) * SKIP_EVERY, unit, position))
     }
 
@@ -365,24 +374,29 @@ impl SealedIndex {
     async fn list_page(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
         let extent = self.footer.extent(section);
         if page >= extent.first_page.saturating_add(extent.pages) {
-            return Err(IndexError::content(section, page, "list out of bounds"));
+            return Err(IndexError::invalid_content(section, page, "list out of bounds"));
         }
         self.pages.entries(section, page).await
     }
 
     /// Converts a stored offset from 8-byte units to bytes, and checks that it is within the segment.
-    pub(crate) fn in_bytes(&self, unit: u64) -> Result<u64, &'static str> {
+    pub(crate) fn to_byte_offset(&self, unit: u64) -> Result<u64, &'static str> {
         let offset = unit.checked_mul(8).filter(|offset| *offset < self.footer.used_len);
         offset.ok_or("offset outside the segment")
     }
 
-    /// Like `in_bytes`, with an error that names the page the offset came from.
-    pub(crate) fn offset(&self, section: Section, page: u32, unit: u64) -> Result<u64, IndexError> {
-        self.in_bytes(unit).map_err(|what| IndexError::content(section, page, what))
+    /// Like `to_byte_offset`, with an error that names the page the offset came from.
+    pub(crate) fn checked_offset(
+        &self,
+        section: Section,
+        page: u32,
+        unit: u64,
+    ) -> Result<u64, IndexError> {
+        self.to_byte_offset(unit).map_err(|what| IndexError::invalid_content(section, page, what))
     }
 }
 
-fn compare(footer: &Footer, expect: Expect) -> Result<(), IndexError> {
+fn check_footer(footer: &Footer, expect: ExpectedSegment) -> Result<(), IndexError> {
     let fields = [
         ("segment number", expect.segment_number, footer.segment_number),
         ("hash seed", expect.hash_seed, footer.hash_seed),

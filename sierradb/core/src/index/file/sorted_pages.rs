@@ -6,14 +6,14 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::layout::prefix;
+use super::layout::hash_prefix;
 use super::page::{Extent, Section};
-use super::pages::{IndexError, Pages};
+use super::page_reader::{IndexError, PageReader};
 
 /// A sorted section of an index file, with its fences: the upper 32 bits of each page's first key.
 #[derive(Clone, Copy)]
 pub(crate) struct SortedPages<'a> {
-    pub(crate) pages: &'a Pages,
+    pub(crate) pages: &'a PageReader,
     pub(crate) section: Section,
     pub(crate) extent: Extent,
     pub(crate) fences: &'a [u32],
@@ -30,35 +30,35 @@ impl SortedPages<'_> {
         keys: RangeInclusive<u64>,
         mut each: impl FnMut(&[u8]) -> Result<(), &'static str>,
     ) -> Result<(), IndexError> {
-        for nth in candidate_pages(self.fences, prefix(*keys.start())) {
+        for nth in candidate_pages(self.fences, hash_prefix(*keys.start())) {
             let page = self.extent.first_page.saturating_add(nth);
             let body = self.pages.entries(self.section, page).await?;
-            let shown = self.matches(nth, &body, &keys).try_for_each(&mut each);
-            shown.map_err(|what| IndexError::content(self.section, page, what))?;
+            let shown = self.matching_entries(nth, &body, &keys).try_for_each(&mut each);
+            shown.map_err(|what| IndexError::invalid_content(self.section, page, what))?;
         }
         Ok(())
     }
 
     /// Starts to read the pages that may hold `key`, without waiting for them.
     pub(crate) fn prefetch(self, key: u64) {
-        for nth in candidate_pages(self.fences, prefix(key)) {
+        for nth in candidate_pages(self.fences, hash_prefix(key)) {
             self.pages.try_entries(self.section, self.extent.first_page.saturating_add(nth));
         }
     }
 
     /// Looks up the last entry with `key` without blocking. The outer `None` means that a page is not available.
     pub(crate) fn try_last<T>(self, key: u64, read: impl Fn(&[u8]) -> T) -> Option<Option<T>> {
-        for nth in candidate_pages(self.fences, prefix(key)).rev() {
+        for nth in candidate_pages(self.fences, hash_prefix(key)).rev() {
             let page = self.extent.first_page.saturating_add(nth);
             let body = self.pages.try_entries(self.section, page)?;
-            if let Some(entry) = self.matches(nth, &body, &(key..=key)).last() {
+            if let Some(entry) = self.matching_entries(nth, &body, &(key..=key)).last() {
                 return Some(Some(read(entry)));
             }
         }
         Some(None)
     }
 
-    fn matches<'b>(
+    fn matching_entries<'b>(
         self,
         nth: u32,
         body: &'b [u8],
@@ -66,15 +66,16 @@ impl SortedPages<'_> {
     ) -> impl Iterator<Item = &'b [u8]> + use<'b> {
         let (low, high) = (*keys.start(), *keys.end());
         let entries = body.chunks_exact(self.section.entry_len());
-        let guess = self.guess(nth, prefix(low), entries.len());
-        let too_far = entries.clone().take(guess).rev().take_while(|it| key_of(it) >= low).count();
-        let entries = entries.skip(guess - too_far).skip_while(move |it| key_of(it) < low);
-        entries.take_while(move |it| key_of(it) <= high)
+        let guess = self.estimate_position(nth, hash_prefix(low), entries.len());
+        let too_far =
+            entries.clone().take(guess).rev().take_while(|it| entry_key(it) >= low).count();
+        let entries = entries.skip(guess - too_far).skip_while(move |it| entry_key(it) < low);
+        entries.take_while(move |it| entry_key(it) <= high)
     }
 
     /// Estimates the position of `prefix` among the `count` entries of page `nth`, by interpolating between the first
     /// keys of that page and the next.
-    fn guess(self, nth: u32, prefix: u32, count: usize) -> usize {
+    fn estimate_position(self, nth: u32, prefix: u32, count: usize) -> usize {
         let mut fences = self.fences.iter().skip(nth as usize).copied();
         let (low, high) = (fences.next().unwrap_or(0), fences.next().unwrap_or(u32::MAX));
         let ahead = u64::from(prefix.saturating_sub(low)) * count as u64;
@@ -84,7 +85,7 @@ impl SortedPages<'_> {
 }
 
 /// The key that an entry begins with.
-pub(crate) fn key_of(entry: &[u8]) -> u64 {
+pub(crate) fn entry_key(entry: &[u8]) -> u64 {
     entry.first_chunk().map_or(0, |key| u64::from_le_bytes(*key))
 }
 

@@ -8,7 +8,7 @@ use sierradb_io::File;
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::cache::block_cache::BlockCache;
-use crate::cache::fetch::CachedFile;
+use crate::cache::cached_file::CachedFile;
 use crate::segment::view::SegmentView;
 
 /// A segment's data file.
@@ -49,7 +49,7 @@ impl DataFile {
 
     /// Takes the lock for changing committed frames, which redaction, compaction and repair need. Reads and appends
     /// never wait for it.
-    pub(crate) async fn rewrite_turn(&self) -> MutexGuard<'_, ()> {
+    pub(crate) async fn lock_for_rewrite(&self) -> MutexGuard<'_, ()> {
         self.is_turn_wanted.store(true, Ordering::Release);
         let turn = self.turn.lock().await;
         self.is_turn_wanted.store(false, Ordering::Release);
@@ -57,7 +57,7 @@ impl DataFile {
     }
 
     /// Whether another task has requested the rewrite lock since it was last acquired.
-    pub(crate) fn is_turn_wanted(&self) -> bool {
+    pub(crate) fn has_rewrite_waiter(&self) -> bool {
         self.is_turn_wanted.load(Ordering::Acquire)
     }
 }

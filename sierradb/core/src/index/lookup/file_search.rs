@@ -11,48 +11,48 @@ use smallvec::SmallVec;
 use tokio::task::yield_now;
 use uuid::Uuid;
 
-use super::sources::{Index, Sealed, Source};
+use super::sources::{IndexFile, IndexSource, SealedSegments};
 use super::{SealedSegment, SegmentSet};
 use crate::base::error::ReadError;
 use crate::base::knobs::{INLINE_FILTERS, SEARCH_TURN_SOURCES};
-use crate::index::file::entries::{StreamEntry, event_keys, segment_in_run, stream_entry};
+use crate::index::file::entries::{StreamEntry, decode_stream, event_key_range, segment_in_run};
 use crate::index::file::footer::Format;
-use crate::index::file::page::Keys;
-use crate::index::file::pages::IndexError;
+use crate::index::file::page::KeyKind;
+use crate::index::file::page_reader::IndexError;
 use crate::index::file::run::Run;
-use crate::index::file::sorted_pages::key_of;
+use crate::index::file::sorted_pages::entry_key;
 
 /// A segment's index entry for a stream hash. It may belong to another stream with the same hash.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Part<'a> {
+pub(crate) struct StreamPart<'a> {
     pub(crate) segment: &'a SealedSegment,
     pub(crate) entry: StreamEntry,
 }
 
 /// The entries that one index file has for a stream hash, oldest segment first.
-pub(crate) type Parts<'a> = SmallVec<[Part<'a>; 4]>;
+pub(crate) type StreamParts<'a> = SmallVec<[StreamPart<'a>; 4]>;
 
 /// The frames that one index file lists for an event id hash, as (segment, offset).
 pub(crate) type Candidates<'a> = SmallVec<[(&'a SealedSegment, u64); 1]>;
 
 /// A lookup in progress, which visits the per-segment and merged index files from newest to oldest.
-pub(crate) struct Search<'a> {
+pub(crate) struct FileSearch<'a> {
     segment_set: &'a SegmentSet,
-    sealed: &'a Sealed,
-    sources: slice::Iter<'a, Source>,
+    sealed: &'a SealedSegments,
+    sources: slice::Iter<'a, IndexSource>,
     /// The segments that remain to be searched individually because their merged index is unusable.
     segments: slice::Iter<'a, Arc<SealedSegment>>,
     asked: u32,
 }
 
 /// The next index to search.
-enum Next<'a> {
+enum NextIndex<'a> {
     Segment(&'a SealedSegment),
     Run(&'a Run, &'a [Arc<SealedSegment>]),
 }
 
-impl<'a> Search<'a> {
-    pub(crate) fn new(segment_set: &'a SegmentSet, sealed: &'a Sealed) -> Self {
+impl<'a> FileSearch<'a> {
+    pub(crate) fn new(segment_set: &'a SegmentSet, sealed: &'a SealedSegments) -> Self {
         Self {
             segment_set,
             sealed,
@@ -66,28 +66,32 @@ impl<'a> Search<'a> {
     ///
     /// # Errors
     /// Fails if a segment's index file cannot be read. The search can still continue with older ones.
-    pub(crate) async fn next_parts(&mut self, hash: u64) -> Result<Option<Parts<'a>>, ReadError> {
-        self.take_turn().await;
-        let mut parts = Parts::new();
-        match self.next(|source| source.lacks_stream(hash)) {
+    pub(crate) async fn next_parts(
+        &mut self,
+        hash: u64,
+    ) -> Result<Option<StreamParts<'a>>, ReadError> {
+        self.maybe_yield().await;
+        let mut parts = StreamParts::new();
+        match self.next_index(|source| source.lacks_stream(hash)) {
             None => return Ok(None),
-            Some(Next::Segment(segment)) => {
-                let entries = match segment.index.stream(hash).await {
+            Some(NextIndex::Segment(segment)) => {
+                let entries = match segment.index.stream_entries(hash).await {
                     Ok(entries) => entries,
                     Err(error) => {
-                        Box::pin(self.despite(&error, segment, Keys::Streams, hash)).await?
+                        Box::pin(self.handle_page_error(&error, segment, KeyKind::Streams, hash))
+                            .await?
                     }
                 };
-                parts.extend(entries.into_iter().map(|entry| Part { segment, entry }));
+                parts.extend(entries.into_iter().map(|entry| StreamPart { segment, entry }));
             }
-            Some(Next::Run(run, segments)) => {
-                let found = run.sorted(Keys::Streams).find(hash..=hash, |bytes| {
-                    let (_, entry) = stream_entry(bytes, Format::V2);
-                    parts.push(Part { segment: segment_of(segments, bytes)?, entry });
+            Some(NextIndex::Run(run, segments)) => {
+                let found = run.sorted_pages(KeyKind::Streams).find(hash..=hash, |bytes| {
+                    let (_, entry) = decode_stream(bytes, Format::V2);
+                    parts.push(StreamPart { segment: entry_segment(segments, bytes)?, entry });
                     Ok(())
                 });
                 if let Err(error) = found.await {
-                    self.segment_set.run_failed(run, &error);
+                    self.segment_set.record_run_error(run, &error);
                     self.fall_back(segments);
                     parts.clear();
                 }
@@ -101,7 +105,7 @@ impl<'a> Search<'a> {
     pub(crate) fn prefetch_parts(&self, hash: u64, count: usize) {
         let sources = self.sources.clone().rev().take(INLINE_FILTERS.get());
         for source in sources.filter(|source| !source.lacks_stream(hash)).take(count) {
-            source.index.sorted(Keys::Streams).prefetch(hash);
+            source.index.sorted_pages(KeyKind::Streams).prefetch(hash);
         }
     }
 
@@ -115,28 +119,32 @@ impl<'a> Search<'a> {
         event_id: &Uuid,
         hash: u64,
     ) -> Result<Option<Candidates<'a>>, ReadError> {
-        self.take_turn().await;
+        self.maybe_yield().await;
         let mut frames = Candidates::new();
-        match self.next(|source| source.lacks_event(event_id, hash)) {
+        match self.next_index(|source| source.lacks_event(event_id, hash)) {
             None => return Ok(None),
-            Some(Next::Segment(segment)) => {
+            Some(NextIndex::Segment(segment)) => {
                 let offsets = match segment.index.event_offsets(hash).await {
                     Ok(offsets) => offsets,
                     Err(error) => {
-                        Box::pin(self.despite(&error, segment, Keys::Events, hash)).await?
+                        Box::pin(self.handle_page_error(&error, segment, KeyKind::Events, hash))
+                            .await?
                     }
                 };
                 frames.extend(offsets.into_iter().map(|offset| (segment, offset)));
             }
-            Some(Next::Run(run, segments)) => {
-                let keys = event_keys(hash, run.offset_bits());
-                let found = run.sorted(Keys::Events).find(keys.clone(), |bytes| {
-                    let segment = segment_of(segments, bytes)?;
-                    frames.push((segment, segment.index.in_bytes(key_of(bytes) ^ keys.start())?));
+            Some(NextIndex::Run(run, segments)) => {
+                let keys = event_key_range(hash, run.offset_bits());
+                let found = run.sorted_pages(KeyKind::Events).find(keys.clone(), |bytes| {
+                    let segment = entry_segment(segments, bytes)?;
+                    frames.push((
+                        segment,
+                        segment.index.to_byte_offset(entry_key(bytes) ^ keys.start())?,
+                    ));
                     Ok(())
                 });
                 if let Err(error) = found.await {
-                    self.segment_set.run_failed(run, &error);
+                    self.segment_set.record_run_error(run, &error);
                     self.fall_back(segments);
                     frames.clear();
                 }
@@ -147,40 +155,40 @@ impl<'a> Search<'a> {
 
     /// Handles an unreadable index page by requesting a rebuild. Returns an empty result if the segment's filter proves
     /// that `hash` is absent, so that such lookups work even if the rebuild fails. Otherwise returns the read error.
-    async fn despite<T: Default>(
+    async fn handle_page_error<T: Default>(
         &self,
         error: &IndexError,
         segment: &SealedSegment,
-        keys: Keys,
+        keys: KeyKind,
         hash: u64,
     ) -> Result<T, ReadError> {
         let is_absent =
-            segment.index.read_filter(keys).await.is_ok_and(|filter| filter.lacks(hash));
+            segment.index.read_filter(keys).await.is_ok_and(|filter| filter.excludes(hash));
         let error = self.segment_set.index_error(&segment.file, error);
         is_absent.then(T::default).ok_or(error)
     }
 
     /// Yields to other tasks periodically. If no merged indexes or filters are available, a search may read thousands
     /// of cached pages, none of which would yield.
-    async fn take_turn(&mut self) {
+    async fn maybe_yield(&mut self) {
         self.asked += 1;
         if self.asked.is_multiple_of(SEARCH_TURN_SOURCES.get()) {
             yield_now().await;
         }
     }
 
-    fn next(&mut self, is_ruled_out: impl Fn(&Source) -> bool) -> Option<Next<'a>> {
+    fn next_index(&mut self, is_ruled_out: impl Fn(&IndexSource) -> bool) -> Option<NextIndex<'a>> {
         loop {
             if let Some(segment) = self.segments.next_back() {
-                return Some(Next::Segment(segment));
+                return Some(NextIndex::Segment(segment));
             }
             let run = match &self.sources.rfind(|source| !is_ruled_out(source))?.index {
-                Index::Segment(segment) => return Some(Next::Segment(segment)),
-                Index::Run(run) => run,
+                IndexFile::Segment(segment) => return Some(NextIndex::Segment(segment)),
+                IndexFile::Run(run) => run,
             };
-            let segments = self.sealed.segments_of(run.span).expect("checked when it was added");
+            let segments = self.sealed.segments_in(run.span).expect("a run's segments are sealed");
             if !run.has_failed() {
-                return Some(Next::Run(run, segments));
+                return Some(NextIndex::Run(run, segments));
             }
             self.fall_back(segments);
         }
@@ -194,7 +202,7 @@ impl<'a> Search<'a> {
 }
 
 /// Returns the segment that an entry of a merged index file refers to.
-fn segment_of<'a>(
+fn entry_segment<'a>(
     segments: &'a [Arc<SealedSegment>],
     entry: &[u8],
 ) -> Result<&'a SealedSegment, &'static str> {

@@ -6,18 +6,18 @@
 //! The index file does not store this count. It is read from the file's stream entries when it is first needed, and
 //! kept while the file is open. A rebuilt index is another file and is counted again.
 
-use crate::index::file::entries::stream_entry;
+use crate::index::file::entries::decode_stream;
 use crate::index::file::page::Section;
-use crate::index::file::pages::{IndexError, SectionReader};
+use crate::index::file::page_reader::{IndexError, SectionReader};
 use crate::index::file::sealed::SealedIndex;
 
 /// The progress of counting the streams that begin in one segment. The lock is held while the index file is read, so
 /// concurrent callers wait for one count instead of repeating it.
 #[derive(Default)]
-pub(crate) struct NewStreams(tokio::sync::Mutex<Progress>);
+pub(crate) struct NewStreamCount(tokio::sync::Mutex<CountProgress>);
 
 #[derive(Default)]
-enum Progress {
+enum CountProgress {
     #[default]
     NotStarted,
     Counting {
@@ -37,27 +37,27 @@ impl SealedIndex {
         let (mut progress, mut entries) = (self.new_streams.0.lock().await, Vec::new());
         loop {
             match &mut *progress {
-                Progress::Counted(count) => return Ok(*count),
-                Progress::NotStarted => {
+                CountProgress::Counted(count) => return Ok(*count),
+                CountProgress::NotStarted => {
                     let extent = self.footer.extent(Section::Streams);
-                    let reader = self.pages.reader(Section::Streams, extent);
-                    *progress = Progress::Counting { reader, count: 0 };
+                    let reader = self.pages.section_reader(Section::Streams, extent);
+                    *progress = CountProgress::Counting { reader, count: 0 };
                 }
-                Progress::Counting { reader, count } => {
+                CountProgress::Counting { reader, count } => {
                     entries.clear();
                     match reader.read(self.pages.file(), &mut entries).await {
                         Ok(true) => {
                             let is_new = |it: &&[u8]| {
-                                stream_entry(it, self.footer.format).1.first_version == 0
+                                decode_stream(it, self.footer.format).1.first_version == 0
                             };
                             *count +=
                                 entries.chunks_exact(reader.entry_len()).filter(is_new).count()
                                     as u64;
                             tokio::task::yield_now().await; // cached pages would never yield to clients
                         }
-                        Ok(false) => *progress = Progress::Counted(*count),
+                        Ok(false) => *progress = CountProgress::Counted(*count),
                         Err(error) => {
-                            *progress = Progress::NotStarted;
+                            *progress = CountProgress::NotStarted;
                             return Err(error);
                         }
                     }
@@ -69,15 +69,15 @@ impl SealedIndex {
     /// Returns the number of new streams if it has been counted, or else the segment's total streams as an upper bound.
     pub(crate) fn new_streams_at_most(&self) -> u64 {
         match self.new_streams.0.try_lock().as_deref() {
-            Ok(Progress::Counted(count)) => *count,
-            Ok(Progress::NotStarted | Progress::Counting { .. }) | Err(_) => {
+            Ok(CountProgress::Counted(count)) => *count,
+            Ok(CountProgress::NotStarted | CountProgress::Counting { .. }) | Err(_) => {
                 self.footer.extent(Section::Streams).entries
             }
         }
     }
 }
 
-impl std::fmt::Debug for NewStreams {
+impl std::fmt::Debug for NewStreamCount {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("NewStreams").finish_non_exhaustive()
     }

@@ -13,7 +13,7 @@ use crate::base::limits::INDEX_REBUILD_ATTEMPTS;
 
 /// How a rebuild ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum RebuildOutcome {
     /// The segment has a valid index again.
     Rebuilt,
     /// The rebuild hit a disk error, and a retry may succeed.
@@ -21,10 +21,10 @@ pub(crate) enum Outcome {
     /// The rebuild ran out of disk space or file handles. The next request tries again.
     Shortage,
     /// The index cannot be rebuilt before the next restart.
-    Hopeless,
+    Unrepairable,
 }
 
-/// Damaged index files of one bucket, by segment number.
+/// Corrupt index files of one bucket, by segment number.
 #[derive(Debug, Default)]
 pub(crate) struct IndexRepairs {
     state: Mutex<RepairsState>,
@@ -45,7 +45,7 @@ struct RepairsState {
 
 impl IndexRepairs {
     /// Requests a rebuild of this segment's index, unless rebuilding it has been given up.
-    pub(crate) fn want(&self, segment: u64) {
+    pub(crate) fn request(&self, segment: u64) {
         let mut state = self.state();
         if !state.is_over && !state.hopeless.contains(&segment) {
             state.wanted.insert(segment);
@@ -54,14 +54,14 @@ impl IndexRepairs {
 
     /// Whether a failed read of this segment's index should be retried, because a rebuild is pending or was attempted.
     /// The rebuild may already have finished while the read was searching other segments.
-    pub(crate) fn is_worth_a_retry(&self, segment: u64) -> bool {
+    pub(crate) fn should_retry(&self, segment: u64) -> bool {
         let state = self.state();
         let was_tried = state.rebuilt.contains(&segment) || state.failed.contains_key(&segment);
         state.wanted.contains(&segment) || (was_tried && !state.hopeless.contains(&segment))
     }
 
     /// Whether a rebuild of this segment's index is due.
-    pub(crate) fn is_wanted(&self, segment: u64) -> bool {
+    pub(crate) fn is_requested(&self, segment: u64) -> bool {
         self.state().wanted.contains(&segment)
     }
 
@@ -71,23 +71,23 @@ impl IndexRepairs {
     }
 
     /// Records the outcome of a rebuild, and wakes the waiting readers.
-    pub(crate) fn done(&self, segment: u64, outcome: Outcome) {
+    pub(crate) fn complete(&self, segment: u64, outcome: RebuildOutcome) {
         let mut state = self.state();
         state.wanted.remove(&segment);
         match outcome {
-            Outcome::Rebuilt => {
+            RebuildOutcome::Rebuilt => {
                 state.failed.remove(&segment);
                 state.rebuilt.insert(segment);
             }
-            Outcome::Failed => {
+            RebuildOutcome::Failed => {
                 let attempts = state.failed.entry(segment).or_default();
                 *attempts += 1;
                 if *attempts >= INDEX_REBUILD_ATTEMPTS {
                     state.hopeless.insert(segment);
                 }
             }
-            Outcome::Shortage => {}
-            Outcome::Hopeless => {
+            RebuildOutcome::Shortage => {}
+            RebuildOutcome::Unrepairable => {
                 state.hopeless.insert(segment);
             }
         }
@@ -97,14 +97,14 @@ impl IndexRepairs {
 
     /// Allows the segment's index to be rebuilt again after its frames were repaired. Returns whether rebuilding had
     /// been given up.
-    pub(crate) fn revive(&self, segment: u64) -> bool {
+    pub(crate) fn allow_again(&self, segment: u64) -> bool {
         let mut state = self.state();
         state.failed.remove(&segment);
         state.hopeless.remove(&segment)
     }
 
     /// Cancels all pending and future rebuilds. Waiting readers are woken and get their errors.
-    pub(crate) fn end(&self) {
+    pub(crate) fn close(&self) {
         let mut state = self.state();
         state.wanted.clear();
         state.is_over = true;
@@ -113,10 +113,10 @@ impl IndexRepairs {
     }
 
     /// Waits until no rebuild of this segment's index is pending.
-    pub(crate) async fn settled(&self, segment: u64) {
+    pub(crate) async fn wait_for_rebuild(&self, segment: u64) {
         loop {
             let changed = self.changed.notified();
-            if !self.is_wanted(segment) {
+            if !self.is_requested(segment) {
                 return;
             }
             changed.await;
@@ -135,35 +135,35 @@ mod tests {
     #[test]
     fn an_index_that_cannot_be_rebuilt_is_not_queued_again() {
         let repairs = IndexRepairs::default();
-        repairs.want(3);
-        repairs.want(2);
+        repairs.request(3);
+        repairs.request(2);
         assert_eq!(repairs.next(), Some(2));
-        repairs.done(2, Outcome::Rebuilt);
-        repairs.done(3, Outcome::Hopeless);
-        repairs.want(3);
+        repairs.complete(2, RebuildOutcome::Rebuilt);
+        repairs.complete(3, RebuildOutcome::Unrepairable);
+        repairs.request(3);
         assert_eq!(repairs.next(), None);
-        repairs.want(2);
-        assert!(repairs.is_wanted(2), "it may rot again");
-        repairs.done(2, Outcome::Rebuilt);
-        assert!(repairs.is_worth_a_retry(2), "who met the damage before the rebuild asks now");
-        assert!(!repairs.is_worth_a_retry(3), "there is no hope");
+        repairs.request(2);
+        assert!(repairs.is_requested(2), "it may rot again");
+        repairs.complete(2, RebuildOutcome::Rebuilt);
+        assert!(repairs.should_retry(2), "who met the damage before the rebuild asks now");
+        assert!(!repairs.should_retry(3), "there is no hope");
         for attempt in 1..=INDEX_REBUILD_ATTEMPTS {
-            repairs.want(5);
-            assert!(repairs.is_wanted(5), "attempt {attempt}");
-            repairs.done(5, Outcome::Failed);
+            repairs.request(5);
+            assert!(repairs.is_requested(5), "attempt {attempt}");
+            repairs.complete(5, RebuildOutcome::Failed);
         }
-        assert!(!repairs.is_worth_a_retry(5), "the disk does not recover");
+        assert!(!repairs.should_retry(5), "the disk does not recover");
         for _ in 0..=INDEX_REBUILD_ATTEMPTS {
-            repairs.want(6);
-            assert!(repairs.is_wanted(6), "space returns");
-            repairs.done(6, Outcome::Shortage);
-            assert!(!repairs.is_worth_a_retry(6), "but not at once");
+            repairs.request(6);
+            assert!(repairs.is_requested(6), "space returns");
+            repairs.complete(6, RebuildOutcome::Shortage);
+            assert!(!repairs.should_retry(6), "but not at once");
         }
-        assert!(repairs.revive(3));
-        repairs.want(3);
-        assert!(repairs.is_wanted(3), "another node has sent its frames");
-        repairs.end();
-        repairs.want(4);
+        assert!(repairs.allow_again(3));
+        repairs.request(3);
+        assert!(repairs.is_requested(3), "another node has sent its frames");
+        repairs.close();
+        repairs.request(4);
         assert_eq!(repairs.next(), None);
     }
 
@@ -172,12 +172,12 @@ mod tests {
         sierradb_io::sim::run(1, |host| async move {
             let io = host.boot();
             let repairs = std::sync::Arc::new(IndexRepairs::default());
-            repairs.want(7);
+            repairs.request(7);
             let maintenance = std::sync::Arc::clone(&repairs);
             let name = sierradb_io::TaskName { role: "maintain", key: 0 };
-            let task = Box::pin(async move { maintenance.done(7, Outcome::Rebuilt) });
+            let task = Box::pin(async move { maintenance.complete(7, RebuildOutcome::Rebuilt) });
             let _running = io.spawner().spawn(name, task);
-            repairs.settled(7).await;
+            repairs.wait_for_rebuild(7).await;
         });
     }
 }

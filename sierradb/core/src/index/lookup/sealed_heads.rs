@@ -5,33 +5,33 @@ use sierradb_protocol::StreamId;
 use uuid::Uuid;
 
 use super::SegmentSet;
-use super::file_search::Search;
-use super::heads::StreamHead;
-use super::identify::Wanted;
-use super::sources::Sealed;
+use super::file_search::FileSearch;
+use super::head_cache::StreamHead;
+use super::identify_stream::StreamQuery;
+use super::sources::SealedSegments;
 use crate::base::error::ReadError;
 use crate::base::hash::{check_word, stream_hash};
 use crate::base::knobs::{INLINE_FILTERS, PREFETCHED_INDEX_PAGES};
-use crate::index::file::entries::stream_entry;
+use crate::index::file::entries::decode_stream;
 use crate::index::file::footer::Format;
-use crate::index::file::page::{Keys, PAGE_LEN, Section, entries};
+use crate::index::file::page::{KeyKind, PAGE_LEN, Section, entries};
 
 impl SegmentSet {
     /// Returns the head of a stream in `sealed`. A cached head may also include segments that were sealed later.
     pub(crate) async fn sealed_head(
         &self,
-        sealed: &Sealed,
-        wanted: &Wanted<'_>,
+        sealed: &SealedSegments,
+        wanted: &StreamQuery<'_>,
     ) -> Result<Option<StreamHead>, ReadError> {
         if let Some(head) = self.cached_head(wanted) {
             return Ok(head);
         }
-        let mut search = Search::new(self, sealed);
+        let mut search = FileSearch::new(self, sealed);
         let mut was_read = false;
         while let Some(parts) = search.next_parts(wanted.hash).await? {
             was_read = true;
             for part in parts.iter().rev() {
-                if let Some(partition_key) = self.identify(part, wanted, None).await? {
+                if let Some(partition_key) = self.identify_stream(part, wanted, None).await? {
                     let next_version = part.entry.versions().end;
                     let check = check_word(wanted.second_hash, Some(&partition_key));
                     self.heads.insert(sealed.last_number(), wanted.hash, check, next_version);
@@ -49,15 +49,15 @@ impl SegmentSet {
     /// guess the partition key.
     pub(crate) async fn sealed_next_version(
         &self,
-        sealed: &Sealed,
-        wanted: &Wanted<'_>,
+        sealed: &SealedSegments,
+        wanted: &StreamQuery<'_>,
         needs_all: bool,
     ) -> Result<u64, ReadError> {
-        if let Some(next_version) = self.remembered_next_version(sealed, wanted) {
+        if let Some(next_version) = self.cached_next_version(sealed, wanted) {
             return Ok(next_version);
         }
         if needs_all {
-            Search::new(self, sealed).prefetch_parts(wanted.hash, PREFETCHED_INDEX_PAGES.get());
+            FileSearch::new(self, sealed).prefetch_parts(wanted.hash, PREFETCHED_INDEX_PAGES.get());
         }
         let any_key = check_word(wanted.second_hash, None);
         let Some(head) = self.sealed_head(sealed, wanted).await? else { return Ok(0) };
@@ -70,21 +70,21 @@ impl SegmentSet {
     }
 
     /// Like [`Self::sealed_next_version`], but returns `None` if a disk read would be needed.
-    pub(super) fn remembered_next_version(
+    pub(super) fn cached_next_version(
         &self,
-        sealed: &Sealed,
-        wanted: &Wanted<'_>,
+        sealed: &SealedSegments,
+        wanted: &StreamQuery<'_>,
     ) -> Option<u64> {
         self.heads.get(wanted.hash, check_word(wanted.second_hash, None)).or_else(|| {
-            Some(self.remembered_head(sealed, wanted)?.map_or(0, |head| head.next_version))
+            Some(self.try_sealed_head(sealed, wanted)?.map_or(0, |head| head.next_version))
         })
     }
 
     /// Like [`Self::sealed_head`], without I/O. The outer `None` means that a disk read is needed.
-    pub(crate) fn remembered_head(
+    pub(crate) fn try_sealed_head(
         &self,
-        sealed: &Sealed,
-        wanted: &Wanted<'_>,
+        sealed: &SealedSegments,
+        wanted: &StreamQuery<'_>,
     ) -> Option<Option<StreamHead>> {
         self.cached_head(wanted).or_else(|| {
             let sources = sealed.sources();
@@ -106,7 +106,7 @@ impl SegmentSet {
         if segments.live_stream(partition, stream_id.as_bytes(), hash).is_some() {
             return;
         }
-        let wanted = self.wanted(partition, stream_id, key);
+        let wanted = self.stream_query(partition, stream_id, key);
         if self.cached_head(&wanted).is_some() {
             return;
         }
@@ -124,25 +124,27 @@ impl SegmentSet {
         let pages = pages.iter().flat_map(|pages| pages.chunks(PAGE_LEN));
         for page in pages.filter_map(|page| entries(page, Section::Streams).ok()) {
             for bytes in page.chunks_exact(Section::Streams.entry_len()) {
-                let (hash, entry) = stream_entry(bytes, Format::V2);
+                let (hash, entry) = decode_stream(bytes, Format::V2);
                 self.heads.refresh(hash, entry.check, entry.versions().end);
             }
         }
     }
 
-    fn cached_head(&self, wanted: &Wanted<'_>) -> Option<Option<StreamHead>> {
+    fn cached_head(&self, wanted: &StreamQuery<'_>) -> Option<Option<StreamHead>> {
         let next_version = self.heads.get(wanted.hash, wanted.check)?;
         Some((next_version > 0).then_some(StreamHead { next_version, partition_key: wanted.key }))
     }
 
     /// Looks up a stream's next version without blocking. Returns `None` if an index page is not in memory, or if a
     /// frame must be read to confirm the stream's identity.
-    fn try_next_version(&self, sealed: &Sealed, wanted: &Wanted<'_>) -> Option<u64> {
+    fn try_next_version(&self, sealed: &SealedSegments, wanted: &StreamQuery<'_>) -> Option<u64> {
         let asked = sealed.sources().iter().rev().filter(|it| !it.lacks_stream(wanted.hash));
         for source in asked {
-            let read = |bytes: &[u8]| stream_entry(bytes, source.index.format()).1;
-            if let Some(entry) = source.index.sorted(Keys::Streams).try_last(wanted.hash, read)? {
-                return self.is_proven(&entry, wanted).then(|| entry.versions().end);
+            let read = |bytes: &[u8]| decode_stream(bytes, source.index.format()).1;
+            if let Some(entry) =
+                source.index.sorted_pages(KeyKind::Streams).try_last(wanted.hash, read)?
+            {
+                return self.check_word_matches(&entry, wanted).then(|| entry.versions().end);
             }
         }
         Some(0)

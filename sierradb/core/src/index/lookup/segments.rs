@@ -8,14 +8,14 @@ use sierradb_protocol::StreamId;
 use smallvec::SmallVec;
 
 use super::data_file::DataFile;
-use super::heads::{StreamHead, StreamKey};
-use super::identify::Wanted;
-use super::sources::Sealed;
+use super::head_cache::{StreamHead, StreamKey};
+use super::identify_stream::StreamQuery;
+use super::sources::SealedSegments;
 use crate::base::hash::stream_hash;
 use crate::checkpoint::delta::{DeltaBuilder, LogPosition};
 use crate::index::file::sealed::SealedIndex;
-use crate::index::memory::live::{EventAt, LiveIndex};
-use crate::index::memory::recent::RecentFrames;
+use crate::index::memory::live::{EventOffset, LiveIndex};
+use crate::index::memory::recent_frames::RecentFrames;
 use crate::index::memory::streams::StreamRef;
 use crate::index::secondary::live::LiveSecondary;
 use crate::index::secondary::memory::MemoryIndex;
@@ -48,7 +48,7 @@ pub(crate) struct SealedSegment {
 }
 
 /// Sealed segments, oldest first.
-pub(crate) type SealedList = Arc<Sealed>;
+pub(crate) type SealedList = Arc<SealedSegments>;
 
 /// All segments of a bucket.
 #[derive(Debug)]
@@ -59,15 +59,15 @@ pub(crate) struct Segments {
     /// The most recently committed frames, which save caught-up subscribers a disk read.
     pub(crate) recent: RecentFrames,
     /// The corruption that ends the readable log. Anything after it is unknown.
-    pub(crate) damage: Option<Damage>,
+    pub(crate) corruption: Option<CorruptLocation>,
 }
 
 /// A corrupt location that cuts the readable log short.
-pub(crate) type Damage = crate::base::stats::DamagedPlace;
+pub(crate) type CorruptLocation = crate::base::stats::DamagedPlace;
 
 /// The location of a stream in the index of an unsealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct StreamPlace {
+pub(crate) struct StreamLocation {
     /// Number of the segment.
     pub(crate) segment: u64,
     /// The stream's number in the segment's in-memory index.
@@ -80,12 +80,12 @@ pub(crate) struct FoundStream {
     /// The version after the stream's last event.
     pub(crate) next_version: u64,
     pub(crate) key: StreamKey,
-    pub(crate) place: StreamPlace,
+    pub(crate) place: StreamLocation,
 }
 
 /// Frames of one segment to be read.
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct Locations {
     pub(crate) file: Arc<DataFile>,
     pub(crate) frames: SmallVec<[EventLocation; 1]>,
 }
@@ -107,7 +107,7 @@ impl Segments {
         let hash =
             stream_hash(self.live.last()?.index.hash_seed(), partition, stream_id.as_bytes());
         let found = self.live_stream(partition, stream_id.as_bytes(), hash)?;
-        let partition_key = found.key.of(stream_id);
+        let partition_key = found.key.resolve(stream_id);
         Some(StreamHead { next_version: found.next_version, partition_key })
     }
 
@@ -119,21 +119,21 @@ impl Segments {
         hash: u64,
     ) -> Option<FoundStream> {
         self.live.iter().rev().find_map(|segment| {
-            let span = segment.index.hashed_stream(partition, stream_id, hash)?;
+            let span = segment.index.stream_by_hash(partition, stream_id, hash)?;
             let key = span.chosen_key.map_or(StreamKey::Default, StreamKey::Chosen);
-            let place = StreamPlace { segment: segment.file.number, stream: span.stream };
+            let place = StreamLocation { segment: segment.file.number, stream: span.stream };
             Some(FoundStream { next_version: span.next_version, key, place })
         })
     }
 
     /// Returns the frames in unsealed segments that may contain the event id with hash `id_hash`, newest segment first.
-    pub(crate) fn candidates(&self, id_hash: u32) -> Vec<Places> {
+    pub(crate) fn candidate_frames(&self, id_hash: u32) -> Vec<Locations> {
         let mut candidates = Vec::new();
         for segment in self.live.iter().rev() {
             let offsets = segment.index.event_offsets(id_hash);
             if !offsets.is_empty() {
-                let found = offsets.into_iter().map(|offset| EventAt { position: 0, offset });
-                candidates.push(self.places(segment, found));
+                let found = offsets.into_iter().map(|offset| EventOffset { position: 0, offset });
+                candidates.push(self.to_locations(segment, found));
             }
         }
         candidates
@@ -163,7 +163,7 @@ impl Segments {
     ) -> bool {
         while !sequences.is_empty() {
             let part = self.live_secondary(partition, sequences.start);
-            match part.map(|part| part.by_term(partition, hash, sequences.start)) {
+            match part.map(|part| part.find_by_term(partition, hash, sequences.start)) {
                 Some(candidates) if candidates.is_empty() => sequences.start = candidates.end,
                 Some(_) | None => return false,
             }
@@ -177,42 +177,49 @@ impl Segments {
     }
 
     /// Locates the versions `wanted` of a stream in the unsealed segments, in ascending order.
-    pub(crate) fn live_stream_places(
+    pub(crate) fn locate_live_stream(
         &self,
-        stream: &Wanted<'_>,
+        stream: &StreamQuery<'_>,
         wanted: &RangeInclusive<u64>,
-    ) -> impl Iterator<Item = Places> {
+    ) -> impl Iterator<Item = Locations> {
         self.live.iter().filter_map(|segment| {
-            let span =
-                segment.index.hashed_stream(stream.partition, stream.id.as_bytes(), stream.hash)?;
+            let span = segment.index.stream_by_hash(
+                stream.partition,
+                stream.id.as_bytes(),
+                stream.hash,
+            )?;
             let anchor = span.first_version.max(*wanted.start()).min(*wanted.end());
             let (from, count) = overlap(span.first_version..span.next_version, anchor, wanted)?;
             let mut found = Vec::with_capacity(count);
             segment.index.stream_offsets(span.stream, from, count, &mut found);
-            Some(self.places(segment, found.into_iter()))
+            Some(self.to_locations(segment, found.into_iter()))
         })
     }
 
     /// Locates the sequences `wanted` of a partition within the unsealed segment that holds sequence `anchor`. Returns
     /// `None` if there is no such segment.
-    pub(crate) fn live_partition_places(
+    pub(crate) fn locate_live_partition(
         &self,
         partition: u16,
         anchor: u64,
         wanted: RangeInclusive<u64>,
-    ) -> Option<Places> {
+    ) -> Option<Locations> {
         self.live.iter().find_map(|segment| {
             let span = segment.index.partition_span(partition)?;
             let (from, count) = overlap(span.first_sequence..span.next_sequence, anchor, &wanted)?;
             let mut found = Vec::new();
             segment.index.partition_offsets(partition, from, count, &mut found);
-            Some(self.places(segment, found.into_iter()))
+            Some(self.to_locations(segment, found.into_iter()))
         })
     }
 
-    fn places(&self, segment: &LiveSegment, found: impl Iterator<Item = EventAt>) -> Places {
+    fn to_locations(
+        &self,
+        segment: &LiveSegment,
+        found: impl Iterator<Item = EventOffset>,
+    ) -> Locations {
         let file = &segment.file;
-        let place = |at: EventAt| EventLocation {
+        let place = |at: EventOffset| EventLocation {
             offset: at.offset,
             position: at.position,
             // Use the cache of recent frames only if the frame is in the file's last, still growing block. For earlier
@@ -221,7 +228,7 @@ impl Segments {
                 .then(|| self.recent.get(file.number, at.offset))
                 .flatten(),
         };
-        Places { file: Arc::clone(file), frames: found.map(place).collect() }
+        Locations { file: Arc::clone(file), frames: found.map(place).collect() }
     }
 }
 

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
 
-use super::blocks::Blocks;
+use super::block_vec::BlockVec;
+use super::ordinal_table::OrdinalTable;
 use super::streams::{NewStream, StreamRef, StreamSpan, StreamTable};
-use super::table::OrdinalTable;
 
 /// Frames start at multiples of this many bytes.
 const FRAME_ALIGN: u64 = 8;
@@ -59,15 +59,15 @@ pub(crate) enum LiveStream<'a> {
 /// An event that was decoded from a checkpoint delta. Its version is not stored, because it is always its stream's next
 /// version.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RecalledEvent<'a> {
+pub(crate) struct DeltaEvent<'a> {
     pub(crate) id_hash: u32,
-    pub(crate) stream: RecalledStream<'a>,
+    pub(crate) stream: DeltaStream<'a>,
     pub(crate) key_hash: Option<u32>,
 }
 
 /// The stream of an event from a checkpoint delta.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum RecalledStream<'a> {
+pub(crate) enum DeltaStream<'a> {
     /// A stream that is already in the index.
     Known(StreamRef),
     /// A stream that must be added to the index.
@@ -92,7 +92,7 @@ pub(crate) struct LastEvent {
 
 /// An event's place: its sequence or version, and the frame that holds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct EventAt {
+pub(crate) struct EventOffset {
     /// The event's partition sequence or stream version, depending on the kind of lookup.
     pub(crate) position: u64,
     /// The file offset of the frame that contains the event.
@@ -108,7 +108,7 @@ pub(crate) struct PartitionSpan {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Row {
+pub(crate) struct EventRow {
     /// Offset of the frame, divided by 8.
     frame: u32,
     /// The ordinal of the previous event in the same stream. Meaningless for the stream's first event in the segment.
@@ -118,7 +118,7 @@ pub(crate) struct Row {
 #[derive(Debug)]
 pub(crate) struct PartitionEvents {
     pub(crate) first_sequence: u64,
-    pub(crate) ordinals: Blocks<u32, 512>,
+    pub(crate) ordinals: BlockVec<u32, 512>,
 }
 
 impl PartitionEvents {
@@ -130,7 +130,7 @@ impl PartitionEvents {
 /// The in-memory index of one unsealed segment. It maps event ids, stream versions and sequences to frame offsets.
 #[derive(Debug)]
 pub(crate) struct LiveIndex {
-    rows: Blocks<Row, 4_096>,
+    rows: BlockVec<EventRow, 4_096>,
     pub(crate) ids: OrdinalTable,
     pub(crate) partitions: BTreeMap<u16, PartitionEvents>,
     pub(crate) streams: StreamTable,
@@ -143,7 +143,7 @@ impl LiveIndex {
     /// Creates an empty index. `hash_seed` comes from the manifest.
     pub(crate) const fn new(hash_seed: u64) -> Self {
         Self {
-            rows: Blocks::new(),
+            rows: BlockVec::new(),
             ids: OrdinalTable::new(),
             partitions: BTreeMap::new(),
             streams: StreamTable::new(hash_seed),
@@ -180,32 +180,33 @@ impl LiveIndex {
     }
 
     /// Adds a frame from a checkpoint delta, which refers to known streams by number. Streams cannot be looked up by id
-    /// until [`Self::end_recall`].
+    /// until [`Self::finish_loading`].
     ///
     /// # Panics
     /// Panics like `push_frame`, or if a stream number is unknown. The delta decoder rules both out.
-    pub(crate) fn push_recalled(&mut self, frame: LiveFrame, events: &[RecalledEvent<'_>]) {
+    pub(crate) fn push_delta_frame(&mut self, frame: LiveFrame, events: &[DeltaEvent<'_>]) {
         self.push_events(frame, events, |streams, event| {
             let stream = match event.stream {
-                RecalledStream::Known(stream) => stream,
-                RecalledStream::New(new) => streams.add_unlinked(new),
+                DeltaStream::Known(stream) => stream,
+                DeltaStream::New(new) => streams.add_unlinked(new),
             };
             let version = streams.versions(stream).expect("checked by the decoder").end;
-            let RecalledEvent { id_hash, key_hash, .. } = *event;
+            let DeltaEvent { id_hash, key_hash, .. } = *event;
             (LastEvent { stream, id_hash, key_hash }, version)
         });
     }
 
     /// Finishes loading a checkpoint by building the stream hash table. Returns `false` if a stream appears twice.
-    pub(crate) fn end_recall(&mut self) -> bool {
+    pub(crate) fn finish_loading(&mut self) -> bool {
         self.streams.link_all()
     }
 
     /// Prefetches the memory that a batch of events will modify, given each event's id hash and, if known, its stream.
     /// The CPU cache misses then overlap instead of stalling one at a time.
-    pub(crate) fn touch(&self, events: impl Iterator<Item = (u32, Option<StreamRef>)>) {
+    pub(crate) fn prefetch(&self, events: impl Iterator<Item = (u32, Option<StreamRef>)>) {
         let seen = events.fold(0, |seen, (id_hash, stream)| {
-            seen ^ self.ids.touch(id_hash) ^ stream.map_or(0, |stream| self.streams.touch(stream))
+            seen ^ self.ids.prefetch(id_hash)
+                ^ stream.map_or(0, |stream| self.streams.prefetch(stream))
         });
         std::hint::black_box(seen); // keep the prefetches from being optimized away
     }
@@ -213,8 +214,8 @@ impl LiveIndex {
     /// Replaces the stream id of each event in `events` with a `StreamRef` if this index already has the stream.
     /// `streams` gives each event's partition and stream hash. Resolving a whole batch lets the CPU cache misses
     /// overlap.
-    pub(crate) fn recognize(&self, events: &mut [LiveEvent<'_>], streams: &[(u16, u64)]) {
-        std::hint::black_box(self.streams.touch_hashed(streams.iter().map(|(_, hash)| *hash)));
+    pub(crate) fn resolve_streams(&self, events: &mut [LiveEvent<'_>], streams: &[(u16, u64)]) {
+        std::hint::black_box(self.streams.prefetch_hashes(streams.iter().map(|(_, hash)| *hash)));
         for (event, (partition, hash)) in events.iter_mut().zip(streams) {
             if let LiveStream::Named(id) = event.stream
                 && let Some(found) = self.streams.find_hashed(*partition, id, *hash)
@@ -234,7 +235,7 @@ impl LiveIndex {
         self.last.events.clear();
         let partition = self.partitions.entry(frame.partition).or_insert_with(|| PartitionEvents {
             first_sequence: frame.first_sequence,
-            ordinals: Blocks::new(),
+            ordinals: BlockVec::new(),
         });
         self.last.is_first_of_partition = partition.ordinals.len() == 0;
         let (expected, given) = (partition.next_sequence(), frame.first_sequence);
@@ -242,8 +243,8 @@ impl LiveIndex {
         for event in events {
             let ordinal = self.rows.len();
             let (event, version) = resolve(&mut self.streams, event);
-            let previous = self.streams.note(event.stream, version, ordinal);
-            self.rows.push(Row { frame: row_frame, previous });
+            let previous = self.streams.add_event(event.stream, version, ordinal);
+            self.rows.push(EventRow { frame: row_frame, previous });
             self.ids.insert(event.id_hash, ordinal);
             if let Some(key_hash) = event.key_hash {
                 self.ids.insert(key_hash, ordinal);
@@ -292,14 +293,14 @@ impl LiveIndex {
         partition: u16,
         from_sequence: u64,
         count: usize,
-        out: &mut Vec<EventAt>,
+        out: &mut Vec<EventOffset>,
     ) {
         let Some(events) = self.partitions.get(&partition) else { return };
         let Some(nth) = from_sequence.checked_sub(events.first_sequence) else { return };
         let Ok(nth) = u32::try_from(nth) else { return };
         let places = (nth..events.ordinals.len()).take(count).map_while(|nth| {
             let offset = self.frame_offset(events.ordinals.get(nth)?)?;
-            Some(EventAt { position: events.first_sequence + u64::from(nth), offset })
+            Some(EventOffset { position: events.first_sequence + u64::from(nth), offset })
         });
         out.extend(places);
     }
@@ -320,7 +321,7 @@ impl LiveIndex {
     }
 
     /// Like [`Self::stream`], but takes the precomputed stream hash.
-    pub(crate) fn hashed_stream(
+    pub(crate) fn stream_by_hash(
         &self,
         partition: u16,
         stream_id: &[u8],
@@ -351,8 +352,8 @@ impl LiveIndex {
     }
 
     /// The partition key of a stream, if it is not the stream's default one.
-    pub(crate) fn chosen_key(&self, stream: StreamRef) -> Option<Uuid> {
-        self.streams.chosen_key(stream)
+    pub(crate) fn explicit_key(&self, stream: StreamRef) -> Option<Uuid> {
+        self.streams.explicit_key(stream)
     }
 
     /// Appends to `out` the frame offsets of up to `count` events of `stream` in this segment, ascending from
@@ -363,7 +364,7 @@ impl LiveIndex {
         stream: StreamRef,
         from_version: u64,
         count: usize,
-        out: &mut Vec<EventAt>,
+        out: &mut Vec<EventOffset>,
     ) {
         let Some(span) = self.streams.versions(stream) else { return };
         if from_version < span.start || from_version >= span.end || count == 0 {
@@ -372,14 +373,14 @@ impl LiveIndex {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
         let last_version = from_version.saturating_add(count - 1).min(span.end - 1);
         let nth = u32::try_from(last_version - span.start).expect("a segment's events fit 32 bits");
-        let Some((mut ordinal, back)) = self.streams.anchor(stream, nth) else { return };
+        let Some((mut ordinal, back)) = self.streams.seek_start(stream, nth) else { return };
         for _ in 0..back {
             ordinal = self.row(ordinal).previous;
         }
         let before = out.len();
         for position in (from_version..=last_version).rev() {
             let row = self.row(ordinal);
-            out.push(EventAt { position, offset: u64::from(row.frame) * FRAME_ALIGN });
+            out.push(EventOffset { position, offset: u64::from(row.frame) * FRAME_ALIGN });
             ordinal = row.previous;
         }
         out.get_mut(before..).unwrap_or_default().reverse();
@@ -417,8 +418,8 @@ impl LiveIndex {
         rows + partitions + self.streams.memory_bytes() + size_of::<Self>()
     }
 
-    pub(crate) fn row(&self, ordinal: u32) -> Row {
-        self.rows.get(ordinal).expect("back-links name ordinals below their own")
+    pub(crate) fn row(&self, ordinal: u32) -> EventRow {
+        self.rows.get(ordinal).expect("back-links point to earlier events")
     }
 
     fn check_offset(&self, offset: u64) -> u32 {

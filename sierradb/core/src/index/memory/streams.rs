@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use uuid::Uuid;
 
-use super::blocks::Blocks;
+use super::block_vec::BlockVec;
 use crate::base::hash::stream_hash;
 use crate::base::limits::MAX_STREAM_ID_LEN;
 
@@ -73,14 +73,14 @@ const _: () = assert!(size_of::<Entry>() == 32, "the memory target counts on it"
 #[derive(Debug)]
 pub(crate) struct StreamTable {
     hash_seed: u64,
-    entries: Blocks<Entry, 1_024>,
+    entries: BlockVec<Entry, 1_024>,
     /// For each hash chain, the index plus one of its first entry, or 0 if it is empty. There are as many chains as
     /// entries.
-    chains: Blocks<u32, 4_096>,
+    chains: BlockVec<u32, 4_096>,
     ids: Arena,
     /// The skip list of each stream with more than 64 events: the ordinals of its events at `first_version + 64`,
     /// `first_version + 128` and so on.
-    skips: BTreeMap<u32, Blocks<u32, 64>>,
+    skips: BTreeMap<u32, BlockVec<u32, 64>>,
     /// The number of streams that begin in this segment, with version 0.
     pub(crate) new_count: u32,
 }
@@ -89,8 +89,8 @@ impl StreamTable {
     pub(crate) const fn new(hash_seed: u64) -> Self {
         Self {
             hash_seed,
-            entries: Blocks::new(),
-            chains: Blocks::new(),
+            entries: BlockVec::new(),
+            chains: BlockVec::new(),
             ids: Arena::new(),
             skips: BTreeMap::new(),
             new_count: 0,
@@ -113,16 +113,21 @@ impl StreamTable {
     /// Like [`Self::find`] with a precomputed [`stream_hash`], but also returns the stream's versions and key.
     pub(crate) fn find_hashed(&self, partition: u16, id: &[u8], hash: u64) -> Option<StreamSpan> {
         let (stream, entry) = self.find_entry(partition, id, hash)?;
-        Some(self.span_of(stream, entry))
+        Some(self.entry_span(stream, entry))
     }
 
     fn find_entry(&self, partition: u16, id: &[u8], hash: u64) -> Option<(StreamRef, &Entry)> {
         let hash = upper_half(hash);
-        self.find_from(self.chains.get(chain_of(hash, self.chains.len())?)?, partition, id, hash)
+        self.find_in_chain(
+            self.chains.get(chain_index(hash, self.chains.len())?)?,
+            partition,
+            id,
+            hash,
+        )
     }
 
     /// Searches a hash chain for a stream, starting at the entry with index `next - 1`.
-    fn find_from(
+    fn find_in_chain(
         &self,
         mut next: u32,
         partition: u16,
@@ -131,7 +136,7 @@ impl StreamTable {
     ) -> Option<(StreamRef, &Entry)> {
         while let Some(number) = next.checked_sub(1) {
             let entry = self.entries.get_ref(number)?;
-            if entry.hash == hash && entry.partition == partition && self.id_of(entry) == id {
+            if entry.hash == hash && entry.partition == partition && self.entry_id(entry) == id {
                 return Some((StreamRef(number), entry));
             }
             next = entry.next;
@@ -139,10 +144,10 @@ impl StreamTable {
         None
     }
 
-    /// Adds a stream that is not in the table yet. The caller must then add its first event with `note`.
+    /// Adds a stream that is not in the table yet. The caller must then add its first event with `add_event`.
     pub(crate) fn add(&mut self, stream: NewStream<'_>) -> StreamRef {
         assert_eq!(self.chains.len(), self.entries.len(), "all streams before it are linked");
-        self.split_a_chain();
+        self.split_chain();
         let added = self.add_unlinked(stream);
         self.link(added.0);
         added
@@ -179,14 +184,16 @@ impl StreamTable {
         numbers.clone().for_each(|_| self.chains.push(0));
         numbers.clone().for_each(|number| self.link(number));
         let mut entries = numbers.filter_map(|number| self.entries.get_ref(number));
-        entries.all(|it| self.find_from(it.next, it.partition, self.id_of(it), it.hash).is_none())
+        entries.all(|it| {
+            self.find_in_chain(it.next, it.partition, self.entry_id(it), it.hash).is_none()
+        })
     }
 
     /// Puts an entry at the head of its chain.
     fn link(&mut self, number: u32) {
-        let entry = self.entries.get_mut(number).expect("it was added");
-        let chain = chain_of(entry.hash, self.chains.len()).expect("each entry brings a chain");
-        let chain = self.chains.get_mut(chain).expect("a chain number is below their count");
+        let entry = self.entries.get_mut(number).expect("the entry exists");
+        let chain = chain_index(entry.hash, self.chains.len()).expect("there is a chain per entry");
+        let chain = self.chains.get_mut(chain).expect("the chain index is in range");
         entry.next = std::mem::replace(chain, number + 1);
     }
 
@@ -195,27 +202,27 @@ impl StreamTable {
     ///
     /// # Panics
     /// Panics if `version` is not the stream's next version, because an index must have no gaps.
-    pub(crate) fn note(&mut self, stream: StreamRef, version: u64, ordinal: u32) -> u32 {
+    pub(crate) fn add_event(&mut self, stream: StreamRef, version: u64, ordinal: u32) -> u32 {
         let entry = self.entries.get_mut(stream.0).expect("a stream reference of this table");
         let next_version = entry.first_version + u64::from(entry.count);
         assert_eq!(version, next_version, "versions are gapless; stream {stream:?}");
         if entry.count >= SKIP_EVERY && entry.count.is_multiple_of(SKIP_EVERY) {
-            self.skips.entry(stream.0).or_insert_with(Blocks::new).push(ordinal);
+            self.skips.entry(stream.0).or_insert_with(BlockVec::new).push(ordinal);
         }
         entry.count += 1;
         std::mem::replace(&mut entry.last_ordinal, ordinal)
     }
 
     /// Prefetches a stream's entry into the CPU cache before its next event is added.
-    pub(crate) fn touch(&self, stream: StreamRef) -> u32 {
+    pub(crate) fn prefetch(&self, stream: StreamRef) -> u32 {
         self.entries.get(stream.0).map_or(0, |entry| entry.last_ordinal)
     }
 
     /// Prefetches the lookups of these hashes in three passes: chain heads, first entries, and stream ids. The CPU
     /// cache misses within each pass overlap.
-    pub(crate) fn touch_hashed(&self, hashes: impl Iterator<Item = u64>) -> usize {
+    pub(crate) fn prefetch_hashes(&self, hashes: impl Iterator<Item = u64>) -> usize {
         let chains = self.chains.len();
-        let first = |hash| self.chains.get(chain_of(upper_half(hash), chains)?)?.checked_sub(1);
+        let first = |hash| self.chains.get(chain_index(upper_half(hash), chains)?)?.checked_sub(1);
         let firsts: Vec<u32> = hashes.filter_map(first).collect();
         let entries = firsts.iter().filter_map(|number| self.entries.get_ref(*number));
         let ids: Vec<u32> = entries.map(|entry| entry.id).collect();
@@ -225,15 +232,15 @@ impl StreamTable {
     }
 
     pub(crate) fn span(&self, stream: StreamRef) -> Option<StreamSpan> {
-        self.entries.get(stream.0).map(|entry| self.span_of(stream, &entry))
+        self.entries.get(stream.0).map(|entry| self.entry_span(stream, &entry))
     }
 
-    fn span_of(&self, stream: StreamRef, entry: &Entry) -> StreamSpan {
+    fn entry_span(&self, stream: StreamRef, entry: &Entry) -> StreamSpan {
         StreamSpan {
             stream,
             first_version: entry.first_version,
             next_version: entry.first_version + u64::from(entry.count),
-            chosen_key: self.key_of(entry),
+            chosen_key: self.entry_key(entry),
         }
     }
 
@@ -245,11 +252,11 @@ impl StreamTable {
     }
 
     /// The partition key, if it is not the stream's default one.
-    pub(crate) fn chosen_key(&self, stream: StreamRef) -> Option<Uuid> {
-        self.key_of(&self.entries.get(stream.0)?)
+    pub(crate) fn explicit_key(&self, stream: StreamRef) -> Option<Uuid> {
+        self.entry_key(&self.entries.get(stream.0)?)
     }
 
-    fn key_of(&self, entry: &Entry) -> Option<Uuid> {
+    fn entry_key(&self, entry: &Entry) -> Option<Uuid> {
         if !entry.has_key {
             return None;
         }
@@ -266,7 +273,7 @@ impl StreamTable {
     /// Finds where to start walking back to the `nth` event of `stream` in this segment. Returns the ordinal of that
     /// event or a later one, and the number of back-links (at most 64) to follow from there. Returns `None` if there is
     /// no `nth` event.
-    pub(crate) fn anchor(&self, stream: StreamRef, nth: u32) -> Option<(u32, u32)> {
+    pub(crate) fn seek_start(&self, stream: StreamRef, nth: u32) -> Option<(u32, u32)> {
         let entry = self.entries.get(stream.0)?;
         let last = entry.count.checked_sub(1)?;
         let back_from_last = last.checked_sub(nth)?;
@@ -287,37 +294,37 @@ impl StreamTable {
         upper_half(stream_hash(self.hash_seed, partition, id))
     }
 
-    fn id_of(&self, entry: &Entry) -> &[u8] {
+    fn entry_id(&self, entry: &Entry) -> &[u8] {
         self.ids.get(entry.id, usize::from(entry.id_len))
     }
 
     /// Adds a hash chain by splitting an existing one (one step of linear hashing).
-    fn split_a_chain(&mut self) {
+    fn split_chain(&mut self) {
         let added = self.chains.len();
         self.chains.push(0);
-        let Some(source) = source_of(added) else { return };
+        let Some(source) = chain_to_split(added) else { return };
         let (mut kept, mut moved) = (0, 0);
         let mut next = self.chains.get(source).unwrap_or(0);
         while let Some(number) = next.checked_sub(1) {
-            let entry = self.entries.get_mut(number).expect("chains hold numbers of entries");
-            let goes_to = chain_of(entry.hash, added + 1);
+            let entry = self.entries.get_mut(number).expect("chains link existing entries");
+            let goes_to = chain_index(entry.hash, added + 1);
             let list = if goes_to == Some(added) { &mut moved } else { &mut kept };
             next = std::mem::replace(&mut entry.next, std::mem::replace(list, number + 1));
         }
         for (chain, first) in [(source, kept), (added, moved)] {
-            *self.chains.get_mut(chain).expect("both exist") = first;
+            *self.chains.get_mut(chain).expect("both chains exist") = first;
         }
     }
 }
 
 /// Returns the upper 32 bits of a stream hash, which are stored in `Entry::hash`.
 fn upper_half(hash: u64) -> u32 {
-    u32::try_from(hash >> 32).expect("32 bits are left")
+    u32::try_from(hash >> 32).expect("the value fits in 32 bits")
 }
 
 /// Maps `hash` to one of `chains` hash chains by linear hashing: uses its low bits, or one bit fewer if that chain does
 /// not exist yet.
-const fn chain_of(hash: u32, chains: u32) -> Option<u32> {
+const fn chain_index(hash: u32, chains: u32) -> Option<u32> {
     let Some(last) = chains.checked_sub(1) else { return None };
     let mask = if last == 0 { 0 } else { u32::MAX >> last.leading_zeros() };
     let chain = hash & mask;
@@ -326,7 +333,7 @@ const fn chain_of(hash: u32, chains: u32) -> Option<u32> {
 
 /// Returns the hash chain that is split to create chain `added`. Its number is `added` with the highest set bit
 /// cleared.
-const fn source_of(added: u32) -> Option<u32> {
+const fn chain_to_split(added: u32) -> Option<u32> {
     if added == 0 { None } else { Some(added & !(1 << added.ilog2())) }
 }
 
@@ -357,7 +364,7 @@ impl Arena {
             Some(_) => {}
         }
         let before = (self.chunks.len() - 1) * Self::CHUNK_LEN;
-        let chunk = self.chunks.last_mut().expect("one was just ensured");
+        let chunk = self.chunks.last_mut().expect("there is at least one chunk");
         let start = before + chunk.len();
         chunk.extend_from_slice(id);
         if let Some(key) = key {
@@ -395,7 +402,7 @@ mod tests {
             assert_eq!(table.find(partition, id.as_bytes()), None);
             let new = NewStream { partition, id: id.as_bytes(), first_version: 5, chosen_key };
             assert_eq!(table.add(new), StreamRef(number));
-            table.note(StreamRef(number), 5, number);
+            table.add_event(StreamRef(number), 5, number);
         }
         table
     }
@@ -465,19 +472,19 @@ mod tests {
     fn skip_list_reaches_every_stream_version_within_64_links() {
         let mut table = table_of(1);
         for nth in 1..1_000 {
-            table.note(StreamRef(0), 5 + u64::from(nth), nth * 10);
+            table.add_event(StreamRef(0), 5 + u64::from(nth), nth * 10);
         }
         for nth in 0..1_000 {
-            let (ordinal, back) = table.anchor(StreamRef(0), nth).unwrap();
+            let (ordinal, back) = table.seek_start(StreamRef(0), nth).unwrap();
             assert!(back <= SKIP_EVERY, "{back}");
             assert_eq!(ordinal, (nth + back) * 10);
         }
-        assert_eq!(table.anchor(StreamRef(0), 1_000), None);
+        assert_eq!(table.seek_start(StreamRef(0), 1_000), None);
     }
 
     #[test]
     #[should_panic(expected = "versions are gapless")]
     fn a_gap_in_stream_versions_panics() {
-        table_of(1).note(StreamRef(0), 7, 1);
+        table_of(1).add_event(StreamRef(0), 7, 1);
     }
 }

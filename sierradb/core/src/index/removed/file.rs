@@ -21,7 +21,7 @@ use sierradb_io::{DiskError, Io};
 use super::sets::EventSet;
 use super::state::RemovalState;
 use crate::base::limits::MAX_REMOVABLE_SEQUENCE;
-use crate::base::{envelope, lines, varint};
+use crate::base::{envelope, text_file, varint};
 
 pub(crate) const REMOVALS_NAME: &str = "removals";
 
@@ -34,23 +34,23 @@ impl RemovalState {
     /// # Errors
     /// Fails on any other disk error.
     pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, DiskError> {
-        match lines::read(io, dir, REMOVALS_NAME, usize::MAX).await {
+        match text_file::read(io, dir, REMOVALS_NAME, usize::MAX).await {
             Err(error) if error.is_unreadable() => Ok(None),
             bytes => Ok(bytes?.and_then(|bytes| Self::decode(&bytes))),
         }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        envelope::wrap(if self.has_lost_note { MAGIC_AFTER_LOSS } else { MAGIC }, |out| {
+        envelope::encode(if self.has_lost_note { MAGIC_AFTER_LOSS } else { MAGIC }, |out| {
             varint::put(out, self.notes);
             varint::put(out, self.next_sequence);
-            put_set(out, self.partitions.iter().map(|(partition, it)| (partition, &it.erased)));
-            put_set(out, self.partitions.iter().map(|(partition, it)| (partition, &it.trimmed)));
-            put_set(out, self.unredacted.0.iter());
-            put_set(out, self.newest.0.iter());
+            encode_set(out, self.partitions.iter().map(|(partition, it)| (partition, &it.erased)));
+            encode_set(out, self.partitions.iter().map(|(partition, it)| (partition, &it.trimmed)));
+            encode_set(out, self.unredacted.0.iter());
+            encode_set(out, self.newest.0.iter());
             for (age_ms, batch) in &self.batches {
                 varint::put(out, *age_ms);
-                put_set(out, batch.0.iter());
+                encode_set(out, batch.0.iter());
             }
         })
     }
@@ -58,16 +58,16 @@ impl RemovalState {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let has_lost_note = bytes.starts_with(&MAGIC_AFTER_LOSS);
         let rest =
-            &mut envelope::open(if has_lost_note { MAGIC_AFTER_LOSS } else { MAGIC }, bytes)?;
+            &mut envelope::decode(if has_lost_note { MAGIC_AFTER_LOSS } else { MAGIC }, bytes)?;
         let (notes, next_sequence) = (varint::take(rest)?, varint::take(rest)?);
-        let (erased, trimmed) = (take_set(rest)?, take_set(rest)?);
-        let (unredacted, newest) = (take_set(rest)?, take_set(rest)?);
+        let (erased, trimmed) = (decode_set(rest)?, decode_set(rest)?);
+        let (unredacted, newest) = (decode_set(rest)?, decode_set(rest)?);
         let mut undoable = newest.clone();
         let mut state =
             Self { notes, next_sequence, unredacted, newest, has_lost_note, ..Self::default() };
         while !rest.is_empty() {
-            let (age_ms, batch) = (varint::take(rest)?, take_set(rest)?);
-            undoable.unite(batch.clone());
+            let (age_ms, batch) = (varint::take(rest)?, decode_set(rest)?);
+            undoable.merge(batch.clone());
             state.batches.push_back((age_ms, batch));
         }
         for (partition, set) in erased.0 {
@@ -83,16 +83,16 @@ impl RemovalState {
 }
 
 impl EventSet {
-    pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        put_set(out, self.0.iter());
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        encode_set(out, self.0.iter());
     }
 
-    pub(crate) fn take(rest: &mut &[u8]) -> Option<Self> {
-        take_set(rest)
+    pub(crate) fn decode(rest: &mut &[u8]) -> Option<Self> {
+        decode_set(rest)
     }
 }
 
-fn put_set<'a>(
+fn encode_set<'a>(
     out: &mut Vec<u8>,
     sets: impl Iterator<Item = (&'a u16, &'a RoaringTreemap)> + Clone,
 ) {
@@ -104,7 +104,7 @@ fn put_set<'a>(
     }
 }
 
-fn take_set(rest: &mut &[u8]) -> Option<EventSet> {
+fn decode_set(rest: &mut &[u8]) -> Option<EventSet> {
     let mut sets = EventSet::default();
     for _ in 0..varint::take(rest)? {
         let partition = u16::try_from(varint::take(rest)?).ok()?;

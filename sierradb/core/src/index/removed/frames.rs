@@ -2,17 +2,17 @@
 
 use roaring::RoaringTreemap;
 
-use super::sets::{EventSet, Removed};
+use super::sets::{EventSet, RemovedEvents};
 use super::state::{Bugs, RemovalState};
 use crate::base::features::{Feature, Features};
-use crate::base::note::{ENABLED, NoteStream};
+use crate::base::note::{ENABLED_PREFIX, NoteStream};
 use crate::base::removal::{Removal, Targets};
-use crate::segment::event_codec::{EventFlags, EventKeys, event_keys};
+use crate::segment::event_codec::{DecodedEvent, EventFlags, decode_events};
 use crate::segment::frame::{Frame, FrameHeader};
-use crate::segment::redact::{Redacted, redact};
+use crate::segment::redact::{RedactedFrame, redact};
 
-fn events(frame: &Frame) -> impl Iterator<Item = EventKeys<'_>> {
-    event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten())
+fn events(frame: &Frame) -> impl Iterator<Item = DecodedEvent<'_>> {
+    decode_events(frame).into_iter().flat_map(|(_, events)| events.flatten())
 }
 
 /// Returns true if `frame` contains notes (internal log records). They are recognized by their reserved partition id,
@@ -22,11 +22,12 @@ pub(crate) fn has_notes(frame: &Frame, partition_count: u32) -> bool {
 }
 
 /// Whether `frame` has the note that enables `feature`.
-pub(crate) fn enables(frame: &Frame, partition_count: u32, feature: Feature) -> bool {
+pub(crate) fn enables_feature(frame: &Frame, partition_count: u32, feature: Feature) -> bool {
     has_notes(frame, partition_count)
         && events(frame).any(|note| {
             note.stream_id == NoteStream::Features.id().as_bytes()
-                && note.name.strip_prefix(ENABLED.as_bytes()) == Some(feature.name().as_bytes())
+                && note.name.strip_prefix(ENABLED_PREFIX.as_bytes())
+                    == Some(feature.name().as_bytes())
         })
 }
 
@@ -43,7 +44,7 @@ pub(crate) fn compacted_sequences(frame: &Frame) -> impl Iterator<Item = u64> {
 
 /// Returns the events in `frame` that belong to the internal `removals` stream, including placeholders for lost
 /// records.
-fn removal_notes(frame: &Frame, partition_count: u32) -> impl Iterator<Item = EventKeys<'_>> {
+fn removal_notes(frame: &Frame, partition_count: u32) -> impl Iterator<Item = DecodedEvent<'_>> {
     let notes = has_notes(frame, partition_count).then(|| events(frame)).into_iter().flatten();
     notes.filter(|note| note.stream_id == NoteStream::Removals.id().as_bytes())
 }
@@ -79,10 +80,10 @@ pub(crate) fn needed_features(frame: &Frame, partition_count: u32) -> Features {
 
 impl RemovalState {
     /// Applies the removal records in `frame` that have not been applied yet. A gap in the records' stream versions is
-    /// handled by [`Self::lose_notes_before`].
+    /// handled by [`Self::skip_lost_notes`].
     pub(crate) fn replay(&mut self, frame: &Frame, partition_count: u32, blank_below: u64) {
         for note in removal_notes(frame, partition_count) {
-            self.lose_notes_before(note.stream_version, blank_below);
+            self.skip_lost_notes(note.stream_version, blank_below);
             if note.stream_version == self.notes {
                 let sequence = frame.header.first_sequence + u64::from(note.position);
                 let removal = Removal::decode(note.name, note.payload);
@@ -94,7 +95,7 @@ impl RemovalState {
     /// Skips the missing removal records before stream version `end`. Missing versions below `blank_below` have no
     /// effect. Any later missing version is treated as a lost record, which undoes all trims that are still in their
     /// grace period.
-    pub(crate) fn lose_notes_before(&mut self, end: u64, blank_below: u64) {
+    pub(crate) fn skip_lost_notes(&mut self, end: u64, blank_below: u64) {
         if end > self.notes.max(blank_below) {
             self.apply(None, self.next_sequence, Bugs::default());
         }
@@ -102,7 +103,7 @@ impl RemovalState {
     }
 
     /// Collects the sequences that `of` returns for each partition.
-    pub(crate) fn select(&self, of: impl Fn(&Removed) -> RoaringTreemap) -> EventSet {
+    pub(crate) fn collect_events(&self, of: impl Fn(&RemovedEvents) -> RoaringTreemap) -> EventSet {
         let sets = self.partitions.iter().map(|(partition, removed)| (*partition, of(removed)));
         EventSet(sets.filter(|(_, set)| !set.is_empty()).collect())
     }
@@ -114,15 +115,15 @@ impl RemovalState {
     }
 
     /// Whether the frame with this header contains a permanently trimmed event.
-    pub(crate) fn has_final(&self, header: &FrameHeader) -> bool {
+    pub(crate) fn has_final_trim(&self, header: &FrameHeader) -> bool {
         let sequences = header.first_sequence..header.next_sequence();
-        self.partitions.get(&header.partition).is_some_and(|it| it.count_final(sequences) > 0)
+        self.partitions.get(&header.partition).is_some_and(|it| it.count_final_trims(sequences) > 0)
     }
 }
 
 impl EventSet {
     /// Redacts those events of `frame` that are in the set. Returns `None` if nothing changes.
-    pub(crate) fn redact(&self, frame: &Frame) -> Option<Redacted> {
+    pub(crate) fn redact(&self, frame: &Frame) -> Option<RedactedFrame> {
         let sequences = self.0.get(&frame.header.partition)?;
         let flags_of = |sequence| {
             if sequences.contains(sequence) { EventFlags::REDACTED } else { EventFlags::NONE }

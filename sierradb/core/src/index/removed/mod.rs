@@ -17,6 +17,6 @@ mod sets;
 mod shared;
 mod state;
 
-pub(crate) use sets::{EventSet, Removed};
+pub(crate) use sets::{EventSet, RemovedEvents};
 pub(crate) use shared::Removals;
 pub(crate) use state::RemovalState;

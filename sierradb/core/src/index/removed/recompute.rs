@@ -20,10 +20,10 @@ impl RemovalState {
         }
         // After a restart, the saved state may include records that the replica does not yet know to be committed.
         if replayed.notes == self.notes {
-            assert_eq!(self.comparable(), replayed.comparable(), "recomputed removal state");
+            assert_eq!(self.normalized(), replayed.normalized(), "recomputed removal state");
         }
         let mut waiting = self.newest.clone();
-        self.batches.iter().for_each(|(_, batch)| waiting.unite(batch.clone()));
+        self.batches.iter().for_each(|(_, batch)| waiting.merge(batch.clone()));
         let undoable = self
             .partitions
             .iter()
@@ -32,7 +32,7 @@ impl RemovalState {
     }
 
     /// Returns the state without the progress of redaction, and without what has no effect.
-    fn comparable(&self) -> Self {
+    fn normalized(&self) -> Self {
         let mut state = Self { unredacted: EventSet::default(), ..self.clone() };
         state.partitions.retain(|_, it| !it.erased.is_empty() || !it.trimmed.is_empty());
         for removed in state.partitions.values_mut().filter(|_| self.has_lost_note) {

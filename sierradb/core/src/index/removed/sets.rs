@@ -44,7 +44,7 @@ impl EventSet {
 
     /// Splits the set into lists of at most `capacity` events of one partition, so that each list fits in one removal
     /// log record.
-    pub(crate) fn targets(&self, capacity: usize) -> impl Iterator<Item = Targets> {
+    pub(crate) fn to_target_lists(&self, capacity: usize) -> impl Iterator<Item = Targets> {
         self.0.iter().flat_map(move |(partition, set)| {
             let (partition, mut left) = (PartitionId::new(*partition), set.iter());
             let next =
@@ -53,7 +53,7 @@ impl EventSet {
         })
     }
 
-    pub(crate) fn unite(&mut self, other: Self) {
+    pub(crate) fn merge(&mut self, other: Self) {
         other
             .0
             .into_iter()
@@ -61,7 +61,7 @@ impl EventSet {
     }
 
     /// Returns the events whose sequences lie in the range of their partition.
-    pub(crate) fn within(&self, ranges: &BTreeMap<u16, Range<u64>>) -> Self {
+    pub(crate) fn within_ranges(&self, ranges: &BTreeMap<u16, Range<u64>>) -> Self {
         let part = |(partition, range): (&u16, &Range<u64>)| {
             let mut set = RoaringTreemap::new();
             set.insert_range(range.clone());
@@ -89,7 +89,7 @@ impl EventSet {
 
 /// The removed sequences of one partition.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Removed {
+pub(crate) struct RemovedEvents {
     pub(crate) erased: RoaringTreemap,
     pub(crate) trimmed: RoaringTreemap,
     /// The trimmed events that can still be restored.
@@ -99,7 +99,7 @@ pub(crate) struct Removed {
     pub(crate) is_scattered: bool,
 }
 
-impl Removed {
+impl RemovedEvents {
     /// Returns `EventFlags::REDACTED` if the event at `sequence` is erased, and no flags otherwise.
     pub(crate) fn erasure_flags(&self, sequence: u64) -> EventFlags {
         if self.erased.contains(sequence) { EventFlags::REDACTED } else { EventFlags::NONE }
@@ -121,7 +121,7 @@ impl Removed {
     }
 
     /// Returns the number of permanently trimmed events among `sequences`.
-    pub(crate) fn count_final(&self, sequences: Range<u64>) -> u64 {
+    pub(crate) fn count_final_trims(&self, sequences: Range<u64>) -> u64 {
         self.trimmed.range_cardinality(sequences.clone())
             - self.undoable.range_cardinality(sequences)
     }
@@ -129,21 +129,21 @@ impl Removed {
     /// Returns the first sequence in `start..end` that is not trimmed, or `end` if all are trimmed.
     pub(crate) fn skip_forward(&self, Range { start, end }: Range<u64>) -> u64 {
         start
-            + longest(end.saturating_sub(start), |part| {
+            + longest_prefix(end.saturating_sub(start), |part| {
                 self.trimmed.contains_range(start + part.start..start + part.end)
             })
     }
 
     /// Returns one past the last sequence in `start..end` that is not trimmed, or `start` if all are trimmed.
     pub(crate) fn skip_backward(&self, Range { start, end }: Range<u64>) -> u64 {
-        end - longest(end.saturating_sub(start), |part| {
+        end - longest_prefix(end.saturating_sub(start), |part| {
             self.trimmed.contains_range(end - part.end..end - part.start)
         })
     }
 }
 
 /// Returns the largest `len <= max` for which `is_covered` is true over all of `0..len`, using an exponential search.
-fn longest(max: u64, is_covered: impl Fn(Range<u64>) -> bool) -> u64 {
+fn longest_prefix(max: u64, is_covered: impl Fn(Range<u64>) -> bool) -> u64 {
     let (mut len, mut step, mut is_growing) = (0, 1, true);
     while step > 0 {
         if step <= max - len && is_covered(len..len + step) {

@@ -9,7 +9,7 @@ use sierradb_io::{Io, Mono};
 use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
-use super::sets::{EventSet, Removed};
+use super::sets::{EventSet, RemovedEvents};
 use super::state::{Bugs, RemovalState};
 use crate::base::event::EventRecord;
 use crate::base::removal::Removal;
@@ -25,7 +25,7 @@ pub(crate) struct Removals {
     pub(crate) hidden: Option<PartitionId>,
     /// The watermark of the `hidden` partition just before removal records were last loaded from it.
     pub(crate) loaded_at: AtomicU64,
-    /// The monotonic time at which the last `elapsed` log record advanced the trim grace period, or else at which the
+    /// The monotonic time at which the last `grace_elapsed` log record advanced the trim grace period, or else at which the
     /// bucket was opened.
     aged_at: AtomicU64,
     /// A count of removal log records, from the start of the log, whose erased events have all been redacted on disk.
@@ -48,7 +48,7 @@ impl Removals {
             redacted_notes: AtomicU64::new(0),
             rounds: AtomicU64::new(0),
             changed: Notify::new(),
-            bugs: Bugs::of(io),
+            bugs: Bugs::from_io(io),
         }
     }
 
@@ -62,7 +62,7 @@ impl Removals {
     }
 
     /// Returns the removed sequences of one partition, if any of its events were ever removed.
-    pub(crate) fn of(&self, partition: u16) -> Option<Arc<Removed>> {
+    pub(crate) fn for_partition(&self, partition: u16) -> Option<Arc<RemovedEvents>> {
         self.state().partitions.get(&partition).cloned()
     }
 
@@ -96,14 +96,14 @@ impl Removals {
         preview
     }
 
-    /// Returns the number of removal log records that the result of [`Self::with_preview`] includes.
+    /// Returns the number of removal log records that the result of [`Self::removed_with_preview`] includes.
     pub(crate) fn previewed_notes(&self) -> u64 {
         self.lock_preview().as_ref().map_or_else(|| self.state().notes, |it| it.notes)
     }
 
     /// Applies removal log records that are committed but not yet stored locally to the `preview` state. Skips any
     /// record that is not the next in order.
-    pub(crate) fn preview(&self, notes: &[EventRecord]) {
+    pub(crate) fn apply_to_preview(&self, notes: &[EventRecord]) {
         let mut preview = self.lock_preview();
         let state = preview.get_or_insert_with(|| self.state().clone());
         for note in notes {
@@ -116,14 +116,14 @@ impl Removals {
 
     /// Returns the removed events of all partitions, including removals that are committed on other replicas but not
     /// yet stored locally.
-    pub(crate) fn with_preview(&self) -> BTreeMap<u16, Arc<Removed>> {
+    pub(crate) fn removed_with_preview(&self) -> BTreeMap<u16, Arc<RemovedEvents>> {
         let previewed = self.lock_preview().as_ref().map(|it| it.partitions.clone());
         previewed.unwrap_or_else(|| self.state().partitions.clone())
     }
 
-    /// Returns a lower bound on the time since an `elapsed` log record last advanced the trim grace period. `_state`
+    /// Returns a lower bound on the time since an `grace_elapsed` log record last advanced the trim grace period. `_state`
     /// proves that the caller holds the state lock.
-    pub(crate) fn elapsed(&self, _state: &RemovalState, now: Mono) -> Duration {
+    pub(crate) fn grace_elapsed(&self, _state: &RemovalState, now: Mono) -> Duration {
         now.since(Mono(self.aged_at.load(Ordering::Acquire)))
     }
 
@@ -145,7 +145,7 @@ impl Removals {
 
     /// Returns the number of finished redaction batches. The counter is incremented before a batch's events are
     /// reported as redacted.
-    pub(crate) fn rounds(&self) -> u64 {
+    pub(crate) fn redaction_rounds(&self) -> u64 {
         self.rounds.load(Ordering::Acquire)
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sierradb_io::{Io, MutantFlag, mutant_flag};
 
-use super::sets::{EventSet, Removed};
+use super::sets::{EventSet, RemovedEvents};
 use crate::base::limits::{GRACE_SAVE_INTERVAL, GRACE_STEPS, MAX_TRIM_BATCHES};
 use crate::base::removal::{Removal, RemovalStatus, Targets};
 
@@ -17,7 +17,7 @@ pub(crate) struct RemovalState {
     /// The partition sequence that follows the last applied removal log record.
     pub(crate) next_sequence: u64,
     /// The removed sequences by partition. A reader holds its partition's `Arc` for the whole read.
-    pub(crate) partitions: BTreeMap<u16, Arc<Removed>>,
+    pub(crate) partitions: BTreeMap<u16, Arc<RemovedEvents>>,
     /// The erased events whose content may still be in a file of this replica.
     pub(crate) unredacted: EventSet,
     /// The undoable trims in their grace period, oldest first, each batch with its age in milliseconds.
@@ -38,7 +38,7 @@ pub(crate) struct Bugs {
 }
 
 impl Bugs {
-    pub(super) fn of(io: &Io) -> Self {
+    pub(super) fn from_io(io: &Io) -> Self {
         Self {
             restores_final: mutant_flag!(io, undo_restores_final),
             keeps_stale: mutant_flag!(io, stale_bitmap_used),
@@ -54,19 +54,19 @@ impl RemovalState {
         let mut restored = EventSet::default();
         match note {
             Some(Removal::Erase(targets)) => {
-                self.partition(targets.partition.get()).erased.extend(&targets.sequences);
+                self.partition_mut(targets.partition.get()).erased.extend(&targets.sequences);
                 self.unredacted.add(targets);
             }
             Some(Removal::Trim(targets)) => self.trim(targets),
             Some(Removal::Restore(targets)) => restored.add(targets),
             Some(Removal::Elapsed { elapsed_ms, grace_ms }) => {
-                self.age(*elapsed_ms, *grace_ms, bugs)
+                self.advance_grace(*elapsed_ms, *grace_ms, bugs)
             }
             // The lost record might have undone any trim, so undo all trims that are still in their grace period.
             None => {
                 self.has_lost_note = true;
-                restored.unite(self.newest.clone());
-                self.batches.iter().for_each(|(_, batch)| restored.unite(batch.clone()));
+                restored.merge(self.newest.clone());
+                self.batches.iter().for_each(|(_, batch)| restored.merge(batch.clone()));
             }
         }
         if !restored.is_empty() {
@@ -74,7 +74,7 @@ impl RemovalState {
         }
     }
 
-    fn partition(&mut self, partition: u16) -> &mut Removed {
+    fn partition_mut(&mut self, partition: u16) -> &mut RemovedEvents {
         Arc::make_mut(self.partitions.entry(partition).or_default())
     }
 
@@ -91,7 +91,7 @@ impl RemovalState {
 
     fn restore(&mut self, events: &EventSet, bugs: Bugs) {
         for (partition, sequences) in &events.0 {
-            let removed = self.partition(*partition);
+            let removed = self.partition_mut(*partition);
             let restored = sequences & &removed.undoable;
             removed.undoable -= &restored;
             if !bugs.keeps_stale.is_on() {
@@ -103,12 +103,12 @@ impl RemovalState {
         self.batches.retain(|(_, batch)| !batch.is_empty());
     }
 
-    fn age(&mut self, elapsed_ms: u64, grace_ms: u64, bugs: Bugs) {
+    fn advance_grace(&mut self, elapsed_ms: u64, grace_ms: u64, bugs: Bugs) {
         self.batches.iter_mut().for_each(|(age_ms, _)| *age_ms = age_ms.saturating_add(elapsed_ms));
         if !self.newest.is_empty() {
             let is_full = self.batches.len() >= MAX_TRIM_BATCHES;
             let (_, mut batch) = self.batches.pop_back_if(|_| is_full).unwrap_or_default();
-            batch.unite(std::mem::take(&mut self.newest));
+            batch.merge(std::mem::take(&mut self.newest));
             batch.0.values_mut().for_each(|set| _ = set.optimize());
             self.batches.push_back((0, batch));
         }
@@ -116,7 +116,7 @@ impl RemovalState {
             for (partition, sequences) in
                 batch.0.into_iter().filter(|_| !bugs.restores_final.is_on())
             {
-                let removed = self.partition(partition);
+                let removed = self.partition_mut(partition);
                 removed.undoable -= sequences;
                 removed.trimmed.optimize();
             }
@@ -138,7 +138,7 @@ impl RemovalState {
     }
 
     pub(crate) fn status(&self) -> RemovalStatus {
-        let sum = |count: fn(&Arc<Removed>) -> u64| self.partitions.values().map(count).sum();
+        let sum = |count: fn(&Arc<RemovedEvents>) -> u64| self.partitions.values().map(count).sum();
         RemovalStatus {
             notes: self.notes,
             erased: sum(|it| it.erased.len()),

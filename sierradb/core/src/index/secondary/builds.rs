@@ -12,43 +12,43 @@ use crate::index::file::run::Span;
 
 /// The work in progress on the secondary indexes of one bucket.
 #[derive(Debug, Default)]
-pub(crate) struct Builds {
-    /// The running index builds and the active pauses that block builds, keyed by `Claim::key`. Each entry has a
+pub(crate) struct BuildRegistry {
+    /// The running index builds and the active pauses that block builds, keyed by `BuildGuard::key`. Each entry has a
     /// segment range. The cancellation token is `Some` for a build and `None` for a pause.
     claims: Mutex<BTreeMap<u64, (Span, Option<Shutdown>)>>,
     ended: Notify,
 }
 
 /// A guard that registers a secondary index build, or a pause of such builds, until it is dropped.
-pub(crate) struct Claim<'a> {
-    builds: &'a Builds,
+pub(crate) struct BuildGuard<'a> {
+    builds: &'a BuildRegistry,
     key: u64,
     wake: Option<&'a Notify>,
 }
 
-impl Builds {
+impl BuildRegistry {
     fn claims(&self) -> MutexGuard<'_, BTreeMap<u64, (Span, Option<Shutdown>)>> {
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers an index build for `span`. Returns `None` if builds are paused for one of its segments. If such a
     /// pause starts later, it triggers `cancel` to stop the build.
-    pub(crate) fn begin(&self, span: Span, cancel: &Shutdown) -> Option<Claim<'_>> {
+    pub(crate) fn begin(&self, span: Span, cancel: &Shutdown) -> Option<BuildGuard<'_>> {
         let mut claims = self.claims();
         let is_paused =
             claims.values().any(|(paused, cancel)| cancel.is_none() && covers(span, paused.first));
-        (!is_paused).then(|| Claim {
+        (!is_paused).then(|| BuildGuard {
             builds: self,
-            key: add(&mut claims, (span, Some(cancel.clone()))),
+            key: insert_claim(&mut claims, (span, Some(cancel.clone()))),
             wake: None,
         })
     }
 
     /// Cancels the index builds that cover `segment`, waits for them to stop, and blocks new builds until the returned
     /// guard is dropped. Dropping the guard notifies `wake`.
-    pub(super) async fn pause<'a>(&'a self, segment: u64, wake: &'a Notify) -> Claim<'a> {
-        let key = add(&mut self.claims(), (Span::single(segment), None));
-        let pause = Claim { builds: self, key, wake: Some(wake) };
+    pub(super) async fn pause<'a>(&'a self, segment: u64, wake: &'a Notify) -> BuildGuard<'a> {
+        let key = insert_claim(&mut self.claims(), (Span::single(segment), None));
+        let pause = BuildGuard { builds: self, key, wake: Some(wake) };
         loop {
             let ended = self.ended.notified();
             let running: Vec<_> = self
@@ -70,13 +70,13 @@ pub(super) fn covers(span: Span, segment: u64) -> bool {
     (span.first..=span.last).contains(&segment)
 }
 
-fn add<T>(claims: &mut BTreeMap<u64, T>, claim: T) -> u64 {
+fn insert_claim<T>(claims: &mut BTreeMap<u64, T>, claim: T) -> u64 {
     let key = claims.last_key_value().map_or(0, |(last, _)| last + 1);
     claims.insert(key, claim);
     key
 }
 
-impl Drop for Claim<'_> {
+impl Drop for BuildGuard<'_> {
     fn drop(&mut self) {
         self.builds.claims().remove(&self.key);
         self.builds.ended.notify_waiters();

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::id_ranges::IdRange;
 use super::postings::{KEY_LEN, PostingKey, SEQUENCE_MASK};
-use super::rows::Codes;
+use super::rows::Dictionaries;
 use crate::checkpoint::delta::LogPosition;
 use crate::index::file::footer::Footer;
 use crate::index::file::page::{Extent, take};
@@ -26,10 +26,10 @@ const LATEST_VERSION: u16 = 2;
 
 /// A fingerprint of the segments that a secondary index file was built from, used to detect a stale file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Identity(u128);
+pub(crate) struct SourceHash(u128);
 
-impl Identity {
-    pub(crate) fn of(segments: &[Arc<SealedSegment>]) -> Self {
+impl SourceHash {
+    pub(crate) fn from_segments(segments: &[Arc<SealedSegment>]) -> Self {
         let mut hash = Xxh3::new();
         for segment in segments {
             let &Footer { hash_seed, last_index, used_len, end_chain, segment_digest, .. } =
@@ -44,7 +44,7 @@ impl Identity {
 
     /// Returns the fingerprint of an unsealed segment's frames up to `end`. The upper 64 bits are the offset of the
     /// last frame, and the lower 64 bits are a hash.
-    pub(super) fn up_to(end: LogPosition, hash_seed: u64) -> Self {
+    pub(super) fn for_unsealed(end: LogPosition, hash_seed: u64) -> Self {
         let mut hash = Xxh3::new();
         for number in [hash_seed, end.end_offset, end.chain.into()] {
             hash.update(&number.to_le_bytes());
@@ -52,7 +52,7 @@ impl Identity {
         Self(u128::from(end.last_frame_offset) << 64 | u128::from(hash.digest()))
     }
 
-    /// Extracts the offset of the last indexed frame from a fingerprint created by [`Self::up_to`].
+    /// Extracts the offset of the last indexed frame from a fingerprint created by [`Self::for_unsealed`].
     pub(super) fn last_frame_offset(self) -> u64 {
         u64::try_from(self.0 >> 64).unwrap_or(u64::MAX)
     }
@@ -66,7 +66,7 @@ impl Identity {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SecondaryFooter {
     pub(super) version: u16,
-    pub(super) identity: Identity,
+    pub(super) identity: SourceHash,
     pub(super) postings: Extent,
     pub(super) rows: Extent,
     pub(super) directory: Extent,
@@ -86,7 +86,7 @@ impl SecondaryFooter {
         let bytes = &mut bytes;
         let (magic, version) = (take(bytes)?, u16::from_le_bytes(take(bytes)?));
         let is_known = magic == MAGIC && (1..=LATEST_VERSION).contains(&version);
-        let identity = Identity(u128::from_le_bytes(take(bytes)?));
+        let identity = SourceHash(u128::from_le_bytes(take(bytes)?));
         let (postings, rows) = (Extent::decode(bytes)?, Extent::decode(bytes)?);
         let directory = Extent::decode(bytes)?;
         let end = [postings, rows, directory].into_iter().try_fold(0, |end, extent| {
@@ -104,7 +104,7 @@ impl SecondaryFooter {
 
 /// The sequences of one partition that a secondary index file covers.
 #[derive(Debug, Clone)]
-pub(super) struct Covered {
+pub(super) struct PartitionRange {
     pub(super) sequences: Range<u64>,
     /// The index of the partition's first chunk in the `Rows` section. Unused in merged files, where that section is
     /// empty.
@@ -114,8 +114,8 @@ pub(super) struct Covered {
 /// The table of contents of a secondary index file, which stays in memory while the file is open.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
-    pub(super) codes: Codes,
-    pub(super) partitions: BTreeMap<u16, Covered>,
+    pub(super) codes: Dictionaries,
+    pub(super) partitions: BTreeMap<u16, PartitionRange>,
     pub(super) fences: Vec<PostingKey>,
 }
 
@@ -136,7 +136,7 @@ impl Directory {
             }
         }
         out.extend(length(self.partitions.len()));
-        for (partition, Covered { sequences, first_chunk }) in &self.partitions {
+        for (partition, PartitionRange { sequences, first_chunk }) in &self.partitions {
             out.extend(partition.to_le_bytes());
             out.extend([sequences.start, sequences.end].into_iter().flat_map(u64::to_le_bytes));
             out.extend(first_chunk.to_le_bytes());
@@ -154,24 +154,24 @@ impl Directory {
         let bytes = &mut bytes;
         let code =
             |it: &mut &[u8]| Some((u32::from_le_bytes(take(it)?), u8::from_le_bytes(take(it)?)));
-        let mut codes = Codes::default();
-        codes.names.0 = list(bytes, code)?;
-        codes.categories.0 = list(bytes, code)?;
-        let partitions = list(bytes, |it| {
+        let mut codes = Dictionaries::default();
+        codes.names.0 = decode_list(bytes, code)?;
+        codes.categories.0 = decode_list(bytes, code)?;
+        let partitions = decode_list(bytes, |it| {
             let partition = u16::from_le_bytes(take(it)?);
             let sequences = u64::from_le_bytes(take(it)?)..u64::from_le_bytes(take(it)?);
-            let covered = Covered { sequences, first_chunk: u32::from_le_bytes(take(it)?) };
+            let covered = PartitionRange { sequences, first_chunk: u32::from_le_bytes(take(it)?) };
             (covered.sequences.end <= SEQUENCE_MASK).then_some((partition, covered))
         })?;
-        let fences = list(bytes, |it| Some(PostingKey::decode(&take::<KEY_LEN>(it)?)))?;
+        let fences = decode_list(bytes, |it| Some(PostingKey::decode(&take::<KEY_LEN>(it)?)))?;
         if !bytes.is_empty() {
-            codes.id_ranges.0 = list(bytes, IdRange::decode)?;
+            codes.id_ranges.0 = decode_list(bytes, IdRange::decode)?;
         }
         bytes.is_empty().then_some(Self { codes, partitions, fences })
     }
 }
 
-fn list<T, C: FromIterator<T>>(
+fn decode_list<T, C: FromIterator<T>>(
     bytes: &mut &[u8],
     item: impl Fn(&mut &[u8]) -> Option<T>,
 ) -> Option<C> {
@@ -188,7 +188,7 @@ mod tests {
             [0, 1, 2].map(|first_page| Extent { first_page, pages: 1, entries: 1 });
         for (version, is_known) in [(0, false), (1, true), (2, true), (3, false)] {
             let footer =
-                SecondaryFooter { version, identity: Identity(7), postings, rows, directory };
+                SecondaryFooter { version, identity: SourceHash(7), postings, rows, directory };
             let mut bytes = footer.encode();
             assert_eq!(SecondaryFooter::decode(&bytes, 3).is_some(), is_known, "{version}");
             assert!(SecondaryFooter::decode(&bytes, 4).is_none());

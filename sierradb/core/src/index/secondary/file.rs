@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use sierradb_io::{Disk, OpenOptions};
 
-use super::directory::{Directory, Identity, SecondaryFooter};
+use super::directory::{Directory, SecondaryFooter, SourceHash};
 use super::postings::{self, POSTING_LEN, PostingKey};
-use super::rows::{RowQuery, chunk_of};
+use super::rows::{RowQuery, locate_chunk};
 use crate::cache::block_cache::BlockCache;
-use crate::index::file::footer::FooterFault;
+use crate::index::file::footer::FooterError;
 use crate::index::file::page::{PAGE_LEN, Section};
-use crate::index::file::pages::{IndexError, Pages};
+use crate::index::file::page_reader::{IndexError, PageReader};
 use crate::index::file::run::Span;
 
 /// Returns the name of the secondary index file that covers the segments in `span`.
@@ -25,7 +25,7 @@ pub(crate) fn file_name(Span { first, last }: Span) -> String {
 }
 
 /// Parses the segment range from the name of a secondary index file. Returns `None` for any other name.
-pub(crate) fn span_of(name: &str) -> Option<Span> {
+pub(crate) fn parse_file_name(name: &str) -> Option<Span> {
     let numbers = name.strip_suffix(".sdx")?;
     let span = match numbers.parse() {
         Ok(number) => Span::single(number),
@@ -38,7 +38,7 @@ pub(crate) fn span_of(name: &str) -> Option<Span> {
 #[derive(Debug)]
 pub(crate) struct SecondaryFile {
     pub(crate) span: Span,
-    pub(super) pages: Pages,
+    pub(super) pages: PageReader,
     pub(super) footer: SecondaryFooter,
     pub(super) directory: Directory,
 }
@@ -53,7 +53,7 @@ impl SecondaryFile {
         disk: &dyn Disk,
         dir: &Path,
         span: Span,
-        identity: Identity,
+        identity: SourceHash,
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
         let file = Self::open_unchecked(disk, &dir.join(file_name(span)), span, cache).await?;
@@ -71,16 +71,16 @@ impl SecondaryFile {
         span: Span,
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
-        let invalid = |what| IndexError::Footer(FooterFault::Content { what });
+        let invalid = |what| IndexError::Footer(FooterError::Content { what });
         let file = disk.open_closable(path, OpenOptions::READ).await?;
         let count = u32::try_from(file.len().await?.div_ceil(PAGE_LEN as u64)).unwrap_or(0);
         let last = count.checked_sub(1).ok_or(invalid("the file is empty"))?;
-        let pages = Pages::new(file, cache, span.page_owner(), count);
+        let pages = PageReader::new(file, cache, span.checksum_id(), count);
         let footer =
             SecondaryFooter::decode(&pages.entries_uncached(Section::Footer, last).await?, last);
         let footer = footer.ok_or(invalid("unknown version or invalid sections"))?;
         let directory =
-            Directory::decode(&pages.section(Section::Directory, footer.directory).await?);
+            Directory::decode(&pages.read_section(Section::Directory, footer.directory).await?);
         let directory = directory.filter(|it| it.fences.len() == footer.postings.pages as usize);
         Ok(Self { span, pages, footer, directory: directory.ok_or(invalid("invalid directory"))? })
     }
@@ -90,13 +90,13 @@ impl SecondaryFile {
     ///
     /// # Errors
     /// Fails with [`IndexError`] if a page cannot be read, or the file does not cover `next`.
-    pub(crate) async fn by_term(
+    pub(crate) async fn find_by_term(
         &self,
         partition: u16,
         hash: u64,
         next: u64,
     ) -> Result<Range<u64>, IndexError> {
-        let (sequences, _) = self.covered(partition, next)?;
+        let (sequences, _) = self.covered_range(partition, next)?;
         let key = PostingKey::new(hash, next);
         let page = self.directory.fences.partition_point(|fence| *fence < key);
         let mut posting = None;
@@ -107,23 +107,23 @@ impl SecondaryFile {
             posting =
                 first.and_then(|it @ [.., count]| PostingKey::decode(it).sequences(hash, *count));
         }
-        Ok(postings::candidates(posting, next..sequences.end))
+        Ok(postings::clamp_posting(posting, next..sequences.end))
     }
 
     /// Returns the first range of sequences at or after `next` whose events may match the names, categories and start
     /// time in `query`. Merged files do not support this lookup.
     ///
     /// # Errors
-    /// Fails like [`Self::by_term`].
-    pub(crate) async fn by_rows(
+    /// Fails like [`Self::find_by_term`].
+    pub(crate) async fn find_by_rows(
         &self,
         partition: u16,
         query: &RowQuery,
         next: u64,
     ) -> Result<Range<u64>, IndexError> {
-        let (Range { start, end }, first_chunk) = self.covered(partition, next)?;
-        let Some(test) = self.directory.codes.test(query) else { return Ok(end..end) };
-        let (nth, first) = chunk_of(start, next);
+        let (Range { start, end }, first_chunk) = self.covered_range(partition, next)?;
+        let Some(test) = self.directory.codes.compile(query) else { return Ok(end..end) };
+        let (nth, first) = locate_chunk(start, next);
         let (chunk, per_page) =
             (nth.saturating_add(first_chunk as usize), Section::Rows.capacity());
         let page = u32::try_from(chunk / per_page).unwrap_or(u32::MAX);
@@ -131,15 +131,22 @@ impl SecondaryFile {
         let bytes = self.pages.entries(Section::Rows, page).await?;
         match bytes.as_chunks().0.get(chunk % per_page..) {
             Some(chunks @ [_, ..]) => Ok(test.candidates(chunks, first, next..end)),
-            Some([]) | None => Err(IndexError::content(Section::Rows, page, "rows are missing")),
+            Some([]) | None => {
+                Err(IndexError::invalid_content(Section::Rows, page, "rows are missing"))
+            }
         }
     }
 
-    fn covered(&self, partition: u16, sequence: u64) -> Result<(Range<u64>, u32), IndexError> {
+    fn covered_range(
+        &self,
+        partition: u16,
+        sequence: u64,
+    ) -> Result<(Range<u64>, u32), IndexError> {
         let covered = self.directory.partitions.get(&partition);
         let covered = covered.filter(|it| it.sequences.contains(&sequence));
         let page = self.footer.directory.first_page;
-        let missing = IndexError::content(Section::Directory, page, "a sequence is not covered");
+        let missing =
+            IndexError::invalid_content(Section::Directory, page, "a sequence is not covered");
         covered.map(|it| (it.sequences.clone(), it.first_chunk)).ok_or(missing)
     }
 
@@ -153,7 +160,7 @@ impl SecondaryFile {
     }
 
     pub(crate) fn page_count(&self) -> u32 {
-        self.pages.count()
+        self.pages.page_count()
     }
 
     /// Reads a page, bypassing the cache, and verifies it.

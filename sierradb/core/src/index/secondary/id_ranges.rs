@@ -19,12 +19,12 @@ const MERGED_RANGES: usize = 96;
 pub(crate) struct IdKey([u64; KEY_LEN / 8]);
 
 impl IdKey {
-    pub(crate) fn of(stream_id: &[u8]) -> Self {
+    pub(crate) fn new(stream_id: &[u8]) -> Self {
         Self::padded(stream_id, 0)
     }
 
     /// Returns the highest key of any id that begins with `prefix`.
-    pub(crate) fn last_with(prefix: &[u8]) -> Self {
+    pub(crate) fn last_with_prefix(prefix: &[u8]) -> Self {
         Self::padded(prefix, u8::MAX)
     }
 
@@ -56,7 +56,7 @@ impl IdRange {
     }
 
     pub(super) fn decode(bytes: &mut &[u8]) -> Option<Self> {
-        let mut key = || Some(IdKey::of(&take::<KEY_LEN>(bytes)?));
+        let mut key = || Some(IdKey::new(&take::<KEY_LEN>(bytes)?));
         let (first, last) = (key()?, key()?);
         Some(Self { first, last, categories: u64::from_le_bytes(take(bytes)?) })
     }
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     fn categories(ranges: &IdRanges, prefix: &[u8]) -> u64 {
-        ranges.categories(IdKey::of(prefix), IdKey::last_with(prefix))
+        ranges.categories(IdKey::new(prefix), IdKey::last_with_prefix(prefix))
     }
 
     #[test]
@@ -124,7 +124,7 @@ mod tests {
         for code in (0..64).cycle().take(1_000) {
             let len = draws.between(1, 30);
             let id = Vec::from_iter((0..len).map(|_| *draws.pick(b"\0a-\xff").unwrap()));
-            ranges.add(IdKey::of(&id), code);
+            ranges.add(IdKey::new(&id), code);
             ids.push((id, code));
             assert!(ranges.0.len() <= MAX_RANGES);
         }
@@ -138,10 +138,10 @@ mod tests {
     #[test]
     fn a_rare_id_stays_apart_from_large_categories() {
         let mut ranges = IdRanges::default();
-        ranges.add(IdKey::of(b"orders-archive"), 0);
+        ranges.add(IdKey::new(b"orders-archive"), 0);
         for number in 0..10_000 {
-            ranges.add(IdKey::of(format!("order-{number}").as_bytes()), 1);
-            ranges.add(IdKey::of(format!("user-{:x}", number * 7_919).as_bytes()), 2);
+            ranges.add(IdKey::new(format!("order-{number}").as_bytes()), 1);
+            ranges.add(IdKey::new(format!("user-{:x}", number * 7_919).as_bytes()), 2);
         }
         for (prefix, expected) in
             [("orders", 0b1), ("order", 0b11), ("u", 0b100), ("order-x", 0), ("pay", 0), ("z", 0)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::memory::MemoryIndex;
 use super::purge::RemovedTags;
-use super::terms::Terms;
+use super::terms::IndexTerms;
 use crate::base::limits::SECONDARY_SAVE_GROWTH;
 
 /// The secondary index of an unsealed segment. It either covers the segment from its first frame, or is absent.
@@ -13,9 +13,9 @@ pub(crate) struct LiveSecondary {
     /// The in-memory index. Checkpoints do not include it, so after startup it is `None` until a background task has
     /// restored it.
     index: Option<Arc<MemoryIndex>>,
-    /// Transactions that were committed while the index was being restored or saved, queued until `resume` indexes
+    /// Transactions that were committed while the index was being restored or saved, queued until `resume_updates` indexes
     /// them. The segment size bounds the queue's length.
-    deferred: Option<Vec<(u16, u64, Terms)>>,
+    deferred: Option<Vec<(u16, u64, IndexTerms)>>,
     /// The length of the segment when the index was last saved, or `None` if nothing is known about the file yet.
     saved_len: Option<u64>,
 }
@@ -31,13 +31,13 @@ impl LiveSecondary {
         Self { index: None, deferred: None, saved_len: None }
     }
 
-    /// Returns the index, if it is loaded. It excludes the transactions queued since [`Self::defer`].
+    /// Returns the index, if it is loaded. It excludes the transactions queued since [`Self::defer_updates`].
     pub(crate) fn index(&self) -> Option<&Arc<MemoryIndex>> {
         self.index.as_ref()
     }
 
     /// Adds a committed transaction.
-    pub(crate) fn push(&mut self, partition: u16, first_sequence: u64, terms: &Terms) {
+    pub(crate) fn push(&mut self, partition: u16, first_sequence: u64, terms: &IndexTerms) {
         if let Some(deferred) = &mut self.deferred {
             deferred.push((partition, first_sequence, terms.clone()));
         } else if let Some(index) = &mut self.index {
@@ -60,14 +60,14 @@ impl LiveSecondary {
         true
     }
 
-    /// Queues index updates until [`Self::resume`], so that the index can be rebuilt or saved without holding the
+    /// Queues index updates until [`Self::resume_updates`], so that the index can be rebuilt or saved without holding the
     /// segment lock.
-    pub(crate) fn defer(&mut self) {
+    pub(crate) fn defer_updates(&mut self) {
         self.deferred.get_or_insert_default();
     }
 
     /// Stops queueing index updates, and applies the queued transactions if the index is loaded.
-    pub(crate) fn resume(&mut self) {
+    pub(crate) fn resume_updates(&mut self) {
         for (partition, first_sequence, terms) in self.deferred.take().unwrap_or_default() {
             self.push(partition, first_sequence, &terms);
         }
@@ -90,7 +90,7 @@ impl LiveSecondary {
         let saved_len = self.saved_len.unwrap_or(0);
         let index = self.index.clone().filter(|_| used_len - saved_len >= min_growth)?;
         self.saved_len = Some(used_len);
-        self.defer();
+        self.defer_updates();
         Some(index)
     }
 

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use super::postings::{self, PostingKey};
 use super::purge::RemovedTags;
-use super::rows::{CHUNK_LEN, CHUNK_ROWS, Chunk, Codes, RowQuery, chunk_of, set_row};
-use super::terms::Terms;
+use super::rows::{CHUNK_LEN, CHUNK_ROWS, Chunk, Dictionaries, RowQuery, locate_chunk, set_row};
+use super::terms::IndexTerms;
 use crate::index::file::page::Section;
 
 /// The approximate memory use of one entry in `MemoryIndex::postings`.
@@ -16,7 +16,7 @@ const POSTING_MEMORY_BYTES: usize = 24;
 /// tag and partition key occurs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MemoryIndex {
-    pub(super) codes: Codes,
+    pub(super) codes: Dictionaries,
     pub(super) partitions: BTreeMap<u16, PartitionRows>,
     pub(super) postings: BTreeMap<PostingKey, u8>,
 }
@@ -29,7 +29,7 @@ pub(super) struct PartitionRows {
 
 impl MemoryIndex {
     /// Adds the next transaction of a partition.
-    pub(crate) fn push(&mut self, partition: u16, first_sequence: u64, terms: &Terms) {
+    pub(crate) fn push(&mut self, partition: u16, first_sequence: u64, terms: &IndexTerms) {
         let rows = self.partitions.entry(partition).or_default();
         if rows.sequences.end != first_sequence {
             *rows = PartitionRows { sequences: first_sequence..first_sequence, chunks: Vec::new() };
@@ -46,10 +46,10 @@ impl MemoryIndex {
         }
         let end = rows.sequences.end;
         for (hash, position) in &terms.tags {
-            self.post(*hash, first_sequence + u64::from(*position));
+            self.add_posting(*hash, first_sequence + u64::from(*position));
         }
         if let Some(hash) = terms.key {
-            (first_sequence..end).for_each(|sequence| self.post(hash, sequence));
+            (first_sequence..end).for_each(|sequence| self.add_posting(hash, sequence));
         }
     }
 
@@ -58,7 +58,7 @@ impl MemoryIndex {
         self.codes.id_ranges.0.clear();
     }
 
-    fn post(&mut self, hash: u64, sequence: u64) {
+    fn add_posting(&mut self, hash: u64, sequence: u64) {
         let mut count = 1;
         if let Some(before) = sequence.checked_sub(1).map(|it| PostingKey::new(hash, it))
             && self.postings.get(&before).is_some_and(|count| *count < u8::MAX)
@@ -82,7 +82,7 @@ impl MemoryIndex {
             }
             (start..end)
                 .filter(|it| tags.binary_search(&(hash, *it)).is_err())
-                .for_each(|it| self.post(hash, it));
+                .for_each(|it| self.add_posting(hash, it));
         }
     }
 
@@ -101,19 +101,19 @@ impl MemoryIndex {
 
     /// Returns the first range of sequences at or after `next` whose events may have the tag or partition key with this
     /// hash. The index must cover `next`.
-    pub(crate) fn by_term(&self, partition: u16, hash: u64, next: u64) -> Range<u64> {
+    pub(crate) fn find_by_term(&self, partition: u16, hash: u64, next: u64) -> Range<u64> {
         let first = self.postings.range(PostingKey::new(hash, next)..).next();
         let posting = first.and_then(|(key, count)| key.sequences(hash, *count));
-        postings::candidates(posting, next..self.sequences(partition).end)
+        postings::clamp_posting(posting, next..self.sequences(partition).end)
     }
 
     /// Returns the first range of sequences at or after `next` whose events may match the names, categories and start
     /// time in `query`.
-    pub(crate) fn by_rows(&self, partition: u16, query: &RowQuery, next: u64) -> Range<u64> {
-        let rows = self.partitions.get(&partition).expect("it covers the partition");
+    pub(crate) fn find_by_rows(&self, partition: u16, query: &RowQuery, next: u64) -> Range<u64> {
+        let rows = self.partitions.get(&partition).expect("the index covers the partition");
         let Range { start, end } = rows.sequences;
-        let Some(test) = self.codes.test(query) else { return end..end };
-        let (nth, first) = chunk_of(start, next);
+        let Some(test) = self.codes.compile(query) else { return end..end };
+        let (nth, first) = locate_chunk(start, next);
         let chunks = rows.chunks.get(nth..).unwrap_or_default();
         // Scan at most one page's worth of chunks per lookup, because the caller holds the segment lock and so blocks
         // commits.
@@ -141,10 +141,10 @@ mod tests {
         for sequences in [vec![0], vec![254, 255], vec![899, 3, 700], (0..900).collect()] {
             let removed: RemovedTags = sequences.into_iter().map(|it| (1 << 20, it)).collect();
             let (mut edited, mut rebuilt) = (MemoryIndex::default(), MemoryIndex::default());
-            all().for_each(|(hash, sequence)| edited.post(hash, sequence));
+            all().for_each(|(hash, sequence)| edited.add_posting(hash, sequence));
             all()
                 .filter(|it| !removed.contains(it))
-                .for_each(|(hash, sequence)| rebuilt.post(hash, sequence));
+                .for_each(|(hash, sequence)| rebuilt.add_posting(hash, sequence));
             edited.remove(removed);
             assert_eq!(edited.postings, rebuilt.postings);
         }

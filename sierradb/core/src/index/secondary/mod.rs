@@ -9,7 +9,7 @@
 //! - `memory` holds the rows and postings of one segment, and `scan` builds them from the log.
 //! - `live` is the index of an unsealed segment, which commits extend. `unsealed` saves it for the next startup.
 //! - `file` reads the `.sdx` file of a sealed segment, `directory` is its table of contents, and `write` creates it.
-//!   Postings are also merged into files that cover many segments. `files` opens both kinds on demand.
+//!   Postings are also merged into files that cover many segments. `file_set` opens both kinds on demand.
 //!
 //! # Invariants
 //! - The index only rules events out. A reader checks each candidate against the event itself.
@@ -22,7 +22,7 @@
 pub(crate) mod builds;
 pub(crate) mod directory;
 pub(crate) mod file;
-pub(crate) mod files;
+pub(crate) mod file_set;
 pub(crate) mod id_ranges;
 pub(crate) mod live;
 pub(crate) mod memory;

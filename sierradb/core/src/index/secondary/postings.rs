@@ -19,7 +19,7 @@ pub(super) const SEQUENCE_MASK: u64 = (1 << 48) - 1;
 pub(crate) struct PostingKey(u32, u32, u32);
 
 impl PostingKey {
-    #[expect(clippy::cast_possible_truncation, reason = "it splits a number into words")]
+    #[expect(clippy::cast_possible_truncation, reason = "the casts split a number into words")]
     pub(crate) fn new(hash: u64, sequence: u64) -> Self {
         let bits = u128::from(hash >> 16) << 48 | u128::from(sequence & SEQUENCE_MASK);
         Self((bits >> 64) as u32, (bits >> 32) as u32, bits as u32)
@@ -47,7 +47,7 @@ impl PostingKey {
 
 /// Returns the sequence range `posting` clamped to `wanted`, or an empty range at `wanted.end` if `posting` is `None`.
 /// `posting` should be the searched term's first range that ends after `wanted.start`.
-pub(crate) fn candidates(posting: Option<Range<u64>>, wanted: Range<u64>) -> Range<u64> {
+pub(crate) fn clamp_posting(posting: Option<Range<u64>>, wanted: Range<u64>) -> Range<u64> {
     let Range { start, end } = posting.unwrap_or(wanted.end..wanted.end);
     start.clamp(wanted.start, wanted.end)..end.clamp(wanted.start + 1, wanted.end)
 }

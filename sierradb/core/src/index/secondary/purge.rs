@@ -9,13 +9,13 @@ use std::path::Path;
 
 use sierradb_io::{DiskError, Io, mutant, site};
 
-use super::builds::{Claim, covers};
-use super::file::{SecondaryFile, span_of};
-use super::files::SecondaryFiles;
+use super::builds::{BuildGuard, covers};
+use super::file::{SecondaryFile, parse_file_name};
+use super::file_set::SecondaryFiles;
 use super::live::LiveSecondary;
 use super::memory::MemoryIndex;
 use super::unsealed;
-use crate::index::file::index_file::Draft;
+use crate::index::file::index_file::TempIndexFile;
 use crate::index::file::run::Span;
 use crate::index::lookup::SegmentSet;
 
@@ -25,15 +25,15 @@ pub(crate) type RemovedTags = Vec<(u64, u64)>;
 /// A deleted secondary index file that is still open, and the tags that were erased from its segment after it was
 /// built.
 #[derive(Debug)]
-pub(crate) struct Outdated {
+pub(crate) struct OutdatedIndex {
     file: SecondaryFile,
     removed: RemovedTags,
 }
 
-impl Outdated {
+impl OutdatedIndex {
     /// Loads the old index file and removes the erased tags, which gives the segment's current index. Returns `None` if
     /// the file cannot be read.
-    pub(crate) async fn update(self) -> Option<MemoryIndex> {
+    pub(crate) async fn into_updated(self) -> Option<MemoryIndex> {
         let mut index = unsealed::read_all(self.file).await?;
         index.remove(self.removed);
         Some(index)
@@ -41,14 +41,14 @@ impl Outdated {
 }
 
 /// A guard that blocks secondary index builds for a segment while tags are erased from it.
-pub(crate) struct Purge<'a> {
+pub(crate) struct PurgeGuard<'a> {
     segment_set: &'a SegmentSet,
     files: &'a SecondaryFiles,
     segment: u64,
-    outdated: Option<Outdated>,
+    outdated: Option<OutdatedIndex>,
     /// The tags that were erased, set by the caller. If `None`, the index is rebuilt by scanning the segment.
     pub(crate) removed: Option<RemovedTags>,
-    _pause: Claim<'a>,
+    _pause: BuildGuard<'a>,
 }
 
 impl SegmentSet {
@@ -57,7 +57,10 @@ impl SegmentSet {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn purge_tags(&self, segment: u64) -> Result<Option<Purge<'_>>, DiskError> {
+    pub(crate) async fn purge_tags(
+        &self,
+        segment: u64,
+    ) -> Result<Option<PurgeGuard<'_>>, DiskError> {
         let Some(files) = &self.secondary else { return Ok(None) };
         let pause = files.builds.pause(segment, &files.wake).await;
         files.io.mark(site!("secondary.purged"));
@@ -65,12 +68,12 @@ impl SegmentSet {
         let file = files.open(&sealed, Span::single(segment)).await.and_then(Result::ok);
         let outdated = files
             .take_outdated(segment)
-            .or(file.map(|file| Outdated { file, removed: Vec::new() }));
+            .or(file.map(|file| OutdatedIndex { file, removed: Vec::new() }));
         let outcome = delete_files(&files.io, &files.dir, |span| covers(span, segment)).await;
         self.write().live.iter_mut().for_each(|live| live.secondary.mark_unsaved());
-        files.spans_around(segment, u64::MAX).for_each(|span| files.changed(span, false));
+        files.spans_covering(segment, u64::MAX).for_each(|span| files.set_exists(span, false));
         outcome.map(|()| {
-            Some(Purge {
+            Some(PurgeGuard {
                 segment_set: self,
                 files,
                 segment,
@@ -82,7 +85,7 @@ impl SegmentSet {
     }
 }
 
-impl Drop for Purge<'_> {
+impl Drop for PurgeGuard<'_> {
     fn drop(&mut self) {
         if let Some(mut outdated) = self.outdated.take()
             && let Some(removed) = self.removed.take()
@@ -114,9 +117,9 @@ pub(crate) async fn delete_files(
     is_affected: impl Fn(Span) -> bool,
 ) -> Result<(), DiskError> {
     for entry in io.disk().list(dir).await? {
-        let name = entry.name.strip_suffix(Draft::SUFFIX).unwrap_or(&entry.name);
+        let name = entry.name.strip_suffix(TempIndexFile::SUFFIX).unwrap_or(&entry.name);
         let is_unsealed = name == unsealed::FILE_NAME && !mutant!(io, purge_keeps_unsealed);
-        if is_unsealed || span_of(name).is_some_and(&is_affected) {
+        if is_unsealed || parse_file_name(name).is_some_and(&is_affected) {
             io.remove_if_present(&dir.join(&entry.name)).await?;
         }
     }

@@ -6,8 +6,8 @@
 use std::ops::Range;
 
 use super::id_ranges::{IdKey, IdRanges};
-use super::terms::{Class, category_of, class_hash};
-use crate::base::hash::Term;
+use super::terms::{EventClass, category_of, class_hash};
+use crate::base::hash::TermKind;
 
 /// The number of rows (one per event) in a chunk, chosen so that eight chunks fill a page.
 pub(crate) const CHUNK_ROWS: usize = 284;
@@ -80,22 +80,22 @@ impl<const CODES: u32> Dictionary<CODES> {
 struct CodeSet([u64; 4]);
 
 impl CodeSet {
-    fn has(&self, code: u32) -> bool {
+    fn contains(&self, code: u32) -> bool {
         self.0.get(code as usize / 64).is_some_and(|word| word >> (code % 64) & 1 == 1)
     }
 }
 
 /// The dictionaries that map the event names and stream categories of one segment to small codes.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Codes {
+pub(crate) struct Dictionaries {
     pub(crate) names: Dictionary<NAME_CODES>,
     pub(crate) categories: Dictionary<CATEGORY_CODES>,
     pub(crate) id_ranges: IdRanges,
 }
 
-impl Codes {
+impl Dictionaries {
     /// Returns an event's name and category codes packed into a 14-bit row, assigning new codes if needed.
-    pub(crate) fn add(&mut self, class: Class) -> u32 {
+    pub(crate) fn add(&mut self, class: EventClass) -> u32 {
         let category = self.categories.add(class.category);
         self.id_ranges.add(class.stream, category);
         self.names.add(class.name) | category << NAME_BITS
@@ -103,7 +103,7 @@ impl Codes {
 
     /// Translates the hashes in `query` into this segment's dictionary codes. Returns `None` if no event of the segment
     /// can match.
-    pub(crate) fn test(&self, query: &RowQuery) -> Option<RowTest> {
+    pub(crate) fn compile(&self, query: &RowQuery) -> Option<RowMatcher> {
         let names = self.names.codes(&query.names);
         let of_prefix = |it: &PrefixQuery| {
             let CodeSet([named, ..]) = self.categories.codes(it.category.as_slice());
@@ -112,7 +112,7 @@ impl Codes {
         let categories =
             query.prefixes.iter().map(of_prefix).reduce(|all, it| all | it).unwrap_or(u64::MAX);
         let is_possible = names != CodeSet::default() && categories != 0;
-        is_possible.then_some(RowTest { names, categories, since_ns: query.since_ns })
+        is_possible.then_some(RowMatcher { names, categories, since_ns: query.since_ns })
     }
 }
 
@@ -135,20 +135,20 @@ pub(crate) struct PrefixQuery {
 
 impl PrefixQuery {
     pub(crate) fn new(seed: u64, prefix: &[u8]) -> Self {
-        let category = category_of(prefix).map(|it| class_hash(seed, Term::Category, it));
-        Self { category, first: IdKey::of(prefix), last: IdKey::last_with(prefix) }
+        let category = category_of(prefix).map(|it| class_hash(seed, TermKind::Category, it));
+        Self { category, first: IdKey::new(prefix), last: IdKey::last_with_prefix(prefix) }
     }
 }
 
 /// A [`RowQuery`] whose hashes have been translated to one segment's dictionary codes.
-pub(crate) struct RowTest {
+pub(crate) struct RowMatcher {
     names: CodeSet,
     /// One bit for each wanted category code.
     categories: u64,
     since_ns: u64,
 }
 
-impl RowTest {
+impl RowMatcher {
     /// Returns the first range of sequences within `wanted` whose events may match the query. Searches only `chunks`,
     /// which start at sequence `first`.
     pub(crate) fn candidates(
@@ -165,7 +165,7 @@ impl RowTest {
                 let passes = |sequence: &u64| {
                     let row = row(chunk, usize::try_from(sequence - start).unwrap_or(0));
                     self.categories >> (row >> NAME_BITS) & 1 == 1
-                        && self.names.has(row % NAME_CODES)
+                        && self.names.contains(row % NAME_CODES)
                 };
                 if let Some(found) = (next..end).find(passes) {
                     return found..(found..end).find(|it| !passes(it)).unwrap_or(end);
@@ -179,7 +179,7 @@ impl RowTest {
 
 /// Returns the index and the first sequence of the chunk that contains `sequence`. `first` is the sequence at which
 /// chunk 0 starts.
-pub(crate) fn chunk_of(first: u64, sequence: u64) -> (usize, u64) {
+pub(crate) fn locate_chunk(first: u64, sequence: u64) -> (usize, u64) {
     let nth = (sequence - first) / CHUNK_ROWS as u64;
     (usize::try_from(nth).unwrap_or(usize::MAX), first + nth * CHUNK_ROWS as u64)
 }

@@ -6,8 +6,8 @@ use sierradb_io::File;
 use tokio::task::yield_now;
 
 use super::memory::MemoryIndex;
-use super::terms::{Indexed, Terms};
-use crate::segment::event_codec::{EventError, timed_event_keys};
+use super::terms::{IndexTerms, IndexedFields};
+use crate::segment::event_codec::{EventError, decode_timed_events};
 use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::frame::FrameHeader;
 use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
@@ -59,24 +59,24 @@ pub(crate) async fn scan_from(
         while goes_on(&reader)
             && let Some(frame) = reader.next_loaded()?
         {
-            add(&mut index, seed, &frame.header, &frame.body)?;
+            index_frame(&mut index, seed, &frame.header, &frame.body)?;
         }
         yield_now().await;
     }
     Ok(index)
 }
 
-fn add(
+fn index_frame(
     index: &mut MemoryIndex,
     seed: u64,
     header: &FrameHeader,
     body: &[u8],
 ) -> Result<(), EventError> {
     if header.kind.has_events() {
-        let (key, _, events) = timed_event_keys(header, body)?;
-        let events = events.map(|event| event.map(|event| Indexed::from(&event)));
+        let (key, _, events) = decode_timed_events(header, body)?;
+        let events = events.map(|event| event.map(|event| IndexedFields::from(&event)));
         let events = events.collect::<Result<smallvec::SmallVec<[_; 1]>, _>>()?;
-        let terms = Terms::of_stored(seed, header.partition, key, &events);
+        let terms = IndexTerms::from_stored(seed, header.partition, key, &events);
         index.push(header.partition, header.first_sequence, &terms);
     }
     Ok(())

@@ -7,13 +7,13 @@ use uuid::Uuid;
 
 use super::id_ranges::IdKey;
 use crate::base::extension;
-use crate::base::hash::{Term, term_hash};
+use crate::base::hash::{TermKind, term_hash};
 use crate::index::lookup::live_hash;
-use crate::segment::event_codec::EventKeys;
+use crate::segment::event_codec::DecodedEvent;
 
 /// The hashes of an event's name and category, and the start of its stream id.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Class {
+pub(crate) struct EventClass {
     pub(crate) name: u32,
     pub(crate) category: u32,
     pub(crate) stream: IdKey,
@@ -25,23 +25,23 @@ pub(crate) fn category_of(stream_id: &[u8]) -> Option<&[u8]> {
 }
 
 /// The hash of a name or category, which is the same in all partitions.
-pub(crate) fn class_hash(seed: u64, kind: Term, value: &[u8]) -> u32 {
+pub(crate) fn class_hash(seed: u64, kind: TermKind, value: &[u8]) -> u32 {
     live_hash(term_hash(seed, kind, 0, value))
 }
 
 /// Whether `key` is a version 5 UUID, and so might be a stream's default partition key. This is much cheaper than
 /// computing the default key.
-pub(crate) fn may_be_default(key: Uuid) -> bool {
+pub(crate) fn may_be_default_key(key: Uuid) -> bool {
     key.get_version() == Some(uuid::Version::Sha1)
 }
 
 /// The values that the secondary index stores for one transaction.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Terms {
+pub(crate) struct IndexTerms {
     /// The latest timestamp among the transaction's events.
     pub(crate) newest_ns: u64,
     /// The name and category hashes of each event.
-    pub(crate) classes: SmallVec<[Class; 1]>,
+    pub(crate) classes: SmallVec<[EventClass; 1]>,
     /// The hash of each tag, with the position of its event.
     pub(crate) tags: Vec<(u64, u16)>,
     /// The hash of the partition key, or `None` if all events are in one stream and use that stream's default key.
@@ -50,23 +50,30 @@ pub(crate) struct Terms {
 
 /// The fields of an event that are indexed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Indexed<'a> {
+pub(crate) struct IndexedFields<'a> {
     pub(crate) stream_id: &'a [u8],
     pub(crate) name: &'a [u8],
     pub(crate) extensions: &'a [u8],
     pub(crate) timestamp_ns: u64,
 }
 
-impl<'a> From<&EventKeys<'a>> for Indexed<'a> {
-    fn from(&EventKeys { stream_id, name, extensions, timestamp_ns, .. }: &EventKeys<'a>) -> Self {
+impl<'a> From<&DecodedEvent<'a>> for IndexedFields<'a> {
+    fn from(
+        &DecodedEvent { stream_id, name, extensions, timestamp_ns, .. }: &DecodedEvent<'a>,
+    ) -> Self {
         Self { stream_id, name, extensions, timestamp_ns }
     }
 }
 
-impl Terms {
+impl IndexTerms {
     /// Computes the secondary index values for a transaction that was read from the log.
-    pub(crate) fn of_stored(seed: u64, partition: u16, key: Uuid, events: &[Indexed<'_>]) -> Self {
-        let is_default = may_be_default(key)
+    pub(crate) fn from_stored(
+        seed: u64,
+        partition: u16,
+        key: Uuid,
+        events: &[IndexedFields<'_>],
+    ) -> Self {
+        let is_default = may_be_default_key(key)
             && events.first().is_some_and(|it| default_partition_key(it.stream_id) == key);
         Self::new(seed, partition, key, is_default, events.iter().copied())
     }
@@ -78,24 +85,25 @@ impl Terms {
         partition: u16,
         key: Uuid,
         mut is_default: bool,
-        events: impl Iterator<Item = Indexed<'a>>,
+        events: impl Iterator<Item = IndexedFields<'a>>,
     ) -> Self {
         let (mut terms, mut first_stream) = (Self::default(), None);
         for (position, event) in (0..=u16::MAX).zip(events) {
             is_default &= first_stream.is_none_or(|first| first == event.stream_id);
             first_stream.get_or_insert(event.stream_id);
             let category = category_of(event.stream_id).unwrap_or_default();
-            terms.classes.push(Class {
-                name: class_hash(seed, Term::Name, event.name),
-                category: class_hash(seed, Term::Category, category),
-                stream: IdKey::of(event.stream_id),
+            terms.classes.push(EventClass {
+                name: class_hash(seed, TermKind::Name, event.name),
+                category: class_hash(seed, TermKind::Category, category),
+                stream: IdKey::new(event.stream_id),
             });
             terms.newest_ns = terms.newest_ns.max(event.timestamp_ns);
             for tag in extension::tags(event.extensions) {
-                terms.tags.push((term_hash(seed, Term::Tag, partition, tag), position));
+                terms.tags.push((term_hash(seed, TermKind::Tag, partition, tag), position));
             }
         }
-        terms.key = (!is_default).then(|| term_hash(seed, Term::Key, partition, key.as_bytes()));
+        terms.key =
+            (!is_default).then(|| term_hash(seed, TermKind::Key, partition, key.as_bytes()));
         terms
     }
 }

@@ -11,15 +11,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{Disk, DiskError, Io, mutant};
 
-use super::directory::{Covered, Identity};
+use super::directory::{PartitionRange, SourceHash};
 use super::file::SecondaryFile;
 use super::memory::{MemoryIndex, PartitionRows};
 use super::postings::{POSTING_LEN, PostingKey};
 use super::rows::CHUNK_ROWS;
-use super::write::pages_of;
+use super::write::encode_pages;
 use crate::cache::block_cache::BlockCache;
 use crate::checkpoint::delta::LogPosition;
-use crate::index::file::index_file::Draft;
+use crate::index::file::index_file::TempIndexFile;
 use crate::index::file::page::Section;
 use crate::index::file::run::Span;
 use crate::index::lookup::DataFile;
@@ -30,7 +30,7 @@ pub(super) const FILE_NAME: &str = "unsealed.sdx";
 
 /// Encodes the pages of `unsealed.sdx` for an index that covers segment `number` up to `end`.
 pub(crate) fn encode(index: &MemoryIndex, number: u64, end: LogPosition, seed: u64) -> Vec<Bytes> {
-    pages_of(index, Span::single(number), Identity::up_to(end, seed))
+    encode_pages(index, Span::single(number), SourceHash::for_unsealed(end, seed))
 }
 
 /// Atomically replaces `unsealed.sdx` in `dir`.
@@ -39,7 +39,7 @@ pub(crate) fn encode(index: &MemoryIndex, number: u64, end: LogPosition, seed: u
 /// Fails with [`DiskError`], leaving either the old or the new file.
 pub(crate) async fn store(disk: &dyn Disk, dir: &Path, pages: Vec<Bytes>) -> Result<(), DiskError> {
     let stored = async {
-        let mut draft = Draft::create(disk, dir, FILE_NAME).await?;
+        let mut draft = TempIndexFile::create(disk, dir, FILE_NAME).await?;
         for pages in pages {
             draft.append(pages).await?;
         }
@@ -48,7 +48,7 @@ pub(crate) async fn store(disk: &dyn Disk, dir: &Path, pages: Vec<Bytes>) -> Res
     let stored = stored.await;
     if stored.is_err() {
         // Delete the temporary file, since the disk may be full. If that fails too, the next save deletes it.
-        disk.remove(&dir.join(format!("{FILE_NAME}{}", Draft::SUFFIX))).await.ok();
+        disk.remove(&dir.join(format!("{FILE_NAME}{}", TempIndexFile::SUFFIX))).await.ok();
     }
     stored
 }
@@ -68,7 +68,8 @@ pub(crate) async fn load(
     let last_frame_offset = file.footer.identity.last_frame_offset();
     let last = read_frame(segment.raw.as_ref(), last_frame_offset).await.ok()?;
     let (end_offset, chain) = (last.end_offset(), last.header.header_crc);
-    let identity = Identity::up_to(LogPosition { last_frame_offset, end_offset, chain }, seed);
+    let identity =
+        SourceHash::for_unsealed(LogPosition { last_frame_offset, end_offset, chain }, seed);
     let used_len = used_len - u64::from(mutant!(io, saved_index_refused));
     if identity != file.footer.identity || end_offset > used_len {
         return None;
@@ -88,12 +89,12 @@ pub(crate) async fn load(
 }
 
 pub(super) async fn read_all(file: SecondaryFile) -> Option<MemoryIndex> {
-    let postings = file.pages.section(Section::Postings, file.footer.postings).await.ok()?;
+    let postings = file.pages.read_section(Section::Postings, file.footer.postings).await.ok()?;
     let postings = postings.as_chunks::<POSTING_LEN>().0.iter();
     let postings = postings.map(|it @ [.., count]| (PostingKey::decode(it), *count)).collect();
-    let rows = file.pages.section(Section::Rows, file.footer.rows).await.ok()?;
+    let rows = file.pages.read_section(Section::Rows, file.footer.rows).await.ok()?;
     let mut partitions = BTreeMap::new();
-    for (partition, Covered { sequences, first_chunk }) in file.directory.partitions {
+    for (partition, PartitionRange { sequences, first_chunk }) in file.directory.partitions {
         let count = sequences.end.checked_sub(sequences.start)?.div_ceil(CHUNK_ROWS as u64);
         let chunks = rows.as_chunks().0.get(first_chunk as usize..)?;
         let chunks = chunks.get(..usize::try_from(count).ok()?)?.to_vec();

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::directory::{Covered, Directory, Identity, SecondaryFooter};
+use super::directory::{Directory, PartitionRange, SecondaryFooter, SourceHash};
 use super::file::SecondaryFile;
 use super::memory::MemoryIndex;
 use super::postings::{POSTING_LEN, PostingKey};
 use super::rows::Chunk;
 use crate::index::file::page::{PageWriter, Section};
-use crate::index::file::pages::SectionReader;
-use crate::index::file::run::{MergeError, Output, Span};
+use crate::index::file::page_reader::SectionReader;
+use crate::index::file::run::{MergeError, MergeOutput, Span};
 
 /// The number of pages that a merge buffers before writing them to its output.
 const OUTPUT_PAGES: usize = 64;
@@ -27,17 +27,17 @@ struct Writer {
 
 impl Writer {
     fn new(span: Span) -> Self {
-        let mut pages = PageWriter::new(span.page_owner());
-        pages.begin(Section::Postings);
+        let mut pages = PageWriter::new(span.checksum_id());
+        pages.begin_section(Section::Postings);
         Self { pages, directory: Directory::default(), last: None, entry: Vec::new() }
     }
 
     /// Adds the next posting, and returns whether it has filled a page.
-    fn posting(&mut self, key: PostingKey, count: u8) -> bool {
+    fn add_posting(&mut self, key: PostingKey, count: u8) -> bool {
         self.entry.clear();
         key.encode(&mut self.entry);
         self.entry.push(count);
-        self.pages.entry(&self.entry);
+        self.pages.put_entry(&self.entry);
         self.last = Some(key);
         if self.pages.at_page_start() {
             self.directory.fences.extend(self.last.take());
@@ -47,51 +47,51 @@ impl Writer {
 
     fn finish<'a>(
         mut self,
-        identity: Identity,
+        identity: SourceHash,
         chunks: impl Iterator<Item = &'a Chunk>,
     ) -> Vec<Bytes> {
         self.directory.fences.extend(self.last);
         let mut pages = self.pages;
-        let postings = pages.end();
-        pages.begin(Section::Rows);
-        chunks.for_each(|chunk| pages.entry(chunk));
-        let rows = pages.end();
-        pages.begin(Section::Directory);
-        pages.bytes(&self.directory.encode());
-        let directory = pages.end();
-        pages.begin(Section::Footer);
+        let postings = pages.end_section();
+        pages.begin_section(Section::Rows);
+        chunks.for_each(|chunk| pages.put_entry(chunk));
+        let rows = pages.end_section();
+        pages.begin_section(Section::Directory);
+        pages.put_bytes(&self.directory.encode());
+        let directory = pages.end_section();
+        pages.begin_section(Section::Footer);
         let version = self.directory.version();
-        pages.bytes(&SecondaryFooter { version, identity, postings, rows, directory }.encode());
-        pages.end();
+        pages.put_bytes(&SecondaryFooter { version, identity, postings, rows, directory }.encode());
+        pages.end_section();
         pages.finish()
     }
 }
 
 /// Encodes the in-memory `index` of one segment as the pages of an `.sdx` file.
-pub(crate) fn pages_of(index: &MemoryIndex, span: Span, identity: Identity) -> Vec<Bytes> {
+pub(crate) fn encode_pages(index: &MemoryIndex, span: Span, identity: SourceHash) -> Vec<Bytes> {
     let mut writer = Writer::new(span);
     for (key, count) in &index.postings {
-        writer.posting(*key, *count);
+        writer.add_posting(*key, *count);
     }
     writer.directory.codes = index.codes.clone();
     let mut first_chunk = 0;
     for (partition, rows) in &index.partitions {
-        let covered = Covered { sequences: rows.sequences.clone(), first_chunk };
+        let covered = PartitionRange { sequences: rows.sequences.clone(), first_chunk };
         writer.directory.partitions.insert(*partition, covered);
-        first_chunk += u32::try_from(rows.chunks.len()).expect("a segment has fewer events");
+        first_chunk += u32::try_from(rows.chunks.len()).expect("the count fits in 32 bits");
     }
     writer.finish(identity, index.partitions.values().flat_map(|rows| &rows.chunks))
 }
 
 /// The postings of one input of a merge.
-struct Input<'a> {
+struct MergeInput<'a> {
     file: &'a SecondaryFile,
     reader: SectionReader,
     loaded: Vec<u8>,
     taken: usize,
 }
 
-impl Input<'_> {
+impl MergeInput<'_> {
     async fn next(&mut self) -> Result<Option<(PostingKey, u8)>, MergeError> {
         if self.taken == self.loaded.len() {
             self.loaded.clear();
@@ -113,25 +113,26 @@ impl Input<'_> {
 pub(crate) async fn merge(
     files: &[Arc<SecondaryFile>],
     span: Span,
-    identity: Identity,
-    output: &mut impl Output,
+    identity: SourceHash,
+    output: &mut impl MergeOutput,
 ) -> Result<(), MergeError> {
     let (mut writer, mut inputs, mut heads) = (Writer::new(span), Vec::new(), BinaryHeap::new());
     for (nth, file) in files.iter().enumerate() {
-        for (partition, Covered { sequences, .. }) in &file.directory.partitions {
-            let first = Covered { sequences: sequences.clone(), first_chunk: 0 };
+        for (partition, PartitionRange { sequences, .. }) in &file.directory.partitions {
+            let first = PartitionRange { sequences: sequences.clone(), first_chunk: 0 };
             writer.directory.partitions.entry(*partition).or_insert(first).sequences.end =
                 sequences.end;
         }
-        let reader = file.pages.reader(Section::Postings, file.footer.postings);
-        let mut input = Input { file, reader, loaded: Vec::new(), taken: 0 };
+        let reader = file.pages.section_reader(Section::Postings, file.footer.postings);
+        let mut input = MergeInput { file, reader, loaded: Vec::new(), taken: 0 };
         heads.extend(input.next().await?.map(|head| Reverse((head, nth))));
         inputs.push(input);
     }
     while let Some(Reverse(((key, count), nth))) = heads.pop() {
-        if writer.posting(key, count) && writer.directory.fences.len().is_multiple_of(OUTPUT_PAGES)
+        if writer.add_posting(key, count)
+            && writer.directory.fences.len().is_multiple_of(OUTPUT_PAGES)
         {
-            for pages in writer.pages.take_closed() {
+            for pages in writer.pages.take_finished() {
                 output.put(pages).await?;
             }
         }

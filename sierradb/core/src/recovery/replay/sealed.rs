@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, mutant, site};
 
-use super::{Mode, Replay};
+use super::{Replay, ReplayMode};
 use crate::base::error::OpenError;
 use crate::base::limits::MAX_ROLLED_SEGMENTS;
 use crate::bucket::seal::{self, SealError};
-use crate::index::file::pages::IndexError;
-use crate::index::file::sealed::{Expect, SealedIndex};
+use crate::index::file::page_reader::IndexError;
+use crate::index::file::sealed::{ExpectedSegment, SealedIndex};
 use crate::index::lookup::{DataFile, SealedSegment};
 use crate::recovery::found_segments::FoundSegment;
-use crate::segment::around::Unreadable;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
 use crate::segment::reader::ScanError;
+use crate::segment::tolerant_read::OnUnreadable;
 use crate::segment::view::SegmentView;
 
 impl Replay<'_> {
     /// Loads a segment through its index file and returns its end, or `None` if it is not sealed.
-    pub(super) async fn sealed(
+    pub(super) async fn load_sealed(
         &mut self,
         candidate: &FoundSegment,
         header: SegmentHeader,
@@ -36,14 +36,14 @@ impl Replay<'_> {
             chain: next.chain,
             end_offset: candidate.len,
         };
-        let is_behind_live = self.mode == Mode::Repair && !self.live.is_empty();
+        let is_behind_live = self.mode == ReplayMode::Repair && !self.live.is_empty();
         if is_behind_live && !mutant!(self.io, unread_index_passed) {
             return Ok(None); // a sealed segment must not follow an unsealed one
         }
         if candidate.has_index
             && let Some(sealed) = self.open_old_index(candidate, &end).await
         {
-            self.take_sealed(sealed);
+            self.add_sealed(sealed);
             return Ok(Some(end));
         }
         // This full segment has no usable index file. Seal it now, unless no sealed segment follows and one of these
@@ -60,14 +60,14 @@ impl Replay<'_> {
             && !candidate.has_index
             && !later.iter().chain([candidate]).any(is_compacted);
         let is_open = self.tail.as_ref().is_some_and(|it| it.committed() < end.next_index);
-        if self.mode == Mode::LookOnly || ((may_stay || is_open) && !is_sealed_later) {
+        if self.mode == ReplayMode::ReadOnly || ((may_stay || is_open) && !is_sealed_later) {
             return Ok(None);
         }
-        self.rebuilt(candidate, header, end).await
+        self.rebuild_and_load(candidate, header, end).await
     }
 
     /// Rebuilds the index file of a segment, and then loads the segment as sealed.
-    async fn rebuilt(
+    async fn rebuild_and_load(
         &mut self,
         candidate: &FoundSegment,
         header: SegmentHeader,
@@ -75,7 +75,7 @@ impl Replay<'_> {
     ) -> Result<Option<LogEnd>, OpenError> {
         self.io.mark(site!("recovery.index_rebuilt"));
         tracing::info!(bucket = self.bucket_id, segment = candidate.number, "rebuilding the index");
-        let request = seal::Request {
+        let request = seal::SealRequest {
             dir: &self.dir,
             file: candidate.file.clone(),
             header,
@@ -84,7 +84,7 @@ impl Replay<'_> {
             next: Some((end.next_index, end.chain)),
             memory: None,
         };
-        match seal::finish(self.io, request, &end).await {
+        match seal::seal_at_startup(self.io, request, &end).await {
             Ok(used_len) => end.end_offset = used_len,
             Err(
                 SealError::Disk(error)
@@ -92,10 +92,10 @@ impl Replay<'_> {
                 | SealError::Unreadable { source: error, .. }
                 | SealError::Scan(ScanError::Disk(error)),
             ) => {
-                if !self.is_passed(&error) {
+                if !self.counts_as_corruption(&error) {
                     return Err(error.into());
                 }
-                self.confirm(candidate, &error).await?;
+                self.confirm_unreadable(candidate, &error).await?;
                 return Ok(None);
             }
             Err(error) => {
@@ -105,7 +105,7 @@ impl Replay<'_> {
         }
         match self.open_index(candidate, &end).await {
             Ok(sealed) => {
-                self.take_sealed(sealed);
+                self.add_sealed(sealed);
                 Ok(Some(end))
             }
             Err(_) if mutant!(self.io, unread_index_passed) => Ok(None),
@@ -120,8 +120,8 @@ impl Replay<'_> {
     }
 
     /// Returns whether a disk error counts as corruption at that position instead of failing recovery.
-    fn is_passed(&self, error: &DiskError) -> bool {
-        error.is_unreadable() && self.unreadable == Unreadable::IsDamage
+    fn counts_as_corruption(&self, error: &DiskError) -> bool {
+        error.is_unreadable() && self.unreadable == OnUnreadable::Corrupt
     }
 
     /// Returns whether a segment whose index could not be rebuilt precedes a sealed one, and records that as
@@ -134,11 +134,15 @@ impl Replay<'_> {
         later: &[FoundSegment],
     ) -> bool {
         let is_sealed_later = later.iter().any(|later| later.has_index);
-        let is_before = self.mode == Mode::Repair && is_sealed_later;
+        let is_before = self.mode == ReplayMode::Repair && is_sealed_later;
         if !is_before || mutant!(self.io, unread_index_passed) {
             return false;
         }
-        self.damaged(candidate.number, end.end_offset, "the segment's index cannot be rebuilt");
+        self.record_corruption(
+            candidate.number,
+            end.end_offset,
+            "the segment's index cannot be rebuilt",
+        );
         true
     }
 
@@ -172,7 +176,7 @@ impl Replay<'_> {
         candidate: &FoundSegment,
         end: &LogEnd,
     ) -> Result<SealedSegment, IndexError> {
-        let expect = Expect {
+        let expect = ExpectedSegment {
             segment_number: candidate.number,
             hash_seed: self.settings.manifest.hash_seed,
             used_len: end.end_offset,
@@ -188,7 +192,7 @@ impl Replay<'_> {
         Ok(SealedSegment { file, index })
     }
 
-    fn take_sealed(&mut self, sealed: SealedSegment) {
+    fn add_sealed(&mut self, sealed: SealedSegment) {
         let footer = sealed.index.footer();
         self.last_append_time_ns = self.last_append_time_ns.max(footer.max_append_ns);
         self.durable_index = self.durable_index.max(footer.last_index);

@@ -4,7 +4,7 @@ use super::*;
 use crate::cache::block_cache::{BlockCache, CacheOptions};
 use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
 use crate::segment::frame::LogEntry;
-use crate::segment::testing::{TestSegment, file, now};
+use crate::segment::testing::{TestSegment, file, poll_once};
 
 /// Writes three frames, applies `change` to the file, and calls `log_end` for a checkpoint that ends after the second.
 fn log_end_after(change: impl FnOnce(&mut Vec<u8>, &[Frame; 3])) -> (Option<LogEnd>, [Frame; 3]) {
@@ -16,7 +16,7 @@ fn log_end_after(change: impl FnOnce(&mut Vec<u8>, &[Frame; 3])) -> (Option<LogE
         chain: frames[1].header.header_crc,
     };
     change(&mut log.bytes, &frames);
-    let end = now(log_end(file(log.bytes).as_ref(), position));
+    let end = poll_once(log_end(file(log.bytes).as_ref(), position));
     (end.map(|(end, _)| end), frames)
 }
 
@@ -92,10 +92,10 @@ fn checkpoint_append_time_comes_from_the_newest_readable_event() {
         7,
     );
     for frame in events.iter().chain([&last]) {
-        live.take(frame).unwrap();
+        live.index_frame(frame).unwrap();
     }
     let found = |bytes: &[u8], last: Option<&Frame>| {
-        now(newest_time_ns(file(bytes.to_vec()).as_ref(), &live.index, last))
+        poll_once(newest_time_ns(file(bytes.to_vec()).as_ref(), &live.index, last))
     };
     assert_eq!(found(&[], Some(&events[2])), Some(300), "nothing else is read");
     assert_eq!(found(&log.bytes, Some(&last)), Some(300));

@@ -1,18 +1,18 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::recovery::tail_scan::{Run, inspect};
-use crate::segment::around::Unreadable;
+use crate::recovery::tail_scan::{FrameRun, scan_tail};
 use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::frame;
 use crate::segment::reader::{FrameReader, ScanError};
-use crate::segment::testing::{TestSegment, file, now};
+use crate::segment::testing::{TestSegment, file, poll_once};
+use crate::segment::tolerant_read::OnUnreadable;
 
 const EXPECTED: LogEnd = LogEnd { next_index: 10, last_term: 1, chain: 77, end_offset: 5000 };
 
 /// Builds the evidence for a log that was durable up to frame 9, and has data of kind `nature` where frame 10 should
 /// be.
-fn scene(nature: Nature) -> Scene {
+fn evidence(nature: TailKind) -> TailEvidence {
     let tail_scan = TailScan {
         expected: EXPECTED,
         nature,
@@ -22,69 +22,69 @@ fn scene(nature: Nature) -> Scene {
         last_index: 0,
         last_run: None,
     };
-    Scene { tail_scan, durable_index: 9, max_frame_len: 4096, later: Later::Nothing }
+    TailEvidence { tail_scan, durable_index: 9, max_frame_len: 4096, later: LaterSegments::Nothing }
 }
 
-fn durable(nature: Nature) -> Scene {
-    Scene { durable_index: 10, ..scene(nature) }
+fn durable(nature: TailKind) -> TailEvidence {
+    TailEvidence { durable_index: 10, ..evidence(nature) }
 }
 
-const TORN: [Nature; 3] = [
-    Nature::Header(Slices::SomeZero),
-    Nature::Body(Slices::SomeZero),
-    Nature::SegmentHeader(Slices::SomeZero),
+const TORN: [TailKind; 3] = [
+    TailKind::Header(ZeroSectors::SomeZero),
+    TailKind::Body(ZeroSectors::SomeZero),
+    TailKind::SegmentHeader(ZeroSectors::SomeZero),
 ];
 
-const BAD: [Nature; 4] = [
-    Nature::Header(Slices::NoneZero),
-    Nature::Body(Slices::NoneZero),
-    Nature::SegmentHeader(Slices::NoneZero),
-    Nature::Link,
+const BAD: [TailKind; 4] = [
+    TailKind::Header(ZeroSectors::NoneZero),
+    TailKind::Body(ZeroSectors::NoneZero),
+    TailKind::SegmentHeader(ZeroSectors::NoneZero),
+    TailKind::Link,
 ];
 
 #[test]
 fn trailing_zeros_are_a_clean_log_end_unless_a_synced_frame_is_missing() {
-    assert_eq!(judge(&scene(Nature::Zeros)), Verdict::CleanEnd);
-    assert_eq!(judge(&durable(Nature::Zeros)), Verdict::CorruptTail);
+    assert_eq!(classify_tail(&evidence(TailKind::Zeros)), TailVerdict::CleanEnd);
+    assert_eq!(classify_tail(&durable(TailKind::Zeros)), TailVerdict::CorruptTail);
 }
 
 #[test]
 fn frame_with_a_zeroed_sector_is_a_torn_write_unless_it_was_synced() {
     for nature in TORN {
-        assert_eq!(judge(&scene(nature)), Verdict::Torn, "{nature:?}");
-        assert_eq!(judge(&durable(nature)), Verdict::CorruptTail, "{nature:?}");
+        assert_eq!(classify_tail(&evidence(nature)), TailVerdict::Torn, "{nature:?}");
+        assert_eq!(classify_tail(&durable(nature)), TailVerdict::CorruptTail, "{nature:?}");
     }
 }
 
 #[test]
 fn invalid_frame_without_a_zeroed_sector_is_always_classified_as_corruption() {
     for nature in BAD {
-        assert_eq!(judge(&scene(nature)), Verdict::CorruptTail, "{nature:?}");
-        assert_eq!(judge(&durable(nature)), Verdict::CorruptTail, "{nature:?}");
+        assert_eq!(classify_tail(&evidence(nature)), TailVerdict::CorruptTail, "{nature:?}");
+        assert_eq!(classify_tail(&durable(nature)), TailVerdict::CorruptTail, "{nature:?}");
     }
 }
 
 #[test]
 fn invalid_frame_is_corruption_if_a_later_frame_shows_it_was_committed() {
-    let mut scene = scene(TORN[0]);
+    let mut scene = evidence(TORN[0]);
     scene.tail_scan.commit_hint = 9;
-    assert_eq!(judge(&scene), Verdict::Torn);
+    assert_eq!(classify_tail(&scene), TailVerdict::Torn);
     scene.tail_scan.commit_hint = 10;
-    assert_eq!(judge(&scene), Verdict::CorruptTail);
+    assert_eq!(classify_tail(&scene), TailVerdict::CorruptTail);
 }
 
 #[test]
 fn invalid_frame_is_corruption_if_more_than_one_write_batch_follows_it() {
-    let mut long = scene(TORN[1]);
+    let mut long = evidence(TORN[1]);
     long.tail_scan.nonzero_end = 5000 + MAX_BATCH_BYTES + 4096;
-    assert_eq!(judge(&long), Verdict::Torn);
+    assert_eq!(classify_tail(&long), TailVerdict::Torn);
     long.tail_scan.nonzero_end += 1;
-    assert_eq!(judge(&long), Verdict::CorruptTail);
-    let mut many = scene(TORN[1]);
+    assert_eq!(classify_tail(&long), TailVerdict::CorruptTail);
+    let mut many = evidence(TORN[1]);
     many.tail_scan.last_index = 10 + MAX_BATCH_FRAMES - 1;
-    assert_eq!(judge(&many), Verdict::Torn);
+    assert_eq!(classify_tail(&many), TailVerdict::Torn);
     many.tail_scan.last_index += 1;
-    assert_eq!(judge(&many), Verdict::CorruptTail);
+    assert_eq!(classify_tail(&many), TailVerdict::CorruptTail);
 }
 
 fn header(first_index: u64, chain: u32) -> SegmentHeader {
@@ -93,27 +93,38 @@ fn header(first_index: u64, chain: u32) -> SegmentHeader {
 
 #[test]
 fn segment_end_is_clean_only_if_the_next_segment_follows_without_a_gap() {
-    for nature in [Nature::Zeros, TORN[0], BAD[0], Nature::Link] {
-        let going_on = Scene { later: Later::Segment(header(10, 77)), ..scene(nature) };
-        assert_eq!(judge(&going_on), Verdict::CleanEnd, "{nature:?}");
-        let gap = Scene { later: Later::Segment(header(12, 77)), ..scene(nature) };
-        let next = NextGood::Segment { number: 4, first_index: 12 };
-        assert_eq!(judge(&gap), Verdict::CorruptMiddle { next }, "{nature:?}");
+    for nature in [TailKind::Zeros, TORN[0], BAD[0], TailKind::Link] {
+        let going_on =
+            TailEvidence { later: LaterSegments::Segment(header(10, 77)), ..evidence(nature) };
+        assert_eq!(classify_tail(&going_on), TailVerdict::CleanEnd, "{nature:?}");
+        let gap =
+            TailEvidence { later: LaterSegments::Segment(header(12, 77)), ..evidence(nature) };
+        let next = ResumePoint::Segment { number: 4, first_index: 12 };
+        assert_eq!(classify_tail(&gap), TailVerdict::CorruptMiddle { next }, "{nature:?}");
     }
 }
 
 #[test]
 fn segment_before_an_unreadable_segment_may_end_in_zeros_but_not_in_a_partial_frame() {
-    let later = Later::Unreadable;
-    assert_eq!(judge(&Scene { later, ..scene(Nature::Zeros) }), Verdict::CleanEnd);
-    assert_eq!(judge(&Scene { later, ..durable(Nature::Zeros) }), Verdict::CleanEnd);
+    let later = LaterSegments::Unreadable;
+    assert_eq!(
+        classify_tail(&TailEvidence { later, ..evidence(TailKind::Zeros) }),
+        TailVerdict::CleanEnd
+    );
+    assert_eq!(
+        classify_tail(&TailEvidence { later, ..durable(TailKind::Zeros) }),
+        TailVerdict::CleanEnd
+    );
     for nature in TORN {
-        assert_eq!(judge(&Scene { later, ..scene(nature) }), Verdict::CorruptTail);
+        assert_eq!(
+            classify_tail(&TailEvidence { later, ..evidence(nature) }),
+            TailVerdict::CorruptTail
+        );
     }
     // An empty file before a non-empty one is not a clean end, because segments are started in order.
-    let mut empty = Scene { later, ..scene(Nature::Zeros) };
+    let mut empty = TailEvidence { later, ..evidence(TailKind::Zeros) };
     empty.tail_scan.expected.end_offset = 0;
-    assert_eq!(judge(&empty), Verdict::CorruptTail);
+    assert_eq!(classify_tail(&empty), TailVerdict::CorruptTail);
 }
 
 #[test]
@@ -121,24 +132,24 @@ fn corruption_followed_by_valid_frames_reports_where_they_resume() {
     let mut log = TestSegment::first(1 << 20);
     let first = log.push(b"good", 0).header;
     let end = LogEnd { next_index: 14, last_term: 1, chain: 5, end_offset: 7000 };
-    let run = Run { offset: 6000, first, end };
+    let run = FrameRun { offset: 6000, first, end };
     let mut inside = durable(TORN[0]);
     inside.tail_scan.last_run = Some(run);
-    let next = NextGood::Frame { offset: 6000, index: first.index };
-    assert_eq!(judge(&inside), Verdict::CorruptMiddle { next });
+    let next = ResumePoint::Frame { offset: 6000, index: first.index };
+    assert_eq!(classify_tail(&inside), TailVerdict::CorruptMiddle { next });
     // If a later segment exists, the log resumes at the valid frames in this file only if they chain up to that
     // segment's header. Otherwise it resumes at that segment.
-    inside.later = Later::Segment(header(14, 5));
-    assert_eq!(judge(&inside), Verdict::CorruptMiddle { next });
-    inside.later = Later::Segment(header(14, 6));
-    let next = NextGood::Segment { number: 4, first_index: 14 };
-    assert_eq!(judge(&inside), Verdict::CorruptMiddle { next });
+    inside.later = LaterSegments::Segment(header(14, 5));
+    assert_eq!(classify_tail(&inside), TailVerdict::CorruptMiddle { next });
+    inside.later = LaterSegments::Segment(header(14, 6));
+    let next = ResumePoint::Segment { number: 4, first_index: 14 };
+    assert_eq!(classify_tail(&inside), TailVerdict::CorruptMiddle { next });
 }
 
 /// A small random generator, so that one seed determines a whole crash image.
-struct Draw(u64);
+struct TestRng(u64);
 
-impl Draw {
+impl TestRng {
     fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -175,10 +186,10 @@ struct Crash {
 
 const IMAGE_LEN: usize = 96 << 10;
 
-fn crash(draw: &mut Draw) -> Crash {
+fn crash(draw: &mut TestRng) -> Crash {
     let mut log = TestSegment::first(1 << 20);
     let (start, mut frames) = (log.segment, Vec::new());
-    let mut batch = |log: &mut TestSegment, draw: &mut Draw| {
+    let mut batch = |log: &mut TestSegment, draw: &mut TestRng| {
         let hint = log.segment.end().next_index - 1;
         for _ in 0..=draw.below(6) {
             frames.push(log.push(&draw.body(), hint).offset);
@@ -202,7 +213,7 @@ fn crash(draw: &mut Draw) -> Crash {
 
 /// Simulates bit rot by overwriting a random byte of a synced frame. Returns the byte's offset, or `None` if its value
 /// did not change.
-fn rot(crash: &mut Crash, draw: &mut Draw) -> Option<u64> {
+fn corrupt_byte(crash: &mut Crash, draw: &mut TestRng) -> Option<u64> {
     let first = 4096;
     let at = first + draw.below(usize::try_from(crash.synced.end_offset).unwrap() - first);
     let before = crash.image[at];
@@ -215,47 +226,55 @@ fn rot(crash: &mut Crash, draw: &mut Draw) -> Option<u64> {
 }
 
 /// Returns where recovery would stop, and its verdict, if the log was durable up to `durable_index`.
-fn start_up(crash: &Crash, durable_index: u64) -> (LogEnd, Verdict) {
+fn start_up(crash: &Crash, durable_index: u64) -> (LogEnd, TailVerdict) {
     let disk = file(crash.image.clone());
-    let mut reader = now(FrameReader::open(disk.clone(), crash.start)).unwrap();
+    let mut reader = poll_once(FrameReader::open(disk.clone(), crash.start)).unwrap();
     loop {
-        match now(reader.next()) {
+        match poll_once(reader.next()) {
             Ok(Some(_)) => {}
             Err(ScanError::Bad(_)) => break,
             other => panic!("image is larger than the log: {other:?}"),
         }
     }
     let end = reader.segment().end();
-    let tail_scan = now(inspect(disk, end, Unreadable::Fails)).unwrap();
+    let tail_scan = poll_once(scan_tail(disk, end, OnUnreadable::Fail)).unwrap();
     let max_frame_len = frame::frame_len(3000);
-    (end, judge(&Scene { tail_scan, durable_index, max_frame_len, later: Later::Nothing }))
+    (
+        end,
+        classify_tail(&TailEvidence {
+            tail_scan,
+            durable_index,
+            max_frame_len,
+            later: LaterSegments::Nothing,
+        }),
+    )
 }
 
 // The nightly run sets `PROPTEST_CASES` to check 20,000 images per test.
 proptest! {
     #[test]
     fn power_failure_never_looks_corrupt_or_truncates_synced_frames(seed: u64) {
-        let mut draw = Draw(seed);
+        let mut draw = TestRng(seed);
         let crash = crash(&mut draw);
         let known = [0, 2, crash.synced.next_index - 1][draw.below(3)];
         let (end, verdict) = start_up(&crash, known.min(crash.synced.next_index - 1));
         prop_assert!(end.end_offset >= crash.synced.end_offset, "cut at {:?}", end);
-        prop_assert!(matches!(verdict, Verdict::CleanEnd | Verdict::Torn), "{:?}", verdict);
+        prop_assert!(matches!(verdict, TailVerdict::CleanEnd | TailVerdict::Torn), "{:?}", verdict);
     }
 
     #[test]
     fn bit_rot_is_never_classified_as_a_torn_write(seed: u64) {
-        let mut draw = Draw(seed);
+        let mut draw = TestRng(seed);
         let mut crash = crash(&mut draw);
-        if let Some(at) = rot(&mut crash, &mut draw) {
+        if let Some(at) = corrupt_byte(&mut crash, &mut draw) {
             let (end, verdict) = start_up(&crash, 0);
             let hit = crash.frames.iter().rfind(|offset| **offset <= at).unwrap();
             prop_assert_eq!(end.end_offset, *hit);
             match verdict {
-                Verdict::CorruptMiddle { next: NextGood::Frame { offset, index } } => {
+                TailVerdict::CorruptMiddle { next: ResumePoint::Frame { offset, index } } => {
                     prop_assert!(offset > *hit && index > end.next_index);
                 }
-                Verdict::CorruptTail => {}
+                TailVerdict::CorruptTail => {}
                 other => prop_assert!(false, "rot at {} is {:?}", at, other),
             }
         }
@@ -263,7 +282,7 @@ proptest! {
 
     #[test]
     fn garbage_after_the_log_is_classified_as_corruption(seed: u64) {
-        let mut draw = Draw(seed);
+        let mut draw = TestRng(seed);
         let mut crash = crash(&mut draw);
         let end = usize::try_from(crash.synced.end_offset).unwrap();
         for byte in &mut crash.image[end..] {
@@ -271,6 +290,6 @@ proptest! {
         }
         let (stopped, verdict) = start_up(&crash, 0);
         prop_assert_eq!(stopped, crash.synced);
-        prop_assert_eq!(verdict, Verdict::CorruptTail);
+        prop_assert_eq!(verdict, TailVerdict::CorruptTail);
     }
 }

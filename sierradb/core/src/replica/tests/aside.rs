@@ -46,7 +46,7 @@ fn moving_a_diverged_replica_aside_is_atomic_under_power_loss() {
             drop(log);
             host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
             host.until_crash(async { database.set_replica_aside(0).await.unwrap() }).await;
-            host.heal();
+            host.clear_faults();
             host.power_loss();
             let none = Members { own: 0, voters: BTreeMap::new() };
             let opened = Database::open_all_replicas(host.boot(), Path::new(DIR), options(), none);

@@ -109,7 +109,7 @@ fn removing_a_replica_is_atomic_under_power_loss() {
             let database = with_events(&host.boot()).await;
             host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
             host.until_crash(database.remove_replica(0)).await;
-            host.heal();
+            host.clear_faults();
             host.power_loss();
             drop(database);
             let (_, logs) = open_found(&host.boot()).await;

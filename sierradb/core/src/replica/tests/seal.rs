@@ -45,9 +45,9 @@ fn segment_index_is_complete_after_an_entry_is_repaired_during_sealing() {
     });
 }
 
-/// Applies `damage` to the first entry of a term. Checks that the seal detects it, and that the `expected` entries are
+/// Applies `corruption` to the first entry of a term. Checks that the seal detects it, and that the `expected` entries are
 /// repaired.
-fn sealed_after(expected: &[u64], damage: fn(&SimHost, String, u64)) {
+fn sealed_after(expected: &[u64], corruption: fn(&SimHost, String, u64)) {
     simulated(async |host| {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
@@ -70,12 +70,12 @@ fn sealed_after(expected: &[u64], damage: fn(&SimHost, String, u64)) {
             }
             let entries = log.take_planned(3);
             store(&log, Order { ticket: 3, entries: entries.clone(), ..Order::default() }).await;
-            damage(&host, format!("{DIR}/buckets/00000/0000000001.seg"), place);
+            corruption(&host, format!("{DIR}/buckets/00000/0000000001.seg"), place);
             log.commit(14);
             entries
         };
-        let damaged = io.timeout(Duration::from_secs(5), log.damaged());
-        let (mender, behind) = futures_util::future::join(damaged, go_on).await;
+        let corrupt = io.timeout(Duration::from_secs(5), log.damaged());
+        let (mender, behind) = futures_util::future::join(corrupt, go_on).await;
         let mut mender = mender.expect("the seal tells of it");
         assert!(log.takes_appends());
         let (all, mut written) = ([before, vec![lost], behind].concat(), Vec::new());

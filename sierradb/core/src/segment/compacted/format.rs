@@ -18,11 +18,11 @@ use zstd::bulk::{Compressor, Decompressor};
 
 use crate::base::envelope;
 use crate::base::limits::{MAX_COMPACTED_BLOCK_BYTES, MAX_SEGMENT_SIZE_BYTES};
-use crate::segment::around::PAGE_BYTES;
 use crate::segment::file::{
     FIRST_FRAME_OFFSET, SEGMENT_FIELDS_LEN, SEGMENT_HEADER_LEN, SegmentHeader,
 };
 use crate::segment::frame::{FRAME_HEADER_LEN, unverified_frame_len};
+use crate::segment::tolerant_read::PAGE_BYTES;
 
 pub(crate) const MAGIC: [u8; 8] = *b"SIERRCMP";
 
@@ -30,7 +30,7 @@ pub(crate) const TABLE_MAGIC: [u8; 8] = *b"SIERRBLK";
 
 const VERSION: u32 = 1;
 
-pub(crate) const HEAD_LEN: usize = 36 + SEGMENT_FIELDS_LEN;
+pub(crate) const HEADER_LEN: usize = 36 + SEGMENT_FIELDS_LEN;
 
 /// The fastest zstd level, for estimates and for the large blocks of a backup in object storage.
 pub(crate) const ZSTD_LEVEL: i32 = 1;
@@ -48,7 +48,7 @@ static DECOMPRESSORS: Mutex<Vec<Decompressor<'static>>> = Mutex::new(Vec::new())
 
 /// The header of a compacted segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct CompactedHeader {
     pub(crate) block_count: u32,
     pub(crate) table_offset: u64,
     /// The number of filler bytes (overwritten event content) in the segment when it was compacted.
@@ -64,13 +64,13 @@ pub(crate) struct Block {
 }
 
 /// Returns the length of a byte range.
-pub(crate) fn len_of(range: &Range<u64>) -> usize {
+pub(crate) fn range_len(range: &Range<u64>) -> usize {
     usize::try_from(range.end - range.start).unwrap_or(usize::MAX)
 }
 
-impl Head {
+impl CompactedHeader {
     pub(crate) fn encode(&self) -> Bytes {
-        envelope::wrap(MAGIC, |out| {
+        envelope::encode(MAGIC, |out| {
             out.put_u32_le(VERSION);
             out.put_u32_le(self.block_count);
             out.put_u64_le(self.table_offset);
@@ -80,7 +80,7 @@ impl Head {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut fields = envelope::open(MAGIC, bytes.get(..HEAD_LEN)?)?;
+        let mut fields = envelope::decode(MAGIC, bytes.get(..HEADER_LEN)?)?;
         let (version, block_count) = (fields.get_u32_le(), fields.get_u32_le());
         let (table_offset, filler_bytes) = (fields.get_u64_le(), fields.get_u64_le());
         let mut header = fields.to_vec();
@@ -95,26 +95,32 @@ impl Head {
     }
 
     pub(super) fn file_len(&self) -> u64 {
-        let [_, last] = self.tables();
-        last.end + HEAD_LEN as u64
+        let [_, last] = self.table_ranges();
+        last.end + HEADER_LEN as u64
     }
 
     /// Returns the file range and the encoded bytes of both copies of the block table and both copies of this header.
-    pub(super) fn copies(&self, blocks: &[Block]) -> [(Range<u64>, Bytes); 4] {
-        let ([first, second], table, head) = (self.tables(), encode_table(blocks), self.encode());
+    pub(super) fn encode_copies(&self, blocks: &[Block]) -> [(Range<u64>, Bytes); 4] {
+        let ([first, second], table, head) =
+            (self.table_ranges(), encode_table(blocks), self.encode());
         let last = second.end..self.file_len();
-        [(first, table.clone()), (second, table), (last, head.clone()), (0..HEAD_LEN as u64, head)]
+        [
+            (first, table.clone()),
+            (second, table),
+            (last, head.clone()),
+            (0..HEADER_LEN as u64, head),
+        ]
     }
 
     /// Returns the file ranges of the two copies of the block table.
-    pub(crate) fn tables(&self) -> [Range<u64>; 2] {
+    pub(crate) fn table_ranges(&self) -> [Range<u64>; 2] {
         let len = 12 + 8 * u64::from(self.block_count);
         [self.table_offset, (self.table_offset + len).next_multiple_of(PAGE_BYTES)]
             .map(|start| start..start + len)
     }
 
     pub(crate) fn decode_table(&self, bytes: &[u8]) -> Option<Vec<Block>> {
-        let mut fields = envelope::open(TABLE_MAGIC, bytes)?;
+        let mut fields = envelope::decode(TABLE_MAGIC, bytes)?;
         let (mut blocks, size) =
             (Vec::with_capacity(fields.len() / 8), self.segment.segment_size_bytes);
         while !fields.is_empty() {
@@ -123,7 +129,7 @@ impl Head {
             if !(1..=size / 2 + MAX_COMPACTED_BLOCK_BYTES).contains(&original.into()) {
                 return None;
             }
-            blocks.push(Block::after(blocks.last(), original.into(), stored.into()));
+            blocks.push(Block::new_after(blocks.last(), original.into(), stored.into()));
         }
         let last = blocks.last()?;
         (last.stored.end == self.table_offset && last.original.end <= size).then_some(blocks)
@@ -131,16 +137,16 @@ impl Head {
 }
 
 pub(crate) fn encode_table(blocks: &[Block]) -> Bytes {
-    envelope::wrap(TABLE_MAGIC, |out| {
+    envelope::encode(TABLE_MAGIC, |out| {
         for range in blocks.iter().flat_map(|block| [&block.original, &block.stored]) {
-            out.put_u32_le(u32::try_from(len_of(range)).expect("a block is smaller than 4 GiB"));
+            out.put_u32_le(u32::try_from(range_len(range)).expect("a block is smaller than 4 GiB"));
         }
     })
 }
 
 impl Block {
     /// Returns a block with the given original and stored lengths, positioned directly after `previous`.
-    pub(crate) fn after(previous: Option<&Self>, original_len: u64, stored_len: u64) -> Self {
+    pub(crate) fn new_after(previous: Option<&Self>, original_len: u64, stored_len: u64) -> Self {
         let (original, stored) = previous.map_or((FIRST_FRAME_OFFSET, FIRST_FRAME_OFFSET), |it| {
             (it.original.end, it.stored.end)
         });
@@ -155,7 +161,7 @@ impl Block {
         }
         let idle = || DECOMPRESSORS.lock().unwrap_or_else(PoisonError::into_inner);
         let mut zstd = idle().pop().unwrap_or_default();
-        let frames = zstd.decompress(data, len_of(&self.original));
+        let frames = zstd.decompress(data, range_len(&self.original));
         idle().push(zstd);
         let mut frames = frames.ok()?;
         let mut chain = None;
@@ -165,7 +171,7 @@ impl Block {
             *header_crc = crc32c::crc32c(checked.as_flattened()).to_le_bytes();
             chain = Some(*header_crc);
         })?;
-        (frames.len() == len_of(&self.original)).then_some(frames)
+        (frames.len() == range_len(&self.original)).then_some(frames)
     }
 }
 

@@ -11,15 +11,15 @@
 //! - A new file is synced before it replaces the old one, so after a crash either the old or the new file is complete.
 
 pub(crate) mod format;
+mod in_memory;
 mod offline;
-mod packed;
 mod reader;
 mod table;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-pub(crate) use offline::{Waste, compact_file, compact_within};
-pub(crate) use packed::{pack, unpack};
+pub(crate) use in_memory::{pack, unpack};
+pub(crate) use offline::{RemovedContent, compact_file, compact_within};
 pub(crate) use reader::CompactedFile;
-pub(crate) use writer::{CompactError, Compactor, expand, remove_draft, rewrite};
+pub(crate) use writer::{CompactError, Compactor, expand, remove_temp_file, rewrite};

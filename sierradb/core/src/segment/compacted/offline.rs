@@ -6,24 +6,24 @@ use std::sync::Arc;
 
 use sierradb_io::{File, Io, OpenOptions};
 
-use super::writer::{CompactError, Compactor, remove_draft};
+use super::writer::{CompactError, Compactor, remove_temp_file};
 use crate::base::limits::COMPACTION_SHARE_PERCENT;
-use crate::segment::event_codec::{EventFlags, event_keys};
+use crate::segment::event_codec::{EventFlags, decode_events};
 use crate::segment::frame::Frame;
 
 /// A summary of the removed events of a segment.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Waste {
+pub(crate) struct RemovedContent {
     filler_bytes: u64,
     /// Whether the segment has a permanently trimmed event. Compaction may then pay off even if little content was
     /// removed, because the headers of such events compress well.
     pub(crate) has_trimmed: bool,
 }
 
-impl Waste {
+impl RemovedContent {
     /// Adds the redacted events of the next frame.
     pub(crate) fn add(&mut self, frame: &Frame) {
-        let events = event_keys(frame).into_iter().flat_map(|(_, events)| events.flatten());
+        let events = decode_events(frame).into_iter().flat_map(|(_, events)| events.flatten());
         for event in events.filter(|it| it.flags.contains(EventFlags::REDACTED)) {
             self.filler_bytes += event.payload.len() as u64;
             self.has_trimmed |= event.flags.contains(EventFlags::COMPACTED);
@@ -31,7 +31,7 @@ impl Waste {
     }
 
     /// Returns whether this segment of `len` bytes has enough removed content that a server might have compacted it.
-    pub(crate) fn is_worth_trying(self, len: u64) -> bool {
+    pub(crate) fn is_worth_compacting(self, len: u64) -> bool {
         self.has_trimmed || 100 * self.filler_bytes >= COMPACTION_SHARE_PERCENT * len
     }
 }
@@ -79,6 +79,6 @@ pub(crate) async fn compact_within(
         Ok(())
     };
     let outcome = compacted.await;
-    remove_draft(io, dir, number).await?;
+    remove_temp_file(io, dir, number).await?;
     outcome
 }

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, DiskErrorKind, DiskFut, DiskOp, File, Fut};
 
-use super::format::{Block, HEAD_LEN, Head, len_of};
+use super::format::{Block, CompactedHeader, HEADER_LEN, range_len};
 use super::table::TablePage;
-use crate::segment::around::UNREADABLE;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SEGMENT_MAGIC};
+use crate::segment::tolerant_read::UNREADABLE;
 
 /// A read-only `File` that decompresses a compacted segment on demand. Reading a corrupt block returns invalid frame
 /// bytes, so callers handle it like any other corruption.
 pub(crate) struct CompactedFile {
     file: Arc<dyn File>,
     path: PathBuf,
-    pub(super) head: Head,
+    pub(super) head: CompactedHeader,
     pages: Box<[TablePage]>,
 }
 
@@ -31,14 +31,14 @@ impl CompactedFile {
         file: Arc<dyn File>,
         path: &Path,
     ) -> Result<Option<Arc<Self>>, DiskError> {
-        let Some(head) = read_head(file.as_ref()).await? else {
+        let Some(head) = read_header(file.as_ref()).await? else {
             return Ok(None);
         };
         let (len, mut outcome) = (file.len().await?, Ok(None));
-        for table in head.tables().into_iter().filter(|table| table.end <= len) {
+        for table in head.table_ranges().into_iter().filter(|table| table.end <= len) {
             let split =
                 |bytes: BytesMut| Some(TablePage::split(&bytes, &head.decode_table(&bytes)?));
-            match read(file.as_ref(), &table).await.map(split) {
+            match read_range(file.as_ref(), &table).await.map(split) {
                 Ok(Some(pages)) => {
                     return Ok(Some(Arc::new(Self { file, path: path.to_owned(), head, pages })));
                 }
@@ -58,8 +58,8 @@ impl CompactedFile {
             Err(error) if error.is_unreadable() => return Ok(false),
             blocks => blocks?,
         };
-        for (place, expected) in self.head.copies(&blocks) {
-            match read(self.file.as_ref(), &place).await {
+        for (place, expected) in self.head.encode_copies(&blocks) {
+            match read_range(self.file.as_ref(), &place).await {
                 Err(error) if !error.is_unreadable() => return Err(error),
                 Ok(bytes) if bytes == expected => {}
                 Ok(_) | Err(_) => return Ok(false),
@@ -95,8 +95,11 @@ impl CompactedFile {
     /// Returns the blocks that overlap `wanted`. A page of the table that is corrupt in both copies counts as one
     /// block, which fails its checksum.
     pub(crate) async fn blocks(&self, wanted: &Range<u64>) -> Result<Vec<Block>, DiskError> {
-        let Some(place) = self.rows_of(wanted) else { return Ok(Vec::new()) };
-        match read(self.file.as_ref(), &place).await.map(|rows| self.decode_rows(&rows, wanted)) {
+        let Some(place) = self.table_range(wanted) else { return Ok(Vec::new()) };
+        match read_range(self.file.as_ref(), &place)
+            .await
+            .map(|rows| self.decode_rows(&rows, wanted))
+        {
             Ok(Some(blocks)) => Ok(blocks),
             Err(error) if error.lacks_handles() => Err(error),
             Ok(None) | Err(_) => self.blocks_from_either_table(wanted).await,
@@ -106,10 +109,10 @@ impl CompactedFile {
     /// Reads each page separately, from the first copy of the table in which it is intact.
     async fn blocks_from_either_table(&self, wanted: &Range<u64>) -> Result<Vec<Block>, DiskError> {
         let mut blocks = Vec::new();
-        'pages: for (nth, page) in self.pages_of(wanted) {
+        'pages: for (nth, page) in self.table_pages(wanted) {
             let mut lost = Ok(page.extent.clone());
-            for table in self.head.tables() {
-                match read(self.file.as_ref(), &page.place(nth, table.start)).await {
+            for table in self.head.table_ranges() {
+                match read_range(self.file.as_ref(), &page.file_range(nth, table.start)).await {
                     Ok(rows) => {
                         if let Some(found) = page.decode(&rows, wanted) {
                             blocks.extend(found);
@@ -126,45 +129,47 @@ impl CompactedFile {
 
     /// Like [`Self::blocks`], but returns `None` instead of waiting or failing.
     pub(crate) fn try_blocks(&self, wanted: &Range<u64>) -> Option<Vec<Block>> {
-        self.decode_rows(&self.try_stored(&self.rows_of(wanted)?)?, wanted)
+        self.decode_rows(&self.try_read_stored(&self.table_range(wanted)?)?, wanted)
     }
 
     /// Returns the file range of the first table's pages that overlap `wanted`. They are adjacent.
-    fn rows_of(&self, wanted: &Range<u64>) -> Option<Range<u64>> {
-        let places = self.pages_of(wanted).map(|(nth, it)| it.place(nth, self.head.table_offset));
+    fn table_range(&self, wanted: &Range<u64>) -> Option<Range<u64>> {
+        let places =
+            self.table_pages(wanted).map(|(nth, it)| it.file_range(nth, self.head.table_offset));
         places.reduce(|first, last| first.start..last.end)
     }
 
-    /// Decodes the bytes at [`Self::rows_of`]. Returns `None` if a page is corrupt.
+    /// Decodes the bytes at [`Self::table_range`]. Returns `None` if a page is corrupt.
     fn decode_rows(&self, mut rows: &[u8], wanted: &Range<u64>) -> Option<Vec<Block>> {
         let mut blocks = Vec::new();
-        for (_, page) in self.pages_of(wanted) {
+        for (_, page) in self.table_pages(wanted) {
             blocks.extend(page.decode(rows.split_off(..page.len as usize)?, wanted)?);
         }
         Some(blocks)
     }
 
-    fn pages_of(&self, wanted: &Range<u64>) -> impl Iterator<Item = (usize, &TablePage)> {
+    fn table_pages(&self, wanted: &Range<u64>) -> impl Iterator<Item = (usize, &TablePage)> {
         let first = self.pages.partition_point(|it| it.extent.original.end <= wanted.start);
         let end = self.pages.partition_point(|it| it.extent.original.start < wanted.end);
         self.pages.iter().enumerate().take(end).skip(first)
     }
 
     /// Reads a range of the stored file if it is in the page cache. On Linux, a miss starts read-ahead for it.
-    pub(crate) fn try_stored(&self, range: &Range<u64>) -> Option<BytesMut> {
-        let mut bytes = BytesMut::zeroed(len_of(range));
+    pub(crate) fn try_read_stored(&self, range: &Range<u64>) -> Option<BytesMut> {
+        let mut bytes = BytesMut::zeroed(range_len(range));
         (self.file.try_read_at(&mut bytes, range.start).ok()?? == bytes.len()).then_some(bytes)
     }
 
     /// Reads a block without decoding it.
-    pub(crate) async fn stored(&self, block: &Block) -> Result<BytesMut, DiskError> {
-        read(self.file.as_ref(), &block.stored).await
+    pub(crate) async fn read_stored(&self, block: &Block) -> Result<BytesMut, DiskError> {
+        read_range(self.file.as_ref(), &block.stored).await
     }
 
     /// Decompresses the bytes in `range` of the original segment, and appends them to `out`.
     async fn read_into(&self, out: &mut BytesMut, range: Range<u64>) -> Result<(), DiskError> {
         let part_of = |whole: &Range<u64>| {
-            let index = |offset: u64| len_of(&(whole.start..offset.clamp(whole.start, whole.end)));
+            let index =
+                |offset: u64| range_len(&(whole.start..offset.clamp(whole.start, whole.end)));
             index(range.start)..index(range.end)
         };
         if range.start < FIRST_FRAME_OFFSET {
@@ -175,9 +180,10 @@ impl CompactedFile {
         let blocks = self.blocks(&range).await?;
         let Some((first, last)) = blocks.first().zip(blocks.last()) else { return Ok(()) };
         // The blocks are adjacent in the file, so one read fetches them all.
-        let mut rest = read(self.file.as_ref(), &(first.stored.start..last.stored.end)).await?;
+        let mut rest =
+            read_range(self.file.as_ref(), &(first.stored.start..last.stored.end)).await?;
         for block in blocks {
-            let stored = rest.split_to(len_of(&block.stored).min(rest.len()));
+            let stored = rest.split_to(range_len(&block.stored).min(rest.len()));
             let (frames, part) = (block.decode(&stored), part_of(&block.original));
             match frames.as_ref().and_then(|frames| frames.get(part.clone())) {
                 Some(bytes) => out.extend_from_slice(bytes),
@@ -187,27 +193,29 @@ impl CompactedFile {
         Ok(())
     }
 
-    fn refuse(&self, op: DiskOp) -> DiskFut<'_, ()> {
+    fn read_only_error(&self, op: DiskOp) -> DiskFut<'_, ()> {
         let (path, kind) = (self.path.clone(), DiskErrorKind::ReadOnly);
         Box::pin(std::future::ready(Err(DiskError { op, path, offset: None, kind, errno: None })))
     }
 }
 
 /// Reads the head of a compacted file. Falls back to the copy at the end of the file if the first copy is corrupt.
-async fn read_head(file: &dyn File) -> Result<Option<Head>, DiskError> {
-    let first = read(file, &(0..HEAD_LEN as u64)).await;
+async fn read_header(file: &dyn File) -> Result<Option<CompactedHeader>, DiskError> {
+    let first = read_range(file, &(0..HEADER_LEN as u64)).await;
     let is_plain = first.as_ref().is_ok_and(|bytes| bytes.starts_with(&SEGMENT_MAGIC));
-    let first = first.map(|bytes| Head::decode(&bytes));
+    let first = first.map(|bytes| CompactedHeader::decode(&bytes));
     if is_plain || matches!(first, Ok(Some(_))) {
         return first;
     }
     let len = file.len().await?;
-    let copy = Head::decode(&read(file, &(len.saturating_sub(HEAD_LEN as u64)..len)).await?);
+    let copy = CompactedHeader::decode(
+        &read_range(file, &(len.saturating_sub(HEADER_LEN as u64)..len)).await?,
+    );
     copy.filter(|head| head.file_len() == len).map_or(first, |head| Ok(Some(head)))
 }
 
-async fn read(file: &dyn File, range: &Range<u64>) -> Result<BytesMut, DiskError> {
-    let mut bytes = BytesMut::zeroed(len_of(range));
+async fn read_range(file: &dyn File, range: &Range<u64>) -> Result<BytesMut, DiskError> {
+    let mut bytes = BytesMut::zeroed(range_len(range));
     if file.try_read_at(&mut bytes, range.start)? == Some(bytes.len()) {
         return Ok(bytes);
     }
@@ -235,7 +243,7 @@ impl File for CompactedFile {
     }
 
     fn write_all_at(&self, _bufs: Vec<Bytes>, _offset: u64) -> DiskFut<'_, ()> {
-        self.refuse(DiskOp::Write)
+        self.read_only_error(DiskOp::Write)
     }
 
     /// Does nothing, because the file was synced before it was renamed into place.
@@ -244,11 +252,11 @@ impl File for CompactedFile {
     }
 
     fn allocate(&self, _len: u64) -> DiskFut<'_, ()> {
-        self.refuse(DiskOp::Allocate)
+        self.read_only_error(DiskOp::Allocate)
     }
 
     fn zero_range(&self, _offset: u64, _len: u64) -> DiskFut<'_, ()> {
-        self.refuse(DiskOp::Zero)
+        self.read_only_error(DiskOp::Zero)
     }
 
     fn len(&self) -> DiskFut<'_, u64> {
@@ -261,7 +269,7 @@ impl File for CompactedFile {
         if len == self.original_len() {
             Box::pin(std::future::ready(Ok(())))
         } else {
-            self.refuse(DiskOp::SetLen)
+            self.read_only_error(DiskOp::SetLen)
         }
     }
 }

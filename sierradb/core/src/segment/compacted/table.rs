@@ -36,7 +36,7 @@ impl TablePage {
     }
 
     /// Returns the file range of this page, which is page `nth` of the table at `table_offset`.
-    pub(super) fn place(&self, nth: usize, table_offset: u64) -> Range<u64> {
+    pub(super) fn file_range(&self, nth: usize, table_offset: u64) -> Range<u64> {
         let start =
             table_offset + (TABLE_MAGIC.len() + nth * ROW_LEN * TABLE_PAGE_BLOCKS.get()) as u64;
         start..start + u64::from(self.len)

@@ -6,11 +6,11 @@ use sierradb_io::OpenOptions;
 use sierradb_io::sim::{Fault, Knobs, SimHost};
 
 use super::{CompactedFile, expand, pack};
-use crate::cache::fetch::read;
+use crate::cache::cached_file::read;
 use crate::cache::testing::MemFile;
-use crate::segment::around::UNREADABLE;
 use crate::segment::file::SEGMENT_HEADER_LEN;
 use crate::segment::testing::TestSegment;
+use crate::segment::tolerant_read::UNREADABLE;
 use crate::segment::view::SegmentView;
 
 const PATH: &str = "/0000000001.seg";
@@ -28,7 +28,7 @@ async fn expand_without_tables(host: &SimHost, lost: usize) -> (Vec<u8>, Vec<u8>
     let io = host.boot();
     let file = io.disk().open(Path::new(PATH), OpenOptions::READ).await.unwrap();
     let compacted = CompactedFile::open(file.clone(), Path::new(PATH)).await.unwrap().unwrap();
-    for table in compacted.head.tables().iter().take(lost) {
+    for table in compacted.head.table_ranges().iter().take(lost) {
         host.inject(Fault::LatentSector { path: PATH.into(), offset: table.start + 8 });
     }
     assert_eq!(compacted.has_intact_copies().await, Ok(false));
@@ -57,7 +57,7 @@ fn expansion_keeps_the_offsets_for_a_repair_if_both_tables_are_unreadable() {
 
 #[test]
 fn a_range_takes_two_reads_however_many_pages_of_the_table_it_covers() {
-    Knobs::Least.during(|| {
+    Knobs::Least.apply_during(|| {
         let mut log = TestSegment::first(1 << 20);
         (0..150).for_each(|_| _ = log.push(&[7; 3_000], 0));
         let frames = log.bytes.split_off(SEGMENT_HEADER_LEN);

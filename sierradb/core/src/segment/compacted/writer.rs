@@ -1,6 +1,6 @@
 //! Writes the replacement file when a sealed segment is compacted, redacted after compaction, or expanded again.
 //!
-//! The replacement is written as `<segment>.seg.tmp`. A caller that does not install it must call [`remove_draft`].
+//! The replacement is written as `<segment>.seg.tmp`. A caller that does not install it must call [`remove_temp_file`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,15 +9,15 @@ use sierradb_io::{DiskError, File, Io, OpenOptions, mutant, site};
 use zstd::bulk::Compressor;
 
 use super::CompactedFile;
-use super::format::{Block, Head, compressor, encode_block, len_of};
+use super::format::{Block, CompactedHeader, compressor, encode_block, range_len};
 use crate::base::knobs::{COMPACTION_STEP_BYTES, MERGE_SYNC_BYTES};
 use crate::base::limits::{COMPACTED_BLOCK_BYTES, START_READ_ATTEMPTS, START_READ_PAUSE};
-use crate::segment::around::UNREADABLE;
 use crate::segment::event_codec::{EventError, EventFlags};
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile, SegmentHeader};
 use crate::segment::patch::{FramePatch, overlapping};
 use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
 use crate::segment::redact::{filler_len, redact};
+use crate::segment::tolerant_read::UNREADABLE;
 use crate::segment::view::SegmentView;
 
 /// The reason why a compacted file could not be written. The segment is unchanged.
@@ -40,7 +40,7 @@ pub(crate) enum CompactError {
     Unverified,
 }
 
-fn draft_path(dir: &Path, number: u64) -> PathBuf {
+fn temp_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(SegmentFile::Log.name(number)).with_added_extension("tmp")
 }
 
@@ -48,12 +48,12 @@ fn draft_path(dir: &Path, number: u64) -> PathBuf {
 ///
 /// # Errors
 /// The disk fails.
-pub(crate) async fn remove_draft(io: &Io, dir: &Path, number: u64) -> Result<(), DiskError> {
-    io.remove_if_present(&draft_path(dir, number)).await
+pub(crate) async fn remove_temp_file(io: &Io, dir: &Path, number: u64) -> Result<(), DiskError> {
+    io.remove_if_present(&temp_path(dir, number)).await
 }
 
 /// A file that will replace a segment.
-pub(crate) struct Replacement<'a> {
+pub(crate) struct ReplacementFile<'a> {
     io: &'a Io,
     dir: &'a Path,
     number: u64,
@@ -67,17 +67,17 @@ pub(crate) struct Replacement<'a> {
     compacted: Option<Arc<CompactedFile>>,
 }
 
-impl<'a> Replacement<'a> {
+impl<'a> ReplacementFile<'a> {
     async fn create(io: &'a Io, dir: &'a Path, number: u64) -> Result<Self, DiskError> {
-        remove_draft(io, dir, number).await?;
+        remove_temp_file(io, dir, number).await?;
         let file =
-            io.disk().open_closable(&draft_path(dir, number), OpenOptions::CREATE_NEW).await?;
+            io.disk().open_closable(&temp_path(dir, number), OpenOptions::CREATE_NEW).await?;
         let (buffer, written, blocks) = (Vec::new(), FIRST_FRAME_OFFSET, Vec::new());
         Ok(Self { io, dir, number, file, buffer, written, synced: 0, blocks, compacted: None })
     }
 
     async fn push(&mut self, original_len: usize, stored: &[u8]) -> Result<(), DiskError> {
-        self.blocks.push(Block::after(
+        self.blocks.push(Block::new_after(
             self.blocks.last(),
             original_len as u64,
             stored.len() as u64,
@@ -111,8 +111,9 @@ impl<'a> Replacement<'a> {
         self.flush().await?;
         let block_count =
             u32::try_from(self.blocks.len()).expect("a segment has fewer than 2^32 frames");
-        let head = Head { block_count, table_offset: self.written, filler_bytes, segment };
-        for (place, bytes) in head.copies(&self.blocks) {
+        let head =
+            CompactedHeader { block_count, table_offset: self.written, filler_bytes, segment };
+        for (place, bytes) in head.encode_copies(&self.blocks) {
             self.file.write_all_at(vec![bytes], place.start).await?;
         }
         if !mutant!(self.io, rename_before_sync) {
@@ -133,7 +134,7 @@ impl<'a> Replacement<'a> {
 
     /// Durably renames the new file over the file `name`, which must have no readers.
     pub(super) async fn install_as(self, name: &str) -> Result<(), DiskError> {
-        self.io.disk().rename(&draft_path(self.dir, self.number), &self.dir.join(name)).await?;
+        self.io.disk().rename(&temp_path(self.dir, self.number), &self.dir.join(name)).await?;
         self.io.disk().sync_dir(self.dir).await
     }
 
@@ -143,7 +144,7 @@ impl<'a> Replacement<'a> {
     /// The disk fails. If the rename fails, `view` keeps the old file.
     pub(crate) async fn install(self, view: &SegmentView) -> Result<(), DiskError> {
         self.io.mark(site!("compaction.written"));
-        self.io.disk().rename(&draft_path(self.dir, self.number), &self.path()).await?;
+        self.io.disk().rename(&temp_path(self.dir, self.number), &self.path()).await?;
         match self.compacted {
             Some(compacted) => view.switch_to_compacted(compacted),
             None => view.switch_to_plain(self.file),
@@ -156,7 +157,7 @@ impl<'a> Replacement<'a> {
 /// Compacts a sealed segment in steps, so that the caller can pace the work or give it up.
 pub(crate) struct Compactor<'a> {
     source: FrameReader,
-    draft: Replacement<'a>,
+    draft: ReplacementFile<'a>,
     zstd: Compressor<'static>,
     /// The frames of the next block.
     block: Vec<u8>,
@@ -183,7 +184,7 @@ impl<'a> Compactor<'a> {
         let header = read_segment_header(source.as_ref()).await?;
         Ok(Self {
             source: FrameReader::open(source, ActiveSegment::new(header)).await?,
-            draft: Replacement::create(io, dir, number).await?,
+            draft: ReplacementFile::create(io, dir, number).await?,
             zstd: compressor()?,
             block: Vec::new(),
             block_bytes: io.knob(site!("compaction.block_bytes"), COMPACTED_BLOCK_BYTES, 512),
@@ -203,7 +204,9 @@ impl<'a> Compactor<'a> {
         &mut self,
         flags_of: impl Fn(u16, u64) -> EventFlags,
     ) -> Result<bool, CompactError> {
-        let Some(check) = &mut self.check else { return self.copy(flags_of).await.map(|()| false) };
+        let Some(check) = &mut self.check else {
+            return self.copy_frames(flags_of).await.map(|()| false);
+        };
         let until = check.segment().end().end_offset + COMPACTION_STEP_BYTES.get();
         while !self.is_verified && check.segment().end().end_offset < until {
             match check.next().await {
@@ -217,12 +220,12 @@ impl<'a> Compactor<'a> {
     }
 
     /// Returns the compacted file. Call it only after [`Self::step`] has returned `true`.
-    pub(crate) fn finish(self) -> Replacement<'a> {
+    pub(crate) fn finish(self) -> ReplacementFile<'a> {
         assert!(self.is_verified, "only a verified file replaces a segment");
         self.draft
     }
 
-    async fn copy(
+    async fn copy_frames(
         &mut self,
         flags_of: impl Fn(u16, u64) -> EventFlags,
     ) -> Result<(), CompactError> {
@@ -273,12 +276,12 @@ pub(crate) async fn rewrite<'a>(
     number: u64,
     old: &CompactedFile,
     patches: &[FramePatch],
-) -> Result<Replacement<'a>, CompactError> {
-    let (mut draft, mut zstd) = (Replacement::create(io, dir, number).await?, compressor()?);
+) -> Result<ReplacementFile<'a>, CompactError> {
+    let (mut draft, mut zstd) = (ReplacementFile::create(io, dir, number).await?, compressor()?);
     let mut checksums = Vec::new();
     for block in &old.all_blocks().await? {
         let mut stored = Vec::from(
-            old.stored(block)
+            old.read_stored(block)
                 .await
                 .map_err(|source| CompactError::Block { offset: block.original.start, source })?,
         );
@@ -288,11 +291,11 @@ pub(crate) async fn rewrite<'a>(
             stored = encode_block(&mut zstd, &mut frames, block.original.start)?;
         }
         checksums.push(crc32c::crc32c(&stored));
-        draft.push(len_of(&block.original), &stored).await?;
+        draft.push(range_len(&block.original), &stored).await?;
     }
     let new = draft.finish(old.head.segment, old.filler_bytes()).await?;
     for (block, checksum) in draft.blocks.iter().zip(checksums) {
-        if crc32c::crc32c(&new.stored(block).await?) != checksum {
+        if crc32c::crc32c(&new.read_stored(block).await?) != checksum {
             return Err(CompactError::Unverified);
         }
     }
@@ -313,14 +316,14 @@ pub(crate) async fn expand(
     let Some(old) = view.compacted() else { return Ok(()) };
     io.mark(site!("compaction.expanded"));
     let expanded = async {
-        let mut draft = Replacement::create(io, dir, number).await?;
+        let mut draft = ReplacementFile::create(io, dir, number).await?;
         draft.file.write_all_at(vec![old.head.segment.encode()], 0).await?;
         for page in old.page_ranges() {
             let lost = || vec![Block { original: page.clone(), stored: 0..0 }];
             for block in with_retries(io, &old, || old.blocks(page)).await?.unwrap_or_else(lost) {
-                let stored = with_retries(io, &old, || old.stored(&block)).await?;
+                let stored = with_retries(io, &old, || old.read_stored(&block)).await?;
                 let frames = stored.and_then(|it| block.decode(&it));
-                let frames = frames.unwrap_or_else(|| vec![UNREADABLE; len_of(&block.original)]);
+                let frames = frames.unwrap_or_else(|| vec![UNREADABLE; range_len(&block.original)]);
                 draft.push(frames.len(), &frames).await?;
             }
         }
@@ -329,7 +332,7 @@ pub(crate) async fn expand(
         draft.install(view).await
     };
     let outcome = expanded.await;
-    outcome.and(remove_draft(io, dir, number).await)
+    outcome.and(remove_temp_file(io, dir, number).await)
 }
 
 /// Reads a part of `file` with `read`. Returns `None` if that part stays unreadable.
@@ -345,5 +348,5 @@ async fn with_retries<T, F: Future<Output = Result<T, DiskError>>>(
         }
     }
     // Fail if the file's first byte is unreadable too. Then the whole disk is failing, and the block may be intact.
-    file.stored(&Block { original: 0..0, stored: 0..1 }).await.map(|_| None)
+    file.read_stored(&Block { original: 0..0, stored: 0..1 }).await.map(|_| None)
 }

@@ -1,10 +1,10 @@
 use proptest::prelude::*;
 
-use super::super::frame::{self, FramePlace, LogEntry};
+use super::super::frame::{self, FramePosition, LogEntry};
 use super::*;
 
 #[derive(Debug, Clone)]
-struct Owned {
+struct OwnedEvent {
     id: u128,
     version: u64,
     time: u64,
@@ -12,7 +12,7 @@ struct Owned {
     parts: [Vec<u8>; 5],
 }
 
-impl Owned {
+impl OwnedEvent {
     fn borrow(&self) -> NewEventRef<'_> {
         let [stream_id, name, extensions, metadata, payload] = &self.parts;
         NewEventRef {
@@ -29,27 +29,27 @@ impl Owned {
     }
 }
 
-fn event(id: u128, parts: [&[u8]; 5]) -> Owned {
-    Owned { id, version: 3, time: 4, flags: 1, parts: parts.map(<[u8]>::to_vec) }
+fn event(id: u128, parts: [&[u8]; 5]) -> OwnedEvent {
+    OwnedEvent { id, version: 3, time: 4, flags: 1, parts: parts.map(<[u8]>::to_vec) }
 }
 
 fn frame_of(body: Bytes, event_count: u16) -> Frame {
     let entry = LogEntry::transaction(1, event_count, 10, 0, body);
-    let place = FramePlace { index: 2, term: 1, prev_crc: 0, offset: 4096 };
+    let place = FramePosition { index: 2, term: 1, prev_crc: 0, offset: 4096 };
     let mut bytes = Vec::new();
     frame::append(&entry, place, &mut bytes);
     frame::decode(bytes.into(), 4096).unwrap()
 }
 
-fn written(events: &[Owned]) -> Frame {
-    let refs: Vec<_> = events.iter().map(Owned::borrow).collect();
+fn written(events: &[OwnedEvent]) -> Frame {
+    let refs: Vec<_> = events.iter().map(OwnedEvent::borrow).collect();
     let body = encode_transaction(Uuid::from_u128(0xaa), 99, &refs);
     assert_eq!(body.len(), encoded_len(&refs));
     frame_of(body, u16::try_from(events.len()).unwrap())
 }
 
-fn assert_same(view: &EventView, event: &Owned) {
-    let read = Owned {
+fn assert_same(view: &EventView, event: &OwnedEvent) {
+    let read = OwnedEvent {
         id: view.event_id.as_u128(),
         version: view.stream_version,
         time: view.timestamp_ns,
@@ -66,7 +66,7 @@ fn transaction_encoding_matches_the_golden_bytes() {
         event(1, [b"order-1", b"Created", b"", b"{}", b"payload"]),
         event(2, [b"s", b"", &[1, 0, 1, 0, b't'], b"", b""]),
     ];
-    let refs: Vec<_> = events.iter().map(Owned::borrow).collect();
+    let refs: Vec<_> = events.iter().map(OwnedEvent::borrow).collect();
     let body = encode_transaction(Uuid::from_u128(0x0102), 0x0304, &refs);
     let hex: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, GOLDEN);
@@ -97,13 +97,13 @@ fn decoded_fields_share_the_frame_buffer() {
 #[test]
 fn no_op_frame_does_not_decode_as_a_transaction() {
     let entry = LogEntry::without_events(FrameKind::NoOp, 0, Bytes::new());
-    let place = FramePlace { index: 2, term: 1, prev_crc: 0, offset: 4096 };
+    let place = FramePosition { index: 2, term: 1, prev_crc: 0, offset: 4096 };
     let mut bytes = Vec::new();
     frame::append(&entry, place, &mut bytes);
     let frame = frame::decode(bytes.into(), 4096).unwrap();
     let refused = EventError::Kind { kind: FrameKind::NoOp };
     assert_eq!(decode_transaction(&frame), Err(refused.clone()));
-    assert_eq!(event_keys(&frame).err(), Some(refused));
+    assert_eq!(decode_events(&frame).err(), Some(refused));
 }
 
 #[test]
@@ -128,11 +128,11 @@ fn truncated_body_yields_one_error_and_ends_the_iteration() {
     assert_eq!(decode_transaction(&frame), Err(EventError::Header { available: 23 }));
 }
 
-fn any_event() -> impl Strategy<Value = Owned> {
+fn any_event() -> impl Strategy<Value = OwnedEvent> {
     let part = |min, max| prop::collection::vec(any::<u8>(), min..max);
     let parts = (part(1, 256), part(0, 256), part(0, 60), part(0, 60), part(0, 300));
     (any::<u128>(), any::<u64>(), any::<u64>(), any::<u16>(), parts).prop_map(
-        |(id, version, time, flags, (stream, name, extensions, metadata, payload))| Owned {
+        |(id, version, time, flags, (stream, name, extensions, metadata, payload))| OwnedEvent {
             id,
             version,
             time,
@@ -149,7 +149,7 @@ proptest! {
         let view = decode_transaction(&frame).unwrap();
         prop_assert_eq!(view.partition_key, Uuid::from_u128(0xaa));
         prop_assert_eq!(view.append_time_ns, 99);
-        let (key, keys) = event_keys(&frame).unwrap();
+        let (key, keys) = decode_events(&frame).unwrap();
         prop_assert_eq!(key, view.partition_key);
         let keys: Vec<_> = keys.map(Result::unwrap).collect();
         let views: Vec<_> = view.events().map(Result::unwrap).collect();

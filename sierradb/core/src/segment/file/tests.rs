@@ -82,7 +82,7 @@ fn entry(len: usize) -> LogEntry {
 }
 
 fn append(segment: &mut ActiveSegment, entry: &LogEntry, term: u64) -> Frame {
-    let place = segment.place(term);
+    let place = segment.next_position(term);
     let mut bytes = Vec::new();
     let header_crc = frame::append(entry, place, &mut bytes).header_crc;
     segment.push(header_crc, entry.frame_len(), term);
@@ -127,26 +127,32 @@ fn segment_rejects_frames_that_do_not_continue_its_log() {
     let mut reader = ActiveSegment::new(SegmentHeader::first(1, 8192, 32));
     let before = reader;
     assert_eq!(
-        reader.follow(&second.header, second.offset),
+        reader.advance_checked(&second.header, second.offset),
         Err(LinkError::Index { expected: 2, found: 3 })
     );
-    reader.follow(&first.header, first.offset).unwrap();
+    reader.advance_checked(&first.header, first.offset).unwrap();
     assert!(matches!(
-        reader.follow(&first.header, first.offset),
+        reader.advance_checked(&first.header, first.offset),
         Err(LinkError::Index { expected: 3, found: 2 })
     ));
-    reader.follow(&second.header, second.offset).unwrap();
+    reader.advance_checked(&second.header, second.offset).unwrap();
     assert_eq!(reader, writer);
 
     let chained = SegmentHeader { chain: 1, ..*before.header() };
     let expected = LinkError::Chain { expected: 1, found: 0 };
-    assert_eq!(ActiveSegment::new(chained).follow(&first.header, first.offset), Err(expected));
+    assert_eq!(
+        ActiveSegment::new(chained).advance_checked(&first.header, first.offset),
+        Err(expected)
+    );
     let later = SegmentHeader { prev_term: 9, ..*before.header() };
     let expected = LinkError::Term { last: 9, found: 2 };
-    assert_eq!(ActiveSegment::new(later).follow(&first.header, first.offset), Err(expected));
+    assert_eq!(
+        ActiveSegment::new(later).advance_checked(&first.header, first.offset),
+        Err(expected)
+    );
     let small = SegmentHeader { segment_size_bytes: 4100, ..*before.header() };
     assert!(matches!(
-        ActiveSegment::new(small).follow(&first.header, first.offset),
+        ActiveSegment::new(small).advance_checked(&first.header, first.offset),
         Err(LinkError::Place { .. })
     ));
 }
@@ -154,7 +160,7 @@ fn segment_rejects_frames_that_do_not_continue_its_log() {
 #[test]
 #[should_panic(expected = "term 2 after 3")]
 fn appending_a_frame_with_a_lower_term_than_the_previous_frame_panics() {
-    ActiveSegment::new(header()).place(2);
+    ActiveSegment::new(header()).next_position(2);
 }
 
 proptest! {

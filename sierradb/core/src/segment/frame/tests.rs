@@ -2,8 +2,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn place(offset: u64) -> FramePlace {
-    FramePlace { index: 7, term: 3, prev_crc: 0xdead_beef, offset }
+fn place(offset: u64) -> FramePosition {
+    FramePosition { index: 7, term: 3, prev_crc: 0xdead_beef, offset }
 }
 
 fn entry(body: &[u8]) -> LogEntry {
@@ -11,7 +11,7 @@ fn entry(body: &[u8]) -> LogEntry {
 }
 
 /// Encodes the frame of `entry` into a new buffer.
-fn encode(entry: &LogEntry, place: FramePlace) -> Vec<u8> {
+fn encode(entry: &LogEntry, place: FramePosition) -> Vec<u8> {
     let mut out = Vec::new();
     append(entry, place, &mut out);
     out
@@ -45,19 +45,19 @@ fn frame_bytes_are_identical_whether_encoded_in_place_or_from_a_log_entry() {
     for entry in [entry(b"body"), entry(&[7; 64]), entry(&[]), zeros] {
         let encoded = encode(&entry, place(4096));
         let mut out = b"before".to_vec();
-        open(&mut out, |out| {
+        begin(&mut out, |out| {
             let (first, second) = entry.body.split_at(entry.body.len() / 2);
             out.extend_from_slice(first);
             out.extend_from_slice(second);
         });
         let frame = &mut out[b"before".len()..];
-        assert_eq!(open_body(frame, entry.body_len()), entry.body);
-        let made = close(&entry.fields, place(4096), frame, entry.body_len());
+        assert_eq!(stored_body(frame, entry.body_len()), entry.body);
+        let made = finalize(&entry.fields, place(4096), frame, entry.body_len());
         assert_eq!(out.strip_prefix(b"before"), Some(encoded.as_slice()));
         let header = decode_header(&encoded).unwrap();
         assert_eq!(append(&entry, place(4096), &mut Vec::new()), header);
         let (header_crc, body_crc, mask) = (header.header_crc, entry.body_crc, header.mask);
-        let crcs = Appended { header_crc, body_crc, mask };
+        let crcs = FrameChecksums { header_crc, body_crc, mask };
         assert_eq!((made, header.body_crc), (crcs, entry.body_crc));
     }
 }
@@ -73,14 +73,14 @@ fn encoding_panics_if_the_body_no_longer_matches_its_checksum() {
 #[test]
 fn encoded_frame_is_reusable_only_with_the_same_index_term_and_previous_checksum() {
     let made = encode(&entry(b"body"), place(4096));
-    assert_eq!(header_at(&made, place(4096)), decode_header(&made).ok());
+    assert_eq!(reusable_header(&made, place(4096)), decode_header(&made).ok());
     let others = [
-        FramePlace { index: 8, ..place(4096) },
-        FramePlace { term: 4, ..place(4096) },
-        FramePlace { prev_crc: 1, ..place(4096) },
+        FramePosition { index: 8, ..place(4096) },
+        FramePosition { term: 4, ..place(4096) },
+        FramePosition { prev_crc: 1, ..place(4096) },
     ];
-    assert_eq!(others.map(|other| header_at(&made, other)), [None; 3]);
-    assert_eq!(header_at(&[], place(4096)), None);
+    assert_eq!(others.map(|other| reusable_header(&made, other)), [None; 3]);
+    assert_eq!(reusable_header(&[], place(4096)), None);
 }
 
 #[test]
@@ -153,7 +153,7 @@ proptest! {
         body in any_body(), slot in 0..256_u64, index: u64, term in 1_u64.., more in 0..9_usize,
     ) {
         let entry = entry(&body);
-        let place = FramePlace { index, term, prev_crc: 1, offset: slot * 8 };
+        let place = FramePosition { index, term, prev_crc: 1, offset: slot * 8 };
         let mut bytes = encode(&entry, place);
         bytes.extend(vec![0; more]);
         let frame = decode(bytes.into(), place.offset).unwrap();
@@ -175,7 +175,7 @@ proptest! {
         for slice in std::iter::once(head).chain(rest.chunks(512)) {
             prop_assert!(slice.iter().filter(|byte| **byte != 0).count() >= 2);
         }
-        prop_assert!(bytes[61] != mask::NONE_HELPS);
+        prop_assert!(bytes[61] != mask::UNMASKABLE);
     }
 
     #[test]

@@ -2,19 +2,19 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::super::file::FIRST_FRAME_OFFSET;
-use super::super::testing::{TestSegment, file, now};
+use super::super::testing::{TestSegment, file, poll_once};
 use super::*;
 use crate::base::knobs::MAX_READ_AHEAD_BYTES;
 use crate::cache::testing::MemFile;
 
 fn reader(bytes: Vec<u8>, segment: ActiveSegment) -> FrameReader {
-    now(FrameReader::open(file(bytes), segment)).unwrap()
+    poll_once(FrameReader::open(file(bytes), segment)).unwrap()
 }
 
 fn read_all(reader: &mut FrameReader) -> (Vec<Frame>, Option<BadFrame>) {
     let mut frames = Vec::new();
     loop {
-        match now(reader.next()) {
+        match poll_once(reader.next()) {
             Ok(Some(frame)) => frames.push(frame),
             Ok(None) => return (frames, None),
             Err(ScanError::Bad(bad)) => return (frames, Some(bad)),
@@ -27,7 +27,7 @@ fn read_all(reader: &mut FrameReader) -> (Vec<Frame>, Option<BadFrame>) {
 fn read_loaded(reader: &mut FrameReader) -> (Vec<Frame>, Option<BadFrame>) {
     let mut frames = Vec::new();
     loop {
-        let failed = match now(reader.load()) {
+        let failed = match poll_once(reader.load()) {
             Ok(None) => return (frames, None),
             Ok(Some(_)) => loop {
                 match reader.next_loaded() {
@@ -72,7 +72,7 @@ fn zeros_after_the_log_are_reported_as_a_bad_frame() {
     assert_eq!(frames.len(), 3);
     let bad = bad.unwrap();
     assert_eq!((bad.offset, bad.index), (log.segment.end().end_offset, 5));
-    assert_eq!(bad.cause, BadCause::Frame(FrameError::Magic { found: [0; 4] }));
+    assert_eq!(bad.cause, BadFrameCause::Frame(FrameError::Magic { found: [0; 4] }));
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn frames_larger_than_the_read_buffer_round_trip() {
     let written = vec![log.push(b"small", 0), log.push(&vec![7; len], 0), log.push(b"more", 0)];
     assert_eq!(read_all(&mut reader(log.bytes.clone(), start)), (written.clone(), None));
     assert_eq!(read_loaded(&mut reader(log.bytes.clone(), start)), (written.clone(), None));
-    let single = now(read_frame(file(log.bytes).as_ref(), written[1].offset)).unwrap();
+    let single = poll_once(read_frame(file(log.bytes).as_ref(), written[1].offset)).unwrap();
     assert_eq!(single, written[1]);
 }
 
@@ -105,7 +105,7 @@ fn sequential_scan_needs_few_disk_reads() {
     }
     let memory = Arc::new(MemFile::new(log.bytes));
     let counted: Arc<dyn File> = Arc::clone(&memory) as Arc<dyn File>;
-    let mut reader = now(FrameReader::open(counted, start)).unwrap();
+    let mut reader = poll_once(FrameReader::open(counted, start)).unwrap();
     assert_eq!(read_all(&mut reader).0.len(), 40);
     assert!(memory.reads() <= 7, "{} reads of 4 MB", memory.reads());
 }
@@ -116,13 +116,13 @@ fn reader_exposes_the_raw_bytes_of_the_frames_it_has_returned() {
     let start = log.segment;
     let written = some_frames(&mut log, 3);
     let mut reader = reader(log.bytes.clone(), start);
-    now(reader.load()).unwrap();
-    assert_eq!(reader.passed(FIRST_FRAME_OFFSET), b"");
+    poll_once(reader.load()).unwrap();
+    assert_eq!(reader.consumed_since(FIRST_FRAME_OFFSET), b"");
     reader.next_loaded().unwrap().unwrap();
     reader.next_loaded().unwrap().unwrap();
     let (from, to) = (written[0].offset, written[1].end_offset());
     let expected = &log.bytes[usize::try_from(from).unwrap()..usize::try_from(to).unwrap()];
-    assert_eq!(reader.passed(from), expected);
+    assert_eq!(reader.consumed_since(from), expected);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn truncated_frame_is_reported_as_short() {
     let cut = log.bytes.len() - 8;
     let (_, bad) = read_all(&mut reader(log.bytes[..cut].to_vec(), start));
     let short = FrameError::Short { needed: 168, available: 160 };
-    assert_eq!(bad.unwrap().cause, BadCause::Frame(short));
+    assert_eq!(bad.unwrap().cause, BadFrameCause::Frame(short));
 }
 
 #[test]
@@ -142,11 +142,12 @@ fn frame_truncated_during_a_scan_is_reported_as_short() {
     let start = log.segment;
     log.push(&[1; 100], 0);
     let memory = Arc::new(MemFile::new(log.bytes));
-    let mut reader = now(FrameReader::open(Arc::clone(&memory) as Arc<dyn File>, start)).unwrap();
-    now(memory.set_len(FIRST_FRAME_OFFSET + 80)).unwrap();
+    let mut reader =
+        poll_once(FrameReader::open(Arc::clone(&memory) as Arc<dyn File>, start)).unwrap();
+    poll_once(memory.set_len(FIRST_FRAME_OFFSET + 80)).unwrap();
     let (_, bad) = read_loaded(&mut reader);
     let short = FrameError::Short { needed: 168, available: 80 };
-    assert_eq!(bad.unwrap().cause, BadCause::Frame(short));
+    assert_eq!(bad.unwrap().cause, BadFrameCause::Frame(short));
 }
 
 #[test]
@@ -161,7 +162,7 @@ fn frame_from_another_log_fails_the_checksum_chain_check() {
     log.bytes.extend_from_slice(&other.bytes[at..]);
     let (frames, bad) = read_all(&mut reader(log.bytes, start));
     assert_eq!(frames.len(), 1);
-    assert!(matches!(bad.unwrap().cause, BadCause::Link(LinkError::Chain { .. })));
+    assert!(matches!(bad.unwrap().cause, BadFrameCause::Link(LinkError::Chain { .. })));
 }
 
 #[test]
@@ -170,10 +171,13 @@ fn disk_failure_is_reported_as_a_disk_error_not_as_corruption() {
     memory.broken.store(true, std::sync::atomic::Ordering::SeqCst);
     let broken: Arc<dyn File> = Arc::new(memory);
     let segment = TestSegment::first(1 << 20).segment;
-    let mut reader = now(FrameReader::open(Arc::clone(&broken), segment)).unwrap();
-    assert!(matches!(now(reader.next()), Err(ScanError::Disk(_))));
-    assert!(matches!(now(read_frame(broken.as_ref(), 4096)), Err(ReadFrameError::Disk(_))));
-    assert!(matches!(now(read_segment_header(broken.as_ref())), Err(ReadHeaderError::Disk(_))));
+    let mut reader = poll_once(FrameReader::open(Arc::clone(&broken), segment)).unwrap();
+    assert!(matches!(poll_once(reader.next()), Err(ScanError::Disk(_))));
+    assert!(matches!(poll_once(read_frame(broken.as_ref(), 4096)), Err(ReadFrameError::Disk(_))));
+    assert!(matches!(
+        poll_once(read_segment_header(broken.as_ref())),
+        Err(ReadHeaderError::Disk(_))
+    ));
 }
 
 #[test]
@@ -181,11 +185,11 @@ fn single_frames_are_read_at_their_offsets() {
     let mut log = TestSegment::first(1 << 20);
     let written = some_frames(&mut log, 20);
     let bytes = file(log.image(100_000));
-    assert_eq!(now(read_segment_header(bytes.as_ref())).as_ref(), Ok(log.segment.header()));
+    assert_eq!(poll_once(read_segment_header(bytes.as_ref())).as_ref(), Ok(log.segment.header()));
     for frame in &written {
-        assert_eq!(now(read_frame(bytes.as_ref(), frame.offset)).as_ref(), Ok(frame));
+        assert_eq!(poll_once(read_frame(bytes.as_ref(), frame.offset)).as_ref(), Ok(frame));
     }
-    let wrong = now(read_frame(bytes.as_ref(), FIRST_FRAME_OFFSET + 8)).unwrap_err();
+    let wrong = poll_once(read_frame(bytes.as_ref(), FIRST_FRAME_OFFSET + 8)).unwrap_err();
     assert!(matches!(
         wrong,
         ReadFrameError::Frame { offset: 4104, cause: FrameError::Magic { .. } }

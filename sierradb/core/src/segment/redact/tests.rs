@@ -8,7 +8,7 @@ use crate::segment::event_codec::{NewEventRef, put_transaction};
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, LogEntry};
 use crate::segment::reader::FrameReader;
-use crate::segment::testing::{TestSegment, file, now};
+use crate::segment::testing::{TestSegment, file, poll_once};
 use crate::segment::view::SegmentView;
 
 fn entry(salt: Option<[u8; 4]>, payloads: &[Vec<u8>]) -> LogEntry {
@@ -28,7 +28,7 @@ fn entry(salt: Option<[u8; 4]>, payloads: &[Vec<u8>]) -> LogEntry {
     LogEntry::transaction(0, payloads.len().try_into().unwrap(), 0, 0, body.into())
 }
 
-fn erase(frame: &Frame, sequences: &[u64]) -> Option<Redacted> {
+fn erase(frame: &Frame, sequences: &[u64]) -> Option<RedactedFrame> {
     redact(
         frame,
         |it| if sequences.contains(&it) { EventFlags::REDACTED } else { EventFlags::NONE },
@@ -67,11 +67,11 @@ fn scan_reports_no_corruption_if_a_partly_buffered_frame_is_redacted() {
     let frames = [100, 400_000].map(|len| segment.push_entry(&entry(None, &[vec![7; len]])));
     let view = SegmentView::new(file(segment.bytes));
     let mut reader =
-        now(FrameReader::open(view.clone(), ActiveSegment::new(*segment.segment.header())))
+        poll_once(FrameReader::open(view.clone(), ActiveSegment::new(*segment.segment.header())))
             .unwrap();
-    assert_eq!(now(reader.next()).unwrap().as_ref(), Some(&frames[0]));
+    assert_eq!(poll_once(reader.next()).unwrap().as_ref(), Some(&frames[0]));
     let redacted = erase(&frames[1], &[0]).unwrap();
     let expected = redacted.frame.clone();
-    view.show(Arc::new([redacted.into_patch()]));
-    assert!(now(reader.next()).unwrap() == Some(expected));
+    view.set_patches(Arc::new([redacted.into_patch()]));
+    assert!(poll_once(reader.next()).unwrap() == Some(expected));
 }

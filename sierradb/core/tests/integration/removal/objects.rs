@@ -236,7 +236,7 @@ fn frames_of_an_interrupted_run_are_dropped_if_the_database_has_lost_them() {
 
 #[test]
 fn a_segment_above_the_size_limit_of_a_piece_is_split() {
-    Knobs::Least.during(|| {
+    Knobs::Least.apply_during(|| {
         simulated(1, async |mut world| {
             let store = Memory::default();
             append_text(&mut world, 12).await;

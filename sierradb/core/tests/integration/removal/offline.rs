@@ -66,7 +66,7 @@ async fn reopen(world: &mut World) {
 async fn interrupt_erasure(world: &mut World) {
     world.remove(Removal::Erase, |it| it.stream_id == stream(1).as_bytes()).await;
     world.host.crash_at(CrashPoint::Mark("redaction.patched", 1), CrashKind::Kill);
-    world.host.crashed().await;
+    world.host.wait_for_crash().await;
     world.io = world.host.boot();
 }
 

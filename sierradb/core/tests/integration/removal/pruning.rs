@@ -106,7 +106,7 @@ fn pruning_reports_its_work_and_the_next_run_repeats_none_of_it() {
                     Report::Pruning { .. } | Report::SnapshotsRemoved { .. }
                 ))
             );
-            world.host.heal();
+            world.host.clear_faults();
         }
     });
 }

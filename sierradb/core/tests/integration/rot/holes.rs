@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, accept_hole, find_hole_loss, finish_repair};
 use sierradb::{EventRecord, OpenError};
-use sierradb_io::sim::{CrashKind, CrashPoint, Metadata, SimConfig, run_with, search_size};
+use sierradb_io::sim::{CrashKind, CrashPoint, MetadataOrder, SimConfig, run_with, search_size};
 
 use super::*;
 use crate::support::{new_event, verify_dir};
@@ -154,12 +154,12 @@ async fn damage_and_accept(host: &SimHost, dice: &mut Dice, before: &[Vec<EventR
             }
         }
     }
-    let mut damaged = Vec::new();
+    let mut corrupt = Vec::new();
     for _ in 0..=dice.below(4) {
         let number = 1 + dice.below(last);
         let end = log.iter().rfind(|frame| frame.segment == number).unwrap().bytes.end;
         let start = if dice.below(8) == 0 { 0 } else { 4096 };
-        damaged.push((number, damage(host, dice, &segment(number), start, end - 9)));
+        corrupt.push((number, damage(host, dice, &segment(number), start, end - 9)));
     }
     let mut is_uncounted = false;
     let mut attempts = 0;
@@ -181,7 +181,7 @@ async fn damage_and_accept(host: &SimHost, dice: &mut Dice, before: &[Vec<EventR
                 && bytes.start < frame.bytes.end
                 && frame.bytes.start < bytes.end
         };
-        let is_damaged = damaged.iter().any(is_hit);
+        let is_damaged = corrupt.iter().any(is_hit);
         for sequence in frame.sequences.clone() {
             let [was, is] = [before, &after].map(|all| all[frame.partition].get(sequence));
             let is_told = is.map_or(is_uncounted, |event| event.event_name == LOST_EVENT_NAME);
@@ -362,7 +362,7 @@ async fn repaired_until_power_is_lost(host: SimHost, point: CrashPoint, segments
 }
 
 fn loose() -> SimConfig {
-    SimConfig { metadata: Metadata::Loose, ..SimConfig::default() }
+    SimConfig { metadata: MetadataOrder::Loose, ..SimConfig::default() }
 }
 
 #[test]
@@ -389,7 +389,8 @@ fn repair_makes_new_segments_durable_before_replacing_the_old_segments() {
 #[test]
 fn repair_keeps_all_readable_events_after_random_corruption() {
     for seed in 0..search_size(10, 60) {
-        let metadata = [Metadata::Journal, Metadata::Loose][usize::try_from(seed % 2).unwrap()];
+        let metadata =
+            [MetadataOrder::Journal, MetadataOrder::Loose][usize::try_from(seed % 2).unwrap()];
         run_with(seed, SimConfig { metadata, ..SimConfig::default() }, move |host| async move {
             let mut dice = Dice(seed);
             for _ in 0..2 {

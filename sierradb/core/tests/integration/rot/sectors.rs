@@ -101,9 +101,9 @@ fn startup_pauses_before_it_retries_a_failed_read() {
         for suffix in ["state", ".seg"] {
             let target = Target::Suffix(suffix.into());
             host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault: OpFault::Eio });
-            let begun = host.world_time();
+            let begun = host.sim_time();
             let (_, db) = open(&host).await;
-            assert!(host.world_time() - begun >= sierradb::limits::START_READ_PAUSE, "{suffix}");
+            assert!(host.sim_time() - begun >= sierradb::limits::START_READ_PAUSE, "{suffix}");
             close(&host, db).await;
         }
     });

@@ -3,9 +3,9 @@
 use std::num::NonZeroU32;
 
 use super::start::{GroupStart, encode_start, parse_start};
-use super::{EGroup, group};
+use super::{EGroup, parse_group};
 use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{bounded, switch_on};
+use crate::command::arguments::{parse_bounded, set_flag_once};
 use crate::command::filter_options::{FilterOptions, encode_filter};
 use crate::command::follow_from::FollowFrom;
 use crate::command::suggest::unknown_option;
@@ -69,7 +69,7 @@ impl GroupUpdate {
 
     pub(super) fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         const OPTIONS: &[&str] = &["LEASE", "TRIES", "DELAY", "REVISIT", "PAUSED"];
-        let mut update = Self::new(group(args)?);
+        let mut update = Self::new(parse_group(args)?);
         if args.is_empty() {
             return Err(ParseError::EmptyGroupUpdate);
         }
@@ -89,7 +89,7 @@ impl GroupUpdate {
                 b"REVISIT" if take_word(args, b"NONE") => {
                     set_once(&mut update.revisit_ms, "REVISIT", None)?
                 }
-                option if update.take(option, args)? => {}
+                option if update.parse_option(option, args)? => {}
                 _ => return Err(unknown_option("EGROUP UPDATE", OPTIONS, &word)),
             }
         }
@@ -97,24 +97,28 @@ impl GroupUpdate {
     }
 
     /// Parses the value of a setting that `CREATE` has too. Returns false if `option` is no such setting.
-    pub(super) fn take(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, ParseError> {
+    pub(super) fn parse_option(
+        &mut self,
+        option: &[u8],
+        args: &mut Args<'_>,
+    ) -> Result<bool, ParseError> {
         match option {
             b"LEASE" => set_once(
                 &mut self.lease_ms,
                 "LEASE",
-                bounded(args, "LEASE", LEASE_MIN_MS, LEASE_MAX_MS)?,
+                parse_bounded(args, "LEASE", LEASE_MIN_MS, LEASE_MAX_MS)?,
             )?,
             b"TRIES" => {
-                let tries = u32::try_from(bounded(args, "TRIES", 1, u32::MAX.into())?);
+                let tries = u32::try_from(parse_bounded(args, "TRIES", 1, u32::MAX.into())?);
                 set_once(&mut self.tries, "TRIES", tries.ok().and_then(NonZeroU32::new))?;
             }
             b"DELAY" => set_once(
                 &mut self.delay_ms,
                 "DELAY",
-                bounded(args, "DELAY", 0, GROUP_DELAY_MAX_MS)?,
+                parse_bounded(args, "DELAY", 0, GROUP_DELAY_MAX_MS)?,
             )?,
             b"REVISIT" => {
-                let ms = bounded(args, "REVISIT", REVISIT_MIN_MS, REVISIT_MAX_MS)?;
+                let ms = parse_bounded(args, "REVISIT", REVISIT_MIN_MS, REVISIT_MAX_MS)?;
                 set_once(&mut self.revisit_ms, "REVISIT", Some(ms))?;
             }
             _ => return Ok(false),
@@ -123,13 +127,13 @@ impl GroupUpdate {
     }
 
     pub(super) fn encode(&self, words: &mut Words) {
-        fn or_none(value: Option<impl ToString>) -> String {
+        fn format_or_none(value: Option<impl ToString>) -> String {
             value.map_or_else(|| "NONE".to_owned(), |it| it.to_string())
         }
         words.option("LEASE", self.lease_ms);
-        words.option("TRIES", self.tries.map(or_none));
+        words.option("TRIES", self.tries.map(format_or_none));
         words.option("DELAY", self.delay_ms);
-        words.option("REVISIT", self.revisit_ms.map(or_none));
+        words.option("REVISIT", self.revisit_ms.map(format_or_none));
         words.option("PAUSED", self.is_paused.map(|it| if it { "YES" } else { "NO" }));
     }
 }
@@ -153,17 +157,17 @@ impl GroupSeek {
             "SINCE",
             "NOPAYLOAD",
         ];
-        let (group, mut is_dry_run) = (group(args)?, false);
+        let (group, mut is_dry_run) = (parse_group(args)?, false);
         let (mut from, mut lanes, mut all, mut filter) =
             (None, None, None, FilterOptions::default());
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"FROM" if take_word(args, b"CURRENT") => set_once(&mut from, "FROM", None)?,
                 b"FROM" => set_once(&mut from, "FROM", Some(parse_start(args)?))?,
-                b"LANES" => set_once(&mut lanes, "LANES", lane_count(args)?)?,
-                b"DRYRUN" => switch_on(&mut is_dry_run, "DRYRUN")?,
+                b"LANES" => set_once(&mut lanes, "LANES", parse_lane_count(args)?)?,
+                b"DRYRUN" => set_flag_once(&mut is_dry_run, "DRYRUN")?,
                 b"ALL" => set_once(&mut all, "ALL", Filter::default())?,
-                option if filter.take(option, args)? => {}
+                option if filter.parse_option(option, args)? => {}
                 _ => return Err(unknown_option("EGROUP SEEK", OPTIONS, &word)),
             }
         }
@@ -188,8 +192,8 @@ impl GroupSeek {
     }
 }
 
-pub(super) fn lane_count(args: &mut Args<'_>) -> Result<u8, ParseError> {
-    Ok(u8::try_from(bounded(args, "LANES", 1, LANES_MAX.into())?).unwrap_or(LANES_MAX))
+pub(super) fn parse_lane_count(args: &mut Args<'_>) -> Result<u8, ParseError> {
+    Ok(u8::try_from(parse_bounded(args, "LANES", 1, LANES_MAX.into())?).unwrap_or(LANES_MAX))
 }
 
 /// Consumes the next argument if it is `word`.

@@ -2,7 +2,7 @@
 
 use super::change::take_word;
 use crate::args::{Args, parse_number};
-use crate::command::epsub::map_partition;
+use crate::command::epsub::parse_map_partition;
 use crate::command::follow_from::FollowFrom;
 use crate::command::words::Words;
 use crate::limits::TIMESTAMP_MAX_MS;
@@ -31,7 +31,7 @@ pub(super) fn parse_start(
         let fault = |word| ParseError::InvalidAfter { word };
         GroupStart::After(args.read("AFTER", Position::from_word, fault)?)
     } else {
-        return match FollowFrom::parse(args, map_partition) {
+        return match FollowFrom::parse(args, parse_map_partition) {
             Err(ParseError::InvalidFrom { word }) => Err(ParseError::InvalidGroupStart { word }),
             from => Ok((from?, None)),
         };

@@ -1,6 +1,6 @@
 //! The entries of `EGROUP` and its subcommands in the command table.
 
-use super::{EGroup, GroupCreate, GroupRead, GroupSeek, GroupUpdate, group};
+use super::{EGroup, GroupCreate, GroupRead, GroupSeek, GroupUpdate, parse_group};
 use crate::command::arguments::{BLOCK, COUNT, FROM, STREAM_ID, WHOLE, WITHPOSITION};
 use crate::command::escan::FIELDS;
 use crate::command::filter_options::FILTER;
@@ -15,12 +15,12 @@ const REASON: Argument = Argument::new("reason", Kind::String);
 const MILLISECONDS: Argument = Argument::new("milliseconds", Kind::Integer);
 const TRIES: Argument = Argument::new("tries", Kind::Integer);
 const NONE: Argument = Argument::token("NONE", "none");
-const LEASE: Argument = MILLISECONDS.behind("LEASE").optional();
-const DELAY: Argument = MILLISECONDS.behind("DELAY").optional();
+const LEASE: Argument = MILLISECONDS.with_token("LEASE").optional();
+const DELAY: Argument = MILLISECONDS.with_token("DELAY").optional();
 const LANES: Argument = Argument::option("LANES", "lanes", Kind::Integer);
 const SEQUENCES: Argument = Argument { token: None, optional: false, ..FROM };
-const TIME: Argument = Argument::new("timestamp", Kind::UnixTime).behind("TIME");
-const AFTER: Argument = Argument::new("position", Kind::String).behind("AFTER");
+const TIME: Argument = Argument::new("timestamp", Kind::UnixTime).with_token("TIME");
+const AFTER: Argument = Argument::new("position", Kind::String).with_token("AFTER");
 
 const READS: Spec =
     Spec { flags: &[Flag::ReadOnly], group: "subscription", since: "0.6.0", arity: 3, ..BASE };
@@ -52,11 +52,11 @@ pub(in crate::command) const SPEC: Spec = Spec {
             summary: "Creates a group, unless it exists with the same arguments.",
             arguments: &[
                 GROUP,
-                Argument::new("start", Kind::OneOf(&[SEQUENCES, TIME, AFTER])).behind("FROM"),
+                Argument::new("start", Kind::OneOf(&[SEQUENCES, TIME, AFTER])).with_token("FROM"),
                 LEASE,
-                TRIES.behind("TRIES").optional(),
+                TRIES.with_token("TRIES").optional(),
                 DELAY,
-                MILLISECONDS.behind("REVISIT").optional(),
+                MILLISECONDS.with_token("REVISIT").optional(),
                 LANES,
                 FILTER,
             ],
@@ -67,7 +67,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
             name: "DELETE",
             summary: "Deletes a group with its positions and parked streams.",
             arguments: &[GROUP],
-            parse_any: Some(|args| Ok(EGroup::Delete(group(args)?).into())),
+            parse_any: Some(|args| Ok(EGroup::Delete(parse_group(args)?).into())),
             ..WRITES
         },
         Spec {
@@ -91,7 +91,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
             name: "INFO",
             summary: "Describes a group and its progress in each partition.",
             arguments: &[GROUP],
-            parse_any: Some(|args| Ok(EGroup::Info(group(args)?).into())),
+            parse_any: Some(|args| Ok(EGroup::Info(parse_group(args)?).into())),
             ..READS
         },
         Spec {
@@ -113,7 +113,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
             name: "PARKED",
             summary: "Lists the parked streams of a group.",
             arguments: &[GROUP],
-            parse_any: Some(|args| Ok(EGroup::Parked(group(args)?).into())),
+            parse_any: Some(|args| Ok(EGroup::Parked(parse_group(args)?).into())),
             ..READS
         },
         Spec {
@@ -145,7 +145,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
             name: "RESUME",
             summary: "Ends the waits of a group after a crash or a FAIL.",
             arguments: &[GROUP],
-            parse_any: Some(|args| Ok(EGroup::Resume(group(args)?).into())),
+            parse_any: Some(|args| Ok(EGroup::Resume(parse_group(args)?).into())),
             ..ADMIN
         },
         Spec {
@@ -177,7 +177,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
                     "start",
                     Kind::OneOf(&[Argument::token("CURRENT", "current"), SEQUENCES, TIME, AFTER]),
                 )
-                .behind("FROM"),
+                .with_token("FROM"),
                 LANES,
                 Argument::token("DRYRUN", "dryrun").optional(),
                 Argument::token("ALL", "all").optional(),

@@ -6,7 +6,7 @@ use crate::command::test_support::{any_uuid, any_values};
 use crate::field::FieldList;
 use crate::partition::PartitionId;
 use crate::reply::event::tests::any_event;
-use crate::reply::fields::resp2;
+use crate::reply::fields::to_resp2;
 use crate::reply::{EventView, PageHead, write_event_frame, *};
 use crate::value::ValueBuilder;
 
@@ -21,7 +21,7 @@ fn tags(event: &TaggedEvent) -> impl Iterator<Item = &[u8]> {
 /// Returns the reply in its RESP3 and its RESP2 form.
 fn both_forms(write: impl FnOnce(&mut ValueBuilder)) -> [Value; 2] {
     let value = Value::collect(write);
-    [value.clone(), resp2(value)]
+    [value.clone(), to_resp2(value)]
 }
 
 fn last_key(value: &Value) -> Option<&str> {

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::base::config::keys::{self, Kind, SEGMENT_SIZE_BYTES};
-use crate::base::config::load::{ConfigError, Loaded, how_to_fill};
-use crate::base::config::tls::{AllowPlain, TlsConfig};
+use crate::base::config::keys::{self, SEGMENT_SIZE_BYTES, ValueKind};
+use crate::base::config::load::{ConfigError, LoadedSettings, empty_file_hint};
+use crate::base::config::tls::{PlaintextPolicy, TlsConfig};
 use crate::base::config::value::{Origin, Setting, Value};
-use crate::base::config::{below_home, hints, memory};
+use crate::base::config::{expand_tilde, hints, memory};
 use crate::base::limits::OP_LOG_MIN_BYTES;
 use crate::base::log_filter;
 use crate::base::logging::LogControl;
@@ -142,7 +142,7 @@ pub struct ClusterConfig {
     /// Addresses of other nodes, as multiaddrs.
     pub seeds: Vec<String>,
     /// The scope of mDNS discovery of other nodes.
-    pub looks_around: LooksAround,
+    pub mdns_scope: MdnsScope,
     /// The transport between nodes.
     pub transport: Transport,
     /// How long a node with an empty data directory waits to hear from an existing cluster before it creates a
@@ -152,14 +152,14 @@ pub struct ClusterConfig {
 
 /// The scope of mDNS discovery of other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LooksAround {
+pub enum MdnsScope {
     /// Discovery is off.
-    No,
+    Off,
     /// Discover nodes only on this machine. This scope applies when mDNS is on by default, that is, when neither
     /// `network.mdns` nor `cluster.name` is set.
-    Here,
+    ThisMachine,
     /// Discover nodes on the whole local network.
-    Everywhere,
+    LocalNetwork,
 }
 
 /// The transport between nodes.
@@ -195,7 +195,7 @@ pub struct NetworkConfig {
 impl Config {
     /// Returns a warning if other machines can use the server without a password. `process.md` documents the warning's
     /// text as stable.
-    pub fn openness(password: Option<&str>, address: SocketAddr) -> Option<String> {
+    pub fn no_password_warning(password: Option<&str>, address: SocketAddr) -> Option<String> {
         let is_open = password.is_none() && !address.ip().is_loopback();
         is_open.then(|| {
             format!(
@@ -216,25 +216,26 @@ impl Config {
         if !self.is_config_file_empty || !is_open || address.ip().to_canonical().is_loopback() {
             return Ok(());
         }
-        fail(format!(
+        config_error(format!(
             "config file {} is empty, so anyone who can reach {address} could read and append without a login. Restore the file, \
              set SIERRA_AUTH_PASSWORD, or pass --client-address 127.0.0.1:{}. If you want an open server, {}",
             self.config_file,
             address.port(),
-            how_to_fill(&self.config_file),
+            empty_file_hint(&self.config_file),
         ))
     }
 
     /// Returns whether remote clients must present a certificate.
-    pub(crate) fn wants_certificates(&self) -> bool {
-        let wants =
-            |tls: &TlsConfig| tls.files.authorities.is_some() && tls.plain != AllowPlain::Anybody;
+    pub(crate) fn requires_client_cert(&self) -> bool {
+        let wants = |tls: &TlsConfig| {
+            tls.files.authorities.is_some() && tls.plain != PlaintextPolicy::Anybody
+        };
         self.tls.as_ref().is_some_and(wants)
     }
 
     /// Caps `max_clients` to reserve a quarter of the open file limit for data files, so that logs can always open new
     /// segments.
-    pub fn leave_open_files_to_data(&mut self, limit: u64) {
+    pub fn cap_clients_by_fd_limit(&mut self, limit: u64) {
         self.open_files = limit;
         let for_clients = usize::try_from(limit / 4 * 3).unwrap_or(usize::MAX).max(1);
         let max_clients = self.network.max_clients;
@@ -248,9 +249,9 @@ impl Config {
 
     /// Lowers `max_clients` so that the open file limit also covers the `in_use` descriptors and a reserve for new data
     /// files. Called once the database is open. Returns a warning if `max_clients` was lowered.
-    pub fn leave_open_files_to_data_in_use(&mut self, in_use: u64) -> Option<String> {
+    pub fn cap_clients_by_free_fds(&mut self, in_use: u64) -> Option<String> {
         let buckets = u64::from(self.database.bucket_count);
-        let kept = (self.open_files / 8).max(buckets * 2 + FILES_KEPT);
+        let kept = (self.open_files / 8).max(buckets * 2 + RESERVED_FDS);
         let left = self.open_files.saturating_sub(in_use.saturating_add(kept)).max(1);
         let (left, max_clients) = (to_usize(left), self.network.max_clients);
         if max_clients <= left {
@@ -267,7 +268,7 @@ impl Config {
 
 /// The properties of the machine and process that defaults depend on.
 #[derive(Debug, Clone, Default)]
-pub struct Machine {
+pub struct MachineInfo {
     /// Data directory to use when none is configured.
     pub default_dir: Option<PathBuf>,
     /// The home directory, which replaces a leading `~` in paths.
@@ -286,30 +287,30 @@ const ONE_THREAD_CORES: u64 = 2;
 
 /// The number of file descriptors reserved for building indexes and replacing state files. New segments have a separate
 /// reserve.
-const FILES_KEPT: u64 = 16;
+const RESERVED_FDS: u64 = 16;
 
 /// The default of `append.max_transaction_bytes`. A quarter of the segment size is used instead if that is smaller.
 const DEFAULT_MAX_TRANSACTION_BYTES: u64 = 16_777_216;
 
 /// The maximum transaction size in a cluster. The message that carries a transaction between nodes must fit in one
 /// network frame.
-const MOST_BETWEEN_NODES: u64 = 64 << 20;
-const _: () = assert!(MOST_BETWEEN_NODES + (8 << 20) < MAX_LINK_FRAME_BYTES as u64);
+const CLUSTER_TRANSACTION_MAX: u64 = 64 << 20;
+const _: () = assert!(CLUSTER_TRANSACTION_MAX + (8 << 20) < MAX_LINK_FRAME_BYTES as u64);
 
 /// Validates the loaded settings against each other, and computes the remaining defaults.
 ///
 /// # Errors
 /// Returns [`ConfigError`] if a setting is invalid or conflicts with another.
-pub fn check(loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
+pub fn check(loaded: LoadedSettings, machine: &MachineInfo) -> Result<Config, ConfigError> {
     // The messages quote the invalid value, which can look correct.
-    build(loaded, machine).map_err(|ConfigError(message)| {
-        let hint = hints::lookalike(&message);
+    build_config(loaded, machine).map_err(|ConfigError(message)| {
+        let hint = hints::lookalike_char_hint(&message);
         ConfigError(hints::with_hint(message, hint))
     })
 }
 
-fn build(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
-    memory::fit_caches(&mut loaded, machine.memory_bytes);
+fn build_config(mut loaded: LoadedSettings, machine: &MachineInfo) -> Result<Config, ConfigError> {
+    memory::scale_caches(&mut loaded, machine.memory_bytes);
     if let Some(Setting { value: Value::Text(filter), .. }) = loaded.settings.get_mut("log") {
         *filter = log_filter::normalize(filter)?;
     }
@@ -319,19 +320,21 @@ fn build(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
     check_single_key(&mut settings)?;
     check_sizes(&mut settings, cluster.as_ref().filter(|it| it.is_wanted))?;
     let threads = if machine.cores <= ONE_THREAD_CORES { 1 } else { machine.cores };
-    settings.default("threads.serve", Value::Number(threads));
+    settings.set_default("threads.serve", Value::Number(threads));
     let dir = match (settings.text("dir"), &machine.default_dir) {
-        (Some(dir), _) => PathBuf::from(below_home(&dir, machine.home.as_deref())),
+        (Some(dir), _) => PathBuf::from(expand_tilde(&dir, machine.home.as_deref())),
         (None, Some(dir)) => dir.clone(),
         (None, None) => {
-            return fail("dir is not set and there is no home directory; pass --dir".to_owned());
+            return config_error(
+                "dir is not set and there is no home directory; pass --dir".to_owned(),
+            );
         }
     };
-    settings.default("dir", Value::Text(dir.display().to_string()));
+    settings.set_default("dir", Value::Text(dir.display().to_string()));
     let network = check_network(&settings)?;
     let http_address = settings.text("http.address");
     if let Some(address) = http_address.as_ref().filter(|it| split_address(it).is_none()) {
-        return fail(format!(
+        return config_error(format!(
             "http.address must be host:port, such as 127.0.0.1:9190; found {address}"
         ));
     }
@@ -339,12 +342,12 @@ fn build(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
     if let Some(address) =
         traces_address.as_ref().filter(|it| it.contains('/') || split_address(it).is_none())
     {
-        return fail(format!(
+        return config_error(format!(
             "traces.address must be host:port, such as 127.0.0.1:4318; found {address}"
         ));
     }
     check_secrets(&settings, &mut warnings)?;
-    let database = database(&settings)?;
+    let database = database_options(&settings)?;
     database.validate().map_err(|err| ConfigError(err.to_string()))?;
     Ok(Config {
         dir,
@@ -361,7 +364,7 @@ fn build(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
         head_bytes: settings.number("cache.head_bytes"),
         stream_bytes: settings.number("cache.stream_bytes"),
         compress_after: settings
-            .is_chosen("segment.compress_after_ms")
+            .is_explicit("segment.compress_after_ms")
             .then(|| Duration::from_millis(settings.number("segment.compress_after_ms"))),
         trim_grace: Duration::from_millis(settings.number("trim.grace_ms")),
         scrub_interval: Duration::from_secs(settings.number("scrub.interval_hours") * 3_600),
@@ -370,11 +373,11 @@ fn build(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
         read_threads: to_usize(settings.number("threads.read")),
         serve_threads: to_usize(settings.number("threads.serve")),
         open_files: u64::MAX,
-        strict_versioning: settings.switch("append.strict_versioning"),
-        strict_keys: settings.switch("append.strict_keys"),
-        strict_writes: settings.switch("append.strict_writes"),
+        strict_versioning: settings.boolean("append.strict_versioning"),
+        strict_keys: settings.boolean("append.strict_keys"),
+        strict_writes: settings.boolean("append.strict_writes"),
         key_rule: check_key_rule(&settings)?,
-        require_event_id: settings.switch("append.require_event_id"),
+        require_event_id: settings.boolean("append.require_event_id"),
         password: settings.text("auth.password"),
         users: settings.text("auth.users"),
         users_file: settings.path("auth.users_file", machine),
@@ -387,8 +390,8 @@ fn build(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
         op_log_bytes: settings.number("debug.op_log_bytes"),
         config_file: loaded.config_file.unwrap_or_default(),
         is_config_file_empty: loaded.is_config_file_empty,
-        shown: settings.shown(),
-        chosen: settings.map.keys().copied().filter(|name| settings.is_chosen(name)).collect(),
+        shown: settings.non_secret_values(),
+        chosen: settings.map.keys().copied().filter(|name| settings.is_explicit(name)).collect(),
         process_id: machine.process_id,
         warnings,
     })
@@ -398,13 +401,13 @@ fn build(mut loaded: Loaded, machine: &Machine) -> Result<Config, ConfigError> {
 fn check_secrets(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
     let is_short = |secret: &String| secret.len() < CLUSTER_SECRET_MIN_BYTES;
     if settings.text("cluster.secret").as_ref().is_some_and(is_short) {
-        return fail(format!(
+        return config_error(format!(
             "cluster.secret must be at least {CLUSTER_SECRET_MIN_BYTES} bytes long; generate one with `openssl rand -hex 32`"
         ));
     }
     if let Some(previous) = settings.text("cluster.previous_secret") {
         if previous != NO_SECRET && is_short(&previous) {
-            return fail(format!(
+            return config_error(format!(
                 "cluster.previous_secret must be the old cluster.secret ({CLUSTER_SECRET_MIN_BYTES} bytes or more), or `{NO_SECRET}` if the cluster had no secret"
             ));
         }
@@ -415,8 +418,8 @@ fn check_secrets(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), 
     }
     let is_default = settings.text("cluster.join_user").is_none_or(|user| user == "default");
     if !is_default
-        && !settings.is_chosen("cluster.join_password")
-        && settings.is_chosen("auth.password")
+        && !settings.is_explicit("cluster.join_password")
+        && settings.is_explicit("auth.password")
     {
         warnings.push(
             "cluster.join_user logs in with auth.password, which is also the password of the default user, who has all permissions on this node; set cluster.join_password instead"
@@ -432,12 +435,12 @@ fn check_nodes(
     entries: u64,
     warnings: &mut Vec<String>,
 ) -> Result<Option<ClusterConfig>, ConfigError> {
-    settings.default("node.count", Value::Number(entries.max(1)));
+    settings.set_default("node.count", Value::Number(entries.max(1)));
     let count = settings.number("node.count");
     let join = settings.text("cluster.join").filter(|join| !join.is_empty());
     let has_index = settings.text("node.index").is_some();
     if count > 1 && !has_index && join.is_none() {
-        return fail(
+        return config_error(
             "node.index is required when node.count > 1 (use --node-index or set it in the config file)"
                 .to_owned(),
         );
@@ -445,28 +448,32 @@ fn check_nodes(
     // Default the index to 0 only if the node is not joining. The cluster assigns an index to a joining node, and would
     // treat index 0 as a request to replace the first node.
     if join.is_none() {
-        settings.default("node.index", Value::Number(0));
+        settings.set_default("node.index", Value::Number(0));
     }
     let index = settings.number("node.index");
     if index >= count && join.is_none() {
-        return fail(format!(
+        return config_error(format!(
             "node index {index} is out of bounds for count {count} (the first node has index 0)"
         ));
     }
     let zone = settings.text("node.zone").map(Zone::try_from).transpose();
     let zone = zone.map_err(|error| ConfigError(format!("node.zone: {error}")))?;
     let seeds = settings.list("cluster.seeds");
-    settings
-        .default("network.mdns", Value::Switch(count > 1 && seeds.is_empty() && join.is_none()));
+    settings.set_default(
+        "network.mdns",
+        Value::Switch(count > 1 && seeds.is_empty() && join.is_none()),
+    );
     if let Some(seed) = seeds.iter().find(|seed| host_and_port(seed).is_none()) {
-        return fail(format!("invalid seed address: {seed}; expected /ip4/<ip>/tcp/<port>"));
+        return config_error(format!(
+            "invalid seed address: {seed}; expected /ip4/<ip>/tcp/<port>"
+        ));
     }
-    let looks_around = match settings.switch("network.mdns") {
-        false => LooksAround::No,
-        true if settings.is_chosen("network.mdns") || settings.is_chosen("cluster.name") => {
-            LooksAround::Everywhere
+    let mdns_scope = match settings.boolean("network.mdns") {
+        false => MdnsScope::Off,
+        true if settings.is_explicit("network.mdns") || settings.is_explicit("cluster.name") => {
+            MdnsScope::LocalNetwork
         }
-        true => LooksAround::Here,
+        true => MdnsScope::ThisMachine,
     };
     let cluster_address = settings.text("network.cluster_address").unwrap_or_default();
     let listen = socket_addr(&cluster_address).ok_or_else(|| {
@@ -476,18 +483,18 @@ fn check_nodes(
     })?;
     let name = settings.text("cluster.name").unwrap_or_default();
     if name.is_empty() || name.len() > 255 {
-        return fail("cluster.name must be 1 to 255 bytes long".to_owned());
+        return config_error("cluster.name must be 1 to 255 bytes long".to_owned());
     }
-    if count > 1 && !settings.switch("network.cluster_enabled") {
-        return fail("network.cluster_enabled = false requires node.count = 1".to_owned());
+    if count > 1 && !settings.boolean("network.cluster_enabled") {
+        return config_error("network.cluster_enabled = false requires node.count = 1".to_owned());
     }
-    let may_grow = count == 1 && listen.port() != 0 && settings.switch("network.cluster_enabled");
+    let may_grow = count == 1 && listen.port() != 0 && settings.boolean("network.cluster_enabled");
     if let Some(join) = join.as_ref().filter(|it| !is_client_address(it)) {
-        return fail(format!(
+        return config_error(format!(
             "cluster.join must be the client address of a node, such as 10.0.0.1:9090; found {join}"
         ));
     }
-    let is_first = count == 1 && settings.switch("cluster.allow_join");
+    let is_first = count == 1 && settings.boolean("cluster.allow_join");
     if is_first || join.is_some() {
         check_reachable(
             if is_first { "cluster.allow_join" } else { "cluster.join" },
@@ -496,21 +503,21 @@ fn check_nodes(
         )?;
     }
     if count == 1 && !may_grow && !seeds.is_empty() {
-        return fail("cluster.seeds requires node.count above 1".to_owned());
+        return config_error("cluster.seeds requires node.count above 1".to_owned());
     }
     // The upper bound for the replication factor.
     let nodes = if is_first || join.is_some() { u64::from(u16::MAX) } else { count };
-    settings.default("replication.factor", Value::Number(nodes.min(3)));
+    settings.set_default("replication.factor", Value::Number(nodes.min(3)));
     let factor = settings.number("replication.factor");
     if factor > nodes {
         warnings.push(format!(
             "replication.factor {factor} is more than node.count {count}; using {count}"
         ));
     }
-    let small = |number: u64| u16::try_from(number).expect("numbers of nodes are below 65536");
+    let small = |number: u64| u16::try_from(number).expect("node indexes fit in u16");
     Ok((count > 1 || may_grow).then(|| ClusterConfig {
         name,
-        is_name_chosen: settings.is_chosen("cluster.name"),
+        is_name_chosen: settings.is_explicit("cluster.name"),
         index: has_index.then(|| small(index)),
         zone,
         count: small(count),
@@ -521,9 +528,9 @@ fn check_nodes(
         factor: small(factor.min(nodes)),
         listen,
         seeds,
-        looks_around,
+        mdns_scope,
         transport: Transport::Libp2p,
-        call_wait: sierradb_net::limits::LINK_CALL_WAIT,
+        call_wait: sierradb_net::limits::LINK_FOREIGN_DIAL_WAIT,
     }))
 }
 
@@ -534,11 +541,11 @@ fn is_client_address(address: &str) -> bool {
 /// Checks that cluster networking is enabled and uses a fixed port. Joining requires a fixed port, because nodes
 /// reconnect to each other at their last known addresses.
 fn check_reachable(key: &str, listen: SocketAddr, settings: &Settings) -> Result<(), ConfigError> {
-    if !settings.switch("network.cluster_enabled") {
-        return fail(format!("{key} requires network.cluster_enabled = true"));
+    if !settings.boolean("network.cluster_enabled") {
+        return config_error(format!("{key} requires network.cluster_enabled = true"));
     }
     if listen.port() == 0 {
-        return fail(format!(
+        return config_error(format!(
             "{key} requires a fixed cluster port, so that other nodes can reconnect after a restart; add --cluster-address /ip4/0.0.0.0/tcp/9191"
         ));
     }
@@ -552,48 +559,52 @@ fn check_sizes(
     let buckets = settings.number("bucket.count");
     let partitions = settings.number("partition.count");
     if partitions < buckets {
-        return fail(format!("too few partitions ({partitions}) for {buckets} buckets"));
+        return config_error(format!("too few partitions ({partitions}) for {buckets} buckets"));
     }
     if !partitions.is_multiple_of(buckets) {
-        return fail(format!(
+        return config_error(format!(
             "partition.count {partitions} is not a multiple of bucket.count {buckets}"
         ));
     }
     let segment = settings.number("segment.size_bytes");
     let (smallest, largest) = SEGMENT_SIZE_BYTES;
     if segment < smallest {
-        return fail(format!("segment size {segment} is too small (minimum: {smallest} bytes)"));
+        return config_error(format!(
+            "segment size {segment} is too small (minimum: {smallest} bytes)"
+        ));
     }
     if segment > largest {
-        return fail(format!("segment size {segment} is too large (maximum: {largest} bytes)"));
+        return config_error(format!(
+            "segment size {segment} is too large (maximum: {largest} bytes)"
+        ));
     }
     let quarter = segment / 4;
     let default = DEFAULT_MAX_TRANSACTION_BYTES.min(quarter);
-    settings.default("append.max_transaction_bytes", Value::Number(default));
+    settings.set_default("append.max_transaction_bytes", Value::Number(default));
     let transaction = settings.number("append.max_transaction_bytes");
     if transaction > quarter {
-        return fail(format!(
+        return config_error(format!(
             "append.max_transaction_bytes {transaction} is more than a quarter of segment.size_bytes {segment}"
         ));
     }
-    if cluster.is_some() && transaction > MOST_BETWEEN_NODES {
-        return fail(format!(
-            "append.max_transaction_bytes {transaction} is too large for a cluster (maximum: {MOST_BETWEEN_NODES} bytes)"
+    if cluster.is_some() && transaction > CLUSTER_TRANSACTION_MAX {
+        return config_error(format!(
+            "append.max_transaction_bytes {transaction} is too large for a cluster (maximum: {CLUSTER_TRANSACTION_MAX} bytes)"
         ));
     }
     let request = settings.number("network.max_request_bytes");
     if request < transaction * 2 {
-        return fail(format!(
+        return config_error(format!(
             "network.max_request_bytes {request} is less than twice append.max_transaction_bytes {transaction}"
         ));
     }
     let op_log = settings.number("debug.op_log_bytes");
     if (1..OP_LOG_MIN_BYTES).contains(&op_log) {
-        return fail(format!(
+        return config_error(format!(
             "debug.op_log_bytes must be 0 or at least {OP_LOG_MIN_BYTES}; found {op_log}"
         ));
     }
-    settings.default("threads.write", Value::Number(buckets));
+    settings.set_default("threads.write", Value::Number(buckets));
     Ok(())
 }
 
@@ -608,10 +619,10 @@ fn check_single_key(settings: &mut Settings) -> Result<(), ConfigError> {
         ("append.strict_keys", Value::Switch(true)),
     ];
     for (name, value) in implied {
-        if !settings.is_chosen(name) {
+        if !settings.is_explicit(name) {
             settings.map.insert(name, Setting { value, origin: Origin::Default });
         } else if settings.text(name) != Some(value.to_string()) {
-            return fail(format!(
+            return config_error(format!(
                 "partition.key_rule = \"single\" requires {name} = {value}; remove the setting {name}"
             ));
         }
@@ -626,7 +637,7 @@ fn check_key_rule(settings: &Settings) -> Result<KeyRule, ConfigError> {
     // partition, and all partition ids must fit in a `u16`.
     let count = settings.number("partition.count") + settings.number("bucket.count");
     if rule == KeyRule::Braces && u16::try_from(count).is_err() {
-        return fail(format!(
+        return config_error(format!(
             "partition.key_rule = \"braces\" requires that partition.count and bucket.count add up to at most {}; found {count}",
             u16::MAX
         ));
@@ -650,22 +661,22 @@ fn check_network(settings: &Settings) -> Result<NetworkConfig, ConfigError> {
     })
 }
 
-fn check_tls(settings: &Settings, machine: &Machine) -> Result<Option<TlsConfig>, ConfigError> {
+fn check_tls(settings: &Settings, machine: &MachineInfo) -> Result<Option<TlsConfig>, ConfigError> {
     let files = TlsFiles {
         certificate: settings.path("tls.certificate_file", machine),
         key: settings.path("tls.key_file", machine),
         authorities: settings.path("tls.client_ca_file", machine),
     };
     let plain = match settings.text("tls.allow_plain").as_deref() {
-        Some("nobody") => AllowPlain::Nobody,
-        Some("anybody") => AllowPlain::Anybody,
-        _ => AllowPlain::Local,
+        Some("nobody") => PlaintextPolicy::Nobody,
+        Some("anybody") => PlaintextPolicy::Anybody,
+        _ => PlaintextPolicy::Local,
     };
-    if files == TlsFiles::default() && plain != AllowPlain::Nobody {
+    if files == TlsFiles::default() && plain != PlaintextPolicy::Nobody {
         return Ok(None);
     }
     if files.certificate.is_none() || files.key.is_none() {
-        return fail("TLS requires both tls.certificate_file and tls.key_file".to_owned());
+        return config_error("TLS requires both tls.certificate_file and tls.key_file".to_owned());
     }
     Ok(Some(TlsConfig { files, plain }))
 }
@@ -683,7 +694,7 @@ pub(crate) fn split_address(address: &str) -> Option<(&str, u16)> {
     (!host.is_empty() && printable).then_some((host, port))
 }
 
-fn database(settings: &Settings) -> Result<sierradb::DatabaseOptions, ConfigError> {
+fn database_options(settings: &Settings) -> Result<sierradb::DatabaseOptions, ConfigError> {
     let small = |key: &str| {
         let number = settings.number(key);
         u16::try_from(number).map_err(|_| ConfigError(format!("{key} {number} is too large")))
@@ -706,7 +717,7 @@ fn database(settings: &Settings) -> Result<sierradb::DatabaseOptions, ConfigErro
     })
 }
 
-fn fail<T>(text: String) -> Result<T, ConfigError> {
+fn config_error<T>(text: String) -> Result<T, ConfigError> {
     Err(ConfigError(text))
 }
 
@@ -721,12 +732,12 @@ struct Settings {
 }
 
 impl Settings {
-    fn default(&mut self, name: &'static str, value: Value) {
+    fn set_default(&mut self, name: &'static str, value: Value) {
         self.map.entry(name).or_insert(Setting { value, origin: Origin::Default });
     }
 
     /// Returns whether the setting was given explicitly.
-    fn is_chosen(&self, name: &str) -> bool {
+    fn is_explicit(&self, name: &str) -> bool {
         self.map.get(name).is_some_and(|setting| setting.origin != Origin::Default)
     }
 
@@ -734,8 +745,8 @@ impl Settings {
         self.map.get(name).map(|setting| setting.value.to_string())
     }
 
-    fn path(&self, name: &str, machine: &Machine) -> Option<PathBuf> {
-        self.text(name).map(|path| below_home(&path, machine.home.as_deref()).into())
+    fn path(&self, name: &str, machine: &MachineInfo) -> Option<PathBuf> {
+        self.text(name).map(|path| expand_tilde(&path, machine.home.as_deref()).into())
     }
 
     fn number(&self, name: &str) -> u64 {
@@ -745,7 +756,7 @@ impl Settings {
         }
     }
 
-    fn switch(&self, name: &str) -> bool {
+    fn boolean(&self, name: &str) -> bool {
         matches!(self.map.get(name).map(|setting| &setting.value), Some(Value::Switch(true)))
     }
 
@@ -756,8 +767,8 @@ impl Settings {
         }
     }
 
-    fn shown(&self) -> BTreeMap<&'static str, String> {
-        let open = keys::KEYS.iter().filter(|key| key.kind != Kind::Secret);
+    fn non_secret_values(&self) -> BTreeMap<&'static str, String> {
+        let open = keys::KEYS.iter().filter(|key| key.kind != ValueKind::Secret);
         open.filter_map(|key| Some((key.name, self.text(key.name)?))).collect()
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::base::config::{FileFormat, keys};
 
-const COMPRESSION: &str = "segments are compressed only if segment.compress_after_ms is set, for example to 86400000 (one day)";
+const COMPRESSION_HINT: &str = "segments are compressed only if segment.compress_after_ms is set, for example to 86400000 (one day)";
 
 /// Appends `hint` to `message`, if there is one.
 pub(crate) fn with_hint(message: String, hint: Option<String>) -> String {
@@ -15,7 +15,7 @@ pub(crate) fn with_hint(message: String, hint: Option<String>) -> String {
 }
 
 /// Describes the first character of `text` that an editor shows as a space or not at all.
-pub(crate) fn invisible(text: &str) -> Option<String> {
+pub(crate) fn invisible_char_hint(text: &str) -> Option<String> {
     text.chars().find_map(|letter| {
         let (name, remedy) = match letter {
             ' ' | '\t' | '\r' | '\n' => return None,
@@ -30,12 +30,12 @@ pub(crate) fn invisible(text: &str) -> Option<String> {
             _ if letter.is_whitespace() => ("a special space", "replace it with an ordinary space"),
             _ => return None,
         };
-        Some(describe(letter, name, remedy))
+        Some(describe_char(letter, name, remedy))
     })
 }
 
-/// Like [`invisible`], but also finds the characters that word processors and input methods put in place of ASCII.
-pub(crate) fn lookalike(text: &str) -> Option<String> {
+/// Like [`invisible_char_hint`], but also finds the characters that word processors and input methods put in place of ASCII.
+pub(crate) fn lookalike_char_hint(text: &str) -> Option<String> {
     let typographic = |letter| {
         let (name, remedy) = match letter {
             '\u{2018}'..='\u{201f}' | '«' | '»' => {
@@ -47,21 +47,21 @@ pub(crate) fn lookalike(text: &str) -> Option<String> {
             '\u{ff01}'..='\u{ff5e}' => ("a full-width character", "type it in ASCII"),
             _ => return None,
         };
-        Some(describe(letter, name, remedy))
+        Some(describe_char(letter, name, remedy))
     };
-    invisible(text).or_else(|| text.chars().find_map(typographic))
+    invisible_char_hint(text).or_else(|| text.chars().find_map(typographic))
 }
 
-fn describe(letter: char, name: &str, remedy: &str) -> String {
+fn describe_char(letter: char, name: &str, remedy: &str) -> String {
     format!("found {name} (U+{:04X}): {remedy}", u32::from(letter))
 }
 
 /// Explains a syntax error in line `number` of a file. The first line has the number 1.
-pub(super) fn syntax(format: FileFormat, text: &str, number: usize) -> Option<String> {
+pub(super) fn syntax_hint(format: FileFormat, text: &str, number: usize) -> Option<String> {
     let line = text.lines().nth(number.checked_sub(1)?)?;
     // A comment may contain any character.
     let code = line.split(" #").next().unwrap_or(line);
-    if let Some(hint) = lookalike(code) {
+    if let Some(hint) = lookalike_char_hint(code) {
         return Some(hint);
     }
     let code = code.trim();
@@ -93,14 +93,14 @@ pub(super) fn syntax(format: FileFormat, text: &str, number: usize) -> Option<St
 }
 
 /// Says what to do about an obsolete key.
-pub(super) fn obsolete_key(name: &str) -> String {
+pub(super) fn obsolete_key_hint(name: &str) -> String {
     let remedy = "it is obsolete, so remove it".to_owned();
-    with_hint(remedy, (name == "segment.compression").then(|| COMPRESSION.to_owned()))
+    with_hint(remedy, (name == "segment.compression").then(|| COMPRESSION_HINT.to_owned()))
 }
 
 /// Suggests a replacement for an unknown key.
-pub(super) fn unknown_key(name: &str) -> Option<String> {
-    if let Some(hint) = lookalike(name) {
+pub(super) fn unknown_key_hint(name: &str) -> Option<String> {
+    if let Some(hint) = lookalike_char_hint(name) {
         return Some(hint);
     }
     let name = name.to_ascii_lowercase();
@@ -126,21 +126,21 @@ pub(super) fn unknown_key(name: &str) -> Option<String> {
         {
             Some("network.client_address")
         }
-        _ => keys::nearest(name),
+        _ => keys::closest_key(name),
     };
-    let compression = || name.contains("compress").then(|| COMPRESSION.to_owned());
+    let compression = || name.contains("compress").then(|| COMPRESSION_HINT.to_owned());
     known.map(|known| format!("did you mean '{known}'?")).or_else(compression)
 }
 
 /// Explains why a word in a line of a users file is invalid.
-pub(crate) fn user_rule(word: &str) -> Option<String> {
+pub(crate) fn user_rule_hint(word: &str) -> Option<String> {
     let hint = match word.as_bytes() {
         [b'>' | b'<', ..] => return None,
         [b'"' | b'\'', ..] => "remove the quotes, which only a shell needs",
         [b'#', rest @ ..] if rest.iter().all(u8::is_ascii_alphabetic) => {
             "put comments on lines of their own"
         }
-        _ => return lookalike(word),
+        _ => return lookalike_char_hint(word),
     };
     Some(hint.to_owned())
 }

@@ -4,7 +4,7 @@ use crate::base::limits::{OUTPUT_MIN_BYTES, TRIM_GRACE_MAX_MS};
 
 /// The type of a key's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueKind {
     /// Any text.
     Text,
     /// Text that no reply and no log may show.
@@ -30,14 +30,14 @@ pub struct Key {
     /// Dotted name, as in `network.client_address`.
     pub name: &'static str,
     /// Type and limits.
-    pub kind: Kind,
+    pub kind: ValueKind,
     /// The default value, as text. `None` if the default is computed or the key has no default.
     pub default: Option<&'static str>,
     /// The description in the configuration reference: Markdown sentences without the final full stop.
     pub help: &'static str,
 }
 
-const fn key(name: &'static str, kind: Kind, default: Option<&'static str>) -> Key {
+const fn key(name: &'static str, kind: ValueKind, default: Option<&'static str>) -> Key {
     Key { name, kind, default, help: "" }
 }
 
@@ -47,11 +47,11 @@ impl Key {
     }
 }
 
-const fn number(min: u64, max: u64) -> Kind {
-    Kind::Number { min, max }
+const fn number(min: u64, max: u64) -> ValueKind {
+    ValueKind::Number { min, max }
 }
 
-const fn at_least(min: u64) -> Kind {
+const fn at_least(min: u64) -> ValueKind {
     number(min, i64::MAX.unsigned_abs())
 }
 
@@ -67,25 +67,25 @@ pub const KEYS: &[Key] = &[
         "Maximum size of one transaction in bytes: at most a quarter of `segment.size_bytes`, and \
          at most 64 MiB in a cluster. The default is 16 MiB, lowered to fit the segment size",
     ),
-    key("append.require_event_id", Kind::Switch, Some("false")).help(
+    key("append.require_event_id", ValueKind::Switch, Some("false")).help(
         "Refuse events without an `EVENT_ID`. Many client libraries retry requests automatically, \
          and a retry without an id can store the event twice",
     ),
-    key("append.strict_keys", Kind::Switch, Some("false")).help(
+    key("append.strict_keys", ValueKind::Switch, Some("false")).help(
         "Refuse appends whose partition key is not the default key of their streams. See \
          `partition.key_rule`",
     ),
-    key("append.strict_versioning", Kind::Switch, Some("false"))
+    key("append.strict_versioning", ValueKind::Switch, Some("false"))
         .help("Refuse appends unless `EXPECTED_VERSION` is `empty` or a version number"),
-    key("append.strict_writes", Kind::Switch, Some("false"))
+    key("append.strict_writes", ValueKind::Switch, Some("false"))
         .help("Treat every `EWRITE` as if it had the option `STRICT`"),
-    key("auth.password", Kind::Secret, None).help(
+    key("auth.password", ValueKind::Secret, None).help(
         "Password of the user `default`. It has no command-line flag. If it is unset and the \
          users do not restrict `default`, clients need no login",
     ),
-    key("auth.users", Kind::Secret, None)
+    key("auth.users", ValueKind::Secret, None)
         .help("Users that `ACL` commands cannot change, one line `user <name> <rule> …` for each"),
-    key("auth.users_file", Kind::Text, None).help(
+    key("auth.users_file", ValueKind::Text, None).help(
         "File that stores the users managed by `ACL` commands. If set, the file must exist. The \
          default is `users.acl` in the data directory, created when needed",
     ),
@@ -110,30 +110,30 @@ pub const KEYS: &[Key] = &[
         "Maximum memory in bytes for the events of recently read streams; 0 turns this cache off. \
          The default is an eighth of `memory.limit_bytes`",
     ),
-    key("cluster.allow_join", Kind::Switch, Some("false")).help(
+    key("cluster.allow_join", ValueKind::Switch, Some("false")).help(
         "Run a single server as the first node of a cluster that other nodes can join. Requires a \
          fixed port in `network.cluster_address`",
     ),
-    key("cluster.join", Kind::Text, None).help(
+    key("cluster.join", ValueKind::Text, None).help(
         "Client address (host:port) of a node in an existing cluster. A server with an empty data \
          directory joins that cluster",
     ),
-    key("cluster.join_ca_file", Kind::Text, None).help(
+    key("cluster.join_ca_file", ValueKind::Text, None).help(
         "PEM file with the CA certificates to trust when contacting `cluster.join`. If set, the \
          join request uses TLS",
     ),
-    key("cluster.join_password", Kind::Secret, None).help(
+    key("cluster.join_password", ValueKind::Secret, None).help(
         "Password of `cluster.join_user`. It has no command-line flag. The default is \
          `auth.password`",
     ),
-    key("cluster.join_user", Kind::Text, Some("default")).help(
+    key("cluster.join_user", ValueKind::Text, Some("default")).help(
         "User that this node logs in as to join a cluster. It needs permission for `ECLUSTER`",
     ),
-    key("cluster.name", Kind::Text, Some("sierradb")).help(
+    key("cluster.name", ValueKind::Text, Some("sierradb")).help(
         "Name of the cluster, 1 to 255 bytes. Nodes with a different name are refused. A joining \
          node without this setting adopts the name of the cluster",
     ),
-    key("cluster.previous_secret", Kind::Secret, None).help(
+    key("cluster.previous_secret", ValueKind::Secret, None).help(
         "Old `cluster.secret`, which is still accepted while you change the secret one node at a \
          time. Use `none` if the cluster had no secret",
     ),
@@ -141,11 +141,11 @@ pub const KEYS: &[Key] = &[
         "Milliseconds that a node may be down before its replicas are rebuilt on other nodes, if \
          there are more nodes than copies. 0 means never",
     ),
-    key("cluster.secret", Kind::Secret, None).help(
+    key("cluster.secret", ValueKind::Secret, None).help(
         "Shared secret of at least 16 bytes. Only nodes with the same secret can connect to each \
          other. If unset, the cluster port requires no secret",
     ),
-    key("cluster.seeds", Kind::List, Some("")).help(
+    key("cluster.seeds", ValueKind::List, Some("")).help(
         "Cluster addresses of other nodes, such as `/ip4/10.0.0.1/tcp/9191` or \
          `/dns4/node-1/tcp/9191`. In the environment, separate them with commas",
     ),
@@ -153,15 +153,15 @@ pub const KEYS: &[Key] = &[
         "Disk space in bytes for the request log, which records recent requests, without payloads, for debug \
          bundles. 0 disables it; any other value must be at least 1048576",
     ),
-    key("dir", Kind::Text, None).help(
+    key("dir", ValueKind::Text, None).help(
         "Data directory. The default is `sierradb/db` in `$XDG_DATA_HOME`, or \
          `~/.local/share/sierradb/db`",
     ),
-    key("http.address", Kind::Text, None).help(
+    key("http.address", ValueKind::Text, None).help(
         "Address (host:port) of the HTTP port for `/metrics`, `/livez` and `/readyz`. If unset, \
          there is no HTTP port",
     ),
-    key("log", Kind::Text, Some("info")).help(
+    key("log", ValueKind::Text, Some("info")).help(
         "Log filter: a level such as `info`, or levels per module such as `sierradb=debug,warn`. \
          `CONFIG SET log` changes it at runtime",
     ),
@@ -170,14 +170,14 @@ pub const KEYS: &[Key] = &[
          `cache.*` and `network.output_max_bytes` shrink in proportion. The default is the cgroup \
          limit or the machine's memory, whichever is lower",
     ),
-    key("network.client_address", Kind::Text, Some("0.0.0.0:9090")).help(
+    key("network.client_address", ValueKind::Text, Some("0.0.0.0:9090")).help(
         "Address (host:port) on which the server listens for clients. Port 0 picks a free port",
     ),
-    key("network.cluster_address", Kind::Text, Some("/ip4/0.0.0.0/tcp/0")).help(
+    key("network.cluster_address", ValueKind::Text, Some("/ip4/0.0.0.0/tcp/0")).help(
         "Address, as a multiaddr, on which the server listens for other nodes. Port 0 picks a \
          free port; seeds and joining need a fixed one",
     ),
-    key("network.cluster_enabled", Kind::Switch, Some("true"))
+    key("network.cluster_enabled", ValueKind::Switch, Some("true"))
         .help("Allow connections with other nodes. `false` is valid only for a single-node server"),
     key("network.default_protocol", number(2, 3), Some("2"))
         .help("RESP version that a connection uses until it sends `HELLO`"),
@@ -189,7 +189,7 @@ pub const KEYS: &[Key] = &[
         "Maximum size of one request in bytes. It must be at least twice \
          `append.max_transaction_bytes`",
     ),
-    key("network.mdns", Kind::Switch, None).help(
+    key("network.mdns", ValueKind::Switch, None).help(
         "Discover other nodes by multicast DNS. It is on by default with several nodes and \
          neither seeds nor `cluster.join`, but searches beyond this machine only if you set it or \
          `cluster.name`",
@@ -211,7 +211,7 @@ pub const KEYS: &[Key] = &[
         "Index of this node, counted from 0. Required if `node.count` is above 1. With \
          `cluster.join`, it names the node to replace",
     ),
-    key("node.zone", Kind::Text, None).help(
+    key("node.zone", ValueKind::Text, None).help(
         "Availability zone or rack of this node, such as `eu-west-1a`. Once all nodes have one, the \
          replicas of each bucket are spread over the zones",
     ),
@@ -219,7 +219,7 @@ pub const KEYS: &[Key] = &[
         "Number of partitions, a multiple of `bucket.count`. Fixed when the data directory is \
          created",
     ),
-    key("partition.key_rule", Kind::Word(&["whole-name", "braces", "single"]), Some("whole-name")).help(
+    key("partition.key_rule", ValueKind::Word(&["whole-name", "braces", "single"]), Some("whole-name")).help(
         "Which part of a stream id decides its default partition key. With `braces`, `order-{7}` \
          and `payment-{7}` share the key of `7`. With `single`, all streams share one key, which \
          implies one partition, one bucket and `append.strict_keys`. Fixed when the data directory is created",
@@ -251,7 +251,7 @@ pub const KEYS: &[Key] = &[
          segments are not compressed. Setting it enables the feature flag `compression`, which \
          rules out a downgrade",
     ),
-    key("segment.preallocate", Kind::Word(&["zero", "reserve"]), Some("zero")).help(
+    key("segment.preallocate", ValueKind::Word(&["zero", "reserve"]), Some("zero")).help(
         "How segment files are preallocated: `zero` writes zeros ahead of the log, which makes \
          fsync faster; `reserve` only reserves the space",
     ),
@@ -269,21 +269,21 @@ pub const KEYS: &[Key] = &[
     ),
     key("threads.write", number(1, 65_535), None)
         .help("Number of threads that write and sync bucket logs. The default is `bucket.count`"),
-    key("tls.allow_plain", Kind::Word(&["nobody", "local", "anybody"]), Some("local")).help(
+    key("tls.allow_plain", ValueKind::Word(&["nobody", "local", "anybody"]), Some("local")).help(
         "Which clients may connect without TLS when TLS is enabled. `local` means clients on the \
          same machine",
     ),
-    key("tls.certificate_file", Kind::Text, None).help(
+    key("tls.certificate_file", ValueKind::Text, None).help(
         "PEM file with the server certificate and its chain. Together with `tls.key_file`, it \
          enables TLS on the client port",
     ),
-    key("tls.client_ca_file", Kind::Text, None).help(
+    key("tls.client_ca_file", ValueKind::Text, None).help(
         "PEM file with CA certificates. If set, every TLS client must present a certificate \
          signed by one of them",
     ),
-    key("tls.key_file", Kind::Text, None)
+    key("tls.key_file", ValueKind::Text, None)
         .help("PEM file with the private key of the server certificate, without a passphrase"),
-    key("traces.address", Kind::Text, None).help(
+    key("traces.address", ValueKind::Text, None).help(
         "Address (host:port) of an OpenTelemetry collector that receives the slow log as spans, \
          by OTLP over HTTP. If unset, no traces are sent",
     ),
@@ -295,7 +295,7 @@ pub const KEYS: &[Key] = &[
 ];
 
 /// Obsolete keys. Setting one of them has no effect other than a warning.
-pub const COMPATIBILITY_KEYS: &[&str] = &[
+pub const OBSOLETE_KEYS: &[&str] = &[
     "bucket.ids",
     "heartbeat.interval_ms",
     "heartbeat.timeout_ms",
@@ -314,18 +314,18 @@ pub fn find(name: &str) -> Option<&'static Key> {
 }
 
 /// Returns whether `name` is an obsolete key that is accepted only for compatibility.
-pub fn is_compatibility(name: &str) -> bool {
-    COMPATIBILITY_KEYS.contains(&name)
+pub fn is_obsolete(name: &str) -> bool {
+    OBSOLETE_KEYS.contains(&name)
 }
 
 /// Returns whether `section` is the part before the dot in any key name, such as `network` in `network.client_address`.
 pub fn is_section(section: &str) -> bool {
-    let names = KEYS.iter().map(|key| key.name).chain(COMPATIBILITY_KEYS.iter().copied());
+    let names = KEYS.iter().map(|key| key.name).chain(OBSOLETE_KEYS.iter().copied());
     names.filter_map(|name| name.split_once('.')).any(|(first, _)| first == section)
 }
 
 /// Returns the known key that is most similar to `name`, if it is close enough for `name` to be a typo.
-pub fn nearest(name: &str) -> Option<&'static str> {
+pub fn closest_key(name: &str) -> Option<&'static str> {
     KEYS.iter()
         .map(|key| (strsim::damerau_levenshtein(key.name, name), key.name))
         .min()
@@ -344,13 +344,13 @@ mod tests {
             assert_eq!(find(key.name).map(|found| found.name), Some(key.name));
         }
         assert!(find("nothing.such").is_none());
-        assert!(COMPATIBILITY_KEYS.is_sorted());
+        assert!(OBSOLETE_KEYS.is_sorted());
     }
 
     #[test]
     fn every_numeric_key_accepts_its_limits_and_refuses_one_beyond() {
         for key in KEYS {
-            let Kind::Number { min, max } = key.kind else { continue };
+            let ValueKind::Number { min, max } = key.kind else { continue };
             let (low, high) = (i128::from(min), i128::from(max));
             let cases = [(low - 1, None), (low, Some(min)), (high, Some(max)), (high + 1, None)];
             for (given, expected) in cases {
@@ -371,9 +371,9 @@ mod tests {
 
     #[test]
     fn the_closest_known_key_is_suggested_for_a_typo() {
-        assert_eq!(nearest("network.client_adress"), Some("network.client_address"));
-        assert_eq!(nearest("bucket.cuont"), Some("bucket.count"));
-        assert_eq!(nearest("entirely different words"), None);
+        assert_eq!(closest_key("network.client_adress"), Some("network.client_address"));
+        assert_eq!(closest_key("bucket.cuont"), Some("bucket.count"));
+        assert_eq!(closest_key("entirely different words"), None);
     }
 
     #[test]

@@ -16,7 +16,7 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The settings whose values have surrounding whitespace removed. Settings whose names end in `address` are trimmed
 /// too.
-const TRIMMED: [&str; 3] = ["cluster.join", "cluster.join_user", "log"];
+const TRIMMED_KEYS: [&str; 3] = ["cluster.join", "cluster.join_user", "log"];
 
 /// The reason why a configuration was rejected. The server prints the message after the prefix `config error: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -37,7 +37,7 @@ impl FileFormat {
     ///
     /// # Errors
     /// Returns [`ConfigError`] unless the extension is `.toml` or `.json`.
-    pub fn of(name: &str) -> Result<Self, ConfigError> {
+    pub fn from_name(name: &str) -> Result<Self, ConfigError> {
         match name.rsplit_once('.').map(|(_, ending)| ending.to_ascii_lowercase()) {
             Some(ending) if ending == "toml" => Ok(Self::Toml),
             Some(ending) if ending == "json" => Ok(Self::Json),
@@ -68,7 +68,7 @@ pub struct Sources {
 
 /// The merged settings, before they are validated against each other.
 #[derive(Debug, Clone, Default)]
-pub struct Loaded {
+pub struct LoadedSettings {
     /// The value and origin of each setting, by key name. A key that is unset and has no default is absent.
     pub settings: BTreeMap<&'static str, Setting>,
     /// Number of `[[nodes]]` entries.
@@ -86,22 +86,23 @@ pub struct Loaded {
 /// # Errors
 /// Returns [`ConfigError`] if a key is unknown, a value has the wrong type or is out of range, or the file cannot be
 /// parsed.
-pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
-    let mut loaded = Loaded::default();
+pub fn load(sources: &Sources) -> Result<LoadedSettings, ConfigError> {
+    let mut loaded = LoadedSettings::default();
     for key in keys::KEYS {
         if let Some(text) = key.default {
-            let value = value::parse_text(key, text).map_err(|why| bad(key, &why, "default"))?;
+            let value = value::parse_text(key, text)
+                .map_err(|why| invalid_value_error(key, &why, "default"))?;
             loaded.settings.insert(key.name, Setting { value, origin: Origin::Default });
         }
     }
     let mut nodes = Vec::new();
     if let Some(file) = &sources.file {
-        FileFormat::of(&file.name)?;
+        FileFormat::from_name(&file.name)?;
         loaded.config_file = Some(file.name.clone());
         loaded.is_config_file_empty =
             file.text.chars().all(|c| c.is_whitespace() || c == BYTE_ORDER_MARK);
         if loaded.is_config_file_empty {
-            let (name, advice) = (&file.name, how_to_fill(&file.name));
+            let (name, advice) = (&file.name, empty_file_hint(&file.name));
             loaded
                 .warnings
                 .push(format!("config file {name} is empty; if that is intended, {advice}"));
@@ -135,13 +136,13 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
         }
         loaded.settings.extend(layer);
     }
-    trim_texts(&mut loaded);
+    trim_whitespace(&mut loaded);
     Ok(loaded)
 }
 
 /// Returns advice on how to mark the configuration file `name` as intentionally empty.
-pub(super) fn how_to_fill(name: &str) -> &'static str {
-    match FileFormat::of(name) {
+pub(super) fn empty_file_hint(name: &str) -> &'static str {
+    match FileFormat::from_name(name) {
         Ok(FileFormat::Json) => "write {} into the file",
         Ok(FileFormat::Toml) | Err(_) => "write a comment line (#) into the file",
     }
@@ -150,16 +151,18 @@ pub(super) fn how_to_fill(name: &str) -> &'static str {
 /// Removes surrounding whitespace from settings in which it has no meaning, such as addresses. Other text settings only
 /// get a warning, because trimming a path, password or cluster name would change the meaning of existing
 /// configurations.
-fn trim_texts(loaded: &mut Loaded) {
+fn trim_whitespace(loaded: &mut LoadedSettings) {
     for (name, Setting { value, origin }) in &mut loaded.settings {
         let Value::Text(text) = value else { continue };
-        if name.ends_with("address") || TRIMMED.contains(name) {
+        if name.ends_with("address") || TRIMMED_KEYS.contains(name) {
             *text = text.trim().to_owned();
         } else if text.trim() != text && *name != "auth.users" {
             loaded.warnings.push(format!(
                 "{name} in {origin} begins or ends with whitespace, which counts as part of the value"
             ));
-        } else if let Some(hint) = hints::invisible(text).filter(|_| *name != "auth.users") {
+        } else if let Some(hint) =
+            hints::invisible_char_hint(text).filter(|_| *name != "auth.users")
+        {
             loaded.warnings.push(format!(
                 "{name} in {origin} may not be what it looks like; {hint}, unless it is intended"
             ));
@@ -168,7 +171,10 @@ fn trim_texts(loaded: &mut Loaded) {
 }
 
 /// Applies the file to `loaded`; returns the flattened `[[nodes]]` entries.
-fn load_file(file: &ConfigFile, loaded: &mut Loaded) -> Result<Vec<Flat>, ConfigError> {
+fn load_file(
+    file: &ConfigFile,
+    loaded: &mut LoadedSettings,
+) -> Result<Vec<FlatTable>, ConfigError> {
     let mut root = parse_file(file)?;
     let nodes = match root.remove("nodes") {
         None => Vec::new(),
@@ -176,7 +182,7 @@ fn load_file(file: &ConfigFile, loaded: &mut Loaded) -> Result<Vec<Flat>, Config
         Some(_) => return Err(ConfigError(format!("nodes in {} must be [[nodes]]", file.name))),
     };
     for (name, value) in flatten(&root) {
-        apply(&name, &value, &Origin::File(file.name.clone()), loaded)?;
+        apply_setting(&name, &value, &Origin::File(file.name.clone()), loaded)?;
     }
     let tables = nodes.iter().map(|entry| match entry {
         Json::Object(table) => Ok(flatten(table)),
@@ -185,51 +191,59 @@ fn load_file(file: &ConfigFile, loaded: &mut Loaded) -> Result<Vec<Flat>, Config
     tables.collect()
 }
 
-fn load_node(entry: &Flat, index: u64, loaded: &mut Loaded) -> Result<(), ConfigError> {
+fn load_node(
+    entry: &FlatTable,
+    index: u64,
+    loaded: &mut LoadedSettings,
+) -> Result<(), ConfigError> {
     for (name, value) in entry {
         if name.starts_with("node.") {
             return Err(ConfigError(format!("{name} cannot be set inside [[nodes]]")));
         }
-        apply(name, value, &Origin::Node(index), loaded)?;
+        apply_setting(name, value, &Origin::Node(index), loaded)?;
     }
     Ok(())
 }
 
-fn apply(
+fn apply_setting(
     name: &str,
     value: &Json,
     origin: &Origin,
-    loaded: &mut Loaded,
+    loaded: &mut LoadedSettings,
 ) -> Result<(), ConfigError> {
-    if keys::is_compatibility(name) {
-        loaded.warnings.push(no_effect(name));
+    if keys::is_obsolete(name) {
+        loaded.warnings.push(obsolete_key_warning(name));
         return Ok(());
     }
-    let key = keys::find(name).ok_or_else(|| unknown(name, &origin.to_string()))?;
-    let value = value::parse_json(key, value).map_err(|why| bad(key, &why, &origin.to_string()))?;
+    let key = keys::find(name).ok_or_else(|| unknown_key_error(name, &origin.to_string()))?;
+    let value = value::parse_json(key, value)
+        .map_err(|why| invalid_value_error(key, &why, &origin.to_string()))?;
     loaded.settings.insert(key.name, Setting { value, origin: origin.clone() });
     Ok(())
 }
 
-fn no_effect(name: &str) -> String {
-    format!("config key '{name}' has no effect: {}", hints::obsolete_key(name))
+fn obsolete_key_warning(name: &str) -> String {
+    format!("config key '{name}' has no effect: {}", hints::obsolete_key_hint(name))
 }
 
-fn unknown(name: &str, place: &str) -> ConfigError {
-    ConfigError(with_hint(format!("unknown key '{name}' in {place}"), hints::unknown_key(name)))
+fn unknown_key_error(name: &str, place: &str) -> ConfigError {
+    ConfigError(with_hint(
+        format!("unknown key '{name}' in {place}"),
+        hints::unknown_key_hint(name),
+    ))
 }
 
-fn bad(key: &Key, why: &str, place: &str) -> ConfigError {
+fn invalid_value_error(key: &Key, why: &str, place: &str) -> ConfigError {
     ConfigError(format!("invalid value for {} in {place}: {why}", key.name))
 }
 
-type Flat = Vec<(String, Json)>;
+type FlatTable = Vec<(String, Json)>;
 
 fn parse_file(file: &ConfigFile) -> Result<serde_json::Map<String, Json>, ConfigError> {
     let (format, text) =
-        (FileFormat::of(&file.name)?, file.text.trim_start_matches(BYTE_ORDER_MARK));
+        (FileFormat::from_name(&file.name)?, file.text.trim_start_matches(BYTE_ORDER_MARK));
     let invalid =
-        |message, line| ConfigError(with_hint(message, hints::syntax(format, text, line)));
+        |message, line| ConfigError(with_hint(message, hints::syntax_hint(format, text, line)));
     let root: Json = match format {
         FileFormat::Toml => toml::from_str(&file.text).map_err(|err| {
             let at = err.span().map_or(0, |span| span.start);
@@ -247,7 +261,7 @@ fn parse_file(file: &ConfigFile) -> Result<serde_json::Map<String, Json>, Config
 
 /// Flattens a table to dotted keys. Sections have only one level, so a deeper table is kept as a value and later fails
 /// the type check.
-fn flatten(table: &serde_json::Map<String, Json>) -> Flat {
+fn flatten(table: &serde_json::Map<String, Json>) -> FlatTable {
     let mut flat = Vec::new();
     for (name, value) in table {
         match value {
@@ -269,9 +283,9 @@ fn load_environment(
     for (variable, text) in environment {
         let Some(rest) = variable.strip_prefix("SIERRA_") else { continue };
         let rest = rest.to_ascii_lowercase();
-        let (rank, name) = spelled(&rest);
-        if keys::is_compatibility(&name) {
-            warnings.push(no_effect(&name));
+        let (rank, name) = key_for_variable(&rest);
+        if keys::is_obsolete(&name) {
+            warnings.push(obsolete_key_warning(&name));
             continue;
         }
         let Some(key) = keys::find(&name) else {
@@ -280,15 +294,17 @@ fn load_environment(
             // `memory` section and ignore such variables, so an existing deployment may set, for example,
             // `SIERRA_MEMORY_LIMIT`.
             if keys::is_section(section) && section != "memory" && !is_service_link(&rest) {
-                return Err(unknown(&name, &format!("the environment ({variable})")));
+                return Err(unknown_key_error(&name, &format!("the environment ({variable})")));
             }
             let warning = format!("ignoring environment variable {variable}: it is not a setting");
             // Kubernetes sets `SIERRA_PORT` for a service named `sierra`.
             let is_injected = rest == "port" || is_service_link(&rest);
-            warnings.push(with_hint(warning, hints::unknown_key(&rest).filter(|_| !is_injected)));
+            warnings
+                .push(with_hint(warning, hints::unknown_key_hint(&rest).filter(|_| !is_injected)));
             continue;
         };
-        let value = value::parse_text(key, text).map_err(|why| bad(key, &why, variable))?;
+        let value =
+            value::parse_text(key, text).map_err(|why| invalid_value_error(key, &why, variable))?;
         let setting = Setting { value, origin: Origin::Environment(variable.clone()) };
         match found.get(key.name) {
             Some((stronger, _)) if *stronger <= rank => {}
@@ -315,14 +331,14 @@ fn is_service_link(rest: &str) -> bool {
 
 /// Converts a lower-case environment variable name, without its `SIERRA_` prefix, to a key name. Also returns the rank
 /// of its spelling: if several variables set the same key, the lowest rank wins.
-fn spelled(rest: &str) -> (u8, String) {
+fn key_for_variable(rest: &str) -> (u8, String) {
     if let Some((section, leaf)) = rest.split_once("__") {
         return (0, format!("{section}.{leaf}"));
     }
     if rest.contains('.') {
         return (2, rest.to_owned());
     }
-    let all = keys::KEYS.iter().map(|key| key.name).chain(keys::COMPATIBILITY_KEYS.iter().copied());
+    let all = keys::KEYS.iter().map(|key| key.name).chain(keys::OBSOLETE_KEYS.iter().copied());
     let same = |name: &&str| name.replace('.', "_") == rest;
     match all.into_iter().find(same) {
         Some(name) => (1, name.to_owned()),
@@ -335,8 +351,9 @@ fn load_flags(
 ) -> Result<BTreeMap<&'static str, Setting>, ConfigError> {
     let mut found = BTreeMap::new();
     for (flag, name, text) in flags {
-        let key = keys::find(name).ok_or_else(|| unknown(name, flag))?;
-        let value = value::parse_text(key, text).map_err(|why| bad(key, &why, flag))?;
+        let key = keys::find(name).ok_or_else(|| unknown_key_error(name, flag))?;
+        let value =
+            value::parse_text(key, text).map_err(|why| invalid_value_error(key, &why, flag))?;
         found.insert(key.name, Setting { value, origin: Origin::Flag(flag) });
     }
     Ok(found)

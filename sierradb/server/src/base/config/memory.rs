@@ -5,12 +5,12 @@ use std::path::{Component, Path};
 use sierradb::limits::DEFAULT_STREAM_CACHE_BYTES;
 
 use crate::base::config::keys::MEMORY_LIMIT_MIN_BYTES;
-use crate::base::config::load::Loaded;
+use crate::base::config::load::LoadedSettings;
 use crate::base::config::value::{Origin, Setting, Value};
-use crate::base::host::unescape_mount_path;
 use crate::base::limits::OUTPUT_MIN_BYTES;
+use crate::base::process_usage::unescape_mount_path;
 
-const LIMIT: &str = "memory.limit_bytes";
+const LIMIT_KEY: &str = "memory.limit_bytes";
 
 /// The memory limit at which the settings have their listed defaults. With a lower limit, they shrink in proportion.
 ///
@@ -18,10 +18,10 @@ const LIMIT: &str = "memory.limit_bytes";
 /// memory for the indexes of unsealed segments, requests in flight and the allocator.
 const FULL_DEFAULTS_BYTES: u64 = 2 << 30;
 
-const STREAMS: &str = "cache.stream_bytes";
+const STREAM_CACHE_KEY: &str = "cache.stream_bytes";
 
 /// Returns the settings whose defaults scale with the memory limit, each with its least default under `limit`.
-fn caches(limit: u64) -> [(&'static str, u64); 4] {
+fn cache_minimums(limit: u64) -> [(&'static str, u64); 4] {
     [
         ("cache.capacity_bytes", 0),
         ("cache.filter_bytes", limit / 8),
@@ -32,18 +32,18 @@ fn caches(limit: u64) -> [(&'static str, u64); 4] {
 
 /// Scales the default cache sizes to fit `memory.limit_bytes`, or the `detected` memory if that setting is unset.
 /// Explicitly configured sizes are not changed.
-pub(super) fn fit_caches(loaded: &mut Loaded, detected: Option<u64>) {
+pub(super) fn scale_caches(loaded: &mut LoadedSettings, detected: Option<u64>) {
     if let Some(bytes) = detected {
         let value = Value::Number(bytes.max(MEMORY_LIMIT_MIN_BYTES));
-        loaded.settings.entry(LIMIT).or_insert(Setting { value, origin: Origin::Default });
+        loaded.settings.entry(LIMIT_KEY).or_insert(Setting { value, origin: Origin::Default });
     }
-    let limit = number(loaded, LIMIT);
+    let limit = numeric_setting(loaded, LIMIT_KEY);
     let default = limit.map_or(DEFAULT_STREAM_CACHE_BYTES, |limit| limit / 8);
     let default = Setting { value: Value::Number(default), origin: Origin::Default };
-    loaded.settings.entry(STREAMS).or_insert(default);
+    loaded.settings.entry(STREAM_CACHE_KEY).or_insert(default);
     let Some(limit) = limit else { return };
-    let mut total = number(loaded, STREAMS).unwrap_or(0);
-    for (name, least) in caches(limit) {
+    let mut total = numeric_setting(loaded, STREAM_CACHE_KEY).unwrap_or(0);
+    for (name, least) in cache_minimums(limit) {
         if let Some(Setting { value: Value::Number(bytes), origin }) = loaded.settings.get_mut(name)
         {
             if *origin == Origin::Default {
@@ -55,22 +55,22 @@ pub(super) fn fit_caches(loaded: &mut Loaded, detected: Option<u64>) {
     if total > limit {
         loaded.warnings.push(format!(
             "the cache.* settings and network.output_max_bytes add up to {total} bytes, but this process may use only {limit} \
-             ({LIMIT}); lower them, or remove them so that they follow the limit"
+             ({LIMIT_KEY}); lower them, or remove them so that they follow the limit"
         ));
     }
 }
 
-fn number(loaded: &Loaded, name: &str) -> Option<u64> {
+fn numeric_setting(loaded: &LoadedSettings, name: &str) -> Option<u64> {
     let Value::Number(number) = loaded.settings.get(name)?.value else { return None };
     Some(number)
 }
 
 /// Returns the memory that this process may use: the minimum of the machine's total memory and the process's cgroup
 /// limits. `read` returns the text of a file.
-pub(super) fn detect(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
+pub(super) fn detect_limit(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
     let text = |path: &str| read(Path::new(path)).unwrap_or_default();
-    let machine =
-        number_after(&text("/proc/meminfo"), "MemTotal:").map(|kib| kib.saturating_mul(1024));
+    let machine = parse_labelled_number(&text("/proc/meminfo"), "MemTotal:")
+        .map(|kib| kib.saturating_mul(1024));
     let (groups, mounts) = (text("/proc/self/cgroup"), text("/proc/self/mountinfo"));
     let limits = mounts.lines().enumerate().filter_map(|(nth, mount)| {
         // A later mount at or below the same directory shows the files of another cgroup.
@@ -121,21 +121,22 @@ fn cgroup_limit(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String
         false => [("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit ")],
     };
     let dirs = own.ancestors().take_while(|dir| dir.starts_with(mount_point));
-    let limits =
-        dirs.flat_map(|dir| files.map(|(file, name)| number_after(&read(&dir.join(file))?, name)));
+    let limits = dirs.flat_map(|dir| {
+        files.map(|(file, name)| parse_labelled_number(&read(&dir.join(file))?, name))
+    });
     limits.flatten().min()
 }
 
 /// Parses the number on the line that starts with `name`. Returns `None` if the value is not a number, such as the
 /// cgroup value `max`.
-fn number_after(text: &str, name: &str) -> Option<u64> {
+fn parse_labelled_number(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::config::{Config, ConfigFile, Machine, Sources, check, load};
+    use crate::base::config::{Config, ConfigFile, MachineInfo, Sources, check, load};
 
     const V2: &str = "30 24 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
 
@@ -146,7 +147,7 @@ mod tests {
             ("/proc/self/mountinfo", mounts),
         ];
         let all = || proc.iter().chain(files);
-        detect(&|path| all().find(|it| Path::new(it.0) == path).map(|it| it.1.to_owned()))
+        detect_limit(&|path| all().find(|it| Path::new(it.0) == path).map(|it| it.1.to_owned()))
     }
 
     #[test]
@@ -159,7 +160,7 @@ mod tests {
         let high = ("/sys/fs/cgroup/system.slice/db.service/memory.high", "4000\n");
         assert_eq!(detected(service, V2, &[own, parent, high]), Some(4_000));
         assert_eq!(detected("0::/\n", V2, &[("/sys/fs/cgroup/memory.max", "3000\n")]), Some(3_000));
-        assert_eq!(detect(&|_| None), None);
+        assert_eq!(detect_limit(&|_| None), None);
     }
 
     #[test]
@@ -201,7 +202,8 @@ mod tests {
     fn configured(text: &str, memory_mib: u64) -> Config {
         let file =
             Some(ConfigFile { name: "t.toml".to_owned(), text: format!("dir = 'd'\n{text}") });
-        let machine = Machine { memory_bytes: Some(memory_mib << 20), ..Machine::default() };
+        let machine =
+            MachineInfo { memory_bytes: Some(memory_mib << 20), ..MachineInfo::default() };
         check(load(&Sources { file, ..Sources::default() }).unwrap(), &machine).unwrap()
     }
 

@@ -6,12 +6,12 @@
 //! other, and builds the [`Config`] that the rest of the server uses.
 //!
 //! Invariants:
-//! - Loading and checking are pure. Only the functions in `ambient`, such as [`gather`] and [`machine`], look at the process.
+//! - Loading and checking are pure. Only the functions in `environment`, such as [`collect_sources`] and [`detect_machine`], look at the process.
 //! - An unknown key in a file and an empty string are errors, so that a typo cannot silently drop a password.
 //! - Secrets never appear in [`Config::shown`], which is the source of `CONFIG GET`.
 
-pub(crate) mod ambient;
 pub mod check;
+pub(crate) mod environment;
 pub(crate) mod hints;
 pub mod keys;
 pub mod load;
@@ -19,11 +19,11 @@ mod memory;
 mod tls;
 mod value;
 
-pub(crate) use ambient::{below_home, path};
-pub use ambient::{gather, log_times, machine};
-pub use check::{ClusterConfig, Config, LooksAround, Machine, Transport, check};
+pub use check::{ClusterConfig, Config, MachineInfo, MdnsScope, Transport, check};
 pub(crate) use check::{DEFAULT_USER, split_address};
-pub(crate) use keys::Kind;
-pub use load::{ConfigError, ConfigFile, FileFormat, Loaded, Sources, load};
-pub use tls::{AllowPlain, TlsConfig};
+pub use environment::{collect_sources, detect_machine, timestamp_mode};
+pub(crate) use environment::{expand_tilde, parse_path};
+pub(crate) use keys::ValueKind;
+pub use load::{ConfigError, ConfigFile, FileFormat, LoadedSettings, Sources, load};
+pub use tls::{PlaintextPolicy, TlsConfig};
 pub use value::{Origin, Setting, Value};

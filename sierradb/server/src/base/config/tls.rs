@@ -10,12 +10,12 @@ pub struct TlsConfig {
     /// The server's certificate and key, and the CA certificates for client authentication, if required.
     pub files: TlsFiles,
     /// The clients that may connect without TLS.
-    pub plain: AllowPlain,
+    pub plain: PlaintextPolicy,
 }
 
 /// The clients that may connect without TLS when TLS is enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AllowPlain {
+pub enum PlaintextPolicy {
     /// All clients must use TLS.
     Nobody,
     /// Only clients on the server's machine may connect without TLS.
@@ -24,7 +24,7 @@ pub enum AllowPlain {
     Anybody,
 }
 
-impl AllowPlain {
+impl PlaintextPolicy {
     /// Returns whether a connection from `peer` to the local address `own` may skip TLS.
     pub(crate) fn allows(self, peer: IpAddr, own: IpAddr) -> bool {
         match self {
@@ -43,9 +43,10 @@ mod tests {
     fn allow_plain_local_permits_plaintext_only_from_loopback_or_the_server_address() {
         let own = "10.0.0.1".parse().unwrap();
         let peers = ["127.0.0.2", "::1", "::ffff:127.0.0.1", "10.0.0.1", "10.0.0.2"];
-        let allowed = |plain: AllowPlain| peers.map(|it| plain.allows(it.parse().unwrap(), own));
-        assert_eq!(allowed(AllowPlain::Local), [true, true, true, true, false]);
-        assert_eq!(allowed(AllowPlain::Nobody), [false; 5]);
-        assert_eq!(allowed(AllowPlain::Anybody), [true; 5]);
+        let allowed =
+            |plain: PlaintextPolicy| peers.map(|it| plain.allows(it.parse().unwrap(), own));
+        assert_eq!(allowed(PlaintextPolicy::Local), [true, true, true, true, false]);
+        assert_eq!(allowed(PlaintextPolicy::Nobody), [false; 5]);
+        assert_eq!(allowed(PlaintextPolicy::Anybody), [true; 5]);
     }
 }

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::base::config::hints::{lookalike, with_hint};
-use crate::base::config::keys::{Key, Kind};
+use crate::base::config::hints::{lookalike_char_hint, with_hint};
+use crate::base::config::keys::{Key, ValueKind};
 
 /// A setting's value, validated against its key's type.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,18 +71,20 @@ pub struct Setting {
 /// Fails if the value is invalid, with a message that says what was expected.
 pub(crate) fn parse_text(key: &Key, text: &str) -> Result<Value, String> {
     match key.kind {
-        Kind::Text | Kind::Secret => filled(text),
-        Kind::Word(words) => word(words, text).ok_or_else(|| mistyped(key, text)),
-        Kind::Number { min, max } => {
-            let number = text.trim().replace('_', "").parse();
-            number.map_err(|_| mistyped(key, text)).and_then(|n| within(n, min, max))
+        ValueKind::Text | ValueKind::Secret => require_non_blank(text),
+        ValueKind::Word(words) => {
+            parse_keyword(words, text).ok_or_else(|| wrong_type_message(key, text))
         }
-        Kind::Switch => match text.trim().to_ascii_lowercase().as_str() {
+        ValueKind::Number { min, max } => {
+            let number = text.trim().replace('_', "").parse();
+            number.map_err(|_| wrong_type_message(key, text)).and_then(|n| check_range(n, min, max))
+        }
+        ValueKind::Switch => match text.trim().to_ascii_lowercase().as_str() {
             "true" | "1" | "yes" | "on" => Ok(Value::Switch(true)),
             "false" | "0" | "no" | "off" => Ok(Value::Switch(false)),
-            _ => Err(mistyped(key, text)),
+            _ => Err(wrong_type_message(key, text)),
         },
-        Kind::List => {
+        ValueKind::List => {
             let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
             Ok(Value::List(items.map(str::to_owned).collect()))
         }
@@ -96,58 +98,59 @@ pub(crate) fn parse_text(key: &Key, text: &str) -> Result<Value, String> {
 pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, String> {
     use serde_json::Value as Json;
     match (key.kind, value) {
-        (Kind::Text | Kind::Secret, Json::String(text)) => filled(text),
-        (Kind::Word(_), Json::String(text)) => parse_text(key, text),
-        (Kind::Number { min, max }, Json::Number(number)) => match number.as_u64() {
-            Some(n) => within(n, min, max),
+        (ValueKind::Text | ValueKind::Secret, Json::String(text)) => require_non_blank(text),
+        (ValueKind::Word(_), Json::String(text)) => parse_text(key, text),
+        (ValueKind::Number { min, max }, Json::Number(number)) => match number.as_u64() {
+            Some(n) => check_range(n, min, max),
             None => {
                 Err("expected a whole number, 0 or more, without a decimal point or an exponent"
                     .to_owned())
             }
         },
-        (Kind::Switch, Json::Bool(on)) => Ok(Value::Switch(*on)),
-        (Kind::List, Json::Array(items)) => {
+        (ValueKind::Switch, Json::Bool(on)) => Ok(Value::Switch(*on)),
+        (ValueKind::List, Json::Array(items)) => {
             let texts = items.iter().map(|item| item.as_str().map(|it| it.trim().to_owned()));
             let list: Option<Vec<String>> = texts.collect();
-            list.map(Value::List).ok_or_else(|| expected(key))
+            list.map(Value::List).ok_or_else(|| describe_expected(key))
         }
-        (Kind::List, Json::String(text)) => parse_text(key, text),
-        (_, Json::String(_)) => Err(format!("{}, not text in quotes", expected(key))),
-        (_, Json::Null) => {
-            Err(format!("{}, not null; remove the setting to get its default", expected(key)))
-        }
-        _ => Err(expected(key)),
+        (ValueKind::List, Json::String(text)) => parse_text(key, text),
+        (_, Json::String(_)) => Err(format!("{}, not text in quotes", describe_expected(key))),
+        (_, Json::Null) => Err(format!(
+            "{}, not null; remove the setting to get its default",
+            describe_expected(key)
+        )),
+        _ => Err(describe_expected(key)),
     }
 }
 
 /// Describes the values that `key` accepts.
-fn expected(key: &Key) -> String {
+fn describe_expected(key: &Key) -> String {
     let kind = match key.kind {
-        Kind::Text | Kind::Secret => "a string in quotes",
-        Kind::Word(words) => &words.join(" or "),
-        Kind::Number { .. } if key.name.contains("bytes") => {
+        ValueKind::Text | ValueKind::Secret => "a string in quotes",
+        ValueKind::Word(words) => &words.join(" or "),
+        ValueKind::Number { .. } if key.name.contains("bytes") => {
             "a number of bytes without a unit (1 MiB is 1048576)"
         }
-        Kind::Number { .. } if key.name.ends_with("_ms") => {
+        ValueKind::Number { .. } if key.name.ends_with("_ms") => {
             "a number of milliseconds without a unit (1 minute is 60000)"
         }
-        Kind::Number { .. } => "a number",
-        Kind::Switch => "true or false",
-        Kind::List => "a list of strings",
+        ValueKind::Number { .. } => "a number",
+        ValueKind::Switch => "true or false",
+        ValueKind::List => "a list of strings",
     };
     format!("expected {kind}")
 }
 
 /// Returns the message for a `text` that does not have the type of `key`.
-fn mistyped(key: &Key, text: &str) -> String {
+fn wrong_type_message(key: &Key, text: &str) -> String {
     // Files for `docker run --env-file` pass quotes on as part of the value.
     let quotes = || text.starts_with(['"', '\'']).then(|| "remove the quotes".to_owned());
-    with_hint(expected(key), lookalike(text.trim()).or_else(quotes))
+    with_hint(describe_expected(key), lookalike_char_hint(text.trim()).or_else(quotes))
 }
 
 /// Returns `text` as a value unless it is blank. A blank string usually comes from an unset shell variable. Accepting
 /// it could override the password in the configuration file and leave the server open, or silently disable logging.
-fn filled(text: &str) -> Result<Value, String> {
+fn require_non_blank(text: &str) -> Result<Value, String> {
     if text.trim().is_empty() {
         Err("the value is empty; give a value or remove the setting".to_owned())
     } else {
@@ -155,12 +158,12 @@ fn filled(text: &str) -> Result<Value, String> {
     }
 }
 
-fn word(words: &[&str], text: &str) -> Option<Value> {
+fn parse_keyword(words: &[&str], text: &str) -> Option<Value> {
     let word = words.iter().find(|word| word.eq_ignore_ascii_case(text.trim()))?;
     Some(Value::Text((*word).to_owned()))
 }
 
-fn within(number: u64, min: u64, max: u64) -> Result<Value, String> {
+fn check_range(number: u64, min: u64, max: u64) -> Result<Value, String> {
     if (min..=max).contains(&number) {
         Ok(Value::Number(number))
     } else if max >= i64::MAX.unsigned_abs() {

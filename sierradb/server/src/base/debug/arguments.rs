@@ -11,9 +11,9 @@ use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::grammar::{Label, labels};
-use super::line::{Line, quote};
-use crate::base::config::{Kind, keys};
+use super::grammar::{WordLabel, label_words};
+use super::json_line::{JsonLine, quote};
+use crate::base::config::{ValueKind, keys};
 use crate::base::limits::OP_LOG_ARGUMENT_BYTES;
 
 /// The size of a hashed argument in a line, approximately.
@@ -27,25 +27,25 @@ enum Sensitivity {
 }
 
 /// An argument in the form in which it is recorded.
-enum Recorded<'a> {
+enum LoggedArgument<'a> {
     Text(&'a str),
     HashOf(&'a [u8]),
     Key(Uuid),
 }
 
 /// Adds the fields `subcommand` and `args` to `line`, or `omitted` with the reason why there are no arguments.
-pub(crate) fn put_arguments(line: &mut Line, command: &AnyCommand, rule: KeyRule) {
+pub(crate) fn put_arguments(line: &mut JsonLine, command: &AnyCommand, rule: KeyRule) {
     let (spec, words) = (command.spec(), command.to_args());
     let subcommand = words.get(1).and_then(|word| spec.subcommand(word));
     if let Some(subcommand) = subcommand {
         line.text("subcommand", subcommand.name);
     }
     let words = words.get(1 + usize::from(subcommand.is_some())..).unwrap_or_default();
-    match recorded(subcommand.unwrap_or(spec).arguments, words, rule) {
+    match redact_arguments(subcommand.unwrap_or(spec).arguments, words, rule) {
         Ok(arguments) => line.array("args", arguments, |text, argument| match argument {
-            Recorded::Text(word) => quote(text, word),
-            Recorded::Key(key) => write!(text, r#""{key}""#),
-            Recorded::HashOf(word) => {
+            LoggedArgument::Text(word) => quote(text, word),
+            LoggedArgument::Key(key) => write!(text, r#""{key}""#),
+            LoggedArgument::HashOf(word) => {
                 write!(text, r#"{{"len":{},"xxh3":"{:016x}"}}"#, word.len(), xxh3_64(word))
             }
         }),
@@ -53,25 +53,27 @@ pub(crate) fn put_arguments(line: &mut Line, command: &AnyCommand, rule: KeyRule
     }
 }
 
-fn recorded<'a>(
+fn redact_arguments<'a>(
     grammar: &'static [Argument],
     words: &'a [Bytes],
     rule: KeyRule,
-) -> Result<Vec<Recorded<'a>>, &'static str> {
-    let labels = labels(grammar, words).ok_or("ambiguous")?;
+) -> Result<Vec<LoggedArgument<'a>>, &'static str> {
+    let labels = label_words(grammar, words).ok_or("ambiguous")?;
     let (mut arguments, mut bytes) = (Vec::with_capacity(words.len()), 0);
     let mut previous: &[u8] = b"";
     for (word, label) in words.iter().zip(labels) {
         let sensitivity = match label {
-            Label::Keyword => Sensitivity::Readable,
+            WordLabel::Keyword => Sensitivity::Readable,
             // The name of a key is not in the data, and it is often also a tag, so only its UUID is recorded.
-            Label::Value(argument) if argument.token == Some("KEY") => {
+            WordLabel::Value(argument) if argument.token == Some("KEY") => {
                 arguments.pop();
-                arguments
-                    .extend([Recorded::Text("PARTITION_KEY"), Recorded::Key(rule.key_of(word))]);
+                arguments.extend([
+                    LoggedArgument::Text("PARTITION_KEY"),
+                    LoggedArgument::Key(rule.key_of(word)),
+                ]);
                 continue;
             }
-            Label::Value(argument) => sensitivity(argument, previous, word),
+            WordLabel::Value(argument) => sensitivity(argument, previous, word),
         };
         let text = match sensitivity {
             Sensitivity::Readable => str::from_utf8(word).ok(),
@@ -82,7 +84,7 @@ fn recorded<'a>(
         if bytes > OP_LOG_ARGUMENT_BYTES {
             return Err("long");
         }
-        arguments.push(text.map_or(Recorded::HashOf(word), Recorded::Text));
+        arguments.push(text.map_or(LoggedArgument::HashOf(word), LoggedArgument::Text));
         previous = word;
     }
     Ok(arguments)
@@ -112,5 +114,5 @@ fn sensitivity(argument: &Argument, previous: &[u8], word: &[u8]) -> Sensitivity
 
 fn is_numeric_setting(name: &[u8]) -> bool {
     let key = str::from_utf8(name).ok().and_then(keys::find);
-    key.is_some_and(|key| matches!(key.kind, Kind::Number { .. }))
+    key.is_some_and(|key| matches!(key.kind, ValueKind::Number { .. }))
 }

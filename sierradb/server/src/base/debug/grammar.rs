@@ -9,7 +9,7 @@ use sierradb_protocol::command::{Argument, ArgumentKind};
 
 /// The meaning of one word of a request.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Label {
+pub(super) enum WordLabel {
     Keyword,
     Value(&'static Argument),
 }
@@ -17,43 +17,43 @@ pub(super) enum Label {
 struct Matcher<'a> {
     grammar: &'static [Argument],
     words: &'a [Bytes],
-    labels: Vec<Label>,
+    labels: Vec<WordLabel>,
 }
 
 /// Returns one label for each of `words`, or `None` if the grammar does not explain them all.
-pub(super) fn labels(grammar: &'static [Argument], words: &[Bytes]) -> Option<Vec<Label>> {
+pub(super) fn label_words(grammar: &'static [Argument], words: &[Bytes]) -> Option<Vec<WordLabel>> {
     let mut matcher = Matcher { grammar, words, labels: Vec::with_capacity(words.len()) };
-    matcher.sequence(grammar);
+    matcher.match_sequence(grammar);
     (matcher.labels.len() == words.len()).then_some(matcher.labels)
 }
 
 impl Matcher<'_> {
-    fn next(&self) -> Option<&Bytes> {
+    fn peek_word(&self) -> Option<&Bytes> {
         self.words.get(self.labels.len())
     }
 
     fn is_at_keyword_of(&self, argument: &Argument) -> bool {
-        self.next().is_some_and(|word| begins_with(argument, word))
+        self.peek_word().is_some_and(|word| begins_with(argument, word))
     }
 
     fn is_at_value(&self) -> bool {
-        self.next().is_some_and(|word| !has_keyword(self.grammar, word))
+        self.peek_word().is_some_and(|word| !has_keyword(self.grammar, word))
     }
 
-    fn sequence(&mut self, arguments: &'static [Argument]) {
+    fn match_sequence(&mut self, arguments: &'static [Argument]) {
         for run in arguments.chunk_by(|one, other| is_option(one) && is_option(other)) {
             match run {
                 [one] if !is_option(one) => {
                     if !one.optional || self.is_at_keyword_of(one) || self.is_at_value() {
-                        self.argument(one);
+                        self.match_argument(one);
                     }
                 }
-                options => self.options(options),
+                options => self.match_options(options),
             }
         }
     }
 
-    fn options(&mut self, options: &'static [Argument]) {
+    fn match_options(&mut self, options: &'static [Argument]) {
         // Bit n says that option n was taken. A keyword that cannot repeat is a value the second time.
         let mut taken = 0_u64;
         while let Some((nth, option)) = (0..u64::BITS)
@@ -61,39 +61,39 @@ impl Matcher<'_> {
             .find(|(nth, it)| (it.multiple || taken & (1 << nth) == 0) && self.is_at_keyword_of(it))
         {
             taken |= 1 << nth;
-            self.argument(option);
+            self.match_argument(option);
         }
     }
 
-    fn argument(&mut self, argument: &'static Argument) {
+    fn match_argument(&mut self, argument: &'static Argument) {
         if argument.token.is_some() {
-            self.labels.push(Label::Keyword);
+            self.labels.push(WordLabel::Keyword);
         }
         loop {
             let before = self.labels.len();
-            self.value(argument);
+            self.match_value(argument);
             if !argument.multiple || self.labels.len() == before || !self.is_at_value() {
                 return;
             }
         }
     }
 
-    fn value(&mut self, argument: &'static Argument) {
+    fn match_value(&mut self, argument: &'static Argument) {
         match argument.kind {
             ArgumentKind::PureToken => {}
-            ArgumentKind::Block(parts) => self.sequence(parts),
+            ArgumentKind::Block(parts) => self.match_sequence(parts),
             ArgumentKind::OneOf(parts) => {
                 let named = parts.iter().find(|it| self.is_at_keyword_of(it));
                 if let Some(part) = named.or_else(|| parts.iter().find(|it| !is_option(it))) {
-                    self.argument(part);
+                    self.match_argument(part);
                 }
             }
             ArgumentKind::String
             | ArgumentKind::Integer
             | ArgumentKind::UnixTime
             | ArgumentKind::Pattern => {
-                if self.next().is_some() {
-                    self.labels.push(Label::Value(argument));
+                if self.peek_word().is_some() {
+                    self.labels.push(WordLabel::Value(argument));
                 }
             }
         }

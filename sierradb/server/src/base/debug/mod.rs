@@ -1,6 +1,6 @@
 //! Records recent activity for `sierradb debug-bundle`.
 //!
-//! `observe::watch` samples the server once a second and records changes of state. If `debug.op_log_bytes` is set,
+//! `observe::state_sampler` samples the server once a second and records changes of state. If `debug.op_log_bytes` is set,
 //! [`op_log`] also records every request. Each of them writes JSON lines to a [`ring`]: a size-bounded log that
 //! alternates between two files in `<dir>/debug/`.
 //!
@@ -12,10 +12,10 @@
 
 pub(crate) mod arguments;
 mod grammar;
-pub(crate) mod line;
+pub(crate) mod json_line;
+mod logs;
 pub(crate) mod op_log;
 pub(crate) mod purge;
-mod record;
 pub(crate) mod ring;
 
-pub(crate) use record::{Debug, EVENTS};
+pub(crate) use logs::{DebugLogs, EVENTS_LOG_NAME};

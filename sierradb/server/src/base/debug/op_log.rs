@@ -4,18 +4,18 @@ use std::sync::{PoisonError, RwLock};
 
 use sierradb_io::{DiskError, Io, Mono};
 
-use super::line::Line;
-use super::ring::Ring;
+use super::json_line::JsonLine;
+use super::ring::RingLog;
 
 /// The prefix of the request log's file names.
-pub(crate) const OPS: &str = "ops";
+pub(crate) const OPS_LOG_NAME: &str = "ops";
 
 /// The format version of a bundle's request log. After an upgrade, the log can begin with lines of version 1.
 pub(crate) const OPS_FORMAT: u64 = 2;
 
 /// The request log, shared by all connections.
 pub(crate) struct OpLog {
-    ring: Ring,
+    ring: RingLog,
     /// Wall time minus monotonic time at startup, in microseconds. A request's timestamp is this offset plus its
     /// monotonic time, so a jump of the wall clock does not distort the intervals between requests.
     epoch_us: u64,
@@ -24,7 +24,7 @@ pub(crate) struct OpLog {
 }
 
 impl OpLog {
-    pub(crate) fn new(ring: Ring, now: Mono, now_us: u64) -> Self {
+    pub(crate) fn new(ring: RingLog, now: Mono, now_us: u64) -> Self {
         Self { ring, epoch_us: now_us.saturating_sub(now.0 / 1000), cleared: RwLock::new(Mono(0)) }
     }
 
@@ -34,12 +34,12 @@ impl OpLog {
         self.ring.clear().await
     }
 
-    pub(crate) fn ring(&self) -> &Ring {
+    pub(crate) fn ring(&self) -> &RingLog {
         &self.ring
     }
 
     /// Records a request of the connection `client`.
-    pub(crate) fn write(&self, client: u64, started: Mono, mut line: Line) {
+    pub(crate) fn write(&self, client: u64, started: Mono, mut line: JsonLine) {
         line.number("t_us", self.epoch_us + started.0 / 1000);
         line.number("conn", client);
         // Hold the lock while adding the line, so that an old request cannot be added just after a concurrent `clear`.

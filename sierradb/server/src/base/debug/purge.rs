@@ -15,17 +15,17 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::ring;
 use crate::base::compute::on_own_thread;
-use crate::base::debug::op_log::{OPS, OpLog};
+use crate::base::debug::op_log::{OPS_LOG_NAME, OpLog};
 
 const FILE_NAME: &str = "erased.json";
 
 /// The number of erased events, by bucket.
-type Counts = BTreeMap<u16, u64>;
+type ErasedCounts = BTreeMap<u16, u64>;
 
 /// Purges the request log of a server. Disk I/O runs on a dedicated thread, which holds the lock until it finishes,
 /// even if the caller is cancelled.
 #[derive(Clone)]
-pub(crate) struct Purge(Arc<Mutex<PurgeState>>);
+pub(crate) struct OpLogPurger(Arc<Mutex<PurgeState>>);
 
 struct PurgeState {
     io: Io,
@@ -33,7 +33,7 @@ struct PurgeState {
     log: Option<Arc<OpLog>>,
     is_loaded: bool,
     has_files: bool,
-    purged: Counts,
+    purged: ErasedCounts,
     /// The buckets whose count in `purged` has matched their actual count of erased events at some time since startup.
     /// For these buckets, only a higher count triggers a purge. For all others, a lower count does too, because an
     /// offline repair may have reduced it.
@@ -41,10 +41,10 @@ struct PurgeState {
     is_failing: bool,
 }
 
-impl Purge {
+impl OpLogPurger {
     /// Creates the purger. `dir` is the `debug/` directory, which contains the request log.
     pub(super) fn new(io: &Io, dir: PathBuf, log: Option<Arc<OpLog>>) -> Self {
-        let (io, purged) = (io.clone(), Counts::new());
+        let (io, purged) = (io.clone(), ErasedCounts::new());
         let state = PurgeState {
             io,
             dir,
@@ -61,14 +61,14 @@ impl Purge {
     /// Returns whether request log files may exist on disk. After returning false once, it keeps returning false until
     /// the server restarts.
     pub(crate) async fn has_log(&self) -> bool {
-        self.loaded().await.is_none_or(|state| state.has_files)
+        self.lock_and_load().await.is_none_or(|state| state.has_files)
     }
 
     /// Purges the request log if `erased`, the count of erased events per bucket, shows erasures since the last purge.
     /// Returns false if the purge fails.
-    pub(crate) async fn after(&self, mut erased: Counts) -> bool {
-        let Some(mut state) = self.loaded().await else { return false };
-        erased.retain(|bucket_id, count| state.is_new(*bucket_id, *count));
+    pub(crate) async fn purge_if_erased(&self, mut erased: ErasedCounts) -> bool {
+        let Some(mut state) = self.lock_and_load().await else { return false };
+        erased.retain(|bucket_id, count| state.has_new_erasures(*bucket_id, *count));
         if !state.has_files || erased.is_empty() {
             return true;
         }
@@ -84,7 +84,7 @@ impl Purge {
         on_own_thread(&io, "purge", purge).await == Some(true)
     }
 
-    async fn loaded(&self) -> Option<OwnedMutexGuard<PurgeState>> {
+    async fn lock_and_load(&self) -> Option<OwnedMutexGuard<PurgeState>> {
         let mut state = Arc::clone(&self.0).lock_owned().await;
         if state.is_loaded {
             return Some(state);
@@ -94,7 +94,7 @@ impl Purge {
             let text = ring::read_file(&state.io, &state.dir.join(FILE_NAME)).await;
             state.purged = serde_json::from_slice(&text.unwrap_or_default()).unwrap_or_default();
             state.has_files =
-                state.log.is_some() || ring::may_exist(&state.io, &state.dir, OPS).await;
+                state.log.is_some() || ring::may_exist(&state.io, &state.dir, OPS_LOG_NAME).await;
             state.is_loaded = true;
             state
         };
@@ -103,7 +103,7 @@ impl Purge {
 }
 
 impl PurgeState {
-    fn is_new(&mut self, bucket_id: u16, count: u64) -> bool {
+    fn has_new_erasures(&mut self, bucket_id: u16, count: u64) -> bool {
         let purged = self.purged.get(&bucket_id).copied().unwrap_or(0);
         if count == purged {
             self.current.insert(bucket_id);
@@ -111,10 +111,10 @@ impl PurgeState {
         count > purged || !self.current.contains(&bucket_id)
     }
 
-    async fn purge(&mut self, erased: Counts) -> Result<(), DiskError> {
+    async fn purge(&mut self, erased: ErasedCounts) -> Result<(), DiskError> {
         match &self.log {
             Some(log) => log.clear(&self.io).await?,
-            None => ring::remove(&self.io, &self.dir, OPS).await?,
+            None => ring::remove(&self.io, &self.dir, OPS_LOG_NAME).await?,
         }
         self.has_files = self.log.is_some();
         self.current.extend(erased.keys());

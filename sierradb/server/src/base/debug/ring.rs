@@ -20,7 +20,7 @@ use sierradb_io::{
 use tokio::sync::Notify;
 
 use crate::base::limits::{
-    DEBUG_CLOSE_TIMEOUT, DEBUG_GATHER_TIME, DEBUG_OPEN_TIMEOUT, DEBUG_PENDING_BYTES,
+    DEBUG_CLOSE_TIMEOUT, DEBUG_FLUSH_DELAY, DEBUG_OPEN_TIMEOUT, DEBUG_PENDING_BYTES,
 };
 
 /// The subdirectory of the data directory that contains the debug logs.
@@ -30,15 +30,15 @@ pub(crate) const DIR_NAME: &str = "debug";
 pub(crate) const FORMAT: u64 = 1;
 
 /// The write handle of a ring: a size-bounded log that alternates between two files.
-pub(crate) struct Ring {
-    lines: Arc<Lines>,
+pub(crate) struct RingLog {
+    lines: Arc<RingState>,
     writer: Task,
 }
 
-struct Lines {
+struct RingState {
     /// The ring's files. This lock is taken before `pending`, and held while lines are written.
-    halves: tokio::sync::Mutex<Halves>,
-    pending: Mutex<Pending>,
+    halves: tokio::sync::Mutex<RingFiles>,
+    pending: Mutex<PendingLines>,
     max_pending_bytes: usize,
     /// Wakes the writer when lines are pending, or the ring is cleared or closed.
     is_due: Notify,
@@ -47,26 +47,26 @@ struct Lines {
 }
 
 #[derive(Default)]
-struct Pending {
+struct PendingLines {
     text: Vec<u8>,
     dropped: u64,
     is_closed: bool,
 }
 
-impl Lines {
-    fn pending(&self) -> MutexGuard<'_, Pending> {
+impl RingState {
+    fn lock_pending(&self) -> MutexGuard<'_, PendingLines> {
         // Ignore poisoning: at worst a panic left a partial line, which readers skip.
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Ring {
+impl RingLog {
     /// Opens or creates the ring `name` in the data directory `dir`. `max_bytes` limits both files together.
     pub(crate) fn start(io: &Io, dir: &Path, name: &'static str, max_bytes: u64) -> Self {
         // Limit the buffer to a quarter of `max_bytes`, so that its whole content always fits in one of the two log
         // files.
         let max_pending_bytes = usize::try_from(max_bytes / 4).unwrap_or(usize::MAX);
-        let halves = Halves {
+        let halves = RingFiles {
             io: io.clone(),
             dir: dir.join(DIR_NAME),
             name,
@@ -75,26 +75,26 @@ impl Ring {
             offset: 0,
             is_removed: false,
         };
-        let lines = Arc::new(Lines {
+        let lines = Arc::new(RingState {
             halves: halves.into(),
             pending: Mutex::default(),
             max_pending_bytes: max_pending_bytes.min(DEBUG_PENDING_BYTES),
             is_due: Notify::new(),
             opened: Shutdown::new(),
         });
-        let body = write(io.clone(), Arc::clone(&lines));
+        let body = run_writer(io.clone(), Arc::clone(&lines));
         let writer = io.spawner().dedicated(TaskName { role: name, key: 0 }, Box::pin(body));
         Self { lines, writer }
     }
 
     /// Waits until the writer has opened the current log file or has failed to, for at most `DEBUG_OPEN_TIMEOUT`.
-    pub(crate) async fn opened(&self, io: &Io) {
+    pub(crate) async fn wait_until_open(&self, io: &Io) {
         io.timeout(DEBUG_OPEN_TIMEOUT, self.lines.opened.cancelled()).await.unwrap_or_default();
     }
 
     /// Buffers a line of JSON, without waiting for the disk.
     pub(crate) fn push(&self, line: &str) {
-        let mut pending = self.lines.pending();
+        let mut pending = self.lines.lock_pending();
         let len = pending.text.len() + line.len();
         if pending.is_closed || len >= self.lines.max_pending_bytes {
             pending.dropped += 1;
@@ -112,7 +112,7 @@ impl Ring {
     /// Durably deletes all buffered and written lines, even if a disk error has stopped the ring's writer.
     pub(super) async fn clear(&self) -> Result<(), DiskError> {
         let mut halves = self.lines.halves.lock().await;
-        self.lines.pending().text.clear();
+        self.lines.lock_pending().text.clear();
         halves.is_removed = true;
         self.lines.is_due.notify_one();
         remove(&halves.io, &halves.dir, halves.name).await
@@ -120,7 +120,7 @@ impl Ring {
 
     /// Flushes the pending lines and stops accepting new ones.
     pub(crate) async fn close(&self, io: &Io) {
-        self.lines.pending().is_closed = true;
+        self.lines.lock_pending().is_closed = true;
         self.lines.is_due.notify_one();
         if io.timeout(DEBUG_CLOSE_TIMEOUT, self.writer.finished()).await.is_none() {
             tracing::warn!(
@@ -132,31 +132,31 @@ impl Ring {
 }
 
 /// Writes lines until the ring is closed or the disk fails.
-async fn write(io: Io, lines: Arc<Lines>) {
+async fn run_writer(io: Io, lines: Arc<RingState>) {
     if let Err(error) = write_until_closed(&io, &lines).await {
         tracing::warn!(target: "sierradb_server::debug::ring", %error, "failed to write the files in debug/; debug bundles will lack recent activity until the next restart, but events are not affected");
-        lines.pending().is_closed = true;
+        lines.lock_pending().is_closed = true;
     }
 }
 
-async fn write_until_closed(io: &Io, lines: &Lines) -> Result<(), DiskError> {
-    let file = lines.halves.lock().await.resume().await;
+async fn write_until_closed(io: &Io, lines: &RingState) -> Result<(), DiskError> {
+    let file = lines.halves.lock().await.reopen_newest().await;
     lines.opened.cancel();
     let mut file = file?;
     let mut is_closed = false;
     while !is_closed {
         lines.is_due.notified().await;
-        if !lines.pending().is_closed {
-            io.sleep(DEBUG_GATHER_TIME).await; // one write for many lines
+        if !lines.lock_pending().is_closed {
+            io.sleep(DEBUG_FLUSH_DELAY).await; // one write for many lines
         }
         let mut halves = lines.halves.lock().await;
         if halves.is_removed {
-            file = halves.begin().await?;
+            file = halves.rotate().await?;
         }
-        let Pending { mut text, dropped, .. } = {
-            let mut pending = lines.pending();
+        let PendingLines { mut text, dropped, .. } = {
+            let mut pending = lines.lock_pending();
             is_closed = pending.is_closed;
-            std::mem::replace(&mut *pending, Pending { is_closed, ..Pending::default() })
+            std::mem::replace(&mut *pending, PendingLines { is_closed, ..PendingLines::default() })
         };
         if dropped > 0 {
             text.extend_from_slice(format!("{{\"dropped\":{dropped}}}\n").as_bytes());
@@ -167,7 +167,7 @@ async fn write_until_closed(io: &Io, lines: &Lines) -> Result<(), DiskError> {
 }
 
 /// The ring's two files, and the current write position.
-struct Halves {
+struct RingFiles {
     io: Io,
     dir: PathBuf,
     name: &'static str,
@@ -180,7 +180,7 @@ struct Halves {
     is_removed: bool,
 }
 
-impl Halves {
+impl RingFiles {
     /// Appends `text` to the ring's current `file`. If the text does not fit, first switches `file` to the ring's other
     /// file.
     async fn append(&mut self, file: &mut Arc<dyn File>, text: Bytes) -> Result<(), DiskError> {
@@ -189,7 +189,7 @@ impl Halves {
             return Ok(());
         }
         if self.offset + len > self.max_bytes {
-            *file = self.begin().await?;
+            *file = self.rotate().await?;
         }
         file.write_all_at(vec![text], self.offset).await?;
         self.offset += len;
@@ -197,24 +197,24 @@ impl Halves {
     }
 
     /// Reopens the newer of the ring's two files for appending, or starts a file if there is none.
-    async fn resume(&mut self) -> Result<Arc<dyn File>, DiskError> {
+    async fn reopen_newest(&mut self) -> Result<Arc<dyn File>, DiskError> {
         match self.io.disk().create_dir(&self.dir).await {
             Err(error) if error.kind != DiskErrorKind::Exists => return Err(error),
             Ok(()) | Err(_) => {}
         }
-        let halves = [0, 1].map(|half| path(&self.dir, self.name, half));
+        let halves = [0, 1].map(|half| file_path(&self.dir, self.name, half));
         let mut newest = None;
         for half in &halves {
             let Ok(file) = self.io.disk().open(half, OpenOptions::WRITE).await else { continue };
-            let (head, read) = file.read_at(BytesMut::zeroed(HEAD_BYTES), 0).await;
-            let number = read.ok().and_then(|_| number_of(&head));
+            let (head, read) = file.read_at(BytesMut::zeroed(HEADER_MAX_BYTES), 0).await;
+            let number = read.ok().and_then(|_| parse_generation(&head));
             if let Some(number) =
                 number.filter(|number| Some(*number) > newest.as_ref().map(|(n, _)| *n))
             {
                 newest = Some((number, file));
             }
         }
-        let Some((number, file)) = newest else { return self.begin().await };
+        let Some((number, file)) = newest else { return self.rotate().await };
         (self.number, self.offset) = (number + 1, file.len().await?);
         // Start a new line, because a crash may have left the last line incomplete.
         file.write_all_at(vec![Bytes::from_static(b"\n")], self.offset).await?;
@@ -223,8 +223,8 @@ impl Halves {
     }
 
     /// Truncates the older of the ring's two files, and writes a header with the next generation number to it.
-    async fn begin(&mut self) -> Result<Arc<dyn File>, DiskError> {
-        let path = path(&self.dir, self.name, self.number % 2);
+    async fn rotate(&mut self) -> Result<Arc<dyn File>, DiskError> {
+        let path = file_path(&self.dir, self.name, self.number % 2);
         let file = self.io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
         file.set_len(0).await?;
         let head = format!("{{\"format\":{FORMAT},\"half\":{}}}\n", self.number);
@@ -237,9 +237,9 @@ impl Halves {
 }
 
 /// An upper bound on the length of a file's header line.
-const HEAD_BYTES: usize = 64;
+const HEADER_MAX_BYTES: usize = 64;
 
-fn path(dir: &Path, name: &str, half: u64) -> PathBuf {
+fn file_path(dir: &Path, name: &str, half: u64) -> PathBuf {
     dir.join(format!("{name}.{half}.jsonl"))
 }
 
@@ -247,7 +247,7 @@ fn path(dir: &Path, name: &str, half: u64) -> PathBuf {
 /// treated as an existing file.
 pub(super) async fn may_exist(io: &Io, dir: &Path, name: &str) -> bool {
     for half in [0, 1] {
-        let opened = io.disk().open(&path(dir, name, half), OpenOptions::READ).await;
+        let opened = io.disk().open(&file_path(dir, name, half), OpenOptions::READ).await;
         if !opened.is_err_and(|error| error.kind == DiskErrorKind::NotFound) {
             return true;
         }
@@ -258,7 +258,7 @@ pub(super) async fn may_exist(io: &Io, dir: &Path, name: &str) -> bool {
 /// Durably deletes both files of the ring `name` from the debug directory `dir`.
 pub(super) async fn remove(io: &Io, dir: &Path, name: &str) -> Result<(), DiskError> {
     for half in [0, 1] {
-        io.remove_if_present(&path(dir, name, half)).await?;
+        io.remove_if_present(&file_path(dir, name, half)).await?;
     }
     match io.disk().sync_dir(dir).await {
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(()),
@@ -267,18 +267,18 @@ pub(super) async fn remove(io: &Io, dir: &Path, name: &str) -> Result<(), DiskEr
 }
 
 /// Parses the generation number from the header line in `head`.
-fn number_of(head: &[u8]) -> Option<u64> {
+fn parse_generation(head: &[u8]) -> Option<u64> {
     let line = head.split(|byte| *byte == b'\n').next()?;
     serde_json::from_slice::<Json>(line).ok()?.get("half")?.as_u64()
 }
 
 /// The contents of a ring, as read from disk.
-pub(crate) struct Recorded {
+pub(crate) struct RingContents {
     /// The contents of the two files, older first.
     halves: Vec<Vec<u8>>,
 }
 
-impl Recorded {
+impl RingContents {
     /// Returns the lines, oldest first. Skips invalid JSON, such as a line torn by a crash.
     pub(crate) fn lines(&self) -> impl Iterator<Item = Json> {
         let lines = self.halves.iter().flat_map(|text| text.split(|byte| *byte == b'\n'));
@@ -292,11 +292,11 @@ impl Recorded {
 ///
 /// # Errors
 /// Fails on a disk error, or with `NotFound` if neither file exists.
-pub(crate) async fn read(io: &Io, dir: &Path, name: &str) -> Result<Recorded, DiskError> {
+pub(crate) async fn read(io: &Io, dir: &Path, name: &str) -> Result<RingContents, DiskError> {
     let mut halves = Vec::new();
     let mut missing = None;
     for half in [0, 1] {
-        match read_file(io, &path(&dir.join(DIR_NAME), name, half)).await {
+        match read_file(io, &file_path(&dir.join(DIR_NAME), name, half)).await {
             Ok(text) => halves.push(text),
             Err(error) if error.kind == DiskErrorKind::NotFound => missing = Some(error),
             Err(error) => return Err(error),
@@ -305,8 +305,8 @@ pub(crate) async fn read(io: &Io, dir: &Path, name: &str) -> Result<Recorded, Di
     if let (true, Some(error)) = (halves.is_empty(), missing) {
         return Err(error);
     }
-    cold_sort_by_key(&mut halves, |text| number_of(text));
-    Ok(Recorded { halves })
+    cold_sort_by_key(&mut halves, |text| parse_generation(text));
+    Ok(RingContents { halves })
 }
 
 pub(super) async fn read_file(io: &Io, path: &Path) -> Result<Vec<u8>, DiskError> {
@@ -331,11 +331,11 @@ mod tests {
     const DIR: &str = "/db";
 
     async fn push_all(io: &Io, numbers: std::ops::Range<u64>) {
-        let ring = Ring::start(io, Path::new(DIR), "test", 4000);
+        let ring = RingLog::start(io, Path::new(DIR), "test", 4000);
         for number in numbers {
             ring.push(&json!({ "number": number }).to_string());
             if number % 10 == 0 {
-                io.sleep(DEBUG_GATHER_TIME * 2).await;
+                io.sleep(DEBUG_FLUSH_DELAY * 2).await;
             }
         }
         ring.close(io).await;
@@ -367,8 +367,8 @@ mod tests {
         sim::run(1, async |host| {
             let (io, half) = (host.boot(), "/db/debug/test.0.jsonl");
             io.disk().create_dir(Path::new(DIR)).await.unwrap();
-            let ring = Ring::start(&io, Path::new(DIR), "test", 4000);
-            ring.opened(&io).await;
+            let ring = RingLog::start(&io, Path::new(DIR), "test", 4000);
+            ring.wait_until_open(&io).await;
             io.disk().remove(Path::new(half)).await.expect("the file exists before the first line");
             host.put_file(half, b"another file");
             ring.push("1");
@@ -382,7 +382,7 @@ mod tests {
         sim::run(1, async |host| {
             let io = host.boot();
             io.disk().create_dir(Path::new(DIR)).await.unwrap();
-            let ring = Ring::start(&io, Path::new(DIR), "test", 4000);
+            let ring = RingLog::start(&io, Path::new(DIR), "test", 4000);
             let line = json!("x".repeat(400));
             (0..5).for_each(|_| ring.push(&line.to_string()));
             ring.close(&io).await;

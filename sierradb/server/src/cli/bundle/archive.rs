@@ -13,7 +13,7 @@ use zstd::stream::write::Encoder;
 use crate::base::limits::BUNDLE_WRITE_BYTES;
 
 /// The tar block size in bytes. Each file in the archive starts at a multiple of this size.
-const BLOCK: u64 = 512;
+const BLOCK_BYTES: u64 = 512;
 
 /// Why an archive could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +30,7 @@ pub(super) enum ArchiveError {
     },
 }
 
-/// An archive that is being written. Each member is added with `begin`, `write` and `end`.
+/// An archive that is being written. Each member is added with `begin_member`, `write` and `end_member`.
 pub(super) struct Archive {
     file: Arc<dyn File>,
     offset: u64,
@@ -60,7 +60,7 @@ impl Archive {
     }
 
     /// Begins a member of exactly `len` bytes. `name` is a plain relative path.
-    pub(super) async fn begin(&mut self, name: &str, len: u64) -> Result<(), ArchiveError> {
+    pub(super) async fn begin_member(&mut self, name: &str, len: u64) -> Result<(), ArchiveError> {
         let mut header = Header::new_gnu();
         header.set_entry_type(EntryType::Regular);
         header.set_path(name).map_err(|source| compress_error(name, source))?;
@@ -69,7 +69,7 @@ impl Archive {
         header.set_mtime(self.created_s);
         header.set_cksum();
         self.member = Member { name: name.to_owned(), len, written: 0, hash: Xxh3::new() };
-        self.put(header.as_bytes()).await
+        self.write_compressed(header.as_bytes()).await
     }
 
     /// Appends bytes to the current member. Bytes beyond its declared length are dropped.
@@ -78,31 +78,31 @@ impl Archive {
         let bytes = bytes.get(..left).unwrap_or(bytes);
         self.member.written += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         self.member.hash.update(bytes);
-        self.put(bytes).await
+        self.write_compressed(bytes).await
     }
 
     /// Ends the current member, padding it with zeros to its declared length. Returns its hash.
-    pub(super) async fn end(&mut self) -> Result<u64, ArchiveError> {
+    pub(super) async fn end_member(&mut self) -> Result<u64, ArchiveError> {
         let zeros = [0; 4096];
         while self.member.written < self.member.len {
             self.write(&zeros).await?;
         }
-        let pad = self.member.len.next_multiple_of(BLOCK) - self.member.len;
+        let pad = self.member.len.next_multiple_of(BLOCK_BYTES) - self.member.len;
         let pad = zeros.get(..usize::try_from(pad).unwrap_or(0)).unwrap_or_default();
-        self.put(pad).await?;
+        self.write_compressed(pad).await?;
         Ok(self.member.hash.digest())
     }
 
     /// Adds a complete file to the archive, and returns the hash of its content.
     pub(super) async fn add(&mut self, name: &str, content: &[u8]) -> Result<u64, ArchiveError> {
-        self.begin(name, u64::try_from(content.len()).unwrap_or(u64::MAX)).await?;
+        self.begin_member(name, u64::try_from(content.len()).unwrap_or(u64::MAX)).await?;
         self.write(content).await?;
-        self.end().await
+        self.end_member().await
     }
 
     /// Finishes the archive, syncs it to disk, and returns its length in bytes.
     pub(super) async fn finish(mut self) -> Result<u64, ArchiveError> {
-        self.put(&[0; 1024]).await?; // two empty blocks
+        self.write_compressed(&[0; 1024]).await?; // two empty blocks
         let rest = self
             .encoder
             .finish()
@@ -113,7 +113,7 @@ impl Archive {
         Ok(len)
     }
 
-    async fn put(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
+    async fn write_compressed(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
         let written = self.encoder.write_all(bytes);
         written.map_err(|source| compress_error(&self.member.name, source))?;
         if self.encoder.get_ref().len() >= BUNDLE_WRITE_BYTES {

@@ -4,16 +4,16 @@ use std::str::FromStr;
 
 use clap::{Args, ValueEnum};
 
-use crate::base::config::path;
+use crate::base::config::parse_path;
 
 /// Arguments of `debug-bundle`.
 #[derive(Debug, Clone, Args)]
 pub struct BundleArgs {
     /// Data directory; its server can be running or stopped
-    #[arg(short, long, value_name = "PATH", value_parser = path)]
+    #[arg(short, long, value_name = "PATH", value_parser = parse_path)]
     pub dir: String,
     /// Archive to create (tar, compressed with zstd); the file must not exist
-    #[arg(short, long, value_name = "FILE", value_parser = path)]
+    #[arg(short, long, value_name = "FILE", value_parser = parse_path)]
     pub out: String,
     /// How much of the data directory to include
     #[arg(long, value_enum, default_value_t = BundleData::Tail)]
@@ -25,14 +25,14 @@ pub struct BundleArgs {
     #[arg(long, value_name = "HOST:PORT")]
     pub server: Option<String>,
     /// Server configuration file [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
-    #[arg(short, long, value_name = "FILE", value_parser = path)]
+    #[arg(short, long, value_name = "FILE", value_parser = parse_path)]
     pub config: Option<String>,
     /// Server log file to include
-    #[arg(long, value_name = "FILE", value_parser = path)]
+    #[arg(long, value_name = "FILE", value_parser = parse_path)]
     pub log_file: Option<String>,
     /// Maximum amount to include from the end of the log file
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
-    pub log: Size,
+    pub log: ByteSize,
 }
 
 /// How much of the data directory to include.
@@ -59,15 +59,15 @@ pub enum Redaction {
 }
 
 /// The name of a value, as it is written on the command line.
-pub(super) fn name_of(value: &impl ValueEnum) -> Option<String> {
+pub(super) fn value_name(value: &impl ValueEnum) -> Option<String> {
     value.to_possible_value().map(|value| value.get_name().to_owned())
 }
 
 /// A size in bytes, parsed from text such as `64MiB`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Size(pub u64);
+pub struct ByteSize(pub u64);
 
-impl FromStr for Size {
+impl FromStr for ByteSize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn size_argument_accepts_plain_bytes_or_binary_unit_suffixes() {
-        let bytes = |text: &str| text.parse::<Size>().ok().map(|size| size.0);
+        let bytes = |text: &str| text.parse::<ByteSize>().ok().map(|size| size.0);
         assert_eq!(bytes("64MiB"), Some(64 << 20));
         assert_eq!((bytes("1 KiB"), bytes("17")), (Some(1024), Some(17)));
         for bad in ["", "MiB", "1MB", "-1", "99999999999GiB"] {

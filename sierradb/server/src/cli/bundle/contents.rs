@@ -12,7 +12,7 @@ use super::archive::{Archive, ArchiveError};
 pub(super) const FORMAT: u64 = 1;
 
 /// A bundle that is being written.
-pub(super) struct Contents {
+pub(super) struct BundleContents {
     archive: Archive,
     parts: Vec<Json>,
     unread: Vec<Json>,
@@ -20,7 +20,7 @@ pub(super) struct Contents {
     pub(super) list: String,
 }
 
-impl Contents {
+impl BundleContents {
     pub(super) fn new(archive: Archive) -> Self {
         Self { archive, parts: Vec::new(), unread: Vec::new(), list: String::new() }
     }
@@ -28,7 +28,7 @@ impl Contents {
     /// Adds a file to the archive, and records its length and hash for `bundle.json`.
     pub(super) async fn add(&mut self, name: &str, content: &[u8]) -> Result<(), ArchiveError> {
         let hash = self.archive.add(name, content).await?;
-        self.took(json!({ "path": name, "len": content.len(), "xxh3": hex(hash) }));
+        self.record_member(json!({ "path": name, "len": content.len(), "xxh3": hex(hash) }));
         Ok(())
     }
 
@@ -46,21 +46,21 @@ impl Contents {
             file_len: len,
             is_complete: true,
         };
-        let hash = self.archive.add(&member_of(&part), content).await?;
-        self.took_part(&part, hash);
+        let hash = self.archive.add(&member_path(&part), content).await?;
+        self.record_part(&part, hash);
         Ok(())
     }
 
     /// Records that `what` was left out of the bundle, with the error's chain of causes.
-    pub(super) fn left_out(&mut self, what: &str, error: &dyn std::error::Error) {
+    pub(super) fn record_error(&mut self, what: &str, error: &dyn std::error::Error) {
         let causes = std::iter::successors(Some(error), |error| error.source());
         let causes: Vec<String> = causes.map(ToString::to_string).collect();
-        self.left_out_since(what, &causes.join(": "));
+        self.record_omission(what, &causes.join(": "));
     }
 
     /// Records that `what` was left out of the bundle because of `cause`.
-    pub(super) fn left_out_since(&mut self, what: &str, cause: &str) {
-        self.line(&format!("left out {what}: {cause}"));
+    pub(super) fn record_omission(&mut self, what: &str, cause: &str) {
+        self.add_listing_line(&format!("left out {what}: {cause}"));
         self.unread.push(json!({ "what": what, "cause": cause }));
     }
 
@@ -70,26 +70,26 @@ impl Contents {
         part: &ExportedPart,
         export: &mut Export,
     ) -> Result<(), ArchiveError> {
-        let path = member_of(part);
-        self.archive.begin(&path, part.len).await?;
+        let path = member_path(part);
+        self.archive.begin_member(&path, part.len).await?;
         loop {
             match export.read().await {
                 Ok(Some(bytes)) => self.archive.write(&bytes).await?,
                 Ok(None) => break,
                 Err(error) => {
-                    self.left_out(&format!("the rest of {path}"), &error);
+                    self.record_error(&format!("the rest of {path}"), &error);
                     break;
                 }
             }
         }
-        let hash = self.archive.end().await?;
-        self.took_part(part, hash);
+        let hash = self.archive.end_member().await?;
+        self.record_part(part, hash);
         Ok(())
     }
 
-    fn took_part(&mut self, part: &ExportedPart, hash: u64) {
-        self.took(json!({
-            "path": member_of(part),
+    fn record_part(&mut self, part: &ExportedPart, hash: u64) {
+        self.record_member(json!({
+            "path": member_path(part),
             "len": part.len,
             "xxh3": hex(hash),
             "file": part.file,
@@ -111,14 +111,14 @@ impl Contents {
         self.archive.finish().await
     }
 
-    fn took(&mut self, part: Json) {
+    fn record_member(&mut self, part: Json) {
         let path = part.get("path").and_then(Json::as_str).unwrap_or_default();
         let len = part.get("len").and_then(Json::as_u64).unwrap_or_default();
-        self.line(&format!("{len:>12} {path}"));
+        self.add_listing_line(&format!("{len:>12} {path}"));
         self.parts.push(part);
     }
 
-    fn line(&mut self, line: &str) {
+    fn add_listing_line(&mut self, line: &str) {
         // Writing into a String cannot fail.
         writeln!(self.list, "{line}").unwrap_or_default();
     }
@@ -126,7 +126,7 @@ impl Contents {
 
 /// Returns the path in the archive for an exported data file. A partial file gets the suffix `.head` or `.foot`, so
 /// that it is not mistaken for the whole file.
-fn member_of(part: &ExportedPart) -> String {
+fn member_path(part: &ExportedPart) -> String {
     match (part.is_complete, part.offset) {
         (true, _) => format!("data/{}", part.file),
         (false, 0) => format!("data/{}.head", part.file),

@@ -20,10 +20,10 @@
 
 mod archive;
 mod args;
-mod ask;
 mod contents;
 mod machine;
 mod run;
+mod server_state;
 
-pub use args::{BundleArgs, BundleData, Redaction, Size};
+pub use args::{BundleArgs, BundleData, ByteSize, Redaction};
 pub use run::run_debug_bundle;

@@ -12,24 +12,24 @@ use sierradb::{VerifyDepth, VerifyOptions, verify};
 use sierradb_io::{DiskError, Io, OpenOptions};
 
 use super::archive::{Archive, ArchiveError};
-use super::args::{BundleArgs, BundleData, Redaction, name_of};
-use super::ask::{Answers, ask};
-use super::contents::Contents;
+use super::args::{BundleArgs, BundleData, Redaction, value_name};
+use super::contents::BundleContents;
 use super::machine::describe;
-use crate::base::config::{self, Config, Kind, keys};
-use crate::base::debug::op_log::{OPS, OPS_FORMAT};
-use crate::base::debug::{EVENTS, ring};
-use crate::base::limits::{ASK_TIMEOUT, DEBUG_GATHER_TIME, MAX_HASHED_BYTES};
-use crate::base::paths;
+use super::server_state::{ServerState, fetch_state};
+use crate::base::config::{self, Config, ValueKind, keys};
+use crate::base::debug::op_log::{OPS_FORMAT, OPS_LOG_NAME};
+use crate::base::debug::{EVENTS_LOG_NAME, ring};
+use crate::base::limits::{BUNDLE_REPLY_TIMEOUT, DEBUG_FLUSH_DELAY, MAX_HASHED_BYTES};
+use crate::base::path_checks;
 use crate::cli::flags::ServeFlags;
-use crate::cli::offline::{Progress, as_json};
-use crate::cli::output::{DONE, fail};
+use crate::cli::offline::{ProgressLine, as_json};
+use crate::cli::output::{EXIT_OK, fail};
 use crate::cli::tool::ServerArgs;
-use crate::data::peer::PeerError;
+use crate::data::resp_client::RespError;
 
 /// The placeholder `users.acl` for the bundle of a database that stores its users in the log. The bundle redacts those
 /// log records, so without this file a server would refuse to start on the bundled data.
-const NO_USERS: &str =
+const USERS_PLACEHOLDER: &str =
     "# A debug bundle contains no users. This file lets a server start on its data without them.\n";
 
 /// Writes a bundle and prints what was included and left out. Returns the exit code: 0 written, 3 failed.
@@ -42,12 +42,12 @@ pub async fn run_debug_bundle(io: &Io, args: &BundleArgs) -> std::io::Result<u8>
             "--redact names is not implemented: use payloads (stream ids and event names stay readable) or none",
         );
     }
-    match paths::check(io, "--out", Path::new(&args.out), &[]).await {
+    match path_checks::check(io, "--out", Path::new(&args.out), &[]).await {
         Ok(None) => {}
         Ok(Some(warning)) => writeln!(std::io::stderr(), "warning: {warning}")?,
         Err(error) => return fail(error),
     }
-    match write(io, args).await {
+    match write_bundle(io, args).await {
         Ok((list, len)) => {
             let mut out = std::io::stdout();
             write!(out, "{list}")?;
@@ -56,18 +56,18 @@ pub async fn run_debug_bundle(io: &Io, args: &BundleArgs) -> std::io::Result<u8>
                 "wrote {} ({len} bytes); review its contents before you share it",
                 args.out
             )?;
-            Ok(DONE)
+            Ok(EXIT_OK)
         }
         Err(error) => fail(error),
     }
 }
 
-async fn write(io: &Io, args: &BundleArgs) -> Result<(String, u64), ArchiveError> {
+async fn write_bundle(io: &Io, args: &BundleArgs) -> Result<(String, u64), ArchiveError> {
     let dir = PathBuf::from(&args.dir);
     // Check the directory first, so that a wrong path leaves no archive behind.
     io.disk().list(&dir).await.map_err(ArchiveError::Directory)?;
     let archive = Archive::create(io, Path::new(&args.out)).await?;
-    let packed = pack(io, args, dir, archive).await;
+    let packed = fill_archive(io, args, dir, archive).await;
     if packed.is_err() {
         // Remove the partial archive. The original error is reported even if the removal fails.
         drop(io.disk().remove(Path::new(&args.out)).await);
@@ -75,7 +75,7 @@ async fn write(io: &Io, args: &BundleArgs) -> Result<(String, u64), ArchiveError
     packed
 }
 
-async fn pack(
+async fn fill_archive(
     io: &Io,
     args: &BundleArgs,
     dir: PathBuf,
@@ -91,24 +91,24 @@ async fn pack(
         args,
         dir,
         filler,
-        contents: Contents::new(archive),
-        progress: Progress::new(),
+        contents: BundleContents::new(archive),
+        progress: ProgressLine::new(),
         node_count: 1,
         node_index: 0,
     };
-    let is_served = bundle.add_server().await?;
-    bundle.add_rings().await?;
+    let is_served = bundle.add_server_state().await?;
+    bundle.add_debug_logs().await?;
     bundle.add_log().await?;
     bundle.add_data().await?;
     // Run `verify` last, because it locks the data directory, and a server that starts during that time would fail.
-    bundle.add_check().await?;
+    bundle.add_verify_report().await?;
     bundle.progress.clear();
-    let mut about = describe(io, &bundle.dir, config::machine().cores).await;
+    let mut about = describe(io, &bundle.dir, config::detect_machine().cores).await;
     if let Some(about) = about.as_object_mut() {
         about.extend([
             ("created_us".to_owned(), Json::from(io.clock().wall_ns() / 1000)),
-            ("data".to_owned(), name_of(&args.data).into()),
-            ("redaction".to_owned(), name_of(&args.redact).into()),
+            ("data".to_owned(), value_name(&args.data).into()),
+            ("redaction".to_owned(), value_name(&args.redact).into()),
             ("served".to_owned(), is_served.into()),
             ("node_count".to_owned(), bundle.node_count.into()),
             ("node_index".to_owned(), bundle.node_index.into()),
@@ -123,8 +123,8 @@ struct Bundle<'a> {
     args: &'a BundleArgs,
     dir: PathBuf,
     filler: Option<Filler>,
-    contents: Contents,
-    progress: Progress,
+    contents: BundleContents,
+    progress: ProgressLine,
     /// The number of nodes in the server's cluster, according to its settings.
     node_count: u64,
     node_index: u64,
@@ -133,19 +133,19 @@ struct Bundle<'a> {
 impl Bundle<'_> {
     /// Adds the server's settings and `INFO`, or only the configured settings if it does not respond. Returns whether
     /// the server responded.
-    async fn add_server(&mut self) -> Result<bool, ArchiveError> {
+    async fn add_server_state(&mut self) -> Result<bool, ArchiveError> {
         let flags = ServeFlags {
             dir: Some(self.args.dir.clone()),
             config: self.args.config.clone(),
             ..ServeFlags::default()
         };
-        let own = config::gather(flags.config.as_deref(), flags.settings())
+        let own = config::collect_sources(flags.config.as_deref(), flags.settings())
             .and_then(|sources| config::load(&sources))
-            .and_then(|loaded| config::check(loaded, &config::machine()));
-        let answers = match self.ask(own.as_ref().ok()).await {
+            .and_then(|loaded| config::check(loaded, &config::detect_machine()));
+        let answers = match self.query_server(own.as_ref().ok()).await {
             Ok(answers) => Some(answers),
             Err(cause) => {
-                self.contents.left_out_since("info.txt", &cause);
+                self.contents.record_omission("info.txt", &cause);
                 None
             }
         };
@@ -155,7 +155,7 @@ impl Bundle<'_> {
                 Some(own.shown.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
             }
             (None, Err(error)) => {
-                self.contents.left_out("config.toml", &error);
+                self.contents.record_error("config.toml", &error);
                 None
             }
         };
@@ -172,7 +172,7 @@ impl Bundle<'_> {
     }
 
     /// Fetches `INFO` and the settings, and checks that the server uses this data directory.
-    async fn ask(&self, own: Option<&Config>) -> Result<Answers, String> {
+    async fn query_server(&self, own: Option<&Config>) -> Result<ServerState, String> {
         let network = own.map(|own| &own.network);
         let (host, port) = match (&self.args.server, network) {
             (Some(address), _) => config::split_address(address)
@@ -189,20 +189,20 @@ impl Bundle<'_> {
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         let password = own.and_then(|own| own.password.clone());
         let server = ServerArgs { server: Some(address), password, ..ServerArgs::default() };
-        let answers = ask(self.io, &server).await.map_err(|error| match error {
+        let answers = fetch_state(self.io, &server).await.map_err(|error| match error {
             // Replace the default error message, which suggests `--password`. This command has no such flag.
-            PeerError::PasswordMissing { address } | PeerError::PasswordWrong { address } => {
+            RespError::PasswordMissing { address } | RespError::PasswordWrong { address } => {
                 format!("failed to log in to {address}: specify the server's configuration with --config, or set SIERRA_AUTH_PASSWORD")
             }
             error => format!("{error}; if the server is running at another address, use --server"),
         })?;
         let run_id = answers.info.lines().find_map(|line| line.strip_prefix("run_id:"));
-        let until = self.io.clock().now() + ASK_TIMEOUT;
+        let until = self.io.clock().now() + BUNDLE_REPLY_TIMEOUT;
         while self.io.clock().now() < until {
             // Wait before looking for the server's start event, because the server buffers its debug log briefly before
             // writing it to disk.
-            self.io.sleep(DEBUG_GATHER_TIME * 2).await;
-            let started = self.last_start().await;
+            self.io.sleep(DEBUG_FLUSH_DELAY * 2).await;
+            let started = self.last_run_id().await;
             if started.is_some() && started.as_deref() == run_id {
                 return Ok(answers);
             }
@@ -213,20 +213,20 @@ impl Bundle<'_> {
     }
 
     /// Returns the `run_id` of the last start recorded in the data directory.
-    async fn last_start(&self) -> Option<String> {
-        let events = ring::read(self.io, &self.dir, EVENTS).await.ok()?;
+    async fn last_run_id(&self) -> Option<String> {
+        let events = ring::read(self.io, &self.dir, EVENTS_LOG_NAME).await.ok()?;
         let is_start = |line: &Json| line.get("event").is_some_and(|event| event == "start");
         let start = events.lines().filter(is_start).last()?;
         start.get("run_id").and_then(Json::as_str).map(ToOwned::to_owned)
     }
 
-    async fn add_rings(&mut self) -> Result<(), ArchiveError> {
-        for (name, format) in [(EVENTS, ring::FORMAT), (OPS, OPS_FORMAT)] {
+    async fn add_debug_logs(&mut self) -> Result<(), ArchiveError> {
+        for (name, format) in [(EVENTS_LOG_NAME, ring::FORMAT), (OPS_LOG_NAME, OPS_FORMAT)] {
             let member = format!("{name}.jsonl");
             let recorded = match ring::read(self.io, &self.dir, name).await {
                 Ok(recorded) => recorded,
                 Err(error) => {
-                    self.contents.left_out(&member, &error);
+                    self.contents.record_error(&member, &error);
                     continue;
                 }
             };
@@ -245,10 +245,10 @@ impl Bundle<'_> {
 
     async fn add_log(&mut self) -> Result<(), ArchiveError> {
         let Some(path) = &self.args.log_file else { return Ok(()) };
-        match end_of_file(self.io, Path::new(path), self.args.log.0).await {
+        match read_file_tail(self.io, Path::new(path), self.args.log.0).await {
             Ok(text) => self.contents.add("log.txt", &text).await,
             Err(error) => {
-                self.contents.left_out("log.txt", &error);
+                self.contents.record_error("log.txt", &error);
                 Ok(())
             }
         }
@@ -263,27 +263,27 @@ impl Bundle<'_> {
         let options = ExportOptions { depth, filler: self.filler };
         let (mut export, unread) = Export::open(self.io, &self.dir, options).await?;
         for error in unread {
-            self.contents.left_out("a directory", &error);
+            self.contents.record_error("a directory", &error);
         }
         loop {
             match export.next().await {
                 Ok(Some(part)) => {
-                    self.progress.line(&format!("{}: {} MiB", part.file, part.len >> 20));
+                    self.progress.redraw(&format!("{}: {} MiB", part.file, part.len >> 20));
                     self.contents.add_part(&part, &mut export).await?;
                 }
                 Ok(None) => break,
-                Err(error) => self.contents.left_out(&format!("data/{}", error.file), &error),
+                Err(error) => self.contents.record_error(&format!("data/{}", error.file), &error),
             }
         }
         if export.has_shared_users() {
-            self.contents.add_data_file("users.acl", NO_USERS.as_bytes()).await?;
+            self.contents.add_data_file("users.acl", USERS_PLACEHOLDER.as_bytes()).await?;
         }
         Ok(())
     }
 
     /// Adds the `verify` report to the bundle. The check is a full one if the bundle includes all data, and a quick one
     /// otherwise.
-    async fn add_check(&mut self) -> Result<(), ArchiveError> {
+    async fn add_verify_report(&mut self) -> Result<(), ArchiveError> {
         let depth = match self.args.data {
             BundleData::Meta | BundleData::Tail => VerifyDepth::Quick,
             BundleData::Full => VerifyDepth::Full,
@@ -296,7 +296,7 @@ impl Bundle<'_> {
                 self.contents.add("verify.json", text.as_bytes()).await
             }
             Err(error) => {
-                self.contents.left_out("verify.json", &error);
+                self.contents.record_error("verify.json", &error);
                 Ok(())
             }
         }
@@ -333,10 +333,10 @@ fn as_toml(settings: &BTreeMap<String, String>) -> String {
     for (name, value) in settings {
         let Some(key) = keys::find(name) else { continue };
         let value = match key.kind {
-            Kind::Secret => continue,
-            Kind::Number { .. } | Kind::Switch => value.clone(),
-            Kind::Text | Kind::Word(_) => Json::from(value.as_str()).to_string(),
-            Kind::List => {
+            ValueKind::Secret => continue,
+            ValueKind::Number { .. } | ValueKind::Switch => value.clone(),
+            ValueKind::Text | ValueKind::Word(_) => Json::from(value.as_str()).to_string(),
+            ValueKind::List => {
                 let items = value.split(',').filter(|item| !item.is_empty());
                 Json::from(items.collect::<Vec<_>>()).to_string()
             }
@@ -347,7 +347,7 @@ fn as_toml(settings: &BTreeMap<String, String>) -> String {
     text
 }
 
-async fn end_of_file(io: &Io, path: &Path, max_bytes: u64) -> Result<Vec<u8>, DiskError> {
+async fn read_file_tail(io: &Io, path: &Path, max_bytes: u64) -> Result<Vec<u8>, DiskError> {
     let file = io.disk().open(path, OpenOptions::READ).await?;
     let len = file.len().await?;
     let taken = len.min(max_bytes);

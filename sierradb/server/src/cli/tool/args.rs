@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use clap::Args;
 use sierradb_protocol::Position;
 
-use crate::base::config::{self, ConfigError, Loaded, Origin, Value};
+use crate::base::config::{self, ConfigError, LoadedSettings, Origin, Value};
 use crate::cli::flags::ServeFlags;
 use crate::cli::tool::parse_time;
-use crate::data::peer::args::ServerArgs;
+use crate::data::resp_client::args::ServerArgs;
 
 impl ServerArgs {
     /// Formats the connection flags for a suggested command, each with a leading space. The password is left out.
-    pub(super) fn flags(&self) -> String {
+    pub(super) fn format_flags(&self) -> String {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|it| it.display().to_string());
         let flags = [
             ("server", self.server.clone().filter(|_| !self.is_from_settings)),
@@ -36,18 +36,18 @@ impl ServerArgs {
     ///
     /// # Errors
     /// Returns [`ConfigError`] if the configuration cannot be loaded, or does not identify one node.
-    pub fn take_settings(&mut self) -> Result<(), ConfigError> {
+    pub fn load_defaults(&mut self) -> Result<(), ConfigError> {
         self.password.take_if(|password| password.is_empty()); // an empty variable counts as unset
         if self.server.is_some() {
             return Ok(());
         }
         let flags = ServeFlags { config: self.config.clone(), ..ServeFlags::default() };
-        match config::gather(flags.config.as_deref(), flags.settings())
+        match config::collect_sources(flags.config.as_deref(), flags.settings())
             .and_then(|sources| config::load(&sources))
         {
             Ok(settings) => {
-                check_node(&settings)?;
-                self.fill(&settings);
+                check_node_selected(&settings)?;
+                self.fill_from_settings(&settings);
                 Ok(())
             }
             Err(ConfigError(cause)) => {
@@ -56,7 +56,7 @@ impl ServerArgs {
         }
     }
 
-    fn fill(&mut self, settings: &Loaded) {
+    fn fill_from_settings(&mut self, settings: &LoadedSettings) {
         let text = |key: &str| settings.settings.get(key).map(|setting| setting.value.to_string());
         let reachable = |address: String| match config::split_address(&address) {
             None | Some((_, 0)) => None,
@@ -71,7 +71,7 @@ impl ServerArgs {
 }
 
 /// Fails if the configuration has `[[nodes]]` entries and it is unclear which node to connect to.
-fn check_node(settings: &Loaded) -> Result<(), ConfigError> {
+fn check_node_selected(settings: &LoadedSettings) -> Result<(), ConfigError> {
     let address = settings.settings.get("network.client_address").map(|setting| &setting.origin);
     let is_given = matches!(address, Some(Origin::Environment(_) | Origin::Flag(_)));
     let index = settings.settings.get("node.index").map(|setting| setting.value.clone());
@@ -211,7 +211,7 @@ mod tests {
     fn filled(environment: &[(&str, &str)], given: ServerArgs) -> ServerArgs {
         let environment = environment.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
         let mut args = given;
-        args.fill(&load(&Sources { environment, ..Sources::default() }).unwrap());
+        args.fill_from_settings(&load(&Sources { environment, ..Sources::default() }).unwrap());
         args
     }
 
@@ -244,7 +244,7 @@ mod tests {
         let check = |environment: &[(&str, &str)]| {
             let environment = environment.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
             let sources = Sources { file: Some(file.clone()), environment, ..Sources::default() };
-            check_node(&load(&sources).unwrap()).map_err(|error| error.to_string())
+            check_node_selected(&load(&sources).unwrap()).map_err(|error| error.to_string())
         };
         let refused = check(&[]).unwrap_err();
         assert!(
@@ -260,7 +260,7 @@ mod tests {
     fn locally_configured_password_is_not_used_if_the_server_flag_is_given() {
         let mut args =
             ServerArgs { server: Some("elsewhere:9090".to_owned()), ..ServerArgs::default() };
-        args.take_settings().unwrap();
+        args.load_defaults().unwrap();
         assert_eq!((args.address(), args.password.as_deref()), ("elsewhere:9090", None));
     }
 }

@@ -1,6 +1,6 @@
 //! `sierradb backup` and `sierradb restore`.
 
-mod meter;
+mod progress;
 mod remote;
 #[cfg(feature = "s3")]
 mod s3;
@@ -21,11 +21,13 @@ use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::Io;
 use sierradb_protocol::KeyRule;
 
-use self::meter::Meter;
-use self::remote::Remote;
-use self::target::Target;
-use crate::cli::output::{DAMAGED, FAILED, describe_lost_notes, is_of_notes, write_removal_loss};
-use crate::cli::tool::console::{Console, Stdio};
+use self::progress::ProgressDisplay;
+use self::remote::RemoteSource;
+use self::target::BackupTarget;
+use crate::cli::output::{
+    EXIT_CORRUPT, EXIT_FAILED, describe_lost_notes, is_notes_partition, write_removal_loss,
+};
+use crate::cli::tool::stdio::{Stdio, ToolOutput};
 use crate::cli::tool::time::{format_time, parse_age};
 use crate::cli::tool::{ServerArgs, parse_time};
 use crate::services::groups::ProgressSplitter;
@@ -90,25 +92,25 @@ pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
 pub async fn run_backup_on(
     io: &Io,
     args: &BackupArgs,
-    console: &dyn Console,
+    console: &dyn ToolOutput,
 ) -> std::io::Result<u8> {
-    let target = match Target::open(io, &args.target, console).await {
+    let target = match BackupTarget::open(io, &args.target, console).await {
         Ok(target) => target,
-        Err(error) => return fail(console, &error, ""),
+        Err(error) => return report_error(console, &error, ""),
     };
-    let mut meter = Meter::new(io, console);
+    let mut meter = ProgressDisplay::new(io, console);
     if args.check {
         let inspected = backup::inspect_at(io, target.location(), &mut |it| meter.show(it)).await;
         drop(meter);
         return inspected.map_or_else(
-            |error| fail(console, &error, ""),
+            |error| report_error(console, &error, ""),
             |it| print_inspection(console, args, &it),
         );
     }
     let (warn, mut options) = (meter.printer(), BackupOptions::default());
     (options.pace, options.keep) = (Pace { bytes_per_second: args.rate << 20 }, args.keep);
     let done = async {
-        let mut origin = Remote::connect(io, &args.server, &warn).await?;
+        let mut origin = RemoteSource::connect(io, &args.server, &warn).await?;
         backup::back_up_to(io, &mut origin, target.location(), options, &mut |it| meter.show(it))
             .await
     };
@@ -117,8 +119,8 @@ pub async fn run_backup_on(
     match done {
         Ok(done) => {
             let (events, bytes) = (HumanCount(done.added.events), HumanBytes(done.added.bytes));
-            let (target, snapshot) = (args.target.display(), describe(&done.moment));
-            let mut out = console.out();
+            let (target, snapshot) = (args.target.display(), describe_snapshot(&done.moment));
+            let mut out = console.stdout();
             writeln!(out, "{target} holds the snapshot {snapshot}; {events} are new ({bytes})")?;
             Ok(0)
         }
@@ -129,9 +131,9 @@ pub async fn run_backup_on(
                  the server is repaired, back up into a new directory.",
                 place.bucket_id
             );
-            fail(console, &error, &advice)
+            report_error(console, &error, &advice)
         }
-        Err(error) => fail(console, &error, ""),
+        Err(error) => report_error(console, &error, ""),
     }
 }
 
@@ -151,21 +153,24 @@ pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
 pub async fn run_restore_on(
     io: &Io,
     args: &RestoreArgs,
-    console: &dyn Console,
+    console: &dyn ToolOutput,
 ) -> std::io::Result<u8> {
     if let Err(error) = target::require_local(io, &args.dir, console).await {
-        return fail(console, &error, "");
+        return report_error(console, &error, "");
     }
-    let target = match Target::open(io, &args.target, console).await {
+    let target = match BackupTarget::open(io, &args.target, console).await {
         Ok(target) => target,
-        Err(error) => return fail(console, &error, ""),
+        Err(error) => return report_error(console, &error, ""),
     };
     let mut options = RestoreOptions::default();
     (options.until_ms, options.accept_holes) = (args.until, args.accept_hole);
     if let Some(until) = args.until.map(format_time) {
-        writeln!(console.err(), "restoring the newest snapshot taken at or before {until} (UTC)")?;
+        writeln!(
+            console.stderr(),
+            "restoring the newest snapshot taken at or before {until} (UTC)"
+        )?;
     }
-    let mut meter = Meter::new(io, console);
+    let mut meter = ProgressDisplay::new(io, console);
     let mut has_begun = false;
     let on_report = &mut |report| {
         has_begun |= matches!(report, Report::Copying(_));
@@ -177,8 +182,8 @@ pub async fn run_restore_on(
         backup::restore_split(io, target.location(), &args.dir, options, split, on_report).await;
     drop(meter);
     match restored {
-        Ok(restored) => print_restored(console, args, &restored).map(|()| 0),
-        Err(error @ BackupError::TooEarly { first_ms }) => fail(
+        Ok(restored) => print_restore_summary(console, args, &restored).map(|()| 0),
+        Err(error @ BackupError::TooEarly { first_ms }) => report_error(
             console,
             &error,
             &format!("The oldest snapshot was taken at {}.", format_time(first_ms)),
@@ -191,32 +196,32 @@ pub async fn run_restore_on(
                  --accept-hole to keep all readable events.",
                 args.target.display()
             );
-            fail(console, &error, &advice)
+            report_error(console, &error, &advice)
         }
-        Err(error) => fail(console, &error, ""),
+        Err(error) => report_error(console, &error, ""),
     }
 }
 
 fn print_inspection(
-    console: &dyn Console,
+    console: &dyn ToolOutput,
     args: &BackupArgs,
     inspection: &Inspection,
 ) -> std::io::Result<u8> {
     let Inspection { good, trimmed_later, bad, corrupt, mark_error, .. } = inspection;
-    let mut out = console.out();
+    let mut out = console.stdout();
     for (moment, lacking) in good.iter().zip(trimmed_later) {
-        write!(out, "{}, good", describe(moment))?;
+        write!(out, "{}, good", describe_snapshot(moment))?;
         match *lacking {
             0 => writeln!(out)?,
             count => writeln!(out, " except for {count} events that were trimmed later")?,
         }
     }
-    bad.iter().try_for_each(|it| writeln!(out, "{}, bad", describe(it)))?;
+    bad.iter().try_for_each(|it| writeln!(out, "{}, bad", describe_snapshot(it)))?;
     if corrupt.is_empty() {
         return writeln!(out, "sound: each of these snapshots can be restored").map(|()| 0);
     }
     corrupt.iter().try_for_each(|fault| writeln!(out, "corrupt: {fault}"))?;
-    let mut err = console.err();
+    let mut err = console.stderr();
     let (target, count) = (args.target.display(), good.len() + bad.len());
     writeln!(
         err,
@@ -237,16 +242,16 @@ fn print_inspection(
     if !bad.is_empty() {
         writeln!(err, "`restore --accept-hole` keeps the readable events of a bad snapshot.")?;
     }
-    Ok(DAMAGED)
+    Ok(EXIT_CORRUPT)
 }
 
-fn print_restored(
-    console: &dyn Console,
+fn print_restore_summary(
+    console: &dyn ToolOutput,
     args: &RestoreArgs,
     restored: &Restored,
 ) -> std::io::Result<()> {
     let Restored { moment, holes, missing_events, key_rule, has_users, .. } = restored;
-    let mut out = console.out();
+    let mut out = console.stdout();
     let mut lost_events = *missing_events;
     for HoleLoss { bucket_id, segment, offset, cause, partitions, unknown_streams, .. } in holes {
         writeln!(
@@ -254,7 +259,7 @@ fn print_restored(
             "skipped corruption in bucket {bucket_id}, segment {segment}, offset {offset}: {cause}"
         )?;
         for lost in partitions {
-            if is_of_notes(lost, moment.partition_count) {
+            if is_notes_partition(lost, moment.partition_count) {
                 writeln!(out, "{}", describe_lost_notes(lost))?;
                 continue;
             }
@@ -280,7 +285,7 @@ fn print_restored(
             "{missing_events} events at the ends of their partitions are lost; their sequences and versions will be reused"
         )?;
     }
-    write!(out, "{} holds the snapshot {}", args.dir.display(), describe(moment))?;
+    write!(out, "{} holds the snapshot {}", args.dir.display(), describe_snapshot(moment))?;
     match lost_events {
         0 => writeln!(out)?,
         lost => writeln!(out, ", of which {} are lost", HumanCount(lost))?,
@@ -354,11 +359,15 @@ fn print_restored(
 }
 
 /// Prints an error, and `advice` unless it is empty. Returns the exit code.
-fn fail(console: &dyn Console, error: &BackupError, advice: &str) -> std::io::Result<u8> {
-    writeln!(console.err(), "{}", format!("error: {error}\n{advice}").trim_end())?;
-    Ok(if matches!(error, BackupError::Damaged { .. }) { DAMAGED } else { FAILED })
+fn report_error(
+    console: &dyn ToolOutput,
+    error: &BackupError,
+    advice: &str,
+) -> std::io::Result<u8> {
+    writeln!(console.stderr(), "{}", format!("error: {error}\n{advice}").trim_end())?;
+    Ok(if matches!(error, BackupError::Damaged { .. }) { EXIT_CORRUPT } else { EXIT_FAILED })
 }
 
-fn describe(moment: &Moment) -> String {
+fn describe_snapshot(moment: &Moment) -> String {
     format!("{}: {} events", format_time(moment.time_ms), HumanCount(moment.event_count()))
 }

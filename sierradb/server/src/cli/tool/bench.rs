@@ -10,11 +10,11 @@ use sierradb_io::{Io, Mono};
 use sierradb_protocol::command::{AppendEvent, EAppend};
 use sierradb_protocol::{Command, EventName, StreamId, id};
 
-use crate::base::ids::Ids;
+use crate::base::ids::IdGenerator;
 use crate::base::metrics::CommandStats;
-use crate::cli::output::{DONE, fail, progress_bar};
+use crate::cli::output::{EXIT_OK, fail, progress_bar};
 use crate::cli::tool::BenchArgs;
-use crate::data::peer::{Peer, PeerError};
+use crate::data::resp_client::{RespClient, RespError};
 
 /// The maximum width of a histogram bar, in characters.
 const BAR_WIDTH: u64 = 50;
@@ -26,17 +26,19 @@ const BAR_WIDTH: u64 = 50;
 pub async fn run_bench(io: &Io, args: &BenchArgs) -> std::io::Result<u8> {
     let stats = CommandStats::new("EAPPEND");
     match measure(io, args, &stats).await {
-        Ok(took) => print(&mut std::io::stdout().lock(), args, &stats, took).map(|()| DONE),
+        Ok(took) => {
+            print_results(&mut std::io::stdout().lock(), args, &stats, took).map(|()| EXIT_OK)
+        }
         Err(error) => fail(error),
     }
 }
 
-async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Duration, PeerError> {
-    let connecting = (0..args.clients).map(|_| Peer::connect(io, &args.server));
+async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Duration, RespError> {
+    let connecting = (0..args.clients).map(|_| RespClient::connect(io, &args.server));
     let peers = try_join_all(connecting).await?;
     let (start, whole) = (io.clock().now(), Duration::from_secs(args.seconds));
     let clients = peers.into_iter().zip(0..).map(|(peer, number)| {
-        let load = Load { io, args, stats, number, start };
+        let load = Workload { io, args, stats, number, start };
         load.run(peer, whole)
     });
     let show = async {
@@ -48,7 +50,10 @@ async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Dura
             let rate = HumanCount(calls - before);
             before = calls;
             bar.set_position(second);
-            bar.set_message(format!("{rate} appends/s, p99 {}", millis(stats.percentile(990))));
+            bar.set_message(format!(
+                "{rate} appends/s, p99 {}",
+                format_millis(stats.percentile(990))
+            ));
         }
         bar.finish_and_clear();
         Ok(())
@@ -58,7 +63,7 @@ async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Dura
 }
 
 /// The workload of one connection.
-struct Load<'a> {
+struct Workload<'a> {
     io: &'a Io,
     args: &'a BenchArgs,
     stats: &'a CommandStats,
@@ -66,17 +71,17 @@ struct Load<'a> {
     start: Mono,
 }
 
-impl Load<'_> {
-    async fn run(self, mut peer: Peer, whole: Duration) -> Result<(), PeerError> {
+impl Workload<'_> {
+    async fn run(self, mut peer: RespClient, whole: Duration) -> Result<(), RespError> {
         let payload = Bytes::from(vec![b'x'; usize::try_from(self.args.payload).unwrap_or(0)]);
-        let name = EventName::new("Measured").expect("a name of eight letters");
-        let mut ids = Ids::new(self.io, self.number);
+        let name = EventName::new("Measured").expect("the event name is valid");
+        let mut ids = IdGenerator::new(self.io, self.number);
         let mut next = self.number;
         while self.io.clock().now().since(self.start) < whole {
             let sent = self.io.clock().now();
             for _ in 0..self.args.pipeline {
                 let stream = StreamId::new(format!("bench-{}", next % self.args.streams));
-                let stream = stream.expect("a name of at most 26 letters");
+                let stream = stream.expect("the stream id is short enough");
                 next += u64::from(self.args.clients);
                 // The stream id has no braces, so its default partition key does not depend on the server's
                 // `partition.key_rule`.
@@ -89,15 +94,15 @@ impl Load<'_> {
                 peer.queue(&Command::EAppend(EAppend { partition_key: None, event }));
             }
             for _ in 0..self.args.pipeline {
-                peer.answer().await?;
-                self.stats.note(self.io.clock().now().since(sent));
+                peer.next_reply().await?;
+                self.stats.record_success(self.io.clock().now().since(sent));
             }
         }
         Ok(())
     }
 }
 
-fn print(
+fn print_results(
     out: &mut impl Write,
     args: &BenchArgs,
     stats: &CommandStats,
@@ -115,7 +120,8 @@ fn print(
         args.clients,
         args.pipeline,
     )?;
-    let percentiles = [500, 900, 990, 999].map(|permille| millis(stats.percentile(permille)));
+    let percentiles =
+        [500, 900, 990, 999].map(|permille| format_millis(stats.percentile(permille)));
     let [half, most, nearly_all, last] = percentiles;
     writeln!(out, "latency: p50 {half}, p90 {most}, p99 {nearly_all}, p99.9 {last}")?;
     let mut before = 0;
@@ -126,7 +132,7 @@ fn print(
         writeln!(
             out,
             "  up to {:>9}  {:<50} {}",
-            millis(top),
+            format_millis(top),
             "█".repeat(width),
             HumanCount(count)
         )?;
@@ -135,6 +141,6 @@ fn print(
 }
 
 /// Formats microseconds as milliseconds.
-fn millis(micros: u64) -> String {
+fn format_millis(micros: u64) -> String {
     format!("{}.{:02} ms", micros / 1_000, micros % 1_000 / 10)
 }

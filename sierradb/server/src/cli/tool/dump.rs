@@ -33,11 +33,11 @@ use sierradb_protocol::{
 
 use uuid::Uuid;
 
-use crate::base::event::view_received;
-use crate::cli::output::{DAMAGED, FAILED, fail, print_above, progress_bar};
+use crate::base::event_view::view_received;
+use crate::cli::output::{EXIT_CORRUPT, EXIT_FAILED, fail, print_above_bar, progress_bar};
 use crate::cli::tool::dump::printer::Printer;
 use crate::cli::tool::{DumpFilter, ServerArgs};
-use crate::data::peer::{Peer, PeerError};
+use crate::data::resp_client::{RespClient, RespError};
 use crate::serve::pubsub::json;
 
 pub(super) use printer::FAILURE_FIELD;
@@ -54,7 +54,7 @@ enum Source {
 }
 
 /// A stream or partition, with the position of its last event when the dump began.
-struct Part {
+struct BoundedSource {
     source: Source,
     last: u64,
 }
@@ -72,9 +72,9 @@ struct Page {
 #[derive(Debug, thiserror::Error)]
 enum DumpError {
     #[error(transparent)]
-    Peer(#[from] PeerError),
+    Peer(#[from] RespError),
     #[error("{0}; use --skip-damaged to skip unreadable events")]
-    Damaged(PeerError),
+    Corrupt(RespError),
     #[error("{0}")]
     Argument(String),
     #[error("the server sent an unexpected reply to a read: {0}")]
@@ -99,9 +99,11 @@ pub async fn run_dump_events(
     let mut out = Printer::new();
     match dump(io, server, filter, &mut out).await {
         Ok(0) => Ok(0),
-        Ok(skipped) => fail(format!("{skipped} unreadable events were skipped")).map(|_| DAMAGED),
+        Ok(skipped) => {
+            fail(format!("{skipped} unreadable events were skipped")).map(|_| EXIT_CORRUPT)
+        }
         // The process reading stdout, such as `head`, has closed the pipe, so exit without an error message.
-        Err(DumpError::Out(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(FAILED),
+        Err(DumpError::Out(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(EXIT_FAILED),
         Err(error) => {
             // If this line cannot be written either, the output ends with an unclosed one.
             out.fail(&error.to_string()).ok();
@@ -118,11 +120,11 @@ async fn dump(
     out: &mut Printer,
 ) -> Result<u64, DumpError> {
     let selector = filter.selector()?;
-    let bar = progress(0, "events");
-    warnings::about_patterns(filter).iter().for_each(|warning| print_above(&bar, warning));
-    let only = only_source(filter)?;
-    let peer = Peer::connect(io, server).await?;
-    let mut reader = Reader {
+    let bar = new_progress_bar(0, "events");
+    warnings::wildcard_warnings(filter).iter().for_each(|warning| print_above_bar(&bar, warning));
+    let only = selected_source(filter)?;
+    let peer = RespClient::connect(io, server).await?;
+    let mut reader = Dumper {
         peer,
         filter,
         selector,
@@ -140,29 +142,32 @@ async fn dump(
     }
     reader.out.finish()?;
     if reader.has_trimmed && !filter.trimmed {
-        reader.remarks.push(warnings::about_trimmed(filter));
+        reader.remarks.push(warnings::trimmed_warning(filter));
     }
     reader.remarks.extend(reader.last_position.map(|it| format!("last position: {it}")));
-    reader.remarks.iter().for_each(|line| print_above(&reader.bar, line));
+    reader.remarks.iter().for_each(|line| print_above_bar(&reader.bar, line));
     reader.bar.finish_and_clear();
     Ok(reader.left_out)
 }
 
 /// Returns the non-empty streams or partitions to dump, each with its last position. All positions are fetched up
 /// front, so that events appended during the dump are excluded from every partition.
-async fn parts(peer: &mut Peer, only: Option<&Source>) -> Result<Vec<Part>, DumpError> {
+async fn list_sources(
+    peer: &mut RespClient,
+    only: Option<&Source>,
+) -> Result<Vec<BoundedSource>, DumpError> {
     let sources: Vec<_> = match only {
         Some(source) => vec![source.clone()],
         None => {
             (0..peer.partitions).map(|id| Source::Partition(PartitionId::new(id).into())).collect()
         }
     };
-    let questions: Vec<_> = sources.iter().map(Source::end).collect();
-    let ends = peer.ask_all(&questions).await?;
+    let questions: Vec<_> = sources.iter().map(Source::end_command).collect();
+    let ends = peer.request_all(&questions).await?;
     let mut parts = Vec::new();
     for (source, end) in sources.into_iter().zip(ends) {
         match (read_position(&end)?, &source) {
-            (Some(last), _) => parts.push(Part { source, last }),
+            (Some(last), _) => parts.push(BoundedSource { source, last }),
             (None, Source::Stream(id, None)) => {
                 return Err(DumpError::Argument(format!(
                     "stream {id} has no events; if it was appended with a partition key, specify that key with --partition-key"
@@ -175,8 +180,8 @@ async fn parts(peer: &mut Peer, only: Option<&Source>) -> Result<Vec<Part>, Dump
 }
 
 /// Reads events from the server and writes them to stdout.
-struct Reader<'a> {
-    peer: Peer,
+struct Dumper<'a> {
+    peer: RespClient,
     filter: &'a DumpFilter,
     selector: Selector,
     bar: ProgressBar,
@@ -189,7 +194,7 @@ struct Reader<'a> {
     last_position: Option<Position>,
 }
 
-impl Reader<'_> {
+impl Dumper<'_> {
     async fn read_with_trims(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
         let print = |line: &str| self.out.print(line, None);
         let printed = trims::list(&mut self.peer, only, &self.selector.prefixes, print).await?;
@@ -200,7 +205,7 @@ impl Reader<'_> {
     }
 
     async fn read_all(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
-        let parts = parts(&mut self.peer, only).await?;
+        let parts = list_sources(&mut self.peer, only).await?;
         self.bar.set_length(parts.iter().map(|part| part.last + 1).sum());
         if let Some(Source::Stream(id, Some(key))) = only.filter(|_| parts.is_empty()) {
             self.remarks
@@ -210,31 +215,31 @@ impl Reader<'_> {
         if self.filter.ordered && only.is_none() {
             return self.read_ordered(&parts).await;
         }
-        self.read_parts(&parts).await
+        self.read_sources(&parts).await
     }
 
-    async fn read_parts(&mut self, parts: &[Part]) -> Result<(), DumpError> {
+    async fn read_sources(&mut self, parts: &[BoundedSource]) -> Result<(), DumpError> {
         for part in parts {
-            self.read(part).await?;
+            self.read_source(part).await?;
         }
         Ok(())
     }
 
-    async fn read(&mut self, part: &Part) -> Result<(), DumpError> {
-        let Part { source, last } = part;
-        let mut next = self.start(part).await?;
-        let mut gap: Option<(u64, PeerError)> = None;
+    async fn read_source(&mut self, part: &BoundedSource) -> Result<(), DumpError> {
+        let BoundedSource { source, last } = part;
+        let mut next = self.start_position(part).await?;
+        let mut gap: Option<(u64, RespError)> = None;
         while next <= *last {
-            let page = match self.page(source, next..=*last).await {
-                Err(DumpError::Damaged(error)) if self.filter.skip_damaged => {
+            let page = match self.fetch_page(source, next..=*last).await {
+                Err(DumpError::Corrupt(error)) if self.filter.skip_damaged => {
                     gap.get_or_insert((next, error));
                     next += 1;
                     continue;
                 }
                 page => page?,
             };
-            self.tell(source, gap.take(), next);
-            for event in page.events.iter().filter(|event| source.position(event) <= *last) {
+            self.report_gap(source, gap.take(), next);
+            for event in page.events.iter().filter(|event| source.event_position(event) <= *last) {
                 self.print(event)?;
             }
             self.has_trimmed |= page.trimmed > 0;
@@ -242,49 +247,52 @@ impl Reader<'_> {
             self.bar.inc(after.saturating_sub(next));
             next = after;
         }
-        self.tell(source, gap.take(), next);
+        self.report_gap(source, gap.take(), next);
         Ok(())
     }
 
     /// Prints `event` if it passes the filters.
     fn print(&mut self, event: &TaggedEvent) -> std::io::Result<()> {
-        if self.filter.fits(event) && self.selects(event) {
-            let mut line = json::event(view_received(event), None);
+        if self.filter.is_in_time_range(event) && self.matches_filter(event) {
+            let mut line = json::encode_event(view_received(event), None);
             if self.filter.ordered {
-                line.switch("ordered", true);
+                line.boolean("ordered", true);
             }
             self.out.print(&line.finish(), Some(event.transaction_id))?;
         }
         Ok(())
     }
 
-    fn selects(&self, event: &TaggedEvent) -> bool {
+    fn matches_filter(&self, event: &TaggedEvent) -> bool {
         let has_tag = |tag: &[u8]| event.tags.iter().any(|it| it == tag);
         self.selector.matches(&event.stream_id, &event.event_name, has_tag)
     }
 
     /// Returns the start position for `--since`, which is past the end if all events are older. Returns 0 if corruption
     /// prevents the seek.
-    async fn start(&mut self, Part { source, last }: &Part) -> Result<u64, DumpError> {
+    async fn start_position(
+        &mut self,
+        BoundedSource { source, last }: &BoundedSource,
+    ) -> Result<u64, DumpError> {
         let Some(since) = self.filter.since else { return Ok(0) };
-        let start = match self.peer.ask(&source.seek(since)).await {
+        let start = match self.peer.request(&source.seek_command(since)).await {
             Ok(found) => read_position(&found)?.unwrap_or(last + 1),
-            Err(PeerError::Refused { code: ErrorCode::ReadErr, .. }) => 0,
+            Err(RespError::Refused { code: ErrorCode::ReadErr, .. }) => 0,
             Err(error) => return Err(error.into()),
         };
         // Check whether trimmed events directly precede `start`, so that the dump can warn about them. The timestamp
         // seek skips trimmed events, even if they are recent enough for `--since`.
         if start > 0 && !self.has_trimmed {
-            match self.peer.ask(&source.scan(0..=start - 1, true, 1)).await {
+            match self.peer.request(&source.scan_command(0..=start - 1, true, 1)).await {
                 Ok(reply) => self.has_trimmed = read_trimmed(&reply)? > 0,
-                Err(PeerError::Refused { .. }) => {}
+                Err(RespError::Refused { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(start)
     }
 
-    async fn page(
+    async fn fetch_page(
         &mut self,
         source: &Source,
         range: RangeInclusive<u64>,
@@ -292,17 +300,21 @@ impl Reader<'_> {
         if let Source::Partition(partition) = source
             && !self.selector.is_empty()
         {
-            match self.search(*partition, *range.start()).await {
-                Err(DumpError::Peer(PeerError::Refused { .. })) => {}
+            match self.search_page(*partition, *range.start()).await {
+                Err(DumpError::Peer(RespError::Refused { .. })) => {}
                 page => return page,
             }
         }
-        self.scan(source, range).await
+        self.scan_page(source, range).await
     }
 
     /// Reads the next page of a partition, letting the server apply the filter. The page may include events appended
     /// after the dump began.
-    async fn search(&mut self, partition: PartitionSelector, from: u64) -> Result<Page, DumpError> {
+    async fn search_page(
+        &mut self,
+        partition: PartitionSelector,
+        from: u64,
+    ) -> Result<Page, DumpError> {
         let sources = FilteredSources::Partitions(EPSub {
             partitions: PartitionSet::Some(vec![PartitionItem::One(partition)]),
             from: FollowFrom::At(from),
@@ -312,45 +324,45 @@ impl Reader<'_> {
         let mut read = EReadFiltered::new(sources, self.selector.clone().into());
         read.count = Some(PAGE_EVENTS);
         self.peer.queue_any(&AnyCommand::EReadFiltered(read));
-        let found = FoundEvents::read(&self.peer.answer().await?)?;
+        let found = FoundEvents::read(&self.peer.next_reply().await?)?;
         let next = found.next.first().filter(|_| found.has_more).map(|(_, next)| *next);
         Ok(Page { events: found.events, next, trimmed: found.trimmed })
     }
 
-    async fn scan(
+    async fn scan_page(
         &mut self,
         source: &Source,
         range: RangeInclusive<u64>,
     ) -> Result<Page, DumpError> {
-        let question = source.scan(range, false, PAGE_EVENTS);
-        let is_damage = |error: &PeerError| {
-            matches!(error, PeerError::Refused { code: ErrorCode::ReadErr, .. })
+        let question = source.scan_command(range, false, PAGE_EVENTS);
+        let is_damage = |error: &RespError| {
+            matches!(error, RespError::Refused { code: ErrorCode::ReadErr, .. })
         };
-        let reply = match self.peer.ask(&question).await {
+        let reply = match self.peer.request(&question).await {
             // Retry once, in case the disk error was transient.
-            Err(error) if is_damage(&error) => self.peer.ask(&question).await,
+            Err(error) if is_damage(&error) => self.peer.request(&question).await,
             reply => reply,
         };
         let reply = reply.map_err(|error| match is_damage(&error) {
-            true => DumpError::Damaged(error),
+            true => DumpError::Corrupt(error),
             false => error.into(),
         })?;
         let TaggedBatch { events, has_more, trimmed, .. } = TaggedBatch::read(&reply)?;
-        let next = events.last().filter(|_| has_more).map(|event| source.position(event) + 1);
+        let next = events.last().filter(|_| has_more).map(|event| source.event_position(event) + 1);
         Ok(Page { events, next, trimmed })
     }
 
     /// If `gap` is set, prints the range of unreadable events from its start up to `next` (exclusive), and adds them to
     /// the count of skipped events.
-    fn tell(&mut self, source: &Source, gap: Option<(u64, PeerError)>, next: u64) {
+    fn report_gap(&mut self, source: &Source, gap: Option<(u64, RespError)>, next: u64) {
         let Some((first, error)) = gap else { return };
         self.left_out += next - first;
-        print_above(&self.bar, &format!("skipped {source} {first} to {}: {error}", next - 1));
+        print_above_bar(&self.bar, &format!("skipped {source} {first} to {}: {error}", next - 1));
     }
 }
 
 /// Returns the stream or partition that `--stream` or `--partition` selects, or `None` if neither flag was given.
-fn only_source(filter: &DumpFilter) -> Result<Option<Source>, DumpError> {
+fn selected_source(filter: &DumpFilter) -> Result<Option<Source>, DumpError> {
     if let Some(id) = &filter.stream {
         let id = StreamId::new(id.clone());
         let id = id.map_err(|error| DumpError::Argument(error.to_string()))?;
@@ -376,14 +388,14 @@ impl DumpFilter {
         Ok(selector)
     }
 
-    fn fits(&self, event: &Event) -> bool {
+    fn is_in_time_range(&self, event: &Event) -> bool {
         self.since.is_none_or(|since| event.timestamp_ms >= since)
             && self.until.is_none_or(|until| event.timestamp_ms < until)
     }
 }
 
 impl Source {
-    fn end(&self) -> Command {
+    fn end_command(&self) -> Command {
         match self {
             Self::Stream(id, key) => {
                 Command::ESVer(ESVer { stream_id: id.clone(), partition_key: *key })
@@ -392,7 +404,7 @@ impl Source {
         }
     }
 
-    fn seek(&self, timestamp_ms: u64) -> Command {
+    fn seek_command(&self, timestamp_ms: u64) -> Command {
         match self {
             Self::Stream(id, key) => {
                 let (stream_id, partition_key) = (id.clone(), *key);
@@ -404,7 +416,7 @@ impl Source {
         }
     }
 
-    fn scan(&self, range: RangeInclusive<u64>, is_reversed: bool, count: u64) -> Command {
+    fn scan_command(&self, range: RangeInclusive<u64>, is_reversed: bool, count: u64) -> Command {
         let range =
             Range { start: RangeStart::At(*range.start()), end: RangeEnd::At(*range.end()) };
         let count = Some(count);
@@ -419,7 +431,7 @@ impl Source {
         }
     }
 
-    fn position(&self, event: &Event) -> u64 {
+    fn event_position(&self, event: &Event) -> u64 {
         match self {
             Self::Stream(..) => event.stream_version,
             Self::Partition(_) => event.partition_sequence,
@@ -440,7 +452,7 @@ impl fmt::Display for Source {
 }
 
 /// Creates a progress bar, which is shown only if stderr is a terminal.
-pub(super) fn progress(total: u64, what: &str) -> ProgressBar {
+pub(super) fn new_progress_bar(total: u64, what: &str) -> ProgressBar {
     progress_bar(
         total,
         &format!("{{wide_bar}} {{human_pos}} of {{human_len}} {what}, {{eta}} left"),

@@ -1,10 +1,10 @@
 //! `sierradb import`: appends events from JSON to a running server.
 //!
-//! A reader thread prepares the next batch while the current one is stored. `source` reads the bytes, `unpack` decompresses
-//! and decodes them, `values` finds the JSON objects, `line` parses each into an event, `keys` chooses its partition key, and
+//! A reader thread prepares the next batch while the current one is stored. `source` reads the bytes, `decoder` decompresses
+//! and decodes them, `json_splitter` finds the JSON objects, `line` parses each into an event, `keys` chooses its partition key, and
 //! `gather` groups events into appends and appends into batches. The sibling module `settle` pipelines a batch to the server
-//! and retries it, and `verdict` interprets the replies. After each batch, `removal` trims and erases what the file marks so.
-//! `warnings` and `foreign` explain input that is probably not what its user meant. `integrity` checks a file before all this,
+//! and retries it, and `import_policy` interprets the replies. After each batch, `removal` trims and erases what the file marks so.
+//! `warnings` and `format_hints` explain input that is probably not what its user meant. `integrity` checks a file before all this,
 //! `leftovers` finds content that should be erased, and `dry_run` takes the place of `settle` for `--dry-run`.
 //!
 //! Invariants:
@@ -18,18 +18,18 @@
 //! - Only transactions that need `EWRITE` use it, so other events can be imported into an older server.
 //! - An import removes no content: it trims only its own placeholders, and erases only events that are stored empty.
 
+mod batcher;
+mod decoder;
 mod dry_run;
 mod fields;
-mod foreign;
-mod gather;
+mod format_hints;
 mod integrity;
+mod json_splitter;
 mod keys;
-mod leftovers;
 mod line;
+mod missed_erasures;
 mod removal;
 mod source;
-mod unpack;
-mod values;
 mod warnings;
 
 use std::io::Write;
@@ -39,27 +39,27 @@ use indicatif::HumanCount;
 use sierradb_io::{Io, TaskName};
 use tokio::sync::mpsc;
 
-use crate::cli::output::{FAILED, print_above};
+use crate::cli::output::{EXIT_FAILED, print_above_bar};
 use crate::cli::tool::ImportArgs;
-use crate::cli::tool::dump::progress;
+use crate::cli::tool::dump::new_progress_bar;
+use crate::cli::tool::import::batcher::{BatchOptions, read_batches};
 use crate::cli::tool::import::dry_run::DryRun;
-use crate::cli::tool::import::gather::{Rules, gather};
-use crate::cli::tool::import::keys::Keys;
-use crate::cli::tool::import::leftovers::Leftovers;
-use crate::cli::tool::import::removal::{RemovalError, Remover, Unerased};
-use crate::cli::tool::import::values::Fault;
+use crate::cli::tool::import::json_splitter::LineError;
+use crate::cli::tool::import::keys::KeyPolicy;
+use crate::cli::tool::import::missed_erasures::MissedErasures;
+use crate::cli::tool::import::removal::{RemovalError, Remover, SkippedErasures};
+use crate::cli::tool::import_policy::VersionPolicy;
+use crate::cli::tool::import_writer::{ImportWriter, InputDeviations, StoredCounts, WriteError};
 use crate::cli::tool::server_info::ServerInfo;
-use crate::cli::tool::settle::{Changes, SettleError, Settler, Stored};
-use crate::cli::tool::verdict::Versions;
-use crate::data::peer::{Peer, PeerError};
+use crate::data::resp_client::{RespClient, RespError};
 
-pub(super) use gather::{Append, InputError};
-pub(super) use line::{Kind, Line};
-pub(super) use removal::Removals;
+pub(super) use batcher::{Append, InputError};
+pub(super) use line::{EventLine, LineKind};
+pub(super) use removal::PendingRemovals;
 pub(super) use source::Source;
 
 /// How often progress is printed if there is no progress bar.
-const TOLD_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of batches that may be queued while one is being stored.
 const BATCHES_AHEAD: usize = 1;
@@ -67,33 +67,33 @@ const BATCHES_AHEAD: usize = 1;
 /// The assumed transaction size limit if the server does not report one: a quarter of a 1 MiB segment.
 const ASSUMED_TRANSACTION_BYTES: usize = 256 << 10;
 
-const ABOUT_POSITIONS: &str = "\
+const POSITIONS_WARNING: &str = "\
 warning: positions have changed: partition numbers or sequences differ from those in the dumped database. A consumer that \
 continues from a stored position can miss events, so start it again from the beginning.";
 
-const ABOUT_VERSIONS: &str = "\
+const VERSIONS_WARNING: &str = "\
 warning: stream versions have changed, so snapshots and anything else that names the old versions are wrong. If the file lacks \
 trimmed events, `dump --trimmed` keeps the versions.";
 
-const ABOUT_ORDER: &str = "\
+const ORDER_WARNING: &str = "\
 warning: some lines were stored ahead of an earlier line, so ordered reads may differ from the file. For the exact \
 order, import into an empty database again.";
 
 /// The explanation that is printed if the input has events without ids, and some events were skipped as already stored.
-const ABOUT_MADE_IDS: &str = "\
+const GENERATED_IDS_HINT: &str = "\
 Events without event_id are identified by their text, their line number and the first event of the file. If the skipped \
 events are not duplicates, import the file with a new --source name.";
 
-const ABOUT_GOING_ON: &str = "\
+const RESUME_HINT: &str = "\
 Run the same command again to resume; no event is stored twice. You can correct an invalid line or leave it empty, but the \
 lines after it must keep their line numbers. --dry-run lists all invalid lines. Replace a truncated file instead, because its \
 last transaction may be incomplete.";
 
-const ABOUT_UNVERIFIED: &str = "\
+const UNVERIFIED_WARNING: &str = "\
 The checksum of the compressed input was not confirmed, so the stored events may be wrong. Save the input as a file, and import \
 that, which checks it first. If it is corrupt, import an intact copy into an empty database.";
 
-const ABOUT_EMPTY_INPUT: &str = "\
+const EMPTY_INPUT_HINT: &str = "\
 warning: the input has no events. If you expected some, check the program that wrote it.";
 
 /// Why the import ended early.
@@ -102,38 +102,38 @@ enum ImportError {
     #[error(transparent)]
     Intake(#[from] InputError),
     #[error("{0}")]
-    Settle(#[from] SettleError),
+    Settle(#[from] WriteError),
     #[error(transparent)]
     Removal(#[from] RemovalError),
     #[error(transparent)]
-    Peer(#[from] PeerError),
+    Peer(#[from] RespError),
     #[error("the input reader stopped unexpectedly; this is a bug")]
     NoEnd,
 }
 
 /// The results of an import, for its final summary.
 #[derive(Default)]
-struct Outcome {
+struct ImportReport {
     /// The counts of stored events. `None` until the file is open and the server has replied.
-    stored: Option<Stored>,
+    stored: Option<StoredCounts>,
     /// Whether any input line had no `event_id`, so that an id was generated for it.
     has_made_ids: bool,
     /// The number of erasure notices (events that the server appends after an `EERASE`) in the input, which are not
     /// imported.
     notices: u64,
-    changes: Changes,
-    unerased: Option<Unerased>,
-    leftovers: Leftovers,
+    changes: InputDeviations,
+    unerased: Option<SkippedErasures>,
+    leftovers: MissedErasures,
     /// Whether the events come from a compressed pipe whose checksum has not been verified.
     is_unverified: bool,
     /// Whether a dry run has found errors.
     has_bad_lines: bool,
 }
 
-impl Outcome {
+impl ImportReport {
     /// Returns the extra counts and warnings to print after the import's summary.
-    fn remarks(&self, stored: Stored) -> Vec<String> {
-        let Changes { has_moved, is_renumbered, is_reordered } = self.changes;
+    fn detail_lines(&self, stored: StoredCounts) -> Vec<String> {
+        let InputDeviations { has_moved, is_renumbered, is_reordered } = self.changes;
         let counts = [
             ("events of the file that this database has trimmed", stored.trimmed),
             ("trimmed versions that were kept", stored.placeholders),
@@ -150,13 +150,13 @@ impl Outcome {
         // sequence.
         let has_other_ends = stored.new > 0 && stored.placeholders + self.notices > 0;
         let texts = [
-            (stored.before > 0 && self.has_made_ids, ABOUT_MADE_IDS),
-            (has_moved || has_other_ends, ABOUT_POSITIONS),
-            (is_renumbered, ABOUT_VERSIONS),
-            (is_reordered, ABOUT_ORDER),
+            (stored.before > 0 && self.has_made_ids, GENERATED_IDS_HINT),
+            (has_moved || has_other_ends, POSITIONS_WARNING),
+            (is_renumbered, VERSIONS_WARNING),
+            (is_reordered, ORDER_WARNING),
         ];
         lines.extend(texts.into_iter().filter(|(is_due, _)| *is_due).map(|(_, text)| text.into()));
-        lines.extend(self.unerased.as_ref().map(Unerased::warning));
+        lines.extend(self.unerased.as_ref().map(SkippedErasures::warning));
         lines
     }
 }
@@ -166,59 +166,59 @@ impl Outcome {
 /// # Errors
 /// Fails if stderr cannot be written.
 pub async fn run_import(io: &Io, args: &ImportArgs) -> std::io::Result<u8> {
-    let mut outcome = Outcome::default();
+    let mut outcome = ImportReport::default();
     let result = import(io, args, &mut outcome).await;
     let mut err = std::io::stderr().lock();
     if let Err(error) = &result {
         writeln!(err, "error: {error}")?;
     }
     if let Some(stored) = outcome.stored {
-        writeln!(err, "{}", summary(stored))?;
-        outcome.remarks(stored).iter().try_for_each(|line| writeln!(err, "{line}"))?;
-        let is_empty = stored == Stored::default();
+        writeln!(err, "{}", format_summary(stored))?;
+        outcome.detail_lines(stored).iter().try_for_each(|line| writeln!(err, "{line}"))?;
+        let is_empty = stored == StoredCounts::default();
         match result {
-            Ok(()) if is_empty && outcome.notices == 0 => writeln!(err, "{ABOUT_EMPTY_INPUT}")?,
+            Ok(()) if is_empty && outcome.notices == 0 => writeln!(err, "{EMPTY_INPUT_HINT}")?,
             Ok(()) => {}
-            Err(_) if outcome.is_unverified && !is_empty => writeln!(err, "{ABOUT_UNVERIFIED}")?,
+            Err(_) if outcome.is_unverified && !is_empty => writeln!(err, "{UNVERIFIED_WARNING}")?,
             // The same input would fail in the same way, and has no line to correct.
             Err(ImportError::Intake(InputError::File { .. })) => {}
-            Err(_) => writeln!(err, "{ABOUT_GOING_ON}")?,
+            Err(_) => writeln!(err, "{RESUME_HINT}")?,
         }
     }
     outcome.leftovers.report().iter().try_for_each(|line| writeln!(err, "{line}"))?;
     let is_exact = result.is_ok() && outcome.leftovers.is_empty() && !outcome.has_bad_lines;
-    Ok(if is_exact { 0 } else { FAILED })
+    Ok(if is_exact { 0 } else { EXIT_FAILED })
 }
 
-fn summary(Stored { new, before, .. }: Stored) -> String {
+fn format_summary(StoredCounts { new, before, .. }: StoredCounts) -> String {
     let what = if new + before == 1 { "event is" } else { "events are" };
     let [all, new, before] = [new + before, new, before].map(HumanCount);
     format!("{all} {what} stored: {new} new, {before} already present")
 }
 
-async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(), ImportError> {
+async fn import(io: &Io, args: &ImportArgs, outcome: &mut ImportReport) -> Result<(), ImportError> {
     let mut source = Source::open(io, &args.file).await?;
-    if !source.is_live() && !args.dry_run {
+    if !source.is_stdin() && !args.dry_run {
         integrity::check_file(&mut source).await?;
     }
-    let versions = if args.renumber { Versions::New } else { Versions::Held };
-    let mut peer = Peer::connect(io, &args.server).await?;
-    let server = ServerInfo::ask(&mut peer).await?;
+    let versions = if args.renumber { VersionPolicy::New } else { VersionPolicy::Held };
+    let mut peer = RespClient::connect(io, &args.server).await?;
+    let server = ServerInfo::fetch(&mut peer).await?;
     let transaction_bytes = server.number("max_transaction_bytes");
-    let rules = Rules {
+    let rules = BatchOptions {
         name: args.source.clone().map(String::into_bytes),
-        keys: Keys::new(&server, args.rekey),
+        keys: KeyPolicy::new(&server, args.rekey),
         versions,
         placeholder_bytes: transaction_bytes.unwrap_or(ASSUMED_TRANSACTION_BYTES) / 2,
         is_dry_run: args.dry_run,
     };
     let mut remover = Remover::new(io, &args.server, &server);
     outcome.leftovers.is_rekeyed = args.rekey;
-    let bar = progress(source.len, "bytes");
+    let bar = new_progress_bar(source.len, "bytes");
     let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
-    let reading = gather(source, rules, sender);
+    let reading = read_batches(source, rules, sender);
     io.spawner().dedicated(TaskName { role: "import", key: 0 }, Box::pin(reading));
-    let tell = &|text: &str| print_above(&bar, text);
+    let tell = &|text: &str| print_above_bar(&bar, text);
     if args.dry_run {
         let (mut run, mut is_last) = (DryRun::new(peer, versions, transaction_bytes), false);
         while !is_last {
@@ -226,8 +226,8 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(),
             is_last = batch.is_last;
             bar.set_position(batch.position);
             batch.warnings.iter().for_each(|warning| tell(warning));
-            remover.find_leftovers(&batch.erased, &mut outcome.leftovers, tell).await?;
-            for Fault { line, cause } in run.check(batch).await? {
+            remover.find_missed_erasures(&batch.erased, &mut outcome.leftovers, tell).await?;
+            for LineError { line, cause } in run.check(batch).await? {
                 tell(&format!("error: line {line}: {cause}"));
             }
         }
@@ -236,7 +236,7 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(),
         outcome.has_bad_lines = run.errors > 0;
         return Ok(());
     }
-    let mut settler = Settler::new(io, &args.server, peer, versions);
+    let mut settler = ImportWriter::new(io, &args.server, peer, versions);
     outcome.stored = Some(settler.stored);
     let mut told = io.clock().now();
     loop {
@@ -245,38 +245,40 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut Outcome) -> Result<(),
         outcome.notices += batch.notices;
         outcome.is_unverified = batch.is_unverified;
         batch.warnings.iter().for_each(|warning| tell(warning));
-        remover.prepare(&batch.appends, tell).await?;
-        let marked = batch.marked_as_erased();
-        let settled = settler.settle(batch.appends, tell).await;
+        remover.check_trim_support(&batch.appends, tell).await?;
+        let marked = batch.erased_events();
+        let settled = settler.write_batch(batch.appends, tell).await;
         (outcome.stored, outcome.changes) = (Some(settler.stored), settler.changes);
         // Trim even if an input line was rejected, so that the placeholder events that were already stored do not
         // remain visible.
         let removed = match &settled {
-            Err(SettleError::Peer(_)) => Ok(()),
-            Ok(()) | Err(SettleError::Line { .. }) => {
+            Err(WriteError::Peer(_)) => Ok(()),
+            Ok(()) | Err(WriteError::Line { .. }) => {
                 remover.remove(std::mem::take(&mut settler.removals), tell).await
             }
         };
         outcome.unerased.clone_from(&remover.unerased);
         let leftovers = &mut outcome.leftovers;
-        if matches!(settled, Err(SettleError::Line { .. })) {
-            remover.find_leftovers(&[&*marked, &batch.erased].concat(), leftovers, tell).await?;
+        if matches!(settled, Err(WriteError::Line { .. })) {
+            remover
+                .find_missed_erasures(&[&*marked, &batch.erased].concat(), leftovers, tell)
+                .await?;
             // An event that should be erased stops the import. Name all of them, so that it stops only once.
             while !leftovers.is_empty()
                 && let Some(Ok(rest)) = batches.recv().await
             {
                 outcome.is_unverified = rest.is_unverified;
-                let erased = [rest.marked_as_erased(), rest.erased].concat();
-                remover.find_leftovers(&erased, leftovers, tell).await?;
+                let erased = [rest.erased_events(), rest.erased].concat();
+                remover.find_missed_erasures(&erased, leftovers, tell).await?;
             }
         }
         settled?;
         removed?;
-        remover.find_leftovers(&batch.erased, leftovers, tell).await?;
+        remover.find_missed_erasures(&batch.erased, leftovers, tell).await?;
         bar.set_position(batch.position);
-        if bar.is_hidden() && io.clock().now().since(told) >= TOLD_EVERY {
+        if bar.is_hidden() && io.clock().now().since(told) >= PROGRESS_INTERVAL {
             told = io.clock().now();
-            print_above(&bar, &format!("so far, {}", summary(settler.stored)));
+            print_above_bar(&bar, &format!("so far, {}", format_summary(settler.stored)));
         }
         if batch.is_last {
             bar.finish_and_clear();

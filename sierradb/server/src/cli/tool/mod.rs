@@ -3,7 +3,7 @@
 //! `restore` is here because it shares its code with `backup`.
 //!
 //! They use ordinary commands on the client port, so they can run on another machine, and users, permissions and TLS apply
-//! as for any client. [`ServerArgs`] holds the connection flags, and `data::peer` is the one RESP client that they all use, as
+//! as for any client. [`ServerArgs`] holds the connection flags, and `data::resp_client` is the one RESP client that they all use, as
 //! does `debug-bundle`.
 //!
 //! Invariants:
@@ -16,26 +16,26 @@ mod args;
 mod backup;
 mod bench;
 mod cluster;
-mod console;
 mod dump;
 mod group;
 mod import;
+mod import_policy;
+mod import_writer;
 mod ping;
 mod server_info;
-mod settle;
+mod stdio;
 #[cfg(test)]
 mod tests;
 mod time;
-mod verdict;
 
-pub use crate::data::peer::args::ServerArgs;
+pub use crate::data::resp_client::args::ServerArgs;
 pub use args::{BenchArgs, DumpFilter, ImportArgs, PingArgs};
 pub use backup::{BackupArgs, RestoreArgs, run_backup, run_backup_on, run_restore, run_restore_on};
 pub use bench::run_bench;
 pub use cluster::{ClusterAction, ClusterArgs, NodeArgs, run_cluster, run_cluster_on};
-pub use console::Console;
 pub use dump::run_dump_events;
 pub use group::{GroupAction, GroupArgs, run_group};
 pub use import::run_import;
 pub use ping::{run_ping, run_ping_on};
+pub use stdio::ToolOutput;
 pub use time::parse_time;

@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::base::config::split_address;
 use crate::cli::tool::PingArgs;
-use crate::cli::tool::console::{Console, Stdio, fail};
-use crate::data::peer::{Peer, PeerError};
+use crate::cli::tool::stdio::{Stdio, ToolOutput, fail};
+use crate::data::resp_client::{RespClient, RespError};
 
 /// The maximum number of bytes read from an HTTP response.
 const HTTP_REPLY_BYTES: u64 = 16 << 10;
@@ -39,19 +39,23 @@ pub async fn run_ping(io: &Io, args: &PingArgs) -> std::io::Result<u8> {
 /// # Errors
 /// If writing to the console fails.
 #[doc(hidden)]
-pub async fn run_ping_on(io: &Io, args: &PingArgs, console: &dyn Console) -> std::io::Result<u8> {
-    let health = io.timeout(Duration::from_secs(args.timeout), check(io, args)).await;
+pub async fn run_ping_on(
+    io: &Io,
+    args: &PingArgs,
+    console: &dyn ToolOutput,
+) -> std::io::Result<u8> {
+    let health = io.timeout(Duration::from_secs(args.timeout), check_health(io, args)).await;
     let late = || format!("no reply from {} within {} s", args.server.address(), args.timeout);
     match health.unwrap_or_else(|| Health::Bad(late())) {
         Health::Good => {}
-        Health::Limited(warning) => writeln!(console.err(), "warning: {warning}")?,
+        Health::Limited(warning) => writeln!(console.stderr(), "warning: {warning}")?,
         Health::Bad(cause) => return fail(console, cause),
     }
-    writeln!(console.out(), "PONG").map(|()| 0)
+    writeln!(console.stdout(), "PONG").map(|()| 0)
 }
 
-async fn check(io: &Io, args: &PingArgs) -> Health {
-    let error = match ask(io, args).await {
+async fn check_health(io: &Io, args: &PingArgs) -> Health {
+    let error = match query_health(io, args).await {
         Ok(health) => return health,
         Err(error) => error,
     };
@@ -59,16 +63,16 @@ async fn check(io: &Io, args: &PingArgs) -> Health {
     // password.
     let is_denied = matches!(
         error,
-        PeerError::PasswordMissing { .. }
-            | PeerError::PasswordWrong { .. }
-            | PeerError::Refused { code: ErrorCode::NoPerm, .. }
+        RespError::PasswordMissing { .. }
+            | RespError::PasswordWrong { .. }
+            | RespError::Refused { code: ErrorCode::NoPerm, .. }
     );
     if !is_denied || !(args.alive || args.login_optional) {
         return Health::Bad(error.to_string());
     }
     match &args.server.http_address {
         _ if args.alive => Health::Good,
-        Some(address) => ask_readyz(io, address).await.unwrap_or_else(|cause| {
+        Some(address) => query_readyz(io, address).await.unwrap_or_else(|cause| {
             Health::Bad(format!("failed to get http://{address}/readyz: {cause}"))
         }),
         None => Health::Limited(
@@ -78,21 +82,21 @@ async fn check(io: &Io, args: &PingArgs) -> Health {
     }
 }
 
-async fn ask(io: &Io, args: &PingArgs) -> Result<Health, PeerError> {
-    let mut peer = Peer::connect(io, &args.server).await?;
-    peer.ask(&Command::Ping(None)).await?;
+async fn query_health(io: &Io, args: &PingArgs) -> Result<Health, RespError> {
+    let mut peer = RespClient::connect(io, &args.server).await?;
+    peer.request(&Command::Ping(None)).await?;
     if args.alive {
         return Ok(Health::Good);
     }
     let sections = ["persistence", "partitions"].map(|name| Bytes::from_static(name.as_bytes()));
-    let info = peer.ask(&Command::Info(sections.to_vec())).await?;
+    let info = peer.request(&Command::Info(sections.to_vec())).await?;
     let info = if let Value::Bulk(info) = &info { info.as_ref() } else { b"" };
-    Ok(judge_info(&String::from_utf8_lossy(info)))
+    Ok(health_from_info(&String::from_utf8_lossy(info)))
 }
 
 /// Determines from `INFO` whether the server accepts appends. If only some buckets refuse appends, the check succeeds
 /// with a warning, because taking the server out of service would also make its healthy buckets unavailable.
-fn judge_info(info: &str) -> Health {
+fn health_from_info(info: &str) -> Health {
     let value =
         |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let number = |name: &str| value(name).and_then(|text| text.trim().parse::<u64>().ok());
@@ -105,7 +109,7 @@ fn judge_info(info: &str) -> Health {
                 .to_owned(),
         ),
         (Some(refusing), all) if is_stuck && Some(refusing) != all => {
-            Health::Bad(crate::base::prose::STUCK_REPLICA.to_owned())
+            Health::Bad(crate::base::messages::STUCK_REPLICA.to_owned())
         }
         (Some(0), _) => Health::Good,
         (Some(refusing), Some(all)) if refusing < all => {
@@ -116,7 +120,7 @@ fn judge_info(info: &str) -> Health {
 }
 
 /// Queries `/readyz` on the HTTP port, which needs no login.
-async fn ask_readyz(io: &Io, address: &str) -> Result<Health, String> {
+async fn query_readyz(io: &Io, address: &str) -> Result<Health, String> {
     let (host, port) = split_address(address).ok_or("expected host:port")?;
     let mut stream = io.net().connect(host, port).await.map_err(|error| error.kind.to_string())?;
     let request = format!("GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n");
@@ -139,7 +143,7 @@ mod tests {
 
     #[test]
     fn ping_warns_if_info_lacks_the_append_status() {
-        assert!(matches!(judge_info("buckets:4\r\n"), Health::Limited(_)));
-        assert_eq!(judge_info("append_refusing_buckets:0\r\nbuckets:4\r\n"), Health::Good);
+        assert!(matches!(health_from_info("buckets:4\r\n"), Health::Limited(_)));
+        assert_eq!(health_from_info("append_refusing_buckets:0\r\nbuckets:4\r\n"), Health::Good);
     }
 }

@@ -3,7 +3,7 @@
 use sierradb::Feature;
 use sierradb_protocol::{Command, Value};
 
-use crate::data::peer::{Peer, PeerError};
+use crate::data::resp_client::{RespClient, RespError};
 
 /// The text of `INFO`, or the reason why there is none.
 #[derive(Debug)]
@@ -11,12 +11,12 @@ pub(super) struct ServerInfo(Result<String, String>);
 
 impl ServerInfo {
     /// Sends `INFO` to the server. An error reply does not fail this call, but is kept in the returned `ServerInfo`.
-    pub(super) async fn ask(peer: &mut Peer) -> Result<Self, PeerError> {
+    pub(super) async fn fetch(peer: &mut RespClient) -> Result<Self, RespError> {
         let sections = ["server", "partitions", "consensus"].map(Into::into).into();
-        Ok(Self(match peer.ask(&Command::Info(sections)).await {
+        Ok(Self(match peer.request(&Command::Info(sections)).await {
             Ok(Value::Bulk(text)) => Ok(String::from_utf8_lossy(&text).into_owned()),
             Ok(_) => Err("the server sent an unexpected reply to INFO".to_owned()),
-            Err(error @ PeerError::Refused { .. }) => Err(error.to_string()),
+            Err(error @ RespError::Refused { .. }) => Err(error.to_string()),
             Err(error) => return Err(error),
         }))
     }
@@ -33,7 +33,7 @@ impl ServerInfo {
     }
 
     /// Whether the feature flag is enabled, if that is known.
-    pub(super) fn has(&self, feature: Feature) -> Option<bool> {
+    pub(super) fn has_feature(&self, feature: Feature) -> Option<bool> {
         let enabled = self.field("features").ok()?.unwrap_or_default();
         Some(enabled.split(' ').any(|name| name == feature.name()))
     }
@@ -41,7 +41,7 @@ impl ServerInfo {
     /// Returns a warning that `action` will enable the flag of `feature`, or `None` if the flag is known to be enabled
     /// already.
     pub(super) fn flag_warning(&self, action: &str, feature: Feature) -> Option<String> {
-        (self.has(feature) != Some(true)).then(|| {
+        (self.has_feature(feature) != Some(true)).then(|| {
             format!(
                 "warning: {action} enables the feature flag '{}', which rules out a downgrade of the database",
                 feature.name()

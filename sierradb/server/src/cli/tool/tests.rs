@@ -11,9 +11,9 @@ use sierradb_protocol::Command;
 use tokio::io::AsyncWriteExt;
 
 use crate::cli::flags::{Command as Tool, Flags};
-use crate::cli::output::FAILED;
+use crate::cli::output::EXIT_FAILED;
 use crate::cli::tool::{ServerArgs, run_backup, run_bench, run_import};
-use crate::data::peer::Peer;
+use crate::data::resp_client::RespClient;
 
 const HELLO: &[u8] = b"%6\r\n$6\r\nserver\r\n$8\r\nsierradb\r\n$7\r\nversion\r\n$5\r\n0.4.0\r\n$5\r\nproto\r\n:3\r\n\
     $2\r\nid\r\n:1\r\n$7\r\npeer_id\r\n$1\r\np\r\n$14\r\nnum_partitions\r\n:32\r\n";
@@ -35,7 +35,7 @@ async fn paused_server(io: &Io) -> String {
 
 async fn seconds_until_failure(io: &Io, tool: impl Future<Output = std::io::Result<u8>>) -> u64 {
     let began = io.clock().now();
-    assert_eq!(tool.await.unwrap(), FAILED);
+    assert_eq!(tool.await.unwrap(), EXIT_FAILED);
     io.clock().now().since(began).as_secs()
 }
 
@@ -44,14 +44,14 @@ fn peer_request_fails_if_the_reply_exceeds_the_timeout_or_size_limit() {
     run(1, |host| async move {
         let (io, timeout) = (&host.boot(), Duration::from_secs(5));
         let server = ServerArgs { server: Some(paused_server(io).await), ..ServerArgs::default() };
-        let mut peer = Peer::connect_with_limits(io, &server, timeout, 1_000).await.unwrap();
+        let mut peer = RespClient::connect_with_limits(io, &server, timeout, 1_000).await.unwrap();
         let began = io.clock().now();
-        assert!(peer.ask(&Command::Ping(None)).await.unwrap_err().is_silence());
+        assert!(peer.request(&Command::Ping(None)).await.unwrap_err().is_timeout());
         assert_eq!(io.clock().now().since(began).as_secs(), 5);
 
         peer.replies.put_slice(b"$5000\r\n");
         peer.replies.put_bytes(b'x', 1_000);
-        let error = peer.answer().await.unwrap_err().to_string();
+        let error = peer.next_reply().await.unwrap_err().to_string();
         assert!(error.ends_with("the reply is too large"), "{error}");
     });
 }

@@ -6,12 +6,13 @@ use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
 /// Numbers in this range are assumed to be seconds, given by mistake. As seconds they are times between 1973 and 5138,
 /// while as milliseconds they would be in the early 1970s.
-const SURELY_SECONDS: std::ops::Range<u64> = sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
+const LIKELY_SECONDS: std::ops::Range<u64> = sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
 
 /// A number that begins with a year in this range may be a date without separators, such as `20241018`.
 const LIKELY_YEARS: std::ops::RangeInclusive<u16> = 1970..=2099;
 
-const EXPECTED: &str = "expected a time such as 2024-10-18T10:30:00Z, or milliseconds since 1970";
+const FORMAT_HINT: &str =
+    "expected a time such as 2024-10-18T10:30:00Z, or milliseconds since 1970";
 
 /// Parses a time into milliseconds since 1970. A time without a zone is UTC, and a date without a time is the start of
 /// that day.
@@ -21,17 +22,17 @@ const EXPECTED: &str = "expected a time such as 2024-10-18T10:30:00Z, or millise
 pub fn parse_time(text: &str) -> Result<u64, String> {
     let text = text.trim().to_ascii_uppercase();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        if let Some(date) = as_date(&text) {
+        if let Some(date) = expand_compact_date(&text) {
             return Err(format!(
                 "{text} could be a date or milliseconds since 1970: write the date as {date}"
             ));
         }
-        return not_seconds(text.parse().map_err(|_| EXPECTED)?);
+        return reject_seconds(text.parse().map_err(|_| FORMAT_HINT)?);
     }
     let millis = parse_iso(&text)?.unix_timestamp_nanos().div_euclid(1_000_000);
     u64::try_from(millis)
         .map_err(|_| "times before 1970 are not supported".to_owned())
-        .and_then(in_range)
+        .and_then(check_range)
 }
 
 /// Parses a length of time such as `30d`. The unit `m` is refused, because it could mean minutes or months.
@@ -66,7 +67,7 @@ fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
         let has_digits_only = date.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
         match has_digits_only && parts == [4, 2, 2] {
             true => format!("{date} is not a valid date; the order is year, month, day"),
-            false => EXPECTED.to_owned(),
+            false => FORMAT_HINT.to_owned(),
         }
     })?;
     let clock = clock.trim();
@@ -108,7 +109,7 @@ fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
 
 /// If `digits` could be a date without separators, from `YYYY` to `YYYYMMDDhhmmss`, returns that date in ISO 8601 with
 /// separators.
-fn as_date(digits: &str) -> Option<String> {
+fn expand_compact_date(digits: &str) -> Option<String> {
     if ![4, 6, 8, 12, 14].contains(&digits.len()) {
         return None;
     }
@@ -124,16 +125,16 @@ fn as_date(digits: &str) -> Option<String> {
 ///
 /// # Errors
 /// Fails if it is too large, or looks like seconds; then the message suggests the value in milliseconds.
-pub(super) fn not_seconds(number: u64) -> Result<u64, String> {
-    if SURELY_SECONDS.contains(&number) {
+pub(super) fn reject_seconds(number: u64) -> Result<u64, String> {
+    if LIKELY_SECONDS.contains(&number) {
         return Err(format!(
             "{number} looks like seconds since 1970, but milliseconds are expected: {number}000"
         ));
     }
-    in_range(number)
+    check_range(number)
 }
 
-fn in_range(millis: u64) -> Result<u64, String> {
+fn check_range(millis: u64) -> Result<u64, String> {
     if millis > TIMESTAMP_MAX_MS {
         return Err(format!(
             "{millis} is too large for milliseconds since 1970: the maximum is {TIMESTAMP_MAX_MS}"

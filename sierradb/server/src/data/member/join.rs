@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use sierradb_cluster::Welcome;
+use sierradb_cluster::JoinInfo;
 use sierradb_io::{Io, cold_sort_by_key};
 use sierradb_net::{multiaddr, socket_addr};
 use sierradb_protocol::command::{Acl, ECluster};
@@ -10,53 +10,53 @@ use sierradb_protocol::{Command, ErrorCode, Value};
 use uuid::Uuid;
 
 use crate::base::config::{Config, split_address};
-use crate::data::peer::args::ServerArgs;
-use crate::data::peer::fields::{field, text};
-use crate::data::peer::{Peer, PeerError};
+use crate::data::resp_client::args::ServerArgs;
+use crate::data::resp_client::fields::{field, text};
+use crate::data::resp_client::{RespClient, RespError};
 
 /// The highest node id that a joining node tries when it has to guess the id of an existing member, because its user
 /// may not run `ECLUSTER STATUS`.
-const GUESSED_NUMBERS: u16 = 1_024;
+const MAX_GUESSED_NODE_ID: u16 = 1_024;
 
 /// The existing node through which a new node joins.
-pub(crate) struct Host<'a> {
+pub(crate) struct ContactNode<'a> {
     io: &'a Io,
     server: ServerArgs,
 }
 
 /// The description of the cluster that a node gets before it joins.
-pub(crate) struct Preview {
-    /// A `Welcome` message that describes the cluster. It is obtained by asking to replace an existing member, so that
+pub(crate) struct ClusterPreview {
+    /// A `JoinInfo` message that describes the cluster. It is obtained by asking to replace an existing member, so that
     /// no new node id is assigned.
-    pub(crate) welcome: Welcome,
+    pub(crate) welcome: JoinInfo,
     pub(crate) name: Option<String>,
     /// Whether a member may be down. False only if all members are known to be up.
     pub(crate) may_lack_member: bool,
 }
 
 /// Why a node has not joined.
-pub(crate) struct NotJoined {
+pub(crate) struct JoinError {
     pub(crate) cause: String,
     /// Whether another attempt may succeed without a change of settings.
-    pub(crate) may_pass: bool,
+    pub(crate) is_transient: bool,
 }
 
-impl From<PeerError> for NotJoined {
-    fn from(error: PeerError) -> Self {
+impl From<RespError> for JoinError {
+    fn from(error: RespError) -> Self {
         let cause = match &error {
-            PeerError::PasswordMissing { .. } | PeerError::PasswordWrong { .. } => {
+            RespError::PasswordMissing { .. } | RespError::PasswordWrong { .. } => {
                 "the node requires a valid login: set cluster.join_password, and cluster.join_user for a user other than default".to_owned()
             }
-            PeerError::Unreachable { .. } | PeerError::Broken { .. } | PeerError::Silent { .. } => {
+            RespError::Unreachable { .. } | RespError::Broken { .. } | RespError::Silent { .. } => {
                 format!("{error}; cluster.join must be the client address of a running node")
             }
             _ => error.to_string(),
         };
-        Self { cause, may_pass: error.passes_by_itself() }
+        Self { cause, is_transient: error.is_transient() }
     }
 }
 
-impl<'a> Host<'a> {
+impl<'a> ContactNode<'a> {
     /// Creates a handle for the node at the client address `address`, with the credentials from `config`.
     pub(crate) fn new(io: &'a Io, config: &Config, address: &str) -> Self {
         let (server, user) = (Some(address.to_owned()), config.join_user.clone());
@@ -75,47 +75,54 @@ impl<'a> Host<'a> {
     }
 
     /// Fetches a description of the cluster from the contacted node, without joining it.
-    pub(crate) async fn preview(&self, incarnation: Uuid) -> Result<Preview, NotJoined> {
-        let mut peer = Peer::connect(self.io, &self.server).await?;
-        let status = match peer.ask(&Command::ECluster(ECluster::Status)).await {
-            Err(PeerError::Refused { code: ErrorCode::NoPerm, .. }) => None,
+    pub(crate) async fn fetch_preview(
+        &self,
+        incarnation: Uuid,
+    ) -> Result<ClusterPreview, JoinError> {
+        let mut peer = RespClient::connect(self.io, &self.server).await?;
+        let status = match peer.request(&Command::ECluster(ECluster::Status)).await {
+            Err(RespError::Refused { code: ErrorCode::NoPerm, .. }) => None,
             status => Some(status?),
         };
         let number = |name| match field(status.as_ref()?, name) {
             Some(Value::Integer(number)) => u16::try_from(*number).ok(),
             _ => None,
         };
-        let numbers = number("node_id").map_or(0..=GUESSED_NUMBERS, |own| own..=own);
+        let numbers = number("node_id").map_or(0..=MAX_GUESSED_NODE_ID, |own| own..=own);
         let mut asked = Ok(None);
         for node in numbers {
-            asked = ask(self, &mut peer, ECluster::Join { incarnation, node: Some(node) }).await;
-            if !matches!(asked, Err(PeerError::Refused { code: ErrorCode::InvalidArg, .. })) {
+            asked =
+                send_join(self, &mut peer, ECluster::Join { incarnation, node: Some(node) }).await;
+            if !matches!(asked, Err(RespError::Refused { code: ErrorCode::InvalidArg, .. })) {
                 break;
             }
         }
-        let welcome = asked?.ok_or_else(not_understood)?;
+        let welcome = asked?.ok_or_else(unexpected_reply)?;
         let name = welcome.cluster_name().map(str::to_owned);
         let name = name.or(status.as_ref().map(|status| text(status, "name")));
         let may_lack_member = status.is_none() || number("nodes_up") < number("nodes_total");
-        Ok(Preview { welcome, name, may_lack_member })
+        Ok(ClusterPreview { welcome, name, may_lack_member })
     }
 
     /// Asks to join as the pending replacement for `node`, or under a new node id if `node` is `None`.
-    pub(crate) async fn ask(
+    pub(crate) async fn request_join(
         &self,
         incarnation: Uuid,
         node: Option<u16>,
-    ) -> Result<Welcome, NotJoined> {
-        let mut peer = Peer::connect(self.io, &self.server).await?;
-        ask(self, &mut peer, ECluster::Join { incarnation, node }).await?.ok_or_else(not_understood)
+    ) -> Result<JoinInfo, JoinError> {
+        let mut peer = RespClient::connect(self.io, &self.server).await?;
+        send_join(self, &mut peer, ECluster::Join { incarnation, node })
+            .await?
+            .ok_or_else(unexpected_reply)
     }
 }
 
 /// Returns whether the server at `address` gives full access to clients that do not log in, or `None` if it is
 /// unreachable.
-pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
+pub(crate) async fn allows_anonymous(io: &Io, address: &str) -> Option<bool> {
     let server = ServerArgs { server: Some(address.to_owned()), ..ServerArgs::default() };
-    let users = async { Peer::connect(io, &server).await?.ask(&Command::Acl(Acl::List)).await };
+    let users =
+        async { RespClient::connect(io, &server).await?.request(&Command::Acl(Acl::List)).await };
     let is_unlimited = |line: &Value| {
         let Value::Bulk(line) = line else { return false };
         let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
@@ -124,31 +131,31 @@ pub(crate) async fn is_open_to_anybody(io: &Io, address: &str) -> Option<bool> {
     };
     match users.await {
         Ok(Value::Array(lines)) => Some(lines.iter().any(is_unlimited)),
-        Err(error) if error.passes_by_itself() => None,
+        Err(error) if error.is_transient() => None,
         // Treat any error reply other than `NOPERM` as full access. Such a reply comes from release 0.4.0, which has no
         // access restrictions by user and does not know `ACL LIST`.
-        Err(PeerError::Refused { code, .. }) => Some(code != ErrorCode::NoPerm),
+        Err(RespError::Refused { code, .. }) => Some(code != ErrorCode::NoPerm),
         Ok(_) | Err(_) => Some(false),
     }
 }
 
-fn not_understood() -> NotJoined {
-    NotJoined {
+fn unexpected_reply() -> JoinError {
+    JoinError {
         cause: "the node sent an unexpected reply; check that it runs a compatible version"
             .to_owned(),
-        may_pass: false,
+        is_transient: false,
     }
 }
 
-async fn ask(
-    host: &Host<'_>,
-    peer: &mut Peer,
+async fn send_join(
+    host: &ContactNode<'_>,
+    peer: &mut RespClient,
     join: ECluster,
-) -> Result<Option<Welcome>, PeerError> {
-    let (Host { io, server }, reply) = (host, peer.ask(&Command::ECluster(join)).await?);
+) -> Result<Option<JoinInfo>, RespError> {
+    let (ContactNode { io, server }, reply) = (host, peer.request(&Command::ECluster(join)).await?);
     let Some(Value::Bulk(ticket)) = field(&reply, "ticket") else { return Ok(None) };
     let (welcome, listens) =
-        (Welcome::decode(ticket), socket_addr(&text(&reply, "cluster_address")));
+        (JoinInfo::decode(ticket), socket_addr(&text(&reply, "cluster_address")));
     let Some((mut welcome, mut listens)) = welcome.zip(listens) else { return Ok(None) };
     // The host listens on a wildcard address, so use the IP address at which we reached it.
     if listens.ip().is_unspecified()

@@ -15,14 +15,14 @@ use crate::base::start_error::StartError;
 const STRICT_KEYS: &str = "append.strict_keys";
 
 /// Creates the data directory with the configured key rule. An existing directory keeps its stored rule.
-pub(crate) async fn create(io: &Io, config: &Config) -> Result<(), StartError> {
+pub(crate) async fn create_data_dir(io: &Io, config: &Config) -> Result<(), StartError> {
     Ok(Database::create_with_key_rule(io, &config.dir, config.database.clone(), config.key_rule)
         .await?)
 }
 
 /// If the data directory has the rule `single`, applies it and the values that it implies to the settings that are
 /// unset. Explicit counts and an explicit rule are compared with the database when it is opened.
-pub(crate) async fn adopt_single(io: &Io, config: &mut Config) -> Result<(), StartError> {
+pub(crate) async fn adopt_single_rule(io: &Io, config: &mut Config) -> Result<(), StartError> {
     // Opening the database reports an unreadable manifest.
     let Ok(Some((stored, partitions))) = Database::stored_key_rule(io, &config.dir).await else {
         return Ok(());
@@ -87,7 +87,7 @@ fn check(configured: KeyRule, database: &Database) -> Result<(), StartError> {
 ///
 /// # Errors
 /// Closes the node and fails with [`StartError::KeyRule`] if `has_own_rule` is true and the two rules differ.
-pub(super) async fn settle_node(
+pub(super) async fn apply_to_node(
     config: &mut Config,
     node: &Node,
     has_own_rule: bool,
@@ -102,7 +102,10 @@ pub(super) async fn settle_node(
 }
 
 /// Checks the key rule of a single-node database, and makes sure that its log records the rule.
-pub(crate) async fn settle(configured: KeyRule, database: &Database) -> Result<(), StartError> {
+pub(crate) async fn check_and_record(
+    configured: KeyRule,
+    database: &Database,
+) -> Result<(), StartError> {
     check(configured, database)?;
     let Err(error) = database.record_key_rule().await else { return Ok(()) };
     if database.stats().buckets.iter().all(|bucket| bucket.events == 0) {

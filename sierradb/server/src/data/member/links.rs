@@ -3,26 +3,26 @@
 use std::time::Duration;
 
 use sierradb_io::{Io, NodeId};
-#[cfg(feature = "libp2p")]
-use sierradb_net::{Finding, P2pOptions};
 use sierradb_net::{LinkOptions, LinkPort, Links, multiaddr};
+#[cfg(feature = "libp2p")]
+use sierradb_net::{MdnsMode, P2pOptions};
 
-use crate::base::config::{ClusterConfig, Config, LooksAround, Transport};
+use crate::base::config::{ClusterConfig, Config, MdnsScope, Transport};
 use crate::base::start_error::StartError;
 
 /// The cluster port of this server. It is bound before startup makes any persistent change, and stays bound until the
 /// node stops.
-pub(super) struct Port {
+pub(super) struct ClusterPort {
     io: Io,
     port: LinkPort,
-    #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "there is only TCP"))]
+    #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "only libp2p links use it"))]
     transport: Transport,
     call_wait: Duration,
     secret: Option<String>,
     previous_secret: Option<Option<String>>,
 }
 
-impl Port {
+impl ClusterPort {
     pub(super) async fn bind(
         io: &Io,
         config: &Config,
@@ -40,13 +40,13 @@ impl Port {
     }
 
     /// Returns how long a server with an empty data directory waits for a member of an existing cluster to connect.
-    pub(super) fn call_wait(&self) -> Duration {
+    pub(super) fn discovery_timeout(&self) -> Duration {
         self.call_wait
     }
 
     /// Creates the network links to other nodes for a cluster member, which identifies itself with its node id and
     /// secret `key`.
-    pub(super) fn links_of_node(
+    pub(super) fn member_links(
         &self,
         settings: &ClusterConfig,
         node: NodeId,
@@ -55,11 +55,11 @@ impl Port {
     ) -> Result<Links, StartError> {
         tracing::info!(target: "sierradb_net", "listening for other nodes on {}", multiaddr(self.port.local_addr()));
         let options = LinkOptions { node, cluster, seeds: settings.seeds.clone() };
-        self.links(options, key, settings.looks_around)
+        self.create_links(options, key, settings.mdns_scope)
     }
 
     /// Creates network links for a server that is not a cluster member yet. They use a temporary random key.
-    pub(super) fn links_of_visitor(
+    pub(super) fn non_member_links(
         &self,
         node: NodeId,
         cluster: u128,
@@ -67,26 +67,26 @@ impl Port {
     ) -> Result<Links, StartError> {
         let mut key = [0; 32];
         self.io.entropy().fill_secret(&mut key);
-        self.links(LinkOptions { node, cluster, seeds: seeds.to_vec() }, key, LooksAround::No)
+        self.create_links(LinkOptions { node, cluster, seeds: seeds.to_vec() }, key, MdnsScope::Off)
     }
 
-    #[cfg_attr(not(feature = "libp2p"), expect(unused_variables, reason = "sockets prove nothing"))]
-    fn links(
+    #[cfg_attr(not(feature = "libp2p"), expect(unused_variables, reason = "only used by libp2p"))]
+    fn create_links(
         &self,
         options: LinkOptions,
         key: [u8; 32],
-        looks_around: LooksAround,
+        looks_around: MdnsScope,
     ) -> Result<Links, StartError> {
         let (io, port) = (self.io.clone(), self.port.clone());
         #[cfg(feature = "libp2p")]
         if self.transport == Transport::Libp2p {
-            let finding = match looks_around {
-                LooksAround::No => Finding::Off,
-                LooksAround::Here => Finding::ThisMachine,
-                LooksAround::Everywhere => Finding::Network,
+            let mdns = match looks_around {
+                MdnsScope::Off => MdnsMode::Off,
+                MdnsScope::ThisMachine => MdnsMode::ThisMachine,
+                MdnsScope::LocalNetwork => MdnsMode::Network,
             };
             let (password, previous_password) = (self.secret.clone(), self.previous_secret.clone());
-            let p2p = P2pOptions { secret: key, password, previous_password, finding };
+            let p2p = P2pOptions { secret: key, password, previous_password, mdns };
             return Links::over_libp2p(io, port, options, p2p)
                 .map_err(|cause| StartError::Links { cause });
         }

@@ -9,7 +9,7 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use super::table::{Kind, METRICS, Snapshot, Value};
+use super::metric_table::{Kind, METRICS, Snapshot, Value};
 
 /// A text format for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(super) enum Format {
 impl Format {
     /// Chooses the format from a request's `Accept` headers. OpenMetrics is used only if the client lists it
     /// explicitly, and does not give the classic format a higher weight.
-    pub(super) fn accepted<'a>(headers: impl Iterator<Item = &'a str>) -> Self {
+    pub(super) fn negotiate<'a>(headers: impl Iterator<Item = &'a str>) -> Self {
         let (mut open, mut plain, mut any) = (0.0_f32, None, 0.0_f32);
         for range in headers.flat_map(|header| header.split(',')).map(str::to_ascii_lowercase) {
             let mut parts = range.split(';').map(str::trim);
@@ -58,7 +58,7 @@ pub(super) fn encode(snapshot: Snapshot, format: Format) -> String {
         Format::Prometheus => prometheus_text::encode(&mut page, &registry),
         Format::OpenMetrics => text::encode(&mut page, &registry),
     };
-    written.expect("a String takes all");
+    written.expect("writing to a String cannot fail");
     page
 }
 
@@ -82,8 +82,10 @@ impl Collector for Snapshot {
             for (values, value) in (metric.read)(self) {
                 let labels: Vec<_> = metric.labels.iter().copied().zip(values).collect();
                 match labels.is_empty() {
-                    true => put(&mut family, metric.kind, &value)?,
-                    false => put(&mut family.encode_family(&labels)?, metric.kind, &value)?,
+                    true => encode_value(&mut family, metric.kind, &value)?,
+                    false => {
+                        encode_value(&mut family.encode_family(&labels)?, metric.kind, &value)?
+                    }
                 }
             }
         }
@@ -91,7 +93,7 @@ impl Collector for Snapshot {
     }
 }
 
-fn put(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> fmt::Result {
+fn encode_value(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> fmt::Result {
     match (value, kind) {
         (Value::Number(it), Kind::Counter) => {
             encoder.encode_counter::<NoLabelSet, _, u64>(it, None)
@@ -118,7 +120,7 @@ mod tests {
 
     #[test]
     fn openmetrics_format_is_chosen_only_if_the_accept_header_prefers_it() {
-        let accepted = |header: &str| Format::accepted(header.lines());
+        let accepted = |header: &str| Format::negotiate(header.lines());
         for header in [
             "Application/OpenMetrics-Text",
             "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3,*/*;q=0.2",

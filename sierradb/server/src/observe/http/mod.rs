@@ -1,8 +1,8 @@
 //! The HTTP port (`/metrics`, `/livez`, `/readyz`), and the export of traces over HTTP.
 //!
-//! `port` serves one request per connection, and `slots` limits the connections. For a scrape, `table` takes a snapshot of the
+//! `port` serves one request per connection, and `slots` limits the connections. For a scrape, `metric_table` takes a snapshot of the
 //! counters that `INFO` also uses and defines each metric, and `encode` formats the result. `traces` sends the slow log to an
-//! OpenTelemetry collector. Without the feature `http`, `absent` provides stubs.
+//! OpenTelemetry collector. Without the feature `http`, `disabled` provides stubs.
 //!
 //! Invariants:
 //! - The port opens before recovery, so that a long startup is not mistaken for a dead server.
@@ -10,23 +10,23 @@
 //! - The port has no authentication, so it never shows events.
 
 #[cfg(not(feature = "http"))]
-mod absent;
+mod disabled;
 #[cfg(feature = "http")]
 mod encode;
+#[cfg(feature = "http")]
+mod metric_table;
 #[cfg(feature = "http")]
 mod port;
 #[cfg(feature = "http")]
 mod slots;
 #[cfg(feature = "http")]
-mod table;
-#[cfg(feature = "http")]
 mod traces;
 
 #[cfg(not(feature = "http"))]
-pub(crate) use absent::{HttpPort, send_traces};
+pub(crate) use disabled::{HttpPort, send_traces};
+#[cfg(feature = "http")]
+pub use metric_table::{Kind, METRICS, Metric};
 #[cfg(feature = "http")]
 pub(crate) use port::HttpPort;
-#[cfg(feature = "http")]
-pub use table::{Kind, METRICS, Metric};
 #[cfg(feature = "http")]
 pub(crate) use traces::send_traces;

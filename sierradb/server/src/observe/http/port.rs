@@ -16,29 +16,29 @@ use sierradb_net::limits::ACCEPT_PAUSE;
 use tokio::sync::Semaphore;
 
 use super::encode::{Format, encode};
-use super::slots::{Slot, Slots};
-use super::table::Snapshot;
-use crate::base::start_error::{StartError, resolve};
+use super::metric_table::Snapshot;
+use super::slots::{ConnectionSlots, Slot};
+use crate::base::start_error::{StartError, resolve_address};
 use crate::serve::shared::Shared;
 
 /// Maximum concurrent HTTP connections. At the limit, a new connection evicts the oldest idle connection.
-const CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 
 /// Maximum concurrent metrics snapshots, so that scrapes do not slow down clients. Other scrapes wait.
-const SNAPSHOTS: usize = 1;
+const MAX_SNAPSHOTS: usize = 1;
 
 /// Maximum lifetime of a connection, from accept to the last byte.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum size of the request headers. Larger ones get status 431.
-const HEAD_BYTES: usize = 16 << 10;
+const MAX_HEADER_BYTES: usize = 16 << 10;
 
-const TEXT: &str = "text/plain; charset=utf-8";
+const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 
 /// A handle to the HTTP listener, which closes when the handle is dropped.
-pub(crate) struct HttpPort(Arc<Site>);
+pub(crate) struct HttpPort(Arc<HttpServer>);
 
-struct Site {
+struct HttpServer {
     io: Io,
     /// The server to report on. Unset until startup completes.
     server: Mutex<Weak<Shared>>,
@@ -50,14 +50,14 @@ impl HttpPort {
     pub(crate) async fn open(io: &Io, address: &str) -> Result<Self, StartError> {
         // A stalled sync can block the only worker, and a probe without an answer would get the server killed.
         let io = &io.spawner().isolated(io);
-        let bound = io.net().bind(resolve(io, address).await?).await;
+        let bound = io.net().bind(resolve_address(io, address).await?).await;
         let listener =
             bound.map_err(|source| StartError::Listen { address: address.to_owned(), source })?;
         tracing::info!(target: "sierradb", "metrics are at http://{}/metrics", listener.local_addr());
-        let site = Arc::new(Site {
+        let site = Arc::new(HttpServer {
             io: io.clone(),
             server: Mutex::default(),
-            snapshots: Semaphore::new(SNAPSHOTS),
+            snapshots: Semaphore::new(MAX_SNAPSHOTS),
             closed: Shutdown::new(),
         });
         site.spawn(0, Arc::clone(&site).accept(listener));
@@ -65,7 +65,7 @@ impl HttpPort {
     }
 
     /// Attaches the server whose metrics and readiness the port reports.
-    pub(crate) fn show(&self, shared: &Arc<Shared>) {
+    pub(crate) fn attach_server(&self, shared: &Arc<Shared>) {
         *self.0.server() = Arc::downgrade(shared);
     }
 }
@@ -76,7 +76,7 @@ impl Drop for HttpPort {
     }
 }
 
-impl Site {
+impl HttpServer {
     fn server(&self) -> MutexGuard<'_, Weak<Shared>> {
         self.server.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -88,13 +88,13 @@ impl Site {
     }
 
     async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
-        let slots = Slots::new(CONNECTIONS);
+        let slots = ConnectionSlots::new(MAX_CONNECTIONS);
         for number in 1.. {
             let Ok((stream, _)) = listener.accept().await else {
                 self.io.sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let (site, slot) = (Arc::clone(&self), slots.take(number).await);
+            let (site, slot) = (Arc::clone(&self), slots.acquire(number).await);
             self.spawn(number, async move {
                 let served = site.io.timeout(CONNECTION_TIMEOUT, site.serve(stream, &slot));
                 slot.evicted.run_until_cancelled(served).await;
@@ -108,69 +108,71 @@ impl Site {
             slot.record_request();
             let (method, uri) = (request.method().clone(), request.uri().clone());
             let accept = request.headers().get_all(ACCEPT).iter();
-            let format = Format::accepted(accept.filter_map(|value| value.to_str().ok()));
+            let format = Format::negotiate(accept.filter_map(|value| value.to_str().ok()));
             let format =
                 if mutant!(self.io, accept_ignored) { Format::OpenMetrics } else { format };
-            async move { Ok::<_, Infallible>(self.answer(&method, &uri, format).await) }
+            async move { Ok::<_, Infallible>(self.respond(&method, &uri, format).await) }
         });
         let mut builder = http1::Builder::new();
         // Disable hyper's use of the clock and timers, because time must come from `Io`.
         builder.auto_date_header(false).header_read_timeout(None);
-        builder.keep_alive(false).half_close(true).max_buf_size(HEAD_BYTES);
+        builder.keep_alive(false).half_close(true).max_buf_size(MAX_HEADER_BYTES);
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
             tracing::debug!(target: "sierradb_server::http::port", %error, "failed to serve an HTTP request");
         }
     }
 
-    async fn answer(&self, method: &Method, uri: &Uri, format: Format) -> Response<Full<Bytes>> {
+    async fn respond(&self, method: &Method, uri: &Uri, format: Format) -> Response<Full<Bytes>> {
         if method != Method::GET && method != Method::HEAD {
-            let mut response = line(StatusCode::METHOD_NOT_ALLOWED, "use GET or HEAD");
+            let mut response = text_response(StatusCode::METHOD_NOT_ALLOWED, "use GET or HEAD");
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             return response;
         }
         let server = self.server().upgrade();
         match (uri.path(), server) {
-            ("/livez", _) => line(StatusCode::OK, "alive"),
-            ("/readyz" | "/metrics", None) => line(StatusCode::SERVICE_UNAVAILABLE, "starting"),
-            ("/readyz", Some(shared)) => readiness(&shared),
+            ("/livez", _) => text_response(StatusCode::OK, "alive"),
+            ("/readyz" | "/metrics", None) => {
+                text_response(StatusCode::SERVICE_UNAVAILABLE, "starting")
+            }
+            ("/readyz", Some(shared)) => readiness_response(&shared),
             ("/metrics", Some(shared)) => {
                 let _turn = self.snapshots.acquire().await;
                 let text = encode(Snapshot::take(shared).await, format);
-                let mut response = response(StatusCode::OK, format.content_type(), text);
+                let mut response = build_response(StatusCode::OK, format.content_type(), text);
                 response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
                 response
             }
-            _ => line(StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz"),
+            _ => text_response(StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz"),
         }
     }
 }
 
 /// Answers `/readyz`. As with `sierradb ping`, a server counts as ready even if only some buckets accept appends.
-fn readiness(shared: &Shared) -> Response<Full<Bytes>> {
+fn readiness_response(shared: &Shared) -> Response<Full<Bytes>> {
     if shared.stopping.is_cancelled() {
-        return line(StatusCode::SERVICE_UNAVAILABLE, "stopping");
+        return text_response(StatusCode::SERVICE_UNAVAILABLE, "stopping");
     }
-    let refusing = shared.database.refusing(&shared.database.local().stats());
+    let refusing = shared.database.refusal_reasons(&shared.database.local().stats());
     let is_serving = refusing.len() < shared.database.bucket_count().into();
     match refusing.first() {
         _ if is_serving && !shared.database.stuck_buckets().is_empty() => {
-            line(StatusCode::SERVICE_UNAVAILABLE, crate::base::prose::STUCK_REPLICA)
+            text_response(StatusCode::SERVICE_UNAVAILABLE, crate::base::messages::STUCK_REPLICA)
         }
-        None => line(StatusCode::OK, "ready"),
+        None => text_response(StatusCode::OK, "ready"),
         Some(cause) if is_serving => {
-            line(StatusCode::OK, &format!("some appends are refused: {cause}"))
+            text_response(StatusCode::OK, &format!("some appends are refused: {cause}"))
         }
         Some(cause) => {
-            line(StatusCode::SERVICE_UNAVAILABLE, &format!("appends are refused: {cause}"))
+            text_response(StatusCode::SERVICE_UNAVAILABLE, &format!("appends are refused: {cause}"))
         }
     }
 }
 
-fn line(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
-    response(status, TEXT, format!("{text}\n"))
+fn text_response(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
+    build_response(status, TEXT_CONTENT_TYPE, format!("{text}\n"))
 }
 
-fn response(status: StatusCode, kind: &'static str, text: String) -> Response<Full<Bytes>> {
+fn build_response(status: StatusCode, kind: &'static str, text: String) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(text.into()));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));

@@ -17,20 +17,20 @@ use sierradb_io::{Io, Prng, TaskName};
 use sierradb_protocol::ErrorCode;
 
 use crate::base::config::split_address;
-use crate::base::slow::SlowRequest;
+use crate::base::slow_log::SlowRequest;
 use crate::serve::shared::Shared;
 
 /// The interval between polls of the slow log.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum spans per export. The newest are kept.
-const SPANS: usize = 1_024;
+const MAX_SPANS: usize = 1_024;
 
 /// The timeout of one export to the collector.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The OTLP value of `SPAN_KIND_SERVER`.
-const KIND: u8 = 2;
+const SPAN_KIND_SERVER: u8 = 2;
 
 /// The OTLP span status codes: `STATUS_CODE_UNSET` for a successful request, and `STATUS_CODE_ERROR` for a failed
 /// request.
@@ -42,22 +42,22 @@ pub(crate) fn send_traces(shared: &Arc<Shared>) {
     let Some(address) = shared.config.traces_address.clone() else { return };
     let (server, stopping) = (Arc::clone(shared), shared.stopping.clone());
     let body = async move {
-        stopping.run_until_cancelled(follow(&server, &address)).await.unwrap_or_default()
+        stopping.run_until_cancelled(export_loop(&server, &address)).await.unwrap_or_default()
     };
     shared.io.spawner().spawn(TaskName { role: "traces", key: 0 }, Box::pin(body));
 }
 
-async fn follow(shared: &Shared, address: &str) {
+async fn export_loop(shared: &Shared, address: &str) {
     let (io, mut next_id, mut is_told) = (&shared.io, 0, false);
     let mut ids = io.entropy().stream("traces", 0);
     loop {
         io.sleep(INTERVAL).await;
-        let mut requests = shared.slow.requests(SPANS);
+        let mut requests = shared.slow_log.requests(MAX_SPANS);
         requests.retain(|request| request.id >= next_id);
         let Some(newest) = requests.first() else { continue };
         next_id = newest.id + 1;
-        let spans: Vec<Value> = requests.iter().rev().map(|it| span(it, &mut ids)).collect();
-        let resource = attributes([
+        let spans: Vec<Value> = requests.iter().rev().map(|it| encode_span(it, &mut ids)).collect();
+        let resource = encode_attributes([
             ("service.name", "sierradb"),
             ("service.version", env!("CARGO_PKG_VERSION")),
             ("service.instance.id", &shared.peer_id),
@@ -74,7 +74,7 @@ async fn follow(shared: &Shared, address: &str) {
 }
 
 /// Converts a slow request to a span. Each span has its own trace, because requests carry no trace context.
-fn span(request: &SlowRequest, ids: &mut Prng) -> Value {
+fn encode_span(request: &SlowRequest, ids: &mut Prng) -> Value {
     let began_ns = request.at_ns.saturating_sub(request.micros.saturating_mul(1_000));
     // Export only the error code, because the error message can quote data from the request.
     let error = request.error.map_or("", ErrorCode::as_str);
@@ -82,11 +82,11 @@ fn span(request: &SlowRequest, ids: &mut Prng) -> Value {
         "traceId": format!("{:016x}{:016x}", ids.next_u64(), ids.next_u64() | 1),
         "spanId": format!("{:016x}", ids.next_u64() | 1),
         "name": request.command,
-        "kind": KIND,
+        "kind": SPAN_KIND_SERVER,
         "startTimeUnixNano": began_ns.to_string(),
         "endTimeUnixNano": request.at_ns.to_string(),
         "status": {"code": if error.is_empty() { STATUS_UNSET } else { STATUS_ERROR }},
-        "attributes": attributes([
+        "attributes": encode_attributes([
             ("db.system.name", "sierradb"),
             ("db.operation.name", request.command),
             ("db.response.status_code", error),
@@ -99,7 +99,7 @@ fn span(request: &SlowRequest, ids: &mut Prng) -> Value {
 }
 
 /// Encodes OTLP attributes, omitting those with empty values.
-fn attributes<const N: usize>(all: [(&str, &str); N]) -> Value {
+fn encode_attributes<const N: usize>(all: [(&str, &str); N]) -> Value {
     let all = all.into_iter().filter(|(_, value)| !value.is_empty());
     all.map(|(key, value)| json!({"key": key, "value": {"stringValue": value}})).collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! The task is polled by hand. On each wake-up it handles all finished work and buffered requests before it touches the
 //! socket, and it writes before it reads. So a wake-up costs one write, however many replies are ready. Pipelined
-//! replies are briefly held back to share a write ([`Gather`]). Only read commands use much CPU time: once they have
+//! replies are briefly held back to share a write ([`WriteCoalescer`]). Only read commands use much CPU time: once they have
 //! produced a lot of output, the task writes it and yields.
 //!
 //! The task ends when the client has closed and all requests are answered, when it is killed, when the socket fails,
@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use sierradb_io::{Fut, mutant, site};
-use sierradb_net::{Access, Connection, Reading, Turn};
+use sierradb_net::{AuthState, Connection, IoEvent, ReadMode};
 use tokio::sync::futures::OwnedNotified;
 
 use crate::base::clients::Client;
 use crate::base::knobs::{READ_AHEAD_BYTES, RECEIVE_TURN_BYTES, ROUNDS_PER_WAKE};
 use crate::base::limits::{DRAIN_TIMEOUT, LINGER_TIMEOUT};
-use crate::serve::conn::gather::Gather;
-use crate::serve::conn::quiet::Quiet;
+use crate::serve::conn::coalesce::WriteCoalescer;
+use crate::serve::conn::lazy_signal::LazySignal;
 use crate::serve::memory::uploads::Upload;
 use crate::serve::session::Session;
 use crate::serve::shared::Shared;
@@ -31,8 +31,8 @@ pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: 
     let mut task = ConnectionTask {
         session: Session::new(Arc::clone(&shared), Arc::clone(&client)),
         connection,
-        killed: Quiet::new(client.kill.clone().cancelled_owned()),
-        stopping: Some(Quiet::new(shared.stopping.clone().cancelled_owned())),
+        killed: LazySignal::new(client.kill.clone().cancelled_owned()),
+        stopping: Some(LazySignal::new(shared.stopping.clone().cancelled_owned())),
         is_at_end: false,
         deadline: None,
         received: 0,
@@ -40,32 +40,32 @@ pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: 
         append_bytes: 0,
         upload: Upload::default(),
         is_uploaded: false,
-        gather: Gather::default(),
+        gather: WriteCoalescer::default(),
         freed: None,
         was_refused: false,
         shared,
         client,
     };
-    task.set_access();
+    task.sync_decoder_access();
     let ended = std::future::poll_fn(|context| task.poll(context)).await;
     if !mutant!(task.shared.io, subscription_leaked) {
         task.session.end_subscriptions();
     }
-    if ended == Ended::AfterAnswer {
+    if ended == CloseReason::AfterAnswer {
         task.linger().await;
     }
-    task.count_bytes();
+    task.record_traffic();
 }
 
 impl Drop for ConnectionTask {
     fn drop(&mut self) {
-        self.settle(0);
+        self.update_budget(0);
     }
 }
 
 /// The way in which a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ended {
+enum CloseReason {
     /// The client is gone, was killed or timed out, so the socket can be dropped at once.
     Gone,
     /// The server closes the connection after a final reply. The client may still be sending.
@@ -77,9 +77,9 @@ struct ConnectionTask {
     client: Arc<Client>,
     connection: Connection,
     session: Session,
-    killed: Quiet,
+    killed: LazySignal,
     /// The shutdown signal; `None` once it has fired.
-    stopping: Option<Quiet>,
+    stopping: Option<LazySignal>,
     /// Whether the client has closed its sending side.
     is_at_end: bool,
     /// The deadline for draining replies, set once no more requests are accepted.
@@ -93,7 +93,7 @@ struct ConnectionTask {
     upload: Upload,
     /// Whether the request for which the connection took a large upload slot is complete.
     is_uploaded: bool,
-    gather: Gather,
+    gather: WriteCoalescer,
     /// A future that resolves when some of the node's append budget is freed. Set only while that budget is exhausted.
     freed: Option<Pin<Box<OwnedNotified>>>,
     /// Whether buffered requests may have been left unprocessed because the append budget was exhausted.
@@ -101,18 +101,18 @@ struct ConnectionTask {
 }
 
 impl ConnectionTask {
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<CloseReason> {
         if self.poll_signals(context).is_ready() {
-            return Poll::Ready(Ended::Gone);
+            return Poll::Ready(CloseReason::Gone);
         }
-        self.session.begin_turn();
+        self.session.reset_poll_budget();
         let received = self.received;
         for _ in 0..ROUNDS_PER_WAKE.get() {
-            while self.work(context) && !self.session.is_turn_over() {}
+            while self.drive_session(context) && !self.session.must_yield() {}
             self.end_subscriptions();
-            self.settle(self.session.append_bytes());
+            self.update_budget(self.session.append_bytes());
             let unsent = self.connection.outgoing().unsent_reply_bytes();
-            if self.gather.waits(context, unsent, self.append_bytes) {
+            if self.gather.should_yield(context, unsent, self.append_bytes) {
                 return Poll::Pending;
             }
             let was_held_back = self.connection.outgoing().is_over_budget();
@@ -123,23 +123,23 @@ impl ConnectionTask {
             self.finish_upload();
             let is_reading = !self.is_at_end
                 && !is_stalled
-                && (self.wants_requests() || self.reads_ahead())
+                && (self.can_start_requests() || self.should_read_ahead())
                 && self.may_receive(context);
-            let reading = if is_reading { Reading::On } else { Reading::Off };
-            let turn = pin!(self.connection.turn(reading)).poll(context);
-            self.count_bytes();
+            let reading = if is_reading { ReadMode::On } else { ReadMode::Off };
+            let turn = pin!(self.connection.drive_io(reading)).poll(context);
+            self.record_traffic();
             match turn {
-                Poll::Ready(Ok(Turn::Received | Turn::Drained)) => {}
-                Poll::Ready(Ok(Turn::Ended)) => {
+                Poll::Ready(Ok(IoEvent::Received | IoEvent::Drained)) => {}
+                Poll::Ready(Ok(IoEvent::Ended)) => {
                     self.is_at_end = true;
                     self.client.closed.cancel();
                 }
-                Poll::Ready(Err(_)) => return Poll::Ready(Ended::Gone),
+                Poll::Ready(Err(_)) => return Poll::Ready(CloseReason::Gone),
                 // The output is below its limit again, so loop to resume the replies and requests that were held back.
                 Poll::Pending if was_held_back && !self.connection.outgoing().is_over_budget() => {}
-                Poll::Pending if self.session.is_turn_over() => {}
+                Poll::Pending if self.session.must_yield() => {}
                 Poll::Pending => {
-                    self.note_backlog();
+                    self.record_backlog();
                     return self.poll_end(context);
                 }
             }
@@ -147,22 +147,22 @@ impl ConnectionTask {
             if let Poll::Ready(ended) = self.poll_end(context) {
                 return Poll::Ready(ended);
             }
-            if self.session.is_turn_over() || self.received - received >= RECEIVE_TURN_BYTES.get() {
+            if self.session.must_yield() || self.received - received >= RECEIVE_TURN_BYTES.get() {
                 break;
             }
         }
-        self.note_backlog();
+        self.record_backlog();
         context.waker().wake_by_ref();
         Poll::Pending
     }
 
     /// Collects finished work and starts buffered requests, without socket I/O. Returns whether it made progress.
-    fn work(&mut self, context: &mut Context<'_>) -> bool {
+    fn drive_session(&mut self, context: &mut Context<'_>) -> bool {
         let moved = self.session.poll(context, self.connection.outgoing());
-        self.take_requests() || moved
+        self.start_requests() || moved
     }
 
-    fn take_requests(&mut self) -> bool {
+    fn start_requests(&mut self) -> bool {
         // Check the node's append budget once per call, not per request. All connections contend on that counter, and
         // this connection's usage is only added to it after the whole batch.
         if self.shared.budget.is_exhausted() {
@@ -170,9 +170,9 @@ impl ConnectionTask {
             self.shared.io.mark(site!("appends.exhausted"));
             return false;
         }
-        self.set_access(); // a deferred request may have changed the login state
+        self.sync_decoder_access(); // a deferred request may have changed the login state
         let mut now = None;
-        while self.session.takes_requests() && !self.connection.outgoing().is_over_budget() {
+        while self.session.can_accept() && !self.connection.outgoing().is_over_budget() {
             let next = self.connection.decoder().next();
             if let Ok(None) = next {
                 break;
@@ -180,15 +180,15 @@ impl ConnectionTask {
             let now = *now.get_or_insert_with(|| {
                 // Reset the idle time before the request runs, because `CLIENT INFO` reports the idle time.
                 let now = self.shared.io.clock().now();
-                self.client.active(now);
+                self.client.record_activity(now);
                 now
             });
             match next {
-                Ok(Some(request)) => self.session.request(&request, now),
+                Ok(Some(request)) => self.session.accept_request(&request, now),
                 Ok(None) => break,
-                Err(error) => self.session.protocol_error(error, now),
+                Err(error) => self.session.handle_protocol_error(error, now),
             }
-            self.set_access();
+            self.sync_decoder_access();
         }
         if now.is_some() {
             self.upload.stop_waiting();
@@ -197,14 +197,15 @@ impl ConnectionTask {
         now.is_some()
     }
 
-    fn wants_requests(&self) -> bool {
-        self.session.takes_requests() && !self.shared.budget.is_exhausted()
+    fn can_start_requests(&self) -> bool {
+        self.session.can_accept() && !self.shared.budget.is_exhausted()
     }
 
     /// Returns whether to keep reading although no request can start now. A request may be queued behind a command that
     /// blocks forever, and only reading the socket detects a disconnect.
-    fn reads_ahead(&mut self) -> bool {
-        !self.session.is_closing() && self.connection.decoder().buffered() < READ_AHEAD_BYTES.get()
+    fn should_read_ahead(&mut self) -> bool {
+        !self.session.is_closing()
+            && self.connection.decoder().buffered_bytes() < READ_AHEAD_BYTES.get()
     }
 
     /// Passes on the slot of a complete large request, once that request holds no memory outside the other budgets.
@@ -212,11 +213,14 @@ impl ConnectionTask {
         if !self.is_uploaded {
             return;
         }
-        if self.session.takes_requests() && !self.connection.outgoing().is_over_budget() {
+        if self.session.can_accept() && !self.connection.outgoing().is_over_budget() {
             (self.upload, self.is_uploaded) = (Upload::default(), false);
         }
         // Reading replies counts as progress, and waiting for the disk is not the client's fault.
-        self.client.received(self.received + self.sent, self.is_uploaded && self.append_bytes == 0);
+        self.client.set_received_bytes(
+            self.received + self.sent,
+            self.is_uploaded && self.append_bytes == 0,
+        );
     }
 
     /// Returns whether there is memory for the incoming request. If not, `context` is woken once there is.
@@ -224,16 +228,17 @@ impl ConnectionTask {
         if self.is_uploaded {
             return true; // the connection still has its slot
         }
-        let is_due = self.session.takes_requests();
+        let is_due = self.session.can_accept();
         let decoder = self.connection.decoder();
         // Count the bytes that are still missing from the next request only if the session can start that request.
         // Otherwise the connection buffers at most `READ_AHEAD_BYTES`, so it needs no more memory.
-        let bytes = decoder.buffered() + if is_due { decoder.missing() } else { 0 };
-        let had_place = self.upload.has_place();
+        let bytes = decoder.buffered_bytes() + if is_due { decoder.missing_bytes() } else { 0 };
+        let had_place = self.upload.has_slot();
         let place = self.upload.poll(&self.shared.io, &self.shared.uploads, bytes, context);
-        if had_place || self.upload.has_place() {
+        if had_place || self.upload.has_slot() {
             // A client that waits for a larger slot has not stalled.
-            self.client.received(self.received, self.upload.has_place() && place.is_ready());
+            self.client
+                .set_received_bytes(self.received, self.upload.has_slot() && place.is_ready());
         }
         place.is_ready()
     }
@@ -245,7 +250,7 @@ impl ConnectionTask {
             return Poll::Ready(());
         }
         let budget = &self.shared.budget;
-        let freed = self.freed.get_or_insert_with(|| Box::pin(budget.freed()));
+        let freed = self.freed.get_or_insert_with(|| Box::pin(budget.wait_for_release()));
         if freed.as_mut().poll(context).is_ready() || !budget.is_exhausted() {
             self.freed = None;
             context.waker().wake_by_ref();
@@ -253,8 +258,8 @@ impl ConnectionTask {
         Poll::Pending
     }
 
-    fn settle(&mut self, append_bytes: usize) {
-        self.shared.budget.settle(self.append_bytes, append_bytes);
+    fn update_budget(&mut self, append_bytes: usize) {
+        self.shared.budget.update_usage(self.append_bytes, append_bytes);
         self.append_bytes = append_bytes;
     }
 
@@ -269,7 +274,7 @@ impl ConnectionTask {
         {
             self.stopping = None;
             self.session.stop();
-            self.set_deadline();
+            self.set_drain_deadline();
         }
         match &mut self.deadline {
             Some(deadline) => deadline.as_mut().poll(context),
@@ -287,11 +292,11 @@ impl ConnectionTask {
         }
         if self.is_at_end || is_last_answer {
             self.session.end_subscriptions();
-            self.set_deadline();
+            self.set_drain_deadline();
         }
     }
 
-    fn set_deadline(&mut self) {
+    fn set_drain_deadline(&mut self) {
         if self.deadline.is_none() {
             let io = self.shared.io.clone();
             self.deadline = Some(Box::pin(async move { io.sleep(DRAIN_TIMEOUT).await }));
@@ -299,14 +304,14 @@ impl ConnectionTask {
     }
 
     /// Returns `Ready` once no more requests will come and all replies are sent, or the drain deadline has passed.
-    fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
+    fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<CloseReason> {
         // Poll the deadline again: if it was set during this wake-up, its timer is not registered yet.
         if let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(context).is_ready()
         {
-            return Poll::Ready(Ended::Gone);
+            return Poll::Ready(CloseReason::Gone);
         }
-        let is_last = self.session.is_closing() || (self.is_at_end && self.wants_requests());
+        let is_last = self.session.is_closing() || (self.is_at_end && self.can_start_requests());
         if !is_last || !self.session.is_idle() || !self.session.subscriptions_ended(context) {
             return Poll::Pending;
         }
@@ -315,29 +320,33 @@ impl ConnectionTask {
         if !is_flushed || !outgoing.is_empty() || outgoing.waiting_push_bytes() > 0 {
             return Poll::Pending;
         }
-        let ended = if self.session.is_closing() { Ended::AfterAnswer } else { Ended::Gone };
+        let ended =
+            if self.session.is_closing() { CloseReason::AfterAnswer } else { CloseReason::Gone };
         Poll::Ready(ended)
     }
 
-    fn set_access(&mut self) {
-        let access =
-            if self.session.is_authenticated() { Access::Granted } else { Access::BeforeAuth };
-        self.connection.decoder().set_access(access);
+    fn sync_decoder_access(&mut self) {
+        let access = if self.session.is_authenticated() {
+            AuthState::Granted
+        } else {
+            AuthState::BeforeAuth
+        };
+        self.connection.decoder().set_auth_state(access);
     }
 
-    fn note_backlog(&mut self) {
+    fn record_backlog(&mut self) {
         let unsent = self.connection.outgoing().unsent_reply_bytes();
-        self.client.buffered(self.connection.decoder().buffered(), unsent);
+        self.client.set_buffered_bytes(self.connection.decoder().buffered_bytes(), unsent);
     }
 
-    fn count_bytes(&mut self) {
+    fn record_traffic(&mut self) {
         let (received, sent) = (self.connection.received_bytes(), self.connection.sent_bytes());
         if received > self.received {
             self.shared.metrics.input_bytes.add(received - self.received);
         }
         if sent > self.sent {
             self.shared.metrics.output_bytes.add(sent - self.sent);
-            self.client.sent(sent);
+            self.client.set_sent_bytes(sent);
         }
         (self.received, self.sent) = (received, sent);
     }
@@ -351,7 +360,7 @@ impl ConnectionTask {
             if connection.shutdown().await.is_err() {
                 return;
             }
-            while let Ok(Turn::Received) = connection.turn(Reading::On).await {
+            while let Ok(IoEvent::Received) = connection.drive_io(ReadMode::On).await {
                 connection.decoder().clear();
             }
         };

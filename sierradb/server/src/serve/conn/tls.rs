@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use sierradb_io::{Io, Mono, Stream};
-use sierradb_net::{Pems, TlsAcceptor, TlsError, Validity, peek};
+use sierradb_net::{PemFiles, TlsAcceptor, TlsError, Validity, peek};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::base::config::TlsConfig;
@@ -19,7 +19,7 @@ const REFUSAL: &[u8] =
     b"-ERR this server accepts only TLS; use rediss://, redis-cli --tls, sierradb --cacert or cluster.join_ca_file\r\n";
 
 /// The minimum interval between log messages about refused connections.
-const REFUSALS_TOLD: Duration = Duration::from_secs(60);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The TLS state of the client port.
 pub(crate) struct Tls {
@@ -32,7 +32,7 @@ pub(crate) struct Tls {
 
 struct AcceptorState {
     /// The PEM data that `acceptor` was built from.
-    pems: Pems,
+    pems: PemFiles,
     acceptor: Arc<TlsAcceptor>,
     next_told: Mono,
     /// The last warning logged about the TLS files, kept so that the periodic check does not repeat it.
@@ -61,7 +61,7 @@ impl Tls {
             Self { io: io.clone(), config: config.clone(), state, refused: Counter::default() };
         // Only warn about an expired or not yet valid certificate: local clients can still connect, and a renewed
         // certificate is loaded without a restart.
-        tls.warn_once(tls.invalidity());
+        tls.warn_once(tls.validity_warning());
         Ok(tls)
     }
 
@@ -72,7 +72,7 @@ impl Tls {
 
     /// Performs the TLS handshake, or passes an allowed plaintext connection through. Returns `None` if the client is
     /// refused or disconnects.
-    pub(crate) async fn open(&self, stream: Box<dyn Stream>) -> Option<Box<dyn Stream>> {
+    pub(crate) async fn accept(&self, stream: Box<dyn Stream>) -> Option<Box<dyn Stream>> {
         let peer = stream.peer_addr();
         let may_be_plain = self.config.plain.allows(peer.ip(), stream.local_addr().ip());
         let deadline = self.io.clock().now() + HANDSHAKE_TIMEOUT;
@@ -87,7 +87,7 @@ impl Tls {
         }
         if first != HANDSHAKE_RECORD {
             self.count_refusal(peer, "the client did not use TLS (see tls.allow_plain)");
-            self.io.timeout(LINGER_TIMEOUT, turn_away(stream)).await;
+            self.io.timeout(LINGER_TIMEOUT, reject_plaintext(stream)).await;
             return None;
         }
         let left =
@@ -102,7 +102,7 @@ impl Tls {
     }
 
     /// Reloads the TLS files periodically, if they have changed and are usable. Never returns.
-    pub(crate) async fn follow_files(&self) {
+    pub(crate) async fn watch_files(&self) {
         loop {
             self.io.sleep(TLS_FILES_INTERVAL).await;
             self.check_files().await;
@@ -125,7 +125,7 @@ impl Tls {
         let failure = failure.map(|cause| {
             format!("failed to reload the TLS files; keeping the previous ones: {cause}")
         });
-        let warning = [failure, self.invalidity()]
+        let warning = [failure, self.validity_warning()]
             .into_iter()
             .flatten()
             .reduce(|a, b| format!("{a}. Also, {b}"));
@@ -142,8 +142,8 @@ impl Tls {
             return Ok(());
         }
         let acceptor = Arc::new(TlsAcceptor::new(&pems)?);
-        if let Some(fault) = self.fault_of(acceptor.validity())
-            && self.fault_of(self.validity()).is_none()
+        if let Some(fault) = self.validity_problem(acceptor.validity())
+            && self.validity_problem(self.validity()).is_none()
         {
             return Err(ReloadError::Invalid(fault));
         }
@@ -159,15 +159,15 @@ impl Tls {
     }
 
     /// Returns a warning message if the loaded certificate has expired or is not valid yet.
-    fn invalidity(&self) -> Option<String> {
-        let fault = self.fault_of(self.validity())?;
+    fn validity_warning(&self) -> Option<String> {
+        let fault = self.validity_problem(self.validity())?;
         Some(format!(
             "TLS clients will refuse this server, because {fault}; replace the file, or check the clock"
         ))
     }
 
-    fn fault_of(&self, validity: Validity) -> Option<String> {
-        let fault = validity.fault_at(self.io.clock().wall_ns() / 1_000_000_000)?;
+    fn validity_problem(&self, validity: Validity) -> Option<String> {
+        let fault = validity.invalid_reason(self.io.clock().wall_ns() / 1_000_000_000)?;
         Some(format!(
             "a certificate in {} {fault}",
             self.config.files.certificate.as_ref()?.display()
@@ -185,7 +185,7 @@ impl Tls {
         self.refused.add(1);
         let (now, mut state) = (self.io.clock().now(), lock(&self.state));
         if now >= state.next_told {
-            state.next_told = now + REFUSALS_TOLD;
+            state.next_told = now + REFUSAL_LOG_INTERVAL;
             drop(state);
             let count = self.refused.get();
             tracing::warn!(target: "sierradb", count, "refused a connection from {peer}: {cause}");
@@ -195,7 +195,7 @@ impl Tls {
 
 /// Sends the TLS-required error to a plaintext client, and then discards its input. Closing a socket with unread bytes
 /// would reset the connection, and the client could miss the error.
-async fn turn_away(mut stream: Box<dyn Stream>) {
+async fn reject_plaintext(mut stream: Box<dyn Stream>) {
     if stream.write_all(REFUSAL).await.is_ok() && stream.shutdown().await.is_ok() {
         let mut ignored = [0; 512];
         while let Ok(1..) = stream.read(&mut ignored).await {}

@@ -8,9 +8,9 @@ use sierradb_protocol::{ParseError, Quoted, Refusal, Value};
 
 use crate::serve::handler::Caller;
 use crate::serve::session::{Reply, Work};
-use crate::services::users::denials::{Denial, Object};
+use crate::services::users::denials::{Denial, DeniedObject};
 use crate::services::users::{
-    Change, Edit, User, apply_change, find_category, rights, share_users,
+    AclChange, FileEdit, User, apply_change, find_category, permissions, share_users,
 };
 
 /// The placeholder that `ACL LOG` shows for a stream that the caller may not read.
@@ -21,25 +21,29 @@ pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
     let shared = caller.shared;
     Work::Done(match command {
         Acl::SetUser { name, rules } => {
-            return change(caller, Change::Write(Edit::Set { name, rules: rules.0 }));
+            return change_users(caller, AclChange::Write(FileEdit::Set { name, rules: rules.0 }));
         }
-        Acl::DelUser(names) => return change(caller, Change::Write(Edit::Remove(names))),
-        Acl::Load => return change(caller, Change::Load),
-        Acl::Save => return change(caller, Change::Write(Edit::Save)),
+        Acl::DelUser(names) => {
+            return change_users(caller, AclChange::Write(FileEdit::Remove(names)));
+        }
+        Acl::Load => return change_users(caller, AclChange::Load),
+        Acl::Save => return change_users(caller, AclChange::Write(FileEdit::Save)),
         Acl::GetUser(name) => {
-            Reply::Tree(shared.users.get(&name).map_or(Value::Null, |it| described(&it)))
+            Reply::Tree(shared.users.get(&name).map_or(Value::Null, |it| describe_user(&it)))
         }
-        Acl::List => Reply::Tree(texts(shared.users.all().values().map(|user| user.line()))),
+        Acl::List => Reply::Tree(texts(shared.users.all().values().map(|user| user.acl_line()))),
         Acl::Users => Reply::Tree(texts(shared.users.all().keys())),
-        Acl::WhoAmI => Reply::bulk(caller.client.named(|named| named.user.clone())),
+        Acl::WhoAmI => Reply::bulk(caller.client.with_attributes(|named| named.user.clone())),
         Acl::Cat(None) => Reply::Tree(texts(ALL_CATEGORIES.iter())),
-        Acl::Cat(Some(name)) => category(&name),
+        Acl::Cat(Some(name)) => list_category(&name),
         Acl::Log(count) => {
             let entries = shared.denials.newest(usize::try_from(count).unwrap_or(usize::MAX));
-            Reply::Tree(Value::Array(entries.iter().map(|it| logged(caller, it)).collect()))
+            Reply::Tree(Value::Array(
+                entries.iter().map(|it| describe_denial(caller, it)).collect(),
+            ))
         }
         Acl::LogReset => {
-            shared.denials.forget();
+            shared.denials.clear();
             Reply::OK
         }
         Acl::Help => Reply::Help("ACL"),
@@ -47,8 +51,8 @@ pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
 }
 
 /// Applies a change to the users. No other request of this connection runs concurrently.
-fn change(caller: &Caller<'_>, change: Change) -> Work {
-    let counts = matches!(change, Change::Write(Edit::Remove(_)));
+fn change_users(caller: &Caller<'_>, change: AclChange) -> Work {
+    let counts = matches!(change, AclChange::Write(FileEdit::Remove(_)));
     let changed = apply_change(&caller.shared.user_service, change, Some(caller.client));
     let future = async move {
         match changed.await {
@@ -61,7 +65,7 @@ fn change(caller: &Caller<'_>, change: Change) -> Work {
 }
 
 /// Runs `ACL SHARE`. No other request of this connection runs concurrently.
-pub(crate) fn share(caller: &Caller<'_>) -> Work {
+pub(crate) fn run_share(caller: &Caller<'_>) -> Work {
     let shared = share_users(&caller.shared.user_service, caller.client);
     let future = async { shared.await.map_or_else(|it| Refusal::from(it).into(), |()| Reply::OK) };
     Work::Alone { future: Box::pin(future) }
@@ -82,16 +86,16 @@ pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
     };
     let name = command.request.first().map_or(b"".as_slice(), |name| name);
     let verdict = match AnyCommand::from_args(&command.request) {
-        Ok(request) => rights::judge(&caller.shared.io, &user, &request),
+        Ok(request) => permissions::check(&caller.shared.io, &user, &request),
         Err(ParseError::UnknownCommand { .. } | ParseError::UnknownSubcommand { .. }) => {
             return Refusal::NoSuchCommand { command: Quoted::new(name) }.into();
         }
         Err(error) => {
             // The arguments are invalid, so stream permissions cannot be checked. Report a denial if the user may not
             // run the command at all, and otherwise the parse error.
-            let entry = table::find(name).map(|spec| entry_of(spec, command.request.get(1)));
+            let entry = table::find(name).map(|spec| command_entry(spec, command.request.get(1)));
             let entry = entry.filter(|_| !matches!(error, ParseError::WrongArity { .. }));
-            match entry.map(|entry| rights::judge_name(&user, entry)) {
+            match entry.map(|entry| permissions::check_command(&user, entry)) {
                 Some(Err(refusal)) => Err(refusal),
                 Some(Ok(())) | None => return Reply::Failed(error.code(), error.to_string()),
             }
@@ -101,14 +105,14 @@ pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
 }
 
 /// Returns the command table entry for `spec`, or for its subcommand if the argument `first` names one.
-fn entry_of(spec: &'static Spec, first: Option<&Bytes>) -> Entry {
+fn command_entry(spec: &'static Spec, first: Option<&Bytes>) -> Entry {
     match first.and_then(|word| spec.subcommand(&word.to_ascii_uppercase())) {
         Some(subcommand) => Entry { parent: Some(spec), spec: subcommand },
         None => Entry { parent: None, spec },
     }
 }
 
-fn category(name: &[u8]) -> Reply {
+fn list_category(name: &[u8]) -> Reply {
     let wanted = String::from_utf8_lossy(name.strip_prefix(b"@").unwrap_or(name)).to_lowercase();
     match find_category(&wanted) {
         Some(entries) => Reply::Tree(texts(entries.map(Entry::name))),
@@ -116,10 +120,10 @@ fn category(name: &[u8]) -> Reply {
     }
 }
 
-fn described(user: &User) -> Value {
+fn describe_user(user: &User) -> Value {
     map([
         ("flags", texts(user.flags())),
-        ("passwords", texts(user.hashes())),
+        ("passwords", texts(user.password_hashes())),
         ("commands", text(user.command_rules())),
         ("keys", text(user.stream_rules())),
         ("channels", text("")),
@@ -127,12 +131,12 @@ fn described(user: &User) -> Value {
     ])
 }
 
-fn logged(caller: &Caller<'_>, denial: &Denial) -> Value {
+fn describe_denial(caller: &Caller<'_>, denial: &Denial) -> Value {
     let number = |number: u64| Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let age_ms = caller.shared.io.clock().wall().0.saturating_sub(denial.times_ms.1);
     let object = match &denial.object {
-        Object::Stream(stream_id) if !caller.may_read(stream_id.as_bytes()) => REDACTED,
-        Object::Stream(name) | Object::Command(name) => name,
+        DeniedObject::Stream(stream_id) if !caller.may_read(stream_id.as_bytes()) => REDACTED,
+        DeniedObject::Stream(name) | DeniedObject::Command(name) => name,
     };
     map([
         ("count", number(denial.count)),

@@ -9,10 +9,10 @@ use uuid::Uuid;
 
 use crate::base::config::Config;
 use crate::base::errors;
-use crate::base::ids::Ids;
-use crate::serve::handler::explain_duplicate::Given;
-use crate::serve::handler::{Caller, large};
-use crate::serve::session::{Answer, Work};
+use crate::base::ids::IdGenerator;
+use crate::serve::handler::explain_duplicate::SubmittedEvents;
+use crate::serve::handler::{Caller, large_append};
+use crate::serve::session::{ReplyFormat, Work};
 use crate::serve::shared::Shared;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
@@ -28,7 +28,7 @@ pub(crate) enum AppendKey {
 
 impl AppendKey {
     /// Returns the default partition key of the stream `name` under the key rule `rule`.
-    pub(crate) fn of_name(rule: KeyRule, name: &StreamId) -> Self {
+    pub(crate) fn for_stream(rule: KeyRule, name: &StreamId) -> Self {
         match rule.text(name.as_bytes()) {
             text if text.len() == name.as_bytes().len() => Self::Default(DefaultKey::of(name)),
             text => Self::Chosen(id::default_partition_key(text)),
@@ -42,7 +42,10 @@ impl AppendKey {
         }
     }
 
-    fn transaction(&self, drafts: Vec<EventDraft>) -> Result<Transaction, InvalidTransaction> {
+    fn build_transaction(
+        &self,
+        drafts: Vec<EventDraft>,
+    ) -> Result<Transaction, InvalidTransaction> {
         match self {
             Self::Chosen(key) => Transaction::from_drafts(*key, *key, drafts),
             Self::Default(key) => Transaction::with_default_key(key, drafts),
@@ -51,48 +54,48 @@ impl AppendKey {
 }
 
 /// Queues an `EAPPEND` on its partition.
-pub(crate) fn one(
+pub(crate) fn eappend(
     caller: &mut Caller<'_>,
     key: &AppendKey,
     partition: PartitionId,
     command: EAppend,
 ) -> Work {
-    if large::is_large(std::slice::from_ref(&command.event)) {
-        return large::append(
+    if large_append::is_large(std::slice::from_ref(&command.event)) {
+        return large_append::append(
             caller,
             key.clone(),
             partition,
             vec![command.event],
-            Some(Answer::One),
+            Some(ReplyFormat::One),
         );
     }
-    let given = Given::of(
+    let given = SubmittedEvents::from_append(
         caller.shared,
         caller.state.user.as_ref(),
         key.partition_key(),
         std::slice::from_ref(&command.event),
     );
-    match transaction(caller, key, std::iter::once(command.event)) {
-        Ok(transaction) => queue(caller, partition, transaction, Answer::One, given),
+    match build_transaction(caller, key, std::iter::once(command.event)) {
+        Ok(transaction) => queue(caller, partition, transaction, ReplyFormat::One, given),
         Err(refusal) => Work::Done(refusal.into()),
     }
 }
 
 /// Queues an EMAPPEND to its partition.
-pub(crate) fn many(caller: &mut Caller<'_>, partition: PartitionId, command: EMAppend) -> Work {
+pub(crate) fn emappend(caller: &mut Caller<'_>, partition: PartitionId, command: EMAppend) -> Work {
     let key = AppendKey::Chosen(command.partition_key);
-    if large::is_large(&command.events) {
-        return large::append(caller, key, partition, command.events, None);
+    if large_append::is_large(&command.events) {
+        return large_append::append(caller, key, partition, command.events, None);
     }
     let streams = command.events.iter().map(|event| event.stream_id.detached()).collect();
-    let given = Given::of(
+    let given = SubmittedEvents::from_append(
         caller.shared,
         caller.state.user.as_ref(),
         command.partition_key,
         &command.events,
     );
-    match transaction(caller, &key, command.events.into_iter()) {
-        Ok(transaction) => queue(caller, partition, transaction, Answer::Many(streams), given),
+    match build_transaction(caller, &key, command.events.into_iter()) {
+        Ok(transaction) => queue(caller, partition, transaction, ReplyFormat::Many(streams), given),
         Err(refusal) => Work::Done(refusal.into()),
     }
 }
@@ -102,28 +105,28 @@ pub(crate) fn queue(
     caller: &mut Caller<'_>,
     partition: PartitionId,
     transaction: Transaction,
-    answer: Answer,
-    given: Option<Box<Given>>,
+    format: ReplyFormat,
+    submitted: Option<Box<SubmittedEvents>>,
 ) -> Work {
     let size_bytes = usize::try_from(transaction.size_bytes()).unwrap_or(usize::MAX);
     let arrival = caller.arrival();
     let pending = caller.shared.database.begin_append(transaction, arrival);
-    Work::Append { pending, partition, size_bytes, answer, given }
+    Work::Append { pending, partition, size_bytes, format, submitted }
 }
 
 /// Builds a transaction from `events`, generating the event ids that the client omitted.
-pub(crate) fn transaction(
+pub(crate) fn build_transaction(
     caller: &mut Caller<'_>,
     key: &AppendKey,
     events: impl ExactSizeIterator<Item = AppendEvent>,
 ) -> Result<Transaction, Refusal> {
-    let drafting = Drafting::of(caller.shared, caller.arrival(), key);
-    drafting.transaction(key, events, || drafting.event_id(caller.ids))
+    let drafting = DraftBuilder::new(caller.shared, caller.arrival(), key);
+    drafting.build_transaction(key, events, || drafting.generate_id(caller.ids))
 }
 
 /// The context for validating a client's events and converting them to `EventDraft`s.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Drafting {
+pub(crate) struct DraftBuilder {
     arrival: Arrival,
     /// The hash of the partition key, which is embedded in generated event ids.
     partition_hash: u16,
@@ -135,8 +138,8 @@ pub(crate) struct Drafting {
     forgets_ids: MutantFlag,
 }
 
-impl Drafting {
-    pub(crate) fn of(shared: &Shared, arrival: Arrival, key: &AppendKey) -> Self {
+impl DraftBuilder {
+    pub(crate) fn new(shared: &Shared, arrival: Arrival, key: &AppendKey) -> Self {
         let Config { strict_versioning: is_strict, require_event_id: needs_id, .. } = shared.config;
         Self {
             arrival,
@@ -164,11 +167,11 @@ impl Drafting {
         event.event_id.is_none() || self.forgets_ids.is_on()
     }
 
-    pub(crate) fn event_id(self, ids: &mut Ids) -> Uuid {
+    pub(crate) fn generate_id(self, ids: &mut IdGenerator) -> Uuid {
         ids.event_id(self.arrival.wall_ns / NANOS_PER_MILLI, self.partition_hash)
     }
 
-    pub(crate) fn transaction(
+    pub(crate) fn build_transaction(
         self,
         key: &AppendKey,
         events: impl ExactSizeIterator<Item = AppendEvent>,
@@ -178,7 +181,7 @@ impl Drafting {
         // have only one.
         let mut drafts = Vec::with_capacity(events.len());
         for event in events {
-            drafts.push(self.draft(event, &mut next_id)?);
+            drafts.push(self.build_draft(event, &mut next_id)?);
         }
         self.finish(key, drafts)
     }
@@ -186,13 +189,13 @@ impl Drafting {
     /// Checks one event against `append.strict_versioning` and `append.require_event_id`, and generates its id if the
     /// client sent none.
     #[inline]
-    pub(crate) fn draft(
+    pub(crate) fn build_draft(
         self,
         event: AppendEvent,
         next_id: impl FnOnce() -> Uuid,
     ) -> Result<EventDraft, Refusal> {
         if self.is_strict {
-            refuse_lenient(event.expected_version)?;
+            check_strict_version(event.expected_version)?;
         }
         if self.needs_id && event.event_id.is_none() {
             return Err(Refusal::NoEventId);
@@ -201,7 +204,7 @@ impl Drafting {
             Some(given) if !self.assigns_id(&event) => (given, IdOrigin::Given),
             _ => (next_id(), IdOrigin::Assigned),
         };
-        Ok(draft(event, event_id, id_origin))
+        Ok(to_draft(event, event_id, id_origin))
     }
 
     /// Checks the partition key and builds a transaction from `drafts`.
@@ -211,12 +214,12 @@ impl Drafting {
         key: &AppendKey,
         drafts: Vec<EventDraft>,
     ) -> Result<Transaction, Refusal> {
-        self.refuse_foreign_key(key, drafts.iter().map(|draft| &draft.stream_id))?;
-        key.transaction(drafts).map_err(errors::of_transaction)
+        self.check_strict_key(key, drafts.iter().map(|draft| &draft.stream_id))?;
+        key.build_transaction(drafts).map_err(errors::transaction_refusal)
     }
 
     /// With `append.strict_keys`, checks that `key` is the default key of all `streams`.
-    pub(crate) fn refuse_foreign_key<'a>(
+    pub(crate) fn check_strict_key<'a>(
         self,
         key: &AppendKey,
         streams: impl Iterator<Item = &'a StreamId>,
@@ -242,7 +245,7 @@ impl Drafting {
 }
 
 /// Converts a client's event to the store's `EventDraft`.
-fn draft(event: AppendEvent, event_id: Uuid, id_origin: IdOrigin) -> EventDraft {
+fn to_draft(event: AppendEvent, event_id: Uuid, id_origin: IdOrigin) -> EventDraft {
     EventDraft {
         event_id,
         id_origin,
@@ -256,7 +259,7 @@ fn draft(event: AppendEvent, event_id: Uuid, id_origin: IdOrigin) -> EventDraft 
     }
 }
 
-fn refuse_lenient(expected: ExpectedVersion) -> Result<(), Refusal> {
+fn check_strict_version(expected: ExpectedVersion) -> Result<(), Refusal> {
     match expected {
         ExpectedVersion::Any | ExpectedVersion::Exists => {
             Err(Refusal::StrictVersioning { expected })

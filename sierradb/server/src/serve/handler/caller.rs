@@ -6,8 +6,8 @@ use sierradb::Arrival;
 use sierradb_io::Mono;
 
 use crate::base::clients::Client;
-use crate::base::ids::Ids;
-use crate::read::plan::Reader;
+use crate::base::ids::IdGenerator;
+use crate::read::plan::ReadContext;
 use crate::serve::session::state::SessionState;
 use crate::serve::shared::Shared;
 use crate::serve::subscription::registry::Subscriptions;
@@ -18,7 +18,7 @@ pub(crate) struct Caller<'a> {
     pub(crate) shared: &'a Arc<Shared>,
     pub(crate) client: &'a Arc<Client>,
     pub(crate) state: &'a mut SessionState,
-    pub(crate) ids: &'a mut Ids,
+    pub(crate) ids: &'a mut IdGenerator,
     pub(crate) subscriptions: &'a mut Subscriptions,
     pub(crate) now: Mono,
     /// The cached result of the last call to `Caller::arrival`.
@@ -29,13 +29,13 @@ pub(crate) struct Caller<'a> {
 
 impl Caller<'_> {
     /// Returns the reader for the commands to which `READONLY` applies.
-    pub(crate) fn reader(&self) -> &Arc<Reader> {
+    pub(crate) fn reader(&self) -> &Arc<ReadContext> {
         self.state.local_reader.as_ref().unwrap_or(&self.shared.reader)
     }
 
     /// Whether the connection's user may read a stream, and therefore may see its id.
     pub(crate) fn may_read(&self, stream_id: &[u8]) -> bool {
-        self.state.user.as_ref().is_some_and(|user| user.may(Access::Read, stream_id))
+        self.state.user.as_ref().is_some_and(|user| user.may_access(Access::Read, stream_id))
     }
 
     /// Returns the command's arrival time. The wall clock is read once for all commands that arrived together.

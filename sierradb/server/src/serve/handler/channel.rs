@@ -10,19 +10,19 @@ use sierradb_protocol::{PartitionItem, PartitionSet, Quoted, Refusal, StreamId, 
 
 use crate::base::limits::MAX_SUBSCRIPTIONS;
 use crate::data::store::Store;
-use crate::read::{ahead, starts};
+use crate::read::{past_end, start_positions};
 use crate::serve::handler::Caller;
-use crate::serve::pubsub::Form;
-use crate::serve::session::{Prepared, Reply, Work};
+use crate::serve::pubsub::PushFormat;
+use crate::serve::session::{PendingSubscription, Reply, Work};
 use crate::serve::subscription::window::Window;
 
 /// Runs `SUBSCRIBE`. If any channel is refused, no subscription is created.
 pub(crate) fn subscribe(caller: &mut Caller<'_>, channels: Vec<Channel>) -> Work {
     let joined = channels.into_iter().map(|channel| {
         let name = channel.name.clone();
-        (Form::Channel { name, has_window: channel.window.is_some() }, channel)
+        (PushFormat::Channel { name, has_window: channel.window.is_some() }, channel)
     });
-    join(caller, joined.collect())
+    subscribe_all(caller, joined.collect())
 }
 
 /// Runs `PSUBSCRIBE`. If any pattern is refused, no subscription is created.
@@ -31,21 +31,22 @@ pub(crate) fn subscribe_patterns(caller: &mut Caller<'_>, globs: Vec<Bytes>) -> 
         let Pattern { name, glob, from_start } = Pattern::from_word(name)?;
         let from = from_start.then_some(u64::from(mutant!(caller.shared.io, pattern_skips_first)));
         let all = Channel { name: name.clone(), topic: Topic::All, from, window: None };
-        Ok((Form::Pattern { name, glob }, all))
+        Ok((PushFormat::Pattern { name, glob }, all))
     });
     match joined.collect::<Result<_, Refusal>>() {
-        Ok(joined) => join(caller, joined),
+        Ok(joined) => subscribe_all(caller, joined),
         Err(refusal) => Work::Done(refusal.into()),
     }
 }
 
-fn join(caller: &mut Caller<'_>, channels: Vec<(Form, Channel)>) -> Work {
+fn subscribe_all(caller: &mut Caller<'_>, channels: Vec<(PushFormat, Channel)>) -> Work {
     let (mut frames, mut wanted) = (Vec::new(), Vec::new());
     for (form, channel) in channels {
-        let is_new =
-            !caller.subscriptions.has(&form) && !wanted.iter().any(|(_, it, _)| *it == form);
-        let count = caller.subscriptions.counts().pub_sub() + wanted.len() + usize::from(is_new);
-        frames.push(confirm("subscribe", &form, Some(channel.name.clone()), count));
+        let is_new = !caller.subscriptions.is_subscribed(&form)
+            && !wanted.iter().any(|(_, it, _)| *it == form);
+        let count =
+            caller.subscriptions.counts_by_kind().pub_sub() + wanted.len() + usize::from(is_new);
+        frames.push(confirmation_frame("subscribe", &form, Some(channel.name.clone()), count));
         if is_new {
             wanted.push((caller.ids.subscription_id(), form, channel));
         }
@@ -58,14 +59,21 @@ fn join(caller: &mut Caller<'_>, channels: Vec<(Form, Channel)>) -> Work {
         let mut prepared = Vec::with_capacity(wanted.len());
         for (id, form, channel) in wanted {
             let window = Window::new(channel.window.map(|limit| u64::from(limit.get())));
-            let sources = match sources(&io, &database, channel).await {
+            let sources = match resolve_channel(&io, &database, channel).await {
                 Ok(sources) => sources,
                 Err(refusal) => return refusal.into(),
             };
-            if let Err(refusal) = refuse_ahead(&database, &form, &sources).await {
+            if let Err(refusal) = refuse_past_end(&database, &form, &sources).await {
                 return refusal.into();
             }
-            prepared.push(Prepared { id, sources, search: None, window, form, memory: None });
+            prepared.push(PendingSubscription {
+                id,
+                sources,
+                search: None,
+                window,
+                form,
+                memory: None,
+            });
         }
         Reply::Joined(frames, prepared)
     });
@@ -74,20 +82,25 @@ fn join(caller: &mut Caller<'_>, channels: Vec<(Form, Channel)>) -> Work {
 
 /// Resolves a pub/sub channel to its sources and start positions. It uses the equivalent `ESUB` or `EPSUB`, so that a
 /// channel has the same guarantees as those commands.
-async fn sources(io: &Io, database: &Store, channel: Channel) -> Result<Sources, Refusal> {
+async fn resolve_channel(io: &Io, database: &Store, channel: Channel) -> Result<Sources, Refusal> {
     let (window, push) = (None, PushKind::default());
     let partitions = match channel.topic {
         Topic::Stream(stream_id, key) => {
             let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
             let partition_key = has_key_option(&channel.name, &stream_id).then_some(key);
             let sources = vec![StreamSource { stream_id, partition_key }];
-            return starts::streams(io, database, &ESub { sources, from, window, push }).await;
+            return start_positions::resolve_streams(
+                io,
+                database,
+                &ESub { sources, from, window, push },
+            )
+            .await;
         }
         Topic::Partition(partition) => PartitionSet::Some(vec![PartitionItem::One(partition)]),
         Topic::All => PartitionSet::All,
     };
     let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
-    starts::partitions(database, &EPSub { partitions, from, window, push }).await
+    start_positions::resolve_partitions(database, &EPSub { partitions, from, window, push }).await
 }
 
 /// Returns whether a stream's channel name has a `partition_key=` option. Without that option, the key in the parsed
@@ -100,8 +113,12 @@ fn has_key_option(name: &[u8], stream_id: &StreamId) -> bool {
 
 /// Refuses a channel whose start position is beyond the next event to be appended. The subscriber would miss the events
 /// in between, and the pub/sub format has no way to warn about that.
-async fn refuse_ahead(database: &Store, form: &Form, sources: &Sources) -> Result<(), Refusal> {
-    match (ahead::find(database, sources.iter()).await.first(), form.channel()) {
+async fn refuse_past_end(
+    database: &Store,
+    form: &PushFormat,
+    sources: &Sources,
+) -> Result<(), Refusal> {
+    match (past_end::find(database, sources.iter()).await.first(), form.channel()) {
         (Some(ahead), Some(channel)) => {
             let channel = Quoted::new(channel);
             Err(Refusal::ChannelAhead { channel, next: ahead.next, end: ahead.end })
@@ -112,36 +129,45 @@ async fn refuse_ahead(database: &Store, form: &Form, sources: &Sources) -> Resul
 
 /// Unsubscribes from the named channels, or from all channels if `names` is empty.
 pub(crate) fn unsubscribe(caller: &mut Caller<'_>, names: Vec<Bytes>) -> Reply {
-    let form = |name| Form::Channel { name, has_window: false };
-    leave(caller, names, &form)
+    let form = |name| PushFormat::Channel { name, has_window: false };
+    unsubscribe_names(caller, names, &form)
 }
 
 /// Unsubscribes from the given patterns, or from all patterns if `globs` is empty.
 pub(crate) fn unsubscribe_patterns(caller: &mut Caller<'_>, globs: Vec<Bytes>) -> Reply {
-    leave(caller, globs, &|name| Form::Pattern { glob: name.clone(), name })
+    unsubscribe_names(caller, globs, &|name| PushFormat::Pattern { glob: name.clone(), name })
 }
 
-fn leave(caller: &mut Caller<'_>, mut names: Vec<Bytes>, form: &dyn Fn(Bytes) -> Form) -> Reply {
+fn unsubscribe_names(
+    caller: &mut Caller<'_>,
+    mut names: Vec<Bytes>,
+    form: &dyn Fn(Bytes) -> PushFormat,
+) -> Reply {
     let any = form(Bytes::new());
     if names.is_empty() {
-        names = caller.subscriptions.names_like(&any);
+        names = caller.subscriptions.names_of_kind(&any);
     }
     let mut frames = Vec::new();
     for name in names {
         caller.subscriptions.end_channel(&form(name.clone()));
-        let count = caller.subscriptions.counts().pub_sub();
-        frames.push(confirm("unsubscribe", &any, Some(name), count));
+        let count = caller.subscriptions.counts_by_kind().pub_sub();
+        frames.push(confirmation_frame("unsubscribe", &any, Some(name), count));
     }
     if frames.is_empty() {
-        frames.push(confirm("unsubscribe", &any, None, caller.subscriptions.counts().pub_sub()));
+        frames.push(confirmation_frame(
+            "unsubscribe",
+            &any,
+            None,
+            caller.subscriptions.counts_by_kind().pub_sub(),
+        ));
     }
     Reply::Joined(frames, Vec::new())
 }
 
-fn confirm(word: &str, form: &Form, name: Option<Bytes>, count: usize) -> Value {
+fn confirmation_frame(word: &str, form: &PushFormat, name: Option<Bytes>, count: usize) -> Value {
     let word = match form {
-        Form::Pattern { .. } => format!("p{word}"),
-        Form::Push(_) | Form::Channel { .. } => word.to_owned(),
+        PushFormat::Pattern { .. } => format!("p{word}"),
+        PushFormat::Push(_) | PushFormat::Channel { .. } => word.to_owned(),
     };
     let count = Value::Integer(i64::try_from(count).unwrap_or(i64::MAX));
     Value::Push(vec![Value::Bulk(word.into()), name.map_or(Value::Null, Value::Bulk), count])
@@ -149,7 +175,7 @@ fn confirm(word: &str, form: &Form, name: Option<Bytes>, count: usize) -> Value 
 
 /// Runs a `PUBSUB` subcommand.
 pub(crate) fn pubsub(caller: &Caller<'_>, query: &PubSub) -> Reply {
-    let bridge = &caller.shared.bridge;
+    let bridge = &caller.shared.pubsub;
     let number = |count: usize| Value::Integer(i64::try_from(count).unwrap_or(i64::MAX));
     match query {
         PubSub::Channels(glob) => {
@@ -157,12 +183,12 @@ pub(crate) fn pubsub(caller: &Caller<'_>, query: &PubSub) -> Reply {
             Reply::Tree(Value::Array(names.collect()))
         }
         PubSub::NumSub(names) => {
-            let counted = names
-                .iter()
-                .flat_map(|name| [Value::Bulk(name.clone()), number(bridge.subscribers(name))]);
+            let counted = names.iter().flat_map(|name| {
+                [Value::Bulk(name.clone()), number(bridge.subscriber_count(name))]
+            });
             Reply::Tree(Value::Array(counted.collect()))
         }
-        PubSub::NumPat => Reply::Tree(number(bridge.patterns())),
+        PubSub::NumPat => Reply::Tree(number(bridge.pattern_count())),
         PubSub::Help => Reply::Help("PUBSUB"),
     }
 }

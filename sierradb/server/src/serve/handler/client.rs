@@ -7,7 +7,7 @@ use sierradb_protocol::command::{
 };
 use sierradb_protocol::{Refusal, Value};
 
-use crate::base::clients::Filter;
+use crate::base::clients::ClientSelector;
 use crate::serve::handler::Caller;
 use crate::serve::session::Reply;
 use crate::serve::session::state::ReplyMode;
@@ -18,21 +18,21 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: ClientCommand) -> Reply {
     match command {
         ClientCommand::Id => Reply::integer(caller.client.id),
         ClientCommand::GetName => {
-            let name = caller.client.named(|named| named.name.clone());
+            let name = caller.client.with_attributes(|named| named.name.clone());
             if name.is_empty() { Reply::Tree(Value::Null) } else { Reply::bulk(name) }
         }
         ClientCommand::SetName(name) => {
-            caller.client.named(|named| named.name = text(&name));
+            caller.client.with_attributes(|named| named.name = text(&name));
             Reply::OK
         }
         ClientCommand::SetInfo { attribute, value } => {
-            caller.client.named(|named| match attribute {
+            caller.client.with_attributes(|named| match attribute {
                 LibraryAttribute::Name => named.lib_name = text(&value),
                 LibraryAttribute::Version => named.lib_ver = text(&value),
             });
             Reply::OK
         }
-        ClientCommand::Info => Reply::bulk(caller.client.line(caller.now)),
+        ClientCommand::Info => Reply::bulk(caller.client.info_line(caller.now)),
         ClientCommand::List(list) => self::list(caller, list),
         ClientCommand::KillAddress(address) => kill_address(caller, &text(&address)),
         ClientCommand::Kill(filter) => kill(caller, &filter),
@@ -51,15 +51,17 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: ClientCommand) -> Reply {
 }
 
 fn list(caller: &Caller<'_>, list: ClientList) -> Reply {
-    let mut filter =
-        Filter { ids: Some(list.ids).filter(|ids| !ids.is_empty()), ..Filter::default() };
-    restrict(&mut filter, list.kind);
+    let mut filter = ClientSelector {
+        ids: Some(list.ids).filter(|ids| !ids.is_empty()),
+        ..ClientSelector::default()
+    };
+    filter_by_kind(&mut filter, list.kind);
     let clients = caller.shared.clients.matching(&filter);
-    let lines: String = clients.iter().map(|client| client.line(caller.now)).collect();
+    let lines: String = clients.iter().map(|client| client.info_line(caller.now)).collect();
     Reply::bulk(lines)
 }
 
-fn restrict(filter: &mut Filter, kind: Option<ClientKind>) {
+fn filter_by_kind(filter: &mut ClientSelector, kind: Option<ClientKind>) {
     match kind {
         None => {}
         Some(ClientKind::Normal) => filter.is_pubsub = Some(false),
@@ -69,8 +71,8 @@ fn restrict(filter: &mut Filter, kind: Option<ClientKind>) {
 }
 
 fn kill_address(caller: &mut Caller<'_>, address: &str) -> Reply {
-    let filter = Filter { addr: Some(address.to_owned()), ..Filter::default() };
-    match end(caller, &filter) {
+    let filter = ClientSelector { addr: Some(address.to_owned()), ..ClientSelector::default() };
+    match kill_matching(caller, &filter) {
         0 => Refusal::NoSuchClient.into(),
         _ => Reply::OK,
     }
@@ -78,20 +80,20 @@ fn kill_address(caller: &mut Caller<'_>, address: &str) -> Reply {
 
 fn kill(caller: &mut Caller<'_>, asked: &ClientFilter) -> Reply {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    let mut filter = Filter {
+    let mut filter = ClientSelector {
         ids: asked.id.map(|id| vec![id]),
         addr: asked.address.as_ref().map(text),
         laddr: asked.local_address.as_ref().map(text),
         user: asked.user.as_ref().map(text),
         except: (asked.skip_me != Some(SkipMe::No)).then_some(caller.client.id),
-        ..Filter::default()
+        ..ClientSelector::default()
     };
-    restrict(&mut filter, asked.kind);
-    Reply::integer(end(caller, &filter))
+    filter_by_kind(&mut filter, asked.kind);
+    Reply::integer(kill_matching(caller, &filter))
 }
 
 /// Closes the matching connections and returns their number. The caller's own connection is closed after its reply.
-fn end(caller: &mut Caller<'_>, filter: &Filter) -> u64 {
+fn kill_matching(caller: &mut Caller<'_>, filter: &ClientSelector) -> u64 {
     let clients = caller.shared.clients.matching(filter);
     for client in &clients {
         if client.id == caller.client.id {

@@ -11,7 +11,7 @@ use crate::serve::shared::Shared;
 
 /// Returns the settings whose names match any of `patterns`.
 pub(crate) fn get(caller: &Caller<'_>, patterns: &[Bytes]) -> Reply {
-    let known = settings(caller.shared);
+    let known = all_settings(caller.shared);
     let wanted = known
         .into_iter()
         .filter(|(name, _)| patterns.iter().any(|pattern| glob_matches(pattern, name.as_bytes())));
@@ -21,11 +21,11 @@ pub(crate) fn get(caller: &Caller<'_>, patterns: &[Bytes]) -> Reply {
 }
 
 /// Returns whether `name` is one of the settings that `CONFIG GET` reports.
-pub(crate) fn is_known(shared: &Shared, name: &str) -> bool {
-    settings(shared).contains_key(name)
+pub(crate) fn is_known_setting(shared: &Shared, name: &str) -> bool {
+    all_settings(shared).contains_key(name)
 }
 
-fn settings(shared: &Shared) -> BTreeMap<&'static str, String> {
+fn all_settings(shared: &Shared) -> BTreeMap<&'static str, String> {
     let network = &shared.config.network;
     let mut all = shared.config.shown.clone();
     let fixed = [
@@ -39,7 +39,7 @@ fn settings(shared: &Shared) -> BTreeMap<&'static str, String> {
         ("replica-read-only", "yes"),
     ];
     all.extend(fixed.map(|(name, value)| (name, value.to_owned())));
-    all.extend(shared.tuning.settings());
+    all.extend(shared.settings.current_values());
     all.insert("maxclients", network.max_clients.to_string());
     all.insert("proto-max-bulk-len", network.max_request_bytes.to_string());
     all.insert("port", shared.addr.port().to_string());

@@ -8,13 +8,14 @@ use sierradb_protocol::{KeyRule, PartitionId, Refusal, Value};
 
 use crate::base::errors;
 use crate::serve::handler::append::{self, AppendKey};
-use crate::serve::handler::strict::Lookup;
+use crate::serve::handler::strict_write::KeyConflictCheck;
 use crate::serve::handler::{
-    Caller, acl, channel, client, config_get, diagnose, ebackup, ecluster, follow, group, info,
-    look, mistakes, pull, read, removal, routing, seek, system, transaction, write, written,
+    Caller, acl, channel, client, config_get, diagnostics, ebackup, ecluster, ewritten, group,
+    info, paged_read, read, removal, routing, seek, stream_info, subscribe, system, transaction,
+    usage_warnings, write,
 };
 use crate::serve::session::multi::Multi;
-use crate::serve::session::order::Touches;
+use crate::serve::session::reply_queue::DataAccess;
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
 
@@ -25,7 +26,7 @@ pub(crate) enum Target {
     Append(AppendKey, PartitionId),
     /// A strict write that must first look up streams in other partitions. It runs exclusively, so that the lookup sees
     /// all earlier appends of its connection and no later one.
-    StrictAppend(AppendKey, PartitionId, Box<Lookup>),
+    StrictAppend(AppendKey, PartitionId, Box<KeyConflictCheck>),
     /// The commands queued since `MULTI`, and the partition of their appends, if any.
     Transaction(Box<Multi>, Option<PartitionId>),
     /// A read of this partition.
@@ -42,30 +43,32 @@ pub(crate) enum Target {
 
 impl Target {
     /// Returns the kind of access, which determines the requests that may run concurrently.
-    pub(crate) fn touches(&self) -> Touches {
+    pub(crate) fn data_access(&self) -> DataAccess {
         match self {
-            Self::Append(_, partition) => Touches::Write(*partition),
-            Self::Transaction(multi, _) if !multi.has_appends_only() => Touches::Everything,
-            Self::Transaction(_, partition) => partition.map_or(Touches::Nothing, Touches::Write),
-            Self::Read(partition) => Touches::Read(*partition),
-            Self::ReadAny => Touches::ReadAny,
-            Self::Nothing | Self::Refused(_) => Touches::Nothing,
-            Self::Everything | Self::StrictAppend(..) => Touches::Everything,
+            Self::Append(_, partition) => DataAccess::Write(*partition),
+            Self::Transaction(multi, _) if !multi.has_appends_only() => DataAccess::Everything,
+            Self::Transaction(_, partition) => {
+                partition.map_or(DataAccess::Nothing, DataAccess::Write)
+            }
+            Self::Read(partition) => DataAccess::Read(*partition),
+            Self::ReadAny => DataAccess::ReadAny,
+            Self::Nothing | Self::Refused(_) => DataAccess::Nothing,
+            Self::Everything | Self::StrictAppend(..) => DataAccess::Everything,
         }
     }
 }
 
 /// Returns the data that `command` accesses, with its partition key and partition where it has them.
-pub(crate) fn target(shared: &Shared, command: &AnyCommand) -> Target {
+pub(crate) fn resolve_target(shared: &Shared, command: &AnyCommand) -> Target {
     let database = &shared.database;
     let append = |key: AppendKey| {
         let partition = database.partition_of_key(key.partition_key());
         Target::Append(key, partition)
     };
     match Profile::of(command).scope {
-        Scope::AppendToStream(id) => append(AppendKey::of_name(database.key_rule(), id)),
+        Scope::AppendToStream(id) => append(AppendKey::for_stream(database.key_rule(), id)),
         Scope::AppendToKey(key) => append(AppendKey::Chosen(key)),
-        Scope::Write(it) => write::target(shared, it).unwrap_or_else(Target::Refused),
+        Scope::Write(it) => write::resolve_target(shared, it).unwrap_or_else(Target::Refused),
         Scope::Stream(id, key) => {
             let (rule, mut name) = (database.key_rule(), id.as_bytes());
             if rule == KeyRule::Braces && mutant!(shared.io, last_brace_taken) {
@@ -96,17 +99,19 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
     // The `wildcard_enum_match_arm` lint fails if a new `AnyCommand` variant has no arm here.
     match command {
         AnyCommand::Base(command) => run_base(caller, command, target),
-        AnyCommand::EScanFields(command) => at_one(caller, &target, |it, at| {
-            read::stream(it, at, command.scan, Some(command.fields))
+        AnyCommand::EScanFields(command) => with_partition(caller, &target, |it, at| {
+            read::escan(it, at, command.scan, Some(command.fields))
         }),
-        AnyCommand::EGetPositioned(it) => read::event(caller, it.get, true),
-        AnyCommand::EAllOrdered(command) => pull::all(caller, command.all, true),
-        AnyCommand::EAllFiltered(it) => pull::all_filtered(caller, it).unwrap_or_else(refused),
-        AnyCommand::EReadFiltered(it) => pull::read_filtered(caller, it).unwrap_or_else(refused),
-        AnyCommand::EPSubFiltered(it) => pull::hold(caller, &it.filter)
-            .map_or_else(refused, |search| {
-                follow::partitions(caller, it.subscription, Some(search))
-            }),
+        AnyCommand::EGetPositioned(it) => read::eget(caller, it.get, true),
+        AnyCommand::EAllOrdered(command) => paged_read::eall(caller, command.all, true),
+        AnyCommand::EAllFiltered(it) => {
+            paged_read::eall_filtered(caller, it).unwrap_or_else(refused)
+        }
+        AnyCommand::EReadFiltered(it) => {
+            paged_read::eread_filtered(caller, it).unwrap_or_else(refused)
+        }
+        AnyCommand::EPSubFiltered(it) => paged_read::reserve_search(caller, &it.filter)
+            .map_or_else(refused, |search| subscribe::epsub(caller, it.subscription, Some(search))),
         AnyCommand::EWrite(command) => match target {
             Target::Append(key, at) => write::run(caller, key, at, command, None),
             Target::StrictAppend(key, at, lookup) => {
@@ -117,9 +122,9 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
             | Target::ReadAny
             | Target::Nothing
             | Target::Everything
-            | Target::Refused(_) => misled("EWRITE"),
+            | Target::Refused(_) => target_mismatch("EWRITE"),
         },
-        AnyCommand::EWritten(command) => written::run(caller, &command).unwrap_or_else(refused),
+        AnyCommand::EWritten(command) => ewritten::run(caller, &command).unwrap_or_else(refused),
         AnyCommand::EGroup(command) => group::run(caller, command, &target),
         AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => {
             removal::run(caller, command)
@@ -127,57 +132,76 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         AnyCommand::EErasure(_) => removal::run(caller, command),
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
-        AnyCommand::AclShare(_) => acl::share(caller),
+        AnyCommand::AclShare(_) => acl::run_share(caller),
         AnyCommand::CheckedHello(it) => {
             system::hello(caller, &it.hello, Some(it.database_id), false)
         }
         AnyCommand::LayoutHello(it) => system::hello(caller, &it.hello, it.database_id, true),
-        _ => misled(command.spec().name),
+        _ => target_mismatch(command.spec().name),
     }
 }
 
 fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
     match command {
         Command::EAppend(command) => match &target {
-            Target::Append(key, at) => append::one(caller, key, *at, command),
-            _ => misled("EAPPEND"),
+            Target::Append(key, at) => append::eappend(caller, key, *at, command),
+            _ => target_mismatch("EAPPEND"),
         },
         Command::EMAppend(command) => {
-            mistakes::check_emappend(caller, &command);
-            at_one(caller, &target, |it, at| append::many(it, at, command))
+            usage_warnings::check_emappend(caller, &command);
+            with_partition(caller, &target, |it, at| append::emappend(it, at, command))
         }
         Command::Exec => match target {
             Target::Transaction(multi, at) => transaction::execute(caller, *multi, at),
-            _ => misled("EXEC"),
+            _ => target_mismatch("EXEC"),
         },
-        Command::EGet(get) => read::event(caller, get, false),
-        Command::EScan(scan) => at_one(caller, &target, |it, at| read::stream(it, at, scan, None)),
-        Command::EPScan(scan) => at_one(caller, &target, |it, at| read::partition(it, at, scan)),
-        Command::ESVer(version) => at_one(caller, &target, |it, at| read::version(it, at, version)),
-        Command::EPSeq(_) => at_one(caller, &target, |it, at| read::sequence(it, at)),
-        Command::ESInfo(info) => at_one(caller, &target, |it, at| look::describe(it, at, info)),
-        Command::ESeek(seek) => at_one(caller, &target, |it, at| seek::version(it, at, seek)),
-        Command::EPSeek(seek) => at_one(caller, &target, |it, at| seek::sequence(it, at, seek)),
+        Command::EGet(get) => read::eget(caller, get, false),
+        Command::EScan(scan) => {
+            with_partition(caller, &target, |it, at| read::escan(it, at, scan, None))
+        }
+        Command::EPScan(scan) => {
+            with_partition(caller, &target, |it, at| read::epscan(it, at, scan))
+        }
+        Command::ESVer(version) => {
+            with_partition(caller, &target, |it, at| read::stream_version(it, at, version))
+        }
+        Command::EPSeq(_) => {
+            with_partition(caller, &target, |it, at| read::partition_sequence(it, at))
+        }
+        Command::ESInfo(info) => {
+            with_partition(caller, &target, |it, at| stream_info::describe_stream(it, at, info))
+        }
+        Command::ESeek(seek) => {
+            with_partition(caller, &target, |it, at| seek::seek_stream(it, at, seek))
+        }
+        Command::EPSeek(seek) => {
+            with_partition(caller, &target, |it, at| seek::seek_partition(it, at, seek))
+        }
         Command::Memory(Memory::Usage { stream_id, samples }) => {
-            at_one(caller, &target, |it, at| look::memory_usage(it, at, stream_id, samples))
+            with_partition(caller, &target, |it, at| {
+                stream_info::memory_usage(it, at, stream_id, samples)
+            })
         }
         Command::ERead(read) => {
             let streams = match &read.sources {
                 ReadSources::Streams(it) => it.sources.len(),
                 ReadSources::Partitions(_) => 0,
             };
-            caller.shared.stream_lists.hold(streams, pull::read(caller, read))
+            caller.shared.stream_lists.reserve(streams, paged_read::eread(caller, read))
         }
-        Command::EAll(all) => pull::all(caller, all, false),
-        Command::EStreams(streams) => pull::streams(caller, streams),
+        Command::EAll(all) => paged_read::eall(caller, all, false),
+        Command::EStreams(streams) => paged_read::estreams(caller, streams),
         Command::Subscribe(channels) => channel::subscribe(caller, channels),
         Command::PSubscribe(globs) => channel::subscribe_patterns(caller, globs),
-        Command::Memory(Memory::Stats) => diagnose::memory_stats(caller),
+        Command::Memory(Memory::Stats) => diagnostics::memory_stats(caller),
         Command::ESub(command) => {
-            mistakes::check_streams(caller, "ESUB", &command);
-            caller.shared.stream_lists.hold(command.sources.len(), follow::streams(caller, command))
+            usage_warnings::check_streams(caller, "ESUB", &command);
+            caller
+                .shared
+                .stream_lists
+                .reserve(command.sources.len(), subscribe::esub(caller, command))
         }
-        Command::EPSub(command) => follow::partitions(caller, command, None),
+        Command::EPSub(command) => subscribe::epsub(caller, command, None),
         Command::ECluster(query) => ecluster::run(caller, query),
         Command::EBackup(query) => ebackup::run(caller, query),
         Command::Acl(command) => acl::run(caller, command),
@@ -186,13 +210,13 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Hello(hello) => system::hello(caller, &hello, None, false),
         Command::Auth(auth) => system::auth(caller, &auth),
 
-        Command::EAck(command) => Work::Done(follow::acknowledge(caller, command)),
-        Command::EUnsub(command) => Work::Done(follow::end(caller, command)),
+        Command::EAck(command) => Work::Done(subscribe::acknowledge(caller, command)),
+        Command::EUnsub(command) => Work::Done(subscribe::unsubscribe(caller, command)),
         Command::Unsubscribe(names) => Work::Done(channel::unsubscribe(caller, names)),
         Command::PUnsubscribe(globs) => Work::Done(channel::unsubscribe_patterns(caller, globs)),
         Command::PubSub(query) => Work::Done(channel::pubsub(caller, &query)),
-        Command::SlowLog(query) => Work::Done(diagnose::slowlog(caller, query)),
-        Command::Latency(query) => Work::Done(diagnose::latency(caller, &query)),
+        Command::SlowLog(query) => Work::Done(diagnostics::slowlog(caller, query)),
+        Command::Latency(query) => Work::Done(diagnostics::latency(caller, &query)),
         Command::Memory(Memory::Help) => Work::Done(Reply::Help("MEMORY")),
         Command::Multi => Work::Done(transaction::begin(caller)),
         Command::Discard => Work::Done(transaction::discard(caller)),
@@ -205,7 +229,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Reset => Work::Done(system::reset(caller)),
         Command::Client(command) => Work::Done(client::run(caller, command)),
         Command::Command(query) => Work::Done(Reply::Commands(query)),
-        Command::Config(query) => Work::Done(configure(caller, query)),
+        Command::Config(query) => Work::Done(run_config(caller, query)),
         Command::Role => Work::Done(system::role()),
         Command::Module(ModuleQuery::List) => Work::Done(Reply::Tree(Value::Array(vec![]))),
         Command::Module(ModuleQuery::Help) => Work::Done(Reply::Help("MODULE")),
@@ -216,28 +240,28 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
 }
 
 /// Calls the handler of a single-partition command with the partition of `target`.
-fn at_one(
+fn with_partition(
     caller: &mut Caller<'_>,
     target: &Target,
     run: impl FnOnce(&mut Caller<'_>, PartitionId) -> Work,
 ) -> Work {
     match target {
         Target::Append(_, at) | Target::Read(at) => run(caller, *at),
-        _ => misled("a single-partition command"),
+        _ => target_mismatch("a single-partition command"),
     }
 }
 
-/// Returns an internal error when the result of [`target`] does not match the command. That is a server bug, but it
+/// Returns an internal error when the result of [`resolve_target`] does not match the command. That is a server bug, but it
 /// must not crash the process.
-fn misled(command: &'static str) -> Work {
+fn target_mismatch(command: &'static str) -> Work {
     Work::Done(errors::internal(&format!("{command} was dispatched with the wrong target")).into())
 }
 
-fn configure(caller: &mut Caller<'_>, query: ConfigQuery) -> Reply {
+fn run_config(caller: &mut Caller<'_>, query: ConfigQuery) -> Reply {
     match query {
         ConfigQuery::Get(patterns) => config_get::get(caller, &patterns),
-        ConfigQuery::Set(settings) => diagnose::config_set(caller, &settings),
-        ConfigQuery::ResetStat => diagnose::reset_stats(caller),
+        ConfigQuery::Set(settings) => diagnostics::config_set(caller, &settings),
+        ConfigQuery::ResetStat => diagnostics::reset_stats(caller),
         ConfigQuery::Help => Reply::Help("CONFIG"),
     }
 }

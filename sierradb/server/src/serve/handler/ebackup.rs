@@ -11,10 +11,10 @@ use sierradb_protocol::{Refusal, Sink, Value};
 use crate::base::compute::offload;
 use crate::base::errors;
 use crate::data::store::Store;
-use crate::read::meter::Meter;
-use crate::read::page::encoded;
+use crate::read::page::encode_reply;
+use crate::read::reply_budget::ReplyBudget;
 use crate::serve::handler::Caller;
-use crate::serve::handler::long::{LongRead, measured};
+use crate::serve::handler::budgeted_read::{BudgetedRead, run_within_budget};
 use crate::serve::session::{Reply, Work};
 use crate::services::users;
 
@@ -26,8 +26,8 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
         EBackup::Moment => {
             let shared = Arc::clone(caller.shared);
             Box::pin(async move {
-                users::follow::flush(&shared.user_service).await;
-                store.moment().await.map_or_else(refused, |it| told(&it))
+                users::sync_task::flush_to_log(&shared.user_service).await;
+                store.moment().await.map_or_else(error_reply, |it| snapshot_reply(&it))
             })
         }
         EBackup::Read { bucket, .. } if bucket >= store.bucket_count() => {
@@ -37,9 +37,9 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
         }
         EBackup::Read { bucket: bucket_id, segment, offset, index } => {
             let place = LogPlace { bucket_id, segment, offset, index };
-            let read = Copy { store, place, dialect: caller.state.dialect };
+            let read = BackupRead { store, place, dialect: caller.state.dialect };
             let (io, reply) =
-                (caller.shared.io.clone(), measured(caller.shared.output.clone(), read));
+                (caller.shared.io.clone(), run_within_budget(caller.shared.output.clone(), read));
             Box::pin(async move { offload(&io, reply).await })
         }
     };
@@ -47,27 +47,27 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
 }
 
 /// An `EBACKUP READ` request, which reads log frames from `place`.
-struct Copy {
+struct BackupRead {
     store: Store,
     place: LogPlace,
     dialect: Dialect,
 }
 
-impl LongRead for Copy {
-    async fn read(&self, meter: &mut Meter) -> Reply {
+impl BudgetedRead for BackupRead {
+    async fn read(&self, meter: &mut ReplyBudget) -> Reply {
         match self.store.clone().frames(self.place).await {
-            Ok(Frames { bytes, .. }) if !meter.allows(bytes.len()) => Reply::OK, // placeholder, never sent
-            Ok(Frames { segment, bytes }) => Reply::Encoded(encoded(self.dialect, |sink| {
+            Ok(Frames { bytes, .. }) if !meter.try_reserve(bytes.len()) => Reply::OK, // placeholder, never sent
+            Ok(Frames { segment, bytes }) => Reply::Encoded(encode_reply(self.dialect, |sink| {
                 sink.array(2);
                 sink.integer(segment);
                 sink.bulk(&bytes);
             })),
-            Err(error) => refused(error),
+            Err(error) => error_reply(error),
         }
     }
 }
 
-fn told(moment: &Moment) -> Reply {
+fn snapshot_reply(moment: &Moment) -> Reply {
     let number = |number: u64| Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let entries = [
         ("database", Value::Bulk(moment.database.to_string().into())),
@@ -82,9 +82,9 @@ fn told(moment: &Moment) -> Reply {
     Reply::Tree(Value::Map(entries.into_iter().map(entry).collect()))
 }
 
-fn refused(error: BackupError) -> Reply {
+fn error_reply(error: BackupError) -> Reply {
     match error {
-        BackupError::Read(error) => errors::of_read(error),
+        BackupError::Read(error) => errors::read_refusal(error),
         BackupError::NoMoment => Refusal::NoMoment,
         other => Refusal::Read { cause: other.to_string() },
     }

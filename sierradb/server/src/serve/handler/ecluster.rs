@@ -6,22 +6,23 @@ use std::collections::BTreeMap;
 
 use sierradb::{DamagedPlace, Database};
 use sierradb_cluster::{
-    Access, AmendError, Anonymous, BucketView, Movement, Node, NodeState, NodeView, Zone,
+    AnonymousAccess, AuthSummary, BucketView, MoveProgress, Node, NodeState, NodeView, TableError,
+    Zone,
 };
 use sierradb_io::NodeId;
 use sierradb_net::multiaddr;
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{PartitionId, PartitionSelector, Refusal, Value};
 
-use super::diagnose::number;
-use crate::data::member::node_of;
-use crate::data::store::{Store, no_leader};
+use super::diagnostics::number;
+use crate::data::member::to_node_id;
+use crate::data::store::{Store, no_leader_reason};
 use crate::serve::handler::Caller;
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
 
 /// A snapshot of this node's view of the cluster.
-struct Cluster<'a> {
+struct ClusterSnapshot<'a> {
     shared: &'a Shared,
     nodes: Vec<NodeView>,
     buckets: Vec<BucketView>,
@@ -30,33 +31,37 @@ struct Cluster<'a> {
 /// Runs an `ECLUSTER` subcommand.
 pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
     let shared = caller.shared;
-    let cluster = Cluster::new(shared);
+    let cluster = ClusterSnapshot::new(shared);
     Work::Done(match query {
         ECluster::Status => Reply::Tree(cluster.status()),
         ECluster::Nodes => Reply::Tree(cluster.nodes()),
         ECluster::Leaders => Reply::Tree(cluster.leaders()),
         ECluster::Partitions(None) => {
-            let buckets =
-                cluster.buckets.iter().map(|it| bucket(&shared.database, it, &BTreeMap::new()));
+            let buckets = cluster
+                .buckets
+                .iter()
+                .map(|it| describe_bucket(&shared.database, it, &BTreeMap::new()));
             Reply::Tree(Value::Array(buckets.collect()))
         }
-        ECluster::Partitions(Some(selected)) => match cluster.find(selected) {
-            Ok((_, bucket)) => return checked_bucket(shared.database.clone(), bucket.clone()),
+        ECluster::Partitions(Some(selected)) => match cluster.find_partition(selected) {
+            Ok((_, bucket)) => return check_bucket(shared.database.clone(), bucket.clone()),
             Err(refusal) => refusal.into(),
         },
-        ECluster::Where(selected) => match cluster.find(selected) {
-            Ok((partition, bucket)) => Reply::Tree(cluster.place(partition, bucket)),
+        ECluster::Where(selected) => match cluster.find_partition(selected) {
+            Ok((partition, bucket)) => Reply::Tree(cluster.describe_partition(partition, bucket)),
             Err(refusal) => refusal.into(),
         },
-        ECluster::Transfer { bucket, node } => return transfer(shared, bucket, node),
-        ECluster::Scrub => Reply::Tree(scrub(shared.database.local())),
+        ECluster::Transfer { bucket, node } => return transfer_leadership(shared, bucket, node),
+        ECluster::Scrub => Reply::Tree(scrub_status(shared.database.local())),
         ECluster::ScrubNow => {
             shared.database.local().scrub_now();
             Reply::OK
         }
         ECluster::Moves => {
             let moves = shared.database.node().map(Node::moves).unwrap_or_default();
-            Reply::Tree(Value::Array(moves.into_iter().map(|it| cluster.movement(it)).collect()))
+            Reply::Tree(Value::Array(
+                moves.into_iter().map(|it| cluster.describe_move(it)).collect(),
+            ))
         }
         ECluster::Join { .. }
         | ECluster::Replace(_)
@@ -64,12 +69,12 @@ pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
         | ECluster::Keep(_)
         | ECluster::Remove(_)
         | ECluster::MovesPause
-        | ECluster::MovesResume => return change(shared, query),
+        | ECluster::MovesResume => return change_membership(shared, query),
         ECluster::Help => Reply::Help("ECLUSTER"),
     })
 }
 
-fn transfer(shared: &Shared, bucket: u16, node: u16) -> Work {
+fn transfer_leadership(shared: &Shared, bucket: u16, node: u16) -> Work {
     let count = shared.database.bucket_count();
     let refused = |rule: String| Work::Done(Refusal::Invalid { rule }.into());
     if bucket >= count {
@@ -84,11 +89,11 @@ fn transfer(shared: &Shared, bucket: u16, node: u16) -> Work {
             _ => refused(format!("node {node} does not exist: this is a single-node server")),
         };
     };
-    if !member.holders(bucket).contains(&node_of(node)) {
+    if !member.voters(bucket).contains(&to_node_id(node)) {
         return refused(format!("node {node} does not hold bucket {bucket}"));
     }
     let future = Box::pin(async move {
-        match member.transfer(bucket, node_of(node)).await {
+        match member.transfer_leadership(bucket, to_node_id(node)).await {
             true => Reply::OK,
             false => Refusal::ChangeUnconfirmed.into(),
         }
@@ -97,37 +102,40 @@ fn transfer(shared: &Shared, bucket: u16, node: u16) -> Work {
 }
 
 /// Runs a subcommand that changes the cluster's membership table.
-fn change(shared: &Shared, query: ECluster) -> Work {
+fn change_membership(shared: &Shared, query: ECluster) -> Work {
     let Some(member) = shared.database.node().cloned() else {
         let rule = "this is a single-node server; restart it with --allow-join and --cluster-address to let other nodes join";
         return Work::Done(Refusal::Invalid { rule: rule.to_owned() }.into());
     };
     let future = Box::pin(async move {
-        amend(&member, query).await.unwrap_or_else(|error| match error {
-            AmendError::NoLeader => Refusal::ChangeUnconfirmed.into(),
+        apply_member_change(&member, query).await.unwrap_or_else(|error| match error {
+            TableError::NoLeader => Refusal::ChangeUnconfirmed.into(),
             error => Refusal::Invalid { rule: error.to_string() }.into(),
         })
     });
     Work::Read { future, partition: None }
 }
 
-async fn amend(member: &Node, query: ECluster) -> Result<Reply, AmendError> {
+async fn apply_member_change(member: &Node, query: ECluster) -> Result<Reply, TableError> {
     match query {
         ECluster::Join { incarnation, node } => {
             let welcome = match node {
-                Some(node) => member.admit_as(node_of(node), incarnation)?,
-                None => member.admit(incarnation).await?,
+                Some(node) => member.admit_replacement(to_node_id(node), incarnation)?,
+                None => member.admit_node(incarnation).await?,
             };
             return Ok(Reply::Tree(map([
-                ("node_id", index(welcome.node())),
-                ("cluster_address", key(&member.listens().map(multiaddr).unwrap_or_default())),
+                ("node_id", node_index(welcome.node())),
+                (
+                    "cluster_address",
+                    simple_string(&member.listen_address().map(multiaddr).unwrap_or_default()),
+                ),
                 ("ticket", Value::Bulk(welcome.encode().into())),
             ])));
         }
-        ECluster::Replace(node) => member.replace(node_of(node)).await?,
-        ECluster::Drain(node) => member.drain(node_of(node)).await?,
-        ECluster::Keep(node) => member.keep(node_of(node)).await?,
-        ECluster::Remove(node) => member.remove(node_of(node)).await?,
+        ECluster::Replace(node) => member.replace(to_node_id(node)).await?,
+        ECluster::Drain(node) => member.drain(to_node_id(node)).await?,
+        ECluster::Keep(node) => member.cancel_drain(to_node_id(node)).await?,
+        ECluster::Remove(node) => member.remove(to_node_id(node)).await?,
         ECluster::MovesPause => member.pause_moves().await?,
         ECluster::MovesResume => member.resume_moves().await?,
         _ => {} // the other subcommands do not change the membership
@@ -136,24 +144,28 @@ async fn amend(member: &Node, query: ECluster) -> Result<Reply, AmendError> {
 }
 
 /// Describes one bucket, after asking its voters whether they are caught up.
-fn checked_bucket(store: Store, view: BucketView) -> Work {
+fn check_bucket(store: Store, view: BucketView) -> Work {
     let future = Box::pin(async move {
         let caught_up = match store.node() {
             Some(node) => node.caught_up_voters(view.bucket).await,
-            None => BTreeMap::from([(node_of(0), true)]),
+            None => BTreeMap::from([(to_node_id(0), true)]),
         };
-        Reply::Tree(Value::Array(vec![bucket(&store, &view, &caught_up)]))
+        Reply::Tree(Value::Array(vec![describe_bucket(&store, &view, &caught_up)]))
     });
     Work::Read { future, partition: None }
 }
 
-fn bucket(store: &Store, bucket: &BucketView, caught_up: &BTreeMap<NodeId, bool>) -> Value {
+fn describe_bucket(
+    store: &Store,
+    bucket: &BucketView,
+    caught_up: &BTreeMap<NodeId, bool>,
+) -> Value {
     let partitions = store.partitions_of(bucket.bucket).map(|it| number(it.get())).collect();
     let replica = |(node, matched): &(NodeId, Option<u64>)| {
         let is_leader = bucket.leader.is_some_and(|(leader, _)| leader == *node);
         map([
-            ("node_id", index(*node)),
-            ("state", key(if is_leader { "leader" } else { "follower" })),
+            ("node_id", node_index(*node)),
+            ("state", simple_string(if is_leader { "leader" } else { "follower" })),
             ("match", matched.map_or(Value::Null, number)),
             ("caught_up", caught_up.get(node).map_or(Value::Null, |it| Value::Boolean(*it))),
         ])
@@ -162,14 +174,14 @@ fn bucket(store: &Store, bucket: &BucketView, caught_up: &BTreeMap<NodeId, bool>
         ("bucket", number(bucket.bucket)),
         ("partitions", Value::Array(partitions)),
         ("term", bucket.leader.map_or(Value::Null, |(_, term)| number(term))),
-        ("leader", bucket.leader.map_or(Value::Null, |(leader, _)| index(leader))),
+        ("leader", bucket.leader.map_or(Value::Null, |(leader, _)| node_index(leader))),
         ("commit", number(bucket.applied)),
         ("replicas", Value::Array(bucket.replicas.iter().map(replica).collect())),
         ("learners", Value::Array(bucket.learners.iter().map(replica).collect())),
     ])
 }
 
-fn scrub(database: &Database) -> Value {
+fn scrub_status(database: &Database) -> Value {
     let stats = database.scrub_stats();
     let place = |(bucket, place): (u16, DamagedPlace)| {
         map([
@@ -189,33 +201,33 @@ fn scrub(database: &Database) -> Value {
     ])
 }
 
-fn key(name: &str) -> Value {
+fn simple_string(name: &str) -> Value {
     Value::Simple(name.to_owned())
 }
 
 fn map<const N: usize>(entries: [(&str, Value); N]) -> Value {
-    Value::Map(entries.into_iter().map(|(name, value)| (key(name), value)).collect())
+    Value::Map(entries.into_iter().map(|(name, value)| (simple_string(name), value)).collect())
 }
 
 /// Converts a node id to the zero-based index that replies and the configuration use.
-fn index(node: NodeId) -> Value {
+fn node_index(node: NodeId) -> Value {
     number(node.0.saturating_sub(1))
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> ClusterSnapshot<'a> {
     fn new(shared: &'a Shared) -> Self {
         let member = shared.database.node();
         let alone = || NodeView {
             is_up: true,
             client_address: shared.config.network.client_address.clone(),
             boot: 1,
-            ..NodeView::unheard(node_of(0), NodeState::Active)
+            ..NodeView::disconnected(to_node_id(0), NodeState::Active)
         };
         let own_bucket = |bucket| BucketView {
             bucket,
-            leader: Some((node_of(0), 1)),
+            leader: Some((to_node_id(0), 1)),
             applied: 0,
-            replicas: vec![(node_of(0), None)],
+            replicas: vec![(to_node_id(0), None)],
             learners: Vec::new(),
             takes_part: true,
         };
@@ -233,27 +245,27 @@ impl<'a> Cluster<'a> {
         };
         let up = self.nodes.iter().filter(|node| node.is_up).count();
         let database = &self.shared.database;
-        let is_ready = database.refusing(&database.local().stats()).is_empty();
+        let is_ready = database.refusal_reasons(&database.local().stats()).is_empty();
         let member = database.node();
         let name = self.shared.config.cluster.as_ref().map_or("sierradb", |it| it.name.as_str());
         let copies = self.buckets.iter().map(|bucket| bucket.replicas.len()).min().unwrap_or(1);
         let moves = member.map(Node::moves).unwrap_or_default();
         let warnings =
-            member.map(|it| warnings::of(it, &self.nodes, &self.buckets)).unwrap_or_default();
+            member.map(|it| warnings::collect(it, &self.nodes, &self.buckets)).unwrap_or_default();
         map([
-            ("cluster_id", key(&format!("{:016x}", member.map_or(0, Node::cluster_id)))),
-            ("name", key(name)),
-            ("node_id", index(member.map_or(node_of(0), Node::id))),
+            ("cluster_id", simple_string(&format!("{:016x}", member.map_or(0, Node::cluster_id)))),
+            ("name", simple_string(name)),
+            ("node_id", node_index(member.map_or(to_node_id(0), Node::id))),
             ("nodes_up", number(up)),
             ("nodes_total", number(self.nodes.len())),
-            ("factor", number(member.map_or(1, |it| it.charter().factor))),
+            ("factor", number(member.map_or(1, |it| it.cluster_spec().factor))),
             ("buckets", number(self.buckets.len())),
             ("without_leader", count(|bucket| bucket.leader.is_none())),
             ("quarantined", count(|bucket| !bucket.takes_part)),
             ("ready", Value::Boolean(is_ready)),
             ("voters", number(copies)),
             ("moving", number(moves.len())),
-            ("paused", Value::Boolean(member.is_some_and(Node::is_paused))),
+            ("paused", Value::Boolean(member.is_some_and(Node::are_moves_paused))),
             ("warnings", Value::Array(warnings.into_iter().map(Value::Simple).collect())),
         ])
     }
@@ -268,13 +280,13 @@ impl<'a> Cluster<'a> {
             self.buckets.iter().filter(is_held).count()
         };
         let member = self.shared.database.node();
-        let zone = |zone: Option<Zone>| zone.map_or(Value::Null, |it| key(it.as_str()));
+        let zone = |zone: Option<Zone>| zone.map_or(Value::Null, |it| simple_string(it.as_str()));
         let one = |node: &NodeView| {
-            let access = member.and_then(|member| member.access_of(node.node));
-            let anonymous = |access: Access| match access.anonymous {
-                Anonymous::Unlimited => key("unlimited"),
-                Anonymous::Limited => key("limited"),
-                Anonymous::Refused => key("refused"),
+            let access = member.and_then(|member| member.auth_summary_of(node.node));
+            let anonymous = |access: AuthSummary| match access.anonymous {
+                AnonymousAccess::Unlimited => simple_string("unlimited"),
+                AnonymousAccess::Limited => simple_string("limited"),
+                AnonymousAccess::Refused => simple_string("refused"),
             };
             let stuck = member.map(|it| it.stuck_buckets(node.node)).unwrap_or_default();
             let status = match (node.refused, node.is_up) {
@@ -283,14 +295,14 @@ impl<'a> Cluster<'a> {
                 (None, false) => "down",
             };
             map([
-                ("node_id", index(node.node)),
-                ("client_address", key(&node.client_address)),
-                ("status", key(status)),
-                ("reason", key(node.refused.unwrap_or_default())),
+                ("node_id", node_index(node.node)),
+                ("client_address", simple_string(&node.client_address)),
+                ("status", simple_string(status)),
+                ("reason", simple_string(node.refused.unwrap_or_default())),
                 ("boot", number(node.boot)),
                 ("leaders", number(led_by(node.node))),
                 ("replicas", number(held_by(node.node))),
-                ("state", key(node.state.name())),
+                ("state", simple_string(node.state.name())),
                 ("waiting", Value::Boolean(node.waiting.is_some())),
                 ("anonymous", access.map_or(Value::Null, anonymous)),
                 ("users_digest", access.map_or(Value::Null, |it| number(it.users_digest))),
@@ -307,8 +319,8 @@ impl<'a> Cluster<'a> {
             let leader = bucket.leader.map(|(leader, _)| leader);
             map([
                 ("bucket", number(bucket.bucket)),
-                ("leader", leader.map_or(Value::Null, index)),
-                ("client_address", key(&self.address_of(leader))),
+                ("leader", leader.map_or(Value::Null, node_index)),
+                ("client_address", simple_string(&self.address_of(leader))),
             ])
         };
         Value::Array(self.buckets.iter().map(one).collect())
@@ -319,16 +331,18 @@ impl<'a> Cluster<'a> {
         found.map(|it| it.client_address.clone()).unwrap_or_default()
     }
 
-    fn movement(&self, (bucket, it): (u16, Movement)) -> Value {
-        let blockage = self.shared.database.node().and_then(|node| node.blockage(bucket, it.stage));
-        let (step, reason) = blockage.as_deref().map_or(it.stage.told(), |it| ("blocked", it));
+    fn describe_move(&self, (bucket, it): (u16, MoveProgress)) -> Value {
+        let blockage =
+            self.shared.database.node().and_then(|node| node.blocked_move_reason(bucket, it.stage));
+        let (step, reason) = blockage.as_deref().map_or(it.stage.describe(), |it| ("blocked", it));
         let leaderless = self.buckets.get(usize::from(bucket)).filter(|view| view.leader.is_none());
-        let reason = leaderless.map_or(reason.to_owned(), |view| no_leader(view, &self.nodes));
+        let reason =
+            leaderless.map_or(reason.to_owned(), |view| no_leader_reason(view, &self.nodes));
         map([
             ("bucket", number(bucket)),
-            ("step", key(step)),
-            ("node", if it.node == 0 { Value::Null } else { index(NodeId(it.node)) }),
-            ("reason", key(&reason)),
+            ("step", simple_string(step)),
+            ("node", if it.node == 0 { Value::Null } else { node_index(NodeId(it.node)) }),
+            ("reason", simple_string(&reason)),
             ("entries", number(it.entries)),
             ("entries_left", number(it.entries_left)),
             ("bytes_per_second", number(it.bytes_per_second)),
@@ -337,17 +351,20 @@ impl<'a> Cluster<'a> {
         ])
     }
 
-    fn place(&self, partition: PartitionId, bucket: &BucketView) -> Value {
-        let replicas = bucket.replicas.iter().map(|(node, _)| index(*node)).collect();
+    fn describe_partition(&self, partition: PartitionId, bucket: &BucketView) -> Value {
+        let replicas = bucket.replicas.iter().map(|(node, _)| node_index(*node)).collect();
         map([
             ("partition", number(partition.get())),
             ("bucket", number(bucket.bucket)),
-            ("leader", bucket.leader.map_or(Value::Null, |(leader, _)| index(leader))),
+            ("leader", bucket.leader.map_or(Value::Null, |(leader, _)| node_index(leader))),
             ("replicas", Value::Array(replicas)),
         ])
     }
 
-    fn find(&self, selected: PartitionSelector) -> Result<(PartitionId, &BucketView), Refusal> {
+    fn find_partition(
+        &self,
+        selected: PartitionSelector,
+    ) -> Result<(PartitionId, &BucketView), Refusal> {
         let database = &self.shared.database;
         let partition = selected.resolve(database.partition_count())?;
         let number = partition.get() % database.bucket_count();

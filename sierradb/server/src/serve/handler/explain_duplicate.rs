@@ -18,7 +18,7 @@ use crate::services::users::{Access, User};
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The events of an append with client-supplied ids, kept until the reply in order to explain a duplicate id.
-pub(crate) struct Given {
+pub(crate) struct SubmittedEvents {
     shared: Arc<Shared>,
     /// The requesting user. The error omits the details of an event that this user may not read.
     user: Arc<User>,
@@ -26,10 +26,10 @@ pub(crate) struct Given {
     events: Vec<WriteEvent>,
 }
 
-impl Given {
+impl SubmittedEvents {
     /// Keeps a copy of the events that have client-supplied ids. Returns `None` if there are none, because generated
     /// ids cannot be duplicates.
-    pub(super) fn of(
+    pub(super) fn from_append(
         shared: &Arc<Shared>,
         user: Option<&Arc<User>>,
         partition_key: Uuid,
@@ -38,11 +38,11 @@ impl Given {
         let given = || events.iter().filter(|event| event.event_id.is_some());
         given().next()?;
         let events = given().map(|event| WriteEvent::new(event.clone(), Vec::new())).collect();
-        Self::of_write(shared, user, partition_key, events)
+        Self::from_write(shared, user, partition_key, events)
     }
 
-    /// Like [`Given::of`], but takes the events of an `EWRITE`, which can have tags.
-    pub(super) fn of_write(
+    /// Like [`SubmittedEvents::from_append`], but takes the events of an `EWRITE`, which can have tags.
+    pub(super) fn from_write(
         shared: &Arc<Shared>,
         user: Option<&Arc<User>>,
         partition_key: Uuid,
@@ -54,17 +54,17 @@ impl Given {
     }
 
     /// Builds the duplicate-id error, with details of the stored event if they are available.
-    pub(crate) async fn refuse(self, event_id: Uuid, partition: PartitionId) -> Reply {
+    pub(crate) async fn duplicate_reply(self, event_id: Uuid, partition: PartitionId) -> Reply {
         let read = self.shared.database.read_event(event_id);
         let stored = self.shared.io.timeout(EXPLAIN_TIMEOUT, read).await;
         let stored = stored.and_then(|read| read.ok().flatten());
         let stored = stored.filter(|event| event.partition_id == partition);
-        let stored = stored.filter(|event| self.user.may(Access::Read, &event.stream_id));
+        let stored = stored.filter(|event| self.user.may_access(Access::Read, &event.stream_id));
         let sent = self.events.iter().find(|it| it.event.event_id == Some(event_id));
         let sent = sent.filter(|_| !mutant!(self.shared.io, duplicate_unexplained));
         let first = stored.zip(sent).map(|(stored, sent)| {
             Box::new(FirstEvent {
-                differs: differences(&stored, sent, self.partition_key),
+                differs: differing_fields(&stored, sent, self.partition_key),
                 stream_id: Quoted::new(&stored.stream_id),
                 stream_version: stored.stream_version,
                 partition_sequence: stored.partition_sequence,
@@ -75,7 +75,11 @@ impl Given {
 }
 
 /// Returns the names of the fields that differ between the sent and the stored event.
-fn differences(stored: &EventRecord, sent: &WriteEvent, partition_key: Uuid) -> Vec<&'static str> {
+fn differing_fields(
+    stored: &EventRecord,
+    sent: &WriteEvent,
+    partition_key: Uuid,
+) -> Vec<&'static str> {
     let tags: BTreeSet<&[u8]> = sent.tags.iter().map(|tag| &**tag).collect();
     let sent = &sent.event;
     let time = stored.timestamp_ns / NANOS_PER_MILLI;

@@ -8,17 +8,17 @@ use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{AnyCommand, EGroup};
 use sierradb_protocol::{Refusal, Sink};
 
-use super::{Caller, Target, mistakes};
+use super::{Caller, Target, usage_warnings};
 use crate::base::clients::Client;
 use crate::base::errors;
 use crate::base::limits::GROUP_CHANGE_ATTEMPTS;
-use crate::read::meter::Meter;
-use crate::read::page::encoded;
-use crate::serve::handler::long::{LongRead, admit, measured};
+use crate::read::page::encode_reply;
+use crate::read::reply_budget::ReplyBudget;
+use crate::serve::handler::budgeted_read::{BudgetedRead, reserve_reply, run_within_budget};
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
-use crate::services::groups::{Definition, Route};
-use crate::services::users::{User, rights};
+use crate::services::groups::{Definition, GroupRouter};
+use crate::services::users::{User, permissions};
 
 pub(super) fn run(caller: &Caller<'_>, command: EGroup, target: &Target) -> Work {
     let Some(user) = caller.state.user.clone() else {
@@ -26,17 +26,17 @@ pub(super) fn run(caller: &Caller<'_>, command: EGroup, target: &Target) -> Work
     };
     let (shared, client) = (Arc::clone(caller.shared), Arc::clone(caller.client));
     let (dialect, received) = (caller.state.dialect, caller.now);
-    let request = Request { shared, client, user, dialect, received, command };
+    let request = GroupRequest { shared, client, user, dialect, received, command };
     if matches!(target, Target::ReadAny) {
-        let future = Box::pin(measured(caller.shared.output.clone(), request));
+        let future = Box::pin(run_within_budget(caller.shared.output.clone(), request));
         return Work::Read { future, partition: None };
     }
     Work::Alone {
-        future: Box::pin(async move { request.reply().await.unwrap_or_else(Reply::from) }),
+        future: Box::pin(async move { request.execute().await.unwrap_or_else(Reply::from) }),
     }
 }
 
-struct Request {
+struct GroupRequest {
     shared: Arc<Shared>,
     client: Arc<Client>,
     user: Arc<User>,
@@ -45,42 +45,48 @@ struct Request {
     command: EGroup,
 }
 
-impl LongRead for Request {
-    async fn read(&self, meter: &mut Meter) -> Reply {
-        let reply = self.reply().await;
-        admit(meter, reply)
+impl BudgetedRead for GroupRequest {
+    async fn read(&self, meter: &mut ReplyBudget) -> Reply {
+        let reply = self.execute().await;
+        reserve_reply(meter, reply)
     }
 }
 
-impl Request {
-    async fn reply(&self) -> Result<Reply, Refusal> {
+impl GroupRequest {
+    async fn execute(&self) -> Result<Reply, Refusal> {
         let (service, definitions) = (&*self.shared.groups, &self.shared.groups.definitions);
         match &self.command {
             EGroup::Help => Ok(Reply::Help("EGROUP")),
             EGroup::List => {
                 Box::pin(definitions.refresh(service)).await?;
                 let mut groups = definitions.all();
-                groups.retain(|group| self.judge(group).is_ok());
-                Ok(self.encoded(|sink| {
+                groups.retain(|group| self.check_permission(group).is_ok());
+                Ok(self.encoded_reply(|sink| {
                     sink.array(groups.len());
                     groups.iter().for_each(|it| sink.bulk(it.create.group.as_str().as_bytes()));
                 }))
             }
             EGroup::Create(create) => {
-                Box::pin(service.create(create, |it| self.permit(it))).await?;
-                mistakes::check_group(&create.group, &create.filter);
+                Box::pin(service.create(create, |it| self.authorize(it))).await?;
+                usage_warnings::check_group(&create.group, &create.filter);
                 Ok(Reply::OK)
             }
             EGroup::Delete(name) => {
-                let existed = Box::pin(service.delete(name, |it| self.permit(it))).await?;
-                Ok(self.encoded(|sink| sink.integer(existed.into())))
+                let existed = Box::pin(service.delete(name, |it| self.authorize(it))).await?;
+                Ok(self.encoded_reply(|sink| sink.integer(existed.into())))
             }
             command => {
-                let name = command.group().ok_or_else(unknown)?;
+                let name = command.group().ok_or_else(no_handler_error)?;
                 let mut group = Box::pin(definitions.find(service, name)).await?;
                 for _ in 0..GROUP_CHANGE_ATTEMPTS {
-                    self.permit(&group)?;
-                    match self.routed(Route { service, group: &group, dialect: self.dialect }).await
+                    self.authorize(&group)?;
+                    match self
+                        .execute_routed(GroupRouter {
+                            service,
+                            group: &group,
+                            dialect: self.dialect,
+                        })
+                        .await
                     {
                         // `SEEK` may have replaced the group, and workers exit if they get `NOTFOUND`.
                         Err(Refusal::NoSuchGroup { .. }) => {}
@@ -93,83 +99,89 @@ impl Request {
         }
     }
 
-    async fn routed(&self, route: Route<'_>) -> Result<Reply, Refusal> {
+    async fn execute_routed(&self, route: GroupRouter<'_>) -> Result<Reply, Refusal> {
         match &self.command {
             EGroup::Read(read) => {
                 Ok(match route.read(read, self.received, &self.client.closed).await? {
                     Some(batch) => Reply::Encoded(batch.into()),
-                    None => self.encoded(|sink| sink.null()),
+                    None => self.encoded_reply(|sink| sink.null()),
                 })
             }
             EGroup::Ack { delivery, .. }
             | EGroup::Release { delivery, .. }
             | EGroup::Fail { delivery, .. }
             | EGroup::Park { delivery, .. } => {
-                route.finish(delivery.partition, &self.command).await.map(|()| Reply::OK)
+                route.update_delivery(delivery.partition, &self.command).await.map(|()| Reply::OK)
             }
             EGroup::Resume(_) => Box::pin(route.resume()).await.map(|()| Reply::OK),
             EGroup::Update(update) => {
                 Box::pin(route.service.update(route.group, update)).await.map(|()| Reply::OK)
             }
             EGroup::Seek(seek) if seek.is_dry_run => {
-                let preview = Box::pin(route.preview(seek)).await?;
-                Ok(self.encoded(|sink| preview.write_to(sink)))
+                let preview = Box::pin(route.preview_seek(seek)).await?;
+                Ok(self.encoded_reply(|sink| preview.write_to(sink)))
             }
             EGroup::Seek(seek) => {
                 Box::pin(route.service.seek(route, seek)).await?;
                 if let Some(filter) = &seek.filter {
-                    mistakes::check_new_filter(&seek.group, &route.group.create.filter, filter);
+                    usage_warnings::check_new_filter(
+                        &seek.group,
+                        &route.group.create.filter,
+                        filter,
+                    );
                 }
                 Ok(Reply::OK)
             }
             EGroup::Retry { stream, .. } => {
                 let partition = stream.as_ref().map(|it| it.partition);
-                let count = Box::pin(route.count(partition, &self.command)).await?;
-                Ok(self.encoded(|sink| sink.integer(count)))
+                let count = Box::pin(route.retry_or_skip(partition, &self.command)).await?;
+                Ok(self.encoded_reply(|sink| sink.integer(count)))
             }
             EGroup::Skip { partition, .. } => {
-                let count = Box::pin(route.count(Some(*partition), &self.command)).await?;
-                Ok(self.encoded(|sink| sink.integer(count)))
+                let count = Box::pin(route.retry_or_skip(Some(*partition), &self.command)).await?;
+                Ok(self.encoded_reply(|sink| sink.integer(count)))
             }
             EGroup::Wait { partition, sequence, timeout_ms, .. } => {
-                let is_done = Box::pin(route.wait(*partition, *sequence, *timeout_ms)).await?;
-                Ok(self.encoded(|sink| sink.integer(is_done.into())))
+                let is_done =
+                    Box::pin(route.wait_until_processed(*partition, *sequence, *timeout_ms))
+                        .await?;
+                Ok(self.encoded_reply(|sink| sink.integer(is_done.into())))
             }
             EGroup::Info(_) => {
                 let info = Box::pin(route.info()).await?;
-                Ok(self.encoded(|sink| info.write_to(sink)))
+                Ok(self.encoded_reply(|sink| info.write_to(sink)))
             }
             EGroup::Parked(_) => {
-                let streams = Box::pin(route.parked()).await?;
-                Ok(self.encoded(|sink| {
+                let streams = Box::pin(route.parked_streams()).await?;
+                Ok(self.encoded_reply(|sink| {
                     sink.array(streams.len());
                     streams.iter().for_each(|stream| stream.write_to(sink));
                 }))
             }
-            _ => Err(unknown()),
+            _ => Err(no_handler_error()),
         }
     }
 
-    fn judge(&self, group: &Definition) -> Result<(), Refusal> {
+    fn check_permission(&self, group: &Definition) -> Result<(), Refusal> {
         if mutant!(self.shared.io, group_filter_unjudged) {
             return Ok(());
         }
-        rights::judge_filter(&self.shared.io, &self.user, &group.create.filter)
+        permissions::check_filter(&self.shared.io, &self.user, &group.create.filter)
     }
 
     /// Checks that the user may read the streams that the group's filter selects, and records a denial in `ACL LOG`.
-    fn permit(&self, group: &Definition) -> Result<(), Refusal> {
-        self.judge(group).inspect_err(|refusal| {
+    fn authorize(&self, group: &Definition) -> Result<(), Refusal> {
+        self.check_permission(group).inspect_err(|refusal| {
             let spec = AnyCommand::from(EGroup::Help).spec();
-            self.shared.denials.request(&self.shared.io, &self.client, spec, refusal);
+            self.shared.denials.record_request(&self.shared.io, &self.client, spec, refusal);
         })
     }
 
-    fn encoded(&self, write: impl FnOnce(&mut Encoder<'_>)) -> Reply {
-        Reply::Encoded(encoded(self.dialect, write))
+    fn encoded_reply(&self, write: impl FnOnce(&mut Encoder<'_>)) -> Reply {
+        Reply::Encoded(encode_reply(self.dialect, write))
     }
 }
 
-fn unknown() -> Refusal {
+fn no_handler_error() -> Refusal {
     errors::internal("this subcommand of EGROUP has no handler")
 }

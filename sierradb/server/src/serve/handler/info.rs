@@ -10,8 +10,8 @@ use sierradb_io::Mono;
 use sierradb_protocol::reply::{InfoSelection, InfoText};
 
 use crate::base::errors;
-use crate::base::host::{self, Usage};
-use crate::base::limits::INFO_DAMAGED_PLACES;
+use crate::base::limits::INFO_CORRUPT_RANGES;
+use crate::base::process_usage::{self, ProcessUsage};
 use crate::serve::handler::Caller;
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
@@ -51,16 +51,16 @@ pub(crate) fn info(caller: &Caller<'_>, sections: &[Bytes]) -> Work {
     let asked = InfoSelection::of(sections);
     let (shared, now) = (Arc::clone(caller.shared), caller.now);
     let future = async move {
-        let usage = host::usage(&shared.io).await;
+        let usage = process_usage::read_usage(&shared.io).await;
         let streams =
-            if asked.includes("Keyspace") { streams_in_time(&shared).await } else { None };
+            if asked.includes("Keyspace") { try_count_streams(&shared).await } else { None };
         let stats = shared.database.local().stats();
-        let report = Report { shared: &shared, now, usage, stats, streams };
-        let mut text = report.text(&asked);
+        let report = InfoReport { shared: &shared, now, usage, stats, streams };
+        let mut text = report.render(&asked);
         // Build the `Subscribers` section last, so that its reads from the store do not affect the cache statistics in
         // this reply.
         if asked.includes("Subscribers") {
-            subscribers(&shared, &mut text).await;
+            write_subscribers(&shared, &mut text).await;
         }
         Reply::bulk(text.finish())
     };
@@ -73,13 +73,13 @@ pub(crate) fn db_size(caller: &Caller<'_>) -> Work {
     let future = async move {
         match shared.database.local().stream_count().await {
             Ok(count) => Reply::integer(count),
-            Err(error) => errors::of_read(error).into(),
+            Err(error) => errors::read_refusal(error).into(),
         }
     };
     Work::Read { future: Box::pin(future), partition: None }
 }
 
-async fn subscribers(shared: &Shared, text: &mut InfoText) {
+async fn write_subscribers(shared: &Shared, text: &mut InfoText) {
     let lags = lag::measure(shared).await;
     text.section("Subscribers");
     for lag in lags {
@@ -90,57 +90,57 @@ async fn subscribers(shared: &Shared, text: &mut InfoText) {
     }
 }
 
-async fn streams_in_time(shared: &Shared) -> Option<u64> {
+async fn try_count_streams(shared: &Shared) -> Option<u64> {
     shared.io.timeout(STREAM_COUNT_TIMEOUT, shared.database.local().stream_count()).await?.ok()
 }
 
-struct Report<'a> {
+struct InfoReport<'a> {
     shared: &'a Shared,
     now: Mono,
-    usage: Usage,
+    usage: ProcessUsage,
     stats: Stats,
     /// The number of streams, or `None` if the count was not requested, failed or timed out.
     streams: Option<u64>,
 }
 
-impl Report<'_> {
-    fn text(&self, asked: &InfoSelection) -> InfoText {
+impl InfoReport<'_> {
+    fn render(&self, asked: &InfoSelection) -> InfoText {
         let mut text = InfoText::default();
         for title in SECTIONS.into_iter().filter(|title| asked.includes(title)) {
             text.section(title);
-            self.section(title, &mut text);
+            self.write_section(title, &mut text);
         }
         text
     }
 
-    fn section(&self, name: &str, text: &mut InfoText) {
+    fn write_section(&self, name: &str, text: &mut InfoText) {
         match name {
-            "Server" => self.server(text),
-            "Clients" => self.clients(text),
-            "Memory" => self.memory(text),
-            "Persistence" => self.persistence(text),
-            "Stats" => self.totals(text),
-            "Replication" => self.replication(text),
-            "CPU" => self.cpu(text),
-            "Commandstats" => self.commands(text),
-            "Latencystats" => self.latencies(text),
-            "Errorstats" => self.errors(text),
+            "Server" => self.write_server(text),
+            "Clients" => self.write_clients(text),
+            "Memory" => self.write_memory(text),
+            "Persistence" => self.write_persistence(text),
+            "Stats" => self.write_stats(text),
+            "Replication" => self.write_replication(text),
+            "CPU" => self.write_cpu(text),
+            "Commandstats" => self.write_commands(text),
+            "Latencystats" => self.write_latencies(text),
+            "Errorstats" => self.write_errors(text),
             "Cluster" => text.line("cluster_enabled", "0"),
             "Keyspace" => {
                 if let Some(streams) = self.streams {
                     text.line("db0", format_args!("keys={streams},expires=0"));
                 }
             }
-            "Partitions" => self.partitions(text),
-            "Segments" => self.segments(text),
-            "Subscriptions" => self.subscriptions(text),
-            "Consensus" => self.consensus(text),
-            "Index" => self.index(text),
-            _ => self.cache(text),
+            "Partitions" => self.write_partitions(text),
+            "Segments" => self.write_segments(text),
+            "Subscriptions" => self.write_subscriptions(text),
+            "Consensus" => self.write_consensus(text),
+            "Index" => self.write_index(text),
+            _ => self.write_cache(text),
         }
     }
 
-    fn server(&self, text: &mut InfoText) {
+    fn write_server(&self, text: &mut InfoText) {
         let uptime = self.now.since(self.shared.metrics.started).as_secs();
         let config = &self.shared.config;
         text.line("redis_version", REDIS_VERSION);
@@ -150,7 +150,7 @@ impl Report<'_> {
         text.line("arch_bits", usize::BITS);
         text.line("process_id", config.process_id);
         text.line("run_id", &self.shared.run_id);
-        text.line("database_id", self.shared.database.identity());
+        text.line("database_id", self.shared.database.database_id());
         text.line("tcp_port", self.shared.addr.port());
         text.line("uptime_in_seconds", uptime);
         text.line("uptime_in_days", uptime / 86_400);
@@ -167,29 +167,29 @@ impl Report<'_> {
         }
     }
 
-    fn clients(&self, text: &mut InfoText) {
+    fn write_clients(&self, text: &mut InfoText) {
         let clients = &self.shared.clients;
         text.line("connected_clients", self.shared.counts.open());
-        text.line("blocked_clients", self.shared.metrics.blocked());
+        text.line("blocked_clients", self.shared.metrics.blocked_count());
         text.line("pubsub_clients", clients.subscribed_count());
         text.line("maxclients", self.shared.config.network.max_clients);
     }
 
-    fn memory(&self, text: &mut InfoText) {
+    fn write_memory(&self, text: &mut InfoText) {
         let usage = &self.usage;
         text.line("used_memory", usage.memory_bytes);
         text.line("used_memory_rss", usage.resident_bytes);
         text.line("used_memory_peak", usage.peak_bytes);
         text.line("maxmemory", "0");
         text.line("maxmemory_policy", "noeviction");
-        let ratio = thousandths(usage.resident_bytes, usage.memory_bytes);
+        let ratio = format_ratio(usage.resident_bytes, usage.memory_bytes);
         text.line("mem_fragmentation_ratio", ratio);
         text.line("output_buffer_bytes", self.shared.output.used_bytes());
         text.line("output_buffer_max_bytes", self.shared.config.network.output_max_bytes);
         text.line("append_buffer_bytes", self.shared.budget.used_bytes());
     }
 
-    fn persistence(&self, text: &mut InfoText) {
+    fn write_persistence(&self, text: &mut InfoText) {
         let has_failed = self.stats.buckets.iter().any(|bucket| bucket.refusing.is_some());
         let status = if has_failed { "err" } else { "ok" };
         text.line("loading", "0");
@@ -197,7 +197,7 @@ impl Report<'_> {
         text.line("rdb_last_bgsave_status", "ok");
         text.line("aof_enabled", "1");
         text.line("aof_last_write_status", status);
-        let refusing = self.shared.database.refusing(&self.stats);
+        let refusing = self.shared.database.refusal_reasons(&self.stats);
         text.line("append_refusing_buckets", refusing.len());
         if let Some(cause) = refusing.first() {
             text.line("append_refusing_cause", cause.replace(['\r', '\n'], " "));
@@ -212,12 +212,12 @@ impl Report<'_> {
         text.line("compaction_saved_bytes", removals.saved_bytes);
     }
 
-    fn totals(&self, text: &mut InfoText) {
+    fn write_stats(&self, text: &mut InfoText) {
         let metrics = &self.shared.metrics;
-        let errors: u64 = metrics.errors().map(|(_, count)| count).sum();
+        let errors: u64 = metrics.error_counts().map(|(_, count)| count).sum();
         text.line("total_connections_received", self.shared.counts.accepted());
         text.line("total_commands_processed", metrics.commands.get());
-        text.line("instantaneous_ops_per_sec", metrics.per_second());
+        text.line("instantaneous_ops_per_sec", metrics.request_rate());
         text.line("total_net_input_bytes", metrics.input_bytes.get());
         text.line("total_net_output_bytes", metrics.output_bytes.get());
         text.line("rejected_connections", self.shared.counts.rejected());
@@ -234,25 +234,25 @@ impl Report<'_> {
         );
     }
 
-    fn replication(&self, text: &mut InfoText) {
+    fn write_replication(&self, text: &mut InfoText) {
         text.line("role", "master");
         text.line("connected_slaves", "0");
         text.line("master_replid", &self.shared.run_id);
         text.line("master_repl_offset", self.stats.events());
     }
 
-    fn cpu(&self, text: &mut InfoText) {
+    fn write_cpu(&self, text: &mut InfoText) {
         let seconds = |time: Duration| format!("{}.{:06}", time.as_secs(), time.subsec_micros());
         text.line("used_cpu_sys", seconds(self.usage.system_time));
         text.line("used_cpu_user", seconds(self.usage.user_time));
     }
 
-    fn commands(&self, text: &mut InfoText) {
+    fn write_commands(&self, text: &mut InfoText) {
         for stats in self.shared.metrics.commands() {
             let (calls, micros) = (stats.calls.get(), stats.micros.get());
             let value = format_args!(
                 "calls={calls},usec={micros},usec_per_call={},rejected_calls={},failed_calls={}",
-                thousandths(micros, calls),
+                format_ratio(micros, calls),
                 stats.rejected.get(),
                 stats.failed.get(),
             );
@@ -260,7 +260,7 @@ impl Report<'_> {
         }
     }
 
-    fn latencies(&self, text: &mut InfoText) {
+    fn write_latencies(&self, text: &mut InfoText) {
         for stats in self.shared.metrics.commands() {
             let [half, most, nearly_all] =
                 [500, 990, 999].map(|permille| stats.percentile(permille));
@@ -269,19 +269,19 @@ impl Report<'_> {
         }
     }
 
-    fn errors(&self, text: &mut InfoText) {
-        for (code, count) in self.shared.metrics.errors() {
+    fn write_errors(&self, text: &mut InfoText) {
+        for (code, count) in self.shared.metrics.error_counts() {
             text.line(&format!("errorstat_{code}"), format_args!("count={count}"));
         }
     }
 
-    fn partitions(&self, text: &mut InfoText) {
+    fn write_partitions(&self, text: &mut InfoText) {
         let database = &self.shared.database;
         let partitions = database.partition_count();
         let in_flight: u64 = self.stats.buckets.iter().map(|bucket| bucket.append_in_flight).sum();
         text.line("count", partitions);
         text.line("buckets", database.bucket_count());
-        let (led, held) = self.shares();
+        let (led, held) = self.bucket_counts();
         let per_bucket = u64::from(partitions) / u64::from(database.bucket_count().max(1));
         text.line("led", led * per_bucket);
         text.line("held", held * per_bucket);
@@ -290,7 +290,7 @@ impl Report<'_> {
         text.line("max_transaction_bytes", database.local().max_transaction_bytes());
     }
 
-    fn segments(&self, text: &mut InfoText) {
+    fn write_segments(&self, text: &mut InfoText) {
         let buckets = &self.stats.buckets;
         text.line("count", buckets.iter().map(|b| b.segments).sum::<u64>());
         text.line("bytes", buckets.iter().map(|b| b.log_bytes).sum::<u64>());
@@ -302,7 +302,7 @@ impl Report<'_> {
         // id, because a node may store only some buckets.
         let places = self.shared.database.local().damaged_places();
         text.line("quarantined", places.len());
-        for (nth, (bucket_id, place)) in places.iter().take(INFO_DAMAGED_PLACES).enumerate() {
+        for (nth, (bucket_id, place)) in places.iter().take(INFO_CORRUPT_RANGES).enumerate() {
             let DamagedPlace { segment, offset, cause } = place;
             let cause = cause.replace(['\r', '\n'], " ");
             text.line(
@@ -312,7 +312,7 @@ impl Report<'_> {
         }
     }
 
-    fn index(&self, text: &mut InfoText) {
+    fn write_index(&self, text: &mut InfoText) {
         let stats = self.shared.database.local().index_stats();
         text.line("index_sources", stats.sources);
         text.line("index_runs", stats.runs);
@@ -328,16 +328,16 @@ impl Report<'_> {
         text.line("index_pinned_bytes", stats.pinned_bytes);
     }
 
-    fn subscriptions(&self, text: &mut InfoText) {
+    fn write_subscriptions(&self, text: &mut InfoText) {
         let metrics = &self.shared.metrics;
-        text.line("count", self.shared.clients.subscriptions());
+        text.line("count", self.shared.clients.subscription_count());
         text.line("events_sent", metrics.events_sent.get());
         text.line("bytes_sent", metrics.push_bytes.get());
         text.line("throttled", metrics.throttled.get());
     }
 
     /// Returns the number of buckets that this node leads, and the number of buckets of which it has a replica.
-    fn shares(&self) -> (u64, u64) {
+    fn bucket_counts(&self) -> (u64, u64) {
         let Some(node) = self.shared.database.node() else {
             let all = self.shared.database.bucket_count().into();
             return (all, all);
@@ -349,26 +349,26 @@ impl Report<'_> {
         (count(&is_led), count(&is_held))
     }
 
-    fn consensus(&self, text: &mut InfoText) {
+    fn write_consensus(&self, text: &mut InfoText) {
         let refusing = self.stats.buckets.iter().filter(|b| b.refusing.is_some()).count();
         let node = self.shared.database.node();
         let nodes = node.map(|node| node.nodes()).unwrap_or_default();
         let own = node.map_or(0, |node| node.id().0.saturating_sub(1));
-        let unavailable = self.shared.database.refusing(&self.stats).len();
+        let unavailable = self.shared.database.refusal_reasons(&self.stats).len();
         text.line("node_index", own);
         text.line("node_count", nodes.len().max(1));
         text.line("peer_id", &self.shared.peer_id);
         let connected = nodes.iter().filter(|it| it.is_up && it.node.0 != own + 1).count();
         text.line("peers_connected", connected);
-        text.line("leader_buckets", self.shares().0);
+        text.line("leader_buckets", self.bucket_counts().0);
         text.line("unavailable_buckets", refusing.max(unavailable));
     }
 
-    fn cache(&self, text: &mut InfoText) {
+    fn write_cache(&self, text: &mut InfoText) {
         let cache = &self.stats.cache;
         text.line("hits", cache.hits);
         text.line("misses", cache.misses);
-        let ratio = thousandths(cache.hits, cache.hits + cache.misses);
+        let ratio = format_ratio(cache.hits, cache.hits + cache.misses);
         text.line("hit_ratio", ratio);
         text.line("entries", cache.entries);
         text.line("memory_bytes", cache.memory_bytes);
@@ -386,7 +386,7 @@ impl Report<'_> {
 }
 
 /// Formats `part / whole` with three decimals. `0 / 0` gives `0.000`.
-fn thousandths(part: u64, whole: u64) -> String {
+fn format_ratio(part: u64, whole: u64) -> String {
     let scaled = u128::from(part) * 1000 / u128::from(whole.max(1));
     format!("{}.{:03}", scaled / 1000, scaled % 1000)
 }
@@ -397,8 +397,8 @@ mod tests {
 
     #[test]
     fn ratios_have_three_decimals() {
-        assert_eq!(thousandths(2, 3), "0.666");
-        assert_eq!(thousandths(7, 2), "3.500");
-        assert_eq!(thousandths(0, 0), "0.000");
+        assert_eq!(format_ratio(2, 3), "0.666");
+        assert_eq!(format_ratio(7, 2), "3.500");
+        assert_eq!(format_ratio(0, 0), "0.000");
     }
 }

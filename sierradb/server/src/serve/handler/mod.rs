@@ -1,6 +1,6 @@
 //! Executes commands, with one function for each.
 //!
-//! Dispatch has two steps. [`target`] finds the partition that a command reads or writes, so that the session can tell whether
+//! Dispatch has two steps. [`resolve_target`] finds the partition that a command reads or writes, so that the session can tell whether
 //! it conflicts with earlier requests. [`run`] then calls the handler with a [`Caller`], which gives access to the server and
 //! the connection. The handler returns a [`Work`](crate::serve::session::Work): a finished reply, a pending append or a future.
 //!
@@ -13,36 +13,36 @@
 mod acl;
 pub(crate) mod append;
 mod audit;
+pub(crate) mod budgeted_read;
 mod caller;
 mod channel;
 mod client;
 mod config_get;
-mod diagnose;
+mod diagnostics;
 mod dispatch;
 mod ebackup;
 mod ecluster;
+mod ewritten;
 mod explain_duplicate;
-pub(crate) mod follow;
 mod group;
 mod info;
-mod large;
-pub(crate) mod long;
-mod look;
-mod mistakes;
-mod pull;
+mod large_append;
+mod paged_read;
 pub(crate) mod read;
 mod removal;
 mod routing;
 mod seek;
-mod strict;
+mod stream_info;
+mod strict_write;
+pub(crate) mod subscribe;
 mod system;
 pub(crate) mod transaction;
+mod usage_warnings;
 mod write;
 mod write_order;
-mod written;
 
 pub(crate) use caller::Caller;
-pub(crate) use dispatch::{Target, run, target};
-pub(crate) use explain_duplicate::Given;
-pub(crate) use mistakes::Mistakes;
-pub(crate) use write_order::Positioned;
+pub(crate) use dispatch::{Target, resolve_target, run};
+pub(crate) use explain_duplicate::SubmittedEvents;
+pub(crate) use usage_warnings::UsageWarnings;
+pub(crate) use write_order::PositionReply;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use sierradb::{Direction, EventRecord, ReadError, ReadRange};
 use sierradb_io::{mutant, mutant_flag};
-use sierradb_net::limits::OWN_OUTPUT_BYTES;
+use sierradb_net::limits::UNBUDGETED_OUTPUT_BYTES;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{EGet, EPScan, ESVer, EScan};
 use sierradb_protocol::reply::write_positioned;
@@ -14,22 +14,22 @@ use sierradb_protocol::{Command, EventField, FieldList, PartitionId, Range, Refu
 use crate::base::clients::Client;
 use crate::base::compute::offload;
 use crate::base::errors;
-use crate::base::event::view;
+use crate::base::event_view::view;
 use crate::base::knobs::LONG_SCAN_EVENTS;
 use crate::data::positions::position_at;
-use crate::read::meter::Meter;
-use crate::read::page::encoded;
-use crate::read::plan::Reader;
-use crate::read::scan::{Scan, Source, from_cache};
+use crate::read::page::encode_reply;
+use crate::read::plan::ReadContext;
+use crate::read::reply_budget::ReplyBudget;
+use crate::read::scan::{Scan, Source, scan_from_cache};
 use crate::serve::handler::Caller;
-use crate::serve::handler::long::{LongRead, finish, measured};
+use crate::serve::handler::budgeted_read::{BudgetedRead, attach_leases, run_within_budget};
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
 
 /// Starts an `EGET`.
-pub(crate) fn event(caller: &Caller<'_>, command: EGet, with_position: bool) -> Work {
-    let read = Find {
+pub(crate) fn eget(caller: &Caller<'_>, command: EGet, with_position: bool) -> Work {
+    let read = EventLookup {
         shared: Arc::clone(caller.shared),
         reader: Arc::clone(caller.reader()),
         client: Arc::clone(caller.client),
@@ -38,14 +38,14 @@ pub(crate) fn event(caller: &Caller<'_>, command: EGet, with_position: bool) -> 
         with_position,
         dialect: caller.state.dialect,
     };
-    let future = Box::pin(measured(caller.shared.output.clone(), read));
+    let future = Box::pin(run_within_budget(caller.shared.output.clone(), read));
     Work::Read { future, partition: None }
 }
 
 /// A pending `EGET` request.
-struct Find {
+struct EventLookup {
     shared: Arc<Shared>,
-    reader: Arc<Reader>,
+    reader: Arc<ReadContext>,
     client: Arc<Client>,
     user: Option<Arc<User>>,
     command: EGet,
@@ -53,49 +53,50 @@ struct Find {
     dialect: Dialect,
 }
 
-impl Find {
+impl EventLookup {
     /// Returns an event that has the requested id and that the user may read. Events that the user may not read are
     /// treated as missing.
     async fn find(&self) -> Result<Option<EventRecord>, ReadError> {
-        let Reader { io, database, .. } = &*self.reader;
+        let ReadContext { io, database, .. } = &*self.reader;
         match (database.read_event(self.command.event_id).await?, &self.user) {
             (Some(event), Some(user))
-                if !user.may(Access::Read, &event.stream_id) && !mutant!(io, event_unjudged) =>
+                if !user.may_access(Access::Read, &event.stream_id)
+                    && !mutant!(io, event_unjudged) =>
             {
-                Box::pin(self.find_another(user)).await
+                Box::pin(self.find_permitted(user)).await
             }
             (found, _) => Ok(found),
         }
     }
 
-    async fn positioned(&self, event: &EventRecord, meter: &mut Meter) -> Reply {
-        if !meter.allows(event.data_len()) {
+    async fn reply_with_position(&self, event: &EventRecord, meter: &mut ReplyBudget) -> Reply {
+        if !meter.try_reserve(event.data_len()) {
             return Reply::Event(None); // the read is retried when there is memory
         }
         match position_at(&self.shared.database, event.partition_id, event.partition_sequence).await
         {
             Ok(None) => Reply::Event(None), // it has just been trimmed
-            Ok(position) => Reply::Encoded(encoded(self.dialect, |sink| {
+            Ok(position) => Reply::Encoded(encode_reply(self.dialect, |sink| {
                 write_positioned(sink, position, |sink| view(event).write(None, sink));
             })),
-            Err(error) => errors::of_read(error).into(),
+            Err(error) => errors::read_refusal(error).into(),
         }
     }
 
     /// Returns the first event with the requested id that `user` may read. Several partitions can contain the same id,
     /// and they are tried in the same order as in [`sierradb::Database::read_event`].
-    async fn find_another(&self, user: &User) -> Result<Option<EventRecord>, ReadError> {
+    async fn find_permitted(&self, user: &User) -> Result<Option<EventRecord>, ReadError> {
         let Shared { io, database, denials, .. } = &*self.shared;
         if mutant!(io, own_event_hidden) {
             return Ok(None);
         }
         let hinted = database.partition_of_key(self.command.event_id);
         let mut places = database.locate_events(self.command.event_id).await?;
-        places.retain(|place| user.may(Access::Read, &place.stream_id));
+        places.retain(|place| user.may_access(Access::Read, &place.stream_id));
         places.sort_by_key(|it| (it.partition_id != hinted, it.partition_id));
         if places.is_empty() {
             let refusal = Refusal::EventDenied { user: user.name.clone() };
-            denials.request(io, &self.client, Command::EGet(self.command).spec(), &refusal);
+            denials.record_request(io, &self.client, Command::EGet(self.command).spec(), &refusal);
         }
         // Try each location in turn, because the event at a location may be trimmed.
         for place in places {
@@ -113,26 +114,28 @@ impl Find {
     }
 }
 
-impl LongRead for Find {
-    async fn read(&self, meter: &mut Meter) -> Reply {
+impl BudgetedRead for EventLookup {
+    async fn read(&self, meter: &mut ReplyBudget) -> Reply {
         match self.find().await {
-            Ok(Some(event)) if self.with_position => Box::pin(self.positioned(&event, meter)).await,
-            Ok(Some(event)) if event.data_len() > OWN_OUTPUT_BYTES => {
+            Ok(Some(event)) if self.with_position => {
+                Box::pin(self.reply_with_position(&event, meter)).await
+            }
+            Ok(Some(event)) if event.data_len() > UNBUDGETED_OUTPUT_BYTES => {
                 let mut bytes = BytesMut::new();
-                if meter.allows(event.data_len()) {
+                if meter.try_reserve(event.data_len()) {
                     Reply::Event(Some(Box::new(event)))
                         .write(&mut Encoder::new(&mut bytes, self.dialect));
                 }
                 Reply::Encoded(bytes)
             }
             Ok(event) => Reply::Event(event.map(Box::new)),
-            Err(error) => errors::of_read(error).into(),
+            Err(error) => errors::read_refusal(error).into(),
         }
     }
 }
 
 /// Starts an `ESCAN`. With `fields`, each event in the reply is an array of the selected values instead of a map.
-pub(crate) fn stream(
+pub(crate) fn escan(
     caller: &Caller<'_>,
     partition: PartitionId,
     command: EScan,
@@ -143,10 +146,10 @@ pub(crate) fn stream(
     {
         fields = FieldList::of(EventField::ALL.iter().copied().filter(|it| list.contains(*it)));
     }
-    let range = range_of(caller, command.range, command.is_reversed, command.count());
+    let range = to_read_range(caller, command.range, command.is_reversed, command.count());
     let dialect = caller.state.dialect;
-    let mut meter = Meter::new(caller.shared.output.clone(), None);
-    match from_cache(
+    let mut meter = ReplyBudget::new(caller.shared.output.clone(), None);
+    match scan_from_cache(
         &caller.shared.reader,
         partition,
         &command.stream_id,
@@ -155,20 +158,20 @@ pub(crate) fn stream(
         dialect,
         &mut meter,
     ) {
-        Ok(bytes) => Work::Done(finish(meter, Reply::Encoded(bytes))),
+        Ok(bytes) => Work::Done(attach_leases(meter, Reply::Encoded(bytes))),
         Err(most) => {
-            scan(caller, Source::Stream(partition, command.stream_id), range, most, fields)
+            start_scan(caller, Source::Stream(partition, command.stream_id), range, most, fields)
         }
     }
 }
 
 /// Starts an `EPSCAN`.
-pub(crate) fn partition(caller: &Caller<'_>, partition: PartitionId, command: EPScan) -> Work {
-    let range = range_of(caller, command.range, command.is_reversed, command.count());
-    scan(caller, Source::Partition(partition), range, command.count(), None)
+pub(crate) fn epscan(caller: &Caller<'_>, partition: PartitionId, command: EPScan) -> Work {
+    let range = to_read_range(caller, command.range, command.is_reversed, command.count());
+    start_scan(caller, Source::Partition(partition), range, command.count(), None)
 }
 
-fn range_of(caller: &Caller<'_>, range: Range, is_reversed: bool, count: u64) -> ReadRange {
+fn to_read_range(caller: &Caller<'_>, range: Range, is_reversed: bool, count: u64) -> ReadRange {
     ReadRange {
         start: range.first(),
         end: if mutant!(caller.shared.io, range_end_ignored) { u64::MAX } else { range.last() },
@@ -180,7 +183,7 @@ fn range_of(caller: &Caller<'_>, range: Range, is_reversed: bool, count: u64) ->
 
 /// Starts a scan that is expected to read at most `count` events. A long scan runs on another thread if other
 /// connections are scanning too.
-fn scan(
+fn start_scan(
     caller: &Caller<'_>,
     source: Source,
     range: ReadRange,
@@ -198,9 +201,9 @@ fn scan(
         ends_early: mutant_flag!(caller.shared.io, scan_ends_early),
         hides_trimmed: mutant_flag!(caller.shared.io, trimmed_not_reported),
     };
-    let is_shared = caller.shared.last_scan.is_shared_by(caller.client.id);
+    let is_shared = caller.shared.last_scan.record_client(caller.client.id);
     // Box the large scan future, so that it does not enlarge the futures that enclose it.
-    let reply = Box::pin(measured(caller.shared.output.clone(), scan));
+    let reply = Box::pin(run_within_budget(caller.shared.output.clone(), scan));
     if count < LONG_SCAN_EVENTS.get() || !is_shared {
         return Work::Read { future: reply, partition };
     }
@@ -209,30 +212,32 @@ fn scan(
     Work::Read { future, partition }
 }
 
-impl LongRead for Scan {
-    async fn read(&self, meter: &mut Meter) -> Reply {
-        self.run(meter).await.map_or_else(|error| errors::of_read(error).into(), Reply::Encoded)
+impl BudgetedRead for Scan {
+    async fn read(&self, meter: &mut ReplyBudget) -> Reply {
+        self.run(meter)
+            .await
+            .map_or_else(|error| errors::read_refusal(error).into(), Reply::Encoded)
     }
 }
 
 /// Runs `ESVER`, which returns the current version of a stream.
-pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESVer) -> Work {
+pub(crate) fn stream_version(caller: &Caller<'_>, partition: PartitionId, command: ESVer) -> Work {
     let database = caller.reader().database.clone();
     let read = async move {
         match database.stream_version(partition, &command.stream_id).await {
             Ok(version) => Reply::Position(version),
-            Err(error) => errors::of_read(error).into(),
+            Err(error) => errors::read_refusal(error).into(),
         }
     };
     Work::Read { future: Box::pin(read), partition: Some(partition) }
 }
 
 /// Runs `EPSEQ`, which returns the last sequence of a partition.
-pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId) -> Work {
+pub(crate) fn partition_sequence(caller: &Caller<'_>, partition: PartitionId) -> Work {
     let store = &caller.reader().database;
     let reply = |sequence: Result<Option<u64>, ReadError>| match sequence {
         Ok(sequence) => Reply::Position(sequence),
-        Err(error) => errors::of_read(error).into(),
+        Err(error) => errors::read_refusal(error).into(),
     };
     let Some(node) = store.node().cloned() else {
         return Work::Done(reply(store.local().partition_sequence(partition)));

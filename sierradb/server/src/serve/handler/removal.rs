@@ -8,7 +8,9 @@ use sierradb_protocol::{Refusal, Sink, Value};
 use super::Caller;
 use crate::base::errors;
 use crate::serve::session::{Reply, Work};
-use crate::services::removal::{Removals, erase, find, history, retention, rules, trim};
+use crate::services::removal::{
+    RemovalService, erase, history, retention, rules, tag_search, trim,
+};
 use crate::services::users::User;
 
 pub(super) fn run(caller: &Caller<'_>, command: AnyCommand) -> Work {
@@ -17,15 +19,19 @@ pub(super) fn run(caller: &Caller<'_>, command: AnyCommand) -> Work {
     };
     let (shared, client) = (Arc::clone(caller.shared), Arc::clone(caller.client));
     let future = async move {
-        reply(&shared.removals, &user, &command).await.unwrap_or_else(|refusal| {
-            shared.denials.request(&shared.io, &client, command.spec(), &refusal);
+        execute(&shared.removals, &user, &command).await.unwrap_or_else(|refusal| {
+            shared.denials.record_request(&shared.io, &client, command.spec(), &refusal);
             refusal.into()
         })
     };
     Work::Alone { future: Box::pin(future) }
 }
 
-async fn reply(service: &Removals, user: &User, command: &AnyCommand) -> Result<Reply, Refusal> {
+async fn execute(
+    service: &RemovalService,
+    user: &User,
+    command: &AnyCommand,
+) -> Result<Reply, Refusal> {
     match command {
         AnyCommand::EErase(command) => {
             let (erased, keys) = Box::pin(erase::run(service, user, command)).await?;
@@ -33,7 +39,7 @@ async fn reply(service: &Removals, user: &User, command: &AnyCommand) -> Result<
         }
         AnyCommand::EErasure(EErasure::Help) => Ok(Reply::Help("EERASURE")),
         AnyCommand::EErasure(EErasure::Find { tag, cursor }) => {
-            let page = Box::pin(find::run(service, tag, *cursor)).await?;
+            let page = Box::pin(tag_search::run(service, tag, *cursor)).await?;
             Ok(Reply::Tree(Value::collect(|sink| page.write_to(sink))))
         }
         AnyCommand::EErasure(EErasure::List(cursor)) => {
@@ -43,12 +49,16 @@ async fn reply(service: &Removals, user: &User, command: &AnyCommand) -> Result<
         AnyCommand::ETrim(command) => {
             Ok(Reply::Position(Some(Box::pin(trim::run(service, user, command)).await?)))
         }
-        AnyCommand::ERetain(command) => Box::pin(retain(service, user, command)).await,
+        AnyCommand::ERetain(command) => Box::pin(run_eretain(service, user, command)).await,
         _ => Err(errors::internal("this command removes no events")),
     }
 }
 
-async fn retain(service: &Removals, user: &User, command: &ERetain) -> Result<Reply, Refusal> {
+async fn run_eretain(
+    service: &RemovalService,
+    user: &User,
+    command: &ERetain,
+) -> Result<Reply, Refusal> {
     match command {
         ERetain::Help => Ok(Reply::Help("ERETAIN")),
         ERetain::Set(rule) => rules::set(service, user, rule).await.map(|()| Reply::OK),

@@ -10,11 +10,11 @@ use crate::data::store::Store;
 use crate::serve::shared::Shared;
 
 /// Returns the fields that `LAYOUT` adds to the reply of `HELLO`.
-pub(super) fn layout(shared: &Shared) -> [(Value, Value); 3] {
+pub(super) fn layout_fields(shared: &Shared) -> [(Value, Value); 3] {
     let store = &shared.database;
     let leads = (0..store.bucket_count())
         .filter(|it| {
-            Leadership::of(store, *it).is_some() || mutant!(shared.io, all_buckets_claimed)
+            Leadership::current(store, *it).is_some() || mutant!(shared.io, all_buckets_claimed)
         })
         .map(|it| Value::Integer(it.into()));
     [
@@ -29,14 +29,14 @@ pub(super) fn layout(shared: &Shared) -> [(Value, Value); 3] {
 pub(super) fn count_forwarded(shared: &Shared, command: &AnyCommand, target: &Target) {
     let store = &shared.database;
     if let Some(node) = store.node()
-        && let Some(partition) = only_partition(store, command, target)
+        && let Some(partition) = single_partition(store, command, target)
         && node.leading_term(partition.get() % store.bucket_count()).is_none()
     {
         shared.metrics.forwarded.add(1);
     }
 }
 
-fn only_partition(store: &Store, command: &AnyCommand, target: &Target) -> Option<PartitionId> {
+fn single_partition(store: &Store, command: &AnyCommand, target: &Target) -> Option<PartitionId> {
     match target {
         Target::Append(_, at) | Target::StrictAppend(_, at, _) | Target::Read(at) => {
             return Some(*at);

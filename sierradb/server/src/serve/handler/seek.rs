@@ -2,7 +2,7 @@
 //!
 //! Client-supplied timestamps need not be monotonic, so all events before the result must be read once. They are read
 //! on another thread in fixed-size chunks (runs), and the highest timestamp up to the end of each run is
-//! [cached](crate::read::times). A later search reads only one run, plus any events that are not cached yet.
+//! [cached](crate::read::timestamp_cache). A later search reads only one run, plus any events that are not cached yet.
 //!
 //! This first pass includes trimmed events, so the cache stays valid after a trim or its undo. A second pass continues
 //! from the first pass's result to the first untrimmed event at or after the timestamp. The second pass also skips
@@ -19,7 +19,7 @@ use crate::base::compute::offload;
 use crate::base::errors;
 use crate::base::knobs::{FIRST_TIMES_READ, TIME_RUN_EVENTS};
 use crate::data::store::Store;
-use crate::read::times::{Searched, Start};
+use crate::read::timestamp_cache::{SeekStart, SeekTarget};
 use crate::serve::handler::Caller;
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
@@ -28,15 +28,15 @@ use crate::services::users::{Access, User};
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Starts an `ESEEK`.
-pub(crate) fn version(caller: &Caller<'_>, partition: PartitionId, command: ESeek) -> Work {
-    super::mistakes::check_time(caller, "TIME", Some(command.timestamp_ms));
+pub(crate) fn seek_stream(caller: &Caller<'_>, partition: PartitionId, command: ESeek) -> Work {
+    super::usage_warnings::check_time(caller, "TIME", Some(command.timestamp_ms));
     let searched = (partition, Subject::Stream(command.stream_id.detached()));
     seek(caller, searched, command.timestamp_ms, None)
 }
 
 /// Starts an `EPSEEK`.
-pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId, command: EPSeek) -> Work {
-    super::mistakes::check_time(caller, "TIME", Some(command.timestamp_ms));
+pub(crate) fn seek_partition(caller: &Caller<'_>, partition: PartitionId, command: EPSeek) -> Work {
+    super::usage_warnings::check_time(caller, "TIME", Some(command.timestamp_ms));
     let Some(user) = &caller.state.user else { return Work::Done(Refusal::NotLoggedIn.into()) };
     let reads_all = user.prefixes(Access::Read).any(<[u8]>::is_empty)
         || mutant!(caller.shared.io, seek_sees_all_streams);
@@ -44,43 +44,55 @@ pub(crate) fn sequence(caller: &Caller<'_>, partition: PartitionId, command: EPS
     seek(caller, (partition, Subject::Partition), command.timestamp_ms, reader)
 }
 
-fn seek(caller: &Caller<'_>, searched: Searched, time_ms: u64, reader: Option<Arc<User>>) -> Work {
+fn seek(
+    caller: &Caller<'_>,
+    searched: SeekTarget,
+    time_ms: u64,
+    reader: Option<Arc<User>>,
+) -> Work {
     let (shared, partition) = (Arc::clone(caller.shared), searched.0);
     let future = Box::pin(async move {
-        match find(&shared, searched, time_ms, reader).await {
+        match find_by_time(&shared, searched, time_ms, reader).await {
             Ok(Some(place)) => Reply::integer(place),
             Ok(None) => Reply::Tree(Value::Null),
-            Err(error) => errors::of_read(error).into(),
+            Err(error) => errors::read_refusal(error).into(),
         }
     });
     Work::Read { future, partition: Some(partition) }
 }
 
 /// Returns the position of the first event at or after `time_ms`, reading at most `TIME_RUN_EVENTS` events at a time.
-async fn find(
+async fn find_by_time(
     shared: &Shared,
-    searched: Searched,
+    searched: SeekTarget,
     time_ms: u64,
     reader: Option<Arc<User>>,
 ) -> Result<Option<u64>, ReadError> {
-    let Start { next, latest_ms } = shared.times.start(&searched, time_ms);
+    let SeekStart { next, latest_ms } = shared.timestamps.seek_start(&searched, time_ms);
     let next = next + u64::from(mutant!(shared.io, seek_passes_one));
     let by_version = matches!(searched.1, Subject::Stream(_));
     let is_limited = reader.is_some();
-    let mut look =
-        Look { by_version, reader, time_ms, next, latest_ms, with_trimmed: true, found: None };
+    let mut look = SeekVisitor {
+        by_version,
+        reader,
+        time_ms,
+        next,
+        latest_ms,
+        with_trimmed: true,
+        found: None,
+    };
     // Start with a small batch, because the matching event is often close to the start position and each event may cost
     // a disk read.
     let mut count = FIRST_TIMES_READ.get();
     loop {
         let begin = look.next;
-        let work = look_on(shared.database.clone(), searched.clone(), look, count);
+        let work = scan_chunk(shared.database.clone(), searched.clone(), look, count);
         count = count.saturating_mul(2);
         let (visited, seen) = offload(&shared.io, work).await?;
         look = seen;
         match look.found {
             Some(next) if look.with_trimmed && (is_limited || shared.database.may_have_trims()) => {
-                (look, count) = (Look { next, with_trimmed: false, found: None, ..look }, 1);
+                (look, count) = (SeekVisitor { next, with_trimmed: false, found: None, ..look }, 1);
                 continue;
             }
             Some(place) => return Ok(Some(place)),
@@ -88,7 +100,7 @@ async fn find(
         }
         if look.with_trimmed && look.next.is_multiple_of(TIME_RUN_EVENTS.get()) && look.next > begin
         {
-            shared.times.learn(&searched, look.next, look.latest_ms);
+            shared.timestamps.record(&searched, look.next, look.latest_ms);
         }
         if !visited.has_more {
             return Ok(None);
@@ -97,12 +109,12 @@ async fn find(
 }
 
 /// Examines up to `count` more events, stopping at the next position that is a multiple of `TIME_RUN_EVENTS`.
-async fn look_on(
+async fn scan_chunk(
     database: Store,
-    (partition, subject): Searched,
-    mut look: Look,
+    (partition, subject): SeekTarget,
+    mut look: SeekVisitor,
     count: u64,
-) -> Result<(Visited, Look), ReadError> {
+) -> Result<(Visited, SeekVisitor), ReadError> {
     let rest = count.min(TIME_RUN_EVENTS.get() - look.next % TIME_RUN_EVENTS.get());
     let range = ReadRange::from(look.next, usize::try_from(rest).unwrap_or(usize::MAX));
     let visited = if look.with_trimmed {
@@ -114,7 +126,7 @@ async fn look_on(
 }
 
 /// A visitor that finds the first event at or after `time_ms`.
-struct Look {
+struct SeekVisitor {
     by_version: bool,
     /// The user whose permissions filter the events, or `None` if all searched events are readable.
     reader: Option<Arc<User>>,
@@ -128,7 +140,7 @@ struct Look {
     found: Option<u64>,
 }
 
-impl EventVisitor for Look {
+impl EventVisitor for SeekVisitor {
     fn expect(&mut self, _events: usize) {}
 
     fn event(&mut self, event: &EventRef<'_>) {
@@ -137,7 +149,8 @@ impl EventVisitor for Look {
         }
         let place = if self.by_version { event.stream_version } else { event.partition_sequence };
         let time_ms = event.timestamp_ns / NANOS_PER_MILLI;
-        let may_read = |user: &User| self.with_trimmed || user.may(Access::Read, event.stream_id);
+        let may_read =
+            |user: &User| self.with_trimmed || user.may_access(Access::Read, event.stream_id);
         if time_ms >= self.time_ms && self.reader.as_deref().is_none_or(may_read) {
             self.found = Some(place);
         }

@@ -11,7 +11,7 @@ use sierradb_protocol::{Refusal, Value};
 use uuid::Uuid;
 
 use crate::base::config::DEFAULT_USER;
-use crate::read::plan::Reader;
+use crate::read::plan::ReadContext;
 use crate::serve::handler::{Caller, routing};
 use crate::serve::session::state::SessionState;
 use crate::serve::session::{Reply, Work};
@@ -37,17 +37,17 @@ pub(crate) fn time(caller: &Caller<'_>) -> Reply {
 pub(crate) fn auth(caller: &mut Caller<'_>, auth: &Auth) -> Work {
     match log_in(caller, "AUTH", auth) {
         Ok(()) => Work::Done(Reply::OK),
-        Err(refusal) => refuse(caller, refusal),
+        Err(refusal) => refuse_login(caller, refusal),
     }
 }
 
 /// Replies to a failed login. The reply to a wrong password is delayed, and the connection runs nothing else until
 /// then.
-fn refuse(caller: &Caller<'_>, refusal: Refusal) -> Work {
+fn refuse_login(caller: &Caller<'_>, refusal: Refusal) -> Work {
     if refusal != Refusal::WrongLogin {
         return Work::Done(refusal.into());
     }
-    let delay = caller.shared.logins.refuse(caller.client.addr, caller.now);
+    let delay = caller.shared.logins.on_wrong_password(caller.client.addr, caller.now);
     let io = caller.shared.io.clone();
     let future = async move {
         io.sleep(delay).await;
@@ -62,10 +62,10 @@ fn log_in(caller: &mut Caller<'_>, command: &str, auth: &Auth) -> Result<(), Ref
     let user = shared.users.log_in(auth).inspect_err(|refusal| {
         if *refusal == Refusal::WrongLogin {
             let name = auth.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
-            shared.denials.login(&shared.io, caller.client, command, name);
+            shared.denials.record_login(&shared.io, caller.client, command, name);
         }
     })?;
-    caller.client.named(|named| named.user.clone_from(&user.name));
+    caller.client.with_attributes(|named| named.user.clone_from(&user.name));
     (caller.state.user, caller.state.generation) = (Some(user), generation);
     Ok(())
 }
@@ -81,7 +81,7 @@ pub(crate) fn hello(
     if let Some(auth) = &hello.auth
         && let Err(refusal) = log_in(caller, "HELLO", auth)
     {
-        return refuse(caller, refusal);
+        return refuse_login(caller, refusal);
     }
     let Some(user) = &caller.state.user else {
         return Work::Done(Refusal::HelloNotLoggedIn.into());
@@ -91,7 +91,7 @@ pub(crate) fn hello(
         false => Access::Read,
     };
     let prefixes: Vec<_> = user.prefixes(access).map(Bytes::copy_from_slice).collect();
-    let found = caller.shared.database.identity();
+    let found = caller.shared.database.database_id();
     if let Some(expected) = expected.filter(|expected| *expected != found) {
         caller.asks_close = !mutant!(caller.shared.io, wrong_database_served);
         return Work::Done(Refusal::WrongDatabaseId { expected, found }.into());
@@ -102,13 +102,13 @@ pub(crate) fn hello(
             RespVersion::V3 => Dialect::Resp3,
         };
         caller.state.dialect = dialect;
-        caller.subscriptions.lane().set_dialect(dialect);
+        caller.subscriptions.push_context().set_dialect(dialect);
     }
     let proto = match caller.state.dialect {
         Dialect::Resp2 | Dialect::Resp2Unasked => RespVersion::V2,
         Dialect::Resp3 => RespVersion::V3,
     };
-    caller.client.named(|named| {
+    caller.client.with_attributes(|named| {
         named.resp = u64::from(proto.number());
         if let Some(name) = &hello.name {
             named.name = String::from_utf8_lossy(name).into_owned();
@@ -124,7 +124,7 @@ pub(crate) fn hello(
     let mut reply = Value::collect(|sink| reply.write_with_database_id(sink, found));
     if let Value::Map(entries) = &mut reply {
         if with_layout {
-            entries.extend(routing::layout(caller.shared));
+            entries.extend(routing::layout_fields(caller.shared));
         }
         if !prefixes.iter().any(Bytes::is_empty) {
             let prefixes = Value::Array(prefixes.into_iter().map(Value::Bulk).collect());
@@ -140,9 +140,9 @@ pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
         caller.subscriptions.end_all();
     }
     *caller.state = SessionState::new(caller.shared);
-    caller.subscriptions.lane().set_dialect(caller.state.dialect);
+    caller.subscriptions.push_context().set_dialect(caller.state.dialect);
     let resp = caller.state.dialect.version();
-    caller.client.named(|named| {
+    caller.client.with_attributes(|named| {
         named.resp = resp;
         named.name.clear();
         DEFAULT_USER.clone_into(&mut named.user);
@@ -155,7 +155,7 @@ pub(crate) fn read_only(caller: &mut Caller<'_>) -> Work {
     let Some(node) = caller.shared.database.node() else { return Work::Done(Reply::OK) };
     let node = node.with_local_reads();
     let database = caller.shared.database.clone().with_node(node.clone());
-    let reader = Reader { database, ..Reader::clone(&caller.shared.reader) };
+    let reader = ReadContext { database, ..ReadContext::clone(&caller.shared.reader) };
     caller.state.local_reader = Some(Arc::new(reader));
     let future = async move {
         node.prepare_local_reads().await;

@@ -3,13 +3,13 @@
 use sierradb_protocol::{PartitionId, Refusal};
 
 use crate::base::errors::internal;
-use crate::serve::handler::append::{AppendKey, queue, transaction};
-use crate::serve::handler::explain_duplicate::Given;
-use crate::serve::handler::large::{self, is_large};
+use crate::serve::handler::append::{AppendKey, build_transaction, queue};
+use crate::serve::handler::explain_duplicate::SubmittedEvents;
+use crate::serve::handler::large_append::{self, is_large};
 use crate::serve::handler::{Caller, Target, run};
-use crate::serve::session::multi::{Multi, What};
+use crate::serve::session::multi::{Multi, QueuedKind};
 use crate::serve::session::state::SessionState;
-use crate::serve::session::{Answer, Part, Reply, Work};
+use crate::serve::session::{ExecEntry, Reply, ReplyFormat, Work};
 
 /// Runs `MULTI`, which starts queuing commands.
 pub(crate) fn begin(caller: &mut Caller<'_>) -> Reply {
@@ -30,11 +30,11 @@ pub(crate) fn discard(caller: &mut Caller<'_>) -> Reply {
 
 /// Takes the open transaction from the connection for `EXEC`, and returns it as a dispatch `Target`. The transaction
 /// ends even if `EXEC` is refused.
-pub(crate) fn taken(state: &mut SessionState) -> Target {
+pub(crate) fn take_exec_target(state: &mut SessionState) -> Target {
     let Some(mut multi) = state.multi.take() else {
         return Target::Refused(Refusal::WithoutMulti { command: "EXEC" });
     };
-    match multi.fault() {
+    match multi.take_error() {
         Some(fault) => Target::Refused(fault),
         None => {
             let partition = multi.partition();
@@ -51,18 +51,18 @@ pub(crate) fn execute(
 ) -> Work {
     let queued = std::mem::take(&mut multi.queued).into_iter();
     let parts = queued.map(|queued| {
-        let answer = match queued.what {
-            What::One => Answer::One,
-            What::Many(streams) => Answer::Many(streams),
-            What::Other(command) => {
+        let answer = match queued.kind {
+            QueuedKind::One => ReplyFormat::One,
+            QueuedKind::Many(streams) => ReplyFormat::Many(streams),
+            QueuedKind::Other(command) => {
                 let reply = match run(caller, *command, Target::Nothing) {
                     Work::Done(reply) => reply,
                     _ => internal("a queued command did not complete synchronously").into(),
                 };
-                Answer::Ready(Box::new(reply))
+                ReplyFormat::Ready(Box::new(reply))
             }
         };
-        Part { command: queued.command, answer }
+        ExecEntry { command: queued.command, answer }
     });
     let parts = parts.collect();
     let (Some(key), Some(partition)) = (multi.key, partition) else {
@@ -71,12 +71,19 @@ pub(crate) fn execute(
     let events = std::mem::take(&mut multi.events);
     if is_large(&events) {
         let key = AppendKey::Chosen(key);
-        return large::append(caller, key, partition, events, Some(Answer::Parts(parts)));
+        return large_append::append(
+            caller,
+            key,
+            partition,
+            events,
+            Some(ReplyFormat::Parts(parts)),
+        );
     }
-    let given = Given::of(caller.shared, caller.state.user.as_ref(), key, &events);
+    let given =
+        SubmittedEvents::from_append(caller.shared, caller.state.user.as_ref(), key, &events);
     let key = AppendKey::Chosen(key);
-    let answer = Answer::Parts(parts);
-    match transaction(caller, &key, events.into_iter()) {
+    let answer = ReplyFormat::Parts(parts);
+    match build_transaction(caller, &key, events.into_iter()) {
         Ok(transaction) => queue(caller, partition, transaction, answer, given),
         Err(refusal) => Work::Done(refusal.into()),
     }

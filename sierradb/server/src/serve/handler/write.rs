@@ -9,25 +9,25 @@ use sierradb_protocol::command::{EWrite, WriteEvent};
 use sierradb_protocol::{Condition, Key, KeyRule, PartitionId, Quoted, Refusal, StreamId, id};
 use uuid::Uuid;
 
-use super::append::{AppendKey, Drafting};
-use super::large::{self, Begun};
-use super::strict::{self, Lookup};
-use super::write_order::{Positioned, has_passed};
-use super::{Caller, Given, Target, mistakes};
+use super::append::{AppendKey, DraftBuilder};
+use super::large_append::{self, QueuedAppend};
+use super::strict_write::{self, KeyConflictCheck};
+use super::write_order::{PositionReply, is_clock_past};
+use super::{Caller, SubmittedEvents, Target, usage_warnings};
 use crate::base::errors;
 use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
-use crate::serve::session::{Answer, Work};
+use crate::serve::session::{ReplyFormat, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::User;
 
 /// Returns the data that an `EWRITE` accesses.
-pub(super) fn target(shared: &Shared, command: &EWrite) -> Result<Target, Refusal> {
+pub(super) fn resolve_target(shared: &Shared, command: &EWrite) -> Result<Target, Refusal> {
     let rule = shared.database.key_rule();
-    let key = key_of(rule, command)?;
+    let key = resolve_key(rule, command)?;
     let partition = shared.database.partition_of_key(key.partition_key());
     if command.is_strict || shared.config.strict_writes {
-        strict::require_chosen_key(rule, command)?;
-        if let Some(lookup) = Lookup::of(shared, key.partition_key(), command) {
+        strict_write::require_explicit_key(rule, command)?;
+        if let Some(lookup) = KeyConflictCheck::for_write(shared, key.partition_key(), command) {
             return Ok(Target::StrictAppend(key, partition, Box::new(lookup)));
         }
     }
@@ -36,10 +36,10 @@ pub(super) fn target(shared: &Shared, command: &EWrite) -> Result<Target, Refusa
 
 /// Returns the partition key of an `EWRITE`. If the request specifies no key, all of its streams must have the same
 /// default key.
-fn key_of(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refusal> {
+fn resolve_key(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refusal> {
     match &command.key {
         Some(Key::Uuid(key)) => return Ok(AppendKey::Chosen(*key)),
-        Some(Key::Name(name)) => return Ok(AppendKey::of_name(rule, name)),
+        Some(Key::Name(name)) => return Ok(AppendKey::for_stream(rule, name)),
         None => {}
     }
     let mut streams = written_streams(command).chain(checked_streams(command));
@@ -50,7 +50,7 @@ fn key_of(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refusal> {
             first: Quoted::new(first.as_bytes()),
             second: Quoted::new(second.as_bytes()),
         }),
-        None => Ok(AppendKey::of_name(rule, first)),
+        None => Ok(AppendKey::for_stream(rule, first)),
     }
 }
 
@@ -60,63 +60,69 @@ pub(super) fn run(
     key: AppendKey,
     partition: PartitionId,
     command: EWrite,
-    lookup: Option<Box<Lookup>>,
+    lookup: Option<Box<KeyConflictCheck>>,
 ) -> Work {
-    mistakes::check_conditions(caller, &command.conditions);
-    let mut drafting = Drafting::of(caller.shared, caller.arrival(), &key);
+    usage_warnings::check_conditions(caller, &command.conditions);
+    let mut drafting = DraftBuilder::new(caller.shared, caller.arrival(), &key);
     if !command.conditions.is_empty() {
         drafting = drafting.without_strict_versioning();
     }
     let size_bytes = size_bytes(&command);
-    let cause = command.after.filter(|it| !has_passed(caller.shared, *it));
-    let write = Write { key, drafting, command };
+    let cause = command.after.filter(|it| !is_clock_past(caller.shared, *it));
+    let write = WriteRequest { key, drafting, command };
     if lookup.is_some()
         || cause.is_some()
         || write.command.events.len() > LARGE_APPEND_EVENTS.get()
         || size_bytes > LARGE_APPEND_BYTES.get()
     {
-        if let Some(refused) = large::refuse_count(write.command.events.len()) {
+        if let Some(refused) = large_append::check_event_count(write.command.events.len()) {
             return refused;
         }
         let events = write.command.events.iter().map(|it| &it.event);
-        let next_id = large::draw_ids(caller, drafting, events);
+        let next_id = large_append::generate_ids(caller, drafting, events);
         let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());
-        let begin = move || write.begin(&shared, user.as_ref(), next_id);
-        return large::start(caller, partition, size_bytes, lookup, cause, begin);
+        let begin = move || write.enqueue(&shared, user.as_ref(), next_id);
+        return large_append::start_offloaded(caller, partition, size_bytes, lookup, cause, begin);
     }
-    match write.begin(caller.shared, caller.state.user.as_ref(), || drafting.event_id(caller.ids)) {
-        Ok(Begun { pending, answer, given }) => {
-            Work::Append { pending, partition, size_bytes, answer, given }
+    match write
+        .enqueue(caller.shared, caller.state.user.as_ref(), || drafting.generate_id(caller.ids))
+    {
+        Ok(QueuedAppend { pending, format, submitted }) => {
+            Work::Append { pending, partition, size_bytes, format, submitted }
         }
         Err(refusal) => Work::Done(refusal.into()),
     }
 }
 
 /// An `EWRITE` request whose partition key has been resolved.
-struct Write {
+struct WriteRequest {
     key: AppendKey,
-    drafting: Drafting,
+    drafting: DraftBuilder,
     command: EWrite,
 }
 
-impl Write {
-    fn begin(
+impl WriteRequest {
+    fn enqueue(
         mut self,
         shared: &Arc<Shared>,
         user: Option<&Arc<User>>,
         next_id: impl FnMut() -> Uuid,
-    ) -> Result<Begun, Refusal> {
+    ) -> Result<QueuedAppend, Refusal> {
         let key = self.key.partition_key();
         self.derive_ids(if mutant!(shared.io, write_id_ignores_key) { Uuid::nil() } else { key });
-        let transaction = self.transaction(shared.database.key_rule(), next_id)?;
+        let transaction = self.build_transaction(shared.database.key_rule(), next_id)?;
         let streams = written_streams(&self.command).map(StreamId::detached).collect();
-        let answer = match self.command.with_position {
-            true => Answer::Positioned(Box::new(Positioned::new(shared, &self.command, streams))),
-            false => Answer::Written(streams),
+        let format = match self.command.with_position {
+            true => ReplyFormat::Positioned(Box::new(PositionReply::new(
+                shared,
+                &self.command,
+                streams,
+            ))),
+            false => ReplyFormat::Written(streams),
         };
-        let given = Given::of_write(shared, user, key, self.command.events);
+        let submitted = SubmittedEvents::from_write(shared, user, key, self.command.events);
         let pending = shared.database.begin_append(transaction, self.drafting.arrival());
-        Ok(Begun { pending, answer, given })
+        Ok(QueuedAppend { pending, format, submitted })
     }
 
     /// Derives each event's id from the write id, if there is one. Later steps treat the derived ids as
@@ -131,7 +137,7 @@ impl Write {
         }
     }
 
-    fn transaction(
+    fn build_transaction(
         &self,
         rule: KeyRule,
         mut next_id: impl FnMut() -> Uuid,
@@ -139,7 +145,7 @@ impl Write {
         let Self { key, drafting, command } = self;
         let mut drafts = Vec::with_capacity(command.events.len());
         for WriteEvent { event, tags, .. } in &command.events {
-            let mut draft = drafting.draft(event.clone(), &mut next_id)?;
+            let mut draft = drafting.build_draft(event.clone(), &mut next_id)?;
             if !tags.is_empty() {
                 draft.extensions = encode_tags(tags)
                     .map_err(|error| Refusal::Invalid { rule: error.to_string() })?;
@@ -150,9 +156,10 @@ impl Write {
         if command.conditions.is_empty() {
             return Ok(transaction);
         }
-        drafting.refuse_foreign_key(key, checked_streams(command))?;
-        let transaction =
-            transaction.with_conditions(&command.conditions).map_err(errors::of_transaction)?;
+        drafting.check_strict_key(key, checked_streams(command))?;
+        let transaction = transaction
+            .with_conditions(&command.conditions)
+            .map_err(errors::transaction_refusal)?;
         let first_stream = || written_streams(command).next().cloned().map(Key::Name);
         Ok(match command.key.clone().or_else(first_stream).map(|key| rule.resolve(&key)) {
             Some(Key::Name(name)) => transaction.with_key_name(&name),

@@ -15,14 +15,14 @@ use crate::serve::session::Reply;
 use crate::serve::shared::Shared;
 
 /// Builds the reply to a write with `WITHPOSITION`.
-pub(crate) struct Positioned {
+pub(crate) struct PositionReply {
     shared: Arc<Shared>,
     streams: Box<[StreamId]>,
     /// The index of an event without `TIMESTAMP`, whose timestamp will be the append time.
     unstamped: Option<usize>,
 }
 
-impl Positioned {
+impl PositionReply {
     pub(super) fn new(shared: &Arc<Shared>, command: &EWrite, streams: Box<[StreamId]>) -> Self {
         let takes_any = mutant!(shared.io, timestamp_becomes_position);
         let unstamped =
@@ -32,7 +32,7 @@ impl Positioned {
 
     /// Returns the position of the last event, if `result` tells it. That of a repeated write does not, because the first
     /// attempt may have set other timestamps.
-    pub(crate) fn known(&self, result: &AppendResult) -> Option<Position> {
+    pub(crate) fn known_position(&self, result: &AppendResult) -> Option<Position> {
         let time_ns =
             result.events.get(self.unstamped.filter(|_| !result.duplicate)?)?.timestamp_ns;
         Some(Position {
@@ -44,8 +44,8 @@ impl Positioned {
 
     /// Returns the position of the last event, and reads it if necessary. A failed read gives `None`, because an error
     /// reply would deny that the write is stored.
-    pub(crate) async fn find(&self, result: &AppendResult) -> Option<Position> {
-        if let Some(position) = self.known(result) {
+    pub(crate) async fn find_position(&self, result: &AppendResult) -> Option<Position> {
+        if let Some(position) = self.known_position(result) {
             return Some(position);
         }
         let Shared { io, database, config, .. } = &*self.shared;
@@ -53,17 +53,17 @@ impl Positioned {
         io.timeout(config.database.append_timeout, Box::pin(read)).await?.ok()?
     }
 
-    pub(crate) fn reply(
+    pub(crate) fn build(
         &self,
         result: AppendResult,
         position: Option<Position>,
         to: Dialect,
     ) -> Reply {
-        Reply::written_at(result, &self.streams, position, to)
+        Reply::encode_with_position(result, &self.streams, position, to)
     }
 }
 
-impl fmt::Debug for Positioned {
+impl fmt::Debug for PositionReply {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Positioned").finish_non_exhaustive()
     }
@@ -71,7 +71,7 @@ impl fmt::Debug for Positioned {
 
 /// Whether every append that this node queues from now on gets a later position. A forwarded append carries the node's
 /// order clock to its leader.
-pub(super) fn has_passed(shared: &Shared, position: Position) -> bool {
+pub(super) fn is_clock_past(shared: &Shared, position: Position) -> bool {
     position.partition.get() < shared.database.partition_count()
         && (position.time_ns <= shared.database.local().order_clock_ns()
             || mutant!(shared.io, queued_before_cause))
@@ -81,14 +81,14 @@ pub(super) fn has_passed(shared: &Shared, position: Position) -> bool {
 ///
 /// The time never comes from the request, or a client could move all timestamps for good. A linearizable read of the
 /// partition raises the clock instead, through the commits that it waits for or through the reply of another node.
-pub(super) async fn pass(shared: &Shared, position: Position) -> Result<(), Refusal> {
+pub(super) async fn advance_clock(shared: &Shared, position: Position) -> Result<(), Refusal> {
     if position.partition.get() < shared.database.partition_count() {
-        let read = shared.database.certain_end(position.partition);
+        let read = shared.database.verified_end(position.partition);
         let end = shared.io.timeout(shared.config.database.append_timeout, read).await;
-        if has_passed(shared, position) {
+        if is_clock_past(shared, position) {
             return Ok(());
         }
-        end.ok_or(Refusal::PartitionUnavailable)?.map_err(errors::of_read)?;
+        end.ok_or(Refusal::PartitionUnavailable)?.map_err(errors::read_refusal)?;
     }
     Err(Refusal::PositionAhead { position })
 }

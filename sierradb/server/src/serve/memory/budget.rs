@@ -12,14 +12,14 @@ use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
 use crate::base::config::Config;
-use crate::base::limits::{APPENDS_LEAST_BYTES, MAX_APPEND_BYTES_IN_WORK, QUEUED_PART};
+use crate::base::limits::{APPENDS_LEAST_BYTES, MAX_APPEND_BYTES_IN_FLIGHT, QUEUED_DIVISOR};
 
-/// Appends in flight may take this fraction of `memory.limit_bytes`, up to `MAX_APPEND_BYTES_IN_WORK`.
-const MEMORY_PART: u64 = 4;
+/// Appends in flight may take this fraction of `memory.limit_bytes`, up to `MAX_APPEND_BYTES_IN_FLIGHT`.
+const MEMORY_DIVISOR: u64 = 4;
 
 /// The node-wide memory budget for in-flight appends.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct AppendBudget {
     max_bytes: usize,
     used: AtomicUsize,
     /// The bytes within `used` that belong to commands queued between `MULTI` and `EXEC`.
@@ -27,17 +27,18 @@ pub(crate) struct Budget {
     freed: Arc<Notify>,
 }
 
-impl Budget {
+impl AppendBudget {
     pub(crate) fn new(io: &Io, config: &Config) -> Self {
         // The largest transaction must fit into the part for queued commands, with their overhead.
-        let least = config.database.max_transaction_bytes.unwrap_or(0) * (QUEUED_PART as u64 + 1);
-        let share = config.memory_limit_bytes.map_or(u64::MAX, |limit| limit / MEMORY_PART);
-        let usual = share.max(least).min(MAX_APPEND_BYTES_IN_WORK as u64);
+        let least =
+            config.database.max_transaction_bytes.unwrap_or(0) * (QUEUED_DIVISOR as u64 + 1);
+        let share = config.memory_limit_bytes.map_or(u64::MAX, |limit| limit / MEMORY_DIVISOR);
+        let usual = share.max(least).min(MAX_APPEND_BYTES_IN_FLIGHT as u64);
         let max_bytes = io.knob(site!("appends.max_bytes"), usual, APPENDS_LEAST_BYTES);
-        Self::of(usize::try_from(max_bytes).unwrap_or(usize::MAX))
+        Self::with_limit(usize::try_from(max_bytes).unwrap_or(usize::MAX))
     }
 
-    fn of(max_bytes: usize) -> Self {
+    fn with_limit(max_bytes: usize) -> Self {
         let (used, queued) = Default::default();
         Self { max_bytes, used, queued, freed: Arc::default() }
     }
@@ -52,32 +53,32 @@ impl Budget {
         self.used.load(Ordering::Acquire) >= self.max_bytes
     }
 
-    /// Returns a future that completes when bytes are freed. Create it before calling [`Budget::is_exhausted`] to avoid
+    /// Returns a future that completes when bytes are freed. Create it before calling [`AppendBudget::is_exhausted`] to avoid
     /// a lost wake-up.
-    pub(crate) fn freed(&self) -> OwnedNotified {
+    pub(crate) fn wait_for_release(&self) -> OwnedNotified {
         Arc::clone(&self.freed).notified_owned()
     }
 
     /// Reserves `bytes` for commands queued for `EXEC`. Returns false and reserves nothing if they do not fit.
-    pub(crate) fn hold(&self, bytes: usize) -> bool {
+    pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
         let queued = self.queued.fetch_add(bytes, Ordering::AcqRel);
-        let has_room = queued.saturating_add(bytes) <= self.max_bytes / QUEUED_PART;
+        let has_room = queued.saturating_add(bytes) <= self.max_bytes / QUEUED_DIVISOR;
         if has_room {
-            self.settle(0, bytes);
+            self.update_usage(0, bytes);
         } else {
             self.queued.fetch_sub(bytes, Ordering::AcqRel);
         }
         has_room
     }
 
-    /// Releases `bytes` that were reserved with `hold`.
-    pub(crate) fn give_back(&self, bytes: usize) {
+    /// Releases `bytes` that were reserved with `try_reserve`.
+    pub(crate) fn release(&self, bytes: usize) {
         self.queued.fetch_sub(bytes, Ordering::AcqRel);
-        self.settle(bytes, 0);
+        self.update_usage(bytes, 0);
     }
 
     /// Updates a connection's usage from `before` to `now` bytes.
-    pub(crate) fn settle(&self, before: usize, now: usize) {
+    pub(crate) fn update_usage(&self, before: usize, now: usize) {
         if now > before {
             self.used.fetch_add(now - before, Ordering::AcqRel);
         } else if before > now {
@@ -99,30 +100,30 @@ mod tests {
 
     #[test]
     fn waiters_are_woken_when_bytes_are_freed() {
-        let budget = Budget::of(MAX_APPEND_BYTES_IN_WORK);
-        budget.settle(0, MAX_APPEND_BYTES_IN_WORK);
-        let mut freed = pin!(budget.freed());
+        let budget = AppendBudget::with_limit(MAX_APPEND_BYTES_IN_FLIGHT);
+        budget.update_usage(0, MAX_APPEND_BYTES_IN_FLIGHT);
+        let mut freed = pin!(budget.wait_for_release());
         assert!(budget.is_exhausted());
         let mut context = Context::from_waker(Waker::noop());
         assert!(freed.as_mut().poll(&mut context).is_pending());
-        budget.settle(MAX_APPEND_BYTES_IN_WORK, 1);
+        budget.update_usage(MAX_APPEND_BYTES_IN_FLIGHT, 1);
         assert!(!budget.is_exhausted());
         assert!(freed.as_mut().poll(&mut context).is_ready());
-        budget.settle(1, 0);
+        budget.update_usage(1, 0);
         assert_eq!(budget.used.load(Ordering::Relaxed), 0);
     }
 
     /// The maximum total size of the commands queued between `MULTI` and `EXEC`.
-    const MAX_QUEUED_BYTES: usize = MAX_APPEND_BYTES_IN_WORK / QUEUED_PART;
+    const MAX_QUEUED_BYTES: usize = MAX_APPEND_BYTES_IN_FLIGHT / QUEUED_DIVISOR;
 
     #[test]
     fn commands_queued_for_exec_cannot_exhaust_the_append_budget() {
-        let budget = Budget::of(MAX_APPEND_BYTES_IN_WORK);
-        assert!(budget.hold(MAX_QUEUED_BYTES));
-        assert!(!budget.hold(1) && !budget.is_exhausted());
-        budget.settle(0, MAX_APPEND_BYTES_IN_WORK - MAX_QUEUED_BYTES);
+        let budget = AppendBudget::with_limit(MAX_APPEND_BYTES_IN_FLIGHT);
+        assert!(budget.try_reserve(MAX_QUEUED_BYTES));
+        assert!(!budget.try_reserve(1) && !budget.is_exhausted());
+        budget.update_usage(0, MAX_APPEND_BYTES_IN_FLIGHT - MAX_QUEUED_BYTES);
         assert!(budget.is_exhausted(), "it counts");
-        budget.give_back(1);
-        assert!(budget.hold(1) && !budget.hold(1));
+        budget.release(1);
+        assert!(budget.try_reserve(1) && !budget.try_reserve(1));
     }
 }

@@ -1,7 +1,7 @@
 //! Limits on the memory that all connections share, so that clients cannot exhaust the server's memory.
 //!
 //! - [`budget`] counts the bytes of appends that are in flight or queued for `EXEC`.
-//! - `base::filters` counts the bytes of the large filters of subscriptions and reads.
+//! - `base::filter_budget` counts the bytes of the large filters of subscriptions and reads.
 //! - [`requests`] refuses requests that would take too much memory once they are parsed.
 //! - [`stream_lists`] counts the streams in the long lists of subscriptions and reads.
 //! - [`uploads`] hands out slots for large requests that are being received, or that no other budget counts yet.

@@ -11,10 +11,10 @@ use sierradb_protocol::{Refusal, Request};
 pub(super) const MEMORY_MIN_BYTES: usize = 256 << 20;
 
 /// One argument may take this fraction of the memory limit.
-const ARGUMENT_PART: usize = 256;
+const ARGUMENT_DIVISOR: usize = 256;
 
 /// A whole request may take this fraction of the memory limit.
-const REQUEST_PART: usize = 64;
+const REQUEST_DIVISOR: usize = 64;
 
 /// A request may have one argument for this many bytes of the memory limit.
 const MEMORY_PER_ARGUMENT_BYTES: usize = 4 << 10;
@@ -30,16 +30,16 @@ pub(crate) fn refuse_oversized(
     request: &Request<'_>,
     memory_bytes: Option<u64>,
 ) -> Option<Refusal> {
-    if request.size_bytes() <= MEMORY_MIN_BYTES / ARGUMENT_PART
+    if request.size_bytes() <= MEMORY_MIN_BYTES / ARGUMENT_DIVISOR
         && request.len() <= MEMORY_MIN_BYTES / MEMORY_PER_NAME_BYTES
     {
         return None;
     }
-    check(request, usize::try_from(memory_bytes?).ok()?.max(MEMORY_MIN_BYTES))
+    check_size(request, usize::try_from(memory_bytes?).ok()?.max(MEMORY_MIN_BYTES))
 }
 
 #[cold]
-fn check(request: &Request<'_>, memory_bytes: usize) -> Option<Refusal> {
+fn check_size(request: &Request<'_>, memory_bytes: usize) -> Option<Refusal> {
     let command = table::find(&request.words().next()?)?.name;
     if PAYLOAD_COMMANDS.contains(&command) {
         return None;
@@ -48,9 +48,9 @@ fn check(request: &Request<'_>, memory_bytes: usize) -> Option<Refusal> {
     let per_argument =
         if command == "COMMAND" { MEMORY_PER_NAME_BYTES } else { MEMORY_PER_ARGUMENT_BYTES };
     let limits = [
-        (longest, memory_bytes / ARGUMENT_PART, "bytes in one argument"),
+        (longest, memory_bytes / ARGUMENT_DIVISOR, "bytes in one argument"),
         (request.len(), memory_bytes / per_argument, "arguments"),
-        (request.size_bytes(), memory_bytes / REQUEST_PART, "bytes"),
+        (request.size_bytes(), memory_bytes / REQUEST_DIVISOR, "bytes"),
     ];
     let (found, limit, unit) = limits.into_iter().find(|(found, limit, _)| found > limit)?;
     let rule = format!(

@@ -7,25 +7,25 @@ use std::time::Duration;
 
 use sierradb_io::{Mono, cold_sort_by_key, site};
 
-use crate::base::clients::{Client, Filter};
-use crate::base::limits::{OUTPUT_PATIENCE, UPLOAD_PATIENCE};
+use crate::base::clients::{Client, ClientSelector};
+use crate::base::limits::{OUTPUT_STALL_TIMEOUT, UPLOAD_STALL_TIMEOUT};
 use crate::serve::shared::Shared;
 
 /// Tracks the progress of each client's output and upload between checks.
 #[derive(Debug, Default)]
 pub(crate) struct SlowClients {
-    outputs: Moved,
-    uploads: Moved,
+    outputs: StallDetector,
+    uploads: StallDetector,
 }
 
 /// For each connection id, the bytes transferred at the last check and the time when that count last changed.
 #[derive(Debug, Default)]
-struct Moved(BTreeMap<u64, (u64, Mono)>);
+struct StallDetector(BTreeMap<u64, (u64, Mono)>);
 
-impl Moved {
+impl StallDetector {
     /// Returns the clients whose byte counter, as read by `bytes`, has not changed for the duration `patience`. Clients
     /// for which `bytes` returns `None` are ignored.
-    fn still(
+    fn stalled_clients(
         &mut self,
         shared: &Shared,
         patience: Duration,
@@ -40,28 +40,28 @@ impl Moved {
             self.0.insert(client.id, (bytes, since));
             now.since(since) >= patience
         };
-        shared.clients.matching(&Filter::default()).into_iter().filter(is_still).collect()
+        shared.clients.matching(&ClientSelector::default()).into_iter().filter(is_still).collect()
     }
 }
 
 impl SlowClients {
     /// Disconnects stalled clients if output memory or upload slots are scarce.
-    pub(crate) fn look(&mut self, shared: &Shared) {
-        match shared.output.is_short() {
+    pub(crate) fn disconnect_stalled(&mut self, shared: &Shared) {
+        match shared.output.is_low() {
             true => self.free_output(shared),
-            false => self.outputs = Moved::default(),
+            false => self.outputs = StallDetector::default(),
         }
-        match shared.uploads.is_short() {
+        match shared.uploads.has_waiters() {
             true => self.free_uploads(shared),
-            false => self.uploads = Moved::default(),
+            false => self.uploads = StallDetector::default(),
         }
     }
 
     /// Disconnects stalled readers, largest backlog first, until enough output memory will be free.
     fn free_output(&mut self, shared: &Shared) {
-        let sent = |client: &Client| (client.waiting_bytes() > 0).then(|| client.sent_bytes());
-        let slow = self.outputs.still(shared, OUTPUT_PATIENCE, sent).into_iter();
-        let mut slow: Vec<_> = slow.map(|client| (client.waiting_bytes(), client)).collect();
+        let sent = |client: &Client| (client.unsent_bytes() > 0).then(|| client.sent_bytes());
+        let slow = self.outputs.stalled_clients(shared, OUTPUT_STALL_TIMEOUT, sent).into_iter();
+        let mut slow: Vec<_> = slow.map(|client| (client.unsent_bytes(), client)).collect();
         cold_sort_by_key(&mut slow, |(waiting, client)| (std::cmp::Reverse(*waiting), client.id));
         let mut wanted = shared.output.max_bytes() / 4;
         for (waiting, client) in slow {
@@ -72,7 +72,7 @@ impl SlowClients {
             self.outputs.0.remove(&client.id);
             shared.io.mark(site!("output.closed_slow"));
             shared.metrics.closed_slow.add(1);
-            let secs = OUTPUT_PATIENCE.as_secs();
+            let secs = OUTPUT_STALL_TIMEOUT.as_secs();
             tracing::warn!(
                 target: "sierradb",
                 "disconnected slow client id={} addr={}: it has read nothing for {secs} s with {waiting} bytes pending, and output memory is full (network.output_max_bytes)",
@@ -83,11 +83,13 @@ impl SlowClients {
     }
 
     fn free_uploads(&mut self, shared: &Shared) {
-        for client in self.uploads.still(shared, UPLOAD_PATIENCE, Client::uploaded_bytes) {
+        for client in
+            self.uploads.stalled_clients(shared, UPLOAD_STALL_TIMEOUT, Client::uploaded_bytes)
+        {
             self.uploads.0.remove(&client.id);
             shared.io.mark(site!("uploads.closed_slow"));
             shared.metrics.closed_uploads.add(1);
-            let secs = UPLOAD_PATIENCE.as_secs();
+            let secs = UPLOAD_STALL_TIMEOUT.as_secs();
             tracing::warn!(
                 target: "sierradb",
                 "disconnected stalled client id={} addr={}: it has sent nothing for {secs} s in the middle of a large request, and other clients are waiting to send theirs",

@@ -16,12 +16,12 @@ const MEMORY_PER_STREAM_BYTES: usize = 2 << 10;
 
 /// The node's budget for long lists, with one permit per stream.
 #[derive(Debug)]
-pub(crate) struct StreamLists {
+pub(crate) struct StreamListBudget {
     free: Arc<Semaphore>,
     limit: usize,
 }
 
-impl StreamLists {
+impl StreamListBudget {
     pub(crate) fn new(memory_bytes: Option<u64>) -> Self {
         let memory_bytes =
             memory_bytes.and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);
@@ -30,7 +30,7 @@ impl StreamLists {
     }
 
     /// Counts `streams` until the read or subscription of `work` ends, or replaces the work with a refusal.
-    pub(crate) fn hold(&self, streams: usize, mut work: Work) -> Work {
+    pub(crate) fn reserve(&self, streams: usize, mut work: Work) -> Work {
         if streams <= SHORT_LIST_STREAMS {
             return work;
         }

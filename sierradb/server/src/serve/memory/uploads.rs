@@ -23,11 +23,11 @@ use crate::base::knobs::{MEDIUM_REQUEST_BYTES, READ_AHEAD_BYTES};
 use crate::base::limits::{MAX_UPLOAD_BYTES, MEDIUM_REQUESTS};
 
 /// The large slots may take this fraction of `memory.limit_bytes`, and the medium slots and the pool half as much each.
-const MEMORY_PART: u64 = 4;
+const MEMORY_DIVISOR: u64 = 4;
 
 /// The node's upload slots: permits that limit how many medium and large requests are received concurrently.
 #[derive(Debug)]
-pub(crate) struct Uploads {
+pub(crate) struct UploadSlots {
     medium: Arc<Semaphore>,
     large: Arc<Semaphore>,
     /// The pool for reservations, with one permit per byte. It is empty if the memory limit is unknown.
@@ -37,7 +37,7 @@ pub(crate) struct Uploads {
 
 /// The size class of a request, which determines the kind of upload slot (semaphore permit) needed to receive it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-enum Size {
+enum SizeClass {
     #[default]
     Small,
     Medium,
@@ -46,8 +46,8 @@ enum Size {
     Large,
 }
 
-impl Size {
-    fn of(bytes: usize) -> Self {
+impl SizeClass {
+    fn for_bytes(bytes: usize) -> Self {
         if bytes <= READ_AHEAD_BYTES.get() {
             Self::Small
         } else if bytes <= MEDIUM_REQUEST_BYTES.get() {
@@ -58,11 +58,11 @@ impl Size {
     }
 }
 
-impl Uploads {
+impl UploadSlots {
     /// Creates the upload slots. Their number follows from the size limit of a request and from the memory limit.
     pub(crate) fn new(io: &Io, max_request_bytes: usize, memory_bytes: Option<u64>) -> Self {
         let share = memory_bytes
-            .and_then(|it| usize::try_from(it / MEMORY_PART).ok())
+            .and_then(|it| usize::try_from(it / MEMORY_DIVISOR).ok())
             .unwrap_or(usize::MAX);
         let fitting = |bytes: usize| bytes / max_request_bytes.max(1);
         let large = fitting(share).clamp(1, fitting(MAX_UPLOAD_BYTES).max(2));
@@ -82,7 +82,7 @@ impl Uploads {
     }
 
     /// Returns whether any connection is waiting for an upload slot to receive a request.
-    pub(crate) fn is_short(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 }
@@ -90,21 +90,21 @@ impl Uploads {
 /// The upload slot (permit to receive a medium or large request) that one connection has or is waiting for.
 #[derive(Default)]
 pub(crate) struct Upload {
-    size: Size,
+    size: SizeClass,
     place: Option<OwnedSemaphorePermit>,
     /// If the connection is waiting for a larger upload slot, that slot's size class and the future that acquires it.
-    asked: Option<(Size, Fut<'static, OwnedSemaphorePermit>)>,
+    asked: Option<(SizeClass, Fut<'static, OwnedSemaphorePermit>)>,
 }
 
 impl Upload {
     /// Returns whether the connection currently has an upload slot.
-    pub(crate) fn has_place(&self) -> bool {
+    pub(crate) fn has_slot(&self) -> bool {
         self.place.is_some()
     }
 
     /// Returns whether the connection has a slot or a reservation for a large request.
     pub(crate) fn is_large(&self) -> bool {
-        self.size > Size::Medium
+        self.size > SizeClass::Medium
     }
 
     /// Leaves the queue for a slot, so that a slot is never granted to a connection that no longer polls for it.
@@ -117,19 +117,19 @@ impl Upload {
     pub(crate) fn poll(
         &mut self,
         io: &Io,
-        uploads: &Uploads,
+        uploads: &UploadSlots,
         bytes: usize,
         context: &mut Context<'_>,
     ) -> Poll<()> {
-        let size = Size::of(bytes);
-        if size == Size::Small && self.size != size {
+        let size = SizeClass::for_bytes(bytes);
+        if size == SizeClass::Small && self.size != size {
             *self = Self::default();
         }
-        if size <= self.size || size == Size::Large && self.reserve(uploads, bytes) {
+        if size <= self.size || size == SizeClass::Large && self.reserve(uploads, bytes) {
             return Poll::Ready(());
         }
         if self.asked.as_ref().is_none_or(|(asked, _)| *asked < size) {
-            self.asked = Some((size, uploads.take(size)));
+            self.asked = Some((size, uploads.acquire(size)));
         }
         let Some((size, place)) = &mut self.asked else { return Poll::Ready(()) };
         let Poll::Ready(place) = place.as_mut().poll(context) else {
@@ -141,8 +141,8 @@ impl Upload {
     }
 
     /// Makes or extends a reservation, and returns false if the pool has too little left.
-    fn reserve(&mut self, uploads: &Uploads, bytes: usize) -> bool {
-        let held = if let Size::Reserved(held) = self.size { held } else { 0 };
+    fn reserve(&mut self, uploads: &UploadSlots, bytes: usize) -> bool {
+        let held = if let SizeClass::Reserved(held) = self.size { held } else { 0 };
         // The buffer grows by doubling.
         let wanted = bytes.next_power_of_two();
         if wanted <= held {
@@ -155,36 +155,36 @@ impl Upload {
         if let Some(earlier) = self.place.take().filter(|_| held > 0) {
             place.merge(earlier);
         }
-        *self = Self { size: Size::Reserved(wanted), place: Some(place), asked: None };
+        *self = Self { size: SizeClass::Reserved(wanted), place: Some(place), asked: None };
         true
     }
 }
 
-impl Uploads {
-    fn take(&self, size: Size) -> Fut<'static, OwnedSemaphorePermit> {
-        let line = Arc::clone(if size == Size::Large { &self.large } else { &self.medium });
+impl UploadSlots {
+    fn acquire(&self, size: SizeClass) -> Fut<'static, OwnedSemaphorePermit> {
+        let line = Arc::clone(if size == SizeClass::Large { &self.large } else { &self.medium });
         let waiting = Arc::clone(&self.waiting);
         Box::pin(async move {
             if let Ok(place) = Arc::clone(&line).try_acquire_owned() {
                 return place;
             }
-            let _waiting = Waiting::new(waiting);
-            line.acquire_owned().await.expect("it is never closed")
+            let _waiting = WaiterGuard::new(waiting);
+            line.acquire_owned().await.expect("the semaphore is never closed")
         })
     }
 }
 
 /// A guard that counts a connection as waiting for a slot.
-struct Waiting(Arc<AtomicUsize>);
+struct WaiterGuard(Arc<AtomicUsize>);
 
-impl Waiting {
+impl WaiterGuard {
     fn new(count: Arc<AtomicUsize>) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self(count)
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WaiterGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -196,9 +196,9 @@ mod tests {
 
     use super::*;
 
-    struct Asking(Uploads, Io);
+    struct Fixture(UploadSlots, Io);
 
-    impl Asking {
+    impl Fixture {
         fn ready(&self, upload: &mut Upload, bytes: usize) -> bool {
             let mut context = Context::from_waker(Waker::noop());
             upload.poll(&self.1, &self.0, bytes, &mut context).is_ready()
@@ -208,31 +208,31 @@ mod tests {
     #[test]
     fn large_requests_wait_for_an_upload_slot_without_blocking_smaller_requests() {
         let io = Io::os();
-        let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES / 2, None), io);
+        let node = Fixture(UploadSlots::new(&io, MAX_UPLOAD_BYTES / 2, None), io);
         let mut uploads: [Upload; 3] = Default::default();
         let long = MEDIUM_REQUEST_BYTES.get() + 1;
         assert!(node.ready(&mut uploads[0], long) && node.ready(&mut uploads[1], long));
-        assert!(!node.ready(&mut uploads[2], long) && node.0.is_short());
+        assert!(!node.ready(&mut uploads[2], long) && node.0.has_waiters());
         assert!(node.ready(&mut Upload::default(), READ_AHEAD_BYTES.get()));
         assert!(
             node.ready(&mut Upload::default(), MEDIUM_REQUEST_BYTES.get()),
             "places of their own"
         );
         assert!(node.ready(&mut uploads[0], 7), "its request is complete");
-        assert!(node.ready(&mut uploads[2], long) && !node.0.is_short());
-        assert_eq!(uploads.map(|it| it.has_place()), [false, true, true]);
+        assert!(node.ready(&mut uploads[2], long) && !node.0.has_waiters());
+        assert_eq!(uploads.map(|it| it.has_slot()), [false, true, true]);
     }
 
     #[test]
     fn slow_uploads_to_a_small_server_block_others_only_when_its_pool_is_used_up() {
         let io = Io::os();
-        let node = Asking(Uploads::new(&io, 64 << 20, Some(256 << 20)), io);
+        let node = Fixture(UploadSlots::new(&io, 64 << 20, Some(256 << 20)), io);
         let [mut huge, mut one, mut two, mut three]: [Upload; 4] = Default::default();
         assert!(node.ready(&mut huge, 60 << 20));
         for bytes in [1 << 20, 2 << 20, 16 << 20] {
             assert!(node.ready(&mut one, bytes) && node.ready(&mut two, bytes));
         }
-        assert!(!node.ready(&mut three, 2 << 20) && node.0.is_short());
+        assert!(!node.ready(&mut three, 2 << 20) && node.0.has_waiters());
         drop(huge);
         assert!(node.ready(&mut three, 2 << 20));
         drop((one, two));
@@ -242,14 +242,14 @@ mod tests {
     #[test]
     fn upload_waiting_for_a_large_slot_keeps_its_medium_slot_until_dropped() {
         let io = Io::os();
-        let node = Asking(Uploads::new(&io, MAX_UPLOAD_BYTES, None), io);
+        let node = Fixture(UploadSlots::new(&io, MAX_UPLOAD_BYTES, None), io);
         let (mut one, mut two, mut three) = Default::default();
         let long = MEDIUM_REQUEST_BYTES.get() + 1;
         assert!(node.ready(&mut one, long) && node.ready(&mut two, long));
         assert!(node.ready(&mut three, MEDIUM_REQUEST_BYTES.get()));
-        assert!(!node.ready(&mut three, long) && three.has_place());
+        assert!(!node.ready(&mut three, long) && three.has_slot());
         drop(three);
-        assert!(!node.0.is_short());
+        assert!(!node.0.has_waiters());
         assert_eq!(node.0.medium.available_permits(), MEDIUM_REQUESTS);
     }
 }

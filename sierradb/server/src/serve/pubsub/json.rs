@@ -5,19 +5,19 @@ use base64::engine::general_purpose::STANDARD;
 use sierradb_protocol::reply::EventView;
 use uuid::Uuid;
 
-use crate::base::debug::line::Line;
+use crate::base::debug::json_line::JsonLine;
 
 /// The line of an event with more content than this is allocated once, with this much to spare for other fields.
 const LARGE_CONTENT_BYTES: usize = 256 << 10;
 
 /// Encodes the event map as a JSON line, to which the caller can add fields. `to_acknowledge` adds the subscription id and
 /// cursor that `EACK` needs.
-pub(crate) fn event<'t>(
+pub(crate) fn encode_event<'t>(
     event: EventView<'t, impl IntoIterator<Item = &'t [u8]>>,
     to_acknowledge: Option<(Uuid, u64)>,
-) -> Line {
+) -> JsonLine {
     let EventView { fields: event, tags, is_erased } = event;
-    let mut line = Line::new();
+    let mut line = JsonLine::new();
     if event.payload.len() + event.metadata.len() > LARGE_CONTENT_BYTES {
         line.reserve(
             encoded_len(event.payload) + encoded_len(event.metadata) + LARGE_CONTENT_BYTES,
@@ -43,7 +43,7 @@ pub(crate) fn event<'t>(
         line.texts("tags", tags);
     }
     if is_erased {
-        line.switch("erased", true);
+        line.boolean("erased", true);
     }
     line
 }
@@ -62,14 +62,14 @@ pub(crate) fn encoded_len(bytes: &[u8]) -> usize {
 }
 
 /// Encodes the error that ends a subscription.
-pub(crate) fn error(why: &str) -> String {
-    let mut line = Line::new();
+pub(crate) fn encode_error(why: &str) -> String {
+    let mut line = JsonLine::new();
     line.text("error", why);
     line.finish()
 }
 
 /// Writes UTF-8 as text, and other bytes as base64 under a different field name, so that the two cannot be confused.
-fn put_bytes(line: &mut Line, [name, in_base64]: [&str; 2], bytes: &[u8]) {
+fn put_bytes(line: &mut JsonLine, [name, in_base64]: [&str; 2], bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => line.text(name, text),
         Err(_) => line.text(in_base64, &STANDARD.encode(bytes)),
@@ -99,7 +99,8 @@ mod tests {
             payload: &[0xFF, 0x00],
         };
         let view = EventView { fields, tags: [b"a\"".as_slice(), b"b"], is_erased: false };
-        let found: serde_json::Value = serde_json::from_str(&event(view, None).finish()).unwrap();
+        let found: serde_json::Value =
+            serde_json::from_str(&encode_event(view, None).finish()).unwrap();
         let expected = serde_json::json!({
             "event_id": "00000000-0000-0000-0000-000000000001",
             "partition_key": "00000000-0000-0000-0000-000000000002",

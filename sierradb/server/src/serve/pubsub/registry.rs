@@ -8,57 +8,57 @@ use bytes::Bytes;
 use sierradb_protocol::{Refusal, glob_matches_exactly};
 use uuid::Uuid;
 
-use crate::serve::pubsub::Form;
+use crate::serve::pubsub::PushFormat;
 use crate::serve::subscription::handle::Subscription;
 
 /// The registry of this node's pub/sub subscriptions, keyed by subscription id.
 #[derive(Debug, Default)]
-pub(crate) struct Bridge {
+pub(crate) struct PubSubRegistry {
     subscriptions: Mutex<BTreeMap<Uuid, Arc<Subscription>>>,
 }
 
-impl Bridge {
-    pub(crate) fn enter(&self, subscription: Arc<Subscription>) {
+impl PubSubRegistry {
+    pub(crate) fn register(&self, subscription: Arc<Subscription>) {
         self.lock().insert(subscription.id, subscription);
     }
 
-    pub(crate) fn leave(&self, id: Uuid) {
+    pub(crate) fn unregister(&self, id: Uuid) {
         self.lock().remove(&id);
     }
 
     /// Handles an `EACK` for a subscription of another connection.
     pub(crate) fn acknowledge(&self, id: Uuid, cursor: u64) -> Result<(), Refusal> {
         let subscription =
-            self.lock().get(&id).filter(|subscription| !subscription.is_over()).cloned();
+            self.lock().get(&id).filter(|subscription| !subscription.has_ended()).cloned();
         subscription.ok_or(Refusal::NoSuchSubscription)?.acknowledge(cursor)
     }
 
     /// Returns the channels that match `glob` and have a subscriber, not counting pattern subscriptions.
     pub(crate) fn channels(&self, glob: Option<&Bytes>) -> BTreeSet<Bytes> {
         let is_wanted = |name: &Bytes| glob.is_none_or(|glob| glob_matches_exactly(glob, name));
-        self.names(|form| matches!(form, Form::Channel { .. }))
+        self.subscribed_names(|form| matches!(form, PushFormat::Channel { .. }))
             .into_iter()
             .filter(is_wanted)
             .collect()
     }
 
     /// Returns the number of subscriptions to `channel`, not counting pattern subscriptions.
-    pub(crate) fn subscribers(&self, channel: &Bytes) -> usize {
-        let names = self.names(|form| matches!(form, Form::Channel { .. }));
+    pub(crate) fn subscriber_count(&self, channel: &Bytes) -> usize {
+        let names = self.subscribed_names(|form| matches!(form, PushFormat::Channel { .. }));
         names.into_iter().filter(|name| name == channel).count()
     }
 
     /// Returns the number of distinct subscribed patterns.
-    pub(crate) fn patterns(&self) -> usize {
-        let names = self.names(|form| matches!(form, Form::Pattern { .. }));
+    pub(crate) fn pattern_count(&self) -> usize {
+        let names = self.subscribed_names(|form| matches!(form, PushFormat::Pattern { .. }));
         names.into_iter().collect::<BTreeSet<_>>().len()
     }
 
-    fn names(&self, is_meant: impl Fn(&Form) -> bool) -> Vec<Bytes> {
+    fn subscribed_names(&self, is_meant: impl Fn(&PushFormat) -> bool) -> Vec<Bytes> {
         let subscriptions = self.lock();
         let meant = subscriptions
             .values()
-            .filter(|subscription| !subscription.is_over() && is_meant(&subscription.form));
+            .filter(|subscription| !subscription.has_ended() && is_meant(&subscription.form));
         meant.filter_map(|subscription| subscription.form.channel().cloned()).collect()
     }
 

@@ -26,21 +26,21 @@ pub(crate) struct Multi {
     /// The events of all queued appends, in order.
     pub(crate) events: Vec<AppendEvent>,
     /// The queued commands, in order.
-    pub(crate) queued: Vec<Queued>,
+    pub(crate) queued: Vec<QueuedCommand>,
     /// The error that `EXEC` will return, if any.
     fault: Option<Refusal>,
     place: QueueGuard,
 }
 
 /// A command queued for `EXEC`.
-pub(crate) struct Queued {
+pub(crate) struct QueuedCommand {
     pub(crate) command: &'static Spec,
-    pub(crate) what: What,
+    pub(crate) kind: QueuedKind,
 }
 
 /// The kind of a queued command, with the data needed to build its reply. Its events are stored separately, in
 /// `Multi::events`.
-pub(crate) enum What {
+pub(crate) enum QueuedKind {
     /// An `EAPPEND`.
     One,
     /// An `EMAPPEND`, with its stream ids in request order.
@@ -71,23 +71,23 @@ impl Multi {
         if self.fault.is_some() {
             return Ok(()); // reply QUEUED as Redis does; EXEC reports the error
         }
-        let added = self.add(command);
+        let added = self.try_queue(command);
         if let Err(refusal) = &added {
-            self.spoil(Refusal::DiscardedFor { cause: refusal.to_string() });
+            self.abort(Refusal::DiscardedFor { cause: refusal.to_string() });
         }
         added
     }
 
     /// Aborts the transaction. `EXEC` will return `fault`, unless there was an earlier error.
-    pub(crate) fn spoil(&mut self, fault: Refusal) {
+    pub(crate) fn abort(&mut self, fault: Refusal) {
         self.fault.get_or_insert(fault);
         self.events = Vec::new();
         self.queued = Vec::new();
-        self.place.give_back();
+        self.place.release();
     }
 
     /// Takes the error that aborted the transaction, if any.
-    pub(crate) fn fault(&mut self) -> Option<Refusal> {
+    pub(crate) fn take_error(&mut self) -> Option<Refusal> {
         self.fault.take()
     }
 
@@ -98,85 +98,85 @@ impl Multi {
 
     /// Whether all queued commands are appends.
     pub(crate) fn has_appends_only(&self) -> bool {
-        !self.queued.iter().any(|queued| matches!(queued.what, What::Other(_)))
+        !self.queued.iter().any(|queued| matches!(queued.kind, QueuedKind::Other(_)))
     }
 
-    fn add(&mut self, command: AnyCommand) -> Result<(), Refusal> {
+    fn try_queue(&mut self, command: AnyCommand) -> Result<(), Refusal> {
         let spec = command.spec();
-        let what = match command {
+        let kind = match command {
             AnyCommand::Base(Command::EAppend(append)) => {
                 let rule = self.place.shared.database.key_rule();
                 let default = || rule.key_of(append.event.stream_id.as_bytes());
-                self.share(append.partition_key.unwrap_or_else(default))?;
-                self.keep(vec![append.event])?;
-                What::One
+                self.require_same_key(append.partition_key.unwrap_or_else(default))?;
+                self.buffer_events(vec![append.event])?;
+                QueuedKind::One
             }
             AnyCommand::Base(Command::EMAppend(append)) => {
-                self.share(append.partition_key)?;
+                self.require_same_key(append.partition_key)?;
                 let streams = append.events.iter().map(|event| event.stream_id.detached());
                 let streams = streams.collect();
-                self.keep(append.events)?;
-                What::Many(streams)
+                self.buffer_events(append.events)?;
+                QueuedKind::Many(streams)
             }
             other if spec.waits_in_transaction() => {
                 let words = other.to_args().iter().map(Bytes::len).sum::<usize>();
-                self.place.take(words + QUEUED_COMMAND_BYTES)?;
-                What::Other(Box::new(other))
+                self.place.reserve(words + QUEUED_COMMAND_BYTES)?;
+                QueuedKind::Other(Box::new(other))
             }
             _ => return Err(Refusal::NotInTransaction),
         };
-        self.queued.push(Queued { command: spec, what });
+        self.queued.push(QueuedCommand { command: spec, kind });
         self.place.client.set_queued(Some(self.queued.len()));
         Ok(())
     }
 
     /// Records the partition key, and fails if an earlier append used a different one.
-    fn share(&mut self, key: Uuid) -> Result<(), Refusal> {
+    fn require_same_key(&mut self, key: Uuid) -> Result<(), Refusal> {
         if *self.key.get_or_insert(key) == key { Ok(()) } else { Err(Refusal::NotInTransaction) }
     }
 
-    fn keep(&mut self, events: Vec<AppendEvent>) -> Result<(), Refusal> {
+    fn buffer_events(&mut self, events: Vec<AppendEvent>) -> Result<(), Refusal> {
         let (count, limit) = (self.events.len() + events.len(), MAX_EVENTS_PER_TRANSACTION);
         if count > limit {
             return Err(Refusal::TooManyEvents { count, limit });
         }
-        self.place.take(events.iter().map(AppendEvent::size_bytes).sum())?;
-        self.events.extend(events.into_iter().map(detached));
+        self.place.reserve(events.iter().map(AppendEvent::size_bytes).sum())?;
+        self.events.extend(events.into_iter().map(copy_event));
         Ok(())
     }
 }
 
 impl QueueGuard {
     /// Reserves `bytes` more, within the transaction size limit and the node's budget.
-    fn take(&mut self, bytes: usize) -> Result<(), Refusal> {
+    fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
         let limit_bytes = self.shared.database.local().max_transaction_bytes();
         let size_bytes = u64::try_from(self.bytes + bytes).unwrap_or(u64::MAX);
         if size_bytes > limit_bytes {
             return Err(Refusal::TransactionTooLarge { size_bytes, limit_bytes });
         }
-        if !self.shared.budget.hold(bytes) {
+        if !self.shared.budget.try_reserve(bytes) {
             return Err(Refusal::TooManyQueued);
         }
         self.bytes += bytes;
         Ok(())
     }
 
-    fn give_back(&mut self) {
+    fn release(&mut self) {
         if !mutant!(self.shared.io, queued_never_freed) {
-            self.shared.budget.give_back(std::mem::take(&mut self.bytes));
+            self.shared.budget.release(std::mem::take(&mut self.bytes));
         }
     }
 }
 
 impl Drop for QueueGuard {
     fn drop(&mut self) {
-        self.give_back();
+        self.release();
         self.client.set_queued(None);
     }
 }
 
 /// Copies an event out of the receive buffer.
-fn detached(event: AppendEvent) -> AppendEvent {
+fn copy_event(event: AppendEvent) -> AppendEvent {
     AppendEvent {
         stream_id: event.stream_id.detached(),
         event_name: event.event_name.detached(),

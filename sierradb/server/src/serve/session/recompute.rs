@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use sierradb_protocol::command::AnyCommand;
 
-use super::order::{Order, Work};
+use super::reply_queue::{ReplyQueue, Work};
 use super::state::SessionState;
 use crate::serve::shared::Shared;
-use crate::services::users::rights;
+use crate::services::users::permissions;
 
 impl SessionState {
     /// Checks that the current user table allows `command`, which is about to start.
-    pub(super) fn recompute(&self, shared: &Shared, command: &AnyCommand) {
+    pub(super) fn check_invariants(&self, shared: &Shared, command: &AnyCommand) {
         let is_allowed = self.user.as_ref().map_or(command.spec().runs_before_login(), |user| {
             let is_current =
                 shared.users.get(user.name.as_bytes()).is_some_and(|it| Arc::ptr_eq(&it, user));
@@ -20,16 +20,16 @@ impl SessionState {
                 "recomputed permissions: a session has an old copy of {}",
                 user.name
             );
-            rights::judge(&shared.io, user, command).is_ok()
+            permissions::check(&shared.io, user, command).is_ok()
         });
         assert!(is_allowed, "recomputed permissions: {} is not allowed", command.spec().name);
     }
 }
 
-impl Order {
-    pub(super) fn recompute(&self) {
+impl ReplyQueue {
+    pub(super) fn check_invariants(&self) {
         let (mut reads, mut appends, mut append_bytes, mut held_bytes) = (Vec::new(), 0, 0, 0);
-        for (number, work) in (self.first..).zip(self.works()) {
+        for (number, work) in (self.first..).zip(self.pending_work()) {
             if let Work::Append { size_bytes, .. } | Work::LargeAppend { size_bytes, .. } = work {
                 (appends, append_bytes) = (appends + 1, append_bytes + size_bytes);
             }

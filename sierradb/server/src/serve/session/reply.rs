@@ -12,12 +12,12 @@ use sierradb_protocol::{ErrorCode, Position, Sink, StreamId, Value};
 use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
-use crate::base::event::{NANOS_PER_MILLI, view};
-use crate::base::filters::HeldSearch;
-use crate::base::metrics::Ended;
-use crate::serve::handler::Positioned;
-use crate::serve::handler::long::{Long, Postponed};
-use crate::serve::pubsub::Form;
+use crate::base::event_view::{NANOS_PER_MILLI, view};
+use crate::base::filter_budget::BudgetedSearch;
+use crate::base::metrics::RequestStatus;
+use crate::serve::handler::PositionReply;
+use crate::serve::handler::budgeted_read::{LeasedReply, PostponedRead};
+use crate::serve::pubsub::PushFormat;
 use crate::serve::subscription::window::Window;
 
 /// The reply to a request.
@@ -40,7 +40,7 @@ pub(crate) enum Reply {
     /// A long reply to EMAPPEND or EWRITE that is already encoded.
     AppendedLong(Box<(AppendResult, BytesMut)>),
     /// The reply to `EXEC`: the append result, if there were events, and the reply format of each queued command.
-    Executed(Option<AppendResult>, Vec<Part>),
+    Executed(Option<AppendResult>, Vec<ExecEntry>),
     /// The command was queued for `EXEC`.
     Queued,
     /// The event that `EGET` found, if any.
@@ -48,16 +48,16 @@ pub(crate) enum Reply {
     /// One value that is already encoded in the request's dialect, as for `ESCAN` and `EPSCAN`.
     Encoded(BytesMut),
     /// A large encoded value, whose memory is reserved in the server's output budget.
-    Long(Box<Long>),
+    Long(Box<LeasedReply>),
     /// A read that must be retried because there was no memory for its reply. This variant is never written.
-    Postponed(Postponed),
+    Postponed(PostponedRead),
     /// The version or sequence that `ESVER` or `EPSEQ` returns.
     Position(Option<u64>),
     /// The reply to `ESUB` or `EPSUB`. The session writes the id and starts the subscription.
-    Subscribed(Box<Prepared>),
+    Subscribed(Box<PendingSubscription>),
     /// The reply to `SUBSCRIBE` or `UNSUBSCRIBE`: a confirmation for each channel, and the new subscriptions to start
     /// afterwards.
-    Joined(Vec<Value>, Vec<Prepared>),
+    Joined(Vec<Value>, Vec<PendingSubscription>),
     /// The reply to `COMMAND`.
     Commands(CommandQuery),
     /// The help text of the named command.
@@ -66,7 +66,7 @@ pub(crate) enum Reply {
 
 /// The format of the reply to a successful append.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum ReplyFormat {
     /// The reply format of `EAPPEND`.
     One,
     /// The reply format of `EMAPPEND`, with its stream ids in request order.
@@ -74,29 +74,29 @@ pub(crate) enum Answer {
     /// The reply format of `EWRITE`, with its stream ids in request order.
     Written(Box<[StreamId]>),
     /// The reply format of `EWRITE` with `WITHPOSITION`.
-    Positioned(Box<Positioned>),
+    Positioned(Box<PositionReply>),
     /// The reply format of `EXEC`, with one part per queued command.
-    Parts(Vec<Part>),
+    Parts(Vec<ExecEntry>),
     /// The finished reply of a queued command that is not an append.
     Ready(Box<Reply>),
 }
 
 /// One command of a transaction.
 #[derive(Debug)]
-pub(crate) struct Part {
+pub(crate) struct ExecEntry {
     pub(crate) command: &'static Spec,
-    pub(crate) answer: Answer,
+    pub(crate) answer: ReplyFormat,
 }
 
 /// A subscription that is about to begin.
 #[derive(Debug)]
-pub(crate) struct Prepared {
+pub(crate) struct PendingSubscription {
     pub(crate) id: Uuid,
     pub(crate) sources: Sources,
     /// The subscription's filter, if any.
-    pub(crate) search: Option<HeldSearch>,
+    pub(crate) search: Option<BudgetedSearch>,
     pub(crate) window: Window,
-    pub(crate) form: Form,
+    pub(crate) form: PushFormat,
     /// The reservation for a long list of streams.
     pub(crate) memory: Option<OwnedSemaphorePermit>,
 }
@@ -106,27 +106,27 @@ impl Reply {
     pub(crate) const OK: Self = Self::Word("OK");
 
     /// Pre-encodes the reply to a large `EMAPPEND`. `streams` are its stream ids, in order.
-    pub(crate) fn appended_long(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
+    pub(crate) fn encode_emappend(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
         let mut bytes = BytesMut::new();
-        many(&result, 0, streams).write_to(&mut Encoder::new(&mut bytes, to));
+        emappend_reply(&result, 0, streams).write_to(&mut Encoder::new(&mut bytes, to));
         Self::AppendedLong(Box::new((result, bytes)))
     }
 
-    /// Like [`Reply::appended_long`], but pre-encodes the reply to a large `EWRITE`.
-    pub(crate) fn written_long(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
+    /// Like [`Reply::encode_emappend`], but pre-encodes the reply to a large `EWRITE`.
+    pub(crate) fn encode_ewrite(result: AppendResult, streams: &[StreamId], to: Dialect) -> Self {
         let mut bytes = BytesMut::new();
-        written(&result, streams).write_to(&mut Encoder::new(&mut bytes, to));
+        ewrite_reply(&result, streams).write_to(&mut Encoder::new(&mut bytes, to));
         Self::AppendedLong(Box::new((result, bytes)))
     }
 
     /// Pre-encodes the reply to an `EWRITE` with `WITHPOSITION`.
-    pub(crate) fn written_at(
+    pub(crate) fn encode_with_position(
         result: AppendResult,
         streams: &[StreamId],
         position: Option<Position>,
         to: Dialect,
     ) -> Self {
-        let (written, mut bytes) = (written(&result, streams), BytesMut::new());
+        let (written, mut bytes) = (ewrite_reply(&result, streams), BytesMut::new());
         write_positioned(&mut Encoder::new(&mut bytes, to), position, |sink| {
             written.write_to(sink)
         });
@@ -144,11 +144,11 @@ impl Reply {
     }
 
     /// Returns the outcome of the request, for metrics.
-    pub(crate) fn ended(&self) -> Ended {
+    pub(crate) fn status(&self) -> RequestStatus {
         match self {
-            Self::Failed(code, _) => Ended::Failed(*code),
-            Self::Rejected(code, _) => Ended::Rejected(*code),
-            _ => Ended::Well,
+            Self::Failed(code, _) => RequestStatus::Failed(*code),
+            Self::Rejected(code, _) => RequestStatus::Rejected(*code),
+            _ => RequestStatus::Succeeded,
         }
     }
 
@@ -167,17 +167,19 @@ impl Reply {
     /// Encodes the reply. Pre-encoded bytes are moved out rather than copied, so call this only once.
     pub(crate) fn write(&mut self, sink: &mut Encoder<'_>) {
         match self {
-            Self::Encoded(bytes) => sink.encoded(std::mem::take(bytes)),
-            Self::Long(long) => sink.encoded(std::mem::take(&mut long.bytes)),
-            Self::AppendedLong(appended) => sink.encoded(std::mem::take(&mut appended.1)),
+            Self::Encoded(bytes) => sink.put_encoded(std::mem::take(bytes)),
+            Self::Long(long) => sink.put_encoded(std::mem::take(&mut long.bytes)),
+            Self::AppendedLong(appended) => sink.put_encoded(std::mem::take(&mut appended.1)),
             Self::Postponed(_) => unreachable!("it is carried out before its turn to be written"),
             Self::Word(word) => sink.word(word),
             Self::Tree(value) => value.write_to(sink),
             Self::Failed(code, text) | Self::Rejected(code, text) => sink.error(*code, text),
             Self::Appended(result) => write_appended(sink, result, 0),
-            Self::AppendedMany(result, streams) => many(result, 0, streams).write_to(sink),
-            Self::Written(result, streams) => written(result, streams).write_to(sink),
-            Self::Executed(result, parts) => write_parts(sink, result.as_ref(), parts),
+            Self::AppendedMany(result, streams) => {
+                emappend_reply(result, 0, streams).write_to(sink)
+            }
+            Self::Written(result, streams) => ewrite_reply(result, streams).write_to(sink),
+            Self::Executed(result, parts) => write_exec_reply(sink, result.as_ref(), parts),
             Self::Queued => sink.word("QUEUED"),
             Self::Event(Some(event)) => view(event).write(None, sink),
             Self::Event(None) => sink.null(),
@@ -197,26 +199,30 @@ impl From<sierradb_protocol::Refusal> for Reply {
 }
 
 /// Writes the reply to `EXEC`, giving each queued append its share of the transaction's events.
-fn write_parts(sink: &mut Encoder<'_>, result: Option<&AppendResult>, parts: &mut [Part]) {
+fn write_exec_reply(
+    sink: &mut Encoder<'_>,
+    result: Option<&AppendResult>,
+    parts: &mut [ExecEntry],
+) {
     sink.array(parts.len());
     let mut first = 0;
     for part in parts {
         match (&mut part.answer, result) {
-            (Answer::One, Some(result)) => {
+            (ReplyFormat::One, Some(result)) => {
                 write_appended(sink, result, first);
                 first += 1;
             }
-            (Answer::Many(streams), Some(result)) => {
-                many(result, first, streams).write_to(sink);
+            (ReplyFormat::Many(streams), Some(result)) => {
+                emappend_reply(result, first, streams).write_to(sink);
                 first += streams.len();
             }
-            (Answer::Ready(reply), _) => reply.write(sink),
+            (ReplyFormat::Ready(reply), _) => reply.write(sink),
             (
-                Answer::One
-                | Answer::Many(_)
-                | Answer::Written(_)
-                | Answer::Positioned(_)
-                | Answer::Parts(_),
+                ReplyFormat::One
+                | ReplyFormat::Many(_)
+                | ReplyFormat::Written(_)
+                | ReplyFormat::Positioned(_)
+                | ReplyFormat::Parts(_),
                 _,
             ) => {
                 unreachable!("appends have a result, and transactions do not nest")
@@ -241,7 +247,7 @@ fn write_appended<S: Sink>(sink: &mut S, result: &AppendResult, at: usize) {
 }
 
 /// Builds an `EMAPPEND` reply from the events of a transaction, starting at index `at`.
-fn many(result: &AppendResult, at: usize, streams: &[StreamId]) -> MultiAppended {
+fn emappend_reply(result: &AppendResult, at: usize, streams: &[StreamId]) -> MultiAppended {
     let first_partition_sequence = result.first_partition_sequence + to_u64(at);
     let events =
         result.events.iter().skip(at).zip(streams).map(|(event, stream_id)| AppendedEvent {
@@ -260,8 +266,8 @@ fn many(result: &AppendResult, at: usize, streams: &[StreamId]) -> MultiAppended
 }
 
 /// Builds the reply to a successful `EWRITE`.
-fn written(result: &AppendResult, streams: &[StreamId]) -> Written {
-    Written::new(many(result, 0, streams), result.duplicate)
+fn ewrite_reply(result: &AppendResult, streams: &[StreamId]) -> Written {
+    Written::new(emappend_reply(result, 0, streams), result.duplicate)
 }
 
 fn to_u64(count: usize) -> u64 {

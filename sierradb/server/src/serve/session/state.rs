@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sierradb_net::Dialect;
 
-use crate::read::plan::Reader;
+use crate::read::plan::ReadContext;
 use crate::serve::session::multi::Multi;
 use crate::serve::shared::Shared;
 use crate::serve::subscription::registry::Subscriptions;
@@ -35,7 +35,7 @@ pub(crate) struct SessionState {
     /// The open `MULTI` transaction, if any.
     pub(crate) multi: Option<Box<Multi>>,
     /// The reader for this connection after `READONLY` in a cluster.
-    pub(crate) local_reader: Option<Arc<Reader>>,
+    pub(crate) local_reader: Option<Arc<ReadContext>>,
 }
 
 impl SessionState {
@@ -45,7 +45,7 @@ impl SessionState {
         Self {
             dialect: if is_resp3 { Dialect::Resp3 } else { Dialect::Resp2Unasked },
             generation: shared.users.generation(),
-            user: shared.users.without_login(),
+            user: shared.users.anonymous_user(),
             replies: ReplyMode::On,
             multi: None,
             local_reader: None,
@@ -53,7 +53,7 @@ impl SessionState {
     }
 
     /// Returns whether the next reply is suppressed, and consumes `SkipNext`. Call it once per request.
-    pub(crate) fn next_is_muted(&mut self) -> bool {
+    pub(crate) fn take_muted(&mut self) -> bool {
         match self.replies {
             ReplyMode::On => false,
             ReplyMode::Off => true,
@@ -68,7 +68,7 @@ impl SessionState {
     pub(crate) fn is_subscriber(&self, subscriptions: &mut Subscriptions) -> bool {
         match self.dialect {
             Dialect::Resp2 => subscriptions.count() > 0,
-            Dialect::Resp2Unasked => subscriptions.counts().pub_sub() > 0,
+            Dialect::Resp2Unasked => subscriptions.counts_by_kind().pub_sub() > 0,
             Dialect::Resp3 => false,
         }
     }

@@ -13,12 +13,12 @@ use uuid::Uuid;
 
 use crate::base::knobs::SUBSCRIPTION_READERS;
 use crate::base::mutex::lock;
-use crate::serve::pubsub::Form;
+use crate::serve::pubsub::PushFormat;
 use crate::serve::subscription::window::Window;
 
 /// The state that all subscriptions of one connection share.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct PushContext {
     /// The RESP dialect of push frames.
     dialect: Mutex<Dialect>,
     /// Limits how many subscriptions hold a batch of events in memory at once.
@@ -34,8 +34,8 @@ pub(crate) struct Lane {
 pub(crate) struct Subscription {
     pub(crate) id: Uuid,
     /// The format in which events are delivered.
-    pub(crate) form: Form,
-    pub(crate) lane: Arc<Lane>,
+    pub(crate) form: PushFormat,
+    pub(crate) push_context: Arc<PushContext>,
     /// Queues frames on the connection.
     pub(crate) sender: PushSender,
     /// Cancelled when the server ends the subscription. An `end` frame follows.
@@ -50,7 +50,7 @@ pub(crate) struct Subscription {
     is_over: AtomicBool,
 }
 
-impl Lane {
+impl PushContext {
     pub(crate) fn new(dialect: Dialect, kill: Shutdown) -> Self {
         Self {
             dialect: Mutex::new(dialect),
@@ -66,7 +66,7 @@ impl Lane {
     }
 
     /// Registers the task of `context` to be woken when a subscription ends.
-    pub(crate) fn wake_at_end(&self, context: &Context<'_>) {
+    pub(crate) fn register_end_waker(&self, context: &Context<'_>) {
         self.closing.register(context.waker());
     }
 
@@ -79,15 +79,15 @@ impl Lane {
 impl Subscription {
     pub(crate) fn new(
         id: Uuid,
-        form: Form,
+        form: PushFormat,
         window: Window,
-        lane: Arc<Lane>,
+        push_context: Arc<PushContext>,
         sender: PushSender,
     ) -> Self {
         Self {
             id,
             form,
-            lane,
+            push_context,
             sender,
             ends: Shutdown::new(),
             window: Mutex::new(window),
@@ -98,28 +98,28 @@ impl Subscription {
     }
 
     /// Whether the subscription has ended.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.is_over.load(Ordering::Acquire)
     }
 
     /// Marks the subscription as ended. Its final frame, if it needs one, must already be queued.
-    pub(crate) fn set_over(&self) {
+    pub(crate) fn mark_ended(&self) {
         self.is_over.store(true, Ordering::Release);
-        self.lane.closing.wake();
+        self.push_context.closing.wake();
     }
 
     /// Returns how many more events the flow-control window allows to be sent.
-    pub(crate) fn room(&self) -> u64 {
-        lock(&self.window).room()
+    pub(crate) fn credit(&self) -> u64 {
+        lock(&self.window).credit()
     }
 
     /// Allocates the cursor for the next event to send. The flow-control window must not be full.
-    pub(crate) fn take_cursor(&self) -> u64 {
-        lock(&self.window).send()
+    pub(crate) fn allocate_cursor(&self) -> u64 {
+        lock(&self.window).allocate_cursor()
     }
 
     /// Records that the frame with this cursor is queued.
-    pub(crate) fn queued(&self, cursor: u64) {
+    pub(crate) fn mark_queued(&self, cursor: u64) {
         self.queued.store(cursor + 1, Ordering::Release);
     }
 
@@ -130,9 +130,9 @@ impl Subscription {
 
     /// Returns the first cursor that the client has not acknowledged. If the client does not use `EACK`, returns the
     /// first cursor whose frame has not been written to the socket.
-    pub(crate) fn confirmed_next(&self) -> u64 {
+    pub(crate) fn first_unconfirmed(&self) -> u64 {
         let written = || self.next_cursor().saturating_sub(self.sender.unwritten_frames() as u64);
-        lock(&self.window).acknowledged_next().unwrap_or_else(written)
+        lock(&self.window).first_unacknowledged().unwrap_or_else(written)
     }
 
     /// Acknowledges all events up to and including `cursor`, and wakes the subscription's task.

@@ -18,7 +18,7 @@ use uuid::Uuid;
 use crate::base::clients::Client;
 use crate::base::limits::{LAG_SUBSCRIPTIONS, LAG_TIMEOUT};
 use crate::base::mutex::lock;
-use crate::read::batch::{SourceBatch, read_on};
+use crate::read::batch::{SourceBatch, read_unfiltered};
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
 
@@ -28,16 +28,16 @@ const REMEMBERED_BATCHES: usize = 64;
 
 /// The registry of subscription positions for lag metrics. It tracks at most [`LAG_SUBSCRIPTIONS`] subscriptions.
 #[derive(Debug, Default)]
-pub(crate) struct Positions(Mutex<BTreeMap<Uuid, Arc<Tracked>>>);
+pub(crate) struct LagRegistry(Mutex<BTreeMap<Uuid, Arc<TrackedSubscription>>>);
 
-/// A guard for one subscription's entry in [`Positions`]. Dropping it removes the entry.
-pub(crate) struct Position<'a> {
-    all: &'a Positions,
-    tracked: Arc<Tracked>,
+/// A guard for one subscription's entry in [`LagRegistry`]. Dropping it removes the entry.
+pub(crate) struct LagTracker<'a> {
+    all: &'a LagRegistry,
+    tracked: Arc<TrackedSubscription>,
 }
 
 #[derive(Debug)]
-struct Tracked {
+struct TrackedSubscription {
     subscription: Arc<Subscription>,
     client: Arc<Client>,
     progress: Mutex<Progress>,
@@ -76,8 +76,8 @@ pub(crate) struct Lag {
     pub(crate) unconfirmed_age: Duration,
 }
 
-impl<'a> Position<'a> {
-    pub(crate) fn enter(
+impl<'a> LagTracker<'a> {
+    pub(crate) fn register(
         shared: &'a Shared,
         subscription: &Arc<Subscription>,
         client: Arc<Client>,
@@ -86,8 +86,11 @@ impl<'a> Position<'a> {
         let sources = sources.iter().cloned().collect();
         let progress =
             Mutex::new(Progress { sources, next_cursor: 0, batches: SentBatches::default() });
-        let tracked =
-            Arc::new(Tracked { subscription: Arc::clone(subscription), client, progress });
+        let tracked = Arc::new(TrackedSubscription {
+            subscription: Arc::clone(subscription),
+            client,
+            progress,
+        });
         let mut all = lock(&shared.positions.0);
         (all.len() < LAG_SUBSCRIPTIONS).then(|| {
             all.insert(subscription.id, Arc::clone(&tracked));
@@ -98,7 +101,8 @@ impl<'a> Position<'a> {
     /// Records that the frames of `batch`, which was read from `source`, are queued.
     pub(crate) fn advance(&self, source: &Source, batch: &SourceBatch) {
         let subscription = &self.tracked.subscription;
-        let (next_cursor, confirmed) = (subscription.next_cursor(), subscription.confirmed_next());
+        let (next_cursor, confirmed) =
+            (subscription.next_cursor(), subscription.first_unconfirmed());
         let is_it =
             |it: &&mut Source| it.partition == source.partition && it.subject == source.subject;
         let mut progress = lock(&self.tracked.progress);
@@ -113,7 +117,7 @@ impl<'a> Position<'a> {
     }
 }
 
-impl Drop for Position<'_> {
+impl Drop for LagTracker<'_> {
     fn drop(&mut self) {
         lock(&self.all.0).remove(&self.tracked.subscription.id);
     }
@@ -152,7 +156,7 @@ pub(crate) async fn measure(shared: &Shared) -> Vec<Lag> {
     lags
 }
 
-async fn measure_one(shared: &Shared, tracked: &Tracked) -> Result<Lag, ReadError> {
+async fn measure_one(shared: &Shared, tracked: &TrackedSubscription) -> Result<Lag, ReadError> {
     let Progress { sources, next_cursor, batches } = lock(&tracked.progress).clone();
     let (store, feed) = (&shared.database, shared.database.local().watch_all());
     let (mut unsent_events, mut worst) = (0, (0, None));
@@ -173,12 +177,12 @@ async fn measure_one(shared: &Shared, tracked: &Tracked) -> Result<Lag, ReadErro
     let age = |since_ns| Duration::from_nanos(shared.io.clock().wall_ns().saturating_sub(since_ns));
     let mut unsent_age = Duration::ZERO;
     if let Some(source) = worst.1
-        && let Some(next) = read_on(store, source, 1, 1).await?.events.first()
+        && let Some(next) = read_unfiltered(store, source, 1, 1).await?.events.first()
     {
         unsent_age = age(next.timestamp_ns);
     }
     // `confirmed` may exceed `next_cursor` if the client has confirmed part of a batch that is still being queued.
-    let confirmed = tracked.subscription.confirmed_next();
+    let confirmed = tracked.subscription.first_unconfirmed();
     Ok(Lag {
         subscription: tracked.subscription.id,
         client_id: tracked.client.id,

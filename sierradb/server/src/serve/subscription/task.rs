@@ -15,47 +15,49 @@ use sierradb_protocol::{Refusal, Sink};
 
 use crate::base::clients::Client;
 use crate::base::errors;
-use crate::base::event::view;
-use crate::base::filters::HeldSearch;
+use crate::base::event_view::view;
+use crate::base::filter_budget::BudgetedSearch;
 use crate::base::limits::{BROKEN_CHANNEL_PAUSE, EXPLAIN_TIMEOUT};
-use crate::read::ahead::{self, Ahead};
-use crate::read::batch::{SourceBatch, batch_events, read_on, wait_for_events, watch};
-use crate::read::concurrent::look_up;
+use crate::read::batch::{
+    SourceBatch, max_batch_events, read_unfiltered, wait_for_events, watch_sources,
+};
+use crate::read::concurrent::run_lookups;
+use crate::read::past_end::{self, StartPastEnd};
 use crate::read::prefetch::Prefetcher;
-use crate::serve::pubsub::Form;
+use crate::serve::pubsub::PushFormat;
 use crate::serve::shared::Shared;
+use crate::serve::subscription::batch_quota::BatchQuota;
 use crate::serve::subscription::handle::Subscription;
-use crate::serve::subscription::lag::Position;
-use crate::serve::subscription::share::Share;
+use crate::serve::subscription::lag::LagTracker;
 
 /// Runs a subscription until it ends or fails. `count` is the number of subscriptions on its connection, including this
 /// one.
-pub(crate) async fn follow(
+pub(crate) async fn run_subscription(
     shared: Arc<Shared>,
     subscription: Arc<Subscription>,
     client: Arc<Client>,
     sources: Sources,
-    search: Option<HeldSearch>,
+    search: Option<BudgetedSearch>,
     count: u64,
 ) {
-    let position = Position::enter(&shared, &subscription, client, &sources);
-    follow_to_the_end(&shared, &subscription, sources, search.as_ref(), position, count).await;
+    let position = LagTracker::register(&shared, &subscription, client, &sources);
+    run_and_send_end(&shared, &subscription, sources, search.as_ref(), position, count).await;
     if subscription.form.channel().is_some() {
-        shared.bridge.leave(subscription.id);
+        shared.pubsub.unregister(subscription.id);
     }
 }
 
-async fn follow_to_the_end(
+async fn run_and_send_end(
     shared: &Shared,
     subscription: &Subscription,
     mut sources: Sources,
-    search: Option<&HeldSearch>,
-    position: Option<Position<'_>>,
+    search: Option<&BudgetedSearch>,
+    position: Option<LagTracker<'_>>,
     count: u64,
 ) {
     let ended = tokio::select! {
         biased; // check for cancellation first, to avoid a useless read
-        () = subscription.ends.cancelled() => Ended::ByServer(Refusal::ShuttingDown),
+        () = subscription.ends.cancelled() => EndReason::ByServer(Refusal::ShuttingDown),
         ended = run(shared, subscription, &mut sources, search, position, count) => ended,
     };
     if subscription.form.channel().is_some() {
@@ -63,9 +65,9 @@ async fn follow_to_the_end(
     }
     let next = subscription.next_cursor();
     let (end, reason) = match ended {
-        Ended::Unread => return subscription.set_over(),
-        Ended::ByServer(reason) => (FrameEnd::End, reason),
-        Ended::Failed(reason) => (FrameEnd::Error, reason),
+        EndReason::Unread => return subscription.mark_ended(),
+        EndReason::ByServer(reason) => (FrameEnd::End, reason),
+        EndReason::Failed(reason) => (FrameEnd::Error, reason),
     };
     let text = reason.to_string();
     let last = encode(subscription, text.len(), |sink| {
@@ -74,15 +76,15 @@ async fn follow_to_the_end(
     if subscription.sender.send(last, None).await.is_err() {
         shared.io.mark(site!("subscription.last_frame_unread"));
     }
-    subscription.set_over();
+    subscription.mark_ended();
 }
 
 /// Ends a pub/sub subscription, and closes the connection if it failed.
 ///
 /// Pub/sub has no frame for the end of a channel. Client libraries treat an unsolicited `unsubscribe` as final, or as
 /// the reply to another request, but all of them handle a closed connection.
-async fn end_channel(shared: &Shared, subscription: &Subscription, ended: Ended) {
-    if let (Ended::ByServer(_), Some(name)) = (&ended, subscription.form.channel())
+async fn end_channel(shared: &Shared, subscription: &Subscription, ended: EndReason) {
+    if let (EndReason::ByServer(_), Some(name)) = (&ended, subscription.form.channel())
         && mutant!(shared.io, unsubscribed_unasked)
     {
         let frame = encode(subscription, 0, |sink| {
@@ -92,22 +94,22 @@ async fn end_channel(shared: &Shared, subscription: &Subscription, ended: Ended)
         });
         subscription.sender.send(frame, None).await.unwrap_or_default();
     }
-    let Ended::Failed(reason) = ended else { return subscription.set_over() };
+    let EndReason::Failed(reason) = ended else { return subscription.mark_ended() };
     let why = format!("{} {reason}", reason.code());
     let last = encode(subscription, why.len(), |sink| subscription.form.write_error(sink, &why));
     if subscription.sender.send(last, None).await.is_err() {
-        return subscription.set_over();
+        return subscription.mark_ended();
     }
     tokio::select! {
         biased; // do not disconnect a client that has unsubscribed
         () = subscription.ends.cancelled() => {}
-        () = shared.io.sleep(BROKEN_CHANNEL_PAUSE) => subscription.lane.kill.cancel(),
+        () = shared.io.sleep(BROKEN_CHANNEL_PAUSE) => subscription.push_context.kill.cancel(),
     }
-    subscription.set_over();
+    subscription.mark_ended();
 }
 
 /// The reason why a subscription ended.
-enum Ended {
+enum EndReason {
     /// The connection no longer accepts the subscription's frames.
     Unread,
     /// The server ended the subscription for this reason.
@@ -116,15 +118,15 @@ enum Ended {
     Failed(Refusal),
 }
 
-impl From<PushClosed> for Ended {
+impl From<PushClosed> for EndReason {
     fn from(_: PushClosed) -> Self {
         Self::Unread
     }
 }
 
-impl From<ReadError> for Ended {
+impl From<ReadError> for EndReason {
     fn from(error: ReadError) -> Self {
-        Self::Failed(errors::of_read(error))
+        Self::Failed(errors::read_refusal(error))
     }
 }
 
@@ -132,10 +134,10 @@ async fn run(
     shared: &Shared,
     subscription: &Subscription,
     sources: &mut Sources,
-    search: Option<&HeldSearch>,
-    position: Option<Position<'_>>,
+    search: Option<&BudgetedSearch>,
+    position: Option<LagTracker<'_>>,
     count: u64,
-) -> Ended {
+) -> EndReason {
     match deliver(shared, subscription, sources, search, position, count).await {
         Ok(never) => match never {},
         Err(ended) => ended,
@@ -146,30 +148,30 @@ async fn deliver(
     shared: &Shared,
     subscription: &Subscription,
     sources: &mut Sources,
-    search: Option<&HeldSearch>,
-    position: Option<Position<'_>>,
+    search: Option<&BudgetedSearch>,
+    position: Option<LagTracker<'_>>,
     count: u64,
-) -> Result<std::convert::Infallible, Ended> {
-    if subscription.form == Form::Push(PushKind::Message) {
+) -> Result<std::convert::Infallible, EndReason> {
+    if subscription.form == PushFormat::Push(PushKind::Message) {
         let frame = encode(subscription, 0, |sink| write_subscribed(sink, subscription.id, count));
         subscription.sender.send(frame, None).await?;
     }
     let feed = shared.database.local().watch_all();
     sources.skips_overtaken = mutant_flag!(shared.io, handover_gap);
     let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
-    let (mut is_caught_up, mut share) = (false, Share::Usual);
-    let watch = watch(&shared.database, sources);
+    let (mut is_caught_up, mut share) = (false, BatchQuota::Usual);
+    let watch = watch_sources(&shared.database, sources);
     let mut prefetcher = Prefetcher::new(&shared.reader, search);
     loop {
         // The ends of remote partitions are unknown until their watch has begun.
-        let starting = watch.as_ref().filter(|it| !is_caught_up && !it.has_begun());
+        let starting = watch.as_ref().filter(|it| !is_caught_up && !it.is_ready());
         if !is_caught_up
             && starting.is_none()
             && !sources.is_behind(|partition| feed.watermark(partition))
         {
             is_caught_up = true;
-            look_for_damage(shared, sources, &begun).await?;
-            tell_ahead(shared, subscription, sources).await?;
+            probe_corrupt_ends(shared, sources, &begun).await?;
+            send_ahead_frame(shared, subscription, sources).await?;
         }
         let events = wait_for_events(&shared.database, sources, &feed);
         match starting {
@@ -177,18 +179,23 @@ async fn deliver(
             Some(watch) => tokio::select! {
                 biased; // an unreachable bucket must not delay the others
                 found = events => found?,
-                () = watch.begun() => continue,
+                () = watch.wait_until_ready() => continue,
             },
         }
-        while subscription.room() == 0 {
+        while subscription.credit() == 0 {
             shared.io.mark(site!("subscription.window_full"));
             subscription.acknowledged.notified().await;
         }
         wait_for_room(shared, subscription).await?;
-        share = share.wait(shared, subscription).await?;
-        let _reader = subscription.lane.readers.acquire().await.map_err(|_closed| Ended::Unread)?;
-        if matches!(share, Share::Usual) {
-            prefetcher.start(sources, usize::try_from(subscription.room()).unwrap_or(usize::MAX));
+        share = share.wait_for_memory(shared, subscription).await?;
+        let _reader = subscription
+            .push_context
+            .readers
+            .acquire()
+            .await
+            .map_err(|_closed| EndReason::Unread)?;
+        if matches!(share, BatchQuota::Usual) {
+            prefetcher.start(sources, usize::try_from(subscription.credit()).unwrap_or(usize::MAX));
         }
         let Some(turn) = sources.next_turn(&feed) else {
             match sources.take_error() {
@@ -196,14 +203,18 @@ async fn deliver(
                 None => continue,
             }
         };
-        let limits = share.batch(&shared.output, batch_events(&shared.database, turn.source()));
-        let batch = match read(shared, subscription, turn.source(), &mut prefetcher, limits).await {
-            Ok(batch) => batch,
-            Err(error) => {
-                turn.failed(error); // deliver the other sources before reporting the error
-                continue;
-            }
-        };
+        let limits =
+            share.read_limits(&shared.output, max_batch_events(&shared.database, turn.source()));
+        let batch =
+            match read_with_retry(shared, subscription, turn.source(), &mut prefetcher, limits)
+                .await
+            {
+                Ok(batch) => batch,
+                Err(error) => {
+                    turn.failed(error); // deliver the other sources before reporting the error
+                    continue;
+                }
+            };
         let lease = match share.lease(shared, subscription, &batch.events) {
             Ok(lease) => lease,
             Err(later) => {
@@ -213,13 +224,13 @@ async fn deliver(
                 continue;
             }
         };
-        share = Share::Usual;
+        share = BatchQuota::Usual;
         let first_cursor = subscription.next_cursor();
-        if batch.trimmed > 0 && subscription.form == Form::Push(PushKind::Event) {
+        if batch.trimmed > 0 && subscription.form == PushFormat::Push(PushKind::Event) {
             let frame = TrimmedFrame::new(
                 subscription.id,
                 first_cursor,
-                ahead::name(turn.source()),
+                past_end::source_name(turn.source()),
                 batch.trimmed,
             );
             subscription
@@ -228,20 +239,20 @@ async fn deliver(
                 .await?;
         }
         for event in &batch.events {
-            if mutant!(shared.io, drop_on_full_window) && subscription.room() == 1 {
+            if mutant!(shared.io, drop_on_full_window) && subscription.credit() == 1 {
                 continue;
             }
             let view = view(event);
-            if !subscription.form.shows(&view.fields) {
+            if !subscription.form.matches(&view.fields) {
                 continue;
             }
-            let cursor = subscription.take_cursor();
+            let cursor = subscription.allocate_cursor();
             let frame = encode(subscription, subscription.form.data_len(event), |sink| {
                 subscription.form.write(sink, subscription.id, cursor, view);
             });
             shared.metrics.push_bytes.add_len(frame.len());
             subscription.sender.send(frame, lease.clone()).await?;
-            subscription.queued(cursor);
+            subscription.mark_queued(cursor);
         }
         // Count sent events by cursors, not by batch size, because a pattern subscription sends only the events that
         // match.
@@ -260,7 +271,7 @@ async fn deliver(
 /// If there are several sources, a source that is still at its start position is not probed, so that its corruption
 /// does not end the subscription for the healthy sources. No new events are missed, because a corrupt log accepts no
 /// appends.
-async fn look_for_damage(
+async fn probe_corrupt_ends(
     shared: &Shared,
     sources: &Sources,
     begun: &[u64],
@@ -271,19 +282,19 @@ async fn look_for_damage(
     let moved: Vec<Source> = moved.map(|(source, _)| source.clone()).collect();
     let probes = moved.into_iter().map(|source| async move {
         loop {
-            match read_on(&shared.database, &source, 1, 1).await {
+            match read_unfiltered(&shared.database, &source, 1, 1).await {
                 Err(ReadError::NoLeader { .. }) => shared.io.sleep(LEADER_WAIT).await,
                 result => return result.map(drop),
             }
         }
     });
-    look_up(&shared.database, probes).await.map(drop)
+    run_lookups(&shared.database, probes).await.map(drop)
 }
 
 /// Sends an `ahead` frame that lists the streams or partitions whose requested start position is beyond their end. The
 /// subscriber gets no events from them until they have grown to that position. Does nothing for pub/sub channels,
 /// because `SUBSCRIBE` refuses such a start position.
-async fn tell_ahead(
+async fn send_ahead_frame(
     shared: &Shared,
     subscription: &Subscription,
     sources: &Sources,
@@ -292,17 +303,22 @@ async fn tell_ahead(
         return Ok(());
     }
     let found =
-        shared.io.timeout(EXPLAIN_TIMEOUT, ahead::find(&shared.database, sources.iter())).await;
+        shared.io.timeout(EXPLAIN_TIMEOUT, past_end::find(&shared.database, sources.iter())).await;
     let Some(ahead) = found.filter(|ahead| !ahead.is_empty()) else { return Ok(()) };
     let frame = encode(subscription, 0, |sink| {
-        write_ahead(sink, subscription.id, subscription.next_cursor(), Ahead::told(&ahead));
+        write_ahead(
+            sink,
+            subscription.id,
+            subscription.next_cursor(),
+            StartPastEnd::reply_entries(&ahead),
+        );
     });
     subscription.sender.send(frame, None).await
 }
 
 /// Waits until the connection's push queue has room, and counts the wait in the `throttled` metric.
 async fn wait_for_room(shared: &Shared, subscription: &Subscription) -> Result<(), PushClosed> {
-    let room = std::pin::pin!(subscription.sender.room());
+    let room = std::pin::pin!(subscription.sender.wait_for_room());
     match futures_util::future::select(room, std::future::ready(())).await {
         Either::Left((result, _)) => result,
         Either::Right(((), room)) => {
@@ -321,13 +337,13 @@ fn encode(
     write: impl FnOnce(&mut Encoder<'_>),
 ) -> Bytes {
     let mut frame = BytesMut::with_capacity(data_len + FRAME_OVERHEAD);
-    let dialect = subscription.form.dialect(subscription.lane.dialect());
+    let dialect = subscription.form.dialect(subscription.push_context.dialect());
     write(&mut Encoder::new(&mut frame, dialect));
     frame.freeze()
 }
 
 /// Reads the next batch. Retries indefinitely while the bucket has no leader, because subscriptions have no deadline.
-async fn read(
+async fn read_with_retry(
     shared: &Shared,
     subscription: &Subscription,
     source: &Source,
@@ -335,9 +351,9 @@ async fn read(
     (events, bytes): (usize, usize),
 ) -> Result<SourceBatch, ReadError> {
     loop {
-        let room = usize::try_from(subscription.room()).unwrap_or(usize::MAX);
+        let room = usize::try_from(subscription.credit()).unwrap_or(usize::MAX);
         let events = room.min(events);
-        shared.turns.next().await;
+        shared.turns.acquire().await;
         match prefetcher.read(source, events, bytes).await {
             Err(ReadError::NoLeader { .. }) => shared.io.sleep(LEADER_WAIT).await,
             other => return other,

@@ -21,7 +21,7 @@ impl Window {
     }
 
     /// Returns how many more events may be sent before the client must acknowledge some.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn credit(&self) -> u64 {
         match self.limit {
             Some(limit) => limit - (self.sent_next - self.acked_next),
             None => u64::MAX,
@@ -30,13 +30,13 @@ impl Window {
 
     /// Returns the first unacknowledged cursor, or `None` if the subscription has no window limit and the client has
     /// never sent `EACK`.
-    pub(crate) fn acknowledged_next(&self) -> Option<u64> {
+    pub(crate) fn first_unacknowledged(&self) -> Option<u64> {
         (self.limit.is_some() || self.acked_next > 0).then_some(self.acked_next)
     }
 
     /// Allocates the cursor for an event that is about to be sent. Panics if the window is full.
-    pub(crate) fn send(&mut self) -> u64 {
-        assert!(self.room() > 0, "an event is sent only into an open window");
+    pub(crate) fn allocate_cursor(&mut self) -> u64 {
+        assert!(self.credit() > 0, "an event is sent only into an open window");
         let cursor = self.sent_next;
         self.sent_next += 1;
         self.assert_invariants();
@@ -82,7 +82,7 @@ mod tests {
             "cursor 9 was not sent yet: no event has been sent"
         );
         for cursor in 0..8 {
-            assert_eq!(window.send(), cursor);
+            assert_eq!(window.allocate_cursor(), cursor);
         }
         assert_eq!(
             text(window.acknowledge(9)),
@@ -101,8 +101,8 @@ mod tests {
             let mut window = Window::new(Some(limit));
             let (mut sent, mut acked) = (0, None);
             for cursor in acks {
-                while window.room() > 0 {
-                    prop_assert_eq!(window.send(), sent);
+                while window.credit() > 0 {
+                    prop_assert_eq!(window.allocate_cursor(), sent);
                     sent += 1;
                 }
                 let good = cursor < sent && acked.is_none_or(|acked| cursor >= acked);
@@ -111,7 +111,7 @@ mod tests {
                     acked = Some(cursor);
                 }
                 let open = sent - acked.map_or(0, |acked| acked + 1);
-                prop_assert_eq!(window.room(), limit - open);
+                prop_assert_eq!(window.credit(), limit - open);
             }
         }
     }

@@ -6,9 +6,9 @@
 
 #[cfg(feature = "recompute")]
 mod recompute;
+mod scheduler;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sierradb_io::Mono;
 
-use self::turns::{Backoff, Turns};
+use self::scheduler::{Backoff, TrackScheduler};
 use super::message::WaitingEvent;
 
 /// A group's position in a partition or in one parked stream, with the delivery failures at that position.
@@ -57,7 +57,7 @@ impl Position {
     }
 
     /// Advances to `next`. The failures stay if that passes no event of `batch`, but only filtered events before it.
-    fn advance_in(&mut self, batch: &Batch, next: u64) {
+    fn advance_in_batch(&mut self, batch: &Batch, next: u64) {
         if batch.first.is_some_and(|first| next <= first) && next < self.failed_end {
             self.next = self.next.max(next);
         } else {
@@ -65,7 +65,7 @@ impl Position {
         }
     }
 
-    fn fail(&mut self, batch: &Batch) {
+    fn record_failure(&mut self, batch: &Batch) {
         if batch.end <= self.next {
             return; // an operator has skipped the batch
         }
@@ -85,7 +85,7 @@ impl Position {
 
 /// The state of a parked stream, whose events the consumer group skips until `EGROUP RETRY`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Park {
+pub(super) struct ParkState {
     /// The stream's events from `position.next` onward are waiting for a retry.
     pub(super) position: Position,
     /// A lower bound on the stream version of the first event that is waiting for a retry.
@@ -100,7 +100,7 @@ pub(super) struct Park {
     pub(super) backoff: Backoff,
 }
 
-impl Park {
+impl ParkState {
     /// Drops the waiting events up to and including the one with this version and sequence.
     pub(super) fn skip(&mut self, version: u64, sequence: u64) {
         if sequence >= self.position.next {
@@ -199,8 +199,8 @@ pub(super) struct Cursor {
     /// The parked streams, by stream id. They are not serialized with the cursor, because each is saved as a separate
     /// item in the group's progress records.
     #[serde(skip)]
-    pub(super) parks: BTreeMap<String, Park>,
-    /// The streams whose parked state has changed since [`Self::take_changed`].
+    pub(super) parks: BTreeMap<String, ParkState>,
+    /// The streams whose parked state has changed since [`Self::take_changed_parks`].
     #[serde(skip)]
     changed: BTreeSet<String>,
     /// The number of events that were skipped without delivery since the position was last marked for saving.
@@ -228,7 +228,7 @@ pub(super) struct Cursor {
     #[serde(skip)]
     rests_since: Option<Mono>,
     #[serde(skip)]
-    turns: Turns,
+    turns: TrackScheduler,
     /// The number of events worth reading, if `DELAY` has recently cut a batch short.
     #[serde(skip)]
     pub(super) due_estimate: Option<usize>,
@@ -240,15 +240,15 @@ impl Cursor {
     }
 
     /// Returns the position of `stream` if it is parked, and otherwise the group's main position in the partition.
-    pub(super) fn track(&mut self, stream: Option<&str>) -> &mut Position {
+    pub(super) fn position_mut(&mut self, stream: Option<&str>) -> &mut Position {
         match stream.and_then(|it| self.parks.get_mut(it)) {
             Some(park) => &mut park.position,
             None => &mut self.position,
         }
     }
 
-    /// Like [`Self::track`], but returns the wait of the track.
-    pub(super) fn backoff_of(&mut self, stream: Option<&str>) -> &mut Backoff {
+    /// Like [`Self::position_mut`], but returns the wait of the track.
+    pub(super) fn backoff_mut(&mut self, stream: Option<&str>) -> &mut Backoff {
         match stream.and_then(|it| self.parks.get_mut(it)) {
             Some(park) => &mut park.backoff,
             None => &mut self.backoff,
@@ -261,8 +261,8 @@ impl Cursor {
     }
 
     /// Makes a track wait because its events cannot be read. That ends a revisit, so that the next round can begin.
-    pub(super) fn fail_to_read(&mut self, stream: Option<&str>, until: Mono, reason: String) {
-        *self.backoff_of(stream) = Backoff { until: Some(until), reason: Some(reason) };
+    pub(super) fn record_read_error(&mut self, stream: Option<&str>, until: Mono, reason: String) {
+        *self.backoff_mut(stream) = Backoff { until: Some(until), reason: Some(reason) };
         if let Some(park) = stream.and_then(|it| self.parks.get_mut(it)) {
             park.is_revisited = false;
             self.turns.let_main_catch_up();
@@ -270,37 +270,43 @@ impl Cursor {
     }
 
     /// If the current lease has expired, removes it and records a failed delivery.
-    pub(super) fn expire(&mut self, now: Mono) {
+    pub(super) fn expire_lease(&mut self, now: Mono) {
         if let Some(expired) = self.lease.take_if(|it| it.deadline() <= now) {
-            self.time_out(&expired.batch);
+            self.record_timeout(&expired.batch);
         }
     }
 
-    fn time_out(&mut self, batch: &Batch) {
-        self.fail(batch);
+    fn record_timeout(&mut self, batch: &Batch) {
+        self.record_failure(batch);
         if batch.retry.is_some() {
             self.turns.let_main_catch_up();
         }
     }
 
     /// Records a failed delivery of `batch`.
-    pub(super) fn fail(&mut self, batch: &Batch) {
-        self.track(batch.stream()).fail(batch);
+    pub(super) fn record_failure(&mut self, batch: &Batch) {
+        self.position_mut(batch.parked_stream()).record_failure(batch);
     }
 
     /// Returns whether `REVISIT` has caused `batch`.
     pub(super) fn is_revisit(&self, batch: &Batch) -> bool {
-        batch.stream().and_then(|it| self.parks.get(it)).is_some_and(|it| it.is_revisited)
+        batch.parked_stream().and_then(|it| self.parks.get(it)).is_some_and(|it| it.is_revisited)
     }
 
     /// Returns the reason for parking the stream of the next event on the track of `batch`, if that is due: the event has
     /// used up its `tries`, has failed in a batch of its own, and the lane has room.
-    pub(super) fn gives_up(&mut self, batch: &Batch, tries: Option<NonZeroU32>) -> Option<String> {
-        let Position { next, failures, has_failed_alone, .. } = *self.track(batch.stream());
+    pub(super) fn auto_park_reason(
+        &mut self,
+        batch: &Batch,
+        tries: Option<NonZeroU32>,
+    ) -> Option<String> {
+        let Position { next, failures, has_failed_alone, .. } =
+            *self.position_mut(batch.parked_stream());
         let is_due = has_failed_alone
             && (self.is_revisit(batch) || tries.is_some_and(|it| failures >= it.get()))
-            && (batch.retry.is_some() || self.ask_for_room(next.max(batch.first.unwrap_or(0))));
-        is_due.then(|| match batch.stream().and_then(|it| self.parks.get(it)) {
+            && (batch.retry.is_some()
+                || self.request_park_slot(next.max(batch.first.unwrap_or(0))));
+        is_due.then(|| match batch.parked_stream().and_then(|it| self.parks.get(it)) {
             Some(park) if !park.is_retrying && batch.first == Some(park.position.next) => {
                 park.reason.clone()
             }
@@ -310,7 +316,7 @@ impl Cursor {
 
     /// Retries the parked streams if they have waited for `pause`, and returns whether it did. The pause begins once the
     /// previous round is over, so that the first streams cannot starve the last ones.
-    pub(super) fn revisit(&mut self, now: Mono, pause: Duration) -> bool {
+    pub(super) fn revisit_parked(&mut self, now: Mono, pause: Duration) -> bool {
         if self.parks.values().all(|it| it.is_retrying)
             || self.parks.values().any(|it| it.is_revisited)
         {
@@ -338,7 +344,7 @@ impl Cursor {
     ///
     /// Once a full lease duration has passed since the batch's first delivery, this records a failure and returns
     /// `None` instead. Otherwise a worker that crashes on an event and restarts at once would renew its lease forever.
-    pub(super) fn take_back(&mut self, now: Mono) -> Option<Lease> {
+    pub(super) fn reclaim_lease(&mut self, now: Mono) -> Option<Lease> {
         let taken = self.lease.take()?;
         if taken.batch.end <= taken.skipped_end {
             return None;
@@ -346,7 +352,7 @@ impl Cursor {
         if now < Mono(taken.first_began) + Duration::from_millis(taken.duration_ms) {
             return Some(taken);
         }
-        self.time_out(&taken.batch);
+        self.record_timeout(&taken.batch);
         None
     }
 
@@ -358,7 +364,7 @@ impl Cursor {
         if track.is_some() && sequence >= self.position.next {
             return false;
         }
-        if let Some(lease) = self.lease.as_mut().filter(|it| it.batch.stream() == track) {
+        if let Some(lease) = self.lease.as_mut().filter(|it| it.batch.parked_stream() == track) {
             if sequence >= lease.batch.end {
                 return false;
             }
@@ -377,14 +383,14 @@ impl Cursor {
     /// Marks the events of `batch` before `next` as done.
     pub(super) fn advance(&mut self, batch: &Batch, next: u64) {
         let Some((stream, end_version)) = &batch.retry else {
-            return self.position.advance_in(batch, next);
+            return self.position.advance_in_batch(batch, next);
         };
-        let moves = |it: &Park| next > it.position.next || next >= batch.end;
+        let moves = |it: &ParkState| next > it.position.next || next >= batch.end;
         if self.parks.get(stream).is_some_and(moves)
             && let Some(park) = self.park_mut(stream)
         {
             park.is_retrying = true;
-            park.position.advance_in(batch, next);
+            park.position.advance_in_batch(batch, next);
             if next >= batch.end {
                 park.version = park.version.max(*end_version);
             }
@@ -403,7 +409,7 @@ impl Cursor {
         if batch.retry.is_none() {
             self.position.advance(sequence + 1);
         }
-        let park = Park {
+        let park = ParkState {
             position: Position::at(sequence),
             version,
             reason,
@@ -424,7 +430,7 @@ impl Cursor {
     }
 
     /// Returns a stream's parked state for modification, and marks it for saving.
-    pub(super) fn park_mut(&mut self, stream: &str) -> Option<&mut Park> {
+    pub(super) fn park_mut(&mut self, stream: &str) -> Option<&mut ParkState> {
         let park = self.parks.get_mut(stream)?;
         self.changed.insert(stream.to_owned());
         Some(park)
@@ -442,13 +448,13 @@ impl Cursor {
         self.changed.insert(stream.to_owned());
     }
 
-    pub(super) fn take_changed(&mut self) -> BTreeSet<String> {
+    pub(super) fn take_changed_parks(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.changed)
     }
 
     /// Returns a copy that has only the persisted fields: the position and, if `with_lease`, the current and last
     /// finished delivery.
-    pub(super) fn saved(&self, with_lease: bool) -> Self {
+    pub(super) fn to_persisted(&self, with_lease: bool) -> Self {
         let (lease, ended) =
             if with_lease { (self.lease.clone(), self.ended) } else { (None, None) };
         Self { position: self.position, lease, ended, ..Self::default() }
@@ -457,7 +463,7 @@ impl Cursor {
 
 impl Batch {
     /// Returns the id of the parked stream that this batch retries, if any.
-    pub(super) fn stream(&self) -> Option<&str> {
+    pub(super) fn parked_stream(&self) -> Option<&str> {
         self.retry.as_ref().map(|(stream, _)| stream.as_str())
     }
 }

@@ -16,9 +16,9 @@ use sierradb_protocol::{GroupName, PartitionId, Position, Refusal};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use super::arguments::Changes;
+use super::arguments::ChangedOptions;
 use super::settings::Settings;
-use super::{Groups, arguments};
+use super::{GroupService, arguments};
 use crate::base::errors;
 
 pub(super) const CREATED: &str = "created";
@@ -41,7 +41,7 @@ pub(crate) struct Definition {
     /// After a `SEEK`: the arguments of the `CREATE`.
     original: Option<GroupCreate>,
     settings: Mutex<Settings>,
-    changes: Mutex<Changes>,
+    changes: Mutex<ChangedOptions>,
     pub(super) search: Search,
     /// The bytes that this group is charged against the limit `GROUP_FILTERS_MAX_BYTES`.
     pub(super) size_bytes: usize,
@@ -53,7 +53,7 @@ pub(crate) struct Definition {
 
 /// The JSON payload of the internal `created` log record, which defines a new consumer group.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Created {
+pub(super) struct CreatedNote {
     /// The arguments of the `EGROUP CREATE` request. They are stored in command syntax, which every release must parse
     /// anyway.
     request: Vec<String>,
@@ -75,14 +75,14 @@ pub(super) struct Created {
 
 /// The JSON payload of the note `updated`, which replaces all settings of a group.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Updated {
+pub(super) struct UpdatedNote {
     pub(super) id: Uuid,
     pub(super) settings: Settings,
 }
 
-impl Created {
-    pub(super) fn new(service: &Groups, create: &GroupCreate, starts: Vec<u64>) -> Self {
-        let (request, database_id) = (encode_request(create), service.database.identity());
+impl CreatedNote {
+    pub(super) fn new(service: &GroupService, create: &GroupCreate, starts: Vec<u64>) -> Self {
+        let (request, database_id) = (encode_request(create), service.database.database_id());
         let (from_time, from_after) = match create.start {
             Some(GroupStart::Time(ms)) => (Some(ms), None),
             Some(GroupStart::After(position)) => (None, Some(position.to_string())),
@@ -100,16 +100,23 @@ impl Created {
     }
 
     /// Adds what a `SEEK` keeps of `group`, apart from its arguments.
-    pub(super) fn replacing(self, group: &Definition) -> Self {
-        let original = Some(encode_request(group.original()));
+    pub(super) fn inherit_from(self, group: &Definition) -> Self {
+        let original = Some(encode_request(group.original_args()));
         Self { original, is_paused: group.settings().is_paused, ..self }
     }
 }
 
 impl Definition {
     fn decode(note: &EventRecord) -> Option<Self> {
-        let Created { request, from_time, from_after, starts, database_id, original, is_paused } =
-            serde_json::from_slice(&note.payload).ok()?;
+        let CreatedNote {
+            request,
+            from_time,
+            from_after,
+            starts,
+            database_id,
+            original,
+            is_paused,
+        } = serde_json::from_slice(&note.payload).ok()?;
         let (mut create, original) = (decode_request(request)?, original.and_then(decode_request));
         let after = from_after.and_then(|it| Position::from_word(it.as_bytes()));
         create.start = from_time.map(GroupStart::Time).or(after.map(GroupStart::After));
@@ -136,27 +143,27 @@ impl Definition {
     }
 
     /// Returns the arguments with the current settings.
-    pub(super) fn current(&self) -> GroupCreate {
-        self.settings().applied_to(self.create.clone())
+    pub(super) fn current_args(&self) -> GroupCreate {
+        self.settings().apply_to(self.create.clone())
     }
 
-    pub(super) fn changes(&self) -> MutexGuard<'_, Changes> {
+    pub(super) fn changes(&self) -> MutexGuard<'_, ChangedOptions> {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the arguments that first created the group.
-    pub(super) fn original(&self) -> &GroupCreate {
+    pub(super) fn original_args(&self) -> &GroupCreate {
         self.original.as_ref().unwrap_or(&self.create)
     }
 
-    pub(super) fn lanes(&self) -> usize {
+    pub(super) fn lane_count(&self) -> usize {
         self.create.lanes.into()
     }
 
     /// Refuses a read with `WHOLE` if this group can separate the streams of a transaction.
-    pub(super) fn admit(&self, read: &GroupRead) -> Result<(), Refusal> {
+    pub(super) fn check_read(&self, read: &GroupRead) -> Result<(), Refusal> {
         let option = match read.is_whole {
-            true if self.lanes() > 1 => "LANES",
+            true if self.lane_count() > 1 => "LANES",
             true if self.settings().tries.is_some() => "TRIES",
             _ => return Ok(()),
         };
@@ -171,10 +178,10 @@ impl Definition {
 
     /// Returns the group's start sequence in a partition. The result is clamped to any restore point, because a restore
     /// or `recover` may have truncated the log.
-    pub(super) fn start(&self, service: &Groups, partition: PartitionId) -> u64 {
+    pub(super) fn start_sequence(&self, service: &GroupService, partition: PartitionId) -> u64 {
         let of = |sequences: &[u64]| sequences.get(usize::from(partition.get())).copied();
         let fork =
-            service.fork.as_ref().filter(|_| self.database_id != service.database.identity());
+            service.fork.as_ref().filter(|_| self.database_id != service.database.database_id());
         let shared_end = fork.and_then(|it| of(&it.next_sequences)).unwrap_or(u64::MAX);
         of(&self.starts).unwrap_or(0).min(shared_end)
     }
@@ -183,20 +190,20 @@ impl Definition {
 /// This node's cached copy of the group definitions.
 #[derive(Default)]
 pub(crate) struct Definitions {
-    known: Mutex<Known>,
+    cache: Mutex<DefinitionCache>,
     /// Serializes the changes made through this node, so that they do not cause version conflicts with each other.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct DefinitionCache {
     /// The number of definition records (notes) applied so far, which is also the version of the next record.
     pub(super) len: u64,
     pub(super) by_name: BTreeMap<GroupName, Arc<Definition>>,
     by_id: BTreeMap<Uuid, Arc<Definition>>,
 }
 
-impl Known {
+impl DefinitionCache {
     fn apply(&mut self, note: &EventRecord, partition_count: u16) {
         if note.stream_version != self.len {
             return; // another refresh was faster
@@ -208,18 +215,18 @@ impl Known {
         {
             if let Some(old) = group.original.as_ref().and(self.by_name.get(&group.create.group)) {
                 let mut changes = old.changes().clone();
-                changes.record(&old.current(), &group.create, partition_count);
+                changes.record(&old.current_args(), &group.create, partition_count);
                 *group.changes() = changes;
             }
             self.remove(&group.create.group); // `SEEK` replaces it, or its deletion was lost
             self.by_id.insert(group.id, Arc::clone(&group));
             self.by_name.insert(group.create.group.clone(), group);
         } else if is_named(UPDATED)
-            && let Ok(Updated { id, settings }) = serde_json::from_slice(&note.payload)
+            && let Ok(UpdatedNote { id, settings }) = serde_json::from_slice(&note.payload)
             && let Some(group) = self.by_id.get(&id)
         {
-            let old = group.current();
-            group.changes().record(&old, &settings.applied_to(old.clone()), partition_count);
+            let old = group.current_args();
+            group.changes().record(&old, &settings.apply_to(old.clone()), partition_count);
             *group.settings.lock().unwrap_or_else(PoisonError::into_inner) = settings;
             group.changed.notify_waiters();
         } else if is_named(DELETED)
@@ -236,7 +243,7 @@ impl Known {
     }
 
     /// Fails if `group` was deleted or replaced.
-    pub(super) fn require(&self, group: &Definition) -> Result<(), Refusal> {
+    pub(super) fn check_exists(&self, group: &Definition) -> Result<(), Refusal> {
         let missing = || Refusal::NoSuchGroup { group: group.create.group.clone() };
         self.by_id.get(&group.id).map(drop).ok_or_else(missing)
     }
@@ -250,37 +257,41 @@ impl Known {
 }
 
 impl Definitions {
-    pub(super) fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock_cache(&self) -> MutexGuard<'_, DefinitionCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns all cached groups, sorted by name.
     pub(crate) fn all(&self) -> Vec<Arc<Definition>> {
-        self.known().by_name.values().cloned().collect()
+        self.lock_cache().by_name.values().cloned().collect()
     }
 
     /// Returns whether the group `id` is known to be deleted: its creation record at `version` has been applied, but
     /// the group is no longer in the cache.
     pub(super) fn is_deleted(&self, id: Uuid, version: u64) -> bool {
-        let known = self.known();
+        let known = self.lock_cache();
         version < known.len && !known.by_id.contains_key(&id)
     }
 
     /// Updates the cache with all changes of groups that are committed so far.
-    pub(crate) async fn refresh(&self, service: &Groups) -> Result<(), Refusal> {
+    pub(crate) async fn refresh(&self, service: &GroupService) -> Result<(), Refusal> {
         // Read the definitions only if the `Groups` feature flag is enabled. Without it no groups exist, and other
         // nodes may run a release that cannot read internal records.
         let is_enabled = || service.database.has_feature(Feature::Groups);
         if !is_enabled() {
             // A node that has just joined learns the feature flags on its first contact with a member. This read forces
             // that contact.
-            service.database.next_sequence(PartitionId::new(0)).await.map_err(errors::of_read)?;
+            service
+                .database
+                .next_sequence(PartitionId::new(0))
+                .await
+                .map_err(errors::read_refusal)?;
         }
         let mut has_more = is_enabled();
         while has_more {
-            let range = ReadRange::from(self.known().len, NOTES_PER_READ);
+            let range = ReadRange::from(self.lock_cache().len, NOTES_PER_READ);
             let notes = service.database.read_notes((0, NoteStream::Groups), range).await?;
-            let mut known = self.known();
+            let mut known = self.lock_cache();
             notes
                 .events
                 .iter()
@@ -293,44 +304,44 @@ impl Definitions {
     /// Returns the group with this name. Reads bucket 0 only if the name is not cached.
     pub(crate) async fn find(
         &self,
-        service: &Groups,
+        service: &GroupService,
         name: &GroupName,
     ) -> Result<Arc<Definition>, Refusal> {
-        if let Some(group) = self.named(name) {
+        if let Some(group) = self.get_cached(name) {
             return Ok(group);
         }
         self.refresh(service).await?;
-        self.named(name).ok_or_else(|| Refusal::NoSuchGroup { group: name.clone() })
+        self.get_cached(name).ok_or_else(|| Refusal::NoSuchGroup { group: name.clone() })
     }
 
-    pub(super) fn named(&self, name: &GroupName) -> Option<Arc<Definition>> {
-        self.known().by_name.get(name).cloned()
+    pub(super) fn get_cached(&self, name: &GroupName) -> Option<Arc<Definition>> {
+        self.lock_cache().by_name.get(name).cloned()
     }
 
     /// Looks up a group by the id and definition version that another node sent, refreshing the cache if it is behind.
     /// Returns `None` if the group was deleted.
-    pub(super) async fn find_id(
+    pub(super) async fn find_by_id(
         &self,
-        service: &Groups,
+        service: &GroupService,
         (id, version): (Uuid, u64),
     ) -> Result<Option<Arc<Definition>>, Refusal> {
-        if self.known().len <= version {
+        if self.lock_cache().len <= version {
             self.refresh(service).await?;
         }
-        Ok(self.known().by_id.get(&id).cloned())
+        Ok(self.lock_cache().by_id.get(&id).cloned())
     }
 
     /// Returns the group that now has the name of `gone`, which some node knows to be deleted or replaced.
     pub(crate) async fn successor(
         &self,
-        service: &Groups,
+        service: &GroupService,
         gone: &Definition,
     ) -> Result<Arc<Definition>, Refusal> {
         if !self.is_deleted(gone.id, gone.version) {
             self.refresh(service).await?;
         }
         let name = &gone.create.group;
-        self.named(name).ok_or_else(|| Refusal::NoSuchGroup { group: name.clone() })
+        self.get_cached(name).ok_or_else(|| Refusal::NoSuchGroup { group: name.clone() })
     }
 }
 

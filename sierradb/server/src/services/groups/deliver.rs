@@ -12,24 +12,24 @@ use sierradb_protocol::limits::{EVENT_OVERHEAD_BYTES, GROUP_TRIES_WARNED, SCAN_C
 use sierradb_protocol::reply::{GroupBatchView, write_positioned};
 use sierradb_protocol::{Delivery, PartitionId, Sink, StreamId};
 
-use super::Groups;
+use super::GroupService;
 use super::cursor::{Batch, Cursor, Lease, Position};
 use super::definitions::Definition;
-use super::lead::{Lead, no_cursor};
-use super::message::{Fault, Outcome};
-use super::offer::{due_ns, has_work, is_free, is_main_waiting};
+use super::leader::{LedBucket, missing_cursor_error};
+use super::message::{GroupError, Outcome};
+use super::offer::{delay_cutoff_ns, has_work, is_lane_free, is_main_delayed};
 use super::state::GroupState;
 use crate::base::errors;
-use crate::base::event::view;
+use crate::base::event_view::view;
 use crate::base::knobs::{GROUP_BATCH_MAX_BYTES, GROUP_SKIPS_UNSAVED};
 use crate::base::limits::GROUP_TICK;
 use crate::data::positions::position_at;
-use crate::data::whole::search_whole;
+use crate::data::transaction_search::search_transactions;
 
 /// Describes the events to read for one batch. The lane is reserved for this read until the plan is dropped.
-struct Plan<'a> {
-    service: &'a Groups,
-    lead: &'a Lead,
+struct BatchPlan<'a> {
+    service: &'a GroupService,
+    lead: &'a LedBucket,
     group: &'a Definition,
     partition: PartitionId,
     /// The index of the lane's cursor.
@@ -45,20 +45,20 @@ struct Plan<'a> {
     repeats: Option<Lease>,
 }
 
-/// The events that `Plan::find` has read for a batch.
+/// The events that `BatchPlan::read_events` has read for a batch.
 #[derive(Default)]
 struct PlannedEvents {
     events: Vec<EventRecord>,
     /// The position up to which the log was read for this batch.
     batch: Batch,
-    /// For the retry of a parked stream: whether the stream has no further events before `Plan::end`.
+    /// For the retry of a parked stream: whether the stream has no further events before `BatchPlan::end`.
     is_complete: bool,
     /// The append time of the lane's first event that `DELAY` holds back.
     delayed_ns: Option<u64>,
 }
 
-/// The result of `Plan::lease`.
-enum Leasing {
+/// The result of `BatchPlan::lease`.
+enum LeaseOutcome {
     /// The events are leased under this delivery number.
     Done(u64),
     /// There is nothing to deliver.
@@ -68,34 +68,35 @@ enum Leasing {
 
 /// Leases the next batch in this bucket to the consumer. Returns [`Outcome::NotYet`] if no batch was built, in which
 /// case positions may still have advanced past skipped events.
-pub(super) async fn take(
-    service: &Groups,
-    lead: &Lead,
+pub(super) async fn lease_next_batch(
+    service: &GroupService,
+    lead: &LedBucket,
     group: &Definition,
     read: &GroupRead,
     dialect: Dialect,
-) -> Result<Outcome, Fault> {
-    group.admit(read)?;
+) -> Result<Outcome, GroupError> {
+    group.check_read(read)?;
     // A new event gives every lane something to examine, so one request tries as many lanes as a partition has.
-    for _ in 0..group.lanes() {
-        let plan = lead
-            .with_group(service, group, |state, now| plan(service, lead, group, read, state, now));
+    for _ in 0..group.lane_count() {
+        let plan = lead.with_group(service, group, |state, now| {
+            plan_batch(service, lead, group, read, state, now)
+        });
         let Some(plan) = plan? else { break };
-        let mut found = plan.find().await.map_err(|error| plan.back_off(error))?;
+        let mut found = plan.read_events().await.map_err(|error| plan.back_off(error))?;
         service.io.chaos(site!("groups.found")).await;
         let mut leasing = plan.lease(read.consumer.as_str(), &mut found)?;
         // The claim waits for a match, so that a group whose filter passes nothing stays closed.
-        if matches!(leasing, Leasing::NeedsClaim) {
-            Box::pin(lead.claim(service, group)).await?;
+        if matches!(leasing, LeaseOutcome::NeedsClaim) {
+            Box::pin(lead.claim_group(service, group)).await?;
             leasing = plan.lease(read.consumer.as_str(), &mut found)?;
         }
-        if let Leasing::Done(number) = leasing {
+        if let LeaseOutcome::Done(number) = leasing {
             let head = GroupBatchView {
                 delivery: Delivery { partition: plan.partition, number },
                 next: found.batch.end,
                 tries: plan.position.failures.saturating_add(1),
                 events: found.events.len(),
-                lane: u8::try_from(plan.lane()).ok().filter(|_| group.lanes() > 1),
+                lane: u8::try_from(plan.lane()).ok().filter(|_| group.lane_count() > 1),
             };
             drop(plan);
             return encode(service, read, dialect, head, &found.events).await.map(Outcome::Batch);
@@ -106,14 +107,14 @@ pub(super) async fn take(
 
 /// Chooses and reserves a lane to read. It prefers a lane in which the consumer already has a lease, and otherwise picks
 /// the next free lane with pending events, round-robin.
-fn plan<'a>(
-    service: &'a Groups,
-    lead: &'a Lead,
+fn plan_batch<'a>(
+    service: &'a GroupService,
+    lead: &'a LedBucket,
     group: &'a Definition,
     read: &GroupRead,
     state: &mut GroupState,
     now: Mono,
-) -> Option<Plan<'a>> {
+) -> Option<BatchPlan<'a>> {
     if state.inherited_at.is_some() || group.settings().is_paused {
         return None;
     }
@@ -124,23 +125,23 @@ fn plan<'a>(
     let mut in_turn = all().skip(state.turn).chain(all().take(state.turn));
     let (nth, (partition, _)) = all().find(|(_, (_, cursor))| is_own(cursor)).or_else(|| {
         in_turn.find(|(_, (it, cursor))| {
-            is_free(cursor) && has_work(service, group, cursor, now, feed.watermark(*it))
+            is_lane_free(cursor) && has_work(service, group, cursor, now, feed.watermark(*it))
         })
     })?;
     drop(in_turn);
     state.turn = (nth + 1) % count;
     let cursor = state.cursors.get_mut(nth)?;
-    let repeats = cursor.take_back(now);
+    let repeats = cursor.reclaim_lease(now);
     let stream = match &repeats {
-        Some(lease) => lease.batch.stream().map(str::to_owned),
-        None if is_main_waiting(service, group, cursor, now) => cursor.next_track(now, 0),
+        Some(lease) => lease.batch.parked_stream().map(str::to_owned),
+        None if is_main_delayed(service, group, cursor, now) => cursor.next_track(now, 0),
         None => cursor.next_track(now, feed.watermark(partition)),
     };
     // A revisit begins with one event, so that its first failure is conclusive.
     let is_probe =
         stream.as_ref().and_then(|it| cursor.parks.get(it)).is_some_and(|it| !it.is_retrying);
     let retry = stream.and_then(|it| cursor.parks.get(&it).map(|park| (it, park.version)));
-    let position = *cursor.track(retry.as_ref().map(|(stream, _)| stream.as_str()));
+    let position = *cursor.position_mut(retry.as_ref().map(|(stream, _)| stream.as_str()));
     let track_end = if retry.is_some() { cursor.position.next } else { u64::MAX };
     let asked = usize::try_from(read.count.map_or(SCAN_COUNT_DEFAULT, u64::from)).unwrap_or(1);
     let asked = if position.failures > 0 || is_probe { 1 } else { asked };
@@ -149,7 +150,7 @@ fn plan<'a>(
         None => (track_end, cursor.due_estimate.map_or(asked, |it| it.min(asked))),
     };
     cursor.is_busy = true;
-    Some(Plan {
+    Some(BatchPlan {
         service,
         lead,
         group,
@@ -164,18 +165,18 @@ fn plan<'a>(
     })
 }
 
-impl Plan<'_> {
+impl BatchPlan<'_> {
     fn lane(&self) -> usize {
-        self.nth % self.group.lanes()
+        self.nth % self.group.lane_count()
     }
 
-    async fn find(&self) -> Result<PlannedEvents, ReadError> {
+    async fn read_events(&self) -> Result<PlannedEvents, ReadError> {
         let (database, search) = (&self.service.database, &self.group.search);
         let max_bytes = GROUP_BATCH_MAX_BYTES.get().min(self.service.reply_max_bytes);
         let range = |start, count| ReadRange { max_bytes, ..ReadRange::from(start, count) };
         let next = self.position.next;
         let Some((stream, version)) = &self.retry else {
-            let count = match self.group.lanes() {
+            let count = match self.group.lane_count() {
                 // Any number of events of other lanes can lie between those of a batch that is delivered again.
                 2.. if self.repeats.is_some() => {
                     usize::try_from(self.end - next).unwrap_or(usize::MAX)
@@ -183,9 +184,9 @@ impl Plan<'_> {
                 lanes => self.max_events * lanes,
             };
             let range = ReadRange { end: self.end - 1, ..range(next, count) };
-            return Ok(self.select(match self.is_whole {
+            return Ok(self.select_events(match self.is_whole {
                 true => {
-                    Box::pin(search_whole(
+                    Box::pin(search_transactions(
                         &self.service.io,
                         database,
                         self.partition,
@@ -200,7 +201,7 @@ impl Plan<'_> {
         let version = version + u64::from(mutant!(self.service.io, retry_skips_event));
         let batch = Batch { end: next, retry: Some((stream.clone(), version)), ..Batch::default() };
         let found = PlannedEvents { batch, ..PlannedEvents::default() };
-        let mut waiting = Waiting { search, sequences: next..self.end, found };
+        let mut waiting = ParkedEventVisitor { search, sequences: next..self.end, found };
         let Ok(stream) = StreamId::new(stream.clone()) else {
             return Ok(PlannedEvents { is_complete: true, ..waiting.found });
         };
@@ -215,16 +216,16 @@ impl Plan<'_> {
     }
 
     /// Keeps the matches that are due and belong to the lane, up to the size of the batch.
-    fn select(&self, matches: Matches) -> PlannedEvents {
+    fn select_events(&self, matches: Matches) -> PlannedEvents {
         let Matches { mut events, append_times_ns: mut times, next, .. } = matches;
         // The rest of a transaction can lie beyond the batch that is delivered again.
         let mut end =
             next.min(self.end).max(events.last().map_or(0, |it| it.partition_sequence + 1));
-        if self.group.lanes() > 1 {
+        if self.group.lane_count() > 1 {
             let is_own = |it: &EventRecord| self.group.lane_of(&it.stream_id) == self.lane();
             (events, times) = events.into_iter().zip(times).filter(|(it, _)| is_own(it)).unzip();
         }
-        let mut due = due_ns(self.service, self.group)
+        let mut due = delay_cutoff_ns(self.service, self.group)
             .map_or(events.len(), |due| times.partition_point(|it| *it <= due));
         if due > 0 && mutant!(self.service.io, delay_tests_first_event) {
             due = events.len();
@@ -242,16 +243,16 @@ impl Plan<'_> {
     }
 
     /// Pauses the track after a failed read, so that the group's other tracks and partitions can still be served.
-    fn back_off(&self, error: ReadError) -> Fault {
-        let refusal = errors::of_read(error);
+    fn back_off(&self, error: ReadError) -> GroupError {
+        let refusal = errors::read_refusal(error);
         let stream = self.retry.as_ref().map(|(stream, _)| stream.as_str());
         let until = self.service.io.clock().now() + GROUP_TICK;
-        self.with_cursor(|cursor| cursor.fail_to_read(stream, until, refusal.to_string()));
+        self.with_cursor(|cursor| cursor.record_read_error(stream, until, refusal.to_string()));
         refusal.into()
     }
 
     /// Leases the found events to `consumer`. If there are no events to deliver, advances the group's position instead.
-    fn lease(&self, consumer: &str, found: &mut PlannedEvents) -> Result<Leasing, Fault> {
+    fn lease(&self, consumer: &str, found: &mut PlannedEvents) -> Result<LeaseOutcome, GroupError> {
         let Self { service, lead, group, .. } = *self;
         let settings = group.settings();
         let mut state = lead.state();
@@ -259,12 +260,13 @@ impl Plan<'_> {
             (state.progress.epoch, state.progress.counter) = (state.progress.epoch + 1, 0);
         }
         let (epoch, counter) = (state.progress.epoch, state.progress.counter + 1);
-        let (group_state, now) = lead.group_in(&mut state, service, group)?;
+        let (group_state, now) = lead.group_state(&mut state, service, group)?;
         let is_claimed = group_state.is_claimed(epoch, settings.lease_ms);
-        let cursor = group_state.cursors.get_mut(self.nth).ok_or_else(no_cursor)?;
+        let cursor = group_state.cursors.get_mut(self.nth).ok_or_else(missing_cursor_error)?;
         // Discard the batch if, during the read, the group was paused or a skip changed the position.
-        if settings.is_paused || *cursor.track(found.batch.stream()) != self.position {
-            return Ok(Leasing::Passed);
+        if settings.is_paused || *cursor.position_mut(found.batch.parked_stream()) != self.position
+        {
+            return Ok(LeaseOutcome::Passed);
         }
         cursor.delayed_ns = found.delayed_ns.filter(|_| found.events.is_empty());
         cursor.due_estimate = match found.delayed_ns {
@@ -275,13 +277,13 @@ impl Plan<'_> {
             && !cursor.parks.is_empty()
             && !mutant!(service.io, parked_stream_delivered)
         {
-            found.events.retain(|it| !cursor.parks.contains_key(stream_of(it)));
+            found.events.retain(|it| !cursor.parks.contains_key(stream_id_str(it)));
         }
         let Some(first) = found.events.first() else {
-            if self.pass(cursor, found) {
-                state.progress.touch(group.id);
+            if self.skip_empty_range(cursor, found) {
+                state.progress.mark_dirty(group.id);
             }
-            return Ok(Leasing::Passed);
+            return Ok(LeaseOutcome::Passed);
         };
         let sequence = first.partition_sequence;
         (found.batch.first, found.batch.events) = (Some(sequence), found.events.len());
@@ -292,8 +294,8 @@ impl Plan<'_> {
             // The events that failed are done, trimmed, or no longer match after an erasure. Their failures must not
             // cause the next event's stream to be parked.
             cursor.advance(&Batch { first: None, ..found.batch.clone() }, sequence);
-        } else if let Some(reason) = cursor.gives_up(&found.batch, settings.tries) {
-            cursor.park(&found.batch, stream_of(first), first.stream_version, sequence, reason);
+        } else if let Some(reason) = cursor.auto_park_reason(&found.batch, settings.tries) {
+            cursor.park(&found.batch, stream_id_str(first), first.stream_version, sequence, reason);
         } else if is_claimed {
             let (number, batch) = (epoch << 32 | u64::from(counter), found.batch.clone());
             cursor.lease = Some(Lease::new(
@@ -304,16 +306,16 @@ impl Plan<'_> {
                 settings.lease_ms,
                 self.repeats.as_ref(),
             ));
-            cursor.end_turn(&found.batch, found.is_complete);
+            cursor.record_delivery(&found.batch, found.is_complete);
             self.warn_of_failures(cursor, first);
             group_state.was_active = true;
             state.progress.counter = counter;
-            return Ok(Leasing::Done(number));
+            return Ok(LeaseOutcome::Done(number));
         } else {
-            return Ok(Leasing::NeedsClaim);
+            return Ok(LeaseOutcome::NeedsClaim);
         }
-        state.progress.touch(group.id);
-        Ok(Leasing::Passed)
+        state.progress.mark_dirty(group.id);
+        Ok(LeaseOutcome::Passed)
     }
 
     /// Logs an event that keeps failing, and again whenever its failures have grown tenfold. The reason of a failure can
@@ -324,7 +326,7 @@ impl Plan<'_> {
         if self.repeats.is_some() || !steps.any(|it| it == tries) {
             return;
         }
-        let effect = match (&self.retry, cursor.lacks_room()) {
+        let effect = match (&self.retry, cursor.awaits_park_slot()) {
             (Some(_), _) => "its parked stream",
             (None, false) => "its partition",
             (None, true) => "its partition, which has no room for another parked stream",
@@ -334,7 +336,7 @@ impl Plan<'_> {
             group = self.group.create.group.as_str(),
             partition = self.partition.get(),
             sequence = event.partition_sequence,
-            stream = ?stream_of(event),
+            stream = ?stream_id_str(event),
             version = event.stream_version,
             tries,
             "an event keeps failing and holds up {effect}; see the reason with `sierradb group info`, then fix the worker or use `sierradb group skip`"
@@ -342,14 +344,14 @@ impl Plan<'_> {
     }
 
     /// Advances past an examined range without events to deliver. Returns whether the change should be saved.
-    fn pass(&self, cursor: &mut Cursor, found: &PlannedEvents) -> bool {
+    fn skip_empty_range(&self, cursor: &mut Cursor, found: &PlannedEvents) -> bool {
         let PlannedEvents { batch, is_complete, .. } = found;
         cursor.advance(batch, batch.end);
         cursor.skipped += batch.end.saturating_sub(self.position.next);
         // Unpark the stream once its retry has caught up with the main position. A redelivered batch does not prove
         // that, because it may end before the main position, and `SKIP` can move that position during a read.
         let has_caught_up = *is_complete && self.end == cursor.position.next;
-        if let Some(stream) = batch.stream().filter(|_| has_caught_up) {
+        if let Some(stream) = batch.parked_stream().filter(|_| has_caught_up) {
             cursor.unpark(stream);
         }
         batch.retry.is_some() || cursor.skipped >= GROUP_SKIPS_UNSAVED.get()
@@ -362,7 +364,7 @@ impl Plan<'_> {
     }
 }
 
-impl Drop for Plan<'_> {
+impl Drop for BatchPlan<'_> {
     fn drop(&mut self) {
         self.with_cursor(|cursor| cursor.is_busy = false);
         // The lane is no longer reserved. Wake blocked readers, so that they can start waiting for its lease to
@@ -372,18 +374,18 @@ impl Drop for Plan<'_> {
 }
 
 /// Returns the event's stream id as a string. Stream ids are always UTF-8.
-pub(super) fn stream_of(event: &EventRecord) -> &str {
+pub(super) fn stream_id_str(event: &EventRecord) -> &str {
     str::from_utf8(&event.stream_id).unwrap_or_default()
 }
 
 /// A visitor that collects the events that a group skipped while their stream was parked.
-struct Waiting<'a> {
+struct ParkedEventVisitor<'a> {
     search: &'a Search,
     sequences: std::ops::Range<u64>,
     found: PlannedEvents,
 }
 
-impl EventVisitor for Waiting<'_> {
+impl EventVisitor for ParkedEventVisitor<'_> {
     fn expect(&mut self, _events: usize) {}
 
     fn event(&mut self, event: &EventRef<'_>) {
@@ -403,27 +405,27 @@ impl EventVisitor for Waiting<'_> {
 }
 
 async fn encode(
-    service: &Groups,
+    service: &GroupService,
     read: &GroupRead,
     dialect: Dialect,
     head: GroupBatchView,
     events: &[EventRecord],
-) -> Result<Bytes, Fault> {
+) -> Result<Bytes, GroupError> {
     let size: usize = events.iter().map(|it| it.data_len() + EVENT_OVERHEAD_BYTES).sum();
     let mut bytes = BytesMut::with_capacity(size);
     if let Some(last) = events.last().filter(|_| read.with_position) {
         let position = position_at(&service.database, last.partition_id, last.partition_sequence);
-        let position = Box::pin(position).await.map_err(errors::of_read)?;
+        let position = Box::pin(position).await.map_err(errors::read_refusal)?;
         write_positioned(&mut Encoder::new(&mut bytes, dialect), position, |sink| {
-            write(sink, read, head, events)
+            write_batch(sink, read, head, events)
         });
     } else {
-        write(&mut Encoder::new(&mut bytes, dialect), read, head, events);
+        write_batch(&mut Encoder::new(&mut bytes, dialect), read, head, events);
     }
     Ok(bytes.freeze())
 }
 
-fn write<S: Sink + ?Sized>(
+fn write_batch<S: Sink + ?Sized>(
     sink: &mut S,
     read: &GroupRead,
     head: GroupBatchView,

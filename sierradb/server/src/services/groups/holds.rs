@@ -11,42 +11,42 @@ use sierradb_io::mutant;
 use sierradb_protocol::{GroupName, PartitionId, Refusal, Selector};
 use uuid::Uuid;
 
-use super::Groups;
+use super::GroupService;
 use super::cursor::Cursor;
 use super::definitions::Definition;
-use super::lead::Lead;
-use super::message::Fault;
+use super::leader::LedBucket;
+use super::message::GroupError;
 
 /// The saved positions, in one bucket, of all consumer groups whose filters overlap a retention rule's prefix.
-pub(crate) struct Holds {
+pub(crate) struct RetentionHolds {
     bucket_count: u16,
-    groups: BTreeMap<Uuid, Hold>,
+    groups: BTreeMap<Uuid, GroupHold>,
 }
 
-struct Hold {
+struct GroupHold {
     group: GroupName,
     /// For each partition of the bucket, the first sequence that the group may need.
     floors: Vec<u64>,
 }
 
-impl Holds {
+impl RetentionHolds {
     /// Collects the positions of the groups whose filters overlap `prefix`, and makes those positions durable before
     /// returning. Must run on the bucket's leader.
     pub(crate) async fn load(
-        service: &Groups,
+        service: &GroupService,
         bucket_id: u16,
         prefix: &str,
     ) -> Result<Self, Refusal> {
         let mut holds =
             Self { bucket_count: service.database.bucket_count(), groups: BTreeMap::new() };
-        let groups = matching(service, prefix).await?;
+        let groups = overlapping_groups(service, prefix).await?;
         let Some(first) = groups.first() else { return Ok(holds) };
-        let lead = service.lead(bucket_id).ok_or(Refusal::PartitionUnavailable)?;
+        let lead = service.led_bucket(bucket_id).ok_or(Refusal::PartitionUnavailable)?;
         for group in &groups {
             lead.load_group(service, group).await.map_err(|fault| fault.into_refusal(group))?;
-            match hold_of(service, &lead, group, prefix) {
+            match compute_hold(service, &lead, group, prefix) {
                 Ok(hold) => drop(holds.groups.insert(group.id, hold)),
-                Err(Fault::Deleted) => {}
+                Err(GroupError::Deleted) => {}
                 Err(fault) => return Err(fault.into_refusal(group)),
             }
         }
@@ -55,32 +55,39 @@ impl Holds {
     }
 
     /// Returns false if a group whose filter overlaps `prefix` has been created since these positions were loaded.
-    pub(crate) async fn is_complete(
+    pub(crate) async fn covers_all_groups(
         &self,
-        service: &Groups,
+        service: &GroupService,
         prefix: &str,
     ) -> Result<bool, Refusal> {
-        Ok(matching(service, prefix).await?.iter().all(|it| self.groups.contains_key(&it.id)))
+        Ok(overlapping_groups(service, prefix)
+            .await?
+            .iter()
+            .all(|it| self.groups.contains_key(&it.id)))
     }
 
     /// Returns the lowest sequence in `partition` that any consumer group may still need.
-    pub(crate) fn floor(&self, partition: PartitionId) -> u64 {
-        self.groups.values().map(|it| self.floor_of(it, partition)).min().unwrap_or(u64::MAX)
+    pub(crate) fn first_needed(&self, partition: PartitionId) -> u64 {
+        self.groups.values().map(|it| self.first_needed_by(it, partition)).min().unwrap_or(u64::MAX)
     }
 
     /// Returns the names of the groups that may still need the event at `sequence` in `partition`.
     pub(crate) fn groups_needing(&self, partition: PartitionId, sequence: u64) -> Vec<String> {
-        let holds = self.groups.values().filter(|it| self.floor_of(it, partition) <= sequence);
+        let holds =
+            self.groups.values().filter(|it| self.first_needed_by(it, partition) <= sequence);
         holds.map(|it| it.group.to_string()).collect()
     }
 
-    fn floor_of(&self, hold: &Hold, partition: PartitionId) -> u64 {
+    fn first_needed_by(&self, hold: &GroupHold, partition: PartitionId) -> u64 {
         hold.floors.get(usize::from(partition.get() / self.bucket_count)).copied().unwrap_or(0)
     }
 }
 
 /// Returns the groups whose filter can match a stream whose id starts with `prefix`.
-async fn matching(service: &Groups, prefix: &str) -> Result<Vec<Arc<Definition>>, Refusal> {
+async fn overlapping_groups(
+    service: &GroupService,
+    prefix: &str,
+) -> Result<Vec<Arc<Definition>>, Refusal> {
     if mutant!(service.io, retention_passes_group) {
         return Ok(Vec::new());
     }
@@ -100,19 +107,26 @@ async fn matching(service: &Groups, prefix: &str) -> Result<Vec<Arc<Definition>>
 
 /// Returns the lowest sequence that `group` may still need in each partition, and makes sure that the next save
 /// persists the group's positions.
-fn hold_of(service: &Groups, lead: &Lead, group: &Definition, prefix: &str) -> Result<Hold, Fault> {
+fn compute_hold(
+    service: &GroupService,
+    lead: &LedBucket,
+    group: &Definition,
+    prefix: &str,
+) -> Result<GroupHold, GroupError> {
     let floor = |cursor: &Cursor| {
         let parks = cursor.parks.iter().filter(|(stream, _)| stream.starts_with(prefix));
         parks.map(|(_, park)| park.position.next).fold(cursor.position.next, u64::min)
     };
     let mut state = lead.state();
-    let cursors = &lead.group_in(&mut state, service, group)?.0.cursors;
-    let floors =
-        cursors.chunks(group.lanes()).filter_map(|lanes| lanes.iter().map(floor).min()).collect();
+    let cursors = &lead.group_state(&mut state, service, group)?.0.cursors;
+    let floors = cursors
+        .chunks(group.lane_count())
+        .filter_map(|lanes| lanes.iter().map(floor).min())
+        .collect();
     // A position that advances only by skipping events is not marked as unsaved right away. Mark it now, so that the
     // positions returned here are durable after the next save.
     if cursors.iter().any(|it| it.skipped > 0) {
-        state.progress.touch(group.id);
+        state.progress.mark_dirty(group.id);
     }
-    Ok(Hold { group: group.create.group.clone(), floors })
+    Ok(GroupHold { group: group.create.group.clone(), floors })
 }

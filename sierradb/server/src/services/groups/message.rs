@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sierradb_protocol::{ErrorCode, Refusal};
 use uuid::Uuid;
 
-use crate::data::coordinator::Added;
+use crate::data::coordinator::TrailingField;
 
 /// The id of a group and the version of its definition.
 pub(super) type GroupId = (Uuid, u64);
@@ -34,14 +34,14 @@ pub(super) enum Outcome {
     NotYet,
     /// The encoded reply of `READ`.
     Batch(Bytes),
-    Peeked(Peeked),
-    Partitions(Vec<PartitionRow>, Added<Vec<WaitRow>>, Added<Vec<LanesRow>>),
+    Peeked(PeekReply),
+    Partitions(Vec<PartitionRow>, TrailingField<Vec<BackoffRow>>, TrailingField<Vec<LanesRow>>),
     Parked(Vec<ParkedRow>),
 }
 
 /// One node's reply to `Peek`: the buckets in which a consumer can get a batch.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Peeked {
+pub(super) struct PeekReply {
     /// A bucket in which the consumer already has a leased batch.
     pub(super) own: Option<u16>,
     /// A bucket with an unleased partition that may have events to deliver.
@@ -49,7 +49,7 @@ pub(super) struct Peeked {
     /// The number of buckets that were checked.
     pub(super) buckets: usize,
     /// The error from a bucket that the node leads but could not check.
-    pub(super) fault: Option<Fault>,
+    pub(super) fault: Option<GroupError>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ pub(super) struct PartitionRow {
 
 /// The wait of the partition whose `PartitionRow` has the same index.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct WaitRow {
+pub(super) struct BackoffRow {
     pub(super) resumes_in: Duration,
     pub(super) last_error: Option<String>,
 }
@@ -99,7 +99,7 @@ pub(super) struct ParkedRow {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Fault {
+pub(super) enum GroupError {
     /// The node does not lead the bucket, or has not replied. The request may have had its effect.
     NotLeader,
     Deleted,
@@ -107,7 +107,7 @@ pub(super) enum Fault {
     Refused(String, String),
 }
 
-impl From<Refusal> for Fault {
+impl From<Refusal> for GroupError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::PartitionUnavailable | Refusal::ShuttingDown => Self::NotLeader,
@@ -116,7 +116,7 @@ impl From<Refusal> for Fault {
     }
 }
 
-impl Fault {
+impl GroupError {
     pub(super) fn into_refusal(self, group: &super::Definition) -> Refusal {
         match self {
             Self::NotLeader => Refusal::PartitionUnavailable,

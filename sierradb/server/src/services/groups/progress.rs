@@ -21,25 +21,25 @@ use sierradb_io::{MutantFlag, cold_sort_by_key};
 use uuid::Uuid;
 
 pub(crate) use self::split::ProgressSplitter;
-use super::cursor::Park;
+use super::cursor::ParkState;
 use super::state::GroupState;
 use crate::base::knobs::PROGRESS_NOTE_BYTES;
 
 /// Identifies a saved item: the group id and, if the item is a parked stream, the index of its lane's cursor and
 /// its stream id.
-type Key = (Uuid, Option<(usize, String)>);
+type ItemKey = (Uuid, Option<(usize, String)>);
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Item {
-    Park(Uuid, usize, String, Park),
+enum SavedItem {
+    Park(Uuid, usize, String, ParkState),
     Group(Uuid, GroupState),
     Unpark(Uuid, usize, String),
 }
 
 /// The JSON payload of one record in the `progress` stream.
 #[derive(Serialize, Deserialize)]
-struct Note<I> {
+struct ProgressNote<I> {
     epoch: u64,
     base: u64,
     items: Vec<I>,
@@ -54,7 +54,7 @@ pub(super) struct Progress {
     /// The low 32 bits of the last delivery number.
     pub(super) counter: u32,
     /// The keys of the unsaved items, each with the value of `changes` at its last change.
-    unsaved: BTreeMap<Key, u64>,
+    unsaved: BTreeMap<ItemKey, u64>,
     changes: u64,
     base: u64,
     /// A lower bound on the number of log records in the `progress` stream.
@@ -68,7 +68,7 @@ pub(super) struct Progress {
 }
 
 /// A save in progress: the encoded records for all changes made before `begin_save`.
-pub(super) struct Save {
+pub(super) struct PendingSave {
     pub(super) payloads: Vec<Vec<u8>>,
     changes: u64,
     base: u64,
@@ -77,24 +77,24 @@ pub(super) struct Save {
 }
 
 /// Returns the version at which a replay must start, as stored in a progress record's payload.
-pub(super) fn base_of(payload: &[u8]) -> Option<u64> {
-    serde_json::from_slice::<Note<&RawValue>>(payload).ok().map(|note| note.base)
+pub(super) fn decode_base_version(payload: &[u8]) -> Option<u64> {
+    serde_json::from_slice::<ProgressNote<&RawValue>>(payload).ok().map(|note| note.base)
 }
 
 /// Returns the size at which a save starts another note.
-pub(super) fn note_bytes(max_transaction_bytes: u64) -> usize {
+pub(super) fn max_note_bytes(max_transaction_bytes: u64) -> usize {
     usize::try_from(max_transaction_bytes / 4).unwrap_or(usize::MAX).min(PROGRESS_NOTE_BYTES.get())
 }
 
 /// Rebuilds the groups' `Progress` from a bucket's saved progress records.
 pub(super) struct Replay {
     progress: Progress,
-    parks: BTreeMap<(Uuid, usize, String), Park>,
+    parks: BTreeMap<(Uuid, usize, String), ParkState>,
     lost: u64,
 }
 
 impl Replay {
-    pub(super) fn from(base: u64) -> Self {
+    pub(super) fn starting_at(base: u64) -> Self {
         let progress = Progress { base, len: base, ..Progress::default() };
         Self { progress, parks: BTreeMap::new(), lost: 0 }
     }
@@ -107,7 +107,7 @@ impl Replay {
     pub(super) fn apply(&mut self, payload: &[u8]) {
         let progress = &mut self.progress;
         progress.len += 1;
-        let Ok(note) = serde_json::from_slice::<Note<Item>>(payload) else {
+        let Ok(note) = serde_json::from_slice::<ProgressNote<SavedItem>>(payload) else {
             self.lost += 1;
             return;
         };
@@ -115,11 +115,11 @@ impl Replay {
         progress.replay_items += note.items.len() as u64;
         for item in note.items {
             match item {
-                Item::Park(id, nth, stream, park) => {
+                SavedItem::Park(id, nth, stream, park) => {
                     drop(self.parks.insert((id, nth, stream), park))
                 }
-                Item::Group(id, group) => drop(progress.groups.insert(id, group)),
-                Item::Unpark(id, nth, stream) => drop(self.parks.remove(&(id, nth, stream))),
+                SavedItem::Group(id, group) => drop(progress.groups.insert(id, group)),
+                SavedItem::Unpark(id, nth, stream) => drop(self.parks.remove(&(id, nth, stream))),
             }
         }
     }
@@ -145,13 +145,13 @@ impl Replay {
 
 impl Progress {
     /// Marks a group's positions and its changed parked streams for saving.
-    pub(super) fn touch(&mut self, id: Uuid) {
+    pub(super) fn mark_dirty(&mut self, id: Uuid) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         self.changes += 1;
         self.unsaved.insert((id, None), self.changes);
         for (nth, cursor) in group.cursors.iter_mut().enumerate() {
             cursor.skipped = 0;
-            let changed = cursor.take_changed().into_iter();
+            let changed = cursor.take_changed_parks().into_iter();
             self.unsaved.extend(changed.map(|stream| ((id, Some((nth, stream))), self.changes)));
         }
     }
@@ -166,29 +166,30 @@ impl Progress {
         &mut self,
         note_bytes: usize,
         spare_items: u64,
-    ) -> Result<Save, serde_json::Error> {
+    ) -> Result<PendingSave, serde_json::Error> {
         let cursors = self.groups.values().flat_map(|group| &group.cursors);
         let live = (self.groups.len() + cursors.map(|it| it.parks.len()).sum::<usize>()) as u64;
         let moves_base = self.needs_base || self.replay_items > 2 * live + spare_items;
         let base = if moves_base { self.len } else { self.base };
         // Even a full snapshot includes the unsaved `Unpark` items. An older record whose append timed out may have
         // been stored after the new base, and replaying it would park those streams again.
-        let mut keys: BTreeSet<Key> = self.unsaved.keys().cloned().collect();
+        let mut keys: BTreeSet<ItemKey> = self.unsaved.keys().cloned().collect();
         if moves_base {
             keys.extend(self.all_keys());
         }
-        let mut items: Vec<Item> = keys.into_iter().filter_map(|key| self.item(key)).collect();
+        let mut items: Vec<SavedItem> =
+            keys.into_iter().filter_map(|key| self.item_to_save(key)).collect();
         cold_sort_by_key(&mut items, |item| match item {
-            Item::Park(..) => 0,
-            Item::Group(..) => 1,
-            Item::Unpark(..) => 2,
+            SavedItem::Park(..) => 0,
+            SavedItem::Group(..) => 1,
+            SavedItem::Unpark(..) => 2,
         });
         self.replay_items += items.len() as u64;
         let (mut payloads, mut chunk, mut bytes) = (Vec::new(), Vec::new(), 0);
         for item in &items {
             if bytes > note_bytes {
                 let items = std::mem::take(&mut chunk);
-                payloads.push(serde_json::to_vec(&Note {
+                payloads.push(serde_json::to_vec(&ProgressNote {
                     epoch: self.epoch,
                     base: self.base,
                     items,
@@ -199,8 +200,8 @@ impl Progress {
             bytes += item.get().len();
             chunk.push(item);
         }
-        payloads.push(serde_json::to_vec(&Note { epoch: self.epoch, base, items: chunk })?);
-        Ok(Save {
+        payloads.push(serde_json::to_vec(&ProgressNote { epoch: self.epoch, base, items: chunk })?);
+        Ok(PendingSave {
             payloads,
             changes: self.changes,
             base,
@@ -210,7 +211,7 @@ impl Progress {
 
     /// Marks the changes in `save` as saved, once all of its records are committed. `len` is the new length of the
     /// `progress` stream.
-    pub(super) fn end_save(&mut self, save: &Save, len: u64) {
+    pub(super) fn end_save(&mut self, save: &PendingSave, len: u64) {
         self.unsaved.retain(|_, change| *change > save.changes);
         if let Some(items) = save.new_items {
             (self.replay_items, self.needs_base) = (items, false);
@@ -218,7 +219,7 @@ impl Progress {
         (self.base, self.len) = (save.base, len);
     }
 
-    fn all_keys(&self) -> impl Iterator<Item = Key> {
+    fn all_keys(&self) -> impl Iterator<Item = ItemKey> {
         self.groups.iter().flat_map(|(id, group)| {
             let parks = group.cursors.iter().enumerate().flat_map(|(nth, cursor)| {
                 cursor.parks.keys().map(move |stream| Some((nth, stream.clone())))
@@ -228,10 +229,10 @@ impl Progress {
     }
 
     /// Returns the item to save for a key, or `None` if its group was deleted.
-    fn item(&self, (id, park): Key) -> Option<Item> {
+    fn item_to_save(&self, (id, park): ItemKey) -> Option<SavedItem> {
         let GroupState { version, is_open, lease_ms, cursors, .. } = self.groups.get(&id)?;
         let Some((nth, stream)) = park else {
-            let cursors = cursors.iter().map(|it| it.saved(!is_open)).collect();
+            let cursors = cursors.iter().map(|it| it.to_persisted(!is_open)).collect();
             let saved = GroupState {
                 version: *version,
                 is_open: *is_open,
@@ -239,12 +240,12 @@ impl Progress {
                 cursors,
                 ..GroupState::default()
             };
-            return Some(Item::Group(id, saved));
+            return Some(SavedItem::Group(id, saved));
         };
         match cursors.get(nth)?.parks.get(&stream) {
             Some(_) if self.forgets_parks.is_on() => None,
-            Some(park) => Some(Item::Park(id, nth, stream, park.clone())),
-            None => Some(Item::Unpark(id, nth, stream)),
+            Some(park) => Some(SavedItem::Park(id, nth, stream, park.clone())),
+            None => Some(SavedItem::Unpark(id, nth, stream)),
         }
     }
 }

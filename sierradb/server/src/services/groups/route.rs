@@ -15,14 +15,14 @@ use sierradb_protocol::reply::{FailingEvent, GroupInfo, GroupPartition, ParkedSt
 use sierradb_protocol::{PartitionId, PartitionSelector, Refusal};
 
 use super::definitions::Definition;
-use super::message::{Fault, GroupId, Outcome, ParkedRow, PartitionRow, Peeked, Request};
-use super::{Groups, offer, serve};
+use super::message::{GroupError, GroupId, Outcome, ParkedRow, PartitionRow, PeekReply, Request};
+use super::{GroupService, offer, serve};
 use crate::base::blocking::time_left;
 use crate::base::errors;
 use crate::base::limits::{
     GROUP_LEADER_WAIT, GROUP_OFFER_WAIT, GROUP_TICK, PARKED_LISTED_MAX, SEARCH_TIME_MS,
 };
-use crate::data::coordinator::{self, Added, Destination, Failure, RetryPolicy};
+use crate::data::coordinator::{self, AttemptError, Destination, RetryPolicy, TrailingField};
 
 /// To avoid a busy loop, `EGROUP READ` sleeps briefly after this many attempts in which a bucket appeared to have
 /// events but yielded no batch.
@@ -31,8 +31,8 @@ const RETRY: RetryPolicy = RetryPolicy { pause: GROUP_LEADER_WAIT, tries_at_shut
 
 /// Routes one client's requests for one group to the bucket leaders.
 #[derive(Clone, Copy)]
-pub(crate) struct Route<'a> {
-    pub(crate) service: &'a Groups,
+pub(crate) struct GroupRouter<'a> {
+    pub(crate) service: &'a GroupService,
     pub(crate) group: &'a Definition,
     pub(crate) dialect: Dialect,
 }
@@ -45,25 +45,25 @@ enum Offer {
     Incomplete,
 }
 
-impl Route<'_> {
+impl GroupRouter<'_> {
     /// Runs `ACK`, `RELEASE`, `PARK` or `FAIL`.
-    pub(crate) async fn finish(
+    pub(crate) async fn update_delivery(
         self,
         partition: PartitionId,
         command: &EGroup,
     ) -> Result<(), Refusal> {
-        self.in_bucket(self.bucket_of(partition)?, command).await.map(drop)
+        self.run_in_bucket(self.bucket_of(partition)?, command).await.map(drop)
     }
 
     /// Runs `RETRY` or `SKIP` in one partition or in all, and returns the number of retried streams or skipped events.
-    pub(crate) async fn count(
+    pub(crate) async fn retry_or_skip(
         self,
         partition: Option<PartitionId>,
         command: &EGroup,
     ) -> Result<u64, Refusal> {
         let outcomes = match partition {
-            Some(partition) => vec![self.in_bucket(self.bucket_of(partition)?, command).await?],
-            None => self.in_all_buckets(command).await?,
+            Some(partition) => vec![self.run_in_bucket(self.bucket_of(partition)?, command).await?],
+            None => self.run_in_all_buckets(command).await?,
         };
         Ok(outcomes.iter().map(|it| if let Outcome::Number(count) = it { *count } else { 0 }).sum())
     }
@@ -73,24 +73,24 @@ impl Route<'_> {
         if self.group.settings().is_paused {
             return Err(Refusal::GroupPaused { group });
         }
-        self.in_all_buckets(&EGroup::Resume(group)).await.map(drop)
+        self.run_in_all_buckets(&EGroup::Resume(group)).await.map(drop)
     }
 
     /// Runs `EGROUP WAIT`, and returns whether the group processed the event at `sequence` within the timeout.
-    pub(crate) async fn wait(
+    pub(crate) async fn wait_until_processed(
         self,
         partition: PartitionId,
         sequence: u64,
         timeout_ms: u64,
     ) -> Result<bool, Refusal> {
         let (bucket_id, clock) = (self.bucket_of(partition)?, self.service.io.clock());
-        let (began, _blocked) = (clock.now(), self.service.metrics.block());
+        let (began, _blocked) = (clock.now(), self.service.metrics.track_blocked());
         let left = || Duration::from_millis(timeout_ms).saturating_sub(clock.now().since(began));
         loop {
-            let timeout_ms = whole_ms(left());
+            let timeout_ms = ceil_millis(left());
             let group = self.group.create.group.clone();
             match self
-                .in_bucket(bucket_id, &EGroup::Wait { group, partition, sequence, timeout_ms })
+                .run_in_bucket(bucket_id, &EGroup::Wait { group, partition, sequence, timeout_ms })
                 .await?
             {
                 Outcome::Number(verdict) => return Ok(verdict == 1),
@@ -103,10 +103,16 @@ impl Route<'_> {
     }
 
     /// Returns the progress in each partition, with the positions of its lanes if its leader reports them.
-    pub(super) async fn partitions(self) -> Result<Vec<(GroupPartition, Vec<u64>)>, Refusal> {
+    pub(super) async fn partition_progress(
+        self,
+    ) -> Result<Vec<(GroupPartition, Vec<u64>)>, Refusal> {
         let mut partitions = Vec::new();
-        for outcome in self.in_all_buckets(&EGroup::Info(self.group.create.group.clone())).await? {
-            let Outcome::Partitions(rows, waits, lanes) = outcome else { return Err(unexpected()) };
+        for outcome in
+            self.run_in_all_buckets(&EGroup::Info(self.group.create.group.clone())).await?
+        {
+            let Outcome::Partitions(rows, waits, lanes) = outcome else {
+                return Err(unexpected_reply());
+            };
             let (mut waits, mut lanes) =
                 (waits.0.into_iter().flatten(), lanes.0.into_iter().flatten());
             for PartitionRow { partition, next, lag, consumer, tries, parked } in rows {
@@ -114,7 +120,8 @@ impl Route<'_> {
                 (row.consumer, row.tries, row.parked) = (consumer, tries, parked);
                 let (wait, lanes) =
                     (waits.next().unwrap_or_default(), lanes.next().unwrap_or_default());
-                (row.resumes_in_ms, row.last_error) = (whole_ms(wait.resumes_in), wait.last_error);
+                (row.resumes_in_ms, row.last_error) =
+                    (ceil_millis(wait.resumes_in), wait.last_error);
                 row.waiting_since_ms = lanes.waiting_since_ms;
                 if let Some(found) = lanes.failing {
                     let event = row.failing.insert(FailingEvent::default());
@@ -131,7 +138,7 @@ impl Route<'_> {
 
     pub(crate) async fn info(self) -> Result<GroupInfo, Refusal> {
         let (create, mut info) = (&self.group.create, GroupInfo::default());
-        info.partitions = self.partitions().await?.into_iter().map(|(it, _)| it).collect();
+        info.partitions = self.partition_progress().await?.into_iter().map(|(it, _)| it).collect();
         (info.name, info.id, info.filter) =
             (create.group.to_string(), self.group.id, create.filter_args());
         let settings = self.group.settings();
@@ -141,11 +148,12 @@ impl Route<'_> {
         Ok(info)
     }
 
-    pub(crate) async fn parked(self) -> Result<Vec<ParkedStream>, Refusal> {
+    pub(crate) async fn parked_streams(self) -> Result<Vec<ParkedStream>, Refusal> {
         let mut streams = Vec::new();
-        for outcome in self.in_all_buckets(&EGroup::Parked(self.group.create.group.clone())).await?
+        for outcome in
+            self.run_in_all_buckets(&EGroup::Parked(self.group.create.group.clone())).await?
         {
-            let Outcome::Parked(rows) = outcome else { return Err(unexpected()) };
+            let Outcome::Parked(rows) = outcome else { return Err(unexpected_reply()) };
             for ParkedRow { partition, stream, version, sequence, reason, is_retrying } in rows {
                 let partition = PartitionId::new(partition);
                 let mut row =
@@ -167,9 +175,9 @@ impl Route<'_> {
         received: Mono,
         closed: &Shutdown,
     ) -> Result<Option<Bytes>, Refusal> {
-        self.group.admit(read)?;
+        self.group.check_read(read)?;
         let (service, command) = (self.service, EGroup::Read(read.clone()));
-        let (io, _blocked) = (&service.io, read.block_ms.map(|_| service.metrics.block()));
+        let (io, _blocked) = (&service.io, read.block_ms.map(|_| service.metrics.track_blocked()));
         let left = || time_left(io, read.block_ms, received).unwrap_or_default();
         let search_end = io.clock().now() + Duration::from_millis(SEARCH_TIME_MS);
         let (mut wait, mut offers, mut has_waited) = (Duration::ZERO, 0_u32, false);
@@ -178,15 +186,17 @@ impl Route<'_> {
             let offer = tokio::select! {
                 biased; // a closed client must not take a batch that is ready too
                 () = closed.cancelled(), if has_waited => None,
-                offer = service.coordinator.stopping.run_until_cancelled(self.offer(read, wait)) => offer,
+                offer = service.coordinator.stopping.run_until_cancelled(self.find_offer(read, wait)) => offer,
             };
             let Some(offer) = offer.transpose()? else { return Ok(None) };
             let is_complete = match offer {
-                Offer::Batch(node, bucket_id) => match self.on(node, bucket_id, &command).await {
-                    Ok(Outcome::Batch(reply)) => return Ok(Some(reply)),
-                    Ok(_) | Err(Fault::NotLeader) => None,
-                    Err(fault) => return Err(fault.into_refusal(self.group)),
-                },
+                Offer::Batch(node, bucket_id) => {
+                    match self.run_on_node(node, bucket_id, &command).await {
+                        Ok(Outcome::Batch(reply)) => return Ok(Some(reply)),
+                        Ok(_) | Err(GroupError::NotLeader) => None,
+                        Err(fault) => return Err(fault.into_refusal(self.group)),
+                    }
+                }
                 Offer::Nothing => Some(true),
                 Offer::Incomplete => Some(false),
             };
@@ -213,20 +223,20 @@ impl Route<'_> {
     /// Asks all nodes which bucket may have a batch for the consumer. A bucket in which the consumer already has a
     /// lease takes priority. So if `wait` is zero, any other bucket is picked only after all leaders have replied,
     /// or a slow one has had its time.
-    async fn offer(self, read: &GroupRead, wait: Duration) -> Result<Offer, Refusal> {
+    async fn find_offer(self, read: &GroupRead, wait: Duration) -> Result<Offer, Refusal> {
         let Self { service, group, .. } = self;
         let consumer = read.consumer.as_str();
         let peek = |node: Destination| async move {
             let Some(peer) = node else {
-                return (node, offer::peek(service, group, consumer, wait).await);
+                return (node, offer::peek_buckets(service, group, consumer, wait).await);
             };
-            let wait_ms = whole_ms(wait);
+            let wait_ms = ceil_millis(wait);
             let request =
-                Request::Peek { group: self.id(), consumer: consumer.to_owned(), wait_ms };
-            match ask(service, peer, &request).await {
+                Request::Peek { group: self.group_id(), consumer: consumer.to_owned(), wait_ms };
+            match send_request(service, peer, &request).await {
                 Ok(Outcome::Peeked(peeked)) => (node, peeked),
-                Ok(_) | Err(Fault::NotLeader) => (node, Peeked::default()),
-                Err(fault) => (node, Peeked { fault: Some(fault), ..Peeked::default() }),
+                Ok(_) | Err(GroupError::NotLeader) => (node, PeekReply::default()),
+                Err(fault) => (node, PeekReply { fault: Some(fault), ..PeekReply::default() }),
             }
         };
         let nodes = [None].into_iter().chain(service.coordinator.peers().into_iter().map(Some));
@@ -247,7 +257,7 @@ impl Route<'_> {
             (buckets, fault) = (buckets + peeked.buckets, fault.or(peeked.fault));
         }
         let turn = service.turn.fetch_add(1, Ordering::Relaxed);
-        match (free.get(offer::spread(turn, free.len())), fault) {
+        match (free.get(offer::hashed_index(turn, free.len())), fault) {
             (Some((node, bucket_id)), _) => Ok(Offer::Batch(*node, *bucket_id)),
             (None, Some(fault)) => Err(fault.into_refusal(self.group)),
             (None, None) if buckets < service.database.bucket_count().into() => {
@@ -257,7 +267,7 @@ impl Route<'_> {
         }
     }
 
-    fn id(self) -> GroupId {
+    fn group_id(self) -> GroupId {
         (self.group.id, self.group.version)
     }
 
@@ -267,56 +277,57 @@ impl Route<'_> {
         Ok(partition.get() % database.bucket_count())
     }
 
-    async fn in_all_buckets(self, command: &EGroup) -> Result<Vec<Outcome>, Refusal> {
+    async fn run_in_all_buckets(self, command: &EGroup) -> Result<Vec<Outcome>, Refusal> {
         try_join_all(
-            (0..self.service.database.bucket_count()).map(|it| self.in_bucket(it, command)),
+            (0..self.service.database.bucket_count()).map(|it| self.run_in_bucket(it, command)),
         )
         .await
     }
 
-    async fn in_bucket(self, bucket_id: u16, command: &EGroup) -> Result<Outcome, Refusal> {
+    async fn run_in_bucket(self, bucket_id: u16, command: &EGroup) -> Result<Outcome, Refusal> {
         let attempt = |leader| async move {
-            match self.on(leader, bucket_id, command).await {
+            match self.run_on_node(leader, bucket_id, command).await {
                 Ok(outcome) => Ok(outcome),
-                Err(Fault::NotLeader) => Err(Failure::NoLeader),
-                Err(fault) => Err(Failure::Final(fault.into_refusal(self.group))),
+                Err(GroupError::NotLeader) => Err(AttemptError::NoLeader),
+                Err(fault) => Err(AttemptError::Final(fault.into_refusal(self.group))),
             }
         };
         self.service.coordinator.on_leader(bucket_id, RETRY, attempt).await
     }
 
-    async fn on(
+    async fn run_on_node(
         self,
         node: Destination,
         bucket_id: u16,
         command: &EGroup,
-    ) -> Result<Outcome, Fault> {
+    ) -> Result<Outcome, GroupError> {
         let Some(peer) = node else {
             return serve::run(self.service, self.group, bucket_id, command, self.dialect).await;
         };
         if is_newer_than_0_6(command)
             && let Some(node) = self.service.database.node()
-            && !node.is_supported_by(peer, Feature::GroupSettings)
+            && !node.peer_supports(peer, Feature::GroupSettings)
         {
             // If no connected node is older, this one is merely unreachable.
             return Err(match node.check_support(Feature::GroupSettings) {
-                Ok(()) => Fault::NotLeader,
+                Ok(()) => GroupError::NotLeader,
                 Err(_) => Refusal::OldGroupLeader { bucket: bucket_id }.into(),
             });
         }
         let is_resp3 = self.dialect == Dialect::Resp3;
         let request = |command: EGroup| {
             let args = AnyCommand::from(command).to_args();
-            Request::Run { group: self.id(), bucket_id, args, is_resp3 }
+            Request::Run { group: self.group_id(), bucket_id, args, is_resp3 }
         };
         if let EGroup::Skip { group, .. } = command {
             // A leader that does not report its lanes cannot parse `SKIP` either.
-            let info = ask(self.service, peer, &request(EGroup::Info(group.clone()))).await?;
-            if matches!(info, Outcome::Partitions(_, _, Added(None))) {
+            let info =
+                send_request(self.service, peer, &request(EGroup::Info(group.clone()))).await?;
+            if matches!(info, Outcome::Partitions(_, _, TrailingField(None))) {
                 return Err(Refusal::OldGroupLeader { bucket: bucket_id }.into());
             }
         }
-        ask(self.service, peer, &request(command.clone())).await
+        send_request(self.service, peer, &request(command.clone())).await
     }
 }
 
@@ -327,37 +338,48 @@ fn is_newer_than_0_6(command: &EGroup) -> bool {
 }
 
 /// Asks the connected nodes to refresh their group definitions, and waits at most `GROUP_TICK` for their replies.
-pub(super) async fn announce(service: &Groups) {
-    service.coordinator.announce(coordinator::GROUPS, &Request::Refresh, GROUP_TICK).await;
+pub(super) async fn broadcast_refresh(service: &GroupService) {
+    service.coordinator.broadcast(coordinator::GROUPS_SERVICE, &Request::Refresh, GROUP_TICK).await;
 }
 
-fn whole_ms(duration: Duration) -> u64 {
+fn ceil_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 
-fn unexpected() -> Refusal {
+fn unexpected_reply() -> Refusal {
     errors::internal("a leader has answered another request")
 }
 
-async fn ask(service: &Groups, peer: NodeId, request: &Request) -> Result<Outcome, Fault> {
-    service.coordinator.ask(peer, coordinator::GROUPS, request).await?.ok_or(Fault::NotLeader)?
+async fn send_request(
+    service: &GroupService,
+    peer: NodeId,
+    request: &Request,
+) -> Result<Outcome, GroupError> {
+    service
+        .coordinator
+        .request(peer, coordinator::GROUPS_SERVICE, request)
+        .await?
+        .ok_or(GroupError::NotLeader)?
 }
 
 /// Answers the encoded request of another node.
-pub(crate) async fn answer(service: &Groups, request: &[u8]) -> impl serde::Serialize + use<> {
+pub(crate) async fn handle_request(
+    service: &GroupService,
+    request: &[u8],
+) -> impl serde::Serialize + use<> {
     run_encoded(service, request).await
 }
 
-async fn run_encoded(service: &Groups, request: &[u8]) -> Result<Outcome, Fault> {
+async fn run_encoded(service: &GroupService, request: &[u8]) -> Result<Outcome, GroupError> {
     let definitions = &service.definitions;
-    let find = async |id| definitions.find_id(service, id).await?.ok_or(Fault::Deleted);
+    let find = async |id| definitions.find_by_id(service, id).await?.ok_or(GroupError::Deleted);
     match postcard::from_bytes(request).map_err(|it| errors::internal(&it.to_string()))? {
         Request::Refresh => Ok(definitions.refresh(service).await.map(|()| Outcome::Done)?),
         Request::RefreshUsers => Err(errors::internal("groups do not refresh users").into()),
         Request::Peek { group, consumer, wait_ms } => {
             let (group, wait) =
                 (find(group).await?, Duration::from_millis(wait_ms).min(GROUP_TICK));
-            Ok(Outcome::Peeked(offer::peek(service, &group, &consumer, wait).await))
+            Ok(Outcome::Peeked(offer::peek_buckets(service, &group, &consumer, wait).await))
         }
         Request::Run { group, bucket_id, args, is_resp3 } => {
             let Ok(AnyCommand::EGroup(command)) = AnyCommand::from_args(&args) else {

@@ -8,71 +8,79 @@ use sierradb_net::Dialect;
 use sierradb_protocol::command::{EGroup, RetryStream};
 use sierradb_protocol::{PartitionId, Refusal};
 
-use super::Groups;
-use super::cursor::{Cursor, Park};
+use super::GroupService;
+use super::cursor::{Cursor, ParkState};
 use super::definitions::Definition;
-use super::deliver::{self, stream_of};
-use super::lead::{Lead, lanes_of};
-use super::message::{Fault, Outcome, ParkedRow, PartitionRow, WaitRow};
+use super::deliver::{self, stream_id_str};
+use super::leader::{LedBucket, partition_lanes};
+use super::message::{BackoffRow, GroupError, Outcome, ParkedRow, PartitionRow};
 use super::offer::delay_left;
-use super::waiting::OLDEST_SEARCH_TIME;
+use super::waiting_events::OLDEST_SEARCH_TIME;
 use crate::base::errors;
 use crate::base::limits::{GROUP_TICK, PARKED_LISTED_MAX};
-use crate::data::coordinator::Added;
+use crate::data::coordinator::TrailingField;
 
 /// Runs `command` in one bucket. If the command names a partition, that partition must belong to the bucket.
 pub(super) async fn run(
-    service: &Groups,
+    service: &GroupService,
     group: &Definition,
     bucket_id: u16,
     command: &EGroup,
     dialect: Dialect,
-) -> Result<Outcome, Fault> {
-    let lead = service.lead(bucket_id).ok_or(Fault::NotLeader)?;
+) -> Result<Outcome, GroupError> {
+    let lead = service.led_bucket(bucket_id).ok_or(GroupError::NotLeader)?;
     lead.load_group(service, group).await?;
-    let here = Leader { service, lead: &lead, group };
+    let here = GroupLeader { service, lead: &lead, group };
     let outcome = match command {
-        EGroup::Read(read) => deliver::take(service, &lead, group, read, dialect).await,
+        EGroup::Read(read) => deliver::lease_next_batch(service, &lead, group, read, dialect).await,
         EGroup::Ack { delivery, next, .. } => here.acknowledge(*delivery, *next, false),
         EGroup::Release { delivery, next, .. } => here.acknowledge(*delivery, *next, true),
         EGroup::Park { delivery, sequence, reason, .. } => {
             Box::pin(here.park(*delivery, *sequence, reason)).await
         }
         EGroup::Fail { delivery, sequence, delay_ms, reason, .. } => {
-            Box::pin(here.fail(*delivery, *sequence, *delay_ms, reason.as_deref())).await
+            Box::pin(here.fail_delivery(*delivery, *sequence, *delay_ms, reason.as_deref())).await
         }
         EGroup::Resume(_) => here.resume(),
-        EGroup::Retry { stream, .. } => Box::pin(here.retry(stream.as_ref())).await,
+        EGroup::Retry { stream, .. } => Box::pin(here.retry_parked(stream.as_ref())).await,
         EGroup::Skip { partition, sequence, .. } => {
-            Box::pin(here.skip(*partition, *sequence)).await
+            Box::pin(here.skip_event(*partition, *sequence)).await
         }
         EGroup::Wait { partition, sequence, timeout_ms, .. } => {
-            Box::pin(here.wait(*partition, *sequence, Duration::from_millis(*timeout_ms))).await
+            Box::pin(here.wait_until_processed(
+                *partition,
+                *sequence,
+                Duration::from_millis(*timeout_ms),
+            ))
+            .await
         }
         EGroup::Info(_) => {
             // Confirm first, because followers can serve events that this node is still writing to its disk.
-            lead.confirm(service).await?;
-            service.io.timeout(OLDEST_SEARCH_TIME, Box::pin(here.find_oldest())).await;
+            lead.confirm_leadership(service).await?;
+            service.io.timeout(OLDEST_SEARCH_TIME, Box::pin(here.refresh_oldest())).await;
             let rows = partition_rows(service, &lead, group)?;
-            let (waits, lanes) = (Added(Some(here.waits()?)), Added(Some(here.lanes_rows()?)));
+            let (waits, lanes) = (
+                TrailingField(Some(here.backoff_rows()?)),
+                TrailingField(Some(here.lanes_rows()?)),
+            );
             return Ok(Outcome::Partitions(rows, waits, lanes));
         }
-        EGroup::Parked(_) => here.parked(),
+        EGroup::Parked(_) => here.parked_streams(),
         _ => Err(errors::internal("this request does not run on a leader").into()),
     };
     // Confirm leadership for errors too, because a deposed leader's rejection could be based on stale state.
-    if !matches!(outcome, Ok(Outcome::NotYet) | Err(Fault::NotLeader)) {
-        lead.confirm(service).await?;
+    if !matches!(outcome, Ok(Outcome::NotYet) | Err(GroupError::NotLeader)) {
+        lead.confirm_leadership(service).await?;
     }
     outcome
 }
 
 /// Returns a consumer group's progress in each partition of one bucket.
 pub(super) fn partition_rows(
-    service: &Groups,
-    lead: &Lead,
+    service: &GroupService,
+    lead: &LedBucket,
     group: &Definition,
-) -> Result<Vec<PartitionRow>, Fault> {
+) -> Result<Vec<PartitionRow>, GroupError> {
     let feed = service.database.local().watch_all();
     let row = |(partition, lanes): (PartitionId, &[Cursor])| {
         let next = lanes.iter().map(|it| it.position.next).min().unwrap_or(0);
@@ -89,36 +97,36 @@ pub(super) fn partition_rows(
         service
             .database
             .partitions_of(lead.bucket_id)
-            .zip(it.cursors.chunks(group.lanes()))
+            .zip(it.cursors.chunks(group.lane_count()))
             .map(row)
             .collect()
     })
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Leader<'a> {
-    pub(super) service: &'a Groups,
-    pub(super) lead: &'a Lead,
+pub(super) struct GroupLeader<'a> {
+    pub(super) service: &'a GroupService,
+    pub(super) lead: &'a LedBucket,
     pub(super) group: &'a Definition,
 }
 
-impl Leader<'_> {
+impl GroupLeader<'_> {
     /// Returns the longest wait in each partition.
-    fn waits(self) -> Result<Vec<WaitRow>, Fault> {
+    fn backoff_rows(self) -> Result<Vec<BackoffRow>, GroupError> {
         self.lead.with_group(self.service, self.group, |state, now| {
             let left = |cursor: &Cursor| {
-                let until = cursor.backoff.until.max(state.waits_until());
+                let until = cursor.backoff.until.max(state.blocked_until());
                 until.map(|it| it.since(now)).max(delay_left(self.service, self.group, cursor))
             };
-            let row = |lanes: &[Cursor]| WaitRow {
+            let row = |lanes: &[Cursor]| BackoffRow {
                 resumes_in: lanes.iter().filter_map(left).max().unwrap_or_default(),
                 last_error: last_error(lanes),
             };
-            state.cursors.chunks(self.group.lanes()).map(row).collect()
+            state.cursors.chunks(self.group.lane_count()).map(row).collect()
         })
     }
 
-    fn resume(self) -> Result<Outcome, Fault> {
+    fn resume(self) -> Result<Outcome, GroupError> {
         self.lead.with_group(self.service, self.group, |state, _| {
             state.inherited_at = None;
             for cursor in &mut state.cursors {
@@ -135,13 +143,13 @@ impl Leader<'_> {
         self,
         partition: PartitionId,
         sequence: u64,
-    ) -> Result<Option<EventRecord>, Fault> {
+    ) -> Result<Option<EventRecord>, GroupError> {
         let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
         let found = self.service.database.search(partition, &self.group.search, range).await;
-        Ok(found.map_err(errors::of_read)?.events.pop())
+        Ok(found.map_err(errors::read_refusal)?.events.pop())
     }
 
-    async fn retry(self, stream: Option<&RetryStream>) -> Result<Outcome, Fault> {
+    async fn retry_parked(self, stream: Option<&RetryStream>) -> Result<Outcome, GroupError> {
         let mut count = 0;
         match stream {
             Some(stream) => count += u64::from(self.retry_stream(stream).await?),
@@ -154,11 +162,11 @@ impl Leader<'_> {
         self.lead.save(self.service).await.map(|()| Outcome::Number(count))
     }
 
-    fn retry_partition(self, partition: PartitionId) -> Result<u64, Fault> {
+    fn retry_partition(self, partition: PartitionId) -> Result<u64, GroupError> {
         self.lead.change_lanes(self.service, self.group, partition, |lanes, _| {
             for cursor in &mut *lanes {
                 for stream in cursor.parks.keys().cloned().collect::<Vec<_>>() {
-                    cursor.park_mut(&stream).into_iter().for_each(Park::retry);
+                    cursor.park_mut(&stream).into_iter().for_each(ParkState::retry);
                 }
             }
             Ok(lanes.iter().map(|it| it.parks.len() as u64).sum())
@@ -166,18 +174,18 @@ impl Leader<'_> {
     }
 
     /// Starts the retry of one stream. Returns false if the stream is not parked.
-    async fn retry_stream(self, stream: &RetryStream) -> Result<bool, Fault> {
+    async fn retry_stream(self, stream: &RetryStream) -> Result<bool, GroupError> {
         let RetryStream { partition, stream_id, from_version } = stream;
         let (database, mut skipped, mut end) = (&self.service.database, None, u64::MAX);
         if let Some(last) = from_version.and_then(|it| it.checked_sub(1)) {
             let version = database.stream_version(*partition, stream_id).await;
-            end = version.map_err(errors::of_read)?.map_or(0, |it| it + 1);
+            end = version.map_err(errors::read_refusal)?.map_or(0, |it| it + 1);
             let (subject, mut events) =
                 (Subject::Stream(stream_id.clone()), Vec::<EventRecord>::new());
             database
                 .visit_with_trimmed(*partition, &subject, ReadRange::from(last, 1), &mut events)
                 .await
-                .map_err(errors::of_read)?;
+                .map_err(errors::read_refusal)?;
             skipped = events.pop();
         }
         self.lead.change_lanes(self.service, self.group, *partition, |lanes, _| {
@@ -200,12 +208,12 @@ impl Leader<'_> {
 
     /// Waits for the group to process an event, for at most `timeout` or `GROUP_TICK`, whichever is shorter. Returns 1
     /// if the event was processed, 0 if it is blocked in a parked stream, and `NotYet` on timeout.
-    async fn wait(
+    async fn wait_until_processed(
         self,
         partition: PartitionId,
         sequence: u64,
         timeout: Duration,
-    ) -> Result<Outcome, Fault> {
+    ) -> Result<Outcome, GroupError> {
         let Self { service, lead, group } = self;
         let deadline = service.io.clock().now() + timeout.min(GROUP_TICK);
         let mut event: Option<Option<EventRecord>> = None;
@@ -214,12 +222,14 @@ impl Leader<'_> {
             let is_stored = sequence < service.database.local().watch_all().watermark(partition);
             let mut needs_event = false;
             let verdict = lead.with_group(service, group, |state, _| {
-                let lanes =
-                    &*lanes_of(service, group, state, partition).ok().filter(|_| is_stored)?;
+                let lanes = &*partition_lanes(service, group, state, partition)
+                    .ok()
+                    .filter(|_| is_stored)?;
                 let mut parks = lanes.iter().flat_map(|it| it.parks.values());
                 needs_event = event.is_none() && parks.any(|it| it.position.next <= sequence);
                 let park_of = |stream| lanes.iter().find_map(|it| it.parks.get(stream));
-                let park = event.as_ref().and_then(Option::as_ref).map(stream_of).and_then(park_of);
+                let park =
+                    event.as_ref().and_then(Option::as_ref).map(stream_id_str).and_then(park_of);
                 let checked =
                     if mutant!(service.io, wait_checks_one_lane) { 1 } else { lanes.len() };
                 match park.filter(|it| it.position.next <= sequence) {
@@ -241,7 +251,7 @@ impl Leader<'_> {
                     .database
                     .visit_partition(partition, range, &mut events)
                     .await
-                    .map_err(errors::of_read)?;
+                    .map_err(errors::read_refusal)?;
                 event = Some(events.pop());
                 continue;
             }
@@ -256,7 +266,7 @@ impl Leader<'_> {
         }
     }
 
-    fn parked(self) -> Result<Outcome, Fault> {
+    fn parked_streams(self) -> Result<Outcome, GroupError> {
         self.lead.with_group(self.service, self.group, |state, _| {
             let cursors = self.lead.partitions(self.service, self.group).zip(&state.cursors);
             let rows = cursors.flat_map(|(partition, cursor)| {
@@ -276,12 +286,12 @@ impl Leader<'_> {
 
 /// Returns why a partition waits. The lane with the most failures comes first, because `INFO` names its event.
 fn last_error(lanes: &[Cursor]) -> Option<String> {
-    let failed = lanes.iter().filter(|it| it.backoff.reason.is_some() || it.lacks_room());
-    let Some(worst) = failed.max_by_key(|it| (it.position.failures, it.lacks_room())) else {
+    let failed = lanes.iter().filter(|it| it.backoff.reason.is_some() || it.awaits_park_slot());
+    let Some(worst) = failed.max_by_key(|it| (it.position.failures, it.awaits_park_slot())) else {
         return lanes.iter().flat_map(Cursor::backoffs).find_map(|it| it.reason.clone());
     };
     let reason = worst.backoff.reason.as_deref().unwrap_or("failed");
-    Some(match lanes.iter().find(|it| it.lacks_room()).map(|it| it.parks.len()) {
+    Some(match lanes.iter().find(|it| it.awaits_park_slot()).map(|it| it.parks.len()) {
         Some(limit) => format!(
             "{reason} (no room to park more than {limit} streams: retry them, or skip their events)"
         ),

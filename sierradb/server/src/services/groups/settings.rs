@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 use sierradb_protocol::command::{GroupCreate, GroupUpdate};
 
-/// The field names are stored in the notes `updated`.
+/// The field names are stored in the notes `with_update`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Settings {
     pub(super) lease_ms: u64,
@@ -21,7 +21,7 @@ impl Settings {
         Self { lease_ms, tries, delay_ms, revisit_ms, is_paused }
     }
 
-    pub(super) fn updated(self, update: &GroupUpdate) -> Self {
+    pub(super) fn with_update(self, update: &GroupUpdate) -> Self {
         Self {
             lease_ms: update.lease_ms.unwrap_or(self.lease_ms),
             tries: update.tries.unwrap_or(self.tries),
@@ -32,7 +32,7 @@ impl Settings {
     }
 
     /// Returns `create` with these settings.
-    pub(super) fn applied_to(self, mut create: GroupCreate) -> GroupCreate {
+    pub(super) fn apply_to(self, mut create: GroupCreate) -> GroupCreate {
         (create.lease_ms, create.tries) = (self.lease_ms, self.tries);
         (create.delay_ms, create.revisit_ms) = (self.delay_ms, self.revisit_ms);
         create

@@ -16,7 +16,7 @@ pub(super) struct GroupState {
     pub(super) version: u64,
     /// Whether workers may have leases that are missing from the saved `cursors`.
     pub(super) is_open: bool,
-    /// The longest lease that a worker may have. 0.6.0 did not save it; see [`Self::refresh`].
+    /// The longest lease that a worker may have. 0.6.0 did not save it; see [`Self::expire_leases`].
     #[serde(default)]
     pub(super) lease_ms: u64,
     /// One cursor for each lane of each partition of the bucket, sorted by partition and then by lane.
@@ -41,20 +41,20 @@ pub(super) struct GroupState {
 
 impl GroupState {
     /// Ends the leases and the wait that are over at `now`. State from 0.6.0 gets the lease of its `EGROUP CREATE`.
-    pub(super) fn refresh(&mut self, now: Mono, created_lease_ms: u64) {
+    pub(super) fn expire_leases(&mut self, now: Mono, created_lease_ms: u64) {
         if self.lease_ms == 0 {
             self.lease_ms = created_lease_ms;
             let leases = self.cursors.iter_mut().filter_map(|it| it.lease.as_mut());
             leases.for_each(|lease| lease.duration_ms = created_lease_ms);
         }
-        if self.waits_until().is_some_and(|until| until <= now) {
+        if self.blocked_until().is_some_and(|until| until <= now) {
             self.inherited_at = None;
         }
-        self.cursors.iter_mut().for_each(|cursor| cursor.expire(now));
+        self.cursors.iter_mut().for_each(|cursor| cursor.expire_lease(now));
     }
 
     /// Returns when the unknown leases of an earlier leader have expired, if there may be any.
-    pub(super) fn waits_until(&self) -> Option<Mono> {
+    pub(super) fn blocked_until(&self) -> Option<Mono> {
         self.inherited_at.map(|it| it + Duration::from_millis(self.lease_ms))
     }
 
@@ -64,7 +64,7 @@ impl GroupState {
     }
 
     /// Begins a claim for leases of `lease_ms`. It is valid once it is saved, unless `revision` has changed by then.
-    pub(super) fn open(&mut self, lease_ms: u64) {
+    pub(super) fn open_claim(&mut self, lease_ms: u64) {
         (self.is_open, self.was_active) = (true, true);
         if lease_ms > self.lease_ms {
             (self.lease_ms, self.claimed, self.revision) = (lease_ms, None, self.revision + 1);
@@ -73,7 +73,7 @@ impl GroupState {
 
     /// Gives up the claim, and returns whether that changes the saved state. The group stays open while leases of an
     /// earlier leader may be active, because only that makes the next leader wait for them.
-    pub(super) fn close(&mut self) -> bool {
+    pub(super) fn release_claim(&mut self) -> bool {
         let closes = self.is_open && self.inherited_at.is_none();
         if closes {
             (self.is_open, self.claimed, self.revision) = (false, None, self.revision + 1);
@@ -83,7 +83,7 @@ impl GroupState {
 
     /// Shortens what the next leader would wait for, before a periodic save. Closes the group if it has been idle since
     /// the previous call. Returns whether the saved state changes.
-    pub(super) fn relax(&mut self, lease_ms: u64) -> bool {
+    pub(super) fn shrink_claim(&mut self, lease_ms: u64) -> bool {
         if self.inherited_at.is_some() {
             return false;
         }
@@ -97,7 +97,7 @@ impl GroupState {
             (_, Some(_)) => false,
             // The note of a handover still has the leases that have expired since.
             (true, None) => !self.is_open,
-            (false, None) => self.close(),
+            (false, None) => self.release_claim(),
         };
         has_changed || is_shortened
     }
@@ -108,18 +108,18 @@ mod tests {
     use super::*;
     use crate::services::groups::cursor::{Batch, Lease};
 
-    fn claimed(lease_ms: u64) -> GroupState {
+    fn claimed_state(lease_ms: u64) -> GroupState {
         let mut state = GroupState { cursors: vec![Cursor::at(0)], ..GroupState::default() };
-        state.open(lease_ms);
+        state.open_claim(lease_ms);
         GroupState { claimed: Some(1), ..state }
     }
 
     #[test]
     fn a_group_is_closed_after_one_whole_interval_without_a_delivery() {
-        let mut state = claimed(100);
+        let mut state = claimed_state(100);
         let revision = state.revision;
         assert_eq!(
-            [(); 3].map(|()| (state.relax(100), state.is_claimed(1, 100))),
+            [(); 3].map(|()| (state.shrink_claim(100), state.is_claimed(1, 100))),
             [(false, true), (true, false), (false, false)]
         );
         assert!(!state.is_open && state.revision != revision);
@@ -127,16 +127,16 @@ mod tests {
 
     #[test]
     fn the_saved_lease_covers_every_delivery_and_grows_only_with_a_new_claim() {
-        let mut state = claimed(900);
+        let mut state = claimed_state(900);
         state.cursors[0].lease = Some(Lease::new(1, "w", Batch::default(), Mono(0), 900, None));
-        assert_eq!((state.relax(100), state.lease_ms), (false, 900));
+        assert_eq!((state.shrink_claim(100), state.lease_ms), (false, 900));
         state.cursors[0].lease = None;
-        assert_eq!((state.relax(100), state.lease_ms), (true, 100));
+        assert_eq!((state.shrink_claim(100), state.lease_ms), (true, 100));
         assert!(state.is_claimed(1, 100) && !state.is_claimed(1, 101));
         let revision = state.revision;
-        state.open(100);
+        state.open_claim(100);
         assert!(state.is_claimed(1, 100) && state.revision == revision);
-        state.open(101);
+        state.open_claim(101);
         assert!(!state.is_claimed(1, 101) && state.revision != revision);
     }
 
@@ -148,8 +148,11 @@ mod tests {
         let mut state =
             GroupState { inherited_at: Some(Mono(0)), ..serde_json::from_str(&saved).unwrap() };
         for (ms, is_over) in [(499, false), (500, true)] {
-            state.refresh(Mono(0) + Duration::from_millis(ms), 500);
-            assert_eq!((state.close(), state.cursors[0].lease.is_none()), (is_over, is_over));
+            state.expire_leases(Mono(0) + Duration::from_millis(ms), 500);
+            assert_eq!(
+                (state.release_claim(), state.cursors[0].lease.is_none()),
+                (is_over, is_over)
+            );
         }
     }
 }

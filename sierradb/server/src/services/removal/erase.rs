@@ -12,30 +12,31 @@ use sierradb_protocol::reply::Erased;
 use sierradb_protocol::{ErrorCode, PartitionId, Quoted, Refusal, StreamId};
 use uuid::Uuid;
 
-use super::lead::{Leader, Turn, audit};
+use super::leader::{CommitGuard, Leader, audit_metadata};
 use super::message::{
-    Described, ErasedPage, Fault, Located, Mark, Outcome, Step, Stream, unexpected,
+    ErasedPage, LocatedEvent, Outcome, RemovalPosition, Step, StepError, StreamRef, StreamSummary,
+    unexpected_reply,
 };
-use super::route::{bucket_of, check_support, find_stream, has_copies, run_step};
-use super::{Removals, namesakes, notice, pending};
+use super::route::{bucket_of, check_support, find_stream, is_replicated, run_step};
+use super::{RemovalService, notice, other_keys, pending_nodes};
 use crate::base::limits::{REMOVAL_STEP_TIME, UNREDACTED_MAX};
 use crate::services::users::{Access, User};
 
 /// The accumulated results of an `EERASE` in one bucket.
 #[derive(Default)]
-struct Tally {
+struct EraseTotals {
     events: u64,
     skipped: u64,
     unreadable: u64,
-    mark: Option<Mark>,
+    mark: Option<RemovalPosition>,
     /// The ids of the events that this command has erased but not yet announced in a `sierradb.erased` event.
     new_ids: BTreeSet<Uuid>,
 }
 
-impl Tally {
+impl EraseTotals {
     /// Adds the outcome of one step to the totals, and returns the ids of the events that the step covered.
     fn add(&mut self, outcome: Outcome) -> Result<Vec<Uuid>, Refusal> {
-        let Outcome::Erased(page) = outcome else { return Err(unexpected()) };
+        let Outcome::Erased(page) = outcome else { return Err(unexpected_reply()) };
         self.events += page.event_ids.len() as u64;
         (self.skipped, self.mark) = (self.skipped + page.skipped, Some(page.mark));
         self.new_ids.extend(page.new_ids);
@@ -46,31 +47,34 @@ impl Tally {
 /// Runs `EERASE` on the node that received it. Also returns the other partition keys under which the stream id exists,
 /// if the user may read the stream.
 pub(crate) async fn run(
-    service: &Removals,
+    service: &RemovalService,
     user: &User,
     command: &EErase,
 ) -> Result<(Erased, Vec<Uuid>), Refusal> {
     check_support(service, Feature::Redaction)?;
     let reason = command.reason.as_deref().unwrap_or_default();
-    let audit = &audit(&user.name, reason);
+    let audit = &audit_metadata(&user.name, reason);
     let (reply, other_keys) = match &command.target {
         EraseTarget::Events(ids) => {
             let buckets = find_events(service, user, ids, command.partition_key).await?;
-            Box::pin(service.database.enable(Feature::Redaction)).await?;
+            Box::pin(service.database.enable_feature(Feature::Redaction)).await?;
             tracing::info!(target: "sierradb_server::removal::erase", user = user.name, reason, ids = ids.len(), "erasing events by id");
             let erase = |(bucket_id, events)| erase_events(service, bucket_id, events, audit);
             let tallies = join_all(buckets.into_iter().map(erase)).await;
-            (conclude(service, tallies.into_iter().collect::<Result<_, _>>()?).await, Vec::new())
+            (
+                finish_erasure(service, tallies.into_iter().collect::<Result<_, _>>()?).await,
+                Vec::new(),
+            )
         }
         EraseTarget::Stream(id) => {
-            let may_read = user.may(Access::Read, id.as_bytes());
+            let may_read = user.may_access(Access::Read, id.as_bytes());
             let (stream, found) = match find_stream(service, id, command.partition_key).await {
                 Err(refusal) if refusal.code() == ErrorCode::NotFound && may_read => {
-                    return Err(name_other_key(service, id).await.unwrap_or(refusal));
+                    return Err(other_key_error(service, id).await.unwrap_or(refusal));
                 }
                 found => found?,
             };
-            Box::pin(service.database.enable(Feature::Redaction)).await?;
+            Box::pin(service.database.enable_feature(Feature::Redaction)).await?;
             tracing::info!(
                 target: "sierradb_server::removal::erase",
                 user = user.name,
@@ -79,8 +83,8 @@ pub(crate) async fn run(
                 "erasing a stream"
             );
             let tally = erase_stream(service, &stream, &found, audit).await?;
-            let others = namesakes::find(service, id, Some(stream.partition));
-            let (mut reply, others) = join(conclude(service, vec![tally]), others).await;
+            let others = other_keys::find(service, id, Some(stream.partition));
+            let (mut reply, others) = join(finish_erasure(service, vec![tally]), others).await;
             reply.other_streams = others.keys.len() as u64;
             reply.unchecked_partitions = others.unchecked;
             (reply, if may_read { others.keys } else { Vec::new() })
@@ -92,7 +96,7 @@ pub(crate) async fn run(
 }
 
 /// Waits briefly for the nodes to overwrite the erased content, and combines the per-bucket results into the reply.
-async fn conclude(service: &Removals, tallies: Vec<Tally>) -> Erased {
+async fn finish_erasure(service: &RemovalService, tallies: Vec<EraseTotals>) -> Erased {
     let mut reply = Erased::default();
     reply.erased = tallies.iter().map(|it| it.events - it.skipped).sum();
     reply.skipped = tallies.iter().map(|it| it.skipped).sum();
@@ -100,45 +104,49 @@ async fn conclude(service: &Removals, tallies: Vec<Tally>) -> Erased {
     let marks = tallies.iter().filter_map(|it| it.mark).collect();
     // A corrupt frame may still contain event content. Report it as pending, so that a client that checks only
     // `pending` does not assume that the erasure is complete.
-    reply.pending = Box::pin(pending::count(service, marks)).await.max(reply.unreadable.min(1));
+    reply.pending =
+        Box::pin(pending_nodes::count(service, marks)).await.max(reply.unreadable.min(1));
     reply
 }
 
 /// Returns a `StreamUnderOtherKey` error if the stream id exists under another partition key.
-async fn name_other_key(service: &Removals, id: &StreamId) -> Option<Refusal> {
-    let keys = namesakes::find(service, id, None).await.keys;
+async fn other_key_error(service: &RemovalService, id: &StreamId) -> Option<Refusal> {
+    let keys = other_keys::find(service, id, None).await.keys;
     let (stream_id, count) = (Quoted::new(id.as_bytes()), keys.len() as u64);
     Some(Refusal::StreamUnderOtherKey { stream_id, count, key: *keys.first()? })
 }
 
 /// Finds exactly one event for each id, checks the user's permissions, and groups the events by bucket.
 async fn find_events(
-    service: &Removals,
+    service: &RemovalService,
     user: &User,
     ids: &[Uuid],
     key: Option<Uuid>,
-) -> Result<BTreeMap<u16, Vec<Located>>, Refusal> {
+) -> Result<BTreeMap<u16, Vec<LocatedEvent>>, Refusal> {
     let ids = Vec::from_iter(BTreeSet::from_iter(ids.iter().copied()));
     let buckets: Vec<u16> = match key {
         Some(key) => vec![bucket_of(service, service.database.partition_of_key(key).get())],
         None => (0..service.database.bucket_count()).collect(),
     };
-    let found = try_join_all(buckets.into_iter().map(|it| locate(service, it, &ids))).await?;
+    let found =
+        try_join_all(buckets.into_iter().map(|it| locate_events(service, it, &ids))).await?;
     let mut by_id = BTreeMap::new();
     // The reply must not reveal that an id exists in a stream to which the user has no access.
-    let is_meant = |event: &Located| {
+    let is_meant = |event: &LocatedEvent| {
         key.is_none_or(|key| event.key == key)
-            && [Access::Read, Access::Write].into_iter().any(|it| user.may(it, &event.stream.id))
+            && [Access::Read, Access::Write]
+                .into_iter()
+                .any(|it| user.may_access(it, &event.stream.id))
     };
     for event in found.into_iter().flatten().filter(is_meant) {
-        if let Some(Located { event_id, .. }) = by_id.insert(event.event_id, event) {
+        if let Some(LocatedEvent { event_id, .. }) = by_id.insert(event.event_id, event) {
             return Err(Refusal::AmbiguousEvent { event_id });
         }
     }
-    let mut buckets = BTreeMap::<u16, Vec<Located>>::new();
+    let mut buckets = BTreeMap::<u16, Vec<LocatedEvent>>::new();
     for event_id in ids {
         let event = by_id.remove(&event_id).ok_or(Refusal::NoSuchEvent { event_id })?;
-        if !user.may(Access::Write, &event.stream.id) {
+        if !user.may_access(Access::Write, &event.stream.id) {
             return Err(Refusal::EraseDenied { user: user.name.clone(), event_id });
         }
         buckets.entry(bucket_of(service, event.stream.partition)).or_default().push(event);
@@ -146,33 +154,33 @@ async fn find_events(
     Ok(buckets)
 }
 
-async fn locate(
-    service: &Removals,
+async fn locate_events(
+    service: &RemovalService,
     bucket_id: u16,
     mut left: &[Uuid],
-) -> Result<Vec<Located>, Refusal> {
+) -> Result<Vec<LocatedEvent>, Refusal> {
     let mut found = Vec::new();
     while !left.is_empty() {
         let outcome = run_step(service, bucket_id, Step::Locate(left.to_vec())).await?;
-        let Outcome::Located { ids, events } = outcome else { return Err(unexpected()) };
-        left = left.get(ids..).ok_or_else(unexpected)?;
+        let Outcome::Located { ids, events } = outcome else { return Err(unexpected_reply()) };
+        left = left.get(ids..).ok_or_else(unexpected_reply)?;
         found.extend(events);
     }
     Ok(found)
 }
 
 async fn erase_events(
-    service: &Removals,
+    service: &RemovalService,
     bucket_id: u16,
-    mut events: Vec<Located>,
+    mut events: Vec<LocatedEvent>,
     audit: &Bytes,
-) -> Result<Tally, Refusal> {
+) -> Result<EraseTotals, Refusal> {
     sierradb_io::cold_sort_by_key(&mut events, |it| (it.stream.partition, it.sequence));
-    let (mut tally, mut left) = (Tally::default(), events.as_slice());
+    let (mut tally, mut left) = (EraseTotals::default(), events.as_slice());
     while !left.is_empty() {
         let step = Step::EraseEvents { events: left.to_vec(), audit: audit.clone() };
         let done = tally.add(run_step(service, bucket_id, step).await?)?;
-        left = left.get(done.len()..).ok_or_else(unexpected)?;
+        left = left.get(done.len()..).ok_or_else(unexpected_reply)?;
     }
     let mut by_key = BTreeMap::<Uuid, Vec<Uuid>>::new();
     events.iter().for_each(|it| by_key.entry(it.key).or_default().push(it.event_id));
@@ -185,20 +193,22 @@ async fn erase_events(
 }
 
 async fn erase_stream(
-    service: &Removals,
-    stream: &Stream,
-    found: &Described,
+    service: &RemovalService,
+    stream: &StreamRef,
+    found: &StreamSummary,
     audit: &Bytes,
-) -> Result<Tally, Refusal> {
+) -> Result<EraseTotals, Refusal> {
     let (bucket_id, last) = (bucket_of(service, stream.partition), found.last_version);
-    let (mut tally, mut ids) = (Tally::default(), Vec::new());
+    let (mut tally, mut ids) = (EraseTotals::default(), Vec::new());
     while tally.events + tally.unreadable <= last {
         let from = tally.events + tally.unreadable;
         let (stream, audit) = (stream.clone(), audit.clone());
         match run_step(service, bucket_id, Step::EraseStream { stream, from, last, audit }).await {
             // An erase step returns the events before a corrupt event, and fails only if its first event is corrupt. So
             // a read error means that the event at version `from` is corrupt.
-            Err(cause) if cause.code() == ErrorCode::ReadErr && !has_copies(service, bucket_id) => {
+            Err(cause)
+                if cause.code() == ErrorCode::ReadErr && !is_replicated(service, bucket_id) =>
+            {
                 if tally.unreadable == 0 {
                     tracing::warn!(target: "sierradb_server::removal::erase", bucket = bucket_id, %cause, "failed to erase corrupt events of a stream; the others are erased. Run `sierradb repair`, and repeat the erasure");
                 }
@@ -208,7 +218,7 @@ async fn erase_stream(
         }
         // Send only full erasure notices here, and carry the remaining ids over. If the grouping of ids depended on the
         // step size, a retried command would store different notices.
-        let rest = ids.split_off(ids.len() - ids.len() % notice::capacity(service));
+        let rest = ids.split_off(ids.len() - ids.len() % notice::max_ids(service));
         notice::send(service, found.key, &ids, &tally.new_ids).await?;
         std::mem::replace(&mut ids, rest).iter().for_each(|it| _ = tally.new_ids.remove(it));
     }
@@ -217,7 +227,10 @@ async fn erase_stream(
 }
 
 /// Runs [`Step::Locate`].
-pub(super) async fn locate_step(leader: Leader<'_>, all_ids: &[Uuid]) -> Result<Outcome, Fault> {
+pub(super) async fn locate_step(
+    leader: Leader<'_>,
+    all_ids: &[Uuid],
+) -> Result<Outcome, StepError> {
     let (database, clock) = (leader.database().with_trimmed(), leader.service.io.clock());
     let (deadline, mut ids, mut events) = (clock.now() + REMOVAL_STEP_TIME, 0, Vec::new());
     for &event_id in all_ids {
@@ -231,8 +244,8 @@ pub(super) async fn locate_step(leader: Leader<'_>, all_ids: &[Uuid]) -> Result<
         for place in places {
             let (partition, sequence) = (place.partition_id, place.partition_sequence);
             let key = outline_event(leader, partition, sequence, event_id).await?.partition_key;
-            let stream = Stream { partition: partition.get(), id: place.stream_id };
-            events.push(Located { event_id, key, stream, sequence });
+            let stream = StreamRef { partition: partition.get(), id: place.stream_id };
+            events.push(LocatedEvent { event_id, key, stream, sequence });
         }
         ids += 1;
         if clock.now() >= deadline {
@@ -248,21 +261,23 @@ async fn outline_event(
     partition: PartitionId,
     sequence: u64,
     event_id: Uuid,
-) -> Result<Outline, Fault> {
-    let mut found =
-        leader.database().outline_partition(partition, leader.page(sequence, sequence)).await?;
-    found.pop().filter(|it| it.event_id == event_id).ok_or(Fault::Retry)
+) -> Result<Outline, StepError> {
+    let mut found = leader
+        .database()
+        .outline_partition(partition, leader.step_range(sequence, sequence))
+        .await?;
+    found.pop().filter(|it| it.event_id == event_id).ok_or(StepError::Retry)
 }
 
 /// Runs [`Step::EraseEvents`].
-pub(super) async fn events_step(
+pub(super) async fn erase_events_step(
     leader: Leader<'_>,
-    events: &[Located],
+    events: &[LocatedEvent],
     audit: &Bytes,
-) -> Result<Outcome, Fault> {
-    let (turn, clock) = (leader.turn().await?, leader.service.io.clock());
+) -> Result<Outcome, StepError> {
+    let (turn, clock) = (leader.lock_commits().await?, leader.service.io.clock());
     let (deadline, mut found) = (clock.now() + REMOVAL_STEP_TIME, Vec::new());
-    for event in events.iter().take(leader.step_events()) {
+    for event in events.iter().take(leader.max_step_events()) {
         let partition = PartitionId::new(event.stream.partition);
         found.push((
             partition,
@@ -273,31 +288,31 @@ pub(super) async fn events_step(
         }
         tokio::task::consume_budget().await;
     }
-    commit(turn, found, audit).await
+    commit_tombstones(turn, found, audit).await
 }
 
 /// Runs [`Step::EraseStream`].
-pub(super) async fn stream_step(
+pub(super) async fn erase_stream_step(
     leader: Leader<'_>,
-    stream: &Stream,
+    stream: &StreamRef,
     versions: RangeInclusive<u64>,
     audit: &Bytes,
-) -> Result<Outcome, Fault> {
-    let ((partition, id), turn) = (stream.parts()?, leader.turn().await?);
-    let range = leader.page(*versions.start(), *versions.end());
+) -> Result<Outcome, StepError> {
+    let ((partition, id), turn) = (stream.parse()?, leader.lock_commits().await?);
+    let range = leader.step_range(*versions.start(), *versions.end());
     let found = leader.database().outline_stream(partition, &id, range).await?;
     let found = found.into_iter().map(|it| (partition, it)).collect();
-    commit(turn, found, audit).await
+    commit_tombstones(turn, found, audit).await
 }
 
 /// Commits a tombstone for each event in `events` that has none yet.
-async fn commit(
-    mut turn: Turn<'_>,
+async fn commit_tombstones(
+    mut turn: CommitGuard<'_>,
     mut events: Vec<(PartitionId, Outline)>,
     audit: &Bytes,
-) -> Result<Outcome, Fault> {
+) -> Result<Outcome, StepError> {
     if events.is_empty() {
-        return Err(Fault::Retry);
+        return Err(StepError::Retry);
     }
     let event_ids = events.iter().map(|(_, it)| it.event_id).collect();
     let skipped = events.iter().filter(|(_, it)| it.is_too_short).count() as u64;
@@ -305,9 +320,9 @@ async fn commit(
     let new_ids = events.iter().map(|(_, it)| it.event_id).collect();
     if !events.is_empty() {
         if turn.status.unredacted >= UNREDACTED_MAX {
-            return Err(Refusal::ErasureBacklog { bucket: turn.mark().bucket_id }.into());
+            return Err(Refusal::ErasureBacklog { bucket: turn.log_position().bucket_id }.into());
         }
         turn.erase(&events, audit).await?;
     }
-    Ok(Outcome::Erased(ErasedPage { event_ids, skipped, mark: turn.mark(), new_ids }))
+    Ok(Outcome::Erased(ErasedPage { event_ids, skipped, mark: turn.log_position(), new_ids }))
 }

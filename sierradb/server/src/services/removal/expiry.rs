@@ -1,6 +1,6 @@
 //! Finds the events that exceed a retention rule, one page at a time.
 //!
-//! A [`Cursor`] has three positions for one rule in one partition. Each position visits an event once, so a retention
+//! A [`RuleCursor`] has three positions for one rule in one partition. Each position visits an event once, so a retention
 //! pass reads only new and newly expired events, and memory does not depend on the number of streams:
 //!
 //! 1. `counted` follows new events, because only a new event can make a stream exceed `COUNT`.
@@ -25,10 +25,10 @@ use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search};
 use sierradb_io::mutant;
 use sierradb_protocol::{PartitionId, Selector};
 
-use super::lead::Leader;
-use super::message::{Fault, stream_id};
+use super::leader::Leader;
+use super::message::{StepError, parse_stream_id};
 use super::rules::Rule;
-use super::unreadable::{StreamReader, Target, Trims, is_unreadable};
+use super::trim_candidates::{EventKey, StreamReader, TrimBatch, is_unreadable};
 use crate::base::knobs::REMOVAL_STEP_BYTES;
 use crate::base::limits::REMOVAL_STEP_TIME;
 
@@ -37,7 +37,7 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 /// The progress of one retention rule in one partition. The fields count only untrimmed events whose stream id starts
 /// with the rule's prefix.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Cursor {
+pub(super) struct RuleCursor {
     /// The sequence up to which the rule's `COUNT` limit has been applied: before it, no stream has more than `COUNT`
     /// events.
     counted: u64,
@@ -55,10 +55,10 @@ pub(super) struct Cursor {
     is_sum_stale: bool,
 }
 
-impl Cursor {
+impl RuleCursor {
     /// Returns the total number of sequences by which `counted`, `measured` and `oldest` have advanced since the state
     /// `before`.
-    pub(super) fn passed_since(&self, before: &Self) -> u64 {
+    pub(super) fn distance_from(&self, before: &Self) -> u64 {
         self.counted.saturating_sub(before.counted)
             + self.measured.saturating_sub(before.measured)
             + self.oldest.saturating_sub(before.oldest)
@@ -68,26 +68,26 @@ impl Cursor {
         (self.oldest..self.measured).contains(&sequence)
     }
 
-    fn measure_again(&mut self) {
+    fn reset_byte_total(&mut self) {
         (self.measured, self.bytes, self.is_sum_stale) = (0, 0, false);
     }
 
-    fn leave_out(&mut self, sequence: u64) {
+    fn mark_unreadable(&mut self, sequence: u64) {
         self.unread = Some(sequence.min(self.unread.unwrap_or(u64::MAX)));
     }
 }
 
 /// The retention cursors of a bucket, one for each partition and rule.
 #[derive(Default)]
-pub(super) struct Cursors(BTreeMap<PartitionId, Vec<(Rule, Cursor)>>);
+pub(super) struct RuleCursors(BTreeMap<PartitionId, Vec<(Rule, RuleCursor)>>);
 
-impl Cursors {
-    pub(super) fn of(&mut self, partition: PartitionId, rule: &Rule) -> &mut Cursor {
+impl RuleCursors {
+    pub(super) fn get_or_insert(&mut self, partition: PartitionId, rule: &Rule) -> &mut RuleCursor {
         let cursors = self.0.entry(partition).or_default();
         if !cursors.iter().any(|(it, _)| it == rule) {
-            cursors.push((rule.clone(), Cursor::default()));
+            cursors.push((rule.clone(), RuleCursor::default()));
         }
-        &mut cursors.iter_mut().find(|(it, _)| it == rule).expect("it was just added").1
+        &mut cursors.iter_mut().find(|(it, _)| it == rule).expect("the cursor was added above").1
     }
 
     /// Drops the cursors whose rule is not in `rules`.
@@ -96,33 +96,33 @@ impl Cursors {
     }
 
     /// Subtracts trimmed events from the byte totals of all cursors, whichever rule or `ETRIM` trimmed them.
-    pub(super) fn trimmed(&mut self, partition: PartitionId, trims: &Trims) {
+    pub(super) fn record_trim(&mut self, partition: PartitionId, trims: &TrimBatch) {
         for event in &trims.events {
-            let cursors = self.covering(partition, &event.stream_id);
+            let cursors = self.for_stream(partition, &event.stream_id);
             for cursor in cursors.filter(|it| it.has_measured(event.partition_sequence)) {
                 cursor.bytes = cursor.bytes.saturating_sub(size_bytes(event));
             }
         }
-        for Target { stream_id, sequence } in &trims.unreadable {
-            let cursors = self.covering(partition, stream_id);
-            cursors.filter(|it| it.has_measured(*sequence)).for_each(Cursor::measure_again);
+        for EventKey { stream_id, sequence } in &trims.unreadable {
+            let cursors = self.for_stream(partition, stream_id);
+            cursors.filter(|it| it.has_measured(*sequence)).for_each(RuleCursor::reset_byte_total);
         }
     }
 
     /// Invalidates the byte totals that may include an erased event, so that they are measured again.
-    pub(super) fn erased(&mut self, partition: PartitionId, stream_id: &[u8]) {
-        self.covering(partition, stream_id).for_each(Cursor::measure_again);
+    pub(super) fn record_erasure(&mut self, partition: PartitionId, stream_id: &[u8]) {
+        self.for_stream(partition, stream_id).for_each(RuleCursor::reset_byte_total);
     }
 
-    pub(super) fn restored(&mut self, partition: PartitionId, stream_id: &[u8]) {
-        self.covering(partition, stream_id).for_each(|it| *it = Cursor::default());
+    pub(super) fn record_restore(&mut self, partition: PartitionId, stream_id: &[u8]) {
+        self.for_stream(partition, stream_id).for_each(|it| *it = RuleCursor::default());
     }
 
-    fn covering(
+    fn for_stream(
         &mut self,
         partition: PartitionId,
         stream_id: &[u8],
-    ) -> impl Iterator<Item = &mut Cursor> {
+    ) -> impl Iterator<Item = &mut RuleCursor> {
         let cursors = self.0.get_mut(&partition).into_iter().flatten();
         cursors.filter(move |(rule, _)| rule.covers(stream_id)).map(|(_, cursor)| cursor)
     }
@@ -135,24 +135,24 @@ fn size_bytes(event: &EventRecord) -> u64 {
 
 /// The result of checking one page of events against a retention rule.
 #[derive(Default)]
-pub(super) struct Slice {
+pub(super) struct ExpiredBatch {
     /// The events to trim, limited to as many as one trim record in the log can list.
-    pub(super) expired: Trims,
+    pub(super) expired: TrimBatch,
     /// The time at which the last event in `expired` exceeded `AGE`, or `None` if it expired for another reason.
     pub(super) due_ns: Option<u64>,
     /// The sequence of an expired event that is kept because a consumer group still needs it, and the time since which
     /// its trim has been delayed.
     pub(super) held: Option<(u64, u64)>,
-    /// The total size of the expired events from before this page, which `add_older` fetched by reading their streams.
+    /// The total size of the expired events from before this page, which `add_older_events` fetched by reading their streams.
     older_bytes: usize,
     /// The progress towards trimming unreadable frames that contain several streams. The key is a frame's first
     /// sequence, and the value lists the stream id of each event in that frame that is known to have expired.
     shared: BTreeMap<u64, Vec<Bytes>>,
 }
 
-/// The outcome of adding a stream's older expired events to the current batch of trims (`Slice`).
+/// The outcome of adding a stream's older expired events to the current batch of trims (`ExpiredBatch`).
 #[derive(PartialEq, Eq)]
-enum Older {
+enum AddOlderOutcome {
     /// All older expired events were added.
     Complete,
     /// The batch of trims must end here. The next batch adds the stream's remaining expired events.
@@ -168,7 +168,7 @@ enum Older {
 
 /// The stages of a retention pass over a partition, in order.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum ScanStage {
     Revisit,
     Count,
     /// Reads only the oldest event, because most passes find nothing to trim.
@@ -178,15 +178,15 @@ enum Stage {
 }
 
 /// The state of applying one retention rule to one partition, up to the partition's end at the time the scan began.
-pub(super) struct Scan<'a> {
+pub(super) struct ExpiryScan<'a> {
     leader: Leader<'a>,
     rule: Arc<Rule>,
     pub(super) partition: PartitionId,
     now_ns: u64,
     /// The pass ends before this sequence.
     end: u64,
-    stage: Stage,
-    /// The maximum number of events to trim in one `Slice`.
+    stage: ScanStage,
+    /// The maximum number of events to trim in one `ExpiredBatch`.
     pub(super) capacity: usize,
     /// The append time of the last event that was read, which indicates the scan's position in the log.
     pub(super) reached_ns: u64,
@@ -201,7 +201,7 @@ enum Page {
     Unreadable(u64),
 }
 
-impl<'a> Scan<'a> {
+impl<'a> ExpiryScan<'a> {
     pub(super) fn new(
         leader: Leader<'a>,
         rule: Arc<Rule>,
@@ -214,61 +214,65 @@ impl<'a> Scan<'a> {
             partition,
             now_ns,
             end: leader.database().watch_all().watermark(partition),
-            stage: Stage::Revisit,
-            capacity: leader.step_events(),
+            stage: ScanStage::Revisit,
+            capacity: leader.max_step_events(),
             reached_ns: 0,
             read_events: 0,
         }
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.stage == Stage::Done
+        self.stage == ScanStage::Done
     }
 
     /// Finds the expired events in the next page. The updated `cursor` is valid only once they are trimmed. Events at
     /// or after `floor` are kept for consumer groups.
-    pub(super) async fn next(&mut self, cursor: &mut Cursor, floor: u64) -> Result<Slice, Fault> {
-        if self.stage == Stage::Revisit {
-            Box::pin(self.revisit(cursor)).await?;
-            self.stage = Stage::Count;
+    pub(super) async fn next_batch(
+        &mut self,
+        cursor: &mut RuleCursor,
+        floor: u64,
+    ) -> Result<ExpiredBatch, StepError> {
+        if self.stage == ScanStage::Revisit {
+            Box::pin(self.recheck_unreadable(cursor)).await?;
+            self.stage = ScanStage::Count;
         }
-        if self.stage == Stage::Count {
+        if self.stage == ScanStage::Count {
             if self.rule.count.is_some() && cursor.counted < self.end {
-                return Box::pin(self.count(cursor, floor)).await;
+                return Box::pin(self.expire_by_count(cursor, floor)).await;
             }
-            self.stage = Stage::Probe;
+            self.stage = ScanStage::Probe;
         }
         cursor.measured = cursor.measured.max(cursor.oldest);
         if self.rule.bytes.is_some() && cursor.measured < self.end {
-            match self.read(cursor.measured, usize::MAX).await? {
+            match self.read_page(cursor.measured, usize::MAX).await? {
                 Page::Read(page) => {
                     cursor.bytes += page.events.iter().map(size_bytes).sum::<u64>();
                     cursor.measured = page.next;
                 }
                 Page::Unreadable(sequence) => {
                     cursor.measured = sequence + 1;
-                    return Ok(self.step_over(cursor, sequence));
+                    return Ok(self.skip_unreadable(cursor, sequence));
                 }
             }
         } else if self.rule.age_ms.or(self.rule.bytes).is_some() && cursor.oldest < self.end {
-            return Box::pin(self.oldest(cursor, floor)).await;
+            return Box::pin(self.expire_oldest(cursor, floor)).await;
         } else {
-            self.stage = Stage::Done;
+            self.stage = ScanStage::Done;
         }
-        Ok(Slice::default())
+        Ok(ExpiredBatch::default())
     }
 
     /// Rewinds the cursor if the unreadable event that it skipped has since been trimmed or repaired.
-    async fn revisit(&self, cursor: &mut Cursor) -> Result<(), Fault> {
+    async fn recheck_unreadable(&self, cursor: &mut RuleCursor) -> Result<(), StepError> {
         let Some(sequence) = cursor.unread else { return Ok(()) };
-        let range = self.leader.page(sequence, sequence);
+        let range = self.leader.step_range(sequence, sequence);
         match self.leader.database().read_partition(self.partition, range).await {
             Ok(page) if page.events.is_empty() => {
                 (cursor.counted, cursor.unread) = (cursor.counted.min(sequence), None);
                 cursor.oldest = cursor.oldest.min(sequence);
-                cursor.measure_again();
+                cursor.reset_byte_total();
             }
-            Ok(_) => *cursor = Cursor::default(),
+            Ok(_) => *cursor = RuleCursor::default(),
             Err(error) if is_unreadable(&error) => {
                 self.leader.report_unreadable(self.partition, sequence, &error);
             }
@@ -277,17 +281,17 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    fn step_over(&self, cursor: &mut Cursor, sequence: u64) -> Slice {
-        let mut slice = Slice::default();
-        cursor.leave_out(sequence);
+    fn skip_unreadable(&self, cursor: &mut RuleCursor, sequence: u64) -> ExpiredBatch {
+        let mut slice = ExpiredBatch::default();
+        cursor.mark_unreadable(sequence);
         if mutant!(self.leader.service.io, retention_trims_unreadable) {
-            slice.expired.unreadable.push(Target { stream_id: Bytes::new(), sequence });
+            slice.expired.unreadable.push(EventKey { stream_id: Bytes::new(), sequence });
         }
         slice
     }
 
     /// Reads a page of events from the sequence `start`, which must be below `self.end`.
-    async fn read(&mut self, start: u64, max_events: usize) -> Result<Page, Fault> {
+    async fn read_page(&mut self, start: u64, max_events: usize) -> Result<Page, StepError> {
         let page = match self.search(start, max_events.min(self.capacity)).await {
             Err(error) if is_unreadable(&error) => {
                 // A search fails only if its first visible event is unreadable. A search for zero events returns that
@@ -301,17 +305,17 @@ impl<'a> Scan<'a> {
         self.reached_ns = page.append_times_ns.last().copied().unwrap_or(self.reached_ns);
         self.read_events += page.events.len();
         // The search can make no progress on a deposed leader, whose watermark may be beyond its stored events.
-        if page.next > start { Ok(Page::Read(page)) } else { Err(Fault::Retry) }
+        if page.next > start { Ok(Page::Read(page)) } else { Err(StepError::Retry) }
     }
 
     async fn search(&self, start: u64, max_events: usize) -> Result<Matches, ReadError> {
         let search = Search::new(Selector::new().prefix(self.rule.prefix.clone()));
-        let range = ReadRange { max_events, ..self.leader.page(start, self.end - 1) };
+        let range = ReadRange { max_events, ..self.leader.step_range(start, self.end - 1) };
         Box::pin(self.leader.database().search(self.partition, &search, range)).await
     }
 
     /// Returns the time at which an event exceeded the rule's `AGE`, or `None` if it is not that old.
-    fn aged_ns(&self, event: &EventRecord, append_time_ns: u64) -> Option<u64> {
+    fn expired_at_ns(&self, event: &EventRecord, append_time_ns: u64) -> Option<u64> {
         let uses_timestamp = mutant!(self.leader.service.io, retention_uses_timestamps);
         let time_ns = if uses_timestamp { event.timestamp_ns } else { append_time_ns };
         let age_ms = self.now_ns.saturating_sub(time_ns) / NANOS_PER_MILLI;
@@ -320,40 +324,47 @@ impl<'a> Scan<'a> {
 
     /// Returns whether an event exceeds `AGE` or `BYTES`. `bytes` is the total size of this event and all later events.
     fn is_expired(&self, event: &EventRecord, append_time_ns: u64, bytes: u64) -> bool {
-        self.aged_ns(event, append_time_ns).is_some()
+        self.expired_at_ns(event, append_time_ns).is_some()
             || self.rule.bytes.is_some_and(|max| bytes > max)
     }
 
-    async fn oldest(&mut self, cursor: &mut Cursor, floor: u64) -> Result<Slice, Fault> {
-        let is_probe = self.stage == Stage::Probe;
-        let page = match self.read(cursor.oldest, if is_probe { 1 } else { usize::MAX }).await? {
-            Page::Read(_) if cursor.is_sum_stale => {
-                cursor.measure_again();
-                return Ok(Slice::default());
-            }
-            Page::Read(page) => page,
-            Page::Unreadable(sequence) => {
-                (cursor.oldest, cursor.is_sum_stale) = (sequence + 1, true);
-                return Ok(self.step_over(cursor, sequence));
-            }
-        };
+    async fn expire_oldest(
+        &mut self,
+        cursor: &mut RuleCursor,
+        floor: u64,
+    ) -> Result<ExpiredBatch, StepError> {
+        let is_probe = self.stage == ScanStage::Probe;
+        let page =
+            match self.read_page(cursor.oldest, if is_probe { 1 } else { usize::MAX }).await? {
+                Page::Read(_) if cursor.is_sum_stale => {
+                    cursor.reset_byte_total();
+                    return Ok(ExpiredBatch::default());
+                }
+                Page::Read(page) => page,
+                Page::Unreadable(sequence) => {
+                    (cursor.oldest, cursor.is_sum_stale) = (sequence + 1, true);
+                    return Ok(self.skip_unreadable(cursor, sequence));
+                }
+            };
         let (clock, first) = (self.leader.service.io.clock(), *cursor);
-        let (deadline, mut slice) = (clock.now() + REMOVAL_STEP_TIME, Slice::default());
+        let (deadline, mut slice) = (clock.now() + REMOVAL_STEP_TIME, ExpiredBatch::default());
         let (mut streams, mut blocked) = (BTreeSet::new(), BTreeSet::new());
         for (event, time_ns) in page.events.into_iter().zip(page.append_times_ns) {
             cursor.oldest = event.partition_sequence;
-            let (is_expired, aged_ns) =
-                (self.is_expired(&event, time_ns, cursor.bytes), self.aged_ns(&event, time_ns));
+            let (is_expired, aged_ns) = (
+                self.is_expired(&event, time_ns, cursor.bytes),
+                self.expired_at_ns(&event, time_ns),
+            );
             if !is_expired || cursor.oldest >= floor {
                 slice.held = is_expired.then_some((cursor.oldest, aged_ns.unwrap_or(time_ns)));
-                self.stage = Stage::Done;
+                self.stage = ScanStage::Done;
                 return Ok(slice);
             }
             if is_probe {
-                self.stage = Stage::Oldest;
+                self.stage = ScanStage::Oldest;
                 return Ok(slice);
             }
-            if self.is_full(&slice) {
+            if self.is_batch_full(&slice) {
                 return Ok(slice);
             }
             // This scan skipped an unreadable event, which may be an earlier event of this stream. Streams are trimmed
@@ -365,14 +376,14 @@ impl<'a> Scan<'a> {
                     return Ok(slice);
                 }
                 match self
-                    .add_older(&mut slice, cursor, &event, event.stream_version, floor)
+                    .add_older_events(&mut slice, cursor, &event, event.stream_version, floor)
                     .await?
                 {
-                    Older::Complete => {}
-                    Older::Blocked => drop(blocked.insert(event.stream_id.clone())),
-                    Older::Partial | Older::Held(_) => return Ok(slice),
-                    Older::Unblocked => {
-                        *cursor = Cursor { unread: cursor.unread, ..first };
+                    AddOlderOutcome::Complete => {}
+                    AddOlderOutcome::Blocked => drop(blocked.insert(event.stream_id.clone())),
+                    AddOlderOutcome::Partial | AddOlderOutcome::Held(_) => return Ok(slice),
+                    AddOlderOutcome::Unblocked => {
+                        *cursor = RuleCursor { unread: cursor.unread, ..first };
                         return Ok(slice);
                     }
                 }
@@ -390,44 +401,48 @@ impl<'a> Scan<'a> {
         Ok(slice)
     }
 
-    async fn count(&mut self, cursor: &mut Cursor, floor: u64) -> Result<Slice, Fault> {
-        let page = match self.read(cursor.counted, usize::MAX).await? {
+    async fn expire_by_count(
+        &mut self,
+        cursor: &mut RuleCursor,
+        floor: u64,
+    ) -> Result<ExpiredBatch, StepError> {
+        let page = match self.read_page(cursor.counted, usize::MAX).await? {
             Page::Read(page) => page,
             Page::Unreadable(sequence) => {
                 cursor.counted = sequence + 1;
-                return Ok(self.step_over(cursor, sequence));
+                return Ok(self.skip_unreadable(cursor, sequence));
             }
         };
         let (clock, first) = (self.leader.service.io.clock(), cursor.counted);
         let deadline = clock.now() + REMOVAL_STEP_TIME;
-        let (mut slice, mut streams) = (Slice::default(), BTreeMap::new());
+        let (mut slice, mut streams) = (ExpiredBatch::default(), BTreeMap::new());
         for (event, time_ns) in page.events.into_iter().zip(page.append_times_ns) {
             cursor.counted = event.partition_sequence;
-            if self.is_full(&slice) || (!streams.is_empty() && clock.now() >= deadline) {
+            if self.is_batch_full(&slice) || (!streams.is_empty() && clock.now() >= deadline) {
                 return Ok(slice);
             }
             let is_first = !streams.contains_key(&event.stream_id);
-            let kept_from = self.kept_from(&mut streams, &event).await?;
-            let mut older = Older::Complete;
+            let kept_from = self.first_kept_version(&mut streams, &event).await?;
+            let mut older = AddOlderOutcome::Complete;
             if is_first {
                 let before = kept_from.min(event.stream_version);
-                older = self.add_older(&mut slice, cursor, &event, before, floor).await?;
+                older = self.add_older_events(&mut slice, cursor, &event, before, floor).await?;
             }
-            let is_expired = older == Older::Complete && event.stream_version < kept_from;
+            let is_expired = older == AddOlderOutcome::Complete && event.stream_version < kept_from;
             if is_expired && event.partition_sequence >= floor {
-                older = Older::Held(event.partition_sequence);
+                older = AddOlderOutcome::Held(event.partition_sequence);
             }
             match older {
-                Older::Complete if is_expired => slice.expired.events.push(event),
-                Older::Complete => {}
-                Older::Blocked => drop(streams.insert(event.stream_id, 0)),
-                Older::Partial => return Ok(slice),
-                Older::Unblocked => {
+                AddOlderOutcome::Complete if is_expired => slice.expired.events.push(event),
+                AddOlderOutcome::Complete => {}
+                AddOlderOutcome::Blocked => drop(streams.insert(event.stream_id, 0)),
+                AddOlderOutcome::Partial => return Ok(slice),
+                AddOlderOutcome::Unblocked => {
                     cursor.counted = first;
                     return Ok(slice);
                 }
-                Older::Held(sequence) => {
-                    (slice.held, self.stage) = (Some((sequence, time_ns)), Stage::Probe);
+                AddOlderOutcome::Held(sequence) => {
+                    (slice.held, self.stage) = (Some((sequence, time_ns)), ScanStage::Probe);
                     return Ok(slice);
                 }
             }
@@ -436,54 +451,55 @@ impl<'a> Scan<'a> {
         Ok(slice)
     }
 
-    fn is_full(&self, slice: &Slice) -> bool {
+    fn is_batch_full(&self, slice: &ExpiredBatch) -> bool {
         slice.expired.len() >= self.capacity || slice.older_bytes >= REMOVAL_STEP_BYTES.get()
     }
 
     /// Adds the visible events of `event`'s stream with versions below `before` to `slice`, which must not be full.
-    async fn add_older(
+    async fn add_older_events(
         &self,
-        slice: &mut Slice,
-        cursor: &mut Cursor,
+        slice: &mut ExpiredBatch,
+        cursor: &mut RuleCursor,
         event: &EventRecord,
         before: u64,
         floor: u64,
-    ) -> Result<Older, Fault> {
+    ) -> Result<AddOlderOutcome, StepError> {
         tokio::task::consume_budget().await;
-        let id = stream_id(&event.stream_id)?;
+        let id = parse_stream_id(&event.stream_id)?;
         let stream = StreamReader { leader: self.leader, partition: self.partition, id: &id };
-        let oldest = stream.oldest(before, self.capacity - slice.expired.len()).await?;
+        let oldest = stream.trim_candidates(before, self.capacity - slice.expired.len()).await?;
         let held = oldest.trims.sequences().find(|it| *it >= floor);
         slice.older_bytes += oldest.trims.events.iter().map(EventRecord::data_len).sum::<usize>();
         slice.expired.extend_before(oldest.trims, floor);
         if let Some(sequence) = held {
-            return Ok(Older::Held(sequence));
+            return Ok(AddOlderOutcome::Held(sequence));
         }
         if oldest.has_more || slice.expired.len() >= self.capacity {
-            return Ok(Older::Partial);
+            return Ok(AddOlderOutcome::Partial);
         }
-        let Some((frame, error)) = oldest.obstacle else { return Ok(Older::Complete) };
+        let Some((frame, error)) = oldest.obstacle else { return Ok(AddOlderOutcome::Complete) };
         if let Some(sequence) = frame.visible.first() {
             self.leader.report_unreadable(self.partition, *sequence, &error);
-            cursor.leave_out(*sequence);
+            cursor.mark_unreadable(*sequence);
         }
         let expired = oldest.next_version..before.min(frame.versions.end);
         let streams = slice.shared.entry(frame.sequences.start).or_default();
         streams.extend(expired.map(|_| event.stream_id.clone()));
-        let is_added = frame.sequences.end <= floor && self.add_shared(slice, &frame);
-        Ok(if is_added { Older::Unblocked } else { Older::Blocked })
+        let is_added = frame.sequences.end <= floor && self.add_shared_frame(slice, &frame);
+        Ok(if is_added { AddOlderOutcome::Unblocked } else { AddOlderOutcome::Blocked })
     }
 
     /// Adds an unreadable multi-stream frame to `slice` if all its events are proven expired, which is the case when
     /// the number of expired stream versions in the frame equals its event count. Returns whether the frame was added.
-    fn add_shared(&self, slice: &mut Slice, frame: &FrameOutline) -> bool {
+    fn add_shared_frame(&self, slice: &mut ExpiredBatch, frame: &FrameOutline) -> bool {
         let streams = slice.shared.get(&frame.sequences.start).map_or(&[][..], Vec::as_slice);
         let is_proven = streams.len() as u64 == frame.sequences.end - frame.sequences.start;
         let is_added = is_proven && slice.expired.len() + streams.len() <= self.capacity;
         if is_added {
             // Pair the stream ids with the frame's sequences arbitrarily. The true pairing is unknown, and does not
             // matter because the whole frame is trimmed.
-            let target = |(id, sequence): (&Bytes, u64)| Target { stream_id: id.clone(), sequence };
+            let target =
+                |(id, sequence): (&Bytes, u64)| EventKey { stream_id: id.clone(), sequence };
             slice
                 .expired
                 .unreadable
@@ -494,17 +510,17 @@ impl<'a> Scan<'a> {
 
     /// Returns the oldest version of the event's stream that the `COUNT` limit keeps. `known` caches the results for
     /// the current page.
-    async fn kept_from(
+    async fn first_kept_version(
         &self,
         known: &mut BTreeMap<Bytes, u64>,
         event: &EventRecord,
-    ) -> Result<u64, Fault> {
+    ) -> Result<u64, StepError> {
         let Some(count) = self.rule.count else { return Ok(0) };
         if let Some(version) = known.get(&event.stream_id) {
             return Ok(*version);
         }
         tokio::task::consume_budget().await;
-        let id = stream_id(&event.stream_id)?;
+        let id = parse_stream_id(&event.stream_id)?;
         let last = self.leader.database().stream_version(self.partition, &id).await?;
         let version = last.map_or(0, |last| (last + 1).saturating_sub(count));
         known.insert(event.stream_id.clone(), version);
@@ -518,12 +534,12 @@ impl<'a> Scan<'a> {
     }
 
     /// Examines one page of a dry run.
-    pub(super) async fn dry_run(&mut self, mut run: DryRun) -> Result<DryRun, Fault> {
+    pub(super) async fn dry_run(&mut self, mut run: DryRun) -> Result<DryRun, StepError> {
         if run.is_done() {
             return Ok(run);
         }
         self.end = run.end;
-        let page = match self.read(run.next, usize::MAX).await? {
+        let page = match self.read_page(run.next, usize::MAX).await? {
             Page::Read(page) => page,
             Page::Unreadable(sequence) => return Ok(run.continue_at(sequence + 1)),
         };
@@ -534,7 +550,8 @@ impl<'a> Scan<'a> {
                 return Ok(DryRun { next: event.partition_sequence, ..run });
             }
             let size = size_bytes(event);
-            let is_over_count = event.stream_version < self.kept_from(&mut streams, event).await?;
+            let is_over_count =
+                event.stream_version < self.first_kept_version(&mut streams, event).await?;
             let size_within_count = if is_over_count { 0 } else { size };
             if run.is_measuring {
                 run.kept_bytes += size_within_count;

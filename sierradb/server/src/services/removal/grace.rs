@@ -11,48 +11,54 @@ use futures_util::future::join_all;
 use sierradb::Feature;
 use sierradb_io::{Mono, NodeId, mutant};
 
-use super::Removals;
-use super::lead::Leader;
-use super::message::Fault;
-use super::report::Topic;
+use super::RemovalService;
+use super::leader::Leader;
+use super::message::StepError;
+use super::report::WarningTopic;
 use crate::base::limits::{
-    GRACE_CHECKS, GRACE_SURVEY_INTERVAL, REMOVAL_INTERVAL_MIN, REMOVAL_TICK,
-    RETENTION_LOOKUP_TIMEOUT,
+    GRACE_CHECKS, GRACE_POLL_INTERVAL, REMOVAL_INTERVAL_MIN, REMOVAL_TICK, RETENTION_LOOKUP_TIMEOUT,
 };
-use crate::data::coordinator::{self, Added};
+use crate::data::coordinator::{self, TrailingField};
 
 /// The `trim.grace_ms` of each peer that replied. It is `None` for peers on release 0.6.0, which do not report it.
-type Replies = BTreeMap<NodeId, Option<Duration>>;
+type PeerGraces = BTreeMap<NodeId, Option<Duration>>;
 
 /// The cached `trim.grace_ms` values of the other nodes, and the time at which they were fetched.
 #[derive(Default)]
-pub(super) struct Survey(tokio::sync::Mutex<Option<(Mono, Replies)>>);
+pub(super) struct PeerGraceCache(tokio::sync::Mutex<Option<(Mono, PeerGraces)>>);
 
 /// Returns this node's grace period to another node that asks for it.
-pub(crate) fn answer_survey(service: &Removals) -> Added<Duration> {
-    Added(Some(service.tuning.trim_grace()))
+pub(crate) fn local_grace_reply(service: &RemovalService) -> TrailingField<Duration> {
+    TrailingField(Some(service.tuning.trim_grace()))
 }
 
 /// Fetches `trim.grace_ms` from the other nodes, or returns recently cached replies. Logs values that differ from this
 /// node's.
-async fn survey(service: &Removals) -> Replies {
-    let Some(node) = service.database.node() else { return Replies::new() };
+async fn fetch_peer_graces(service: &RemovalService) -> PeerGraces {
+    let Some(node) = service.database.node() else { return PeerGraces::new() };
     let (mut last, clock) = (service.survey.0.lock().await, service.io.clock());
     if let Some((_, replies)) = last.as_ref().filter(|(at, _)| clock.now() < *at + REMOVAL_TICK) {
         return replies.clone();
     }
     let mut peers = node.members();
-    peers.retain(|it| *it != node.id() && node.is_supported_by(*it, Feature::Trim));
+    peers.retain(|it| *it != node.id() && node.peer_supports(*it, Feature::Trim));
     let ask = |peer| async move {
-        let reply = service.coordinator.ask::<Added<Duration>>(peer, coordinator::GRACE, &());
-        let Added(grace) = service.io.timeout(RETENTION_LOOKUP_TIMEOUT, reply).await?.ok()??;
+        let reply = service.coordinator.request::<TrailingField<Duration>>(
+            peer,
+            coordinator::GRACE_SERVICE,
+            &(),
+        );
+        let TrailingField(grace) =
+            service.io.timeout(RETENTION_LOOKUP_TIMEOUT, reply).await?.ok()??;
         Some((peer, grace))
     };
-    let replies: Replies =
+    let replies: PeerGraces =
         join_all(peers.into_iter().map(ask)).await.into_iter().flatten().collect();
     let own = service.tuning.trim_grace();
     for (peer, other) in replies.iter().filter_map(|(peer, it)| Some((*peer, (*it)?))) {
-        if other != own && service.warnings.is_due(service, Topic::Grace(peer, own, other)) {
+        if other != own
+            && service.warnings.should_log(service, WarningTopic::Grace(peer, own, other))
+        {
             tracing::warn!(
                 target: "sierradb_server::removal::grace",
                 node = peer.0.saturating_sub(1),
@@ -68,32 +74,32 @@ async fn survey(service: &Removals) -> Replies {
 
 /// Returns the longest grace period among the reachable nodes. Fails unless they include a majority of the bucket's
 /// voters.
-async fn agreed(leader: Leader<'_>) -> Result<Duration, Fault> {
+async fn longest_grace(leader: Leader<'_>) -> Result<Duration, StepError> {
     let service = leader.service;
     let node = service.database.node().filter(|_| !mutant!(service.io, grace_ignores_other_nodes));
     let Some(node) = node else { return Ok(service.tuning.trim_grace()) };
-    let (replies, voters) = (survey(service).await, node.holders(leader.bucket_id));
+    let (replies, voters) = (fetch_peer_graces(service).await, node.voters(leader.bucket_id));
     let heard = voters.iter().filter(|it| **it == node.id() || replies.contains_key(it)).count();
     if heard <= voters.len() / 2 {
-        return Err(Fault::Retry);
+        return Err(StepError::Retry);
     }
     Ok(replies.into_values().flatten().fold(service.tuning.trim_grace(), Duration::max))
 }
 
 /// Periodically compares `trim.grace_ms` with the other nodes, so that a mismatch is logged even before the first trim.
-pub(super) async fn keep_comparing(service: &Removals) {
+pub(super) async fn compare_loop(service: &RemovalService) {
     while service.database.node().is_some() {
-        service.io.sleep(GRACE_SURVEY_INTERVAL).await;
-        survey(service).await;
+        service.io.sleep(GRACE_POLL_INTERVAL).await;
+        fetch_peer_graces(service).await;
     }
 }
 
 /// While this node leads the bucket, periodically commits the log records that advance the grace period and make trims
 /// permanent.
-pub(super) async fn keep_advancing(service: &Removals, bucket_id: u16) {
+pub(super) async fn advance_loop(service: &RemovalService, bucket_id: u16) {
     loop {
-        if let Some(leader) = Leader::of(service, bucket_id)
-            && let Err(fault) = advance(leader).await
+        if let Some(leader) = Leader::for_bucket(service, bucket_id)
+            && let Err(fault) = advance_grace(leader).await
         {
             tracing::debug!(
                 target: "sierradb_server::removal::grace",
@@ -107,14 +113,14 @@ pub(super) async fn keep_advancing(service: &Removals, bucket_id: u16) {
     }
 }
 
-async fn advance(leader: Leader<'_>) -> Result<(), Fault> {
+async fn advance_grace(leader: Leader<'_>) -> Result<(), StepError> {
     let (database, bucket_id) = (leader.database(), leader.bucket_id);
     // If no grace record is due under this node's `trim.grace_ms`, none is due under a peer's longer value either, so
     // there is no need to ask the peers.
     if database.due_grace_note(bucket_id, leader.service.tuning.trim_grace()).await?.is_none() {
         return Ok(());
     }
-    let (grace, mut turn) = (agreed(leader).await?, leader.turn().await?);
+    let (grace, mut turn) = (longest_grace(leader).await?, leader.lock_commits().await?);
     match database.due_grace_note(bucket_id, grace).await? {
         Some(note) => turn.commit(vec![note]).await,
         None => Ok(()),
@@ -123,21 +129,22 @@ async fn advance(leader: Leader<'_>) -> Result<(), Fault> {
 
 /// In each bucket that this node leads, commits a log record of how much of the trims' grace period has elapsed, so
 /// that a restart does not lose that time.
-pub(crate) async fn save_elapsed(service: &Removals) {
+pub(crate) async fn save_elapsed_grace(service: &RemovalService) {
     let try_save = |leader| async move {
-        if let Err(fault) = save(leader).await {
+        if let Err(fault) = save_bucket_elapsed(leader).await {
             tracing::debug!(target: "sierradb_server::removal::grace", ?fault, "failed to save the progress of the grace period of trims");
         }
     };
-    let leaders = (0..service.database.bucket_count()).filter_map(|it| Leader::of(service, it));
+    let leaders =
+        (0..service.database.bucket_count()).filter_map(|it| Leader::for_bucket(service, it));
     service.io.timeout(RETENTION_LOOKUP_TIMEOUT, join_all(leaders.map(try_save))).await;
 }
 
-async fn save(leader: Leader<'_>) -> Result<(), Fault> {
+async fn save_bucket_elapsed(leader: Leader<'_>) -> Result<(), StepError> {
     let (database, bucket_id) = (leader.database(), leader.bucket_id);
     if database.removal_status(bucket_id).await?.undoable == 0 {
         return Ok(());
     }
-    let (grace, mut turn) = (agreed(leader).await?, leader.turn().await?);
+    let (grace, mut turn) = (longest_grace(leader).await?, leader.lock_commits().await?);
     turn.commit(vec![database.grace_note(bucket_id, grace).await?]).await
 }

@@ -9,8 +9,8 @@ use sierradb_protocol::limits::ERASE_IDS_MAX;
 use sierradb_protocol::reply::{Erasure, ErasurePage};
 use sierradb_protocol::{ParseError, PartitionId, Quoted, Refusal};
 
-use super::Removals;
-use super::message::Label;
+use super::RemovalService;
+use super::message::EventSummary;
 use crate::base::errors;
 use crate::base::knobs::{ERASURE_LOOKUPS, REMOVAL_STEP_BYTES};
 use crate::base::limits::ERASURE_LOOKUP_TIME;
@@ -18,7 +18,10 @@ use crate::base::limits::ERASURE_LOOKUP_TIME;
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Runs `EERASURE LIST` on the node that received it.
-pub(crate) async fn run(service: &Removals, cursor: ErasureCursor) -> Result<ErasurePage, Refusal> {
+pub(crate) async fn run(
+    service: &RemovalService,
+    cursor: ErasureCursor,
+) -> Result<ErasurePage, Refusal> {
     let (store, clock) = (&service.database, service.io.clock());
     check_cursor(cursor, store.bucket_count())?;
     let (mut page, deadline) = (ErasurePage::default(), clock.now() + ERASURE_LOOKUP_TIME);
@@ -39,7 +42,7 @@ pub(crate) async fn run(service: &Removals, cursor: ErasureCursor) -> Result<Era
                             .local()
                             .removal_status(source)
                             .await
-                            .map_err(errors::of_read)?
+                            .map_err(errors::read_refusal)?
                             .notes =>
             {
                 page.unreadable += 1;
@@ -58,7 +61,7 @@ pub(crate) async fn run(service: &Removals, cursor: ErasureCursor) -> Result<Era
             }
             if let Some(Removal::Erase(targets)) = Removal::decode(&note.event_name, &note.payload)
             {
-                page.erasures.extend(records_of(service, note, &targets).await?);
+                page.erasures.extend(erasures_in_note(service, note, &targets).await?);
             }
             page.next = Some(ErasureCursor { source, position: note.stream_version + 1 });
             if clock.now() >= deadline {
@@ -84,8 +87,8 @@ pub(super) fn check_cursor(cursor: ErasureCursor, source_count: u16) -> Result<(
     Err(Refusal::Invalid { rule: ParseError::InvalidCursor { word }.to_string() })
 }
 
-async fn records_of(
-    service: &Removals,
+async fn erasures_in_note(
+    service: &RemovalService,
     note: &EventRecord,
     targets: &Targets,
 ) -> Result<Vec<Erasure>, Refusal> {
@@ -93,7 +96,7 @@ async fn records_of(
     let (user, reason) = audit.rsplit_once('\n').unwrap_or((&*audit, ""));
     let mut records = Vec::with_capacity(targets.sequences.len());
     for sequences in targets.sequences.chunks(ERASURE_LOOKUPS.get()) {
-        let read = |sequence: u64| Box::pin(record_of(service, targets.partition, sequence));
+        let read = |sequence: u64| Box::pin(read_erasure(service, targets.partition, sequence));
         records.extend(try_join_all(sequences.iter().copied().map(read)).await?);
         tokio::task::consume_budget().await;
     }
@@ -104,8 +107,8 @@ async fn records_of(
     Ok(records)
 }
 
-async fn record_of(
-    service: &Removals,
+async fn read_erasure(
+    service: &RemovalService,
     partition: PartitionId,
     sequence: u64,
 ) -> Result<Erasure, Refusal> {
@@ -114,9 +117,9 @@ async fn record_of(
     let store = &service.database;
     match store.visit_with_trimmed(partition, &Subject::Partition, range, &mut events).await {
         Ok(_) | Err(ReadError::Damaged { .. }) => {}
-        Err(error) => return Err(errors::of_read(error)),
+        Err(error) => return Err(errors::read_refusal(error)),
     }
     let mut record = Erasure::new(partition, sequence);
-    record.event = events.first().map(|it| Label::of(it).into());
+    record.event = events.first().map(|it| EventSummary::from_event(it).into());
     Ok(record)
 }

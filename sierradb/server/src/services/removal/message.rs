@@ -10,9 +10,9 @@ use uuid::Uuid;
 
 use super::expiry::DryRun;
 use super::rules::Rule;
-use super::trim::Restored;
+use super::trim::RestoreProgress;
 use crate::base::errors;
-use crate::data::coordinator::Added;
+use crate::data::coordinator::TrailingField;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
@@ -20,7 +20,7 @@ pub(super) enum Request {
     Step(u16, Step),
     /// Waits briefly until the node has removed from its files all content that was erased up to the given log position
     /// in each bucket. The result is `Done` or `Pending`.
-    AwaitErasure(Vec<Mark>),
+    AwaitErasure(Vec<RemovalPosition>),
     /// Returns the node's wall clock in nanoseconds.
     Clock,
     /// Runs [`Step::FindTag`] on a replica, which must have caught up to at least `noted` internal log records in the
@@ -35,15 +35,15 @@ pub(super) enum Step {
     /// Looks up the given event ids in order, until the step's time limit is reached.
     Locate(Vec<Uuid>),
     /// Returns the partition key and the last version of a stream.
-    Describe(Stream),
+    Describe(StreamRef),
     /// Erases the given events in order, until the step's size or time limit is reached.
-    EraseEvents { events: Vec<Located>, audit: Bytes },
+    EraseEvents { events: Vec<LocatedEvent>, audit: Bytes },
     /// Erases as many versions from `from` to `last` as fit in one step.
-    EraseStream { stream: Stream, from: u64, last: u64, audit: Bytes },
+    EraseStream { stream: StreamRef, from: u64, last: u64, audit: Bytes },
     /// Trims as many versions below `before` as fit in one step, oldest first.
-    Trim { stream: Stream, before: u64, audit: Bytes },
+    Trim { stream: StreamRef, before: u64, audit: Bytes },
     /// Restores the newest trimmed events of a stream.
-    RestoreStream { stream: Stream, audit: Bytes },
+    RestoreStream { stream: StreamRef, audit: Bytes },
     /// Restores the newest trimmed events whose stream id starts with `prefix` and whose sequence is below `before`.
     RestorePrefix { partition: u16, prefix: String, before: u64, audit: Bytes },
     /// Waits until all earlier steps in the bucket have committed or failed, and returns the end position of its
@@ -66,50 +66,50 @@ pub(super) enum Outcome {
     /// for them.
     Located {
         ids: usize,
-        events: Vec<Located>,
+        events: Vec<LocatedEvent>,
     },
-    Described(Described),
+    Described(StreamSummary),
     Erased(ErasedPage),
     /// The version or sequence that a trim or a restore has reached.
     Reached {
         position: u64,
         is_done: bool,
-        restored: Added<Restored>,
+        restored: TrailingField<RestoreProgress>,
     },
-    Mark(Mark),
+    Mark(RemovalPosition),
     DryRun(DryRun),
     Held(Vec<(Rule, Vec<String>)>),
-    Hits(Hits),
+    Hits(TagHits),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Stream {
+pub(super) struct StreamRef {
     pub(super) partition: u16,
     pub(super) id: Bytes,
 }
 
-impl Stream {
-    pub(super) fn parts(&self) -> Result<(PartitionId, StreamId), Refusal> {
-        Ok((PartitionId::new(self.partition), stream_id(&self.id)?))
+impl StreamRef {
+    pub(super) fn parse(&self) -> Result<(PartitionId, StreamId), Refusal> {
+        Ok((PartitionId::new(self.partition), parse_stream_id(&self.id)?))
     }
 }
 
 /// Parses a stream id that came from the store or from another node. An invalid id is an internal error.
-pub(super) fn stream_id(bytes: &Bytes) -> Result<StreamId, Refusal> {
+pub(super) fn parse_stream_id(bytes: &Bytes) -> Result<StreamId, Refusal> {
     StreamId::from_bytes(bytes.clone()).map_err(|error| errors::internal(&error.to_string()))
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Described {
+pub(super) struct StreamSummary {
     pub(super) key: Uuid,
     pub(super) last_version: u64,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Located {
+pub(super) struct LocatedEvent {
     pub(super) event_id: Uuid,
     pub(super) key: Uuid,
-    pub(super) stream: Stream,
+    pub(super) stream: StreamRef,
     pub(super) sequence: u64,
 }
 
@@ -119,14 +119,14 @@ pub(super) struct ErasedPage {
     pub(super) event_ids: Vec<Uuid>,
     /// The number of events in `event_ids` whose content is too short to be overwritten.
     pub(super) skipped: u64,
-    pub(super) mark: Mark,
+    pub(super) mark: RemovalPosition,
     /// The ids whose tombstones this step has committed. Release 0.6.0 neither sends nor reads this field.
-    #[serde(deserialize_with = "if_there")]
+    #[serde(deserialize_with = "ids_or_empty")]
     pub(super) new_ids: Vec<Uuid>,
 }
 
 /// Deserializes a trailing list of ids. Returns an empty list if it is absent, as in messages from earlier releases.
-fn if_there<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Uuid>, D::Error> {
+fn ids_or_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Uuid>, D::Error> {
     Ok(Vec::deserialize(deserializer).unwrap_or_default())
 }
 
@@ -141,8 +141,8 @@ pub(super) struct TagQuery {
 
 /// The result of a [`TagQuery`].
 #[derive(Serialize, Deserialize)]
-pub(super) struct Hits {
-    pub(super) hits: Vec<Hit>,
+pub(super) struct TagHits {
+    pub(super) hits: Vec<TagHit>,
     /// The position at which to continue the search, or `None` if the whole bucket has been searched.
     pub(super) next: Option<BucketPosition>,
     /// The number of internal log records in the bucket, which other replicas must reach before they are searched too.
@@ -151,15 +151,15 @@ pub(super) struct Hits {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Hit {
+pub(super) struct TagHit {
     pub(super) place: BucketPosition,
     /// The matching event, or `None` if the event at this position is corrupt.
-    pub(super) event: Option<Label>,
+    pub(super) event: Option<EventSummary>,
 }
 
 /// The form of a [`ListedEvent`] that is sent between nodes.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Label {
+pub(super) struct EventSummary {
     event_id: Uuid,
     key: Uuid,
     stream_id: Bytes,
@@ -167,9 +167,9 @@ pub(super) struct Label {
     name: Bytes,
 }
 
-impl Label {
+impl EventSummary {
     /// Copies the fields, so that the label does not keep the event's frame in memory.
-    pub(super) fn of(event: &EventRecord) -> Self {
+    pub(super) fn from_event(event: &EventRecord) -> Self {
         Self {
             event_id: event.event_id,
             key: event.partition_key,
@@ -180,8 +180,8 @@ impl Label {
     }
 }
 
-impl From<Label> for ListedEvent {
-    fn from(label: Label) -> Self {
+impl From<EventSummary> for ListedEvent {
+    fn from(label: EventSummary) -> Self {
         let mut event = Self::default();
         (event.event_id, event.partition_key) = (label.event_id, label.key);
         (event.stream_id, event.stream_version) = (label.stream_id, label.version);
@@ -192,7 +192,7 @@ impl From<Label> for ListedEvent {
 
 /// A position in a bucket's removal log: the internal stream whose records (notes) erase, trim and restore events.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Mark {
+pub(super) struct RemovalPosition {
     pub(super) bucket_id: u16,
     pub(super) notes: u64,
     /// The total number of events that were erased in the bucket up to this position.
@@ -200,7 +200,7 @@ pub(super) struct Mark {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Fault {
+pub(super) enum StepError {
     /// The step should be retried, because the node is not the leader, did not reply, or conflicted with a concurrent
     /// removal. The step may still have taken effect.
     Retry,
@@ -208,7 +208,7 @@ pub(super) enum Fault {
     Refused(String, String),
 }
 
-impl From<Refusal> for Fault {
+impl From<Refusal> for StepError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::PartitionUnavailable
@@ -222,16 +222,16 @@ impl From<Refusal> for Fault {
     }
 }
 
-impl From<ReadError> for Fault {
+impl From<ReadError> for StepError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Closed | ReadError::NoSuchPartition { .. } => Self::Retry,
-            error => errors::of_read(error).into(),
+            error => errors::read_refusal(error).into(),
         }
     }
 }
 
 /// Returns the internal error for an `Outcome` variant that does not match the request.
-pub(super) fn unexpected() -> Refusal {
+pub(super) fn unexpected_reply() -> Refusal {
     errors::internal("a leader has answered another step of a removal")
 }

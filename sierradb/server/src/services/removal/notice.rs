@@ -21,9 +21,9 @@ use sierradb_io::mutant;
 use sierradb_protocol::{EventName, Key, PartitionId, Refusal, Selector, id};
 use uuid::Uuid;
 
-use super::Removals;
-use super::message::stream_id;
-use super::route::{RETRY, bucket_of, failure};
+use super::RemovalService;
+use super::message::parse_stream_id;
+use super::route::{RETRY, bucket_of, classify_error};
 use crate::base::errors;
 use crate::base::limits::ERASURE_NOTICE_IDS;
 
@@ -31,7 +31,7 @@ use crate::base::limits::ERASURE_NOTICE_IDS;
 const ID_BYTES: u64 = 39;
 
 /// Returns the maximum number of event ids in one erasure notice.
-pub(super) fn capacity(service: &Removals) -> usize {
+pub(super) fn max_ids(service: &RemovalService) -> usize {
     let fitting = service.database.local().max_transaction_bytes() / 2 / ID_BYTES;
     usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, ERASURE_NOTICE_IDS)
 }
@@ -39,19 +39,20 @@ pub(super) fn capacity(service: &Removals) -> usize {
 /// Appends erasure notices for the event `ids` of one partition key. `new` contains the ids that this command has newly
 /// erased.
 pub(super) async fn send(
-    service: &Removals,
+    service: &RemovalService,
     key: Uuid,
     ids: &[Uuid],
     new: &BTreeSet<Uuid>,
 ) -> Result<(), Refusal> {
-    for ids in ids.chunks(capacity(service)) {
+    for ids in ids.chunks(max_ids(service)) {
         let payload = Bytes::from(serde_json::json!({ "event_ids": ids }).to_string());
-        let notice = Notice { service, key, stream: format!("{NOTICE_NAME}.{key}"), payload };
+        let notice =
+            ErasureNotice { service, key, stream: format!("{NOTICE_NAME}.{key}"), payload };
         let from = match notice.append(id::event_id_of_write(key, &notice.payload, 0)).await? {
-            Attempt::Stored => continue,
-            Attempt::Taken if mutant!(service.io, notice_suppressed) => continue,
-            Attempt::Repeated { sequence } => sequence,
-            Attempt::Taken => 0,
+            AppendOutcome::Stored => continue,
+            AppendOutcome::Taken if mutant!(service.io, notice_suppressed) => continue,
+            AppendOutcome::Repeated { sequence } => sequence,
+            AppendOutcome::Taken => 0,
         };
         if ids.iter().any(|it| new.contains(it)) || !notice.is_visible_from(from).await? {
             notice.append_with_random_id().await?;
@@ -60,15 +61,15 @@ pub(super) async fn send(
     Ok(())
 }
 
-struct Notice<'a> {
-    service: &'a Removals,
+struct ErasureNotice<'a> {
+    service: &'a RemovalService,
     key: Uuid,
     stream: String,
     payload: Bytes,
 }
 
 #[derive(PartialEq, Eq)]
-enum Attempt {
+enum AppendOutcome {
     Stored,
     /// An identical event with this id already exists. That event may be erased or trimmed, or a client may have stored
     /// it in advance.
@@ -79,35 +80,35 @@ enum Attempt {
     Taken,
 }
 
-impl Notice<'_> {
+impl ErasureNotice<'_> {
     fn partition(&self) -> PartitionId {
         self.service.database.partition_of_key(self.key)
     }
 
-    async fn append(&self, event_id: Uuid) -> Result<Attempt, Refusal> {
+    async fn append(&self, event_id: Uuid) -> Result<AppendOutcome, Refusal> {
         let service = self.service;
         let attempt = |_| async move {
-            let transaction = self.transaction(event_id)?;
+            let transaction = self.build_transaction(event_id)?;
             match service.database.begin_append(transaction, Arrival::now(&service.io)).await {
                 Ok(stored) if stored.duplicate => {
-                    Ok(Attempt::Repeated { sequence: stored.first_partition_sequence })
+                    Ok(AppendOutcome::Repeated { sequence: stored.first_partition_sequence })
                 }
-                Ok(_) => Ok(Attempt::Stored),
+                Ok(_) => Ok(AppendOutcome::Stored),
                 Err(AppendError::KeyMismatch { .. } | AppendError::Duplicate { .. }) => {
-                    Ok(Attempt::Taken)
+                    Ok(AppendOutcome::Taken)
                 }
-                Err(error) => Err(errors::of_append(error).into()),
+                Err(error) => Err(errors::append_refusal(error).into()),
             }
         };
         let bucket_id = bucket_of(service, self.partition().get());
-        let attempt = |it| attempt(it).map_err(|fault| failure(service, bucket_id, fault));
+        let attempt = |it| attempt(it).map_err(|fault| classify_error(service, bucket_id, fault));
         service.coordinator.retry(bucket_id, RETRY, attempt).await
     }
 
     async fn append_with_random_id(mut self) -> Result<(), Refusal> {
         let hash = id::uuid_to_partition_hash(self.key);
         let event_id = uuid_v7_with_partition_hash_in(&self.service.io, hash);
-        if self.append(event_id).await? != Attempt::Taken {
+        if self.append(event_id).await? != AppendOutcome::Taken {
             return Ok(());
         }
         self.stream = format!("{}.{event_id}", self.stream);
@@ -117,8 +118,8 @@ impl Notice<'_> {
             "a client has created the stream for erasure notices with another partition key, so this notice gets a stream of its own; follow erasures with PREFIX sierradb.erased., and let only administrators append to such streams"
         );
         match self.append(event_id).await? {
-            Attempt::Stored | Attempt::Repeated { .. } => Ok(()),
-            Attempt::Taken => Err(errors::internal("the random id of a notice is in use")),
+            AppendOutcome::Stored | AppendOutcome::Repeated { .. } => Ok(()),
+            AppendOutcome::Taken => Err(errors::internal("the random id of a notice is in use")),
         }
     }
 
@@ -135,7 +136,7 @@ impl Notice<'_> {
                 Some(node) => Box::pin(node.search(partition, &search, range)).await,
                 None => Box::pin(store.local().search(partition, &search, range)).await,
             };
-            let found = found.map_err(errors::of_read)?;
+            let found = found.map_err(errors::read_refusal)?;
             let is_equal = found.events.iter().any(|it| it.payload == self.payload);
             if is_equal || !found.has_more {
                 return Ok(is_equal);
@@ -145,11 +146,11 @@ impl Notice<'_> {
         }
     }
 
-    fn transaction(&self, event_id: Uuid) -> Result<Transaction, Refusal> {
+    fn build_transaction(&self, event_id: Uuid) -> Result<Transaction, Refusal> {
         let event = EventDraft {
             event_id,
             id_origin: IdOrigin::Given,
-            stream_id: stream_id(&self.stream.clone().into())?,
+            stream_id: parse_stream_id(&self.stream.clone().into())?,
             expected: ExpectedVersion::Any,
             event_name: EventName::new(NOTICE_NAME).expect("the name is short and not empty"),
             timestamp_ns: None,
@@ -157,6 +158,7 @@ impl Notice<'_> {
             metadata: Bytes::new(),
             extensions: Bytes::new(),
         };
-        Transaction::from_drafts(self.key, self.key, vec![event]).map_err(errors::of_transaction)
+        Transaction::from_drafts(self.key, self.key, vec![event])
+            .map_err(errors::transaction_refusal)
     }
 }

@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use sierradb_io::{Mono, NodeId};
 
-use super::Removals;
-use super::lead::Leader;
-use super::pace::Pace;
+use super::RemovalService;
+use super::leader::Leader;
+use super::throttle::Throttle;
 use crate::base::limits::{REMOVAL_WARNING_INTERVAL, REMOVAL_WARNINGS_MAX};
 
 /// The progress of one retention rule in one bucket.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct RuleProgress {
     /// The consumer groups that prevented trimming in the rule's last pass.
     pub(super) held_by: Vec<String>,
     /// The wall-clock time in nanoseconds at which the rule's outstanding work became due, or `None` if it has caught
     /// up.
     pub(super) due_ns: Option<u64>,
-    pub(super) pace: Pace,
+    pub(super) pace: Throttle,
 }
 
 /// A retention rule's lag and the consumer groups that block it, across the buckets that this node leads.
@@ -30,9 +30,11 @@ pub(crate) struct RuleLag {
 }
 
 /// Returns the lag of each retention rule, keyed by its stream prefix.
-pub(crate) fn lags(service: &Removals) -> BTreeMap<String, RuleLag> {
+pub(crate) fn rule_lags(service: &RemovalService) -> BTreeMap<String, RuleLag> {
     let (mut lags, now_ns) = (BTreeMap::<_, RuleLag>::new(), service.io.clock().wall_ns());
-    for leader in (0..service.database.bucket_count()).filter_map(|it| Leader::of(service, it)) {
+    for leader in
+        (0..service.database.bucket_count()).filter_map(|it| Leader::for_bucket(service, it))
+    {
         for (rule, progress) in leader.progress().iter() {
             let sum = lags.entry(rule.prefix.clone()).or_default();
             let lag_ns = progress.due_ns.map_or(0, |it| now_ns.saturating_sub(it));
@@ -45,7 +47,7 @@ pub(crate) fn lags(service: &Removals) -> BTreeMap<String, RuleLag> {
 
 /// Identifies a warning about an ongoing problem, for rate limiting.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Topic {
+pub(super) enum WarningTopic {
     /// A consumer group prevents a retention rule from trimming.
     Held { prefix: String, group: String },
     /// A partition has events that cannot be read.
@@ -58,12 +60,12 @@ pub(super) enum Topic {
 
 /// The time at which each recent warning was logged, used for rate limiting.
 #[derive(Default)]
-pub(super) struct Warnings(Mutex<BTreeMap<Topic, Mono>>);
+pub(super) struct WarningThrottle(Mutex<BTreeMap<WarningTopic, Mono>>);
 
-impl Warnings {
+impl WarningThrottle {
     /// Returns whether to log a warning about `topic` now. Each topic is logged at most once per
     /// `REMOVAL_WARNING_INTERVAL`.
-    pub(super) fn is_due(&self, service: &Removals, topic: Topic) -> bool {
+    pub(super) fn should_log(&self, service: &RemovalService, topic: WarningTopic) -> bool {
         let now = service.io.clock().now();
         let is_recent = |at: &Mono| now < *at + REMOVAL_WARNING_INTERVAL;
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -13,41 +13,41 @@ use sierradb_protocol::command::RetentionRule;
 use sierradb_protocol::reply::RetentionEstimate;
 use sierradb_protocol::{PartitionId, Refusal};
 
-use super::expiry::{DryRun, Scan};
-use super::lead::{Leader, audit};
-use super::message::{Fault, Outcome, Step, unexpected};
-use super::pace::{Pace, is_disk_low};
-use super::report::Topic;
+use super::expiry::{DryRun, ExpiryScan};
+use super::leader::{Leader, audit_metadata};
+use super::message::{Outcome, Step, StepError, unexpected_reply};
+use super::report::WarningTopic;
 use super::route::{check_support, run_step};
 use super::rules::{self, Rule};
-use super::{Removals, clock};
+use super::throttle::{Throttle, is_disk_low};
+use super::{RemovalService, clock};
 use crate::base::limits::{
     REMOVAL_STEP_TIME, RETENTION_HELD_LAG, RETENTION_HOLDERS_MAX, RETENTION_LOOKUP_TIMEOUT,
     RETENTION_PAUSE_MAX, RETENTION_PAUSE_MAX_PER_EVENT, RETENTION_PAUSE_MIN, RETENTION_STEP_GROWTH,
-    RETENTION_TURN,
+    RETENTION_TIME_SLICE,
 };
-use crate::services::groups::Holds;
+use crate::services::groups::RetentionHolds;
 
 /// A bucket's unfinished retention passes, scheduled round-robin.
-pub(super) struct Passes<'a> {
+pub(super) struct PassQueue<'a> {
     leader: Leader<'a>,
-    waiting: VecDeque<Pass<'a>>,
+    waiting: VecDeque<RetentionPass<'a>>,
 }
 
 /// Whether a retention pass finished within its time slice.
-pub(super) enum Ending {
+pub(super) enum PassStatus {
     Finished,
     Unfinished,
 }
 
-impl<'a> Passes<'a> {
+impl<'a> PassQueue<'a> {
     pub(super) fn new(leader: Leader<'a>) -> Self {
         Self { leader, waiting: VecDeque::new() }
     }
 
     /// Starts a pass for each rule in `rules` that has no unfinished pass, and drops the state of rules that are not
     /// listed.
-    pub(super) async fn begin(&mut self, mut rules: Vec<Rule>) -> Result<(), Fault> {
+    pub(super) async fn enqueue_rules(&mut self, mut rules: Vec<Rule>) -> Result<(), StepError> {
         let leader = self.leader;
         rules.retain(Rule::has_limit);
         self.waiting.retain(|pass| rules.contains(&pass.rule));
@@ -56,22 +56,23 @@ impl<'a> Passes<'a> {
         for rule in &rules {
             leader.progress().entry(rule.clone()).or_default().due_ns.get_or_insert(began_ns);
         }
-        leader.turn().await?.cursors().retain(&rules);
+        leader.lock_commits().await?.cursors().retain(&rules);
         rules.retain(|rule| self.waiting.iter().all(|pass| *pass.rule != *rule));
         let has_age = rules.iter().any(|it| it.age_ms.is_some());
-        let now_ns = if has_age { clock::now_ns(leader).await? } else { 0 };
-        self.waiting.extend(rules.into_iter().map(|it| Pass::new(leader, it, now_ns, began_ns)));
+        let now_ns = if has_age { clock::quorum_time_ns(leader).await? } else { 0 };
+        self.waiting
+            .extend(rules.into_iter().map(|it| RetentionPass::new(leader, it, now_ns, began_ns)));
         Ok(())
     }
 
     /// Runs the next waiting pass for one time slice. Returns `None` if no pass is waiting. A failed pass is dropped
     /// without affecting the other passes.
-    pub(super) async fn next_turn(&mut self) -> Option<Result<Ending, Fault>> {
+    pub(super) async fn run_next(&mut self) -> Option<Result<PassStatus, StepError>> {
         let mut pass = self.waiting.pop_front()?;
         // Use the shortest pauses that any waiting rule needs, because pausing this rule delays the other rules too.
-        let pace = self.waiting.iter().map(|it| it.pace).fold(pass.pace, Pace::min);
-        let ending = pass.take_turn(pace).await;
-        if matches!(ending, Ok(Ending::Unfinished)) {
+        let pace = self.waiting.iter().map(|it| it.pace).fold(pass.pace, Throttle::min);
+        let ending = pass.run_time_slice(pace).await;
+        if matches!(ending, Ok(PassStatus::Unfinished)) {
             self.waiting.push_back(pass);
         }
         Some(ending)
@@ -79,14 +80,14 @@ impl<'a> Passes<'a> {
 }
 
 /// The state of applying one retention rule once to all partitions of a bucket.
-struct Pass<'a> {
+struct RetentionPass<'a> {
     leader: Leader<'a>,
     rule: Arc<Rule>,
     /// One scan per partition. The scan that is furthest behind runs next, which keeps all scans at about the same
     /// place in the bucket's shared log, so that each disk block is read only once.
-    scans: VecDeque<Scan<'a>>,
+    scans: VecDeque<ExpiryScan<'a>>,
     /// The error of a failed partition scan. The scans of the other partitions continue.
-    failure: Option<Fault>,
+    failure: Option<StepError>,
     /// The wall-clock time at which the pass began.
     began_ns: u64,
     /// The time at which the most recently trimmed events expired.
@@ -94,7 +95,7 @@ struct Pass<'a> {
     /// The expiry time of the oldest event that is kept only because a consumer group needs it.
     held_ns: Option<u64>,
     held_by: BTreeSet<String>,
-    pace: Pace,
+    pace: Throttle,
     /// The duration of the next pause, which grows with the work done since the last pause.
     pause: Duration,
     /// The number of events that had been appended to the bucket when this pass was last suspended.
@@ -104,17 +105,17 @@ struct Pass<'a> {
 }
 
 /// Returns the total number of events ever appended to the leader's bucket.
-fn appended(leader: Leader<'_>) -> u64 {
+fn total_appended(leader: Leader<'_>) -> u64 {
     let watch = leader.database().watch_all();
     leader.service.database.partitions_of(leader.bucket_id).map(|it| watch.watermark(it)).sum()
 }
 
-impl<'a> Pass<'a> {
+impl<'a> RetentionPass<'a> {
     fn new(leader: Leader<'a>, rule: Rule, now_ns: u64, began_ns: u64) -> Self {
         let pace = leader.progress().get(&rule).map(|it| it.pace).unwrap_or_default();
         let (rule, partitions) =
             (Arc::new(rule), leader.service.database.partitions_of(leader.bucket_id));
-        let scan = |it| Scan::new(leader, Arc::clone(&rule), it, now_ns);
+        let scan = |it| ExpiryScan::new(leader, Arc::clone(&rule), it, now_ns);
         Self {
             leader,
             scans: partitions.into_iter().map(scan).collect(),
@@ -126,23 +127,26 @@ impl<'a> Pass<'a> {
             held_by: BTreeSet::new(),
             pace,
             pause: Duration::ZERO,
-            appended: appended(leader),
+            appended: total_appended(leader),
             passed: 0,
         }
     }
 
-    async fn take_turn(&mut self, pace: Pace) -> Result<Ending, Fault> {
+    async fn run_time_slice(&mut self, pace: Throttle) -> Result<PassStatus, StepError> {
         let (leader, clock) = (self.leader, self.leader.service.io.clock());
         // Reload the consumer groups' positions for each time slice. They can use too much memory for every waiting
         // pass to keep a copy.
-        let holds =
-            Box::pin(Holds::load(&leader.service.groups, leader.bucket_id, &self.rule.prefix))
-                .await?;
-        let pace = if is_disk_low(leader.service) { Pace::FULL_SPEED } else { pace };
-        let deadline = clock.now() + RETENTION_TURN;
+        let holds = Box::pin(RetentionHolds::load(
+            &leader.service.groups,
+            leader.bucket_id,
+            &self.rule.prefix,
+        ))
+        .await?;
+        let pace = if is_disk_low(leader.service) { Throttle::FULL_SPEED } else { pace };
+        let deadline = clock.now() + RETENTION_TIME_SLICE;
         while let Some(mut scan) = self.scans.pop_front() {
             let before = scan.read_events;
-            let sliced = Box::pin(self.slice(&mut scan, &holds, pace)).await;
+            let sliced = Box::pin(self.trim_next_batch(&mut scan, &holds, pace)).await;
             let events = u32::try_from(scan.read_events - before).unwrap_or(u32::MAX);
             match sliced {
                 Ok(()) if scan.is_done() => {}
@@ -150,13 +154,14 @@ impl<'a> Pass<'a> {
                     let place = self.scans.partition_point(|it| it.reached_ns <= scan.reached_ns);
                     self.scans.insert(place, scan);
                 }
-                Err(Fault::Retry) => return Err(Fault::Retry),
+                Err(StepError::Retry) => return Err(StepError::Retry),
                 Err(fault) => self.failure = Some(fault),
             }
-            self.rest(RETENTION_PAUSE_MAX.max(RETENTION_PAUSE_MAX_PER_EVENT * events)).await;
+            self.pause_or_yield(RETENTION_PAUSE_MAX.max(RETENTION_PAUSE_MAX_PER_EVENT * events))
+                .await;
             if clock.now() >= deadline && !self.scans.is_empty() {
                 self.suspend();
-                return Ok(Ending::Unfinished);
+                return Ok(PassStatus::Unfinished);
             }
         }
         self.finish()
@@ -164,9 +169,9 @@ impl<'a> Pass<'a> {
 
     /// Ends a time slice: adjusts the pause ratio to the current append rate, and updates the rule's reported lag.
     fn suspend(&mut self) {
-        let before = std::mem::replace(&mut self.appended, appended(self.leader));
-        let passed = std::mem::take(&mut self.passed) / self.rule.positions();
-        self.pace = self.pace.after(passed, self.appended.saturating_sub(before));
+        let before = std::mem::replace(&mut self.appended, total_appended(self.leader));
+        let passed = std::mem::take(&mut self.passed) / self.rule.position_count();
+        self.pace = self.pace.adjust(passed, self.appended.saturating_sub(before));
         if let Some(progress) = self.leader.progress().get_mut(&*self.rule) {
             let due_ns = self.began_ns.min(self.reached_ns).min(self.held_ns.unwrap_or(u64::MAX));
             (progress.due_ns, progress.pace) = (Some(due_ns), self.pace);
@@ -174,14 +179,14 @@ impl<'a> Pass<'a> {
     }
 
     /// Publishes the rule's progress at the end of a pass, and warns about consumer groups that prevent trimming.
-    fn finish(&mut self) -> Result<Ending, Fault> {
+    fn finish(&mut self) -> Result<PassStatus, StepError> {
         let (service, prefix) = (self.leader.service, &self.rule.prefix);
         let held_by: Vec<_> = self.held_by.iter().take(RETENTION_HOLDERS_MAX).cloned().collect();
         let lag_ns = self.held_ns.map_or(0, |it| service.io.clock().wall_ns().saturating_sub(it));
         let lag = Duration::from_nanos(lag_ns);
         for group in held_by.iter().filter(|_| lag >= RETENTION_HELD_LAG) {
-            let topic = Topic::Held { prefix: prefix.clone(), group: group.clone() };
-            if service.warnings.is_due(service, topic) {
+            let topic = WarningTopic::Held { prefix: prefix.clone(), group: group.clone() };
+            if service.warnings.should_log(service, topic) {
                 tracing::warn!(
                     target: "sierradb_server::removal::retention",
                     prefix,
@@ -194,49 +199,55 @@ impl<'a> Pass<'a> {
         if let Some(progress) = self.leader.progress().get_mut(&*self.rule) {
             let failed_ns = progress.due_ns.filter(|_| self.failure.is_some());
             progress.due_ns = failed_ns.into_iter().chain(self.held_ns).min();
-            (progress.held_by, progress.pace) = (held_by, self.pace.relaxed());
+            (progress.held_by, progress.pace) = (held_by, self.pace.slow_down());
         }
-        self.failure.take().map_or(Ok(Ending::Finished), Err)
+        self.failure.take().map_or(Ok(PassStatus::Finished), Err)
     }
 
-    async fn slice(&mut self, scan: &mut Scan<'_>, holds: &Holds, pace: Pace) -> Result<(), Fault> {
+    async fn trim_next_batch(
+        &mut self,
+        scan: &mut ExpiryScan<'_>,
+        holds: &RetentionHolds,
+        pace: Throttle,
+    ) -> Result<(), StepError> {
         let (leader, service, partition) = (self.leader, self.leader.service, scan.partition);
         if !leader.is_current() {
-            return Err(Fault::Retry);
+            return Err(StepError::Retry);
         }
-        let growth = if pace == Pace::FULL_SPEED { RETENTION_STEP_GROWTH } else { 1 };
-        scan.capacity = leader.database().note_capacity().min(leader.step_events() * growth);
-        let mut turn = leader.turn().await?;
-        let (began, before) = (service.io.clock().now(), *turn.cursors().of(partition, &self.rule));
+        let growth = if pace == Throttle::FULL_SPEED { RETENTION_STEP_GROWTH } else { 1 };
+        scan.capacity = leader.database().note_capacity().min(leader.max_step_events() * growth);
+        let mut turn = leader.lock_commits().await?;
+        let (began, before) =
+            (service.io.clock().now(), *turn.cursors().get_or_insert(partition, &self.rule));
         let mut cursor = before;
-        let slice = scan.next(&mut cursor, holds.floor(partition)).await?;
-        self.pause += pace.pause(service.io.clock().now().since(began));
-        self.passed += cursor.passed_since(&before);
+        let slice = scan.next_batch(&mut cursor, holds.first_needed(partition)).await?;
+        self.pause += pace.pause_duration(service.io.clock().now().since(began));
+        self.passed += cursor.distance_from(&before);
         if let Some((sequence, due_ns)) = slice.held {
             self.held_by.extend(holds.groups_needing(partition, sequence));
             self.held_ns = Some(due_ns.min(self.held_ns.unwrap_or(u64::MAX)));
         }
         if !slice.expired.is_empty() {
-            let is_valid = Box::pin(self.is_valid(holds));
+            let is_valid = Box::pin(self.is_safe_to_trim(holds));
             let is_valid = service.io.timeout(RETENTION_LOOKUP_TIMEOUT, is_valid).await;
-            is_valid.transpose()?.filter(|it| *it).ok_or(Fault::Retry)?;
+            is_valid.transpose()?.filter(|it| *it).ok_or(StepError::Retry)?;
             self.reached_ns = slice.due_ns.unwrap_or(self.began_ns);
         }
         // Updating the cursor before the trim is safe, because after a failed trim the next holder of the lock discards
         // all cursors.
-        *turn.cursors().of(partition, &self.rule) = cursor;
-        turn.trim(partition, &slice.expired, &audit("", &self.rule.prefix)).await
+        *turn.cursors().get_or_insert(partition, &self.rule) = cursor;
+        turn.trim(partition, &slice.expired, &audit_metadata("", &self.rule.prefix)).await
     }
 
     /// Returns whether it is still safe to trim: the rule is unchanged, and no group created since `holds` was loaded
     /// can need the events.
-    async fn is_valid(&self, holds: &Holds) -> Result<bool, Refusal> {
+    async fn is_safe_to_trim(&self, holds: &RetentionHolds) -> Result<bool, Refusal> {
         let service = self.leader.service;
         Ok(rules::read(service).await?.rules.contains(&self.rule)
-            && holds.is_complete(&service.groups, &self.rule.prefix).await?)
+            && holds.covers_all_groups(&service.groups, &self.rule.prefix).await?)
     }
 
-    async fn rest(&mut self, longest: Duration) {
+    async fn pause_or_yield(&mut self, longest: Duration) {
         if self.pause < RETENTION_PAUSE_MIN {
             return tokio::task::yield_now().await;
         }
@@ -248,7 +259,7 @@ impl<'a> Pass<'a> {
 
 /// Runs `ERETAIN SET … DRYRUN`.
 pub(crate) async fn dry_run(
-    service: &Removals,
+    service: &RemovalService,
     rule: &RetentionRule,
 ) -> Result<RetentionEstimate, Refusal> {
     check_support(service, Feature::Trim)?;
@@ -261,7 +272,7 @@ pub(crate) async fn dry_run(
 }
 
 async fn dry_run_bucket(
-    service: &Removals,
+    service: &RemovalService,
     bucket_id: u16,
     rule: &RetentionRule,
 ) -> Result<Vec<DryRun>, Refusal> {
@@ -274,7 +285,7 @@ async fn dry_run_bucket(
         {
             Outcome::DryRun(run) if run.is_done() => done.push(run),
             Outcome::DryRun(run) => open.push_back((partition, Some(run))),
-            _ => return Err(unexpected()),
+            _ => return Err(unexpected_reply()),
         }
     }
     Ok(done)
@@ -286,13 +297,13 @@ pub(super) async fn dry_run_step(
     partition: PartitionId,
     rule: &Rule,
     run: Option<DryRun>,
-) -> Result<Outcome, Fault> {
+) -> Result<Outcome, StepError> {
     let now_ns = match (run, rule.age_ms) {
         (Some(run), _) => run.now_ns,
-        (None, Some(_)) => clock::now_ns(leader).await?,
+        (None, Some(_)) => clock::quorum_time_ns(leader).await?,
         (None, None) => 0,
     };
-    let mut scan = Scan::new(leader, Arc::new(rule.clone()), partition, now_ns);
+    let mut scan = ExpiryScan::new(leader, Arc::new(rule.clone()), partition, now_ns);
     let mut run = run.unwrap_or_else(|| scan.begin_dry_run());
     // Each step costs round trips to the leader and to its quorum, so it examines as many pages as its time allows.
     let clock = leader.service.io.clock();

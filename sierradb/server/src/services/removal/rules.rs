@@ -4,7 +4,7 @@
 //! read. If that record is lost, no rules apply. Storing individual changes would be less safe, because losing a
 //! deletion would reactivate its rule.
 //!
-//! Before each trim, a leader rereads the rules while it holds the bucket's removal lock (`Turn`). A command that
+//! Before each trim, a leader rereads the rules while it holds the bucket's removal lock (`CommitGuard`). A command that
 //! changes a rule waits for that lock on every leader before it replies. So the old rule trims nothing after the reply.
 
 use std::collections::BTreeSet;
@@ -17,8 +17,8 @@ use sierradb_protocol::command::RetentionRule;
 use sierradb_protocol::reply::ListedRule;
 use sierradb_protocol::{Filter, PartitionId, Quoted, Refusal};
 
-use super::Removals;
-use super::lead::audit;
+use super::RemovalService;
+use super::leader::audit_metadata;
 use super::message::{Outcome, Step};
 use super::route::run_step;
 use super::trim::restore_prefix;
@@ -26,7 +26,7 @@ use crate::base::errors;
 use crate::base::limits::{
     RETENTION_CURSORS_MAX, RETENTION_LOOKUP_TIMEOUT, RETENTION_RULES_MAX, RULE_CHANGE_ATTEMPTS,
 };
-use crate::services::users::{User, rights};
+use crate::services::users::{User, permissions};
 
 const STREAM: (u16, NoteStream) = (0, NoteStream::Retention);
 const NOTE_NAME: &str = "rules";
@@ -61,8 +61,8 @@ impl Rule {
         self.age_ms.or(self.count).or(self.bytes).is_some()
     }
 
-    /// Returns how many of the three [cursor](super::expiry::Cursor) positions this rule's limits use, at least 1.
-    pub(super) fn positions(&self) -> u64 {
+    /// Returns how many of the three [cursor](super::expiry::RuleCursor) positions this rule's limits use, at least 1.
+    pub(super) fn position_count(&self) -> u64 {
         let limits = [self.count, self.bytes, self.age_ms.or(self.bytes)];
         (limits.iter().flatten().count() as u64).max(1)
     }
@@ -74,7 +74,7 @@ impl Rule {
 
 /// The retention rules as read from the newest record of the internal `retention` stream.
 #[derive(Default)]
-pub(super) struct Stored {
+pub(super) struct StoredRules {
     version: Option<u64>,
     /// Sorted by prefix.
     pub(super) rules: Vec<Rule>,
@@ -83,25 +83,25 @@ pub(super) struct Stored {
 }
 
 /// Reads the rules that are committed now.
-pub(super) async fn read(service: &Removals) -> Result<Stored, Refusal> {
+pub(super) async fn read(service: &RemovalService) -> Result<StoredRules, Refusal> {
     let is_enabled = || service.database.has_feature(Feature::Trim);
     if !is_enabled() {
         // A node that has just joined learns the enabled features when it first contacts a member. This read forces
         // that contact.
         Box::pin(service.database.next_sequence(PartitionId::new(0)))
             .await
-            .map_err(errors::of_read)?;
+            .map_err(errors::read_refusal)?;
     }
     if !is_enabled() {
-        return Ok(Stored::default());
+        return Ok(StoredRules::default());
     }
     let newest = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, 1) };
     let Some(note) = Box::pin(service.database.read_notes(STREAM, newest)).await?.events.pop()
     else {
-        return Ok(Stored::default());
+        return Ok(StoredRules::default());
     };
     let rules = serde_json::from_slice(&note.payload).ok().filter(|_| note.event_name == NOTE_NAME);
-    Ok(Stored {
+    Ok(StoredRules {
         version: Some(note.stream_version),
         is_lost: rules.is_none(),
         rules: rules.unwrap_or_default(),
@@ -109,7 +109,10 @@ pub(super) async fn read(service: &Removals) -> Result<Stored, Refusal> {
 }
 
 /// Runs `ERETAIN LIST`. The lists of blocking consumer groups omit buckets that have no leader.
-pub(crate) async fn list(service: &Removals, user: &User) -> Result<Vec<ListedRule>, Refusal> {
+pub(crate) async fn list(
+    service: &RemovalService,
+    user: &User,
+) -> Result<Vec<ListedRule>, Refusal> {
     let mut rules = read(service).await?.rules;
     rules.retain(Rule::has_limit);
     if rules.is_empty() {
@@ -135,11 +138,11 @@ pub(crate) async fn list(service: &Removals, user: &User) -> Result<Vec<ListedRu
 
 /// Replaces the names of the groups that `EGROUP LIST` would not show to `user`.
 async fn hide_groups(
-    service: &Removals,
+    service: &RemovalService,
     user: &User,
     held: &mut [(Rule, Vec<String>)],
 ) -> Result<(), Refusal> {
-    let may_read = |filter: &Filter| rights::judge_filter(&service.io, user, filter).is_ok();
+    let may_read = |filter: &Filter| permissions::check_filter(&service.io, user, filter).is_ok();
     if may_read(&Filter::default()) {
         return Ok(());
     }
@@ -157,28 +160,41 @@ async fn hide_groups(
 
 /// Runs `ERETAIN SET`.
 pub(crate) async fn set(
-    service: &Removals,
+    service: &RemovalService,
     user: &User,
     rule: &RetentionRule,
 ) -> Result<(), Refusal> {
-    Box::pin(service.database.enable(Feature::Trim)).await?;
+    Box::pin(service.database.enable_feature(Feature::Trim)).await?;
     let RetentionRule { prefix, age_ms, count, bytes, .. } = rule;
-    let existed = change(service, prefix, |_| Some(rule.into())).await?;
+    let existed = update_rule(service, prefix, |_| Some(rule.into())).await?;
     tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, age_ms, count, bytes, "set a retention rule");
-    if existed { settle(service).await } else { Ok(()) }
+    if existed { wait_for_trims(service).await } else { Ok(()) }
 }
 
 /// Runs `ERETAIN DELETE`.
-pub(crate) async fn delete(service: &Removals, user: &User, prefix: &str) -> Result<(), Refusal> {
-    stop(service, user, prefix, None).await
+pub(crate) async fn delete(
+    service: &RemovalService,
+    user: &User,
+    prefix: &str,
+) -> Result<(), Refusal> {
+    deactivate_rule(service, user, prefix, None).await
 }
 
 /// Runs `ERETAIN DELETE … UNDO`. The rule stays stored, without limits, until the undo completes, so that a failed
 /// command can be retried.
-pub(crate) async fn undo(service: &Removals, user: &User, prefix: &str) -> Result<(), Refusal> {
-    stop(service, user, prefix, Some(Rule { prefix: prefix.to_owned(), ..Rule::default() }))
-        .await?;
-    let audit = &audit(&user.name, prefix);
+pub(crate) async fn undo(
+    service: &RemovalService,
+    user: &User,
+    prefix: &str,
+) -> Result<(), Refusal> {
+    deactivate_rule(
+        service,
+        user,
+        prefix,
+        Some(Rule { prefix: prefix.to_owned(), ..Rule::default() }),
+    )
+    .await?;
+    let audit = &audit_metadata(&user.name, prefix);
     let buckets =
         (0..service.database.bucket_count()).map(|it| restore_prefix(service, it, prefix, audit));
     // Trims become permanent when their grace period ends, so a failure in one bucket must not cancel the restores in
@@ -196,18 +212,18 @@ pub(crate) async fn undo(service: &Removals, user: &User, prefix: &str) -> Resul
             tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, events, "undid the trims of a retention rule")
         }
     }
-    change(service, prefix, |old| old.filter(Rule::has_limit)).await.map(drop)
+    update_rule(service, prefix, |old| old.filter(Rule::has_limit)).await.map(drop)
 }
 
 /// Deletes the rule for `prefix` and waits until no leader applies it. If `rest` is given, replaces the rule with
 /// `rest` instead, without waiting.
-async fn stop(
-    service: &Removals,
+async fn deactivate_rule(
+    service: &RemovalService,
     user: &User,
     prefix: &str,
     rest: Option<Rule>,
 ) -> Result<(), Refusal> {
-    let existed = change(service, prefix, |old| old.and(rest.clone())).await?;
+    let existed = update_rule(service, prefix, |old| old.and(rest.clone())).await?;
     if existed {
         tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, undo = rest.is_some(), "deleted a retention rule");
     }
@@ -215,7 +231,7 @@ async fn stop(
     // may have deleted it and then failed during this wait. An undo need not wait, because each of its steps acquires
     // the bucket's removal lock.
     if rest.is_none() && service.database.has_feature(Feature::Trim) {
-        settle(service).await?;
+        wait_for_trims(service).await?;
     }
     existed
         .then_some(())
@@ -223,14 +239,14 @@ async fn stop(
 }
 
 /// Waits until the in-flight trims of all bucket leaders have committed or failed.
-async fn settle(service: &Removals) -> Result<(), Refusal> {
+async fn wait_for_trims(service: &RemovalService) -> Result<(), Refusal> {
     let buckets = 0..service.database.bucket_count();
     try_join_all(buckets.map(|it| run_step(service, it, Step::Settle))).await.map(drop)
 }
 
 /// Replaces the rule for `prefix` with the result of `decide`, and returns whether a rule existed before.
-async fn change(
-    service: &Removals,
+async fn update_rule(
+    service: &RemovalService,
     prefix: &str,
     decide: impl Fn(Option<Rule>) -> Option<Rule>,
 ) -> Result<bool, Refusal> {
@@ -245,7 +261,7 @@ async fn change(
         refusal => refusal,
     };
     for _ in 0..RULE_CHANGE_ATTEMPTS {
-        let Stored { version, mut rules, .. } = read(service).await.map_err(reword)?;
+        let StoredRules { version, mut rules, .. } = read(service).await.map_err(reword)?;
         let old = rules.extract_if(.., |it| it.prefix == prefix).next();
         let new = decide(old.clone());
         if new == old {
@@ -265,7 +281,7 @@ async fn change(
             Err(AppendError::TooLarge { .. }) if old.is_none() => {
                 return Err(Refusal::TooManyRules { limit: rules.len() - 1 });
             }
-            Err(error) => return Err(reword(errors::of_append(error))),
+            Err(error) => return Err(reword(errors::append_refusal(error))),
         }
     }
     Err(Refusal::RemovalContended)

@@ -9,25 +9,29 @@ use sierradb::{Direction, Feature, ReadError, ReadRange};
 use sierradb_protocol::command::{ETrim, TrimAction};
 use sierradb_protocol::{ErrorCode, PartitionId, Refusal};
 
-use super::Removals;
-use super::lead::{Leader, Turn, audit};
-use super::message::{Fault, Outcome, Step, Stream, stream_id, unexpected};
-use super::route::{bucket_of, check_support, find_stream, has_copies, run_step};
-use super::unreadable::{StreamReader, Target, is_unreadable};
+use super::RemovalService;
+use super::leader::{CommitGuard, Leader, audit_metadata};
+use super::message::{Outcome, Step, StepError, StreamRef, parse_stream_id, unexpected_reply};
+use super::route::{bucket_of, check_support, find_stream, is_replicated, run_step};
+use super::trim_candidates::{EventKey, StreamReader, is_unreadable};
 use crate::base::errors;
 use crate::base::limits::REMOVAL_STEP_TIME;
-use crate::data::coordinator::Added;
+use crate::data::coordinator::TrailingField;
 use crate::services::users::User;
 
 /// Runs `ETRIM` on the node that received it, and returns the first visible version of the stream.
-pub(crate) async fn run(service: &Removals, user: &User, command: &ETrim) -> Result<u64, Refusal> {
+pub(crate) async fn run(
+    service: &RemovalService,
+    user: &User,
+    command: &ETrim,
+) -> Result<u64, Refusal> {
     check_support(service, Feature::Trim)?;
     let (stream, found) = find_stream(service, &command.stream_id, command.partition_key).await?;
     if let TrimAction::Before(before @ 1..) = command.action {
         if before > found.last_version + 1 {
             return Err(Refusal::TrimBeyondEnd { before, last: found.last_version });
         }
-        Box::pin(service.database.enable(Feature::Trim)).await?;
+        Box::pin(service.database.enable_feature(Feature::Trim)).await?;
     }
     let reached = run_steps(service, user, stream, command).await;
     let (user, stream_id) = (&user.name, command.stream_id.as_str());
@@ -46,21 +50,21 @@ pub(crate) async fn run(service: &Removals, user: &User, command: &ETrim) -> Res
 }
 
 async fn run_steps(
-    service: &Removals,
+    service: &RemovalService,
     user: &User,
-    stream: Stream,
+    stream: StreamRef,
     command: &ETrim,
 ) -> Result<u64, Refusal> {
     let (bucket_id, mut least_left) = (bucket_of(service, stream.partition), u64::MAX);
     loop {
-        let (stream, audit) = (stream.clone(), audit(&user.name, ""));
+        let (stream, audit) = (stream.clone(), audit_metadata(&user.name, ""));
         let (step, goal) = match command.action {
             TrimAction::Before(before) => (Step::Trim { stream, before, audit }, before),
             TrimAction::Undo => (Step::RestoreStream { stream, audit }, 0),
         };
         let Outcome::Reached { position, is_done, .. } = run_step(service, bucket_id, step).await?
         else {
-            return Err(unexpected());
+            return Err(unexpected_reply());
         };
         if is_done {
             return Ok(position);
@@ -76,7 +80,7 @@ async fn run_steps(
 
 /// The result of restoring trimmed events by stream prefix, for one or more steps.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Restored {
+pub(super) struct RestoreProgress {
     events: u64,
     /// The read error, if a trimmed event was not restored because it is unreadable.
     skipped: Option<String>,
@@ -86,7 +90,7 @@ pub(super) struct Restored {
 /// number of restored events, or `None` if the leader's release does not report it. If an event is unreadable, restores
 /// the other events and then fails.
 pub(super) async fn restore_prefix(
-    service: &Removals,
+    service: &RemovalService,
     bucket_id: u16,
     prefix: &str,
     audit: &Bytes,
@@ -106,7 +110,7 @@ pub(super) async fn restore_prefix(
 
 /// Restores one partition and adds the count to `events`. Returns the error of a skipped unreadable event, if any.
 async fn restore_partition(
-    service: &Removals,
+    service: &RemovalService,
     partition: PartitionId,
     prefix: &str,
     audit: &Bytes,
@@ -117,10 +121,10 @@ async fn restore_partition(
     while let Some(before) = end {
         let (prefix, audit) = (prefix.to_owned(), audit.clone());
         let step = Step::RestorePrefix { partition: partition.get(), prefix, before, audit };
-        let Outcome::Reached { position, is_done, restored: Added(restored) } =
+        let Outcome::Reached { position, is_done, restored: TrailingField(restored) } =
             run_step(service, bucket_id, step).await?
         else {
-            return Err(unexpected());
+            return Err(unexpected_reply());
         };
         *events = events.zip(restored.as_ref()).map(|(sum, it)| sum + it.events);
         skipped = skipped.or(restored.and_then(|it| it.skipped));
@@ -129,44 +133,44 @@ async fn restore_partition(
     Ok(skipped)
 }
 
-fn reached(position: u64, is_done: bool) -> Outcome {
-    Outcome::Reached { position, is_done, restored: Added(None) }
+fn progress_outcome(position: u64, is_done: bool) -> Outcome {
+    Outcome::Reached { position, is_done, restored: TrailingField(None) }
 }
 
 /// Runs [`Step::Trim`].
 pub(super) async fn trim_step(
     leader: Leader<'_>,
-    stream: &Stream,
+    stream: &StreamRef,
     before: u64,
     audit: &Bytes,
-) -> Result<Outcome, Fault> {
-    let ((partition, id), mut turn) = (stream.parts()?, leader.turn().await?);
+) -> Result<Outcome, StepError> {
+    let ((partition, id), mut turn) = (stream.parse()?, leader.lock_commits().await?);
     let stream = StreamReader { leader, partition, id: &id };
     let first = stream.first_version().await?;
     if first >= before {
-        return Ok(reached(first, true));
+        return Ok(progress_outcome(first, true));
     }
-    let oldest = Box::pin(stream.oldest(before, leader.step_events())).await?;
+    let oldest = Box::pin(stream.trim_candidates(before, leader.max_step_events())).await?;
     if oldest.trims.is_empty() {
-        return Err(oldest.obstacle.map_or(Fault::Retry, |(_, error)| error.into()));
+        return Err(oldest.obstacle.map_or(StepError::Retry, |(_, error)| error.into()));
     }
     turn.trim(partition, &oldest.trims, audit).await?;
-    Ok(reached(oldest.next_version, oldest.next_version >= before))
+    Ok(progress_outcome(oldest.next_version, oldest.next_version >= before))
 }
 
 /// Runs [`Step::RestoreStream`].
 pub(super) async fn restore_step(
     leader: Leader<'_>,
-    stream: &Stream,
+    stream: &StreamRef,
     audit: &Bytes,
-) -> Result<Outcome, Fault> {
-    let ((partition, id), mut turn) = (stream.parts()?, leader.turn().await?);
-    let newest = Box::pin(StreamReader { leader, partition, id: &id }.newest()).await?;
+) -> Result<Outcome, StepError> {
+    let ((partition, id), mut turn) = (stream.parse()?, leader.lock_commits().await?);
+    let newest = Box::pin(StreamReader { leader, partition, id: &id }.restore_candidates()).await?;
     if let Some(error) = newest.obstacle {
         return Err(error.into());
     }
     turn.restore(partition, &newest.targets, audit).await?;
-    Ok(reached(newest.first_version, !newest.has_more))
+    Ok(progress_outcome(newest.first_version, !newest.has_more))
 }
 
 /// Runs [`Step::RestorePrefix`].
@@ -176,27 +180,28 @@ pub(super) async fn restore_prefix_step(
     partition: PartitionId,
     before: u64,
     audit: &Bytes,
-) -> Result<Outcome, Fault> {
-    let (mut turn, clock) = (leader.turn().await?, leader.service.io.clock());
+) -> Result<Outcome, StepError> {
+    let (mut turn, clock) = (leader.lock_commits().await?, leader.service.io.clock());
     let deadline = clock.now() + REMOVAL_STEP_TIME;
-    let sequences = leader.database().undoable(partition, before, leader.step_events()).await?;
+    let sequences = leader.database().undoable(partition, before, leader.max_step_events()).await?;
     let (mut left, mut position) = (sequences.as_slice(), before);
     let (mut events, mut streams, mut restored) =
-        (Vec::new(), BTreeMap::new(), Restored::default());
+        (Vec::new(), BTreeMap::new(), RestoreProgress::default());
     'step: while let Some(next) = left.first() {
-        let page = match outline_run(leader, partition, left).await {
+        let page = match outline_contiguous(leader, partition, left).await {
             // Skip the unreadable event and end this step. The event may belong to a stream in `streams`, whose older
             // events must not be restored without it. A later step tries to restore it together with the previous event
             // of its stream.
             Err(error)
-                if is_unreadable(&error) && !has_copies(leader.service, leader.bucket_id) =>
+                if is_unreadable(&error) && !is_replicated(leader.service, leader.bucket_id) =>
             {
-                (position, restored.skipped) = (*next, Some(errors::of_read(error).to_string()));
+                (position, restored.skipped) =
+                    (*next, Some(errors::read_refusal(error).to_string()));
                 break;
             }
             page => page?,
         };
-        left = left.get(page.len()..).filter(|_| !page.is_empty()).ok_or(Fault::Retry)?;
+        left = left.get(page.len()..).filter(|_| !page.is_empty()).ok_or(StepError::Retry)?;
         for event in page {
             position = event.sequence;
             if event.stream_id.starts_with(prefix.as_bytes()) {
@@ -213,7 +218,7 @@ pub(super) async fn restore_prefix_step(
                     streams.insert(event.stream_id.clone(), is_newest);
                 }
                 if streams.get(&event.stream_id) == Some(&true) {
-                    events.push(Target { stream_id: event.stream_id, sequence: event.sequence });
+                    events.push(EventKey { stream_id: event.stream_id, sequence: event.sequence });
                 }
             }
             if clock.now() >= deadline {
@@ -227,7 +232,7 @@ pub(super) async fn restore_prefix_step(
     Ok(Outcome::Reached {
         position,
         is_done: sequences.is_empty(),
-        restored: Added(Some(restored)),
+        restored: TrailingField(Some(restored)),
     })
 }
 
@@ -235,26 +240,26 @@ pub(super) async fn restore_prefix_step(
 /// Returns the number of restored events.
 async fn restore_unreadable(
     leader: Leader<'_>,
-    turn: &mut Turn<'_>,
+    turn: &mut CommitGuard<'_>,
     partition: PartitionId,
     event: &Outline,
     audit: &Bytes,
-) -> Result<u64, Fault> {
-    let id = stream_id(&event.stream_id)?;
-    let newest = StreamReader { leader, partition, id: &id }.newest().await?;
+) -> Result<u64, StepError> {
+    let id = parse_stream_id(&event.stream_id)?;
+    let newest = StreamReader { leader, partition, id: &id }.restore_candidates().await?;
     turn.restore(partition, &newest.targets, audit).await?;
     Ok(newest.targets.len() as u64)
 }
 
 /// Reads the event outlines for the longest gapless prefix of `sequences`, which is in descending order.
-async fn outline_run(
+async fn outline_contiguous(
     leader: Leader<'_>,
     partition: PartitionId,
     sequences: &[u64],
 ) -> Result<Vec<Outline>, ReadError> {
     let run = sequences.chunk_by(|newer, older| *newer == older + 1).next().unwrap_or_default();
     let Some((oldest, newest)) = run.last().zip(run.first()) else { return Ok(Vec::new()) };
-    let range = ReadRange { direction: Direction::Backward, ..leader.page(*oldest, *newest) };
+    let range = ReadRange { direction: Direction::Backward, ..leader.step_range(*oldest, *newest) };
     leader.database().outline_partition(partition, range).await
 }
 
@@ -265,9 +270,9 @@ async fn is_newest_trimmed(
     leader: Leader<'_>,
     partition: PartitionId,
     event: &Outline,
-) -> Result<Option<bool>, Fault> {
-    let (id, next) = (stream_id(&event.stream_id)?, event.version + 1);
-    match leader.database().outline_stream(partition, &id, leader.page(next, next)).await {
+) -> Result<Option<bool>, StepError> {
+    let (id, next) = (parse_stream_id(&event.stream_id)?, event.version + 1);
+    match leader.database().outline_stream(partition, &id, leader.step_range(next, next)).await {
         Ok(next) => Ok(Some(next.last().is_none_or(|it| !it.is_trimmed))),
         Err(error) if is_unreadable(&error) => Ok(None),
         Err(error) => Err(error.into()),

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use sierradb_io::mutant;
 
 use super::Users;
-use super::document::Table;
-use super::sharing::Sharing;
-use super::sources::Change;
-use crate::base::clients::{Client, Clients, Filter};
+use super::document::UserTable;
+use super::sharing::UserSync;
+use super::sources::AclChange;
+use crate::base::clients::{Client, ClientSelector, Clients};
 use crate::base::config::DEFAULT_USER;
 use crate::base::limits::USERS_TICK;
 use crate::base::users_error::ChangeError;
-use crate::data::coordinator::{Coordinator, GROUPS, REFRESH_USERS};
+use crate::data::coordinator::{Coordinator, GROUPS_SERVICE, REFRESH_USERS};
 
 /// The server components that an ACL change needs: the user table, the connections to close, and the coordinator that
 /// notifies other nodes.
@@ -23,8 +23,8 @@ pub(crate) struct UserService {
 }
 
 impl UserService {
-    pub(super) fn sharing<'a>(&'a self, effects: &'a Effects) -> Sharing<'a> {
-        Sharing { users: &self.users, store: &self.coordinator.database, effects }
+    pub(super) fn user_sync<'a>(&'a self, effects: &'a ChangeEffects) -> UserSync<'a> {
+        UserSync { users: &self.users, store: &self.coordinator.database, effects }
     }
 }
 
@@ -34,22 +34,22 @@ impl UserService {
 /// Fails, leaving the users unchanged, if the file cannot be read or parsed, or has lost the line that restricts the
 /// `default` user.
 pub(crate) async fn reload_users(service: &Arc<UserService>) -> Result<(), ChangeError> {
-    apply_change(service, Change::Reload, None).await.map(drop)
+    apply_change(service, AclChange::Reload, None).await.map(drop)
 }
 
 /// Applies an ACL change, and returns the number of users that it removed. `by` is the connection that requested it, if
 /// any.
 pub(crate) fn apply_change(
     service: &Arc<UserService>,
-    change: Change,
+    change: AclChange,
     by: Option<&Client>,
 ) -> impl Future<Output = Result<usize, ChangeError>> + Send + use<> {
-    let (service, effects) = (Arc::clone(service), Effects::of(service, by));
+    let (service, effects) = (Arc::clone(service), ChangeEffects::new(service, by));
     async move {
-        let sharing = service.sharing(&effects);
-        let removed = sharing.change(change).await?;
+        let sharing = service.user_sync(&effects);
+        let removed = sharing.apply_change(change).await?;
         if sharing.is_enabled() {
-            service.coordinator.announce(GROUPS, &REFRESH_USERS, USERS_TICK).await;
+            service.coordinator.broadcast(GROUPS_SERVICE, &REFRESH_USERS, USERS_TICK).await;
         }
         Ok(removed)
     }
@@ -61,18 +61,18 @@ pub(crate) fn share_users(
     service: &Arc<UserService>,
     by: &Client,
 ) -> impl Future<Output = Result<(), ChangeError>> + Send + use<> {
-    let (service, effects) = (Arc::clone(service), Effects::of(service, Some(by)));
+    let (service, effects) = (Arc::clone(service), ChangeEffects::new(service, Some(by)));
     async move {
-        service.sharing(&effects).share().await?;
+        service.user_sync(&effects).share().await?;
         tracing::info!(target: "sierradb", by = effects.by, "the stored users of this node are now the shared users");
-        service.coordinator.announce(GROUPS, &REFRESH_USERS, USERS_TICK).await;
+        service.coordinator.broadcast(GROUPS_SERVICE, &REFRESH_USERS, USERS_TICK).await;
         Ok(())
     }
 }
 
 /// The context for logging a change of users and closing the affected connections. Empty during startup.
 #[derive(Clone, Default)]
-pub(super) struct Effects {
+pub(super) struct ChangeEffects {
     service: Option<Arc<UserService>>,
     /// The connection that asked for the change. It is not closed here, because it must get its reply first.
     own: Option<u64>,
@@ -80,35 +80,40 @@ pub(super) struct Effects {
     by: Option<String>,
 }
 
-impl Effects {
-    pub(super) fn of(service: &Arc<UserService>, by: Option<&Client>) -> Self {
+impl ChangeEffects {
+    pub(super) fn new(service: &Arc<UserService>, by: Option<&Client>) -> Self {
         Self {
             service: Some(Arc::clone(service)),
             own: by.map(|client| client.id),
-            by: by.map(|client| client.named(|named| named.user.clone())),
+            by: by.map(|client| client.with_attributes(|named| named.user.clone())),
         }
     }
 
-    pub(super) fn follow(self, before: &Table, after: &Table) {
+    pub(super) fn apply(self, before: &UserTable, after: &UserTable) {
         let Self { service: Some(service), own, by } = self else { return };
         let names = changed_names(before, after);
         if !names.is_empty() {
             tracing::info!(target: "sierradb", by, ?names, "users were changed");
         }
-        let is_open = |users: &Table| users.get(DEFAULT_USER).is_some_and(|user| user.is_open());
+        let is_open =
+            |users: &UserTable| users.get(DEFAULT_USER).is_some_and(|user| user.is_passwordless());
         if is_open(after) && !is_open(before) {
             tracing::warn!(target: "sierradb", by, "the default user no longer needs a password, so clients can connect without a login; if that is not intended, set one with ACL SETUSER default resetpass >PASSWORD");
         }
         let is_gone = |name: &String| before.contains_key(name) && !after.contains_key(name);
         let has_lost = |name: &&String| {
-            before.get(*name).is_some_and(|was| after.get(*name).is_none_or(|now| !now.covers(was)))
+            before
+                .get(*name)
+                .is_some_and(|was| after.get(*name).is_none_or(|now| !now.has_permissions_of(was)))
         };
         let is_ignored =
             own.is_none() && mutant!(service.coordinator.io, remote_revocation_ignored);
         let losers: Vec<_> = names.into_iter().filter(|it| has_lost(it) && !is_ignored).collect();
-        for client in service.clients.matching(&Filter { except: own, ..Filter::default() }) {
-            let is_over = client.named(|it| {
-                is_gone(&it.user) || losers.iter().any(|name| it.lasting.contains(*name))
+        for client in
+            service.clients.matching(&ClientSelector { except: own, ..ClientSelector::default() })
+        {
+            let is_over = client.with_attributes(|it| {
+                is_gone(&it.user) || losers.iter().any(|name| it.long_lived_users.contains(*name))
             });
             if is_over && !mutant!(service.coordinator.io, subscription_outlives_right) {
                 client.kill.cancel();
@@ -118,10 +123,10 @@ impl Effects {
 }
 
 /// Returns the names of the users that were added, changed or removed between `before` and `after`.
-fn changed_names<'a>(before: &'a Table, after: &'a Table) -> Vec<&'a String> {
+fn changed_names<'a>(before: &'a UserTable, after: &'a UserTable) -> Vec<&'a String> {
     let changed = after
         .iter()
-        .filter(|(name, user)| before.get(*name).is_none_or(|it| it.line() != user.line()));
+        .filter(|(name, user)| before.get(*name).is_none_or(|it| it.acl_line() != user.acl_line()));
     let removed = before.keys().filter(|name| !after.contains_key(*name));
     changed.map(|(name, _)| name).chain(removed).collect()
 }

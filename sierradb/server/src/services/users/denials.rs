@@ -8,13 +8,13 @@ use sierradb_protocol::command::Spec;
 use sierradb_protocol::{Quoted, Refusal};
 
 use crate::base::clients::Client;
-use crate::base::limits::{DENIALS_GROUPED_MS, DENIALS_KEPT};
+use crate::base::limits::{DENIALS_GROUPED_MS, MAX_DENIALS};
 use crate::base::metrics::Counter;
 use crate::base::mutex::lock;
 
 /// The most recent denials, and counters of all denials.
 #[derive(Debug, Default)]
-pub(crate) struct Denials {
+pub(crate) struct DenialLog {
     /// Requests denied for a missing command permission since startup.
     pub(crate) commands: Counter,
     /// Requests denied for a missing stream permission since startup.
@@ -32,7 +32,7 @@ pub(crate) struct Denial {
     pub(crate) reason: &'static str,
     /// `multi` if the request was denied between `MULTI` and `EXEC`, and otherwise `toplevel`.
     pub(crate) context: &'static str,
-    pub(crate) object: Object,
+    pub(crate) object: DeniedObject,
     pub(crate) user: String,
     /// The connection of the latest denial, as `CLIENT LIST` shows it.
     pub(crate) client: String,
@@ -42,38 +42,44 @@ pub(crate) struct Denial {
 
 /// The command or stream to which access was denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Object {
+pub(crate) enum DeniedObject {
     Command(String),
     Stream(String),
 }
 
-impl Denials {
+impl DenialLog {
     /// Records a failed attempt to log in as `user`. `command` is `AUTH` or `HELLO`.
-    pub(crate) fn login(&self, io: &Io, client: &Client, command: &str, user: &[u8]) {
+    pub(crate) fn record_login(&self, io: &Io, client: &Client, command: &str, user: &[u8]) {
         let reason = "auth";
-        let object = Object::Command(command.to_owned());
-        self.note(io, client, reason, object, Quoted::new(user).as_str());
+        let object = DeniedObject::Command(command.to_owned());
+        self.record(io, client, reason, object, Quoted::new(user).as_str());
     }
 
     /// Records the refusal of `command` if it is due to a missing permission.
-    pub(crate) fn request(&self, io: &Io, client: &Client, command: &Spec, refusal: &Refusal) {
+    pub(crate) fn record_request(
+        &self,
+        io: &Io,
+        client: &Client,
+        command: &Spec,
+        refusal: &Refusal,
+    ) {
         let (counter, reason, object, user) = match refusal {
             Refusal::CommandDenied { user, command } => {
-                (&self.commands, "command", Object::Command(command.clone()), user)
+                (&self.commands, "command", DeniedObject::Command(command.clone()), user)
             }
             Refusal::StreamDenied { user, stream_id, .. } => {
-                (&self.streams, "key", Object::Stream(stream_id.as_str().to_owned()), user)
+                (&self.streams, "key", DeniedObject::Stream(stream_id.as_str().to_owned()), user)
             }
             Refusal::StreamsDenied { user }
             | Refusal::EventDenied { user }
             | Refusal::EraseDenied { user, .. }
             | Refusal::PrefixDenied { user, .. } => {
-                (&self.streams, "key", Object::Command(command.name.to_owned()), user)
+                (&self.streams, "key", DeniedObject::Command(command.name.to_owned()), user)
             }
             _ => return,
         };
         counter.add(1);
-        self.note(io, client, reason, object, user);
+        self.record(io, client, reason, object, user);
     }
 
     /// Returns up to `count` entries, newest first.
@@ -81,14 +87,21 @@ impl Denials {
         lock(&self.log).1.iter().take(count).cloned().collect()
     }
 
-    pub(crate) fn forget(&self) {
+    pub(crate) fn clear(&self) {
         lock(&self.log).1.clear();
     }
 
-    fn note(&self, io: &Io, client: &Client, reason: &'static str, object: Object, user: &str) {
+    fn record(
+        &self,
+        io: &Io,
+        client: &Client,
+        reason: &'static str,
+        object: DeniedObject,
+        user: &str,
+    ) {
         let context = if client.is_in_transaction() { "multi" } else { "toplevel" };
         let (now_ms, client) =
-            (io.clock().wall().0, client.line(io.clock().now()).trim_end().to_owned());
+            (io.clock().wall().0, client.info_line(io.clock().now()).trim_end().to_owned());
         let (next_id, entries) = &mut *lock(&self.log);
         let is_alike = |it: &Denial| {
             (it.reason, it.context, &it.object, it.user.as_str())
@@ -113,7 +126,7 @@ impl Denials {
                 }
             }
         };
-        entries.truncate(DENIALS_KEPT - 1);
+        entries.truncate(MAX_DENIALS - 1);
         entries.push_front(denial);
     }
 }

@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use sierradb_io::{DirLock, DiskErrorKind, Io, OpenOptions};
 
 use crate::base::limits::{
-    MAX_LINKS, MAX_USERS_FILE_BYTES, USERS_LOCK_DENIED_TIMEOUT, USERS_LOCK_PAUSE,
+    MAX_SYMLINKS, MAX_USERS_FILE_BYTES, USERS_LOCK_DENIED_TIMEOUT, USERS_LOCK_PAUSE,
     USERS_LOCK_TIMEOUT,
 };
 use crate::base::users_error::UsersError;
@@ -36,9 +36,9 @@ pub(super) async fn read_if_present(io: &Io, path: &Path) -> Result<Option<Strin
 /// Follows symbolic links from `path`, and returns the final target, which need not exist.
 pub(super) async fn follow_links(io: &Io, path: &Path) -> Result<PathBuf, UsersError> {
     let mut target = path.to_owned();
-    for _ in 0..MAX_LINKS {
+    for _ in 0..MAX_SYMLINKS {
         match io.disk().read_link(&target).await? {
-            Some(next) => target = parent(&target).join(next),
+            Some(next) => target = parent_dir(&target).join(next),
             None => return Ok(target),
         }
     }
@@ -51,7 +51,7 @@ pub(super) async fn lock(io: &Io, path: &Path) -> Result<DirLock, UsersError> {
     loop {
         let error = match io.disk().lock(&name).await {
             Ok(lock) => {
-                share_lock(io, path).await;
+                sync_lock_permissions(io, path).await;
                 return Ok(lock);
             }
             Err(error) => error,
@@ -70,7 +70,7 @@ pub(super) async fn lock(io: &Io, path: &Path) -> Result<DirLock, UsersError> {
 }
 
 /// Gives the lock file the permissions of the users file, so that the servers of other Unix users can take the lock.
-pub(super) async fn share_lock(io: &Io, path: &Path) {
+pub(super) async fn sync_lock_permissions(io: &Io, path: &Path) {
     // Ignore errors: either a file is missing, or the lock file belongs to another Unix user, whose server sets the
     // permissions instead.
     drop(io.disk().copy_permissions(path, &lock_path(path)).await);
@@ -97,9 +97,9 @@ pub(super) async fn replace(
     if sierradb_io::mutant!(io, users_not_synced) {
         return Ok(());
     }
-    Ok(disk.sync_dir(parent(path)).await?)
+    Ok(disk.sync_dir(parent_dir(path)).await?)
 }
 
-fn parent(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use sierradb_io::Io;
 use sierradb_protocol::command::Entry;
 
-use super::document::Document;
-use super::password::Guess;
+use super::document::AclDocument;
+use super::password::PasswordDigest;
 use super::user::{Access, User};
 use crate::base::limits::{MAX_PASSWORDS, MAX_STREAM_RULES};
 
@@ -25,7 +25,7 @@ pub fn check_rules(io: &Io, name: &[u8], rules: &[Bytes]) {
     let (mut user, mut are_all_valid) = (new.clone(), true);
     for rule in rules {
         let before = user.clone();
-        match user.apply(io, rule) {
+        match user.apply_rule(io, rule) {
             Ok(()) => check_effect(rule, &before, &user),
             Err(error) => {
                 assert_eq!(describe(&user), describe(&before), "{rule:?} was rejected");
@@ -35,16 +35,16 @@ pub fn check_rules(io: &Io, name: &[u8], rules: &[Bytes]) {
         }
     }
     let mut requested = new;
-    if requested.apply_request(io, rules).is_ok() {
+    if requested.apply_setuser(io, rules).is_ok() {
         assert!(are_all_valid, "a request with an invalid rule was accepted");
         assert_eq!(describe(&requested), describe(&user));
     }
-    let line = user.line();
-    let listed = Document::parse(io, "ACL LIST", &line, &Document::default());
+    let line = user.acl_line();
+    let listed = AclDocument::parse(io, "ACL LIST", &line, &AclDocument::default());
     let listed = listed.expect("the line of a user is valid");
     assert_eq!(listed.users().map(|it| describe(it)).collect::<Vec<_>>(), [describe(&user)]);
     assert!(line.len() <= 256 + rules.iter().map(|rule| rule.len() + 66).sum::<usize>(), "{line}");
-    assert!(user.hashes().count() <= MAX_PASSWORDS);
+    assert!(user.password_hashes().count() <= MAX_PASSWORDS);
     assert!(user.stream_rules().split(' ').count() <= MAX_STREAM_RULES);
 }
 
@@ -52,29 +52,47 @@ pub fn check_rules(io: &Io, name: &[u8], rules: &[Bytes]) {
 fn check_effect(rule: &[u8], before: &User, after: &User) {
     let holds = match rule {
         [b'+', name @ ..] => {
-            after.covers(before) && Entry::find(name).is_none_or(|it| after.may_run(it))
+            after.has_permissions_of(before) && Entry::find(name).is_none_or(|it| after.may_run(it))
         }
         [b'-', name @ ..] => {
-            before.covers(after) && Entry::find(name).is_none_or(|it| !after.may_run(it))
+            before.has_permissions_of(after)
+                && Entry::find(name).is_none_or(|it| !after.may_run(it))
         }
         [b'~', glob @ ..] if glob.iter().all(u8::is_ascii_alphanumeric) => {
-            after.covers(before) && after.may(Access::Read, glob) && after.may(Access::Write, glob)
+            after.has_permissions_of(before)
+                && after.may_access(Access::Read, glob)
+                && after.may_access(Access::Write, glob)
         }
-        [b'~' | b'%', ..] => after.covers(before),
+        [b'~' | b'%', ..] => after.has_permissions_of(before),
         [b'>', text @ ..] => {
-            !after.is_open() && after.admits(&Guess::of(text)) == after.is_enabled()
+            !after.is_passwordless()
+                && after.accepts_password(&PasswordDigest::new(text)) == after.is_enabled()
         }
-        [b'<', text @ ..] => !after.admits(&Guess::of(text)),
-        [b'#' | b'!', ..] => !after.is_open() && after.covers(before) && before.covers(after),
+        [b'<', text @ ..] => !after.accepts_password(&PasswordDigest::new(text)),
+        [b'#' | b'!', ..] => {
+            !after.is_passwordless()
+                && after.has_permissions_of(before)
+                && before.has_permissions_of(after)
+        }
         _ => true,
     };
-    assert!(holds, "{} turned `{}` into `{}`", rule.escape_ascii(), before.line(), after.line());
-    assert!(!after.is_unlimited() || Entry::all().all(|it| after.may_run(it)), "{}", after.line());
+    assert!(
+        holds,
+        "{} turned `{}` into `{}`",
+        rule.escape_ascii(),
+        before.acl_line(),
+        after.acl_line()
+    );
+    assert!(
+        !after.is_unlimited() || Entry::all().all(|it| after.may_run(it)),
+        "{}",
+        after.acl_line()
+    );
 }
 
 /// Formats all properties of a user as a string, so that two users can be compared.
 pub(super) fn describe(user: &User) -> String {
-    format!("{} / {} / {}", user.line(), user.summary(), user.is_unlimited())
+    format!("{} / {} / {}", user.acl_line(), user.summary(), user.is_unlimited())
 }
 
 /// Returns whether `bytes` may contain a clear-text password that this build would hash with Argon2id, which is slow

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use sierradb_io::{Io, Mono, TaskName, mutant};
 use tokio::sync::oneshot;
 
-use super::password::Guess;
+use super::password::PasswordDigest;
 use super::user::User;
 use crate::base::clients::Client;
 use crate::base::knobs::FAILED_HASHES_KEPT;
@@ -32,12 +32,12 @@ pub(super) struct Login {
     pub(super) client: Arc<Client>,
     pub(super) user: Arc<User>,
     pub(super) password: Bytes,
-    pub(super) guess: Guess,
+    pub(super) guess: PasswordDigest,
 }
 
 /// Hashes the passwords of logins, one at a time.
 #[derive(Default)]
-pub(super) struct Hasher {
+pub(super) struct LoginHasher {
     queue: Mutex<Queue>,
 }
 
@@ -46,19 +46,19 @@ struct Queue {
     /// The queued logins, oldest first. Dropping a sender wakes the task that waits for that login.
     waiting: Vec<(Login, oneshot::Sender<()>)>,
     /// The most recent logins whose hashed password was wrong, newest last.
-    failures: VecDeque<Failure>,
+    failures: VecDeque<FailedLogin>,
     has_thread: bool,
     takes_oldest: bool,
 }
 
-struct Failure {
+struct FailedLogin {
     at: Mono,
     address: IpAddr,
     user: String,
     client: u64,
 }
 
-enum Next {
+enum WorkerAction {
     Hash(Login, oneshot::Sender<()>),
     /// Only logins from half-closed connections remain, and they are delayed because of a recent failure.
     Wait,
@@ -66,9 +66,9 @@ enum Next {
     End,
 }
 
-impl Hasher {
+impl LoginHasher {
     /// Queues a login, and waits until its password has been verified. The result is cached in the `User`.
-    pub(super) async fn check(self: Arc<Self>, io: Io, login: Login) {
+    pub(super) async fn verify(self: Arc<Self>, io: Io, login: Login) {
         let (done, wait) = oneshot::channel();
         let had_thread = {
             let mut queue = lock(&self.queue);
@@ -77,35 +77,35 @@ impl Hasher {
         };
         if !had_thread {
             let name = TaskName { role: "password", key: 0 };
-            io.spawner().dedicated(name, Box::pin(self.work(io.clone())));
+            io.spawner().dedicated(name, Box::pin(self.run_worker(io.clone())));
         }
         wait.await.unwrap_or_default();
     }
 
-    async fn work(self: Arc<Self>, io: Io) {
+    async fn run_worker(self: Arc<Self>, io: Io) {
         loop {
             if lock(&self.queue).has_just_failed(io.clock().now()) {
                 // Pause, so that a client that disconnects right after sending its login is detected as closed.
                 let is_held = mutant!(io, right_login_waits);
                 io.sleep(if is_held { CLOSED_LOGIN_PAUSE } else { LOGIN_GRACE }).await;
             }
-            let next = lock(&self.queue).next(io.clock().now());
+            let next = lock(&self.queue).next_action(io.clock().now());
             match next {
-                Next::Hash(login, _done) => {
-                    login.user.learn(&login.password);
-                    if !login.user.admits(&login.guess) {
+                WorkerAction::Hash(login, _done) => {
+                    login.user.verify_and_cache(&login.password);
+                    if !login.user.accepts_password(&login.guess) {
                         lock(&self.queue).record_failure(&login, io.clock().now());
                     }
                 }
-                Next::Wait => {}
-                Next::End => return,
+                WorkerAction::Wait => {}
+                WorkerAction::End => return,
             }
         }
     }
 }
 
 impl Queue {
-    fn next(&mut self, now: Mono) -> Next {
+    fn next_action(&mut self, now: Mono) -> WorkerAction {
         self.waiting
             .retain(|(login, done)| !done.is_closed() && login.user.needs_hash(&login.guess));
         self.takes_oldest = !self.takes_oldest;
@@ -115,20 +115,21 @@ impl Queue {
             false => ranked.rev().min_by_key(|(_, rank)| *rank),
         };
         match best {
-            Some((_, rank)) if rank.is_closed && self.has_just_failed(now) => Next::Wait,
+            Some((_, rank)) if rank.is_closed && self.has_just_failed(now) => WorkerAction::Wait,
             Some((at, _)) => {
                 let (login, done) = self.waiting.remove(at);
-                Next::Hash(login, done)
+                WorkerAction::Hash(login, done)
             }
             None => {
                 self.has_thread = false;
-                Next::End
+                WorkerAction::End
             }
         }
     }
 
-    fn rank(&self, login: &Login) -> Rank {
-        let mut rank = Rank { is_closed: login.client.closed.is_cancelled(), ..Rank::default() };
+    fn rank(&self, login: &Login) -> LoginRank {
+        let mut rank =
+            LoginRank { is_closed: login.client.closed.is_cancelled(), ..LoginRank::default() };
         if rank.is_closed {
             return rank; // skip the counting, because closed logins are re-ranked often
         }
@@ -146,7 +147,7 @@ impl Queue {
         }
         let Login { client, user, .. } = login;
         let (address, user) = (client.addr.ip(), user.name.clone());
-        self.failures.push_back(Failure { at, address, user, client: client.id });
+        self.failures.push_back(FailedLogin { at, address, user, client: client.id });
     }
 
     fn has_just_failed(&self, now: Mono) -> bool {
@@ -156,7 +157,7 @@ impl Queue {
 
 /// The priority of a waiting login. The lowest goes first, and fields are compared in declaration order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct LoginRank {
     is_closed: bool,
     address_failures: usize,
     user_failures: usize,
@@ -169,27 +170,28 @@ mod tests {
     use std::net::SocketAddr;
 
     use sierradb_io::sim::run;
-    use sierradb_net::Outgoing;
+    use sierradb_net::OutputBuffer;
 
     use super::*;
-    use crate::base::clients::{Clients, Ends};
+    use crate::base::clients::{Clients, SocketAddrs};
 
     const HASH: &str = "#$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$aGFzaGhhc2hoYXNoaGFzaA";
 
     /// A test fixture with a password hashing queue and the client connections whose logins wait in it.
     #[derive(Default)]
-    struct Scene {
+    struct Fixture {
         queue: Queue,
         clients: Clients,
         waits: Vec<oneshot::Receiver<()>>,
     }
 
-    impl Scene {
+    impl Fixture {
         fn push(&mut self, user: &Arc<User>, host: u8, password: &str) -> Arc<Client> {
             let addr = SocketAddr::from(([127, 0, 0, host], 1));
-            let ends = Ends { addr, laddr: addr };
-            let client = self.clients.enter(ends, Outgoing::new().push_sender(), Mono(0));
-            let (password, guess) = (password.to_owned().into(), Guess::of(password.as_bytes()));
+            let ends = SocketAddrs { addr, laddr: addr };
+            let client = self.clients.register(ends, OutputBuffer::new().push_sender(), Mono(0));
+            let (password, guess) =
+                (password.to_owned().into(), PasswordDigest::new(password.as_bytes()));
             let login =
                 Login { client: Arc::clone(&client), user: Arc::clone(user), password, guess };
             let (done, wait) = oneshot::channel();
@@ -200,10 +202,10 @@ mod tests {
 
         /// Processes the queue at time `now`, recording every login as failed. Returns the passwords in the order in
         /// which they were hashed.
-        fn hashed(&mut self, now: Mono) -> Vec<Bytes> {
+        fn drain_queue(&mut self, now: Mono) -> Vec<Bytes> {
             let mut hashed = Vec::new();
-            while let Next::Hash(login, _) = self.queue.next(now) {
-                login.user.learn(&login.password);
+            while let WorkerAction::Hash(login, _) = self.queue.next_action(now) {
+                login.user.verify_and_cache(&login.password);
                 self.queue.record_failure(&login, now);
                 hashed.push(login.password);
             }
@@ -214,40 +216,40 @@ mod tests {
     fn user(name: &'static str) -> Arc<User> {
         run(0, |host| async move {
             let mut user = User::new(name.as_bytes()).unwrap();
-            user.apply_request(&host.boot(), &["on".into(), HASH.into()]).unwrap();
+            user.apply_setuser(&host.boot(), &["on".into(), HASH.into()]).unwrap();
             Arc::new(user)
         })
     }
 
     #[test]
     fn repeated_wrong_password_is_hashed_only_once() {
-        let (mut scene, ann) = (Scene::default(), user("ann"));
+        let (mut scene, ann) = (Fixture::default(), user("ann"));
         (0..60).for_each(|_| drop(scene.push(&ann, 1, "old")));
-        assert_eq!(scene.hashed(Mono(0)), ["old"]);
+        assert_eq!(scene.drain_queue(Mono(0)), ["old"]);
     }
 
     #[test]
     fn unrelated_or_new_login_is_hashed_ahead_of_a_queued_burst_of_wrong_passwords() {
-        let (mut scene, ann, bob) = (Scene::default(), user("ann"), user("bob"));
+        let (mut scene, ann, bob) = (Fixture::default(), user("ann"), user("bob"));
         (0..30).for_each(|nth| drop(scene.push(&ann, 1, &format!("before {nth}"))));
         scene.push(&bob, 1, "other user");
         scene.push(&ann, 2, "other address");
         (0..30).for_each(|nth| drop(scene.push(&ann, 1, &format!("after {nth}"))));
         scene.push(&ann, 1, "newest");
         assert_eq!(
-            scene.hashed(Mono(0))[..4],
+            scene.drain_queue(Mono(0))[..4],
             ["before 0", "other address", "other user", "newest"]
         );
     }
 
     #[test]
     fn hasher_delays_half_closed_clients_after_a_failed_login_and_skips_disconnected_clients() {
-        let (mut scene, ann) = (Scene::default(), user("ann"));
+        let (mut scene, ann) = (Fixture::default(), user("ann"));
         (0..60).for_each(|nth| scene.push(&ann, 1, &format!("closed {nth}")).closed.cancel());
         scene.push(&ann, 1, "open");
-        assert_eq!(scene.hashed(Mono(0)), ["open"]);
-        assert_eq!(scene.hashed(Mono(0) + CLOSED_LOGIN_PAUSE).len(), 1);
+        assert_eq!(scene.drain_queue(Mono(0)), ["open"]);
+        assert_eq!(scene.drain_queue(Mono(0) + CLOSED_LOGIN_PAUSE).len(), 1);
         scene.waits.clear();
-        assert!(matches!(scene.queue.next(Mono(u64::MAX)), Next::End));
+        assert!(matches!(scene.queue.next_action(Mono(u64::MAX)), WorkerAction::End));
     }
 }

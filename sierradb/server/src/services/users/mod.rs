@@ -1,8 +1,8 @@
 //! Redis-style ACL users: logins, and the commands and streams that each user may use.
 //!
 //! Users come from the settings (`auth.users`, `auth.password`) and from the users file; `sources` merges them. [`Users`] holds
-//! the current table and a generation number, by which sessions notice a change. [`rights`] checks a request against a
-//! [`User`]. Argon2id hashes are verified on a separate thread (`hasher`), and [`logins`] delays the replies to wrong
+//! the current table and a generation number, by which sessions notice a change. [`permissions`] checks a request against a
+//! [`User`]. Argon2id hashes are verified on a separate thread (`hasher`), and [`login_throttle`] delays the replies to wrong
 //! passwords. The users of the file are shared through the log (`sharing`, `notes`), and those of the settings stay local.
 //!
 //! Invariants:
@@ -11,29 +11,29 @@
 //! - A connection with a subscription, a blocking read or a transaction is closed when its user loses a permission.
 //! - A server that has restricted the user `default` does not start open because its users were lost (`marker`).
 
-pub(crate) mod access;
 mod apply;
 pub(crate) mod denials;
 mod document;
 mod file;
-pub(crate) mod follow;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod hasher;
-pub(crate) mod logins;
+pub(crate) mod login_policy;
+pub(crate) mod login_throttle;
 mod notes;
 mod password;
+pub(crate) mod permissions;
 mod registry;
-pub(crate) mod rights;
 mod sharing;
 mod sources;
 mod stamp;
+pub(crate) mod sync_task;
 mod user;
 
 pub(crate) use apply::{UserService, apply_change, reload_users, share_users};
 pub(crate) use notes::requires_login;
 pub(crate) use registry::Users;
-pub(crate) use sources::{Change, Edit};
+pub(crate) use sources::{AclChange, FileEdit};
 pub(crate) use user::{Access, User, find_category};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use {

@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - `part` records have no effect until their `replaced` record is committed.
-//! - A reader reports [`StoredUsers::Damaged`] rather than skip a record, because that record may have revoked access.
+//! - A reader reports [`StoredUsers::Corrupt`] rather than skip a record, because that record may have revoked access.
 
 use std::collections::BTreeMap;
 
@@ -33,16 +33,16 @@ const REPLACED: &str = "replaced";
 const CHANGED: &str = "changed";
 
 /// The ACL line of each user, keyed by user name.
-pub(super) type Lines = BTreeMap<String, String>;
+pub(super) type AclLines = BTreeMap<String, String>;
 
 /// The new ACL line of each changed user, or `None` if the user was removed.
-pub(super) type Difference = BTreeMap<String, Option<String>>;
+pub(super) type UsersDiff = BTreeMap<String, Option<String>>;
 
 /// The cluster-wide users as of one position in the internal `users` stream.
 #[derive(Clone)]
 pub(super) struct Snapshot {
     pub(super) position: Position,
-    pub(super) lines: Lines,
+    pub(super) lines: AclLines,
     /// The stream version at which the newest full snapshot of the users begins.
     start: u64,
 }
@@ -53,17 +53,17 @@ pub(super) enum StoredUsers {
     Nothing(u64),
     Users(Snapshot),
     /// A log record in or after the newest full snapshot of the users is lost or corrupt.
-    Damaged,
+    Corrupt,
 }
 
 /// A handle for reading and writing the internal log records (notes) that store the shared users.
 #[derive(Clone, Copy)]
-pub(super) struct Notes<'a> {
+pub(super) struct UserNotes<'a> {
     pub(super) io: &'a Io,
     pub(super) store: &'a Store,
 }
 
-impl Notes<'_> {
+impl UserNotes<'_> {
     /// Returns the newest committed record of the internal `users` stream, if any.
     pub(super) async fn newest(self) -> Result<Option<EventRecord>, Refusal> {
         self.newest_until(u64::MAX).await
@@ -76,7 +76,7 @@ impl Notes<'_> {
 
     /// Returns whether `shared` may overwrite a local copy of the users that was taken at `position`. That is safe if
     /// `shared` has a later epoch, or if the log still contains the record at `position`.
-    pub(super) async fn covers(
+    pub(super) async fn may_overwrite(
         self,
         shared: &Snapshot,
         position: Position,
@@ -95,7 +95,7 @@ impl Notes<'_> {
         match self.try_read().await {
             Err(Refusal::Read { cause }) => {
                 tracing::debug!(target: "sierradb_server::users::notes", cause, "failed to read the shared users");
-                Ok(StoredUsers::Damaged)
+                Ok(StoredUsers::Corrupt)
             }
             found => found,
         }
@@ -110,50 +110,50 @@ impl Notes<'_> {
                 return Ok(StoredUsers::Nothing(version));
             };
             let Some(note) = self.newest_until(before).await? else {
-                return Ok(StoredUsers::Damaged);
+                return Ok(StoredUsers::Corrupt);
             };
             last = note;
         }
-        let Some((epoch, start, _)) = split(&last) else { return Ok(StoredUsers::Damaged) };
-        let (mut reader, mut next) = (Reader::default(), start);
+        let Some((epoch, start, _)) = decode_note(&last) else { return Ok(StoredUsers::Corrupt) };
+        let (mut reader, mut next) = (SnapshotBuilder::default(), start);
         while next <= last.stream_version {
             let range = ReadRange { end: last.stream_version, ..ReadRange::from(next, usize::MAX) };
             let notes = self.store.read_notes(STREAM, range).await?.events;
             if notes.is_empty() || !notes.iter().all(|note| reader.add(note, start).is_some()) {
-                return Ok(StoredUsers::Damaged);
+                return Ok(StoredUsers::Corrupt);
             }
             next += notes.len() as u64;
         }
         let position = Position { version, id, epoch };
-        Ok(reader.lines.map_or(StoredUsers::Damaged, |lines| {
+        Ok(reader.lines.map_or(StoredUsers::Corrupt, |lines| {
             StoredUsers::Users(Snapshot { position, lines, start })
         }))
     }
 
     /// Appends a full snapshot that replaces all shared users. It is durable on return.
-    pub(super) async fn replace(
+    pub(super) async fn append_snapshot(
         self,
-        lines: Lines,
+        lines: AclLines,
         epoch: u64,
         mut expected: ExpectedVersion,
     ) -> Result<Snapshot, AppendError> {
         let mut text = Bytes::from(lines.values().flat_map(|it| [it, "\n"]).collect::<String>());
         let mut parts = 0;
-        while text.len() > self.note_bytes() {
-            let part = text.split_to(self.note_bytes());
-            expected = after(self.append((PART, part), expected, epoch).await?.version);
+        while text.len() > self.max_note_bytes() {
+            let part = text.split_to(self.max_note_bytes());
+            expected = expected_version(self.append((PART, part), expected, epoch).await?.version);
             parts += 1;
         }
-        let payload = join(epoch, parts, &text);
+        let payload = encode_note(epoch, parts, &text);
         let position = self.append((REPLACED, payload), expected, epoch).await?;
         Ok(Snapshot { position, lines, start: position.version - 1 - parts })
     }
 
     /// Durably applies `difference` to the shared users. Fails with `WrongVersion` if they have changed since `base`.
-    pub(super) async fn change(
+    pub(super) async fn append_diff(
         self,
         base: Snapshot,
-        difference: &Difference,
+        difference: &UsersDiff,
     ) -> Result<Snapshot, AppendError> {
         let Snapshot { position: Position { version, epoch, .. }, mut lines, start } = base;
         if difference.is_empty() {
@@ -166,17 +166,17 @@ impl Notes<'_> {
                 None => text.extend(["remove ", name, "\n"]),
             }
         }
-        apply(&mut lines, text.as_bytes()).expect("these lines name users");
+        apply_diff(&mut lines, text.as_bytes()).expect("the diff is well-formed");
         let expected = match mutant!(self.io, users_overwritten) {
             true => ExpectedVersion::Any,
-            false => after(version),
+            false => expected_version(version),
         };
         // Write a full snapshot periodically, so that the cost of a read stays proportional to the number of users.
         let is_due = version - start > USERS_CHANGES_PER_REPLACEMENT.get().max(lines.len() as u64);
-        if is_due || text.len() > self.note_bytes() {
-            return self.replace(lines, epoch, expected).await;
+        if is_due || text.len() > self.max_note_bytes() {
+            return self.append_snapshot(lines, epoch, expected).await;
         }
-        let payload = join(epoch, start, text.as_bytes());
+        let payload = encode_note(epoch, start, text.as_bytes());
         Ok(Snapshot {
             position: self.append((CHANGED, payload), expected, epoch).await?,
             lines,
@@ -198,23 +198,23 @@ impl Notes<'_> {
 
     /// Returns the maximum bytes of ACL text per log record. The limit leaves ample room for the transaction's
     /// overhead.
-    fn note_bytes(self) -> usize {
+    fn max_note_bytes(self) -> usize {
         let half = usize::try_from(self.store.local().max_transaction_bytes() / 2);
         half.map_or(USERS_NOTE_MAX_BYTES, |half| half.min(USERS_NOTE_MAX_BYTES))
     }
 }
 
 /// Returns the expected version for appending to a stream that has exactly `count` records.
-pub(super) fn after(count: u64) -> ExpectedVersion {
+pub(super) fn expected_version(count: u64) -> ExpectedVersion {
     count.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
 }
 
 /// Returns whether the users in `notes`, which begin with the newest record, make clients log in even without
 /// `auth.password`. Returns `None` if these records do not contain all users.
 pub(crate) fn requires_login(notes: &[EventRecord]) -> Option<bool> {
-    let (_, start, _) = split(notes.iter().find(|it| it.event_name != PART)?)?;
+    let (_, start, _) = decode_note(notes.iter().find(|it| it.event_name != PART)?)?;
     let count = notes.iter().position(|it| it.stream_version == start)? + 1;
-    let mut reader = Reader::default();
+    let mut reader = SnapshotBuilder::default();
     notes.iter().take(count).rev().try_for_each(|note| reader.add(note, start))?;
     let is_open =
         |line: &str| ["on", "nopass"].iter().all(|flag| line.split(' ').any(|it| it == *flag));
@@ -223,12 +223,12 @@ pub(crate) fn requires_login(notes: &[EventRecord]) -> Option<bool> {
 
 /// Rebuilds the shared users from a full snapshot and the change records that follow it in the log.
 #[derive(Default)]
-struct Reader {
+struct SnapshotBuilder {
     parts: Vec<u8>,
-    lines: Option<Lines>,
+    lines: Option<AclLines>,
 }
 
-impl Reader {
+impl SnapshotBuilder {
     /// Applies the next log record. Returns `None` if it is malformed or inconsistent with the snapshot that begins at
     /// version `start`.
     fn add(&mut self, note: &EventRecord, start: u64) -> Option<()> {
@@ -238,22 +238,24 @@ impl Reader {
             self.parts.extend(note.payload.iter().filter(|_| self.lines.is_none()));
             return Some(());
         }
-        let (_, _, text) = split(note).filter(|(_, first, _)| *first == start)?;
+        let (_, _, text) = decode_note(note).filter(|(_, first, _)| *first == start)?;
         match (&mut self.lines, note.event_name == REPLACED) {
-            (Some(lines), false) => apply(lines, text),
-            (None, true) => apply(self.lines.insert(Lines::new()), &[&self.parts, text].concat()),
+            (Some(lines), false) => apply_diff(lines, text),
+            (None, true) => {
+                apply_diff(self.lines.insert(AclLines::new()), &[&self.parts, text].concat())
+            }
             (Some(_), true) | (None, false) => None,
         }
     }
 }
 
-fn join(epoch: u64, number: u64, text: &[u8]) -> Bytes {
+fn encode_note(epoch: u64, number: u64, text: &[u8]) -> Bytes {
     [format!("{epoch} {number}\n").as_bytes(), text].concat().into()
 }
 
 /// Parses a `replaced` or `changed` log record into its epoch, the version at which its base snapshot begins, and its
 /// ACL text.
-fn split(note: &EventRecord) -> Option<(u64, u64, &[u8])> {
+fn decode_note(note: &EventRecord) -> Option<(u64, u64, &[u8])> {
     let mut pieces = note.payload.splitn(2, |byte| *byte == b'\n');
     let (epoch, number) = str::from_utf8(pieces.next()?).ok()?.split_once(' ')?;
     let start = match str::from_utf8(&note.event_name).ok()? {
@@ -264,7 +266,7 @@ fn split(note: &EventRecord) -> Option<(u64, u64, &[u8])> {
     Some((epoch.parse().ok()?, start, pieces.next()?))
 }
 
-fn apply(lines: &mut Lines, text: &[u8]) -> Option<()> {
+fn apply_diff(lines: &mut AclLines, text: &[u8]) -> Option<()> {
     for line in str::from_utf8(text).ok()?.lines() {
         let mut words = line.split(' ');
         match (words.next()?, words.next()?) {

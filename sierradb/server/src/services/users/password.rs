@@ -21,47 +21,51 @@ type Digest = [u8; 32];
 pub(super) struct Password {
     /// The stored hash, or `None` for `auth.password`, which is never stored.
     hash: Option<String>,
-    known: Arc<Mutex<Known>>,
+    cache: Arc<Mutex<VerifyCache>>,
 }
 
 /// Cached results that allow checking a password without a slow hash.
-enum Known {
+enum VerifyCache {
     Is(Digest),
     /// The latest wrong guesses, newest last.
     IsNot(VecDeque<Digest>),
 }
 
 /// The SHA-256 of a password that a client has supplied.
-pub(super) struct Guess(Digest);
+pub(super) struct PasswordDigest(Digest);
 
-impl Guess {
-    pub(super) fn of(text: &[u8]) -> Self {
+impl PasswordDigest {
+    pub(super) fn new(text: &[u8]) -> Self {
         Self(Sha256::digest(text).into())
     }
 }
 
 impl Password {
     /// Creates the password for the setting `auth.password`.
-    pub(super) fn of_settings(text: &str) -> Self {
-        Self { hash: None, known: Arc::new(Mutex::new(Known::Is(Guess::of(text.as_bytes()).0))) }
+    pub(super) fn from_setting(text: &str) -> Self {
+        Self {
+            hash: None,
+            cache: Arc::new(Mutex::new(VerifyCache::Is(PasswordDigest::new(text.as_bytes()).0))),
+        }
     }
 
     /// Hashes a clear-text password. This is slow.
     pub(super) fn new(io: &Io, text: &[u8]) -> Self {
-        let Guess(digest) = Guess::of(text);
-        let hash = slow::hash(io, text).unwrap_or_else(|| hex(&digest));
-        Self { hash: Some(hash), known: Arc::new(Mutex::new(Known::Is(digest))) }
+        let PasswordDigest(digest) = PasswordDigest::new(text);
+        let hash = slow::hash(io, text).unwrap_or_else(|| encode_hex(&digest));
+        Self { hash: Some(hash), cache: Arc::new(Mutex::new(VerifyCache::Is(digest))) }
     }
 
     /// Creates a password from a stored hash. Returns `None` if the hash is invalid or unsupported.
-    pub(super) fn of_hash(hash: &str) -> Option<Self> {
-        let (hash, known) = match unhex(hash) {
-            Some(digest) => (hex(&digest), Known::Is(digest)),
-            None => {
-                (slow::is_usable(hash).then(|| hash.to_owned())?, Known::IsNot(VecDeque::new()))
-            }
+    pub(super) fn from_hash(hash: &str) -> Option<Self> {
+        let (hash, known) = match decode_hex(hash) {
+            Some(digest) => (encode_hex(&digest), VerifyCache::Is(digest)),
+            None => (
+                slow::is_supported_hash(hash).then(|| hash.to_owned())?,
+                VerifyCache::IsNot(VecDeque::new()),
+            ),
         };
-        Some(Self { hash: Some(hash), known: Arc::new(Mutex::new(known)) })
+        Some(Self { hash: Some(hash), cache: Arc::new(Mutex::new(known)) })
     }
 
     pub(super) fn hash(&self) -> Option<&str> {
@@ -74,62 +78,64 @@ impl Password {
         if self.hash == other.hash {
             return Some(true);
         }
-        let (guess, checked) =
-            self.guess().map(|it| (it, other)).or_else(|| Some((other.guess()?, self)))?;
-        (!checked.needs_hash(&guess)).then(|| checked.is(&guess))
+        let (guess, checked) = self
+            .known_digest()
+            .map(|it| (it, other))
+            .or_else(|| Some((other.known_digest()?, self)))?;
+        (!checked.needs_hash(&guess)).then(|| checked.matches(&guess))
     }
 
     /// Whether the password is stored as SHA-256, which can be compared without a slow hash.
     pub(super) fn is_sha256(&self) -> bool {
-        self.hash().and_then(unhex).is_some()
+        self.hash().and_then(decode_hex).is_some()
     }
 
-    fn guess(&self) -> Option<Guess> {
-        match &*lock(&self.known) {
-            Known::Is(digest) => Some(Guess(*digest)),
-            Known::IsNot(_) => None,
+    fn known_digest(&self) -> Option<PasswordDigest> {
+        match &*lock(&self.cache) {
+            VerifyCache::Is(digest) => Some(PasswordDigest(*digest)),
+            VerifyCache::IsNot(_) => None,
         }
     }
 
-    /// Whether [`Self::learn`] must run before [`Self::is`] can check this guess.
-    pub(super) fn needs_hash(&self, Guess(given): &Guess) -> bool {
-        matches!(&*lock(&self.known), Known::IsNot(wrong) if !wrong.contains(given))
+    /// Whether [`Self::verify_and_cache`] must run before [`Self::matches`] can check this guess.
+    pub(super) fn needs_hash(&self, PasswordDigest(given): &PasswordDigest) -> bool {
+        matches!(&*lock(&self.cache), VerifyCache::IsNot(wrong) if !wrong.contains(given))
     }
 
     /// Verifies `text` against the stored hash, and caches the result. This is slow.
-    pub(super) fn learn(&self, text: &[u8]) {
-        let guess = Guess::of(text);
+    pub(super) fn verify_and_cache(&self, text: &[u8]) {
+        let guess = PasswordDigest::new(text);
         if !self.needs_hash(&guess) {
             return;
         }
-        let is_right = self.hash().is_some_and(|hash| slow::verifies(hash, text));
-        match &mut *lock(&self.known) {
-            known if is_right => *known = Known::Is(guess.0),
-            Known::IsNot(wrong) => {
+        let is_right = self.hash().is_some_and(|hash| slow::verify_hash(hash, text));
+        match &mut *lock(&self.cache) {
+            known if is_right => *known = VerifyCache::Is(guess.0),
+            VerifyCache::IsNot(wrong) => {
                 if wrong.len() == WRONG_GUESSES_KEPT.get() {
                     wrong.pop_front();
                 }
                 wrong.push_back(guess.0);
             }
-            Known::Is(_) => {}
+            VerifyCache::Is(_) => {}
         }
     }
 
     /// Compares a guess with the cached digest in constant time.
-    pub(super) fn is(&self, Guess(given): &Guess) -> bool {
+    pub(super) fn matches(&self, PasswordDigest(given): &PasswordDigest) -> bool {
         let differs = |own: &Digest| own.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b));
-        matches!(&*lock(&self.known), Known::Is(own) if differs(own) == 0)
+        matches!(&*lock(&self.cache), VerifyCache::Is(own) if differs(own) == 0)
     }
 }
 
-fn hex(digest: &Digest) -> String {
+fn encode_hex(digest: &Digest) -> String {
     digest.iter().fold(String::new(), |mut text, byte| {
         // Writing into a String cannot fail.
         write!(text, "{byte:02x}").map_or_else(|_| String::new(), |()| text)
     })
 }
 
-fn unhex(text: &str) -> Option<Digest> {
+fn decode_hex(text: &str) -> Option<Digest> {
     let digits: Vec<u32> = text.chars().map(|it| it.to_digit(16)).collect::<Option<_>>()?;
     let (pairs, []) = digits.as_chunks() else { return None };
     let bytes = pairs.iter().map(|[high, low]| u8::try_from(high << 4 | low).ok());
@@ -151,14 +157,14 @@ mod slow {
         Some(hash.to_string())
     }
 
-    pub(super) fn is_usable(hash: &str) -> bool {
+    pub(super) fn is_supported_hash(hash: &str) -> bool {
         let is_whole =
             |it: &PasswordHash| it.algorithm == argon2::ARGON2ID_IDENT && it.hash.is_some();
         let params = PasswordHash::new(hash).ok().filter(is_whole).map(|it| Params::try_from(&it));
         matches!(params, Some(Ok(it)) if it.m_cost() <= HASH_MAX_KIB && it.t_cost() <= HASH_MAX_PASSES)
     }
 
-    pub(super) fn verifies(hash: &str, text: &[u8]) -> bool {
+    pub(super) fn verify_hash(hash: &str, text: &[u8]) -> bool {
         Argon2::default().verify_password(text, hash).is_ok()
     }
 }
@@ -170,11 +176,11 @@ mod slow {
         None
     }
 
-    pub(super) fn is_usable(_: &str) -> bool {
+    pub(super) fn is_supported_hash(_: &str) -> bool {
         false
     }
 
-    pub(super) fn verifies(_: &str, _: &[u8]) -> bool {
+    pub(super) fn verify_hash(_: &str, _: &[u8]) -> bool {
         false
     }
 }

@@ -3,17 +3,17 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use sierradb_cluster::SharedUsers;
+use sierradb_cluster::UsersVersion;
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::Auth;
 use tokio::sync::OwnedMutexGuard;
 
-use super::document::{Document, Table, digest_of};
-use super::hasher::{Hasher, Login};
-use super::password::Guess;
-use super::sharing::SharingState;
-use super::sources::{Change, Changed, Edit, Sources, Update};
+use super::document::{AclDocument, UserTable, hash_lines};
+use super::hasher::{Login, LoginHasher};
+use super::password::PasswordDigest;
+use super::sharing::UserSyncState;
+use super::sources::{AclChange, ChangeOutcome, FileEdit, UserSources, UsersUpdate};
 use super::user::User;
 use crate::base::clients::Client;
 use crate::base::compute::on_own_thread;
@@ -23,25 +23,25 @@ use crate::base::users_error::UsersError;
 
 /// The users of a server, from both the settings and the users file.
 pub(crate) struct Users {
-    pub(super) sources: Arc<Sources>,
-    pub(super) sharing: SharingState,
+    pub(super) sources: Arc<UserSources>,
+    pub(super) sharing: UserSyncState,
     /// The content of the users file as last read or written. The lock is held while the file is changed.
-    pub(super) stored: Arc<tokio::sync::Mutex<Document>>,
+    pub(super) stored: Arc<tokio::sync::Mutex<AclDocument>>,
     /// The merged table of all users in effect.
-    current: Mutex<Arc<Table>>,
+    current: Mutex<Arc<UserTable>>,
     /// Incremented after each change of `current`.
     generation: AtomicU64,
-    hasher: Arc<Hasher>,
+    hasher: Arc<LoginHasher>,
 }
 
 impl Users {
     /// Loads the users from the settings and the users file. This writes nothing.
     pub(crate) async fn load(io: &Io, config: &Config) -> Result<Self, UsersError> {
-        let sources = Sources::new(io, config)?;
-        let (stored, has_file) = sources.read_first().await?;
+        let sources = UserSources::new(io, config)?;
+        let (stored, has_file) = sources.read_at_startup().await?;
         Ok(Self {
-            sharing: SharingState::new(&sources, &stored, has_file).await,
-            current: Mutex::new(sources.with(&stored)),
+            sharing: UserSyncState::new(&sources, &stored, has_file).await,
+            current: Mutex::new(sources.merged_table(&stored)),
             stored: Arc::new(stored.into()),
             sources: Arc::new(sources),
             generation: AtomicU64::new(0),
@@ -52,12 +52,12 @@ impl Users {
     /// Records in the data directory whether a login is required, so that the next startup can detect a lost users
     /// file. Call this once the directory is open; later ACL changes update the marker themselves. Also makes the lock
     /// of a shared users file accessible to servers that run as other Unix users.
-    pub(crate) async fn mark_directory(&self) {
+    pub(crate) async fn update_login_marker(&self) {
         let stored = Arc::clone(&self.stored).lock_owned().await;
         let sources = Arc::clone(&self.sources);
         on_own_thread(&self.sources.io, "users", async move {
-            sources.mark(&stored).await;
-            sources.share_lock().await;
+            sources.update_login_marker(&stored).await;
+            sources.sync_lock_permissions().await;
         })
         .await;
     }
@@ -69,7 +69,7 @@ impl Users {
     }
 
     /// Returns all users, keyed by name.
-    pub(crate) fn all(&self) -> Arc<Table> {
+    pub(crate) fn all(&self) -> Arc<UserTable> {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -80,7 +80,7 @@ impl Users {
     /// Returns a 53-bit hash for comparing the users of different nodes. It covers names, flags, key patterns,
     /// permissions and the number of passwords, but not the passwords themselves.
     pub(crate) fn digest(&self) -> u64 {
-        digest_of(self.all().values().map(|user| user.summary()))
+        hash_lines(self.all().values().map(|user| user.summary()))
     }
 
     /// Returns the version of this node's copy of the cluster-wide users, or 0 if the node has only local users.
@@ -89,7 +89,7 @@ impl Users {
     }
 
     /// Returns the state of the shared users that this node publishes to its peers.
-    pub(crate) fn shared(&self) -> SharedUsers {
+    pub(crate) fn sharing_summary(&self) -> UsersVersion {
         self.sharing.summary()
     }
 
@@ -97,11 +97,11 @@ impl Users {
     /// omits shared users other than `default`, because a local copy would survive the shared user's deletion.
     pub(crate) fn export(&self) -> String {
         let is_local = |user: &&Arc<User>| {
-            self.shared() == SharedUsers::None
+            self.sharing_summary() == UsersVersion::None
                 || user.name == DEFAULT_USER
-                || self.sources.is_fixed(&user.name)
+                || self.sources.is_from_settings(&user.name)
         };
-        self.all().values().filter(is_local).map(|user| user.line() + "\n").collect()
+        self.all().values().filter(is_local).map(|user| user.acl_line() + "\n").collect()
     }
 
     /// Makes a new cluster node require a login. The data directory must exist.
@@ -112,72 +112,82 @@ impl Users {
     ///
     /// # Errors
     /// Fails if `auth.users` makes `default` open, if `lines` cannot be parsed, or if the file cannot be written.
-    pub(crate) async fn close_like(self: Arc<Self>, lines: String) -> Result<(), UsersError> {
-        self.change(Change::Write(Edit::Adopt(lines)), |_, _| ()).await.map(drop)
+    pub(crate) async fn adopt_required_login(
+        self: Arc<Self>,
+        lines: String,
+    ) -> Result<(), UsersError> {
+        self.change_local(AclChange::Write(FileEdit::Adopt(lines)), |_, _| ()).await.map(drop)
     }
 
-    /// Like [`Self::close_like`], but for a cluster that grants anonymous clients limited permissions. This node then
+    /// Like [`Self::adopt_required_login`], but for a cluster that grants anonymous clients limited permissions. This node then
     /// grants the same permissions.
-    pub(crate) async fn limit_like(self: Arc<Self>, lines: String) -> Result<(), UsersError> {
-        self.change(Change::Write(Edit::AdoptLimited(lines)), |_, _| ()).await.map(drop)
+    pub(crate) async fn adopt_anonymous_limits(
+        self: Arc<Self>,
+        lines: String,
+    ) -> Result<(), UsersError> {
+        self.change_local(AclChange::Write(FileEdit::AdoptLimited(lines)), |_, _| ())
+            .await
+            .map(drop)
     }
 
     /// Returns the user of a new connection, or `None` if a login is required.
-    pub(crate) fn without_login(&self) -> Option<Arc<User>> {
-        self.get(DEFAULT_USER.as_bytes()).filter(|user| user.is_open())
+    pub(crate) fn anonymous_user(&self) -> Option<Arc<User>> {
+        self.get(DEFAULT_USER.as_bytes()).filter(|user| user.is_passwordless())
     }
 
     /// Returns a future that hashes the password, if that must happen before [`Self::log_in`] can check `auth`. Usually
     /// returns `None`.
-    pub(crate) fn prepare(
+    pub(crate) fn prepare_login(
         &self,
         client: &Arc<Client>,
         auth: &Auth,
     ) -> Option<impl Future<Output = ()> + Send + use<>> {
-        let (user, guess) = (self.asked(auth)?, Guess::of(&auth.password));
+        let (user, guess) = (self.login_user(auth)?, PasswordDigest::new(&auth.password));
         if !user.needs_hash(&guess) {
             return None;
         }
         let login =
             Login { client: Arc::clone(client), user, password: auth.password.clone(), guess };
-        Some(Arc::clone(&self.hasher).check(self.sources.io.clone(), login))
+        Some(Arc::clone(&self.hasher).verify(self.sources.io.clone(), login))
     }
 
     /// Checks the credentials, and returns the authenticated user.
     pub(crate) fn log_in(&self, auth: &Auth) -> Result<Arc<User>, Refusal> {
-        if auth.user.is_none() && self.without_login().is_some() {
+        if auth.user.is_none() && self.anonymous_user().is_some() {
             return Err(Refusal::NoPasswordConfigured);
         }
-        let user = self.asked(auth).filter(|user| user.admits(&Guess::of(&auth.password)));
+        let user = self
+            .login_user(auth)
+            .filter(|user| user.accepts_password(&PasswordDigest::new(&auth.password)));
         user.ok_or(Refusal::WrongLogin)
     }
 
-    fn asked(&self, auth: &Auth) -> Option<Arc<User>> {
+    fn login_user(&self, auth: &Auth) -> Option<Arc<User>> {
         let user = self.get(auth.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes()));
         user.filter(|_| auth.password.len() <= MAX_LOGIN_BYTES)
     }
 
     /// Applies a change to the local users file only, through [`Self::update`]. Returns the number of users that
-    /// `Edit::Remove` deleted.
-    pub(super) async fn change(
+    /// `FileEdit::Remove` deleted.
+    pub(super) async fn change_local(
         self: Arc<Self>,
-        change: Change,
-        follow: impl FnOnce(&Table, &Table) + Send + 'static,
+        change: AclChange,
+        follow: impl FnOnce(&UserTable, &UserTable) + Send + 'static,
     ) -> Result<usize, UsersError> {
-        Ok(self.update(Update::Local(change), follow).await?.removed)
+        Ok(self.update(UsersUpdate::Local(change), follow).await?.removed)
     }
 
     /// Applies an update atomically. Durable on return. `follow` receives the users before and after the update, even
     /// if the caller has stopped waiting.
     pub(super) async fn update(
         self: Arc<Self>,
-        update: Update,
-        follow: impl FnOnce(&Table, &Table) + Send + 'static,
-    ) -> Result<Changed, UsersError> {
-        self.with_file(move |users, mut known| async move {
-            let is_copy = matches!(update, Update::Copy(..));
+        update: UsersUpdate,
+        follow: impl FnOnce(&UserTable, &UserTable) + Send + 'static,
+    ) -> Result<ChangeOutcome, UsersError> {
+        self.with_file_lock(move |users, mut known| async move {
+            let is_copy = matches!(update, UsersUpdate::Copy(..));
             let changed = users.sources.update(&known, update).await?;
-            let (before, after) = (users.all(), users.sources.with(&changed.stored));
+            let (before, after) = (users.all(), users.sources.merged_table(&changed.stored));
             known.clone_from(&changed.stored);
             *users.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
             if !(mutant!(users.sources.io, changed_user_not_announced)
@@ -186,11 +196,11 @@ impl Users {
                 users.generation.fetch_add(1, Ordering::SeqCst);
             }
             if is_copy {
-                users.sharing.copied(&changed);
+                users.sharing.record_copy(&changed);
             }
             follow(&before, &after);
             if changed.unsaved.is_none() {
-                users.sources.mark(&known).await;
+                users.sources.update_login_marker(&known).await;
             }
             Ok(changed)
         })
@@ -198,15 +208,23 @@ impl Users {
     }
 
     /// Computes the result of `change` without writing or applying it.
-    pub(super) async fn plan(self: Arc<Self>, change: Change) -> Result<Changed, UsersError> {
-        self.with_file(|users, known| async move { users.sources.plan(&known, change).await }).await
+    pub(super) async fn plan_change(
+        self: Arc<Self>,
+        change: AclChange,
+    ) -> Result<ChangeOutcome, UsersError> {
+        self.with_file_lock(|users, known| async move {
+            users.sources.plan_change(&known, change).await
+        })
+        .await
     }
 
     /// Runs `work` on a dedicated thread that may block on disk I/O, while holding the users file's mutex.
-    async fn with_file<F: Future<Output = Result<Changed, UsersError>> + Send + 'static>(
+    async fn with_file_lock<
+        F: Future<Output = Result<ChangeOutcome, UsersError>> + Send + 'static,
+    >(
         self: Arc<Self>,
-        work: impl FnOnce(Arc<Self>, OwnedMutexGuard<Document>) -> F,
-    ) -> Result<Changed, UsersError> {
+        work: impl FnOnce(Arc<Self>, OwnedMutexGuard<AclDocument>) -> F,
+    ) -> Result<ChangeOutcome, UsersError> {
         let known = Arc::clone(&self.stored).lock_owned().await;
         let io = self.sources.io.clone();
         let stopped = || Err(UsersError::refused("the server is shutting down"));

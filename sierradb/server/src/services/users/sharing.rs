@@ -14,25 +14,25 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use sierradb::{AppendError, ExpectedVersion, Feature};
-use sierradb_cluster::{PeerAccess, SharedUsers};
+use sierradb_cluster::{PeerAuth, UsersVersion};
 use sierradb_protocol::Refusal;
 use tokio::sync::{Mutex, MutexGuard};
 
-use super::apply::Effects;
-use super::document::Document;
-use super::notes::{Lines, Notes, Snapshot, StoredUsers, after};
+use super::apply::ChangeEffects;
+use super::document::AclDocument;
+use super::notes::{AclLines, Snapshot, StoredUsers, UserNotes, expected_version};
 use super::registry::Users;
-use super::sources::{Change, Changed, Edit, Sources, Update};
+use super::sources::{AclChange, ChangeOutcome, FileEdit, UserSources, UsersUpdate};
 use super::stamp::Position;
 use crate::base::compute::on_own_thread;
 use crate::base::errors;
 use crate::base::limits::{USERS_CHANGE_TIMEOUT, USERS_RETRY_PAUSE_MS};
 use crate::base::users_error::{ChangeError, UsersError};
-use crate::data::marker::{self, has_events};
+use crate::data::marker_files::{self, has_events};
 use crate::data::store::Store;
 
 /// A node's state for synchronising its users with the log.
-pub(super) struct SharingState {
+pub(super) struct UserSyncState {
     /// Held while comparing the shared users in the log with the users file, or while changing either.
     turn: Mutex<()>,
     /// The number of changes that have succeeded through this node of a cluster.
@@ -41,7 +41,7 @@ pub(super) struct SharingState {
     pub(super) is_external: bool,
     /// Whether the users file existed at startup, or was written since.
     has_file: AtomicBool,
-    /// Whether the database is new and has not shared its initial users yet, as recorded by the file [`marker::NEW`].
+    /// Whether the database is new and has not shared its initial users yet, as recorded by the file [`marker_files::USERS_NEW`].
     is_new: AtomicBool,
     /// Whether some ACL changes are in effect but could not be saved to the users file.
     is_unsaved: AtomicBool,
@@ -49,8 +49,8 @@ pub(super) struct SharingState {
     position: std::sync::Mutex<Option<Position>>,
 }
 
-impl SharingState {
-    pub(super) async fn new(sources: &Sources, stored: &Document, has_file: bool) -> Self {
+impl UserSyncState {
+    pub(super) async fn new(sources: &UserSources, stored: &AclDocument, has_file: bool) -> Self {
         let is_external = sources.is_external().await;
         Self {
             turn: Mutex::new(()),
@@ -79,18 +79,18 @@ impl SharingState {
         self.is_new.load(Ordering::SeqCst)
     }
 
-    pub(super) fn summary(&self) -> SharedUsers {
+    pub(super) fn summary(&self) -> UsersVersion {
         // Read `is_new` before the position. The writer sets the position before it clears `is_new`, so this order
         // cannot miss both.
         if self.is_new() {
-            return SharedUsers::Pending;
+            return UsersVersion::Pending;
         }
-        let copy = |Position { version, id, epoch }| SharedUsers::Copy { version, id, epoch };
-        self.position().map_or(SharedUsers::None, copy)
+        let copy = |Position { version, id, epoch }| UsersVersion::Copy { version, id, epoch };
+        self.position().map_or(UsersVersion::None, copy)
     }
 
     /// Records that a copy of the shared users is in effect.
-    pub(super) fn copied(&self, changed: &Changed) {
+    pub(super) fn record_copy(&self, changed: &ChangeOutcome) {
         *self.position() = changed.stored.position();
         self.has_file.store(true, Ordering::SeqCst);
         let was_unsaved = self.is_unsaved.swap(changed.unsaved.is_some(), Ordering::SeqCst);
@@ -101,7 +101,7 @@ impl SharingState {
 }
 
 /// The result of comparing a node's users with the shared users in the log.
-pub(super) enum Status {
+pub(super) enum SyncStatus {
     /// The node's users are not shared through the log.
     Local,
     /// The node has the newest shared users.
@@ -111,40 +111,40 @@ pub(super) enum Status {
 }
 
 /// The reason why an attempt to change or synchronise the shared users failed.
-enum Stop {
+enum SyncError {
     /// Another node has changed the users meanwhile.
     Outdated,
     Failed(ChangeError),
 }
 
-impl<T: Into<ChangeError>> From<T> for Stop {
+impl<T: Into<ChangeError>> From<T> for SyncError {
     fn from(error: T) -> Self {
         Self::Failed(error.into())
     }
 }
 
-fn stop_of(error: AppendError) -> Stop {
+fn to_sync_error(error: AppendError) -> SyncError {
     match error {
-        AppendError::WrongVersion { .. } => Stop::Outdated,
-        error => errors::of_append(error).into(),
+        AppendError::WrongVersion { .. } => SyncError::Outdated,
+        error => errors::append_refusal(error).into(),
     }
 }
 
 /// A handle for synchronising one node's users with the log.
 #[derive(Clone, Copy)]
-pub(super) struct Sharing<'a> {
+pub(super) struct UserSync<'a> {
     pub(super) users: &'a Arc<Users>,
     pub(super) store: &'a Store,
-    pub(super) effects: &'a Effects,
+    pub(super) effects: &'a ChangeEffects,
 }
 
-impl<'a> Sharing<'a> {
-    fn state(self) -> &'a SharingState {
+impl<'a> UserSync<'a> {
+    fn state(self) -> &'a UserSyncState {
         &self.users.sharing
     }
 
-    fn notes(self) -> Notes<'a> {
-        Notes { io: &self.users.sources.io, store: self.store }
+    fn notes(self) -> UserNotes<'a> {
+        UserNotes { io: &self.users.sources.io, store: self.store }
     }
 
     /// Returns whether the database has shared users enabled and this node takes part in sharing.
@@ -158,15 +158,15 @@ impl<'a> Sharing<'a> {
     }
 
     /// Carries out a change, and returns how many users it has removed. Durable on return.
-    pub(super) async fn change(self, change: Change) -> Result<usize, ChangeError> {
+    pub(super) async fn apply_change(self, change: AclChange) -> Result<usize, ChangeError> {
         if self.store.node().is_some() {
-            let _turn = self.turn().await?;
+            let _turn = self.lock_changes().await?;
             let removed = self.retry(|| self.try_change(change.clone())).await?;
             self.state().changes.fetch_add(1, Ordering::Relaxed);
             return Ok(removed);
         }
         // Write the users file first, so that access can be revoked even while the log refuses appends.
-        let removed = self.update(Update::Local(change)).await?.removed;
+        let removed = self.update(UsersUpdate::Local(change)).await?.removed;
         self.state().has_file.store(true, Ordering::SeqCst);
         let io = self.notes().io;
         // Try to copy the change to the log now. Ignore any failure, because the background task retries and logs it.
@@ -174,32 +174,34 @@ impl<'a> Sharing<'a> {
         Ok(removed)
     }
 
-    async fn try_change(self, change: Change) -> Result<usize, Stop> {
-        let base = match self.compare().await? {
-            Status::Local => return Ok(self.update(Update::Local(change)).await?.removed),
-            Status::Stranded => return Err(UsersError::Stranded.into()),
-            Status::Current(base) => base,
+    async fn try_change(self, change: AclChange) -> Result<usize, SyncError> {
+        let base = match self.reconcile().await? {
+            SyncStatus::Local => return Ok(self.update(UsersUpdate::Local(change)).await?.removed),
+            SyncStatus::Stranded => return Err(UsersError::Stranded.into()),
+            SyncStatus::Current(base) => base,
         };
-        let is_save = matches!(change, Change::Write(Edit::Save));
-        let Changed { stored, removed, .. } = Arc::clone(self.users).plan(change).await?;
-        stored.text()?;
+        let is_save = matches!(change, AclChange::Write(FileEdit::Save));
+        let ChangeOutcome { stored, removed, .. } =
+            Arc::clone(self.users).plan_change(change).await?;
+        stored.render()?;
         // A change derived from an outdated users file would revert newer changes in the log.
         if stored.position().is_some_and(|it| it != base.position) && !self.is_unsaved() {
             let path = self.users.sources.path.clone();
             if !is_save {
                 return Err(UsersError::Outdated { path }.into());
             }
-            return saved(self.update(Update::Copy(base, None)).await?).map(|()| 0);
+            return require_saved(self.update(UsersUpdate::Copy(base, None)).await?).map(|()| 0);
         }
         if self.is_unsaved() {
             // The users file lacks some changes. Save them first, then retry this change.
-            return saved(self.update(Update::Copy(base, None)).await?).and(Err(Stop::Outdated));
+            return require_saved(self.update(UsersUpdate::Copy(base, None)).await?)
+                .and(Err(SyncError::Outdated));
         }
-        let difference = self.users.sources.difference(&base.lines, &stored);
-        let shared = self.notes().change(base, &difference).await.map_err(stop_of)?;
-        let changed = self.update(Update::Copy(shared, Some(stored))).await?;
+        let difference = self.users.sources.diff_from_shared(&base.lines, &stored);
+        let shared = self.notes().append_diff(base, &difference).await.map_err(to_sync_error)?;
+        let changed = self.update(UsersUpdate::Copy(shared, Some(stored))).await?;
         if is_save && difference.is_empty() {
-            saved(changed)?;
+            require_saved(changed)?;
         }
         Ok(removed)
     }
@@ -209,20 +211,26 @@ impl<'a> Sharing<'a> {
         if self.state().is_external {
             return Err(UsersError::External.into());
         }
-        let _turn = self.turn().await?;
-        self.store.enable(Feature::Users).await?;
+        let _turn = self.lock_changes().await?;
+        self.store.enable_feature(Feature::Users).await?;
         self.retry(|| async move {
             let replaced = match self.notes().read().await? {
                 StoredUsers::Users(shared) => {
                     // Catch up with the log first. Otherwise a lagging node would share its outdated users and revert
                     // the changes that it has missed.
-                    if self.known().await.stamp.is_some() {
-                        self.compare().await?;
+                    if self.local_document().await.stamp.is_some() {
+                        self.reconcile().await?;
                     }
-                    self.replace(shared.position.epoch, after(shared.position.version)).await
+                    self.publish_snapshot(
+                        shared.position.epoch,
+                        expected_version(shared.position.version),
+                    )
+                    .await
                 }
-                StoredUsers::Nothing(count) => self.replace(0, after(count)).await,
-                StoredUsers::Damaged => self.replace(0, ExpectedVersion::Any).await,
+                StoredUsers::Nothing(count) => {
+                    self.publish_snapshot(0, expected_version(count)).await
+                }
+                StoredUsers::Corrupt => self.publish_snapshot(0, ExpectedVersion::Any).await,
             };
             replaced.map(drop)
         })
@@ -234,7 +242,7 @@ impl<'a> Sharing<'a> {
         if !self.is_active() {
             return Ok(true);
         }
-        let _turn = self.turn().await?;
+        let _turn = self.lock_changes().await?;
         if self.store.node().is_some() && self.is_enabled() && !self.state().is_new() {
             let newest = self.notes().newest().await.map(|note| note.map(|it| it.event_id));
             let known = self.users.stored.lock().await;
@@ -246,124 +254,141 @@ impl<'a> Sharing<'a> {
                 return Ok(true);
             }
         }
-        Ok(!matches!(self.retry(|| self.compare()).await?, Status::Stranded))
+        Ok(!matches!(self.retry(|| self.reconcile()).await?, SyncStatus::Stranded))
     }
 
     /// Like [`Self::catch_up`], but for a node that has no copy of the shared users yet. Detects lost log records by
     /// checking that the log covers the position of each peer's copy.
-    pub(super) async fn take_first_copy(self) -> Result<bool, ChangeError> {
-        let peers = self.store.node().map(|node| node.peer_access()).unwrap_or_default();
+    pub(super) async fn initial_sync(self) -> Result<bool, ChangeError> {
+        let peers = self.store.node().map(|node| node.peer_auth()).unwrap_or_default();
         let found = self.notes().read().await?;
         for (_, peer) in peers {
-            let PeerAccess::Told(access) = peer else { continue };
-            let SharedUsers::Copy { version, id, epoch } = access.shared else { continue };
+            let PeerAuth::Reported(access) = peer else { continue };
+            let UsersVersion::Copy { version, id, epoch } = access.shared else { continue };
             let StoredUsers::Users(shared) = &found else { return Ok(false) };
-            if !self.notes().covers(shared, Position { version, id, epoch }).await? {
+            if !self.notes().may_overwrite(shared, Position { version, id, epoch }).await? {
                 return Ok(false);
             }
         }
         self.catch_up().await
     }
 
-    async fn compare(self) -> Result<Status, Stop> {
+    async fn reconcile(self) -> Result<SyncStatus, SyncError> {
         let found = match self.is_enabled() {
             true => self.notes().read().await?,
             false => StoredUsers::Nothing(0),
         };
-        let known = self.known().await;
+        let known = self.local_document().await;
         let is_single = self.store.node().is_none();
-        let file_decides =
-            self.state().has_file() && (is_single || (self.is_alone() && known.stamp.is_none()));
+        let file_decides = self.state().has_file()
+            && (is_single || (self.has_no_peers() && known.stamp.is_none()));
         let shared = match found {
             StoredUsers::Users(shared) => shared,
             StoredUsers::Nothing(count) if self.state().is_new() => {
-                return self.begin(&known, count).await;
+                return self.publish_initial(&known, count).await;
             }
             StoredUsers::Nothing(_) if is_single || known.stamp.is_none() => {
-                return Ok(Status::Local);
+                return Ok(SyncStatus::Local);
             }
-            StoredUsers::Damaged if file_decides => {
-                return self.replace(0, ExpectedVersion::Any).await.map(Status::Current);
+            StoredUsers::Corrupt if file_decides => {
+                return self
+                    .publish_snapshot(0, ExpectedVersion::Any)
+                    .await
+                    .map(SyncStatus::Current);
             }
-            StoredUsers::Nothing(_) | StoredUsers::Damaged => return Ok(Status::Stranded),
+            StoredUsers::Nothing(_) | StoredUsers::Corrupt => return Ok(SyncStatus::Stranded),
         };
         let position = known.position();
         // In a new cluster, the first node with any stored users supplies the initial shared users.
         let is_first = self.state().is_new()
             && shared.position.version == 1
             && shared.lines.is_empty()
-            && !known.own_lines().is_empty();
+            && !known.uncopied_lines().is_empty();
         let is_current = position == Some(shared.position);
         if file_decides || is_first || (is_current && !known.is_exact_copy()) {
-            let difference = self.users.sources.difference(&shared.lines, &known);
-            let shared = self.notes().change(shared, &difference).await.map_err(stop_of)?;
-            return Ok(Status::Current(self.published(shared, known).await?));
+            let difference = self.users.sources.diff_from_shared(&shared.lines, &known);
+            let shared =
+                self.notes().append_diff(shared, &difference).await.map_err(to_sync_error)?;
+            return Ok(SyncStatus::Current(self.mark_published(shared, known).await?));
         }
         if let Some(own) = position
-            && !self.notes().covers(&shared, own).await?
+            && !self.notes().may_overwrite(&shared, own).await?
         {
-            return Ok(Status::Stranded);
+            return Ok(SyncStatus::Stranded);
         }
         if !is_current || self.is_unsaved() {
-            let changed = self.update(Update::Copy(shared.clone(), None)).await?;
+            let changed = self.update(UsersUpdate::Copy(shared.clone(), None)).await?;
             if is_single {
-                saved(changed)?;
+                require_saved(changed)?;
             }
         }
-        self.set_new(false).await;
-        Ok(Status::Current(shared))
+        self.set_new_database(false).await;
+        Ok(SyncStatus::Current(shared))
     }
 
     /// Writes the initial shared users of a new database. `count` is the number of records already in the `users`
     /// stream.
-    async fn begin(self, known: &Document, count: u64) -> Result<Status, Stop> {
+    async fn publish_initial(
+        self,
+        known: &AclDocument,
+        count: u64,
+    ) -> Result<SyncStatus, SyncError> {
         // Write nothing to the log while a single-node server has no events or no stored users, because a data
         // directory with a non-empty log cannot join a cluster.
-        let is_unused = || known.own_lines().is_empty() || !has_events(self.store.local());
+        let is_unused = || known.uncopied_lines().is_empty() || !has_events(self.store.local());
         if self.store.node().is_none() && is_unused() {
-            return Ok(Status::Local);
+            return Ok(SyncStatus::Local);
         }
-        match self.store.enable(Feature::Users).await {
+        match self.store.enable_feature(Feature::Users).await {
             Err(Refusal::FeatureUnsupported { .. } | Refusal::FeatureNeedsPartitions { .. }) => {
-                self.set_new(false).await;
-                return Ok(Status::Local);
+                self.set_new_database(false).await;
+                return Ok(SyncStatus::Local);
             }
             enabled => enabled?,
         }
-        self.replace(0, after(count)).await.map(Status::Current)
+        self.publish_snapshot(0, expected_version(count)).await.map(SyncStatus::Current)
     }
 
     /// Writes this node's stored users to the log as a full snapshot, with an epoch greater than `epoch`.
-    async fn replace(self, epoch: u64, expected: ExpectedVersion) -> Result<Snapshot, Stop> {
-        let mut known = self.known().await;
+    async fn publish_snapshot(
+        self,
+        epoch: u64,
+        expected: ExpectedVersion,
+    ) -> Result<Snapshot, SyncError> {
+        let mut known = self.local_document().await;
         if known.stamp.is_none() && !self.state().is_new() {
             // Before sharing starts, users copied from other nodes count as ordinary stored users, so share them too.
-            let copies: Vec<_> = known.copies().map(|user| user.as_ref().clone()).collect();
-            copies.into_iter().for_each(|user| known.put(user));
+            let copies: Vec<_> = known.copied_users().map(|user| user.as_ref().clone()).collect();
+            copies.into_iter().for_each(|user| known.put_user(user));
         }
-        let lines: Lines = known.own_lines();
+        let lines: AclLines = known.uncopied_lines();
         // Use at least the wall-clock time as the new epoch, so that it also exceeds the epochs of any lost log
         // records.
         let last = epoch.max(known.position().map_or(0, |it| it.epoch));
         let epoch = last.saturating_add(1).max(self.notes().io.clock().wall().0);
-        let shared = self.notes().replace(lines, epoch, expected).await.map_err(stop_of)?;
-        Ok(self.published(shared, known).await?)
+        let shared =
+            self.notes().append_snapshot(lines, epoch, expected).await.map_err(to_sync_error)?;
+        Ok(self.mark_published(shared, known).await?)
     }
 
     /// Updates this node's position in the shared users, after the users in `known` were written to the log as
     /// `shared`.
-    async fn published(self, shared: Snapshot, known: Document) -> Result<Snapshot, UsersError> {
+    async fn mark_published(
+        self,
+        shared: Snapshot,
+        known: AclDocument,
+    ) -> Result<Snapshot, UsersError> {
         if self.store.node().is_some() {
-            self.update(Update::Copy(shared.clone(), Some(known))).await?;
+            self.update(UsersUpdate::Copy(shared.clone(), Some(known))).await?;
         } else {
             *self.state().position() = Some(shared.position);
         }
-        self.set_new(false).await;
+        self.set_new_database(false).await;
         Ok(shared)
     }
 
     /// Retries `attempt` while it conflicts with changes by other nodes, up to a time limit.
-    async fn retry<T, F: Future<Output = Result<T, Stop>>>(
+    async fn retry<T, F: Future<Output = Result<T, SyncError>>>(
         self,
         attempt: impl Fn() -> F,
     ) -> Result<T, ChangeError> {
@@ -372,11 +397,11 @@ impl<'a> Sharing<'a> {
         loop {
             match attempt().await {
                 Ok(done) => return Ok(done),
-                Err(Stop::Failed(error)) => return Err(error),
-                Err(Stop::Outdated) if io.clock().now() >= deadline => {
+                Err(SyncError::Failed(error)) => return Err(error),
+                Err(SyncError::Outdated) if io.clock().now() >= deadline => {
                     return Err(UsersError::Contended.into());
                 }
-                Err(Stop::Outdated) => {
+                Err(SyncError::Outdated) => {
                     let mut random = io.entropy().stream("users", io.clock().now().0);
                     io.sleep(Duration::from_millis(random.below(USERS_RETRY_PAUSE_MS))).await;
                 }
@@ -386,7 +411,7 @@ impl<'a> Sharing<'a> {
 
     /// Acquires the lock that serialises ACL changes. The wait continues for as long as earlier changes keep succeeding.
     /// That ends, because the lock is fair.
-    async fn turn(self) -> Result<MutexGuard<'a, ()>, Refusal> {
+    async fn lock_changes(self) -> Result<MutexGuard<'a, ()>, Refusal> {
         let changes = || self.state().changes.load(Ordering::Relaxed);
         let mut lock = pin!(self.state().turn.lock());
         loop {
@@ -398,14 +423,14 @@ impl<'a> Sharing<'a> {
         }
     }
 
-    async fn update(self, update: Update) -> Result<Changed, UsersError> {
+    async fn update(self, update: UsersUpdate) -> Result<ChangeOutcome, UsersError> {
         let effects = self.effects.clone();
         Arc::clone(self.users)
-            .update(update, move |before, after| effects.follow(before, after))
+            .update(update, move |before, after| effects.apply(before, after))
             .await
     }
 
-    async fn known(self) -> Document {
+    async fn local_document(self) -> AclDocument {
         self.users.stored.lock().await.clone()
     }
 
@@ -414,23 +439,24 @@ impl<'a> Sharing<'a> {
     }
 
     /// Returns whether this node has no peers that could have a copy of the shared users.
-    pub(super) fn is_alone(self) -> bool {
-        self.store.node().is_none_or(|node| node.is_founder() && node.peer_access().is_empty())
+    pub(super) fn has_no_peers(self) -> bool {
+        self.store.node().is_none_or(|node| node.is_founder() && node.peer_auth().is_empty())
     }
 
     /// Discards the log position recorded in the users file. A file in a new data directory may have been copied from
     /// another database.
-    pub(super) async fn forget_stamp(self) {
+    pub(super) async fn clear_stamp(self) {
         self.users.stored.lock().await.stamp = None;
         *self.state().position() = None;
     }
 
     /// Sets whether the database is new. Clearing the flag also removes the `users.new` marker file; a failure to
     /// remove it is harmless.
-    pub(super) async fn set_new(self, is_new: bool) {
+    pub(super) async fn set_new_database(self, is_new: bool) {
         if self.state().is_new.swap(is_new, Ordering::SeqCst) && !is_new {
             let sources = Arc::clone(&self.users.sources);
-            let remove = async move { marker::NEW.set(&sources.io, &sources.dir, false).await };
+            let remove =
+                async move { marker_files::USERS_NEW.set(&sources.io, &sources.dir, false).await };
             if let Some(Err(error)) = on_own_thread(self.notes().io, "users", remove).await {
                 tracing::warn!(target: "sierradb", "failed to remove the file users.new: {error}");
             }
@@ -438,6 +464,6 @@ impl<'a> Sharing<'a> {
     }
 }
 
-fn saved(changed: Changed) -> Result<(), Stop> {
+fn require_saved(changed: ChangeOutcome) -> Result<(), SyncError> {
     changed.unsaved.map_or(Ok(()), |error| Err(error.into()))
 }

@@ -13,31 +13,31 @@ use bytes::Bytes;
 use sierradb::Database;
 use sierradb_io::{Io, mutant};
 
-use super::document::{Document, Table};
+use super::document::{AclDocument, UserTable};
 use super::file;
 use super::notes::Snapshot;
 use super::user::User;
 use crate::base::config::{Config, DEFAULT_USER};
 use crate::base::limits::MAX_RULES;
 use crate::base::users_error::UsersError;
-use crate::data::marker;
+use crate::data::marker_files;
 
-mod copy;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzzing;
+mod local_copy;
 
 /// The name of the users file in the data directory, used unless `auth.users_file` is set.
 const FILE_NAME: &str = "users.acl";
 
 /// The settings that determine where users come from. They are fixed while the server runs.
-pub(super) struct Sources {
+pub(super) struct UserSources {
     pub(super) io: Io,
     pub(super) dir: PathBuf,
     pub(super) path: PathBuf,
     /// Whether `path` was set explicitly with `auth.users_file`, in which case the file must exist.
     is_named: bool,
     /// The users that are defined in the `auth.users` setting.
-    fixed: Table,
+    fixed: UserTable,
     /// The value of `auth.password`.
     password: Option<String>,
     /// The database, once it is open. It keeps the directory locked while a write outlives a cancelled startup.
@@ -46,17 +46,17 @@ pub(super) struct Sources {
 
 /// An operation on the users file.
 #[derive(Clone)]
-pub(crate) enum Change {
+pub(crate) enum AclChange {
     /// Rereads the users file for `ACL LOAD`.
     Load,
     /// Rereads the users file after SIGHUP. The file may be missing if the server has no stored users.
     Reload,
-    Write(Edit),
+    Write(FileEdit),
 }
 
 /// An ACL change that rewrites the users file.
 #[derive(Clone)]
-pub(crate) enum Edit {
+pub(crate) enum FileEdit {
     Set {
         name: Bytes,
         rules: Vec<Bytes>,
@@ -71,30 +71,30 @@ pub(crate) enum Edit {
 }
 
 /// The result of an ACL change, including the new content of the users file.
-pub(super) struct Changed {
-    pub(super) stored: Document,
-    /// How many users [`Edit::Remove`] has removed.
+pub(super) struct ChangeOutcome {
+    pub(super) stored: AclDocument,
+    /// How many users [`FileEdit::Remove`] has removed.
     pub(super) removed: usize,
     /// The error from writing the users file, if the change is in effect but was not saved.
     pub(super) unsaved: Option<UsersError>,
 }
 
 /// A change of this node's users.
-pub(super) enum Update {
+pub(super) enum UsersUpdate {
     /// A change to the local users file that does not involve the shared users in the log.
-    Local(Change),
+    Local(AclChange),
     /// Overwrites the users file with the shared users from the log. If the change originated on this node, the
-    /// `Document` is the file content that `Sources::plan` computed for it.
-    Copy(Snapshot, Option<Document>),
+    /// `AclDocument` is the file content that `UserSources::plan_change` computed for it.
+    Copy(Snapshot, Option<AclDocument>),
 }
 
-impl Changed {
-    fn to(stored: Document, removed: usize) -> Self {
+impl ChangeOutcome {
+    fn new(stored: AclDocument, removed: usize) -> Self {
         Self { stored, removed, unsaved: None }
     }
 }
 
-impl Sources {
+impl UserSources {
     pub(super) fn new(io: &Io, config: &Config) -> Result<Self, UsersError> {
         let fixed = config.users.as_deref().unwrap_or_default();
         Ok(Self {
@@ -102,23 +102,23 @@ impl Sources {
             dir: config.dir.clone(),
             path: config.users_file.clone().unwrap_or_else(|| config.dir.join(FILE_NAME)),
             is_named: config.users_file.is_some(),
-            fixed: Document::parse(io, "auth.users", fixed, &Document::default())?.table(),
+            fixed: AclDocument::parse(io, "auth.users", fixed, &AclDocument::default())?.table(),
             password: config.password.clone(),
             database: Mutex::default(),
         })
     }
 
     /// Reads the users file at startup. Also returns whether that file exists.
-    pub(super) async fn read_first(&self) -> Result<(Document, bool), UsersError> {
+    pub(super) async fn read_at_startup(&self) -> Result<(AclDocument, bool), UsersError> {
         let text = match self.is_named {
             true => Some(file::read(&self.io, &self.path).await?),
             false => file::read_if_present(&self.io, &self.path).await?,
         };
-        let stored = text.as_ref().map(|text| self.parse(text, &Document::default()));
-        let stored = stored.transpose()?.unwrap_or_else(Document::new);
+        let stored = text.as_ref().map(|text| self.parse(text, &AclDocument::default()));
+        let stored = stored.transpose()?.unwrap_or_else(AclDocument::new);
         // Ignore an unreadable directory here. Opening the database fails next, with a clearer error.
-        if self.defined_default(&stored).is_none()
-            && marker::REQUIRED.exists(&self.io, &self.dir).await.unwrap_or(false)
+        if self.explicit_default_user(&stored).is_none()
+            && marker_files::USERS_REQUIRED.exists(&self.io, &self.dir).await.unwrap_or(false)
         {
             if self.password.is_none() && !mutant!(self.io, lost_users_start_open) {
                 return Err(UsersError::Vanished { path: self.path.clone() });
@@ -136,11 +136,12 @@ impl Sources {
     }
 
     /// Merges the users of `stored` with those of the settings.
-    pub(super) fn with(&self, stored: &Document) -> Arc<Table> {
+    pub(super) fn merged_table(&self, stored: &AclDocument) -> Arc<UserTable> {
         let mut all = stored.table();
         all.extend(self.fixed.clone());
-        let default =
-            all.entry(DEFAULT_USER.to_owned()).or_insert_with(|| Arc::new(self.first_default()));
+        let default = all
+            .entry(DEFAULT_USER.to_owned())
+            .or_insert_with(|| Arc::new(self.builtin_default_user()));
         if let Some(password) = &self.password {
             *default = Arc::new(default.with_password(password));
         }
@@ -149,9 +150,9 @@ impl Sources {
 
     /// Records in the data directory whether a login is required. A failure is only logged, because the users are in
     /// effect regardless.
-    pub(super) async fn mark(&self, stored: &Document) {
+    pub(super) async fn update_login_marker(&self, stored: &AclDocument) {
         if let Err(error) =
-            marker::REQUIRED.set(&self.io, &self.dir, self.is_restricted(stored)).await
+            marker_files::USERS_REQUIRED.set(&self.io, &self.dir, self.is_restricted(stored)).await
         {
             tracing::warn!(target: "sierradb", "failed to update the file users.required: {error}. The current users are in effect, but if the users file is lost, the server may start without requiring a login. Check the disk, then restart");
         }
@@ -159,71 +160,75 @@ impl Sources {
 
     /// Copies the permissions of the users file to its lock file, in case they have changed since the lock file was
     /// created.
-    pub(super) async fn share_lock(&self) {
+    pub(super) async fn sync_lock_permissions(&self) {
         if let Ok(path) = file::follow_links(&self.io, &self.path).await {
-            file::share_lock(&self.io, &path).await;
+            file::sync_lock_permissions(&self.io, &path).await;
         }
     }
 
     /// Durably applies an update to the users file. `known` is the file's content as last read or written.
     pub(super) async fn update(
         &self,
-        known: &Document,
-        update: Update,
-    ) -> Result<Changed, UsersError> {
+        known: &AclDocument,
+        update: UsersUpdate,
+    ) -> Result<ChangeOutcome, UsersError> {
         match update {
-            Update::Local(change) => self.change(known, change).await,
-            Update::Copy(shared, planned) => self.copy(known, &shared, planned).await,
+            UsersUpdate::Local(change) => self.apply_change(known, change).await,
+            UsersUpdate::Copy(shared, planned) => self.copy_shared(known, &shared, planned).await,
         }
     }
 
-    async fn change(&self, known: &Document, change: Change) -> Result<Changed, UsersError> {
-        let Change::Write(edit) = change else { return self.plan(known, change).await };
+    async fn apply_change(
+        &self,
+        known: &AclDocument,
+        change: AclChange,
+    ) -> Result<ChangeOutcome, UsersError> {
+        let AclChange::Write(edit) = change else { return self.plan_change(known, change).await };
         let path = file::follow_links(&self.io, &self.path).await?;
         let may_be_shared = self.is_named || path != self.path;
         let _lock = if may_be_shared { Some(file::lock(&self.io, &path).await?) } else { None };
         let old = file::read_if_present(&self.io, &path).await?;
-        let is_skipped = matches!(edit, Edit::Save) && mutant!(self.io, users_not_saved);
-        let changed = self.edit(known, &path, old.as_deref(), edit)?;
+        let is_skipped = matches!(edit, FileEdit::Save) && mutant!(self.io, users_not_saved);
+        let changed = self.apply_edit(known, &path, old.as_deref(), edit)?;
         if !is_skipped {
-            file::replace(&self.io, &path, old.as_deref(), changed.stored.text()?).await?;
+            file::replace(&self.io, &path, old.as_deref(), changed.stored.render()?).await?;
         }
         Ok(changed)
     }
 
     /// Computes the result of `change` without writing the users file.
-    pub(super) async fn plan(
+    pub(super) async fn plan_change(
         &self,
-        known: &Document,
-        change: Change,
-    ) -> Result<Changed, UsersError> {
-        let is_asked_for = matches!(change, Change::Load);
+        known: &AclDocument,
+        change: AclChange,
+    ) -> Result<ChangeOutcome, UsersError> {
+        let is_asked_for = matches!(change, AclChange::Load);
         let text = match change {
-            Change::Write(edit) => {
+            AclChange::Write(edit) => {
                 let old = file::read_if_present(&self.io, &self.path).await?;
-                return self.edit(known, &self.path, old.as_deref(), edit);
+                return self.apply_edit(known, &self.path, old.as_deref(), edit);
             }
-            Change::Reload if !self.is_named && known.users().next().is_none() => {
+            AclChange::Reload if !self.is_named && known.users().next().is_none() => {
                 file::read_if_present(&self.io, &self.path).await?
             }
-            Change::Load | Change::Reload => Some(file::read(&self.io, &self.path).await?),
+            AclChange::Load | AclChange::Reload => Some(file::read(&self.io, &self.path).await?),
         };
         let stored = text.map_or_else(|| Ok(known.clone()), |text| self.parse(&text, known))?;
         if !is_asked_for || stored.users().next().is_none() {
-            self.refuse_to_open(known, &stored)?;
+            self.check_stays_restricted(known, &stored)?;
         }
-        Ok(Changed::to(stored, 0))
+        Ok(ChangeOutcome::new(stored, 0))
     }
 
     /// Returns the result of applying `edit` to `old`, the current content of the users file at `path`.
-    fn edit(
+    fn apply_edit(
         &self,
-        known: &Document,
+        known: &AclDocument,
         path: &Path,
         old: Option<&str>,
-        edit: Edit,
-    ) -> Result<Changed, UsersError> {
-        let is_save = matches!(edit, Edit::Save);
+        edit: FileEdit,
+    ) -> Result<ChangeOutcome, UsersError> {
+        let is_save = matches!(edit, FileEdit::Save);
         let mut stored = match old {
             Some(text) if is_save && is_blank(text) => known.clone(),
             Some(_) if mutant!(self.io, users_edit_lost) => known.clone(),
@@ -234,26 +239,28 @@ impl Sources {
             }
             None => known.clone(),
         };
-        self.refuse_to_open(known, &stored)?;
+        self.check_stays_restricted(known, &stored)?;
         let mut removed = 0;
         match edit {
-            Edit::Set { name, rules } => stored.put(self.set(&stored, &name, &rules)?),
-            Edit::Remove(names) => removed = self.remove(&mut stored, &names)?,
-            Edit::Adopt(lines) => self.adopt(&mut stored, &lines, |_| false)?,
-            Edit::AdoptLimited(lines) => {
-                self.adopt(&mut stored, &lines, |user| !user.is_unlimited())?
+            FileEdit::Set { name, rules } => {
+                stored.put_user(self.set_user(&stored, &name, &rules)?)
             }
-            Edit::Save => {}
+            FileEdit::Remove(names) => removed = self.remove_users(&mut stored, &names)?,
+            FileEdit::Adopt(lines) => self.adopt_peer_users(&mut stored, &lines, |_| false)?,
+            FileEdit::AdoptLimited(lines) => {
+                self.adopt_peer_users(&mut stored, &lines, |user| !user.is_unlimited())?
+            }
+            FileEdit::Save => {}
         }
-        Ok(Changed::to(stored, removed))
+        Ok(ChangeOutcome::new(stored, removed))
     }
 
-    fn parse(&self, text: &str, known: &Document) -> Result<Document, UsersError> {
+    fn parse(&self, text: &str, known: &AclDocument) -> Result<AclDocument, UsersError> {
         if is_blank(text) {
             return Err(UsersError::Empty { path: self.path.clone() });
         }
         let path = self.path.display().to_string();
-        let mut stored = Document::parse(&self.io, &path, text, known)?;
+        let mut stored = AclDocument::parse(&self.io, &path, text, known)?;
         stored.remove_copies_of(&self.fixed);
         // A name clash with `auth.users` is an error only for local users. For shared users, `auth.users` takes
         // precedence.
@@ -266,24 +273,29 @@ impl Sources {
         Ok(stored)
     }
 
-    fn defined_default<'a>(&'a self, stored: &'a Document) -> Option<&'a Arc<User>> {
+    fn explicit_default_user<'a>(&'a self, stored: &'a AclDocument) -> Option<&'a Arc<User>> {
         self.fixed.get(DEFAULT_USER).or_else(|| stored.get(DEFAULT_USER))
     }
 
-    fn requires_login(&self, stored: &Document) -> bool {
-        self.defined_default(stored).is_some_and(|user| !user.is_open())
+    fn requires_login(&self, stored: &AclDocument) -> bool {
+        self.explicit_default_user(stored).is_some_and(|user| !user.is_passwordless())
     }
 
     /// Returns whether the `default` user is explicitly restricted, so that losing its ACL line would give anonymous
     /// clients more access.
-    fn is_restricted(&self, stored: &Document) -> bool {
-        self.defined_default(stored).is_some_and(|user| !(user.is_open() && user.is_unlimited()))
+    fn is_restricted(&self, stored: &AclDocument) -> bool {
+        self.explicit_default_user(stored)
+            .is_some_and(|user| !(user.is_passwordless() && user.is_unlimited()))
     }
 
     /// Fails if `after` lacks the line that restricted the `default` user in `before`, and so would allow anonymous
     /// access.
-    fn refuse_to_open(&self, before: &Document, after: &Document) -> Result<(), UsersError> {
-        let is_open = self.defined_default(after).is_none() && self.password.is_none();
+    fn check_stays_restricted(
+        &self,
+        before: &AclDocument,
+        after: &AclDocument,
+    ) -> Result<(), UsersError> {
+        let is_open = self.explicit_default_user(after).is_none() && self.password.is_none();
         match is_open && self.is_restricted(before) {
             true => Err(UsersError::Vanished { path: self.path.clone() }),
             false => Ok(()),
@@ -292,18 +304,23 @@ impl Sources {
 
     /// Returns the built-in `default` user. If `auth.password` is set, the user lacks `nopass`, so that it is never
     /// stored as passwordless.
-    fn first_default(&self) -> User {
+    fn builtin_default_user(&self) -> User {
         let open = if self.password.is_some() { "resetpass" } else { "nopass" };
-        let mut user = User::new(DEFAULT_USER.as_bytes()).expect("it is a name");
+        let mut user = User::new(DEFAULT_USER.as_bytes()).expect("DEFAULT_USER is a valid name");
         for rule in ["on", open, "~*", "+@all"] {
-            user.apply(&self.io, rule.as_bytes()).expect("these are rules");
+            user.apply_rule(&self.io, rule.as_bytes()).expect("the built-in rules are valid");
         }
         user
     }
 
-    fn set(&self, stored: &Document, name: &[u8], rules: &[Bytes]) -> Result<User, UsersError> {
+    fn set_user(
+        &self,
+        stored: &AclDocument,
+        name: &[u8],
+        rules: &[Bytes],
+    ) -> Result<User, UsersError> {
         let new = User::new(name).map_err(|error| UsersError::refused(error.to_string()))?;
-        self.require_stored(&new.name)?;
+        self.require_editable(&new.name)?;
         if rules.len() > MAX_RULES {
             return Err(UsersError::refused(format!("too many rules: the limit is {MAX_RULES}")));
         }
@@ -319,10 +336,10 @@ impl Sources {
         }
         let mut user = match stored.get(&new.name) {
             Some(user) => User::clone(user),
-            None if is_default => self.first_default(),
+            None if is_default => self.builtin_default_user(),
             None => new,
         };
-        user.apply_request(&self.io, rules).map_err(UsersError::refused)?;
+        user.apply_setuser(&self.io, rules).map_err(UsersError::refused)?;
         if has_fixed_password && has(b"reset") && user.is_enabled() {
             return Err(UsersError::refused(
                 "reset cannot remove the password of the default user, which is auth.password: use resetkeys and nocommands instead",
@@ -331,10 +348,10 @@ impl Sources {
         Ok(user)
     }
 
-    fn remove(&self, stored: &mut Document, names: &[Bytes]) -> Result<usize, UsersError> {
+    fn remove_users(&self, stored: &mut AclDocument, names: &[Bytes]) -> Result<usize, UsersError> {
         let mut removed = 0;
         for name in names.iter().filter_map(|name| std::str::from_utf8(name).ok()) {
-            self.require_stored(name)?;
+            self.require_editable(name)?;
             if name == DEFAULT_USER {
                 let cause =
                     "the default user cannot be removed; disable it with ACL SETUSER default off";
@@ -345,22 +362,23 @@ impl Sources {
         Ok(removed)
     }
 
-    fn adopt(
+    fn adopt_peer_users(
         &self,
-        stored: &mut Document,
+        stored: &mut AclDocument,
         lines: &str,
         may_stay_open: fn(&User) -> bool,
     ) -> Result<(), UsersError> {
         let origin = "the users of the other node";
-        for user in Document::parse(&self.io, origin, lines, &Document::default())?.users() {
+        for user in AclDocument::parse(&self.io, origin, lines, &AclDocument::default())?.users() {
             let is_defined = self.fixed.contains_key(&user.name)
                 || stored.get(&user.name).is_some()
                 || (user.name == DEFAULT_USER && self.password.is_some());
             if !is_defined {
-                stored.put_copy(User::clone(user));
+                stored.put_copied_user(User::clone(user));
             }
         }
-        let may_stay = self.with(stored).get(DEFAULT_USER).is_some_and(|user| may_stay_open(user));
+        let may_stay =
+            self.merged_table(stored).get(DEFAULT_USER).is_some_and(|user| may_stay_open(user));
         if self.password.is_some() || self.requires_login(stored) || may_stay {
             return Ok(());
         }
@@ -370,11 +388,11 @@ impl Sources {
             ));
         }
         let rules = [Bytes::from_static(b"resetpass")];
-        stored.put_copy(self.set(stored, DEFAULT_USER.as_bytes(), &rules)?);
+        stored.put_copied_user(self.set_user(stored, DEFAULT_USER.as_bytes(), &rules)?);
         Ok(())
     }
 
-    fn require_stored(&self, name: &str) -> Result<(), UsersError> {
+    fn require_editable(&self, name: &str) -> Result<(), UsersError> {
         if !self.fixed.contains_key(name) {
             return Ok(());
         }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use uuid::Uuid;
 
-const START: &str = "# Copy of the shared users (do not edit this line):";
+const PREFIX: &str = "# Copy of the shared users (do not edit this line):";
 
 /// A position in the internal `users` stream, which identifies one version of the cluster-wide users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,16 +20,16 @@ pub(super) struct Position {
 
 /// Identifies the version of the shared users that a users file was copied from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stamp {
+pub(super) struct VersionStamp {
     pub(super) position: Position,
     /// The digest of the users as they were copied, which reveals later edits.
     pub(super) digest: u64,
 }
 
-impl Stamp {
+impl VersionStamp {
     /// Parses a stamp comment. Returns `None` for any other line.
     pub(super) fn parse(line: &str) -> Option<Self> {
-        let words: Vec<&str> = line.strip_prefix(START)?.split_whitespace().collect();
+        let words: Vec<&str> = line.strip_prefix(PREFIX)?.split_whitespace().collect();
         let ["version", version, "note", id, "epoch", epoch, "digest", digest] = words[..] else {
             return None;
         };
@@ -39,9 +39,9 @@ impl Stamp {
     }
 }
 
-impl fmt::Display for Stamp {
+impl fmt::Display for VersionStamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { position: Position { version, id, epoch }, digest } = self;
-        write!(f, "{START} version {version} note {id} epoch {epoch} digest {digest}")
+        write!(f, "{PREFIX} version {version} note {id} epoch {epoch} digest {digest}")
     }
 }

@@ -7,10 +7,10 @@ use sierradb_io::{Io, cold_sort_by_key, mutant};
 use sierradb_protocol::command::{ALL_CATEGORIES, Entry};
 use sierradb_protocol::{Quoted, glob_matches_exactly};
 
-use super::password::{Guess, Password};
+use super::password::{Password, PasswordDigest};
 use crate::base::limits::{MAX_PASSWORDS, MAX_RULE_BYTES, MAX_STREAM_RULES, MAX_USER_NAME_BYTES};
 
-mod effect;
+mod no_op_rules;
 
 /// Redis categories that have no commands in SierraDB. They are accepted because ACLs written for Redis often revoke
 /// them.
@@ -103,7 +103,7 @@ pub(crate) struct User {
 
 impl User {
     pub(super) fn new(name: &[u8]) -> Result<Self, RuleError> {
-        let name = word(name).filter(|name| name.len() <= MAX_USER_NAME_BYTES);
+        let name = as_acl_word(name).filter(|name| name.len() <= MAX_USER_NAME_BYTES);
         Ok(Self {
             name: name.ok_or(RuleError::Name)?.to_owned(),
             is_enabled: false,
@@ -117,19 +117,19 @@ impl User {
     }
 
     /// Applies the rules of an `ACL SETUSER`, and refuses those that would have no effect.
-    pub(super) fn apply_request(&mut self, io: &Io, rules: &[Bytes]) -> Result<(), String> {
+    pub(super) fn apply_setuser(&mut self, io: &Io, rules: &[Bytes]) -> Result<(), String> {
         for (at, rule) in rules.iter().enumerate() {
             let (earlier, rest) = rules.split_at(at);
-            self.require_effect(rule, earlier, rest.get(1..).unwrap_or_default())
+            self.reject_no_op(rule, earlier, rest.get(1..).unwrap_or_default())
                 .or_else(|error| mutant!(io, idle_rule_accepted).then_some(()).ok_or(error))
-                .and_then(|()| self.apply(io, rule))
+                .and_then(|()| self.apply_rule(io, rule))
                 .map_err(|error| format!("rule {}: {error}", at + 1))?;
         }
         Ok(())
     }
 
     /// Applies one rule. A rule with a clear-text password is slow, because it is hashed.
-    pub(super) fn apply(&mut self, io: &Io, rule: &[u8]) -> Result<(), RuleError> {
+    pub(super) fn apply_rule(&mut self, io: &Io, rule: &[u8]) -> Result<(), RuleError> {
         if rule.len() > MAX_RULE_BYTES {
             return Err(RuleError::TooLong);
         }
@@ -137,27 +137,27 @@ impl User {
             [b'>'] => return Err(RuleError::EmptyPassword),
             [b'>', text @ ..] => self.add_password(text, || Password::new(io, text))?,
             [b'<', text @ ..] => {
-                self.learn(text);
-                self.remove_password(|it| it.is(&Guess::of(text)))?;
+                self.verify_and_cache(text);
+                self.remove_password(|it| it.matches(&PasswordDigest::new(text)))?;
             }
             [b'#', hash @ ..] => self.add_hash(hash)?,
             [b'!', hash @ ..] => self.remove_hash(hash)?,
-            [b'+' | b'-', ..] => self.add_commands(rule)?,
+            [b'+' | b'-', ..] => self.add_command_rule(rule)?,
             b"&*" => {}
             [b'&', ..] => return Err(RuleError::Channel),
             [b'(', ..] => return Err(RuleError::Selector),
             _ => match StreamRule::parse(rule)? {
-                Some(streams) => self.add_streams(streams)?,
-                None => self.apply_word(&rule.to_ascii_lowercase())?,
+                Some(streams) => self.add_stream_rule(streams)?,
+                None => self.apply_keyword(&rule.to_ascii_lowercase())?,
             },
         }
         let has_all_streams =
-            [Access::Read, Access::Write].iter().all(|it| self.has_all_from(*it, b""));
+            [Access::Read, Access::Write].iter().all(|it| self.may_access_prefix(*it, b""));
         self.is_unlimited = has_all_streams && self.commands.len() == Entry::all().count();
         Ok(())
     }
 
-    fn apply_word(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+    fn apply_keyword(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         match rule {
             b"on" | b"off" => self.is_enabled = rule == b"on",
             b"nopass" | b"resetpass" => {
@@ -165,8 +165,8 @@ impl User {
                 self.takes_any_password = rule == b"nopass";
             }
             b"resetkeys" => self.streams.clear(),
-            b"allcommands" => self.add_commands(b"+@all")?,
-            b"nocommands" => self.add_commands(b"-@all")?,
+            b"allcommands" => self.add_command_rule(b"+@all")?,
+            b"nocommands" => self.add_command_rule(b"-@all")?,
             b"reset" => *self = Self::new(self.name.as_bytes())?,
             // Accepted without effect, because Redis ACL files contain these rules.
             b"allchannels" | b"resetchannels" | b"clearselectors" => {}
@@ -181,9 +181,9 @@ impl User {
         text: &[u8],
         new: impl FnOnce() -> Password,
     ) -> Result<(), RuleError> {
-        self.learn(text);
-        let guess = Guess::of(text);
-        if self.passwords.iter().any(|it| it.is(&guess)) {
+        self.verify_and_cache(text);
+        let guess = PasswordDigest::new(text);
+        if self.passwords.iter().any(|it| it.matches(&guess)) {
             Ok(())
         } else {
             self.push_password(new())
@@ -191,7 +191,7 @@ impl User {
     }
 
     fn add_hash(&mut self, hash: &[u8]) -> Result<(), RuleError> {
-        let password = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
+        let password = as_acl_word(hash).and_then(Password::from_hash).ok_or(RuleError::Hash)?;
         // A SHA-256 hash replaces any Argon2id hash of the same password. Otherwise, after a restart, the rule
         // `!<sha256>` would leave the Argon2id hash valid.
         if password.is_sha256() {
@@ -203,7 +203,7 @@ impl User {
 
     /// Removes this password hash, and any other hash that is known to be of the same password.
     fn remove_hash(&mut self, hash: &[u8]) -> Result<(), RuleError> {
-        let given = word(hash).and_then(Password::of_hash).ok_or(RuleError::Hash)?;
+        let given = as_acl_word(hash).and_then(Password::from_hash).ok_or(RuleError::Hash)?;
         // Prefer the stored entry, which may have cached its password's digest during a login.
         let stored = self.passwords.iter().find(|it| it.hash() == given.hash()).cloned();
         let given = stored.unwrap_or(given);
@@ -229,7 +229,7 @@ impl User {
         if self.passwords.len() < count { Ok(()) } else { Err(RuleError::NoSuchPassword) }
     }
 
-    fn add_streams(&mut self, new: StreamRule) -> Result<(), RuleError> {
+    fn add_stream_rule(&mut self, new: StreamRule) -> Result<(), RuleError> {
         if let Some(known) = self.streams.iter_mut().find(|it| it.glob == new.glob) {
             known.only = known.only.filter(|_| known.only == new.only);
         } else if self.streams.len() < MAX_STREAM_RULES {
@@ -238,14 +238,14 @@ impl User {
             return Err(RuleError::TooMany);
         }
         // Drop the other patterns if `~*` is present, so that `ACL SETUSER` accepts the output of `ACL LIST`.
-        if self.streams.iter().any(StreamRule::is_all) {
-            self.streams.retain(StreamRule::is_all);
+        if self.streams.iter().any(StreamRule::allows_all) {
+            self.streams.retain(StreamRule::allows_all);
         }
         Ok(())
     }
 
     /// Applies a command rule, which begins with `+` or `-`.
-    fn add_commands(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+    fn add_command_rule(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         let rule = String::from_utf8_lossy(rule).to_ascii_lowercase();
         apply_command_rule(&mut self.commands, &rule)?;
         let revocation = rule.strip_prefix('+').map(|target| format!("-{target}"));
@@ -268,7 +268,7 @@ impl User {
     /// Returns a copy of the user whose only password is `text`, from `auth.password`.
     pub(super) fn with_password(&self, text: &str) -> Self {
         Self {
-            passwords: vec![Password::of_settings(text)],
+            passwords: vec![Password::from_setting(text)],
             takes_any_password: false,
             ..self.clone()
         }
@@ -279,25 +279,26 @@ impl User {
     }
 
     /// Whether the user is enabled and needs no password.
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn is_passwordless(&self) -> bool {
         self.is_enabled && self.takes_any_password
     }
 
     /// Whether `guess` authenticates the user, judging only by cached results.
-    pub(super) fn admits(&self, guess: &Guess) -> bool {
-        self.is_open() || (self.is_enabled && self.passwords.iter().any(|it| it.is(guess)))
+    pub(super) fn accepts_password(&self, guess: &PasswordDigest) -> bool {
+        self.is_passwordless()
+            || (self.is_enabled && self.passwords.iter().any(|it| it.matches(guess)))
     }
 
-    /// Whether [`Self::learn`] must run to decide if `guess` authenticates the user.
-    pub(super) fn needs_hash(&self, guess: &Guess) -> bool {
+    /// Whether [`Self::verify_and_cache`] must run to decide if `guess` authenticates the user.
+    pub(super) fn needs_hash(&self, guess: &PasswordDigest) -> bool {
         self.is_enabled
-            && !self.admits(guess)
+            && !self.accepts_password(guess)
             && self.passwords.iter().any(|it| it.needs_hash(guess))
     }
 
     /// Verifies `text` against each password, and caches the results. This is slow.
-    pub(super) fn learn(&self, text: &[u8]) {
-        self.passwords.iter().for_each(|password| password.learn(text));
+    pub(super) fn verify_and_cache(&self, text: &[u8]) {
+        self.passwords.iter().for_each(|password| password.verify_and_cache(text));
     }
 
     pub(crate) fn is_unlimited(&self) -> bool {
@@ -305,23 +306,23 @@ impl User {
     }
 
     pub(super) fn may_run(&self, entry: Entry) -> bool {
-        self.commands.contains(&key(entry))
+        self.commands.contains(&command_key(entry))
     }
 
-    pub(crate) fn may(&self, access: Access, stream_id: &[u8]) -> bool {
+    pub(crate) fn may_access(&self, access: Access, stream_id: &[u8]) -> bool {
         self.is_unlimited || self.globs(access).any(|glob| glob_matches_exactly(glob, stream_id))
     }
 
     /// Whether the user has `access` to all streams that begin with `prefix`, through a pattern `<head>*` where
     /// `prefix` starts with `<head>`.
-    pub(super) fn has_all_from(&self, access: Access, prefix: &[u8]) -> bool {
+    pub(super) fn may_access_prefix(&self, access: Access, prefix: &[u8]) -> bool {
         self.prefixes(access).any(|head| prefix.starts_with(head))
     }
 
     /// Returns the literal prefix of each pattern of the form `<prefix>*` that grants `access`.
     pub(crate) fn prefixes(&self, access: Access) -> impl Iterator<Item = &[u8]> {
         let heads = self.globs(access).filter_map(|glob| glob.strip_suffix(b"*"));
-        heads.filter(|head| plain_head(head) == *head)
+        heads.filter(|head| literal_prefix(head) == *head)
     }
 
     fn globs(&self, access: Access) -> impl Iterator<Item = &[u8]> {
@@ -330,9 +331,10 @@ impl User {
     }
 
     /// Whether this user provably has every permission that `other` has.
-    pub(crate) fn covers(&self, other: &Self) -> bool {
+    pub(crate) fn has_permissions_of(&self, other: &Self) -> bool {
         let has = |access, glob| {
-            self.globs(access).any(|own| own == glob) || self.has_all_from(access, plain_head(glob))
+            self.globs(access).any(|own| own == glob)
+                || self.may_access_prefix(access, literal_prefix(glob))
         };
         let has_all = |access| other.globs(access).all(|glob| has(access, glob));
         (self.is_enabled || !other.is_enabled)
@@ -347,7 +349,7 @@ impl User {
         [state].into_iter().chain(self.takes_any_password.then_some("nopass"))
     }
 
-    pub(crate) fn hashes(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn password_hashes(&self) -> impl Iterator<Item = &str> {
         self.passwords.iter().filter_map(Password::hash)
     }
 
@@ -385,10 +387,10 @@ impl User {
     }
 
     /// Returns the ACL line that recreates this user.
-    pub(crate) fn line(&self) -> String {
+    pub(crate) fn acl_line(&self) -> String {
         let mut words = vec!["user".to_owned(), self.name.clone()];
         words.extend(self.flags().map(str::to_owned));
-        words.extend(self.hashes().map(|hash| format!("#{hash}")));
+        words.extend(self.password_hashes().map(|hash| format!("#{hash}")));
         words.extend([self.stream_rules(), self.command_rules()]);
         words.retain(|word| !word.is_empty());
         words.join(" ")
@@ -413,10 +415,10 @@ impl StreamRule {
             _ if rule.eq_ignore_ascii_case(b"allkeys") => (b"*".as_slice(), None),
             _ => return Ok(None),
         };
-        Ok(Some(Self { glob: word(glob).ok_or(RuleError::Pattern)?.to_owned(), only }))
+        Ok(Some(Self { glob: as_acl_word(glob).ok_or(RuleError::Pattern)?.to_owned(), only }))
     }
 
-    fn is_all(&self) -> bool {
+    fn allows_all(&self) -> bool {
         self.glob == "*" && self.only.is_none()
     }
 
@@ -453,25 +455,25 @@ fn apply_command_rule(
     let meant = meant.ok_or_else(|| RuleError::Command(Quoted::new(target.as_bytes())))?;
     for entry in meant.into_iter().flat_map(|it| it.companion().into_iter().chain([it])) {
         match grants {
-            true => commands.insert(key(entry)),
-            false => commands.remove(&key(entry)),
+            true => commands.insert(command_key(entry)),
+            false => commands.remove(&command_key(entry)),
         };
     }
     Ok(())
 }
 
 /// Returns the literal prefix of a glob, before its first special character.
-pub(super) fn plain_head(glob: &[u8]) -> &[u8] {
+pub(super) fn literal_prefix(glob: &[u8]) -> &[u8] {
     glob.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }
 
-fn key(entry: Entry) -> (&'static str, &'static str) {
+fn command_key(entry: Entry) -> (&'static str, &'static str) {
     (entry.parent.map_or("", |parent| parent.name), entry.spec.name)
 }
 
 /// Returns `bytes` as text if they form one word of an ACL line: non-empty UTF-8 without whitespace or control
 /// characters.
-fn word(bytes: &[u8]) -> Option<&str> {
+fn as_acl_word(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok().filter(|text| !text.is_empty())?;
     (!text.contains(|it: char| it.is_whitespace() || it.is_control())).then_some(text)
 }

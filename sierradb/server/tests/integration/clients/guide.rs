@@ -11,7 +11,7 @@ use sierradb_client::{
     Selector, TaggedEvent,
 };
 use sierradb_io::{Io, os};
-use sierradb_server::config::{ConfigFile, Machine, Sources, check, load};
+use sierradb_server::config::{ConfigFile, MachineInfo, Sources, check, load};
 
 use crate::clients::examples::{examples, normalised};
 use crate::clients::programs::program;
@@ -273,7 +273,7 @@ fn with_server(rule: KeyRule, test: impl FnOnce(u16)) {
     ];
     let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
     let sources = Sources { file, flags: flags.into(), environment: Vec::new() };
-    let config = check(load(&sources).unwrap(), &Machine::default()).unwrap();
+    let config = check(load(&sources).unwrap(), &MachineInfo::default()).unwrap();
     let server = os::wait(sierradb_server::Server::start(Io::os(), config)).unwrap();
     test(server.local_addr().port());
     os::wait(server.stop());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use sierradb_io::{Io, os};
 use sierradb_server::Server;
-use sierradb_server::config::{Config, ConfigFile, Machine, Sources, check, load};
+use sierradb_server::config::{Config, ConfigFile, MachineInfo, Sources, check, load};
 
 use crate::process::TestDir;
 use crate::resp::Client;
@@ -133,7 +133,7 @@ pub(crate) fn configure(dir: &Path, settings: &str) -> Config {
     ];
     let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
     let sources = Sources { file, flags: flags.into(), environment: Vec::new() };
-    check(load(&sources).unwrap(), &Machine::default()).unwrap()
+    check(load(&sources).unwrap(), &MachineInfo::default()).unwrap()
 }
 
 /// Runs `work`, and returns its result and duration.

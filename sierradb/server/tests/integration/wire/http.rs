@@ -146,7 +146,7 @@ fn idle_connections_do_not_delay_a_health_check() {
         // shows that the server closed an idle connection to make room.
         assert!(server.within(2_000, sockets.remove(256).rest()).await.starts_with("HTTP/1.1 200"));
         assert_eq!(server.within(1, sockets.remove(0).rest()).await, "", "the oldest is closed");
-        assert!(server.host.world_time() < Duration::from_secs(5));
+        assert!(server.host.sim_time() < Duration::from_secs(5));
     });
 }
 

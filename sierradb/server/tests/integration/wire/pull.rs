@@ -117,9 +117,9 @@ fn shutdown_answers_a_blocked_read_promptly() {
         let (mut client, mut other) = (server.connect().await, server.connect().await);
         client.raw("EREAD PARTITIONS * FROM LATEST BLOCK 0\r\n").await;
         while other.counter("clients", "blocked_clients").await == 0 {}
-        let before = host.world_time();
+        let before = host.sim_time();
         server.stop().await;
-        assert!(host.world_time() - before < Duration::from_secs(3));
+        assert!(host.sim_time() - before < Duration::from_secs(3));
         assert!(versions(&client.reply().await).is_empty());
     });
 }

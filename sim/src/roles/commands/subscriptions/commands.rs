@@ -7,17 +7,17 @@ use sierradb_protocol::command::{
 use sierradb_protocol::{Filter, Quoted, Refusal, Value, glob_matches_exactly};
 use uuid::Uuid;
 
-use super::{Form, Subscription, confirmation};
-use crate::oracle::filter::Wanted;
-use crate::roles::commands::client::{Client, Pending};
-use crate::roles::commands::log::{self, Source, Starts};
+use super::{Subscription, SubscriptionKind, expected_confirmation};
+use crate::oracle::filter::ReadFilter;
+use crate::roles::commands::client::{Client, PendingRequest};
+use crate::roles::commands::log::{self, Source, StartPositions};
 use crate::roles::commands::replies::{
-    Reply, bulk, ensure, number, number_after, refused, shown, simple,
+    Reply, bulk, ensure, number, number_after, refusal_reply, short_debug, simple_string,
 };
-use crate::violation::Checked;
+use crate::violation::CheckResult;
 
 /// The maximum number of subscriptions per connection.
-const LIMIT: usize = 1_024;
+const MAX_SUBSCRIPTIONS: usize = 1_024;
 
 impl Client<'_> {
     /// For `SUBSCRIBE`, records which connection first requested each channel. For `EACK`, returns the number of events
@@ -25,7 +25,10 @@ impl Client<'_> {
     pub(in crate::roles::commands) fn before_sending(&mut self, command: &AnyCommand) -> u64 {
         match command.as_base() {
             Some(Command::EAck(ack)) => {
-                return self.session.with_id(ack.subscription_id).map_or(0, |it| it.received);
+                return self
+                    .session
+                    .find_subscription(ack.subscription_id)
+                    .map_or(0, |it| it.received);
             }
             Some(Command::Subscribe(channels)) => {
                 for channel in channels {
@@ -37,13 +40,13 @@ impl Client<'_> {
         0
     }
 
-    pub(in crate::roles::commands) fn judge_subscribe(
+    pub(in crate::roles::commands) fn check_subscribe(
         &mut self,
-        pending: &Pending,
+        pending: &PendingRequest,
         command: &Command,
         filter: Filter,
         reply: Reply<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let (starts, window, push) = match command {
             Command::ESub(it) => (Ok(log::stream_starts(self.world, it)), it.window, it.push),
             Command::EPSub(it) => (log::partition_starts(self.world, it), it.window, it.push),
@@ -51,15 +54,18 @@ impl Client<'_> {
         };
         let count = self.session.subscriptions.len();
         let starts = match starts {
-            _ if count >= LIMIT => {
-                return reply.is_refusal(&Refusal::TooManySubscriptions { limit: LIMIT });
+            _ if count >= MAX_SUBSCRIPTIONS => {
+                return reply
+                    .require_refusal(&Refusal::TooManySubscriptions { limit: MAX_SUBSCRIPTIONS });
             }
             Ok(starts) => starts,
-            Err(error) => return reply.is_refusal(&error.into()),
+            Err(error) => return reply.require_refusal(&error.into()),
         };
-        let id = reply.value.uuid().map_err(|_| reply.malformed())?;
-        reply.is("subscribe", simple(&id.to_string()))?;
-        ensure(self.session.with_id(id).is_none(), "subscribe", || format!("{id} is in use"))?;
+        let id = reply.value.uuid().map_err(|_| reply.format_violation())?;
+        reply.require("subscribe", simple_string(&id.to_string()))?;
+        ensure(self.session.find_subscription(id).is_none(), "subscribe", || {
+            format!("{id} is in use")
+        })?;
         let needs_events =
             |name: &Bytes| name.starts_with(b"node-redis") || name.starts_with(b"ioredis");
         let push = match push {
@@ -77,105 +83,110 @@ impl Client<'_> {
             greeting: (push == PushKind::Message).then_some(count as u64 + 1),
             ..Subscription::new(
                 self.world,
-                Form::Frames(push, Wanted { filter, key: None }),
+                SubscriptionKind::Frames(push, ReadFilter { filter, key: None }),
                 starts,
-                self.bounds(pending)?,
+                self.log_bounds(pending)?,
             )
         });
         Ok(())
     }
 
     /// Checks the reply to `EACK`. `received` is the number of events that had arrived when the request was sent.
-    pub(in crate::roles::commands) fn judge_ack(
+    pub(in crate::roles::commands) fn check_ack(
         &mut self,
         ack: EAck,
         received: u64,
         reply: Reply<'_>,
-    ) -> Checked {
-        self.world.advance()?;
-        let (cursor, stored) = (ack.cursor, self.world.ghost.borrow().events().len() as u64);
-        let Some(subscription) = self.session.with_id(ack.subscription_id) else {
-            return reply.is_refusal(&Refusal::NoSuchSubscription);
+    ) -> CheckResult {
+        self.world.read_disks()?;
+        let (cursor, stored) = (ack.cursor, self.world.disk_log.borrow().events().len() as u64);
+        let Some(subscription) = self.session.find_subscription(ack.subscription_id) else {
+            return reply.require_refusal(&Refusal::NoSuchSubscription);
         };
         if cursor.saturating_add(1) < subscription.acknowledged {
-            return reply.is_refusal(&Refusal::CursorBehind {
+            return reply.require_refusal(&Refusal::CursorBehind {
                 cursor,
                 acknowledged: subscription.acknowledged - 1,
             });
         }
         let last_sent = number_after(reply.value, "the last cursor sent is ");
         let sent = last_sent.map_or(0, |it| it + 1);
-        if *reply.value == refused(&Refusal::CursorNotSent { cursor, last_sent })
+        if *reply.value == refusal_reply(&Refusal::CursorNotSent { cursor, last_sent })
             && (received..=cursor).contains(&sent)
         {
             return Ok(());
         }
         // The server rejects `EACK` for a subscription that it is ending.
-        let is_gone = *reply.value == refused(&Refusal::NoSuchSubscription);
+        let is_gone = *reply.value == refusal_reply(&Refusal::NoSuchSubscription);
         let most = (stored * subscription.positions.len() as u64)
             .min(subscription.window.map_or(u64::MAX, |it| subscription.acknowledged + it));
         subscription.acknowledged = cursor.saturating_add(1);
-        if is_gone && !self.is_undisturbed() {
-            return self.hang_up();
+        if is_gone && !self.is_fault_free() {
+            return self.disconnect();
         }
-        reply.is("ack", simple("OK"))?;
+        reply.require("ack", simple_string("OK"))?;
         ensure(cursor < most, "ack", || format!("at most {most} events can have been sent"))
     }
 
-    pub(in crate::roles::commands) fn judge_unsubscribe(
+    pub(in crate::roles::commands) fn check_unsubscribe(
         &mut self,
         id: Uuid,
         reply: Reply<'_>,
-    ) -> Checked {
-        let is_gone = *reply.value == refused(&Refusal::NoSuchSubscription);
-        match self.session.with_id(id).map(|it| it.received) {
-            None => return reply.is_refusal(&Refusal::NoSuchSubscription),
-            Some(_) if is_gone && !self.is_undisturbed() => return self.hang_up(),
+    ) -> CheckResult {
+        let is_gone = *reply.value == refusal_reply(&Refusal::NoSuchSubscription);
+        match self.session.find_subscription(id).map(|it| it.received) {
+            None => return reply.require_refusal(&Refusal::NoSuchSubscription),
+            Some(_) if is_gone && !self.is_fault_free() => return self.disconnect(),
             Some(_) => self.session.subscriptions.retain(|it| it.id != Some(id)),
         }
-        reply.is("unsubscribe", simple("OK"))
+        reply.require("unsubscribe", simple_string("OK"))
     }
 
     /// Checks one confirmation in the reply to `(P)SUBSCRIBE` or `(P)UNSUBSCRIBE`. Returns whether the reply is
     /// complete.
-    pub(in crate::roles::commands) fn judge_channels(
+    pub(in crate::roles::commands) fn check_channels(
         &mut self,
-        pending: &mut Pending,
+        pending: &mut PendingRequest,
         command: &Command,
         reply: Reply<'_>,
-    ) -> Checked<bool> {
-        if self.is_excused(pending, reply)? {
+    ) -> CheckResult<bool> {
+        if self.is_error_excused(pending, reply)? {
             return Ok(true);
         }
         let wanted = match command {
-            Command::Unsubscribe(names) => return self.judge_leave(pending, names, false, reply),
-            Command::PUnsubscribe(names) => return self.judge_leave(pending, names, true, reply),
-            Command::Subscribe(channels) => {
-                Ok(channels.iter().map(|it| (Form::Channel(it.name.clone()), it.clone())).collect())
+            Command::Unsubscribe(names) => {
+                return self.check_channel_unsub(pending, names, false, reply);
             }
-            Command::PSubscribe(names) => names.iter().map(pattern).collect(),
+            Command::PUnsubscribe(names) => {
+                return self.check_channel_unsub(pending, names, true, reply);
+            }
+            Command::Subscribe(channels) => Ok(channels
+                .iter()
+                .map(|it| (SubscriptionKind::Channel(it.name.clone()), it.clone()))
+                .collect()),
+            Command::PSubscribe(names) => names.iter().map(parse_pattern).collect(),
             _ => Ok(Vec::new()),
         };
         let wanted: Vec<_> = match wanted {
             Ok(wanted) => wanted,
-            Err(refusal) => return reply.is_refusal(&refusal).map(|()| true),
+            Err(refusal) => return reply.require_refusal(&refusal).map(|()| true),
         };
         let nth = pending.confirmations.len();
-        if nth == 0 && self.is_join_refused(pending, &wanted, reply)? {
+        if nth == 0 && self.is_subscribe_refused(pending, &wanted, reply)? {
             return Ok(true);
         }
-        let (form, channel) = wanted.get(nth).ok_or_else(|| reply.malformed())?;
+        let (form, channel) = wanted.get(nth).ok_or_else(|| reply.format_violation())?;
         if self.session.find_channel(&channel.name, form.is_pattern()).is_none() {
-            let starts = self.channel_starts(channel).map_err(|_| reply.malformed())?;
+            let starts = self.channel_starts(channel).map_err(|_| reply.format_violation())?;
             self.session.subscriptions.push(Subscription {
                 window: channel.window.map(|it| it.get().into()),
-                ..Subscription::new(self.world, form.clone(), starts, self.bounds(pending)?)
+                ..Subscription::new(self.world, form.clone(), starts, self.log_bounds(pending)?)
             });
         }
         let kind = if form.is_pattern() { "psubscribe" } else { "subscribe" };
-        reply.is(
+        reply.require(
             "confirmation",
-            confirmation(kind, Some(&channel.name), self.session.channel_count()),
+            expected_confirmation(kind, Some(&channel.name), self.session.channel_count()),
         )?;
         pending.confirmations.push(reply.value.clone());
         Ok(nth + 1 == wanted.len())
@@ -183,38 +194,38 @@ impl Client<'_> {
 
     /// Checks that a subscribe request is rejected as a whole if and only if one of its channels must be rejected.
     /// Returns whether the request was rejected.
-    fn is_join_refused(
+    fn is_subscribe_refused(
         &self,
-        pending: &Pending,
-        wanted: &[(Form, Channel)],
+        pending: &PendingRequest,
+        wanted: &[(SubscriptionKind, Channel)],
         reply: Reply<'_>,
-    ) -> Checked<bool> {
-        let is_new = |it: &&(Form, Channel)| {
+    ) -> CheckResult<bool> {
+        let is_new = |it: &&(SubscriptionKind, Channel)| {
             self.session.find_channel(&it.1.name, it.0.is_pattern()).is_none()
         };
         let names: std::collections::BTreeSet<_> =
             wanted.iter().filter(is_new).map(|it| &it.1.name).collect();
-        if self.session.subscriptions.len() + names.len() > LIMIT {
+        if self.session.subscriptions.len() + names.len() > MAX_SUBSCRIPTIONS {
             return reply
-                .is_refusal(&Refusal::TooManySubscriptions { limit: LIMIT })
+                .require_refusal(&Refusal::TooManySubscriptions { limit: MAX_SUBSCRIPTIONS })
                 .map(|()| true);
         }
-        let bounds = self.bounds(pending)?;
+        let bounds = self.log_bounds(pending)?;
         for (_, channel) in wanted.iter().filter(is_new) {
             let starts = match self.channel_starts(channel) {
                 Ok(starts) => starts,
-                Err(refusal) => return reply.is_refusal(&refusal).map(|()| true),
+                Err(refusal) => return reply.require_refusal(&refusal).map(|()| true),
             };
-            let next = channel.from.map_or(0, log::clamped);
+            let next = channel.from.map_or(0, log::clamp_position);
             if let Some(end) = number_after(reply.value, "the next event will be ")
                 && *reply.value
-                    == refused(&Refusal::ChannelAhead {
+                    == refusal_reply(&Refusal::ChannelAhead {
                         channel: Quoted::new(&channel.name),
                         next,
                         end,
                     })
             {
-                let mut ranges = starts.iter().map(|it| bounds.of(self.world, &it.0));
+                let mut ranges = starts.iter().map(|it| bounds.len_range(self.world, &it.0));
                 if end < next && ranges.any(|(least, most)| (least..=most).contains(&end)) {
                     return Ok(true);
                 }
@@ -224,7 +235,7 @@ impl Client<'_> {
         Ok(false)
     }
 
-    fn channel_starts(&self, channel: &Channel) -> Result<Starts, Refusal> {
+    fn channel_starts(&self, channel: &Channel) -> Result<StartPositions, Refusal> {
         let sources = match &channel.topic {
             Topic::Stream(id, key) => vec![Source::stream(self.world, id, Some(*key))],
             Topic::Partition(it) => {
@@ -232,16 +243,16 @@ impl Client<'_> {
             }
             Topic::All => (0..self.world.partitions).map(Source::partition).collect(),
         };
-        Ok(sources.into_iter().map(|it| (it, channel.from.map(log::clamped))).collect())
+        Ok(sources.into_iter().map(|it| (it, channel.from.map(log::clamp_position))).collect())
     }
 
-    fn judge_leave(
+    fn check_channel_unsub(
         &mut self,
-        pending: &mut Pending,
+        pending: &mut PendingRequest,
         names: &[Bytes],
         is_pattern: bool,
         reply: Reply<'_>,
-    ) -> Checked<bool> {
+    ) -> CheckResult<bool> {
         let any_left = |client: &Self| {
             let mut all =
                 client.session.subscriptions.iter().filter(|it| it.form.is_pattern() == is_pattern);
@@ -256,8 +267,10 @@ impl Client<'_> {
             self.session.subscriptions.remove(at);
         }
         let kind = if is_pattern { "punsubscribe" } else { "unsubscribe" };
-        reply
-            .is("confirmation", confirmation(kind, name.as_ref(), self.session.channel_count()))?;
+        reply.require(
+            "confirmation",
+            expected_confirmation(kind, name.as_ref(), self.session.channel_count()),
+        )?;
         pending.confirmations.push(reply.value.clone());
         Ok(if names.is_empty() {
             any_left(self).is_none()
@@ -268,11 +281,11 @@ impl Client<'_> {
 
     /// Checks the reply to `PUBSUB`. Subscriber counts are checked exactly only for channels that no other connection
     /// has subscribed to.
-    pub(in crate::roles::commands) fn judge_pubsub(
+    pub(in crate::roles::commands) fn check_pubsub(
         &self,
         query: &PubSub,
         reply: Reply<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let (items, prefix) = (
             reply.value.items().unwrap_or_default(),
             format!("es:stream:{}", self.samples.own_prefix()),
@@ -306,19 +319,19 @@ impl Client<'_> {
                         [bulk(name), number(if is_private(name) { own } else { count.max(own) })]
                     },
                 );
-                return reply.is("pubsub", Value::Array(expected.collect()));
+                return reply.require("pubsub", Value::Array(expected.collect()));
             }
             PubSub::NumPat => {
                 reply.value.number::<usize>().is_ok_and(|it| it >= self.session.pattern_count())
             }
             PubSub::Help => items.len() > 1,
         };
-        ensure(is_right, "pubsub", || shown(reply.value))
+        ensure(is_right, "pubsub", || short_debug(reply.value))
     }
 }
 
 /// Parses a `PSUBSCRIBE` pattern. The model treats a pattern as a channel that covers all partitions.
-fn pattern(name: &Bytes) -> Result<(Form, Channel), Refusal> {
+fn parse_pattern(name: &Bytes) -> Result<(SubscriptionKind, Channel), Refusal> {
     let Pattern { name, glob, from_start } = Pattern::from_word(name.clone())?;
     let all = Channel {
         name: name.clone(),
@@ -326,5 +339,5 @@ fn pattern(name: &Bytes) -> Result<(Form, Channel), Refusal> {
         from: from_start.then_some(0),
         window: None,
     };
-    Ok((Form::Pattern { name, glob }, all))
+    Ok((SubscriptionKind::Pattern { name, glob }, all))
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use sierradb_io::{Clock, Fut, Mono, WallMs};
 use tokio::sync::Notify;
 
-use crate::workload::stage::within_ms;
+use crate::workload::context::timeout_after;
 
 /// One millisecond in microseconds, the sandbox's time unit.
 pub(super) const MILLI: u64 = 1_000;
@@ -16,7 +16,7 @@ pub(super) const SECOND: u64 = 1_000_000;
 pub(super) struct ManualClock {
     now_us: AtomicU64,
     wall_us: AtomicU64,
-    /// The highest time that the wall clock has shown just before a call to `step_wall`.
+    /// The highest time that the wall clock has shown just before a call to `jump_wall_clock`.
     before_step_us: AtomicU64,
     moved: Notify,
 }
@@ -48,10 +48,10 @@ impl ManualClock {
     }
 
     /// Runs `body`, and advances the clock whenever it waits. Returns `None` if it has not ended after a minute.
-    pub(super) async fn drive<T>(&self, body: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn run_advancing<T>(&self, body: impl Future<Output = T>) -> Option<T> {
         let mut body = Box::pin(body);
         for _ in 0..120 {
-            if let Some(result) = within_ms(2, &mut body).await {
+            if let Some(result) = timeout_after(2, &mut body).await {
                 return Some(result);
             }
             self.advance(SECOND / 2);
@@ -60,12 +60,12 @@ impl ManualClock {
     }
 
     /// Returns how far the wall clock is behind the highest time that it reached before a jump.
-    pub(super) fn set_back_us(&self) -> u64 {
+    pub(super) fn wall_lag_us(&self) -> u64 {
         self.before_step_us.load(Ordering::Relaxed).saturating_sub(self.wall_us())
     }
 
     /// Makes the wall clock jump by `millis`, leaving the monotonic clock unchanged.
-    pub(super) fn step_wall(&self, millis: i64) {
+    pub(super) fn jump_wall_clock(&self, millis: i64) {
         self.before_step_us.fetch_max(self.wall_us(), Ordering::Relaxed);
         self.wall_us.store(self.wall_us().saturating_add_signed(millis * 1_000), Ordering::Relaxed);
     }

@@ -11,16 +11,16 @@ use sierradb_protocol::command::table;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 
 use super::journal::logged_arguments;
-use super::{CONTROL, PORT, Sandbox, settle};
+use super::{CONTROL, PORT, Sandbox, run_until_idle};
 use crate::roles::monitor::compare::{
-    error_code, extend, field, json_of, pick, same, same_json, text, violation,
+    ensure_eq, ensure_json_eq, error_code, extend, field, pick, text, to_json, violation,
 };
-use crate::roles::monitor::figures::Figures;
-use crate::violation::Checked;
-use crate::workload::resp::{self, Unread};
+use crate::roles::monitor::stats::Stats;
+use crate::violation::CheckResult;
+use crate::workload::resp::{self, DecodeError};
 
 /// The maximum number of times that the sandbox polls for a reply.
-const PATIENCE: u32 = 200;
+const MAX_POLLS: u32 = 200;
 
 /// The client's end of a connection.
 pub(super) struct Connection {
@@ -33,7 +33,7 @@ pub(super) struct Connection {
 }
 
 /// A sent request whose reply has not been read yet.
-pub(super) struct Pending {
+pub(super) struct PendingRequest {
     pub(super) id: u64,
     command: Option<&'static str>,
     request: String,
@@ -44,7 +44,7 @@ pub(super) struct Pending {
 
 /// Appends the bytes already received on `stream` to `input`, without letting other tasks run. Returns whether the
 /// stream has ended.
-pub(super) fn take_arrived(stream: &mut Box<dyn Stream>, input: &mut Vec<u8>) -> bool {
+pub(super) fn read_available(stream: &mut Box<dyn Stream>, input: &mut Vec<u8>) -> bool {
     let mut buffer = [0; 4_096];
     let read_all = std::future::poll_fn(|_| {
         loop {
@@ -66,18 +66,18 @@ impl Connection {
     }
 
     /// Decodes newly received bytes into `replies`, and returns the number of bytes received.
-    pub(super) fn receive(&mut self) -> Checked<usize> {
+    pub(super) fn receive(&mut self) -> CheckResult<usize> {
         let before = self.input.len();
-        self.is_closed |= take_arrived(&mut self.stream, &mut self.input);
+        self.is_closed |= read_available(&mut self.stream, &mut self.input);
         let arrived = self.input.len() - before;
         loop {
-            match resp::value(&self.input) {
+            match resp::decode(&self.input) {
                 Ok((value, len)) => {
                     self.input.drain(..len);
-                    self.replies.push_back((json_of(&value), len));
+                    self.replies.push_back((to_json(&value), len));
                 }
-                Err(Unread::Short(_)) => return Ok(arrived),
-                Err(Unread::Malformed(what)) => return Err(violation("sandbox/reply", what)),
+                Err(DecodeError::Short(_)) => return Ok(arrived),
+                Err(DecodeError::Malformed(what)) => return Err(violation("sandbox/reply", what)),
             }
         }
     }
@@ -85,45 +85,41 @@ impl Connection {
 
 impl Sandbox {
     /// Opens a socket to a port of the sandbox.
-    pub(super) async fn dial(&self, port: u16) -> Checked<Box<dyn Stream>> {
+    pub(super) async fn dial(&self, port: u16) -> CheckResult<Box<dyn Stream>> {
         let stream = self.io.net().connect("127.0.0.1", port).await;
         stream.map_err(|error| violation("sandbox/connect", error.to_string()))
     }
 
     /// Opens a connection and returns its id. If the server is at its client limit, first closes another connection.
-    pub(super) async fn connect(&mut self) -> Checked<u64> {
-        self.make_room().await;
+    pub(super) async fn connect(&mut self) -> CheckResult<u64> {
+        self.free_client_slot().await;
         let stream = self.dial(PORT).await?;
         let connection =
             Connection { stream, input: Vec::new(), replies: VecDeque::new(), is_closed: false };
         self.process.accepted += 1;
         self.connections.insert(self.process.accepted, connection);
-        settle().await;
+        run_until_idle().await;
         Ok(self.process.accepted)
     }
 
     /// Closes the newest connection if the server has no room for another one.
-    pub(super) async fn make_room(&mut self) {
+    pub(super) async fn free_client_slot(&mut self) {
         if self.connections.len() as u64 >= self.setup.max_clients {
             self.connections.pop_last();
-            settle().await;
+            run_until_idle().await;
         }
     }
 
     /// Picks or opens a connection other than [`CONTROL`], and returns its id.
-    pub(super) async fn any_connection(&mut self, draw: &mut Prng) -> Checked<u64> {
+    pub(super) async fn any_connection(&mut self, rng: &mut Prng) -> CheckResult<u64> {
         let ids: Vec<u64> = self.connections.keys().copied().filter(|id| *id != CONTROL).collect();
-        if ids.is_empty() || draw.chance(1, 4) {
-            self.connect().await
-        } else {
-            Ok(pick(draw, &ids))
-        }
+        if ids.is_empty() || rng.chance(1, 4) { self.connect().await } else { Ok(pick(rng, &ids)) }
     }
 
     /// Picks a connection as `any_connection` does, and switches it to RESP3.
-    pub(super) async fn resp3_connection(&mut self, draw: &mut Prng) -> Checked<u64> {
-        let id = self.any_connection(draw).await?;
-        self.ask(id, "HELLO 3").await?;
+    pub(super) async fn resp3_connection(&mut self, rng: &mut Prng) -> CheckResult<u64> {
+        let id = self.any_connection(rng).await?;
+        self.request(id, "HELLO 3").await?;
         Ok(id)
     }
 
@@ -132,9 +128,9 @@ impl Sandbox {
     }
 
     /// Lets the server run, and reads from all connections, until nothing more arrives.
-    pub(super) async fn pump(&mut self) -> Checked {
+    pub(super) async fn drain_connections(&mut self) -> CheckResult {
         loop {
-            settle().await;
+            run_until_idle().await;
             let mut arrived = 0;
             for connection in self.connections.values_mut() {
                 arrived += connection.receive()?;
@@ -148,7 +144,7 @@ impl Sandbox {
     }
 
     /// Sends a request whose arguments are separated by single spaces.
-    pub(super) async fn send(&mut self, id: u64, line: &str) -> Checked<Pending> {
+    pub(super) async fn send(&mut self, id: u64, line: &str) -> CheckResult<PendingRequest> {
         let words: Vec<&str> = line.split(' ').collect();
         let mut request = format!("*{}\r\n", words.len());
         request.extend(words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())));
@@ -157,16 +153,16 @@ impl Sandbox {
         self.sent.push(line.to_owned());
         let written = self.connection(id).stream.write_all(request.as_bytes()).await;
         written.map_err(|error| violation("sandbox/closed", format!("{line}: {error}")))?;
-        Ok(Pending { id, command, request: line.to_owned(), started_us, logged: json!({}) })
+        Ok(PendingRequest { id, command, request: line.to_owned(), started_us, logged: json!({}) })
     }
 
     /// Waits for the next reply on a connection, and returns it with its length.
-    pub(super) async fn reply(&mut self, id: u64) -> Checked<(Json, usize)> {
-        for _ in 0..PATIENCE {
+    pub(super) async fn reply(&mut self, id: u64) -> CheckResult<(Json, usize)> {
+        for _ in 0..MAX_POLLS {
             if let Some(reply) = self.connection(id).replies.pop_front() {
                 return Ok(reply);
             }
-            self.pump().await?;
+            self.drain_connections().await?;
         }
         Err(violation(
             "sandbox/no-reply",
@@ -175,7 +171,7 @@ impl Sandbox {
     }
 
     /// Predicts the line in the request log for a request that has ended with `reply`.
-    pub(super) fn record(&mut self, mut pending: Pending, reply: &Json) {
+    pub(super) fn predict_log_line(&mut self, mut pending: PendingRequest, reply: &Json) {
         if matches!(pending.command, Some("ESUB" | "EPSUB")) {
             extend(&mut pending.logged, json!({ "subscription": reply }));
         }
@@ -185,7 +181,7 @@ impl Sandbox {
     }
 
     /// Records the request log line that is expected for `pending`.
-    pub(super) fn log_request(&mut self, pending: Pending, mut line: Json) {
+    pub(super) fn log_request(&mut self, pending: PendingRequest, mut line: Json) {
         let t_us = self.process.started_wall_us + pending.started_us - self.process.started_us;
         extend(&mut line, json!({ "t_us": t_us, "conn": pending.id, "cmd": pending.command }));
         let arguments = logged_arguments(&pending.request, text(field(&line, "outcome")));
@@ -195,33 +191,38 @@ impl Sandbox {
     }
 
     /// Waits for the reply to a request, and records the expected request log line.
-    pub(super) async fn finish(&mut self, pending: Pending) -> Checked<Json> {
+    pub(super) async fn finish_request(&mut self, pending: PendingRequest) -> CheckResult<Json> {
         let (reply, _) = self.reply(pending.id).await?;
-        self.record(pending, &reply);
+        self.predict_log_line(pending, &reply);
         Ok(reply)
     }
 
     /// Sends a request and returns its reply.
-    pub(super) async fn ask(&mut self, id: u64, line: &str) -> Checked<Json> {
+    pub(super) async fn request(&mut self, id: u64, line: &str) -> CheckResult<Json> {
         let pending = self.send(id, line).await?;
-        self.finish(pending).await
+        self.finish_request(pending).await
     }
 
     /// Sends a request that must fail with `code`.
-    pub(super) async fn expect_error(&mut self, id: u64, line: &str, code: &str) -> Checked {
-        same("reply/error", line, error_code(&self.ask(id, line).await?), Some(code))
+    pub(super) async fn expect_error(&mut self, id: u64, line: &str, code: &str) -> CheckResult {
+        ensure_eq("reply/error", line, error_code(&self.request(id, line).await?), Some(code))
     }
 
     /// Reads a section of `INFO`.
-    pub(super) async fn info(&mut self, section: &str) -> Checked<Figures> {
-        Figures::of_info(text(&self.ask(CONTROL, format!("INFO {section}").trim_end()).await?))
+    pub(super) async fn info(&mut self, section: &str) -> CheckResult<Stats> {
+        Stats::parse_info(text(&self.request(CONTROL, format!("INFO {section}").trim_end()).await?))
     }
 
     /// Sends a request and checks its reply.
-    pub(super) async fn expect(&mut self, id: u64, line: &str, expected: Json) -> Checked {
-        let reply = self.ask(id, line).await?;
+    pub(super) async fn expect_reply(
+        &mut self,
+        id: u64,
+        line: &str,
+        expected: Json,
+    ) -> CheckResult {
+        let reply = self.request(id, line).await?;
         let is_name = |word: &&str| word.bytes().all(|byte| byte.is_ascii_uppercase());
         let name: Vec<&str> = line.split(' ').take(2).take_while(is_name).collect();
-        same_json(&format!("reply/{}", name.join("-").to_lowercase()), line, &reply, &expected)
+        ensure_json_eq(&format!("reply/{}", name.join("-").to_lowercase()), line, &reply, &expected)
     }
 }

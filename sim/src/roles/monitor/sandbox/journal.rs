@@ -8,9 +8,11 @@ use super::Sandbox;
 use super::clock::{MILLI, SECOND};
 use super::lifecycle::REQUEST_LOG_BYTES;
 use crate::disks::DIR;
-use crate::roles::monitor::compare::{ensure, extend, field, number, same, same_json, text};
-use crate::roles::words;
-use crate::violation::Checked;
+use crate::roles::monitor::compare::{
+    ensure, ensure_eq, ensure_json_eq, extend, field, number, text,
+};
+use crate::roles::split_args;
+use crate::violation::CheckResult;
 
 /// The maximum delay before the server writes a buffered line to its debug journal.
 const WRITE_DELAY_US: u64 = 10 * MILLI;
@@ -47,16 +49,16 @@ impl Sandbox {
     }
 
     /// Advances the clock of an idle server in one jump.
-    pub(super) async fn advance(&mut self, micros: u64) -> Checked {
+    pub(super) async fn advance_clock(&mut self, micros: u64) -> CheckResult {
         let is_sampled = micros >= self.until_sample_us();
         self.clock.advance(micros);
         if is_sampled {
-            self.sample();
+            self.predict_sample();
         }
-        self.pump().await
+        self.drain_connections().await
     }
 
-    fn sample(&mut self) {
+    fn predict_sample(&mut self) {
         let now = (self.clock.now_us(), self.clock.wall_us());
         let process = &mut self.process;
         let before = std::mem::replace(&mut process.sampled_us, now);
@@ -81,16 +83,16 @@ impl Sandbox {
     }
 
     /// Advances the clock until the server has written all buffered debug journal lines.
-    pub(super) async fn flush_journal(&mut self) -> Checked {
+    pub(super) async fn flush_journal(&mut self) -> CheckResult {
         if self.until_sample_us() <= WRITE_DELAY_US {
-            self.advance(self.until_sample_us()).await?;
+            self.advance_clock(self.until_sample_us()).await?;
         }
-        self.advance(WRITE_DELAY_US).await
+        self.advance_clock(WRITE_DELAY_US).await
     }
 
     /// Returns the lines of a ring log (a debug log that alternates between two files), oldest first. Checks that the
     /// files have consecutive sequence numbers and are within their size limit.
-    fn ring(&self, name: &str) -> Checked<Vec<String>> {
+    fn read_ring_log(&self, name: &str) -> CheckResult<Vec<String>> {
         let mut halves = Vec::new();
         for half in [0, 1] {
             let path = format!("{DIR}/debug/{name}.{half}.jsonl");
@@ -108,15 +110,15 @@ impl Sandbox {
         }
         halves.sort_by_key(|(number, _)| *number);
         if let [(older, _), (newer, _)] = halves.as_slice() {
-            same("journal/half", "the number of the newer half", *newer, older + 1)?;
+            ensure_eq("journal/half", "the number of the newer half", *newer, older + 1)?;
         }
         Ok(halves.into_iter().flat_map(|(_, lines)| lines).collect())
     }
 
     /// Checks that exactly the expected lines were added to the request log since the last check. The caller must flush
     /// the journal first.
-    pub(super) fn check_requests(&mut self) -> Checked {
-        let lines = self.ring("ops")?;
+    pub(super) fn check_requests(&mut self) -> CheckResult {
+        let lines = self.read_ring_log("ops")?;
         let is_new = |line: &&String| Some(*line) != self.requests.last.as_ref();
         let mut found: Vec<Json> =
             lines.iter().rev().take_while(is_new).map(|it| parse(it)).collect();
@@ -130,34 +132,34 @@ impl Sandbox {
             lines.sort_by_key(|line| number(line, "conn"));
         }
         for (found, expected) in found.iter().zip(&expected) {
-            same_json("journal/request", "a line of the request log", found, expected)?;
+            ensure_json_eq("journal/request", "a line of the request log", found, expected)?;
         }
         self.requests.last = lines.last().cloned();
-        same("journal/request", "the number of new lines", found.len(), expected.len())
+        ensure_eq("journal/request", "the number of new lines", found.len(), expected.len())
     }
 
     /// Checks the `events` ring log. The caller must flush the journal first. `bucket` and `damage` events are checked
     /// by the steps that cause them.
-    pub(super) fn check_events(&self) -> Checked {
+    pub(super) fn check_events(&self) -> CheckResult {
         let is_modelled = |line: &Json| !["bucket", "damage"].contains(&text(field(line, "event")));
         let found: Json =
-            self.ring("events")?.iter().map(|it| parse(it)).filter(is_modelled).collect();
-        same_json("journal/events", "the ring of events", &found, &json!(self.events))
+            self.read_ring_log("events")?.iter().map(|it| parse(it)).filter(is_modelled).collect();
+        ensure_json_eq("journal/events", "the ring of events", &found, &json!(self.events))
     }
 
     /// Advances the clock until the server samples its state, and returns the lines of type `kind` in the `events` ring
     /// log.
-    pub(super) async fn sampled_events(&mut self, kind: &str) -> Checked<Vec<Json>> {
-        self.advance(SECOND).await?;
+    pub(super) async fn sampled_events(&mut self, kind: &str) -> CheckResult<Vec<Json>> {
+        self.advance_clock(SECOND).await?;
         self.flush_journal().await?;
-        let lines = self.ring("events")?;
+        let lines = self.read_ring_log("events")?;
         Ok(lines.iter().map(|it| parse(it)).filter(|line| field(line, "event") == kind).collect())
     }
 }
 
 /// Returns the fields in which the request log must describe the arguments of `request`.
 pub(super) fn logged_arguments(request: &str, outcome: &str) -> Json {
-    let command = AnyCommand::from_args(&words(request)).ok().filter(|_| outcome != "NOPERM");
+    let command = AnyCommand::from_args(&split_args(request)).ok().filter(|_| outcome != "NOPERM");
     let Some(command) = command else { return json!({ "omitted": "rejected" }) };
     let words: Vec<String> =
         command.to_args().iter().map(|it| String::from_utf8_lossy(it).into()).collect();

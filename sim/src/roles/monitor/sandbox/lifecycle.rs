@@ -7,16 +7,16 @@ use serde_json::json;
 use sierradb_io::sim::{OpFault, SimConfig, SimHost};
 use sierradb_io::{DiskOp, Prng};
 use sierradb_server::Server;
-use sierradb_server::config::{self, Config, Machine, Sources};
+use sierradb_server::config::{self, Config, MachineInfo, Sources};
 
 use super::clock::ManualClock;
 use super::journal::RequestLog;
-use super::{CONTROL, PORT, Process, Sandbox, settle};
+use super::{CONTROL, PORT, ProcessModel, Sandbox, run_until_idle};
 use crate::disks::DIR;
-use crate::roles::monitor::compare::{ensure, field, pick, same, text, violation};
-use crate::roles::monitor::holdings::Holdings;
+use crate::roles::monitor::compare::{ensure, ensure_eq, field, pick, text, violation};
+use crate::roles::monitor::disk_contents::DiskContents;
 use crate::roles::monitor::http::HTTP_PORT;
-use crate::violation::Checked;
+use crate::violation::CheckResult;
 
 pub(super) const MIN_FREE_BYTES: u64 = 1 << 20;
 pub(super) const SEGMENT_BYTES: u64 = 128 << 10;
@@ -35,12 +35,12 @@ const USERS: &str = "user second on nopass ~* &* +@all\n\
                      user mute on nopass -@all";
 
 /// The values of settings, by name.
-type Values = BTreeMap<&'static str, String>;
+type SettingValues = BTreeMap<&'static str, String>;
 
 /// The settings of the sandbox server.
 #[derive(Debug)]
-pub(super) struct Setup {
-    chosen: Values,
+pub(super) struct SandboxSettings {
+    chosen: SettingValues,
     /// The server's open file limit, and the number of file descriptors in use after startup recovery.
     open_files: (u64, u64),
     /// The effective `network.max_clients`, after the server has lowered it to fit the open file limit.
@@ -48,7 +48,7 @@ pub(super) struct Setup {
 }
 
 /// Returns the configuration sources: the fixed sandbox settings, overridden by `chosen`.
-fn sources(chosen: &Values) -> Sources {
+fn config_sources(chosen: &SettingValues) -> Sources {
     let text = format!(
         "dir = '{DIR}'
         auth.users = {USERS:?}
@@ -63,34 +63,35 @@ fn sources(chosen: &Values) -> Sources {
     Sources { file, flags, ..Sources::default() }
 }
 
-impl Setup {
+impl SandboxSettings {
     /// Returns a setup with the `chosen` settings, and an open file limit high enough not to restrict the number of
     /// clients.
-    pub(super) fn fixed(chosen: Values) -> Self {
+    pub(super) fn from_values(chosen: SettingValues) -> Self {
         Self { chosen, open_files: (400, 0), max_clients: u64::MAX }
     }
 
-    fn draw(draw: &mut Prng) -> Self {
-        let (buckets, max_clients) = (pick(draw, &[1, 1, 2, 4]), draw.between(5, 8));
+    fn generate(rng: &mut Prng) -> Self {
+        let (buckets, max_clients) = (pick(rng, &[1, 1, 2, 4]), rng.between(5, 8));
         let numbers = [
             ("bucket.count", buckets),
-            ("partition.count", buckets * draw.between(1, 3)),
+            ("partition.count", buckets * rng.between(1, 3)),
             ("network.max_clients", max_clients),
-            ("network.default_protocol", draw.between(2, 3)),
-            ("memory.limit_bytes", draw.between(64, 3_000) << 20),
-            ("replication.buffer_size", pick(draw, &[1, 1_000])),
-            ("replication.buffer_timeout_ms", draw.between(4_000, 20_000)),
-            ("scrub.interval_hours", pick(draw, &[0, 10, 10])),
-            ("scrub.bytes_per_second", draw.between(1, 4) << 20),
+            ("network.default_protocol", rng.between(2, 3)),
+            ("memory.limit_bytes", rng.between(64, 3_000) << 20),
+            ("replication.buffer_size", pick(rng, &[1, 1_000])),
+            ("replication.buffer_timeout_ms", rng.between(4_000, 20_000)),
+            ("scrub.interval_hours", pick(rng, &[0, 10, 10])),
+            ("scrub.bytes_per_second", rng.between(1, 4) << 20),
         ];
 
-        let mut chosen = Values::from(numbers.map(|(name, number)| (name, number.to_string())));
-        chosen.insert("segment.preallocate", pick(draw, &["zero", "reserve"]).to_owned());
+        let mut chosen =
+            SettingValues::from(numbers.map(|(name, number)| (name, number.to_string())));
+        chosen.insert("segment.preallocate", pick(rng, &["zero", "reserve"]).to_owned());
         // The server reserves file handles for new data files: an eighth of the limit, but at least 16 plus two per
         // bucket.
-        let (limit, in_use) = (pick(draw, &[40, 400]), draw.between(1, 9));
+        let (limit, in_use) = (pick(rng, &[40, 400]), rng.between(1, 9));
         let reserved = (limit / 8).max(16 + 2 * buckets);
-        let left = draw.between(4, 9).min(limit - reserved - in_use);
+        let left = rng.between(4, 9).min(limit - reserved - in_use);
         Self {
             chosen,
             open_files: (limit, limit - reserved - left),
@@ -111,31 +112,31 @@ impl Setup {
         self.number("scrub.interval_hours") > 0
     }
 
-    fn config(&self, sources: &Sources) -> Checked<Config> {
-        let machine = Machine { cores: 4, process_id: 4_711, ..Machine::default() };
+    fn config(&self, sources: &Sources) -> CheckResult<Config> {
+        let machine = MachineInfo { cores: 4, process_id: 4_711, ..MachineInfo::default() };
         let config = config::load(sources).and_then(|loaded| config::check(loaded, &machine));
         let mut config = config.map_err(|error| violation("settings/refused", error.0))?;
-        config.leave_open_files_to_data(self.open_files.0);
+        config.cap_clients_by_fd_limit(self.open_files.0);
         Ok(config)
     }
 }
 
 impl Sandbox {
     /// Starts a server on a new machine with the same deliberate bugs enabled as the host `like`.
-    pub(in crate::roles::monitor) async fn start(like: &SimHost, seed: u64) -> Checked<Self> {
-        let mut draw = Prng::new(seed);
+    pub(in crate::roles::monitor) async fn start(like: &SimHost, seed: u64) -> CheckResult<Self> {
+        let mut rng = Prng::new(seed);
         let config = SimConfig {
             host: 200,
             capacity_bytes: 1 << 30,
             syncs_share_thread: false,
-            least_knobs: if draw.chance(1, 2) { crate::config::EARLY_MERGES } else { &[] },
+            least_knobs: if rng.chance(1, 2) { crate::config::EARLY_MERGES } else { &[] },
             mutants: like.config().mutants.clone(),
             ..SimConfig::default()
         };
-        Self::start_on(SimHost::new(seed, config), Setup::draw(&mut draw)).await
+        Self::start_on(SimHost::new(seed, config), SandboxSettings::generate(&mut rng)).await
     }
 
-    pub(super) async fn start_on(host: SimHost, setup: Setup) -> Checked<Self> {
+    pub(super) async fn start_on(host: SimHost, setup: SandboxSettings) -> CheckResult<Self> {
         host.make_dir(DIR);
         host.put_file("/proc/self/status", STATUS.as_bytes());
         host.put_file("/proc/self/stat", STAT.as_bytes());
@@ -144,10 +145,10 @@ impl Sandbox {
             io: host.boot(),
             host,
             clock: Arc::new(ManualClock::new()),
-            holdings: Holdings::new(DIR, 0..setup.buckets()),
+            contents: DiskContents::new(DIR, 0..setup.buckets()),
             setup,
             server: None,
-            process: Process::default(),
+            process: ProcessModel::default(),
             connections: Default::default(),
             requests: RequestLog::default(),
             events: Vec::new(),
@@ -162,24 +163,26 @@ impl Sandbox {
         &self,
         sources: &Sources,
         clock: Arc<ManualClock>,
-    ) -> Checked<Result<Server, String>> {
+    ) -> CheckResult<Result<Server, String>> {
         let io = self.io.clone().with_clock(clock.clone());
-        let started = clock.drive(Server::start(io, self.setup.config(sources)?)).await;
+        let started = clock.run_advancing(Server::start(io, self.setup.config(sources)?)).await;
         let started = started.ok_or_else(|| violation("sandbox/start", "the startup hangs"))?;
         Ok(started.map_err(|error| error.to_string()))
     }
 
     /// Starts the server and opens the control connection.
-    pub(super) async fn boot(&mut self) -> Checked {
+    pub(super) async fn boot(&mut self) -> CheckResult {
         self.io = self.host.boot().with_clock(self.clock.clone());
-        let server = self.try_start(&sources(&self.setup.chosen), self.clock.clone()).await?;
+        let server =
+            self.try_start(&config_sources(&self.setup.chosen), self.clock.clone()).await?;
         self.server = Some(server.map_err(|error| violation("sandbox/start", error))?);
         let (started_us, started_wall_us) = (self.clock.now_us(), self.clock.wall_us());
         let sampled_us = (started_us, started_wall_us);
-        self.process = Process { started_us, started_wall_us, sampled_us, ..Process::default() };
+        self.process =
+            ProcessModel { started_us, started_wall_us, sampled_us, ..ProcessModel::default() };
         self.connect().await?;
-        self.holdings.refresh(&self.host);
-        let hello = self.ask(CONTROL, "HELLO 3").await?;
+        self.contents.refresh(&self.host);
+        let hello = self.request(CONTROL, "HELLO 3").await?;
         let info = self.info("server").await?;
         let run_id = info.get("server.run_id").unwrap_or_default();
         let now = [run_id, text(field(&hello, "database_id")), text(field(&hello, "peer_id"))];
@@ -200,19 +203,19 @@ impl Sandbox {
     }
 
     /// Shuts the server down or kills it, and checks its debug journal.
-    pub(super) async fn stop(&mut self, is_clean: bool) -> Checked {
+    pub(super) async fn stop(&mut self, is_clean: bool) -> CheckResult {
         self.connections.clear();
-        settle().await;
+        run_until_idle().await;
         self.flush_journal().await?;
         if let Some(server) = self.server.take().filter(|_| is_clean) {
             self.expect_event("stop", json!({}));
-            let stopped = self.clock.drive(server.stop()).await;
+            let stopped = self.clock.run_advancing(server.stop()).await;
             ensure(stopped.is_some(), "sandbox/stop", || {
                 "an idle server does not stop".to_owned()
             })?;
-            settle().await;
+            run_until_idle().await;
             let is_open = self.dial(HTTP_PORT).await.is_ok() || self.dial(PORT).await.is_ok();
-            same("sandbox/stop", "an open port after the shutdown", is_open, false)?;
+            ensure_eq("sandbox/stop", "an open port after the shutdown", is_open, false)?;
         }
         self.host.kill();
         self.check_requests()?;
@@ -221,19 +224,19 @@ impl Sandbox {
 
     /// Restarts the server, and checks that its counters are reset while its statistics about stored data are
     /// unchanged.
-    pub(super) async fn restart(&mut self, draw: &mut Prng) -> Checked {
-        self.stop(draw.chance(2, 3)).await?;
+    pub(super) async fn restart(&mut self, rng: &mut Prng) -> CheckResult {
+        self.stop(rng.chance(2, 3)).await?;
         self.boot().await?;
-        self.verify(draw).await
+        self.verify(rng).await
     }
 
     /// Checks the error of a startup that must fail, because a port or the directory is in use, the partition count
     /// differs, file handles run out, or the config file is empty.
-    pub(super) async fn conflict(&mut self, draw: &mut Prng) -> Checked {
+    pub(super) async fn test_startup_error(&mut self, rng: &mut Prng) -> CheckResult {
         let in_use = |port| format!("cannot listen on 127.0.0.1:{port}: Address already in use");
         let partitions = self.setup.number("partition.count");
         let free_http = ("http.address", "127.0.0.1:9191".to_owned());
-        let kind = draw.below(6);
+        let kind = rng.below(6);
         let (changes, expected) = match kind {
             0 => (vec![], in_use(HTTP_PORT)),
             1 => (vec![free_http], format!("data directory {DIR} is in use by another process")),
@@ -245,25 +248,25 @@ impl Sandbox {
                     2 * partitions
                 ),
             ),
-            4 => (vec![], self.too_few_files()),
+            4 => (vec![], self.file_limit_error()),
             _ => (vec![], "config error: config file empty.toml is empty, so anyone".to_owned()),
         };
         let mut chosen = self.setup.chosen.clone();
         chosen.extend(changes);
-        let mut sources = sources(&chosen);
+        let mut sources = config_sources(&chosen);
         if kind >= 3 {
             self.stop(true).await?;
             self.io = self.host.boot();
         }
         if kind == 4 {
-            self.fault_next(DiskOp::Open, OpFault::Errno(24));
+            self.inject_fault(DiskOp::Open, OpFault::Errno(24));
         } else if kind == 5 {
             let file = config::ConfigFile { name: "empty.toml".to_owned(), text: " \n".to_owned() };
             let flags = vec![("--dir", "dir", DIR.to_owned())];
             sources = Sources { file: Some(file), flags, ..Sources::default() };
-            // Switch to `WorldNet`. The in-memory network resolves every name to the loopback address, and a server
+            // Switch to `TurmoilNet`. The in-memory network resolves every name to the loopback address, and a server
             // that listens on loopback accepts an empty config file.
-            self.io = self.io.clone().with_net(Arc::new(crate::net::WorldNet::new(0, 0)));
+            self.io = self.io.clone().with_net(Arc::new(crate::net::TurmoilNet::new(0, 0)));
         }
         // The second server gets its own clock, because it waits some time for the directory lock.
         let error =
@@ -271,13 +274,13 @@ impl Sandbox {
         ensure(error.starts_with(&expected), "startup-error", || {
             format!("the startup error is {error:?}; expected {expected:?}")
         })?;
-        settle().await;
-        self.host.heal();
+        run_until_idle().await;
+        self.host.clear_faults();
         if kind >= 3 { self.boot().await } else { Ok(()) }
     }
 
     /// Returns the expected error of a startup that runs out of file handles. Each bucket needs eight.
-    fn too_few_files(&self) -> String {
+    fn file_limit_error(&self) -> String {
         format!(
             "too few open files: the data needs about {}, and this process may have {}; raise that (ulimit -n)",
             40 + 8 * usize::from(self.setup.buckets()),

@@ -27,14 +27,14 @@ use sierradb_io::sim::{self, OpFault, SimConfig};
 use sierradb_io::{DiskOp, Listener, Prng};
 use tokio::io::AsyncWriteExt;
 
-use super::connection::take_arrived;
-use super::lifecycle::Setup;
-use super::{Sandbox, settle};
+use super::connection::read_available;
+use super::lifecycle::SandboxSettings;
+use super::{Sandbox, run_until_idle};
 use crate::roles::monitor::compare::{ensure, items, text, violation};
-use crate::roles::monitor::figures::Figures;
 use crate::roles::monitor::http::Message;
-use crate::violation::Checked;
-use crate::workload::stage::sleep_ms;
+use crate::roles::monitor::stats::Stats;
+use crate::violation::CheckResult;
+use crate::workload::context::sleep_ms;
 
 /// The port of the trace collector.
 const COLLECTOR_PORT: u16 = 4_318;
@@ -48,16 +48,17 @@ struct Runner {
     sandbox: Sandbox,
     collector: Option<Box<dyn Listener>>,
     variables: BTreeMap<String, String>,
-    info: Figures,
-    metrics: Figures,
+    info: Stats,
+    metrics: Stats,
 }
 
 /// Runs a script against a simulated server with these settings and a manual clock.
 ///
 /// # Errors
 /// Fails with a list of all rows whose output differs, or if a step cannot run.
-pub fn run_script(settings: &[(&'static str, &str)], script: &str) -> Checked {
-    let setup = Setup::fixed(settings.iter().map(|it| (it.0, it.1.to_owned())).collect());
+pub fn run_script(settings: &[(&'static str, &str)], script: &str) -> CheckResult {
+    let setup =
+        SandboxSettings::from_values(settings.iter().map(|it| (it.0, it.1.to_owned())).collect());
     let config = SimConfig { syncs_share_thread: false, ..SimConfig::default() };
     sim::run_with(1, config, |host| async move {
         let sandbox = Sandbox::start_on(host, setup).await?;
@@ -73,7 +74,7 @@ pub fn run_script(settings: &[(&'static str, &str)], script: &str) -> Checked {
 }
 
 impl Runner {
-    async fn run(&mut self, script: &str) -> Checked {
+    async fn run(&mut self, script: &str) -> CheckResult {
         let (script, mut failures) = (script.replace("\n    ", " "), String::new());
         for row in script.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
             let (step, expected) = row.split_once(" =>").unzip();
@@ -102,29 +103,31 @@ impl Runner {
         all.fold(text.to_owned(), |text, (name, value)| text.replace(&name, &value))
     }
 
-    async fn step(&mut self, step: &str) -> Checked<String> {
+    async fn step(&mut self, step: &str) -> CheckResult<String> {
         let (verb, rest) = step.split_once(' ').unwrap_or((step, ""));
         let sandbox = &mut self.sandbox;
-        let figures = if self.info.below(rest).is_empty() { &self.metrics } else { &self.info };
+        let figures =
+            if self.info.with_prefix(rest).is_empty() { &self.metrics } else { &self.info };
         match verb {
             "get" => return Ok(figures.get(rest).unwrap_or_default().to_owned()),
             "sum" => {
                 let sum: Result<u64, _> = rest.split(' ').map(|it| self.info.number(it)).sum();
                 return Ok(sum?.to_string());
             }
-            "count" => return Ok(figures.below(rest).len().to_string()),
+            "count" => return Ok(figures.with_prefix(rest).len().to_string()),
             "list" => {
-                let rows = figures.below(rest).into_iter().map(|(name, it)| format!("{name} {it}"));
+                let rows =
+                    figures.with_prefix(rest).into_iter().map(|(name, it)| format!("{name} {it}"));
                 return Ok(rows.collect::<Vec<_>>().join(" "));
             }
             "sections" => return Ok(sandbox.info(rest).await?.sections.join(" ")),
-            "export" => return self.export(rest).await,
-            "read" => return self.read(parse(rest)?),
+            "export" => return self.receive_trace_export(rest).await,
+            "read" => return self.read(parse_number(rest)?),
             "send" => self.send(rest).await?,
             "refused" => sandbox.connect_over_limit().await?,
-            "wait" => sandbox.clock.advance(parse(rest)?),
+            "wait" => sandbox.clock.advance(parse_number(rest)?),
             "stall" => {
-                sandbox.fault_next(DiskOp::Sync, OpFault::Stall(Duration::from_millis(STALL_MS)))
+                sandbox.inject_fault(DiskOp::Sync, OpFault::Stall(Duration::from_millis(STALL_MS)))
             }
             "resume" => sleep_ms(STALL_MS).await,
             "restart" => {
@@ -141,26 +144,26 @@ impl Runner {
             id => {
                 self.send(step).await?;
                 sleep_ms(WORK_MS).await;
-                self.sandbox.pump().await?;
-                return self.read(parse(id)?);
+                self.sandbox.drain_connections().await?;
+                return self.read(parse_number(id)?);
             }
         }
         sleep_ms(WORK_MS).await;
         Ok("done".to_owned())
     }
 
-    async fn send(&mut self, step: &str) -> Checked {
+    async fn send(&mut self, step: &str) -> CheckResult {
         let (id, request) = step.split_once(' ').unwrap_or_default();
-        if parse(id)? > self.sandbox.process.accepted {
+        if parse_number(id)? > self.sandbox.process.accepted {
             self.sandbox.connect().await?;
         }
-        self.sandbox.send(parse(id)?, &request.replace("\"\"", "")).await.map(drop)
+        self.sandbox.send(parse_number(id)?, &request.replace("\"\"", "")).await.map(drop)
     }
 
-    fn read(&mut self, id: u64) -> Checked<String> {
+    fn read(&mut self, id: u64) -> CheckResult<String> {
         let connection = self.sandbox.connection(id);
         connection.receive()?;
-        let mut parts: Vec<_> = connection.replies.drain(..).map(|it| render(it.0)).collect();
+        let mut parts: Vec<_> = connection.replies.drain(..).map(|it| format_reply(it.0)).collect();
         if connection.is_closed {
             parts.push("(closed)".to_owned());
             self.sandbox.connections.remove(&id);
@@ -168,16 +171,16 @@ impl Runner {
         Ok(parts.join(" "))
     }
 
-    async fn export(&self, status: &str) -> Checked<String> {
+    async fn receive_trace_export(&self, status: &str) -> CheckResult<String> {
         let accepted = self.collector.as_ref().and_then(|it| it.accept().now_or_never()?.ok());
         let Some((mut stream, _)) = accepted else { return Ok(String::new()) };
         let (mut bytes, mut ids) = (Vec::new(), BTreeSet::new());
-        take_arrived(&mut stream, &mut bytes);
+        read_available(&mut stream, &mut bytes);
         let incomplete = || violation("traces/request", "an export is incomplete");
         let request = Message::parse(&bytes, false).ok_or_else(incomplete)?;
         let response = format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n");
         stream.write_all(response.as_bytes()).await.unwrap_or_default();
-        settle().await;
+        run_until_idle().await;
         let mut body: Json = serde_json::from_str(&request.body).unwrap_or_default();
         let spans = body.pointer_mut("/resourceSpans/0/scopeSpans/0/spans");
         for span in spans.and_then(Json::as_array_mut).into_iter().flatten() {
@@ -187,16 +190,21 @@ impl Runner {
                 ensure(is_new, "traces/id", || format!("a span has the {name} {id}"))?;
             }
         }
-        Ok(format!("{} {} {}", request.first_line, request.header("content-type"), render(body)))
+        Ok(format!(
+            "{} {} {}",
+            request.first_line,
+            request.header("content-type"),
+            format_reply(body)
+        ))
     }
 }
 
-fn parse(word: &str) -> Checked<u64> {
+fn parse_number(word: &str) -> CheckResult<u64> {
     word.parse().map_err(|_| violation("script", format!("{word:?} is not a step or a number")))
 }
 
 /// Formats a reply on one line: an error as `-CODE text`, a pushed event as `event`, text as it is, and the rest as JSON.
-fn render(mut reply: Json) -> String {
+fn format_reply(mut reply: Json) -> String {
     reply.sort_all_objects();
     match (&reply, reply.get("error")) {
         (_, Some(error)) => format!("-{}", text(error)),

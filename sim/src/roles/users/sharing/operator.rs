@@ -7,19 +7,19 @@ use sierradb_io::Prng;
 
 use super::changes::request;
 use super::{FILE, read_file};
-use crate::lane::everything::fleet::Standing;
-use crate::oracle::rights::Ending;
-use crate::oracle::sharing::{AUXILIARY, View, stored};
-use crate::roles::Seat;
-use crate::violation::Checked;
-use crate::workload::stage::{now_ms, sleep_ms};
+use crate::lane::everything::fleet::MemberStatus;
+use crate::oracle::acl::ChangeOutcome;
+use crate::oracle::shared_users::{AUXILIARY, UserGrants, storage};
+use crate::roles::ActorEnv;
+use crate::violation::CheckResult;
+use crate::workload::context::{now_ms, sleep_ms};
 
 /// The delay before `ACL SHARE` is retried.
 const RETRY_MS: u64 = 200;
 
 /// How long the operator keeps retrying `ACL SHARE` after fault injection ends. An error from a healthy cluster is not
 /// retried, but reported as a violation.
-const PATIENCE_MS: u64 = 20_000;
+const TIMEOUT_MS: u64 = 20_000;
 
 /// An upgraded database whose users have been shared.
 #[derive(Debug)]
@@ -32,55 +32,56 @@ pub(super) struct Upgrade {
 
 /// The first node after a restore or a recovery.
 #[derive(Debug)]
-pub(in crate::roles) struct Successor {
+pub(in crate::roles) struct RestoredNode {
     machine: usize,
     /// The node's local users, if they still need `ACL SHARE`.
-    unshared: Option<View>,
+    unshared: Option<UserGrants>,
 }
 
 /// Initialises the model for a new database, which shares its users automatically.
-pub(super) fn begin(seat: &Seat) {
-    if seat.spec().settings.is_new_database && !seat.stage.sharing.borrow().has_begun() {
-        seat.stage.sharing.borrow_mut().begin(&View::default(), 0);
+pub(super) fn init_model(env: &ActorEnv) {
+    if env.spec().settings.is_new_database && !env.ctx.sharing.borrow().has_begun() {
+        env.ctx.sharing.borrow_mut().begin(&UserGrants::default(), 0);
     }
 }
 
 /// Gives some nodes of an upgraded database a user of their own, and shares the users of one node.
-pub(super) async fn upgrade(seat: &Seat, draw: &mut Prng) -> Checked<Option<Upgrade>> {
-    if seat.spec().settings.is_new_database {
+pub(super) async fn upgrade(env: &ActorEnv, rng: &mut Prng) -> CheckResult<Option<Upgrade>> {
+    if env.spec().settings.is_new_database {
         return Ok(None);
     }
-    let (fleet, mut locals) = (seat.fleet(), BTreeMap::new());
-    let source = fleet.member(draw.next_u64());
-    for machine in fleet.with_standing(Standing::Member).into_iter().filter(|_| draw.chance(2, 3)) {
-        let link = seat.connect(machine).await.filter(|_| seat.stage.era() == 0);
+    let (fleet, mut locals) = (env.fleet(), BTreeMap::new());
+    let source = fleet.member(rng.next_u64());
+    for machine in fleet.with_status(MemberStatus::Member).into_iter().filter(|_| rng.chance(2, 3))
+    {
+        let link = env.connect(machine).await.filter(|_| env.ctx.era() == 0);
         let (Some(mut link), disk) = (link, fleet.machine(machine).disk_changes.get()) else {
             continue;
         };
         let line = format!("ACL SETUSER {AUXILIARY}{machine}");
-        if request(seat, &mut link, &line).await? == Ending::Acknowledged {
+        if request(env, &mut link, &line).await? == ChangeOutcome::Acknowledged {
             locals.insert(machine, disk);
         }
     }
-    let is_shared = share(seat, source, 0, &View::default()).await?;
+    let is_shared = share(env, source, 0, &UserGrants::default()).await?;
     Ok(is_shared.then_some(Upgrade { source, locals }))
 }
 
 /// Retries `ACL SHARE` until it is acknowledged, then initialises the model with `view`. Returns false if it gave up.
 ///
 /// All attempts go to one node, because a delayed attempt on another node could replace the users again.
-async fn share(seat: &Seat, machine: usize, era: usize, view: &View) -> Checked<bool> {
-    let until_ms = seat.spec().settings.faults_ms.max(now_ms()) + PATIENCE_MS;
-    let own = seat.fleet().machine(machine);
-    let (disk, is_same) = (own.disk_changes.get(), || seat.stage.era() == era);
-    while now_ms() < until_ms && is_same() && own.standing.get() == Standing::Member {
+async fn share(env: &ActorEnv, machine: usize, era: usize, view: &UserGrants) -> CheckResult<bool> {
+    let until_ms = env.spec().settings.faults_ms.max(now_ms()) + TIMEOUT_MS;
+    let own = env.fleet().machine(machine);
+    let (disk, is_same) = (own.disk_changes.get(), || env.ctx.era() == era);
+    while now_ms() < until_ms && is_same() && own.status.get() == MemberStatus::Member {
         let link =
-            seat.connect(machine).await.filter(|_| is_same() && own.disk_changes.get() == disk);
+            env.connect(machine).await.filter(|_| is_same() && own.disk_changes.get() == disk);
         if let Some(mut link) = link
-            && request(seat, &mut link, "ACL SHARE").await? == Ending::Acknowledged
+            && request(env, &mut link, "ACL SHARE").await? == ChangeOutcome::Acknowledged
         {
-            seat.stage.count("sharing: shares");
-            seat.stage.sharing.borrow_mut().begin(view, now_ms());
+            env.ctx.count("sharing: shares");
+            env.ctx.sharing.borrow_mut().begin(view, now_ms());
             return Ok(true);
         }
         sleep_ms(RETRY_MS).await;
@@ -90,35 +91,35 @@ async fn share(seat: &Seat, machine: usize, era: usize, view: &View) -> Checked<
 
 /// Resets the users model after a restore or recovery, based on the log and the users file of `machine`. If the
 /// log has no users, the operator first installs the run's configured files.
-pub(in crate::roles) fn begin_era(seat: &Seat, machine: usize) -> Successor {
-    let (ghost, mut history) = (seat.stage.world.ghost.borrow(), seat.stage.sharing.borrow_mut());
-    let stream = stored::stream(ghost.notes().iter());
-    let users = stored::users(&stream);
+pub(in crate::roles) fn begin_era(env: &ActorEnv, machine: usize) -> RestoredNode {
+    let (disk_log, mut history) = (env.ctx.world.disk_log.borrow(), env.ctx.sharing.borrow_mut());
+    let stream = storage::user_notes(disk_log.notes().iter());
+    let users = storage::replay_users(&stream);
     if users.is_none() {
-        seat.fleet().put_files(machine);
+        env.fleet().install_files(machine);
     }
-    let file = read_file(seat, machine, FILE);
-    let stamp = file.as_deref().and_then(stored::stamp);
+    let file = read_file(env, machine, FILE);
+    let stamp = file.as_deref().and_then(storage::last_applied_id);
     let is_copy_in_log = stream.iter().any(|note| Some(note.id) == stamp);
-    let mut successor = Successor { machine, unshared: None };
+    let mut successor = RestoredNode { machine, unshared: None };
     history.clear();
     match users.filter(|_| file.is_none() || is_copy_in_log) {
         Some(users) => {
-            seat.stage.count("sharing: eras with users");
-            history.begin(&View::of(users.values().map(String::as_str)), now_ms());
+            env.ctx.count("sharing: eras with users");
+            history.begin(&UserGrants::parse(users.values().map(String::as_str)), now_ms());
         }
-        None if stamp.is_some() || seat.spec().has_shared_users() => {
-            successor.unshared = Some(View::of(file.unwrap_or_default().lines()));
+        None if stamp.is_some() || env.spec().has_shared_users() => {
+            successor.unshared = Some(UserGrants::parse(file.unwrap_or_default().lines()));
         }
         None => {}
     }
     successor
 }
 
-impl Successor {
+impl RestoredNode {
     /// Sends `ACL SHARE` to the new first node, if its users are not shared yet.
-    pub(in crate::roles) async fn share(&self, seat: &Seat) -> Checked {
+    pub(in crate::roles) async fn share(&self, env: &ActorEnv) -> CheckResult {
         let Some(view) = &self.unshared else { return Ok(()) };
-        share(seat, self.machine, seat.stage.era(), view).await.map(drop)
+        share(env, self.machine, env.ctx.era(), view).await.map(drop)
     }
 }

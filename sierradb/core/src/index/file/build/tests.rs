@@ -3,7 +3,7 @@ use crate::index::testing::{Sample, Shape};
 
 const SHAPE: Shape = Shape { frames: 40, partitions: 3, streams: 4, events_per_frame: 3 };
 
-fn refused(change: impl FnOnce(&mut Sample)) -> BuildError {
+fn build_error(change: impl FnOnce(&mut Sample)) -> BuildError {
     let mut sample = Sample::new(5, SHAPE);
     change(&mut sample);
     sample.try_build().unwrap_err()
@@ -20,16 +20,19 @@ fn the_format_1_index_encoding_is_stable() {
 
 #[test]
 fn index_builder_rejects_frames_with_a_wrong_offset_log_index_or_sequence() {
-    assert!(matches!(refused(|s| s.frames[3].0.offset = 4097), BuildError::FrameOffset { .. }));
-    assert!(matches!(refused(|s| s.frames[3].0.offset = 4096), BuildError::FrameOffset { .. }));
-    assert!(matches!(refused(|s| s.frames[39].0.offset = 1 << 28), BuildError::FrameOffset { .. }));
-    assert!(matches!(refused(|s| s.frames[3].0.index += 1), BuildError::FrameIndex { .. }));
-    assert!(matches!(refused(|s| drop(s.frames.remove(0))), BuildError::FrameIndex { .. }));
+    assert!(matches!(build_error(|s| s.frames[3].0.offset = 4097), BuildError::FrameOffset { .. }));
+    assert!(matches!(build_error(|s| s.frames[3].0.offset = 4096), BuildError::FrameOffset { .. }));
+    assert!(matches!(
+        build_error(|s| s.frames[39].0.offset = 1 << 28),
+        BuildError::FrameOffset { .. }
+    ));
+    assert!(matches!(build_error(|s| s.frames[3].0.index += 1), BuildError::FrameIndex { .. }));
+    assert!(matches!(build_error(|s| drop(s.frames.remove(0))), BuildError::FrameIndex { .. }));
     let late = |s: &mut Sample| {
         let (frame, _) = s.frames.iter_mut().rfind(|(_, events)| !events.is_empty()).unwrap();
         frame.first_sequence += 1;
     };
-    assert!(matches!(refused(late), BuildError::Sequence { .. }));
+    assert!(matches!(build_error(late), BuildError::Sequence { .. }));
 }
 
 #[test]
@@ -38,19 +41,19 @@ fn index_builder_rejects_version_gaps_long_stream_ids_and_events_without_a_frame
         let (_, events) = s.frames.iter_mut().rfind(|(_, events)| !events.is_empty()).unwrap();
         events[0].version += 1;
     };
-    assert!(matches!(refused(skip), BuildError::Version { .. }));
+    assert!(matches!(build_error(skip), BuildError::Version { .. }));
     let long = |s: &mut Sample| s.frames[2].1[0].stream = vec![b'x'; 256];
-    assert!(matches!(refused(long), BuildError::StreamId { len: 256, .. }));
+    assert!(matches!(build_error(long), BuildError::StreamId { len: 256, .. }));
     let mut builder = IndexBuilder::new(Sample::new(5, SHAPE).options);
     let event_id = &Uuid::nil();
-    let event = EventFact {
+    let event = EventInfo {
         event_id,
         partition_key: event_id,
         stream_id: b"s",
         stream_version: 0,
         idempotency_key: None,
     };
-    builder.event(event);
+    builder.add_event(event);
     let end = Sample::new(5, SHAPE).end;
     assert_eq!(builder.finish(end), Err(BuildError::EventWithoutFrame));
 }
@@ -62,19 +65,19 @@ fn the_first_of_several_inconsistencies_is_reported() {
         filled.nth(20).unwrap().1[0].version += 1;
         filled.next().unwrap().0.index += 1;
     };
-    assert!(matches!(refused(both), BuildError::Version { .. }));
+    assert!(matches!(build_error(both), BuildError::Version { .. }));
 }
 
 #[test]
 fn a_segment_end_that_does_not_match_the_frames_is_rejected() {
-    let field = |change: fn(&mut SegmentEnd)| match refused(|s| change(&mut s.end)) {
+    let field = |change: fn(&mut SegmentEnd)| match build_error(|s| change(&mut s.end)) {
         BuildError::End { field, .. } => field,
         other => panic!("{other}"),
     };
     assert_eq!(field(|end| end.last_index += 1), "last index");
     assert_eq!(field(|end| end.end_chain ^= 1), "chain");
     assert_eq!(field(|end| end.used_len = 4096), "used length");
-    let vast = refused(|s| s.options.segment_size = 1 << 36);
+    let vast = build_error(|s| s.options.segment_size = 1 << 36);
     assert_eq!(vast, BuildError::TooMany { what: "bytes per segment" });
 }
 

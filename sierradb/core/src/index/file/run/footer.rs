@@ -14,8 +14,8 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::index::file::build::MAX_OFFSET_BITS;
-use crate::index::file::footer::FooterFault;
-use crate::index::file::page::{Extent, PagePlace, Section, entries, take};
+use crate::index::file::footer::FooterError;
+use crate::index::file::page::{Extent, PageId, Section, entries, take};
 use crate::index::lookup::segments::SealedSegment;
 
 /// Magic and major version.
@@ -25,15 +25,15 @@ const HEAD: [u8; 10] = *b"SIERRRUN\x01\0";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RunFooter {
     pub(super) offset_bits: u8,
-    /// A hash of the segment index files that were merged into this file; see [`origin`].
+    /// A hash of the segment index files that were merged into this file; see [`inputs_hash`].
     pub(super) origin: u64,
-    pub(super) events: Sections,
-    pub(super) streams: Sections,
+    pub(super) events: KeySections,
+    pub(super) streams: KeySections,
 }
 
 /// The page ranges of a merged index file's sections for one kind of key: events or streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Sections {
+pub(super) struct KeySections {
     pub(super) entries: Extent,
     pub(super) fingerprints: Extent,
     pub(super) shapes: Extent,
@@ -53,22 +53,23 @@ impl RunFooter {
     ///
     /// # Errors
     /// Fails if the page is corrupt, has an unsupported format, or has inconsistent fields.
-    pub(super) fn decode(page: &[u8], place: PagePlace) -> Result<Self, FooterFault> {
+    pub(super) fn decode(page: &[u8], place: PageId) -> Result<Self, FooterError> {
         place.verify(page)?;
-        let footer = entries(page, Section::Footer)?.strip_prefix(&HEAD).and_then(Self::fields);
-        let footer = footer.ok_or(FooterFault::Content { what: "not a format 1 run" })?;
+        let footer =
+            entries(page, Section::Footer)?.strip_prefix(&HEAD).and_then(Self::decode_fields);
+        let footer = footer.ok_or(FooterError::Content { what: "not a format 1 run" })?;
         let fits = |extent: Extent| extent.first_page.saturating_add(extent.pages) <= place.page;
         if footer.offset_bits > MAX_OFFSET_BITS || !footer.extents().all(fits) {
-            return Err(FooterFault::Content { what: "invalid sizes" });
+            return Err(FooterError::Content { what: "invalid sizes" });
         }
         Ok(footer)
     }
 
-    fn fields(mut body: &[u8]) -> Option<Self> {
+    fn decode_fields(mut body: &[u8]) -> Option<Self> {
         let [_, _, offset_bits, ..] = take::<6>(&mut body)?;
         let origin = take(&mut body).map(u64::from_le_bytes)?;
         let mut sections = || {
-            Some(Sections {
+            Some(KeySections {
                 entries: Extent::decode(&mut body)?,
                 fingerprints: Extent::decode(&mut body)?,
                 shapes: Extent::decode(&mut body)?,
@@ -86,7 +87,7 @@ impl RunFooter {
 
 /// Returns a hash that identifies the index files of `segments`. It covers their footers, each of which has the hash
 /// seed, the format and the segment's digest.
-pub(crate) fn origin(segments: &[Arc<SealedSegment>]) -> u64 {
+pub(crate) fn inputs_hash(segments: &[Arc<SealedSegment>]) -> u64 {
     let mut hasher = Xxh3::new();
     segments.iter().for_each(|segment| hasher.update(&segment.index.footer().encode()));
     hasher.digest()

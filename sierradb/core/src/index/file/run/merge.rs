@@ -9,16 +9,16 @@
 use bytes::Bytes;
 use sierradb_io::{DiskError, File, Io, mutant};
 
-use super::footer::{RunFooter, Sections, origin};
+use super::footer::{KeySections, RunFooter, inputs_hash};
 use super::span::Span;
 use crate::index::file::entries::{CHECK_WORD_AT, segment_in_run};
-use crate::index::file::filter::{self, FilterShape, range_of};
+use crate::index::file::filter::{self, FilterShape, hash_range_index};
 use crate::index::file::footer::Format;
-use crate::index::file::layout::{prefix, put_together};
-use crate::index::file::page::{Extent, Keys, PAGE_LEN, PageWriter, Section};
-use crate::index::file::pages::{IndexError, SectionReader};
-use crate::index::file::sorted_pages::key_of;
-use crate::index::lookup::sources::{Index, Sealed, Source};
+use crate::index::file::layout::{hash_prefix, put_prefix_group};
+use crate::index::file::page::{Extent, KeyKind, PAGE_LEN, PageWriter, Section};
+use crate::index::file::page_reader::{IndexError, SectionReader};
+use crate::index::file::sorted_pages::entry_key;
+use crate::index::lookup::sources::{IndexFile, IndexSource, SealedSegments};
 
 /// The average number of entries that one merge step reads and sorts in memory.
 const STEP_ENTRIES: u64 = 8_192;
@@ -31,7 +31,7 @@ const FILTER_PART_ENTRIES: u64 = 131_072;
 const READ_AHEAD_BYTES: usize = 4 << 20;
 
 /// The destination to which a merge writes the pages of the new index file.
-pub(crate) trait Output {
+pub(crate) trait MergeOutput {
     /// Appends the next pages.
     fn put(&mut self, pages: Bytes) -> impl Future<Output = Result<(), MergeError>> + Send;
 
@@ -62,77 +62,86 @@ pub(crate) enum MergeError {
 /// Fails with [`MergeError`], after which the output must be discarded.
 pub(crate) async fn merge(
     io: &Io,
-    sealed: &Sealed,
+    sealed: &SealedSegments,
     span: Span,
-    output: &mut impl Output,
+    output: &mut impl MergeOutput,
 ) -> Result<(), MergeError> {
-    let found = sealed.sources_of(span).zip(sealed.segments_of(span));
+    let found = sealed.sources_in(span).zip(sealed.segments_in(span));
     let (inputs, segments) = found.ok_or(MergeError::GivenUp { why: "its inputs have changed" })?;
     // Use the widest offset field of all inputs. A wider offset leaves fewer hash bits, and the merged file can keep
     // only the hash bits that every input has. Widths differ if a segment was indexed with corrupt frames.
     let offset_bits = inputs.iter().map(|input| input.index.offset_bits()).max().unwrap_or(0);
-    let writer = PageWriter::new(span.page_owner());
+    let writer = PageWriter::new(span.checksum_id());
     let mut merge = Merge { io, inputs, span, offset_bits, writer, output };
-    let events = merge.put::<{ Section::RunEvents.entry_len() }>(Keys::Events).await?;
-    let streams = merge.put::<{ Section::RunStreams.entry_len() }>(Keys::Streams).await?;
-    let footer = RunFooter { offset_bits, origin: origin(segments), events, streams };
+    let events = merge.put_sections::<{ Section::RunEvents.entry_len() }>(KeyKind::Events).await?;
+    let streams =
+        merge.put_sections::<{ Section::RunStreams.entry_len() }>(KeyKind::Streams).await?;
+    let footer = RunFooter { offset_bits, origin: inputs_hash(segments), events, streams };
     merge.put_section(Section::Footer, &footer.encode()).await.map(drop)
 }
 
 struct Merge<'a, O> {
     io: &'a Io,
     /// The indexes to merge, oldest first.
-    inputs: &'a [Source],
+    inputs: &'a [IndexSource],
     span: Span,
     offset_bits: u8,
     writer: PageWriter,
     output: &'a mut O,
 }
 
-impl<O: Output> Merge<'_, O> {
+impl<O: MergeOutput> Merge<'_, O> {
     /// Writes all sections for `keys`, whose entries have `N` bytes.
-    async fn put<const N: usize>(&mut self, keys: Keys) -> Result<Sections, MergeError> {
+    async fn put_sections<const N: usize>(
+        &mut self,
+        keys: KeyKind,
+    ) -> Result<KeySections, MergeError> {
         let (entries, fences) = self.put_entries::<N>(keys).await?;
         let (fingerprints, shapes) = self.put_filter(keys, entries).await?;
         let shapes = self.put_section(Section::FilterShapes, &shapes).await?;
         let fences: Vec<u8> = fences.into_iter().flat_map(u32::to_le_bytes).collect();
         let fences = self.put_section(Section::Fences, &fences).await?;
-        Ok(Sections { entries, fingerprints, shapes, fences })
+        Ok(KeySections { entries, fingerprints, shapes, fences })
     }
 
     /// Writes the merged entries. Returns their page range and their fences (the first key prefix of each page).
     async fn put_entries<const N: usize>(
         &mut self,
-        keys: Keys,
+        keys: KeyKind,
     ) -> Result<(Extent, Vec<u32>), MergeError> {
         let (mut cursors, mut count) = (Vec::new(), 0);
         for input in self.inputs {
-            let sorted = input.index.sorted(keys);
+            let sorted = input.index.sorted_pages(keys);
             count += sorted.extent.entries;
-            let reader = sorted.pages.reader(sorted.section, sorted.extent);
-            cursors.push(Cursor::new(reader.by(READ_AHEAD_BYTES / PAGE_LEN / self.inputs.len())));
+            let reader = sorted.pages.section_reader(sorted.section, sorted.extent);
+            cursors.push(Cursor::new(
+                reader.with_read_limit(READ_AHEAD_BYTES / PAGE_LEN / self.inputs.len()),
+            ));
         }
         let steps = count.div_ceil(STEP_ENTRIES);
         let (mut fences, mut entries) = (Vec::new(), Vec::<[u8; N]>::new());
-        self.writer.begin(keys.of_run());
+        self.writer.begin_section(keys.run_section());
         for step in 0..steps {
             entries.clear();
             for (input, cursor) in self.inputs.iter().zip(&mut cursors) {
                 let (index, span) = (&input.index, input.index.span());
-                let change = Change::new(index, keys, self.span, self.offset_bits);
-                let file = index.sorted(keys).pages.file();
-                let taken = cursor.take(file, step, steps, |it| entries.push(change.apply(it)));
+                let change = EntryConverter::new(index, keys, self.span, self.offset_bits);
+                let file = index.sorted_pages(keys).pages.file();
+                let taken =
+                    cursor.visit_range(file, step, steps, |it| entries.push(change.convert(it)));
                 taken.await.map_err(|source| MergeError::Input { span, source })?;
             }
             let flipped = if mutant!(self.io, merge_keeps_older_head) { u16::MAX } else { 0 };
-            entries.sort_by_key(|entry| (key_of(entry), segment_in_run(entry) ^ flipped));
-            for equal in entries.chunk_by(|a, b| prefix(key_of(a)) == prefix(key_of(b))) {
-                let equal = equal.iter().map(|entry| (prefix(key_of(entry)), *entry));
-                put_together(&mut self.writer, &mut fences, equal);
+            entries.sort_by_key(|entry| (entry_key(entry), segment_in_run(entry) ^ flipped));
+            for equal in
+                entries.chunk_by(|a, b| hash_prefix(entry_key(a)) == hash_prefix(entry_key(b)))
+            {
+                let equal = equal.iter().map(|entry| (hash_prefix(entry_key(entry)), *entry));
+                put_prefix_group(&mut self.writer, &mut fences, equal);
             }
             self.flush().await?;
         }
-        let extent = self.writer.end();
+        let extent = self.writer.end_section();
         self.flush().await?;
         Ok((extent, fences))
     }
@@ -141,37 +150,37 @@ impl<O: Output> Merge<'_, O> {
     /// of each sub-filter.
     async fn put_filter(
         &mut self,
-        keys: Keys,
+        keys: KeyKind,
         entries: Extent,
     ) -> Result<(Extent, Vec<u8>), MergeError> {
         let mut cursor =
-            Cursor::new(SectionReader::new(self.span.page_owner(), keys.of_run(), entries));
+            Cursor::new(SectionReader::new(self.span.checksum_id(), keys.run_section(), entries));
         let parts = entries.entries.div_ceil(FILTER_PART_ENTRIES);
         let offset_bits = keys.offset_bits(self.offset_bits);
         let (mut shapes, mut hashes) = (Vec::new(), Vec::new());
-        self.writer.begin(keys.filter());
+        self.writer.begin_section(keys.filter_section());
         for part in 0..parts {
             hashes.clear();
-            let keep = |entry: &[u8]| hashes.push(key_of(entry) >> offset_bits);
-            cursor.take(self.output.file(), part, parts, keep).await?;
+            let keep = |entry: &[u8]| hashes.push(entry_key(entry) >> offset_bits);
+            cursor.visit_range(self.output.file(), part, parts, keep).await?;
             let (shape, fingerprints) = filter::build(&mut hashes).unzip();
             FilterShape::encode(shape, &mut shapes);
-            self.writer.bytes(&fingerprints.unwrap_or_default());
+            self.writer.put_bytes(&fingerprints.unwrap_or_default());
             self.flush().await?;
         }
-        Ok((self.writer.end(), shapes))
+        Ok((self.writer.end_section(), shapes))
     }
 
     async fn put_section(&mut self, section: Section, bytes: &[u8]) -> Result<Extent, MergeError> {
-        self.writer.begin(section);
-        bytes.chunks(section.entry_len()).for_each(|entry| self.writer.entry(entry));
-        let extent = self.writer.end();
+        self.writer.begin_section(section);
+        bytes.chunks(section.entry_len()).for_each(|entry| self.writer.put_entry(entry));
+        let extent = self.writer.end_section();
         self.flush().await?;
         Ok(extent)
     }
 
     async fn flush(&mut self) -> Result<(), MergeError> {
-        for pages in self.writer.take_closed() {
+        for pages in self.writer.take_finished() {
             self.output.put(pages).await?;
         }
         Ok(())
@@ -179,7 +188,7 @@ impl<O: Output> Merge<'_, O> {
 }
 
 /// Converts the entries of one input index to the layout of the merged index.
-struct Change {
+struct EntryConverter {
     /// The number of segments in the merged index that come before this input's first segment.
     segments_before: u16,
     /// The key bits to clear: those that are hash bits in the input index, but part of the wider offset field in the
@@ -188,22 +197,22 @@ struct Change {
     lacks_check_word: bool,
 }
 
-impl Change {
-    fn new(input: &Index, keys: Keys, run: Span, offset_bits: u8) -> Self {
+impl EntryConverter {
+    fn new(input: &IndexFile, keys: KeyKind, run: Span, offset_bits: u8) -> Self {
         let below = |bits| (1_u64 << keys.offset_bits(bits)) - 1;
         Self {
             segments_before: u16::try_from(input.span().first - run.first)
                 .expect("a run has at most 4,096 segments"),
             cleared: below(offset_bits) ^ below(input.offset_bits()),
-            lacks_check_word: keys == Keys::Streams && input.format() == Format::V1,
+            lacks_check_word: keys == KeyKind::Streams && input.format() == Format::V1,
         }
     }
 
-    fn apply<const N: usize>(&self, input: &[u8]) -> [u8; N] {
+    fn convert<const N: usize>(&self, input: &[u8]) -> [u8; N] {
         let mut entry = [0; N];
         entry.iter_mut().zip(input).for_each(|(to, from)| *to = *from);
         if let Some(key) = entry.first_chunk_mut() {
-            *key = (key_of(input) & !self.cleared).to_le_bytes();
+            *key = (entry_key(input) & !self.cleared).to_le_bytes();
         }
         if let Some(word) = entry.get_mut(CHECK_WORD_AT).filter(|_| self.lacks_check_word) {
             word.fill(0);
@@ -231,7 +240,7 @@ impl Cursor {
 
     /// Divides the key space into `count` equal ranges, and calls `each` for every unconsumed entry up to the end of
     /// range `nth`.
-    async fn take(
+    async fn visit_range(
         &mut self,
         file: &dyn File,
         nth: u64,
@@ -241,7 +250,7 @@ impl Cursor {
         loop {
             let rest = self.read.get(self.taken..).unwrap_or_default();
             for entry in rest.chunks_exact(self.reader.entry_len()) {
-                if range_of(key_of(entry), count) > nth {
+                if hash_range_index(entry_key(entry), count) > nth {
                     return Ok(());
                 }
                 each(entry);

@@ -24,7 +24,7 @@ mod span;
 mod tests;
 
 #[cfg(feature = "fuzzing")]
-pub(crate) use footer::origin;
-pub(crate) use merge::{MergeError, Output, merge};
+pub(crate) use footer::inputs_hash;
+pub(crate) use merge::{MergeError, MergeOutput, merge};
 pub(crate) use reader::Run;
 pub(crate) use span::Span;

@@ -10,16 +10,16 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use sierradb_io::{Disk, OpenOptions};
 
-use super::footer::{RunFooter, Sections, origin};
+use super::footer::{KeySections, RunFooter, inputs_hash};
 use super::span::Span;
 use crate::base::limits::RUN_READ_ATTEMPTS;
 use crate::cache::block_cache::BlockCache;
 use crate::index::file::filter::{Filter, FilterShape, SHAPE_LEN};
-use crate::index::file::id_times::IdTimes;
-use crate::index::file::page::{Keys, PAGE_LEN, PagePlace, Section};
-use crate::index::file::pages::{IndexError, Pages};
+use crate::index::file::id_times::IdTimeRanges;
+use crate::index::file::page::{KeyKind, PAGE_LEN, PageId, Section};
+use crate::index::file::page_reader::{IndexError, PageReader};
 use crate::index::file::sorted_pages::SortedPages;
-use crate::index::file::tail::Tail;
+use crate::index::file::tail::TailPages;
 use crate::index::lookup::segments::SealedSegment;
 
 /// An open index file that merges the stream and event entries of several segments.
@@ -27,8 +27,8 @@ use crate::index::lookup::segments::SealedSegment;
 pub(crate) struct Run {
     pub(crate) span: Span,
     /// The timestamp ranges of the UUIDv7 event ids in all segments that this merged index covers.
-    pub(crate) id_times: IdTimes,
-    pages: Pages,
+    pub(crate) id_times: IdTimeRanges,
+    pages: PageReader,
     footer: RunFooter,
     event_fences: Box<[u32]>,
     stream_fences: Box<[u32]>,
@@ -49,18 +49,18 @@ impl Run {
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
         let file = disk.open_closable(&dir.join(span.file_name()), OpenOptions::READ).await?;
-        let tail = Tail::read(file.as_ref()).await?;
-        let place = PagePlace { segment_number: span.page_owner(), page: tail.pages - 1 };
+        let tail = TailPages::read(file.as_ref()).await?;
+        let place = PageId { segment_number: span.checksum_id(), page: tail.pages - 1 };
         let footer = RunFooter::decode(tail.last_page(), place).map_err(IndexError::Footer)?;
-        let (expected, found) = (origin(segments), footer.origin);
+        let (expected, found) = (inputs_hash(segments), footer.origin);
         if expected != found {
             return Err(IndexError::Mismatch { field: "origin", expected, found });
         }
-        let pages = Pages::new(file, cache, span.page_owner(), tail.pages);
-        let event_fences = fences(&pages, footer.events).await?;
-        let stream_fences = fences(&pages, footer.streams).await?;
-        let mut id_times = IdTimes::default();
-        segments.iter().for_each(|segment| id_times.join(&segment.index.footer().id_times));
+        let pages = PageReader::new(file, cache, span.checksum_id(), tail.pages);
+        let event_fences = read_fences(&pages, footer.events).await?;
+        let stream_fences = read_fences(&pages, footer.streams).await?;
+        let mut id_times = IdTimeRanges::default();
+        segments.iter().for_each(|segment| id_times.merge(&segment.index.footer().id_times));
         let (has_failed, disk_errors) = (AtomicBool::new(false), AtomicU32::new(0));
         Ok(Self {
             span,
@@ -74,22 +74,22 @@ impl Run {
         })
     }
 
-    pub(crate) fn is_made_of(&self, segments: &[Arc<SealedSegment>]) -> bool {
-        self.footer.origin == origin(segments)
+    pub(crate) fn is_built_from(&self, segments: &[Arc<SealedSegment>]) -> bool {
+        self.footer.origin == inputs_hash(segments)
     }
 
     /// Marks this merged index as unusable. Returns `false` if it was already marked.
-    pub(crate) fn fail(&self) -> bool {
+    pub(crate) fn mark_failed(&self) -> bool {
         !self.has_failed.swap(true, Ordering::Relaxed)
     }
 
-    /// Handles a read `error` by marking this merged index as unusable with [`fail`](Self::fail). Disk errors may be
+    /// Handles a read `error` by marking this merged index as unusable with [`mark_failed`](Self::mark_failed). Disk errors may be
     /// transient, so they do this only after `RUN_READ_ATTEMPTS` occurrences. Returns whether this call marked the
     /// index.
-    pub(crate) fn fail_for(&self, error: &IndexError) -> bool {
+    pub(crate) fn record_error(&self, error: &IndexError) -> bool {
         let may_pass = matches!(error, IndexError::Disk(_))
             && self.disk_errors.fetch_add(1, Ordering::Relaxed) < RUN_READ_ATTEMPTS - 1;
-        !may_pass && self.fail()
+        !may_pass && self.mark_failed()
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -97,7 +97,7 @@ impl Run {
     }
 
     pub(crate) fn file_bytes(&self) -> u64 {
-        u64::from(self.pages.count()) * PAGE_LEN as u64
+        u64::from(self.pages.page_count()) * PAGE_LEN as u64
     }
 
     /// Returns the memory that this merged index uses outside the block cache.
@@ -110,42 +110,43 @@ impl Run {
         self.footer.offset_bits
     }
 
-    pub(crate) fn sorted(&self, keys: Keys) -> SortedPages<'_> {
+    pub(crate) fn sorted_pages(&self, keys: KeyKind) -> SortedPages<'_> {
         let fences = match keys {
-            Keys::Events => &self.event_fences,
-            Keys::Streams => &self.stream_fences,
+            KeyKind::Events => &self.event_fences,
+            KeyKind::Streams => &self.stream_fences,
         };
         let extent = self.sections(keys).entries;
-        SortedPages { pages: &self.pages, section: keys.of_run(), extent, fences }
+        SortedPages { pages: &self.pages, section: keys.run_section(), extent, fences }
     }
 
-    pub(crate) fn filter_bytes(&self, keys: Keys) -> u64 {
+    pub(crate) fn filter_bytes(&self, keys: KeyKind) -> u64 {
         self.sections(keys).fingerprints.entries
     }
 
-    pub(crate) async fn read_filter(&self, keys: Keys) -> Result<Filter, IndexError> {
-        let Sections { fingerprints, shapes, .. } = self.sections(keys);
-        let stored = self.pages.section(Section::FilterShapes, shapes).await?;
+    pub(crate) async fn read_filter(&self, keys: KeyKind) -> Result<Filter, IndexError> {
+        let KeySections { fingerprints, shapes, .. } = self.sections(keys);
+        let stored = self.pages.read_section(Section::FilterShapes, shapes).await?;
         let stored = stored.chunks(SHAPE_LEN).map(|mut it| FilterShape::decode(&mut it).flatten());
-        let fingerprints = self.pages.section(keys.filter(), fingerprints).await?;
-        Filter::new(stored, fingerprints, keys.offset_bits(self.footer.offset_bits))
-            .ok_or(IndexError::content(Section::FilterShapes, shapes.first_page, "invalid filter"))
+        let fingerprints = self.pages.read_section(keys.filter_section(), fingerprints).await?;
+        Filter::new(stored, fingerprints, keys.offset_bits(self.footer.offset_bits)).ok_or(
+            IndexError::invalid_content(Section::FilterShapes, shapes.first_page, "invalid filter"),
+        )
     }
 
-    fn sections(&self, keys: Keys) -> Sections {
+    fn sections(&self, keys: KeyKind) -> KeySections {
         match keys {
-            Keys::Events => self.footer.events,
-            Keys::Streams => self.footer.streams,
+            KeyKind::Events => self.footer.events,
+            KeyKind::Streams => self.footer.streams,
         }
     }
 }
 
-async fn fences(pages: &Pages, sections: Sections) -> Result<Box<[u32]>, IndexError> {
-    let bytes = pages.section(Section::Fences, sections.fences).await?;
+async fn read_fences(pages: &PageReader, sections: KeySections) -> Result<Box<[u32]>, IndexError> {
+    let bytes = pages.read_section(Section::Fences, sections.fences).await?;
     let fences: Box<[u32]> = bytes.as_chunks().0.iter().map(|it| u32::from_le_bytes(*it)).collect();
     if u32::try_from(fences.len()) != Ok(sections.entries.pages) {
         let page = sections.fences.first_page;
-        return Err(IndexError::content(Section::Fences, page, "wrong number of fences"));
+        return Err(IndexError::invalid_content(Section::Fences, page, "wrong number of fences"));
     }
     Ok(fences)
 }

@@ -37,7 +37,7 @@ impl Span {
 
     /// Returns the value that identifies this span in the page checksums of a merged index file, where a segment's
     /// index would use its segment number. The value never equals a segment number.
-    pub(crate) fn page_owner(self) -> u64 {
+    pub(crate) fn checksum_id(self) -> u64 {
         self.count() << 40 | self.first
     }
 }

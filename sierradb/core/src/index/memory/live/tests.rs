@@ -4,7 +4,7 @@ use sierradb_io::Prng;
 use super::*;
 
 /// A generated frame: its partition, and for each event the stream number and whether it has an idempotency key.
-type Drawn = (u16, Vec<(u8, bool)>);
+type RandomFrame = (u16, Vec<(u8, bool)>);
 
 /// An event in the reference model: (event id hash, stream id, version, idempotency key hash).
 type Event = (u32, String, u64, Option<u32>);
@@ -22,7 +22,7 @@ fn first_version(partition: u16, stream: u8) -> u64 {
 }
 
 impl Model {
-    fn push(&mut self, index: &mut LiveIndex, drawn: &Drawn, prng: &mut Prng) {
+    fn push(&mut self, index: &mut LiveIndex, drawn: &RandomFrame, prng: &mut Prng) {
         let (partition, events) = drawn;
         let offset =
             self.frames.last().map_or(4_096, |(last, _)| last.offset) + 8 * (1 + prng.below(100));
@@ -71,7 +71,7 @@ impl Model {
         for (partition, offsets) in &self.sequences {
             let span = index.partition_span(*partition).unwrap();
             assert_eq!((span.first_sequence, span.next_sequence), (7, 7 + offsets.len() as u64));
-            let read = |from, count, out: &mut Vec<EventAt>| {
+            let read = |from, count, out: &mut Vec<EventOffset>| {
                 index.partition_offsets(*partition, from, count, out);
             };
             check_windows(7, offsets, read);
@@ -107,16 +107,16 @@ fn live_events(rows: &[Event]) -> impl Iterator<Item = LiveEvent<'_>> {
 }
 
 /// Calls `read` for full, partial, empty and out-of-bounds ranges, and checks each result against `offsets`.
-fn check_windows(first: u64, offsets: &[u64], read: impl Fn(u64, usize, &mut Vec<EventAt>)) {
+fn check_windows(first: u64, offsets: &[u64], read: impl Fn(u64, usize, &mut Vec<EventOffset>)) {
     let len = offsets.len();
     for (from, count) in
         [(0, len), (0, 1), (len / 2, 3), (len - 1, 9), (len, 1), (0, usize::MAX), (len / 3, 0)]
     {
-        let mut out = vec![EventAt { position: 0, offset: 0 }];
+        let mut out = vec![EventOffset { position: 0, offset: 0 }];
         read(first + from as u64, count, &mut out);
         let expected = offsets.iter().zip(first..).skip(from).take(count);
         let expected: Vec<_> =
-            expected.map(|(&offset, position)| EventAt { position, offset }).collect();
+            expected.map(|(&offset, position)| EventOffset { position, offset }).collect();
         assert_eq!(&out[1..], expected, "{count} from {from} of {len}");
     }
     let mut out = Vec::new();
@@ -124,7 +124,7 @@ fn check_windows(first: u64, offsets: &[u64], read: impl Fn(u64, usize, &mut Vec
     assert!(out.is_empty());
 }
 
-fn frames() -> impl Strategy<Value = Vec<Drawn>> {
+fn frames() -> impl Strategy<Value = Vec<RandomFrame>> {
     let event = (0..6_u8, proptest::bool::weighted(0.1));
     proptest::collection::vec((0..4_u16, proptest::collection::vec(event, 1..8)), 0..120)
 }

@@ -23,7 +23,7 @@ write = 4                    # Write thread pool size
 fn checked(text: &str) -> Result<Config, String> {
     let file = ConfigFile { name: "t.toml".to_owned(), text: format!("dir = './data'\n{text}") };
     let loaded = load(&Sources { file: Some(file), ..Sources::default() }).map_err(|e| e.0)?;
-    check(loaded, &Machine::default()).map_err(|e| e.0)
+    check(loaded, &MachineInfo::default()).map_err(|e| e.0)
 }
 
 fn error(text: &str) -> String {
@@ -105,10 +105,10 @@ fn the_transaction_limit_is_lowered_to_fit_small_segments() {
 #[test]
 fn max_clients_is_lowered_to_reserve_file_descriptors_for_data() {
     let mut config = checked("").unwrap();
-    config.leave_open_files_to_data(1 << 20);
-    config.leave_open_files_to_data(u64::MAX);
+    config.cap_clients_by_fd_limit(1 << 20);
+    config.cap_clients_by_fd_limit(u64::MAX);
     assert_eq!((config.network.max_clients, config.warnings.len()), (10_000, 0));
-    config.leave_open_files_to_data(1_024);
+    config.cap_clients_by_fd_limit(1_024);
     assert_eq!((config.network.max_clients, config.warnings.len()), (768, 1));
 }
 
@@ -127,7 +127,7 @@ fn secrets_are_omitted_from_the_settings_shown_by_config_get() {
         ("SIERRA_DIR".to_owned(), "d".to_owned()),
     ];
     let loaded = load(&Sources { environment, ..Sources::default() }).unwrap();
-    let config = check(loaded, &Machine::default()).unwrap();
+    let config = check(loaded, &MachineInfo::default()).unwrap();
     assert_eq!(config.password.as_deref(), Some("hush"));
     assert!(!config.shown.contains_key("auth.password"));
     assert!(config.shown.values().all(|value| value != "hush"));
@@ -140,7 +140,7 @@ fn serve_threads_defaults_to_one_with_few_or_unknown_cores() {
         let text = format!("dir = './data'\n{more}");
         let file = ConfigFile { name: "t.toml".to_owned(), text };
         let loaded = load(&Sources { file: Some(file), ..Sources::default() }).unwrap();
-        check(loaded, &Machine { cores, ..Machine::default() }).unwrap().serve_threads
+        check(loaded, &MachineInfo { cores, ..MachineInfo::default() }).unwrap().serve_threads
     };
     assert_eq!([0, 1, 2, 3, 16].map(|cores| serve_threads(cores, "")), [1, 1, 1, 3, 16]);
     assert_eq!(serve_threads(16, "threads.serve = 1"), 1);
@@ -151,19 +151,19 @@ fn a_non_loopback_address_without_a_password_gives_a_warning() {
     let [all, v6, own] =
         ["0.0.0.0:9091", "[::]:9091", "127.0.0.1:9091"].map(|a| a.parse().unwrap());
     for open in [all, v6] {
-        let warning = Config::openness(None, open).unwrap();
+        let warning = Config::no_password_warning(None, open).unwrap();
         assert!(warning.contains("SIERRA_AUTH_PASSWORD"), "{warning}");
         assert!(warning.contains("--client-address 127.0.0.1:9091"), "{warning}");
-        assert_eq!(Config::openness(Some("secret"), open), None);
+        assert_eq!(Config::no_password_warning(Some("secret"), open), None);
     }
-    assert_eq!(Config::openness(None, own), None);
+    assert_eq!(Config::no_password_warning(None, own), None);
 }
 
 #[test]
 fn a_tilde_in_the_data_directory_expands_to_home() {
     let file = ConfigFile { name: "t.toml".to_owned(), text: "dir = '~/events'".to_owned() };
     let loaded = load(&Sources { file: Some(file), ..Sources::default() }).unwrap();
-    let machine = Machine { home: Some("/home/ann".into()), ..Machine::default() };
+    let machine = MachineInfo { home: Some("/home/ann".into()), ..MachineInfo::default() };
     assert_eq!(check(loaded, &machine).unwrap().dir, PathBuf::from("/home/ann/events"));
 }
 

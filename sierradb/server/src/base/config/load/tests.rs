@@ -12,7 +12,7 @@ fn environment(pairs: &[(&str, &str)]) -> Sources {
     Sources { environment, ..Sources::default() }
 }
 
-fn text(loaded: &Loaded, key: &str) -> String {
+fn text(loaded: &LoadedSettings, key: &str) -> String {
     loaded.settings[key].value.to_string()
 }
 

@@ -9,38 +9,38 @@ use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{Command, ErrorCode, Value};
 
 use crate::cli::tool::ServerArgs;
-use crate::data::peer::{Peer, PeerError, REPLY_TIMEOUT};
+use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 
 /// The pause before a request is sent again to a server that is down or has no majority.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// A connection to the server being backed up, which reconnects after a failure. Reconnecting is safe, because the
 /// frame checksums would reveal that the server now has a different log.
-pub(super) struct Remote<'a> {
+pub(super) struct RemoteSource<'a> {
     io: &'a Io,
     server: &'a ServerArgs,
-    peer: Option<Peer>,
+    peer: Option<RespClient>,
     /// A callback that prints why a request is being retried.
     warn: &'a (dyn Fn(&str) + Sync),
 }
 
-impl<'a> Remote<'a> {
+impl<'a> RemoteSource<'a> {
     pub(super) async fn connect(
         io: &'a Io,
         server: &'a ServerArgs,
         warn: &'a (dyn Fn(&str) + Sync),
     ) -> Result<Self, BackupError> {
-        let peer = Some(Peer::connect(io, server).await.map_err(failed)?);
+        let peer = Some(RespClient::connect(io, server).await.map_err(to_backup_error)?);
         Ok(Self { io, server, peer, warn })
     }
 
     /// Sends a request and retries transient errors, for at most [`REPLY_TIMEOUT`] in total.
-    async fn ask(&mut self, question: EBackup) -> Result<Value, PeerError> {
+    async fn request(&mut self, question: EBackup) -> Result<Value, RespError> {
         let (io, mut last_error) = (self.io, None);
         let attempts = async {
             loop {
-                match self.ask_once(question).await {
-                    Err(error) if is_worth_retrying(&error) => {
+                match self.request_once(question).await {
+                    Err(error) if is_retryable(&error) => {
                         if last_error.is_none() {
                             (self.warn)(&format!("{error}; retrying"));
                         }
@@ -54,46 +54,52 @@ impl<'a> Remote<'a> {
         let reply = io.timeout(REPLY_TIMEOUT, attempts).await;
         reply.unwrap_or_else(|| {
             let address = self.server.address().to_owned();
-            Err(last_error.unwrap_or(PeerError::Silent { address, timeout: REPLY_TIMEOUT }))
+            Err(last_error.unwrap_or(RespError::Silent { address, timeout: REPLY_TIMEOUT }))
         })
     }
 
-    async fn ask_once(&mut self, question: EBackup) -> Result<Value, PeerError> {
+    async fn request_once(&mut self, question: EBackup) -> Result<Value, RespError> {
         let mut peer = match self.peer.take() {
             Some(peer) => peer,
-            None => Peer::connect(self.io, self.server).await?,
+            None => RespClient::connect(self.io, self.server).await?,
         };
-        let reply = peer.ask(&Command::EBackup(question)).await;
-        if matches!(reply, Ok(_) | Err(PeerError::Refused { code: ErrorCode::ReadErr, .. })) {
+        let reply = peer.request(&Command::EBackup(question)).await;
+        if matches!(reply, Ok(_) | Err(RespError::Refused { code: ErrorCode::ReadErr, .. })) {
             self.peer = Some(peer);
         }
         reply
     }
 }
 
-impl Origin for Remote<'_> {
+impl Origin for RemoteSource<'_> {
     async fn moment(&mut self) -> Result<Moment, BackupError> {
-        moment_of(&self.ask(EBackup::Moment).await.map_err(failed)?).map_err(|_| senseless())
+        decode_snapshot(&self.request(EBackup::Moment).await.map_err(to_backup_error)?)
+            .map_err(|_| unexpected_reply())
     }
 
     async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
         let LogPlace { bucket_id: bucket, segment, offset, index } = place;
-        let reply = match self.ask(EBackup::Read { bucket, segment, offset, index }).await {
-            Err(PeerError::Refused { code: ErrorCode::ReadErr, text }) => {
+        let reply = match self.request(EBackup::Read { bucket, segment, offset, index }).await {
+            Err(RespError::Refused { code: ErrorCode::ReadErr, text }) => {
                 // Strip the log position from the server's message, because `NoFrame` prints it too.
                 let named = BackupError::NoFrame { place, cause: String::new() }.to_string();
                 let cause = text.split_once(&named).map_or(text.as_str(), |(_, cause)| cause);
                 return Err(BackupError::NoFrame { place, cause: cause.to_owned() });
             }
-            reply => reply.map_err(failed)?,
+            reply => reply.map_err(to_backup_error)?,
         };
-        let Value::Array(parts) = reply else { return Err(senseless()) };
-        let [segment, Value::Bulk(bytes)] = parts.as_slice() else { return Err(senseless()) };
-        Ok(Frames { segment: segment.number().map_err(|_| senseless())?, bytes: bytes.clone() })
+        let Value::Array(parts) = reply else { return Err(unexpected_reply()) };
+        let [segment, Value::Bulk(bytes)] = parts.as_slice() else {
+            return Err(unexpected_reply());
+        };
+        Ok(Frames {
+            segment: segment.number().map_err(|_| unexpected_reply())?,
+            bytes: bytes.clone(),
+        })
     }
 }
 
-fn moment_of(reply: &Value) -> Result<Moment, ReplyError> {
+fn decode_snapshot(reply: &Value) -> Result<Moment, ReplyError> {
     let fields = Fields::of(reply)?;
     Ok(Moment {
         database: fields.get("database")?.uuid()?,
@@ -110,13 +116,13 @@ fn moment_of(reply: &Value) -> Result<Moment, ReplyError> {
     })
 }
 
-fn senseless() -> BackupError {
+fn unexpected_reply() -> BackupError {
     BackupError::Origin("the server sent an unexpected reply to EBACKUP".into())
 }
 
-fn failed(error: PeerError) -> BackupError {
+fn to_backup_error(error: RespError) -> BackupError {
     BackupError::Origin(match &error {
-        PeerError::Refused { code: ErrorCode::Err, text }
+        RespError::Refused { code: ErrorCode::Err, text }
             if text.starts_with("unknown command") =>
         {
             "the server's version does not support backups; upgrade the server first".into()
@@ -125,11 +131,11 @@ fn failed(error: PeerError) -> BackupError {
     })
 }
 
-fn is_worth_retrying(error: &PeerError) -> bool {
+fn is_retryable(error: &RespError) -> bool {
     match error {
         // Do not retry `TRYAGAIN`. It means that `EBACKUP` could not take a snapshot, and each further attempt would
         // pause appends on all nodes.
-        PeerError::Refused { code: ErrorCode::TryAgain, .. } => false,
-        error => error.passes_by_itself() && !error.is_silence(),
+        RespError::Refused { code: ErrorCode::TryAgain, .. } => false,
+        error => error.is_transient() && !error.is_timeout(),
     }
 }

@@ -22,9 +22,9 @@ use sierradb_io::{
 };
 use tokio::sync::oneshot;
 
-use self::errors::{LOCKED, advice, cause_of, element};
-use self::http::Http;
-use crate::base::config::ambient;
+use self::errors::{LOCKED, advice_for_cause, root_cause, xml_element};
+use self::http::PooledClient;
+use crate::base::config::environment;
 
 /// How long a signed URL is valid. S3 allows the same difference between clocks for other requests.
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
@@ -33,7 +33,7 @@ const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 struct S3 {
     io: Io,
     store: AmazonS3,
-    http: Http,
+    http: PooledClient,
     bucket: String,
     prefix: Path,
 }
@@ -47,8 +47,8 @@ pub(super) fn connect(
     let invalid =
         "the prefix of an S3 URL must not contain //, control characters, or . or .. as a folder";
     let prefix = Path::parse(prefix).map_err(|_| ObjectError(invalid.to_owned()))?;
-    let variables = ambient::environment("AWS_").map_err(|it| ObjectError(it.0))?;
-    let (store, http) = settings::build(io, bucket, variables).map_err(ObjectError)?;
+    let variables = environment::prefixed_variables("AWS_").map_err(|it| ObjectError(it.0))?;
+    let (store, http) = settings::build_client(io, bucket, variables).map_err(ObjectError)?;
     Ok(Arc::new(S3 { io: io.clone(), store, http, bucket: bucket.to_owned(), prefix }))
 }
 
@@ -68,10 +68,10 @@ impl S3 {
             self.io.spawner().spawn(TaskName { role: "s3", key: 0 }, body);
             let cause = match receiver.await {
                 Ok(Ok(reply)) => return Ok(reply),
-                Ok(Err(error)) => cause_of(&error),
+                Ok(Err(error)) => root_cause(&error),
                 Err(_) => "the request was interrupted".to_owned(),
             };
-            let advice = advice(&cause);
+            let advice = advice_for_cause(&cause);
             Err(ObjectError(format!(
                 "failed to {verb} s3://{}/{path}: {cause}; {advice}",
                 self.bucket
@@ -82,13 +82,13 @@ impl S3 {
 
 /// Returns whether S3 itself says that an object does not exist. Any gateway can reply 404.
 fn is_missing(error: &StoreError) -> bool {
-    cause_of(error).contains("404 Not Found: NoSuchKey")
+    root_cause(error).contains("404 Not Found: NoSuchKey")
 }
 
 /// Returns whether a conditional write has failed because of its condition. `object_store` also reports every 404 and
 /// 409 in that way.
 fn is_condition_unmet(error: &StoreError) -> bool {
-    let cause = cause_of(error);
+    let cause = root_cause(error);
     matches!(error, StoreError::AlreadyExists { .. } | StoreError::Precondition { .. })
         && (is_missing(error) || !cause.contains("404 Not Found"))
         && !cause.contains(LOCKED)
@@ -96,7 +96,7 @@ fn is_condition_unmet(error: &StoreError) -> bool {
 
 /// Asks whether the bucket has ever had versioning. Returns `None` after any failure, because the permission for this
 /// request is optional, and not every provider implements it.
-async fn has_versioning(store: &AmazonS3, http: &Http) -> Option<bool> {
+async fn has_versioning(store: &AmazonS3, http: &PooledClient) -> Option<bool> {
     let options = SignedUrlOptions::default().with_query([("versioning", "")]);
     let url = store
         .signed_url_opts(Method::GET, &Path::default(), SIGNATURE_LIFETIME, &options)
@@ -105,7 +105,7 @@ async fn has_versioning(store: &AmazonS3, http: &Http) -> Option<bool> {
     let request = Request::get(url.as_str()).body(HttpRequestBody::empty()).ok()?;
     let body = http.send(request).await.ok()?.into_body().bytes().await.ok()?;
     let is_answer = str::from_utf8(&body).ok()?.contains("<VersioningConfiguration");
-    is_answer.then(|| matches!(element(&body, "Status"), Some("Enabled" | "Suspended")))
+    is_answer.then(|| matches!(xml_element(&body, "Status"), Some("Enabled" | "Suspended")))
 }
 
 impl Objects for S3 {
@@ -115,7 +115,7 @@ impl Objects for S3 {
             Box::pin(async move {
                 let reply = match store.get_opts(&path, options).await {
                     Err(error) if is_missing(&error) => return Ok(None),
-                    Err(error) if cause_of(&error).contains("Range Not Satisfiable") => {
+                    Err(error) if root_cause(&error).contains("Range Not Satisfiable") => {
                         return Ok(Some(Object { bytes: Bytes::new(), tag: String::new() }));
                     }
                     reply => reply?,

@@ -9,26 +9,27 @@ use sierradb_io::{Io, ObjectError, Objects};
 
 #[cfg(feature = "s3")]
 use super::s3::connect;
-use crate::base::paths::{self, BACKUP_FILES, DATABASE_FILES};
-use crate::cli::tool::Console;
+use crate::base::path_checks::{self, BACKUP_FILES, DATABASE_FILES};
+use crate::cli::tool::ToolOutput;
 
 /// A backup, with the client for its object store if it is not a directory.
-pub(super) struct Target<'a> {
+pub(super) struct BackupTarget<'a> {
     name: &'a Path,
     objects: Option<Arc<dyn Objects>>,
 }
 
-impl<'a> Target<'a> {
+impl<'a> BackupTarget<'a> {
     pub(super) async fn open(
         io: &Io,
         name: &'a Path,
-        console: &dyn Console,
+        console: &dyn ToolOutput,
     ) -> Result<Self, BackupError> {
         let Some((scheme, rest)) = split_url(name) else {
-            let checked = paths::check(io, "the backup's path", name, BACKUP_FILES).await;
+            let checked = path_checks::check(io, "the backup's path", name, BACKUP_FILES).await;
             warn(
                 console,
-                checked.map_err(|it| invalid(&format!("{it}, or use s3://BUCKET/PREFIX")))?,
+                checked
+                    .map_err(|it| invalid_target(&format!("{it}, or use s3://BUCKET/PREFIX")))?,
             );
             return Ok(Self { name, objects: None });
         };
@@ -37,12 +38,12 @@ impl<'a> Target<'a> {
             && bucket.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it));
         // The error does not repeat the URL, which may contain a secret.
         if !scheme.eq_ignore_ascii_case("s3") || !is_bucket || prefix.contains('?') {
-            return Err(invalid(
+            return Err(invalid_target(
                 "a backup must be a directory or s3://BUCKET/PREFIX; put the keys into AWS_ACCESS_KEY_ID and \
                  AWS_SECRET_ACCESS_KEY, and the address of another provider into AWS_ENDPOINT_URL",
             ));
         }
-        let objects = console.objects().map_or_else(|| connect(io, bucket, prefix), Ok)?;
+        let objects = console.object_store().map_or_else(|| connect(io, bucket, prefix), Ok)?;
         Ok(Self { name, objects: Some(objects) })
     }
 
@@ -58,22 +59,22 @@ impl<'a> Target<'a> {
 pub(super) async fn require_local(
     io: &Io,
     dir: &Path,
-    console: &dyn Console,
+    console: &dyn ToolOutput,
 ) -> Result<(), BackupError> {
     if split_url(dir).is_some() {
-        return Err(invalid(
+        return Err(invalid_target(
             "a restore needs a local data directory; name the backup first, and then the directory",
         ));
     }
-    let checked = paths::check(io, "the data directory", dir, DATABASE_FILES).await;
-    warn(console, checked.map_err(|it| invalid(&it))?);
+    let checked = path_checks::check(io, "the data directory", dir, DATABASE_FILES).await;
+    warn(console, checked.map_err(|it| invalid_target(&it))?);
     Ok(())
 }
 
-fn warn(console: &dyn Console, warning: Option<String>) {
+fn warn(console: &dyn ToolOutput, warning: Option<String>) {
     if let Some(warning) = warning {
         // A closed stderr must not prevent a backup.
-        writeln!(console.err(), "warning: {warning}").unwrap_or_default();
+        writeln!(console.stderr(), "warning: {warning}").unwrap_or_default();
     }
 }
 
@@ -81,7 +82,7 @@ fn split_url(name: &Path) -> Option<(&str, &str)> {
     name.to_str()?.split_once("://").filter(|(scheme, _)| !scheme.contains('/'))
 }
 
-fn invalid(text: &str) -> BackupError {
+fn invalid_target(text: &str) -> BackupError {
     ObjectError(text.to_owned()).into()
 }
 

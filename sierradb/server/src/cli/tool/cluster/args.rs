@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use crate::cli::output::{FAILED, UNCHECKED};
+use crate::cli::output::{EXIT_FAILED, EXIT_UNCHECKED};
 use crate::cli::tool::ServerArgs;
 
 /// Arguments of `cluster`.
@@ -78,11 +78,11 @@ pub struct NodeArgs {
 impl ClusterAction {
     /// Returns the exit code for errors such as invalid settings or a refused login.
     pub(crate) fn error_code(&self) -> u8 {
-        if matches!(self, Self::CanStop(_)) { UNCHECKED } else { FAILED }
+        if matches!(self, Self::CanStop(_)) { EXIT_UNCHECKED } else { EXIT_FAILED }
     }
 
     /// The server to connect to.
-    pub(crate) fn server(&mut self) -> &mut ServerArgs {
+    pub(crate) fn server_args(&mut self) -> &mut ServerArgs {
         match self {
             Self::Status(it) | Self::Pause(it) | Self::Resume(it) => it,
             Self::Wait(it) => &mut it.server,

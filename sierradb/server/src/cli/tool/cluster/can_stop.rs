@@ -1,37 +1,38 @@
 //! `sierradb cluster can-stop`: checks that every bucket still accepts appends without a given node or zone.
 
-use super::error::Failure;
-use super::view::{Bucket, View, Voter};
-use crate::base::prose;
+use super::error::ToolError;
+use super::view::{Bucket, ClusterView, Voter};
+use crate::base::messages;
 
-/// Checks that `node` can be stopped safely, and returns its name for messages. Call `View::check_voters` first.
+/// Checks that `node` can be stopped safely, and returns its name for messages. Call `ClusterView::fetch_voter_status` first.
 ///
 /// # Errors
 /// Fails if stopping the node could leave a bucket without a caught-up majority, or if that cannot be determined.
-pub(super) fn judge(view: &View, node: u64) -> Result<String, Failure> {
+pub(super) fn check_node(view: &ClusterView, node: u64) -> Result<String, ToolError> {
     if view.node(node).is_none() {
-        return Err(Failure::NoSuchNode { node, flags: view.flags.clone() });
+        return Err(ToolError::NoSuchNode { node, flags: view.flags.clone() });
     }
-    judge_nodes(view, &[node], format!("node {node}"))
+    check_nodes(view, &[node], format!("node {node}"))
 }
 
-/// Like [`judge`], but for all nodes of `zone` together.
-pub(super) fn judge_zone(view: &View, zone: &str) -> Result<String, Failure> {
-    let nodes_in = |zone| view.nodes.iter().filter(move |it| it.location() == zone).map(|it| it.id);
+/// Like [`check_node`], but for all nodes of `zone` together.
+pub(super) fn check_zone(view: &ClusterView, zone: &str) -> Result<String, ToolError> {
+    let nodes_in =
+        |zone| view.nodes.iter().filter(move |it| it.running_zone() == zone).map(|it| it.id);
     let (nodes, subject) = (Vec::from_iter(nodes_in(Some(zone))), format!("zone {zone}"));
     if nodes.is_empty() {
-        return Err(Failure::NoSuchZone { zone: zone.to_owned(), flags: view.flags.clone() });
+        return Err(ToolError::NoSuchZone { zone: zone.to_owned(), flags: view.flags.clone() });
     }
     if let Some(node) = nodes_in(None).find(|it| view.is_up(*it) && view.has_replica(*it)) {
         let reason =
             format!("node {node} has no zone, so it may stop too. Start it with node.zone");
-        return Err(Failure::Needed { subject, reason });
+        return Err(ToolError::Needed { subject, reason });
     }
-    judge_nodes(view, &nodes, subject)
+    check_nodes(view, &nodes, subject)
 }
 
-fn judge_nodes(view: &View, nodes: &[u64], subject: String) -> Result<String, Failure> {
-    let needed = |reason| Err(Failure::Needed { subject: subject.clone(), reason });
+fn check_nodes(view: &ClusterView, nodes: &[u64], subject: String) -> Result<String, ToolError> {
+    let needed = |reason| Err(ToolError::Needed { subject: subject.clone(), reason });
     if view.is_single {
         return needed(
             "it is a single-node server, so no other node can serve its clients".to_owned(),
@@ -64,12 +65,12 @@ fn judge_nodes(view: &View, nodes: &[u64], subject: String) -> Result<String, Fa
             (others(&is_missing), others(&|it| !is_missing(it) && it.is_caught_up.is_none()));
         let (voters, left) = (bucket.voters.len(), others(&|it| !is_missing(it)).len());
         if 2 * left <= voters {
-            return needed(shortage(view, bucket, &missing));
+            return needed(explain_quorum_loss(view, bucket, &missing));
         }
         if 2 * (left - unchecked.len()) <= voters {
-            unknown = Some(Failure::CannotTell {
+            unknown = Some(ToolError::CannotTell {
                 subject: subject.clone(),
-                voters: prose::nodes_are(&unchecked),
+                voters: messages::nodes_with_verb(&unchecked),
             });
         }
     }
@@ -78,14 +79,14 @@ fn judge_nodes(view: &View, nodes: &[u64], subject: String) -> Result<String, Fa
 
 /// Returns a message that explains why `bucket` would lose its majority if the nodes stopped. `missing` lists the
 /// bucket's other voters that are down or lagging.
-fn shortage(view: &View, bucket: &Bucket, missing: &[u64]) -> String {
+fn explain_quorum_loss(view: &ClusterView, bucket: &Bucket, missing: &[u64]) -> String {
     let (behind, down): (Vec<u64>, Vec<u64>) = missing.iter().partition(|node| view.is_up(**node));
     let cause = match bucket.voters.len() {
         1 => "the node is its only voter".to_owned(),
         2 => "it has only two voters".to_owned(),
         _ if missing.is_empty() => "at least half of its voters are in that zone".to_owned(),
-        _ if down.is_empty() => format!("{} not caught up", prose::nodes_are(&behind)),
-        _ => format!("{} down", prose::nodes_are(&down)),
+        _ if down.is_empty() => format!("{} not caught up", messages::nodes_with_verb(&behind)),
+        _ => format!("{} down", messages::nodes_with_verb(&down)),
     };
     format!("bucket {} would have no majority, because {cause}", bucket.id)
 }

@@ -1,14 +1,14 @@
 //! Why `sierradb cluster` exits with a failure.
 
-use crate::data::peer::PeerError;
+use crate::data::resp_client::RespError;
 
 /// The reason why the cluster is not in the requested state. `flags` holds the connection flags for suggested commands.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum ToolError {
     #[error(transparent)]
     Output(#[from] std::io::Error),
     #[error(transparent)]
-    Peer(#[from] PeerError),
+    Peer(#[from] RespError),
     #[error(
         "node {0} shuts down when it is removed, so it cannot report the result: connect to another node with --server"
     )]
@@ -30,7 +30,7 @@ pub(super) enum Failure {
     #[error("nothing was changed, because {0}")]
     TooFewUp(String),
     #[error("{0}\nThe change may have taken effect. It is safe to repeat this command")]
-    Unconfirmed(PeerError),
+    Unconfirmed(RespError),
     #[error("{cause}\n{effect}. The cluster keeps trying without this command, and {next}")]
     Unfinished { cause: Box<Self>, effect: String, next: String },
     #[error("a replica move is blocked: {0}")]

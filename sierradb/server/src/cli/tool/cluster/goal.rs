@@ -1,10 +1,10 @@
 //! The cluster states that subcommands wait for, and the obstacles to reaching them.
 
 use super::down_nodes;
-use super::error::Failure;
-use super::moves::Move;
-use super::view::{Bucket, Member, View};
-use crate::base::prose;
+use super::error::ToolError;
+use super::moves::ReplicaMove;
+use super::view::{Bucket, ClusterView, Member};
+use crate::base::messages;
 
 /// The cluster state that a subcommand waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) enum Goal {
 #[derive(Debug, Default)]
 pub(super) struct Obstacles<'a> {
     pub(super) problems: Vec<String>,
-    pub(super) moves: Vec<&'a Move>,
+    pub(super) moves: Vec<&'a ReplicaMove>,
 }
 
 impl Obstacles<'_> {
@@ -42,7 +42,7 @@ impl Obstacles<'_> {
 
 impl Goal {
     /// Returns whether the cluster's node table already reflects the goal, even if replicas still have to move.
-    pub(super) fn is_decided(self, view: &View) -> bool {
+    pub(super) fn is_in_node_table(self, view: &ClusterView) -> bool {
         let state = |node| view.node(node).map(|it| it.state.as_str());
         match self {
             Self::Settled => true,
@@ -56,8 +56,8 @@ impl Goal {
     }
 
     /// Returns whether the command for this goal would change the cluster and cause replicas to move.
-    pub(super) fn would_move_replicas(self, view: &View) -> bool {
-        !self.is_decided(view)
+    pub(super) fn would_move_replicas(self, view: &ClusterView) -> bool {
+        !self.is_in_node_table(view)
             && match self {
                 Self::Settled => false,
                 Self::Drained(node) | Self::Removed(node) => view.has_replica(node),
@@ -67,11 +67,11 @@ impl Goal {
     }
 
     /// Wraps an error that ended the wait, to explain that the requested change has already taken effect.
-    pub(super) fn unfinished(self, cause: Failure, flags: &str) -> Failure {
+    pub(super) fn wrap_wait_error(self, cause: ToolError, flags: &str) -> ToolError {
         let undo = |node| format!("`sierradb cluster keep {node}{flags}` undoes the change");
         let wait = || format!("`sierradb cluster wait{flags}` waits for it");
         let (effect, next) = match (self, &cause) {
-            (Self::Settled, _) | (_, Failure::Output(_) | Failure::Overridden { .. }) => {
+            (Self::Settled, _) | (_, ToolError::Output(_) | ToolError::Overridden { .. }) => {
                 return cause;
             }
             (Self::Drained(node), _) => {
@@ -88,14 +88,14 @@ impl Goal {
                 wait(),
             ),
         };
-        Failure::Unfinished { cause: Box::new(cause), effect, next }
+        ToolError::Unfinished { cause: Box::new(cause), effect, next }
     }
 
     /// Returns the remaining obstacles to this goal.
     ///
     /// # Errors
     /// Fails if waiting cannot reach the goal.
-    pub(super) fn obstacles(self, view: &View) -> Result<Obstacles<'_>, Failure> {
+    pub(super) fn obstacles(self, view: &ClusterView) -> Result<Obstacles<'_>, ToolError> {
         self.check_node(view)?;
         let outages = view.outages();
         let has_left = match self {
@@ -111,17 +111,18 @@ impl Goal {
         }
         let moves: Vec<_> = view.moves.iter().filter(|it| it.is_unfinished()).collect();
         if let Some(blocked) = moves.iter().find(|it| it.step == "blocked") {
-            return Err(Failure::Blocked(blocked.stage()));
+            return Err(ToolError::Blocked(blocked.describe_stage()));
         }
         if moves.iter().any(|it| it.step == "paused") {
-            return Err(Failure::Paused { flags: view.flags.clone() });
+            return Err(ToolError::Paused { flags: view.flags.clone() });
         }
         let concerns = |node: &&Member| match self {
             Self::Kept(id) | Self::Replaced(id) => node.id == id,
             Self::Settled | Self::Drained(_) | Self::Removed(_) => true,
         };
         let nodes = view.nodes.iter().filter(concerns);
-        let mut problems: Vec<_> = nodes.filter_map(|node| self.problem(view, node)).collect();
+        let mut problems: Vec<_> =
+            nodes.filter_map(|node| self.node_obstacle(view, node)).collect();
         // If the cluster should be replicated but has only one node, other nodes have failed to join. They have no ids
         // yet, so the message cannot name them.
         if self == Self::Settled && view.nodes.len() == 1 && view.factor > 1 && !view.is_single {
@@ -133,13 +134,13 @@ impl Goal {
         // During an outage, report only the outage: it is the reason why the moves are stalled.
         let moves = if outages.is_empty() { moves } else { Vec::new() };
         problems.extend(outages);
-        problems.extend(down_nodes::stalled_moves(view));
+        problems.extend(down_nodes::explain_stalled_moves(view));
         Ok(Obstacles { problems, moves })
     }
 
     /// Fails if the target node's state no longer matches this goal, because another command changed it during the
     /// wait.
-    fn check_node(self, view: &View) -> Result<(), Failure> {
+    fn check_node(self, view: &ClusterView) -> Result<(), ToolError> {
         let (Self::Kept(node) | Self::Replaced(node) | Self::Drained(node) | Self::Removed(node)) =
             self
         else {
@@ -148,14 +149,14 @@ impl Goal {
         let state = view.node(node).map(|it| it.state.as_str());
         // A node that was just replaced can be down briefly, so `Goal::Replaced` only requires that it is still a
         // member.
-        if self.is_decided(view) || (self == Self::Replaced(node) && state.is_some()) {
+        if self.is_in_node_table(view) || (self == Self::Replaced(node) && state.is_some()) {
             return Ok(());
         }
-        Err(Failure::Overridden { node, state: state.unwrap_or("removed").to_owned() })
+        Err(ToolError::Overridden { node, state: state.unwrap_or("removed").to_owned() })
     }
 
     /// Returns the reason why `node` prevents the cluster from reaching this goal, or `None` if it does not.
-    fn problem(self, view: &View, node: &Member) -> Option<String> {
+    fn node_obstacle(self, view: &ClusterView, node: &Member) -> Option<String> {
         let (id, state) = (node.id, node.state.as_str());
         let has_replica = view.has_replica(id);
         let is_needed = has_replica
@@ -168,18 +169,18 @@ impl Goal {
         match state {
             "draining" | "leaving" if has_replica => Some(format!("node {id} still has replicas")),
             "leaving" => Some(format!("node {id} is not removed yet")),
-            _ if !node.is_up() => node.absence(&view.flags).filter(|_| is_needed),
-            "joining" if node.location().is_none() && view.uses_zones() => Some(format!(
+            _ if !node.is_up() => node.down_reason(&view.flags).filter(|_| is_needed),
+            "joining" if node.running_zone().is_none() && view.uses_zones() => Some(format!(
                 "node {id} gets no replicas without a zone: restart it with node.zone"
             )),
-            _ if node.location() != node.zone.as_deref() && view.uses_zones() => {
+            _ if node.running_zone() != node.zone.as_deref() && view.uses_zones() => {
                 Some(format!("the zone of node {id} is not recorded yet"))
             }
             "joining" | "gone" => Some(format!("node {id} has not been assigned its replicas yet")),
             _ if behind.is_empty() => None,
             _ => Some(format!(
                 "node {id} is not caught up in {}",
-                prose::numbered("bucket", &behind)
+                messages::format_id_list("bucket", &behind)
             )),
         }
     }

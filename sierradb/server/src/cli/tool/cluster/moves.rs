@@ -5,30 +5,30 @@ use std::fmt;
 use indicatif::{HumanBytes, HumanCount};
 use sierradb_protocol::Value;
 
-use crate::data::peer::fields::{number, text};
+use crate::data::resp_client::fields::{number, text};
 
 /// A pending move of a bucket's replicas between nodes, as reported by `ECLUSTER MOVES`.
 #[derive(Debug, Default)]
-pub(super) struct Move {
+pub(super) struct ReplicaMove {
     pub(super) bucket: u64,
     pub(super) step: String,
     pub(super) node: Option<u64>,
     pub(super) reason: String,
     pub(super) entries_left: u64,
     /// The copy progress in bytes. `None` if the move involves a node whose release is too old to report bytes.
-    pub(super) copy: Option<Copying>,
+    pub(super) copy: Option<CopyProgress>,
 }
 
 /// The progress, in bytes, of copying one or more replicas.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Copying {
+pub(super) struct CopyProgress {
     pub(super) total: u64,
     pub(super) left: u64,
     pub(super) per_second: u64,
 }
 
-impl Move {
-    pub(super) fn read(value: &Value) -> Self {
+impl ReplicaMove {
+    pub(super) fn from_reply(value: &Value) -> Self {
         let [bucket, entries_left, per_second] =
             ["bucket", "entries_left", "bytes_per_second"].map(|it| number(value, it).unwrap_or(0));
         let bytes = number(value, "bytes").zip(number(value, "bytes_left"));
@@ -38,7 +38,7 @@ impl Move {
             node: number(value, "node"),
             reason: text(value, "reason"),
             entries_left,
-            copy: bytes.map(|(total, left)| Copying { total, left, per_second }),
+            copy: bytes.map(|(total, left)| CopyProgress { total, left, per_second }),
         }
     }
 
@@ -54,16 +54,16 @@ impl Move {
     }
 
     /// Describes the bucket, step and reason, without the progress numbers.
-    pub(super) fn stage(&self) -> String {
+    pub(super) fn describe_stage(&self) -> String {
         let named = |node| self.reason.replace("the node", &format!("node {node}"));
         let reason = self.node.map_or_else(|| self.reason.clone(), named);
         format!("bucket {}: {}, {reason}", self.bucket, self.step)
     }
 }
 
-impl fmt::Display for Move {
+impl fmt::Display for ReplicaMove {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.stage())?;
+        f.write_str(&self.describe_stage())?;
         match self.copy {
             _ if self.entries_left == 0 => Ok(()),
             Some(copy) => write!(f, " ({copy})"),
@@ -76,9 +76,9 @@ impl fmt::Display for Move {
     }
 }
 
-impl Copying {
+impl CopyProgress {
     /// Sums the copy progress of `moves`. Returns `None` if nothing is left to copy, or if a size is unknown.
-    pub(super) fn sum<'a>(moves: impl IntoIterator<Item = &'a Move>) -> Option<Self> {
+    pub(super) fn sum<'a>(moves: impl IntoIterator<Item = &'a ReplicaMove>) -> Option<Self> {
         let sum = moves.into_iter().try_fold(Self::default(), |sum, it| {
             let copy = it.copy.or((it.entries_left == 0).then_some(Self::default()))?;
             Some(Self {
@@ -95,7 +95,7 @@ impl Copying {
     }
 }
 
-impl fmt::Display for Copying {
+impl fmt::Display for CopyProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (done, total) =
             (HumanBytes(self.total.saturating_sub(self.left)), HumanBytes(self.total));

@@ -7,13 +7,13 @@ use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{Command, ErrorCode};
 
 use super::args::{ClusterAction, ClusterArgs, NodeArgs};
-use super::error::Failure;
+use super::error::ToolError;
 use super::goal::Goal;
-use super::view::View;
-use super::wait::wait;
+use super::view::ClusterView;
+use super::wait::wait_for_goal;
 use super::{can_stop, down_nodes, status};
-use crate::cli::tool::console::{Console, Stdio, fail};
-use crate::data::peer::{Peer, PeerError};
+use crate::cli::tool::stdio::{Stdio, ToolOutput, fail};
+use crate::data::resp_client::{RespClient, RespError};
 
 /// Runs a `cluster` subcommand. Returns the exit code: 0 if the cluster is in the requested state, 4 if `can-stop`
 /// could not run its check, and otherwise 3.
@@ -32,43 +32,49 @@ pub async fn run_cluster(io: &Io, args: &ClusterArgs) -> std::io::Result<u8> {
 pub async fn run_cluster_on(
     io: &Io,
     args: &ClusterArgs,
-    console: &dyn Console,
+    console: &dyn ToolOutput,
 ) -> std::io::Result<u8> {
-    match act(io, args.action.clone(), console).await {
+    match run_action(io, args.action.clone(), console).await {
         Ok(()) => Ok(0),
-        Err(Failure::Output(error)) => Err(error),
-        Err(refusal @ Failure::Needed { .. }) => fail(console, refusal),
+        Err(ToolError::Output(error)) => Err(error),
+        Err(refusal @ ToolError::Needed { .. }) => fail(console, refusal),
         Err(error) => fail(console, error).map(|_| args.action.error_code()),
     }
 }
 
-async fn act(io: &Io, mut action: ClusterAction, console: &dyn Console) -> Result<(), Failure> {
-    let flags = action.server().flags();
-    let peer = &mut Peer::connect(io, action.server()).await?;
+async fn run_action(
+    io: &Io,
+    mut action: ClusterAction,
+    console: &dyn ToolOutput,
+) -> Result<(), ToolError> {
+    let flags = action.server_args().format_flags();
+    let peer = &mut RespClient::connect(io, action.server_args()).await?;
     let (order, goal, args) = match action {
         ClusterAction::Status(_) => {
-            let view = View::read(peer, &flags).await?;
-            status::print(&view, &mut console.out())?;
-            let outages = [view.outages(), view.stuck_replicas()].concat();
-            return if outages.is_empty() { Ok(()) } else { Err(Failure::Unavailable(outages)) };
+            let view = ClusterView::fetch(peer, &flags).await?;
+            status::print(&view, &mut console.stdout())?;
+            let outages = [view.outages(), view.stuck_warnings()].concat();
+            return if outages.is_empty() { Ok(()) } else { Err(ToolError::Unavailable(outages)) };
         }
         ClusterAction::CanStop(args) => {
-            let mut view = View::read(peer, &flags).await?;
-            view.check_voters(peer).await?;
+            let mut view = ClusterView::fetch(peer, &flags).await?;
+            view.fetch_voter_status(peer).await?;
             let subject = match args.node {
-                Some(node) => can_stop::judge(&view, node.into())?,
-                None => can_stop::judge_zone(&view, &args.zone.unwrap_or_default())?,
+                Some(node) => can_stop::check_node(&view, node.into())?,
+                None => can_stop::check_zone(&view, &args.zone.unwrap_or_default())?,
             };
-            return say(console, &format!("{subject} can be stopped safely"));
+            return print_line(console, &format!("{subject} can be stopped safely"));
         }
-        ClusterAction::Wait(args) => return wait(io, peer, Goal::Settled, &args, console).await,
+        ClusterAction::Wait(args) => {
+            return wait_for_goal(io, peer, Goal::Settled, &args, console).await;
+        }
         ClusterAction::Pause(_) => {
-            decide(peer, ECluster::MovesPause, |view| view.is_paused).await?;
-            return say(console, "OK");
+            send_change(peer, ECluster::MovesPause, |view| view.is_paused).await?;
+            return print_line(console, "OK");
         }
         ClusterAction::Resume(_) => {
-            decide(peer, ECluster::MovesResume, |view| !view.is_paused).await?;
-            return say(console, "OK");
+            send_change(peer, ECluster::MovesResume, |view| !view.is_paused).await?;
+            return print_line(console, "OK");
         }
         ClusterAction::Drain(it) => (ECluster::Drain(it.node), Goal::Drained(it.node.into()), it),
         ClusterAction::Remove(it) => (ECluster::Remove(it.node), Goal::Removed(it.node.into()), it),
@@ -82,48 +88,50 @@ async fn act(io: &Io, mut action: ClusterAction, console: &dyn Console) -> Resul
 
 async fn change_node(
     io: &Io,
-    peer: &mut Peer,
+    peer: &mut RespClient,
     order: ECluster,
     goal: Goal,
     args: &NodeArgs,
-    console: &dyn Console,
-) -> Result<(), Failure> {
-    let flags = args.wait.server.flags();
-    let (node, before) = (args.node, View::read(peer, &flags).await?);
+    console: &dyn ToolOutput,
+) -> Result<(), ToolError> {
+    let flags = args.wait.server.format_flags();
+    let (node, before) = (args.node, ClusterView::fetch(peer, &flags).await?);
     if goal == Goal::Removed(before.own) && !args.no_wait && !before.is_single {
-        return Err(Failure::RemovesItself(node));
+        return Err(ToolError::RemovesItself(node));
     }
     // Refuse before changing anything. While replica moves are paused, the change would take effect, but waiting for
     // the moves would fail immediately.
     if before.is_paused && !args.no_wait && goal.would_move_replicas(&before) {
-        return Err(Failure::PausedBefore { flags });
+        return Err(ToolError::PausedBefore { flags });
     }
     if let Goal::Drained(id) | Goal::Removed(id) = goal
-        && let Some(reason) = down_nodes::prevent_draining(&before, id)
+        && let Some(reason) = down_nodes::explain_blocked_drain(&before, id)
     {
-        if !args.no_wait && !goal.is_decided(&before) {
-            return Err(Failure::TooFewUp(reason));
+        if !args.no_wait && !goal.is_in_node_table(&before) {
+            return Err(ToolError::TooFewUp(reason));
         }
-        writeln!(console.err(), "warning: {reason}")?;
+        writeln!(console.stderr(), "warning: {reason}")?;
     }
-    match (decide(peer, order, |view| goal.is_decided(view)).await?, goal) {
-        (Decision::Needless, Goal::Replaced(_)) => {
-            say(console, &format!("nothing to replace: node {node} is up"))?
+    match (send_change(peer, order, |view| goal.is_in_node_table(view)).await?, goal) {
+        (ChangeOutcome::Needless, Goal::Replaced(_)) => {
+            print_line(console, &format!("nothing to replace: node {node} is up"))?
         }
-        (Decision::Needless, Goal::Removed(id)) if before.node(id).is_none() => {
-            say(console, &format!("nothing to remove: node {node} is not a member"))?;
+        (ChangeOutcome::Needless, Goal::Removed(id)) if before.node(id).is_none() => {
+            print_line(console, &format!("nothing to remove: node {node} is not a member"))?;
         }
-        _ if args.no_wait => say(console, "OK")?,
+        _ if args.no_wait => print_line(console, "OK")?,
         _ => {}
     }
     if args.no_wait {
         return Ok(());
     }
-    wait(io, peer, goal, &args.wait, console).await.map_err(|cause| goal.unfinished(cause, &flags))
+    wait_for_goal(io, peer, goal, &args.wait, console)
+        .await
+        .map_err(|cause| goal.wrap_wait_error(cause, &flags))
 }
 
 /// The outcome of a command that changes the cluster.
-enum Decision {
+enum ChangeOutcome {
     Made,
     /// The server rejected the command, but the cluster is already in the requested state.
     Needless,
@@ -131,27 +139,27 @@ enum Decision {
 
 /// Sends a command that changes the cluster. If the server rejects it as invalid, but the predicate `holds` shows that
 /// the cluster is already in the requested state, the rejection is not an error.
-async fn decide(
-    peer: &mut Peer,
+async fn send_change(
+    peer: &mut RespClient,
     order: ECluster,
-    holds: impl Fn(&View) -> bool,
-) -> Result<Decision, Failure> {
-    match peer.ask(&Command::ECluster(order)).await {
-        Ok(_) => Ok(Decision::Made),
+    holds: impl Fn(&ClusterView) -> bool,
+) -> Result<ChangeOutcome, ToolError> {
+    match peer.request(&Command::ECluster(order)).await {
+        Ok(_) => Ok(ChangeOutcome::Made),
         // Check the cluster's state only after `INVALIDARG`. After another error, such as `CLUSTERDOWN`, the node may
         // report an outdated state.
-        Err(refusal @ PeerError::Refused { code: ErrorCode::InvalidArg, .. }) => {
-            if holds(&View::read(peer, "").await?) {
-                Ok(Decision::Needless)
+        Err(refusal @ RespError::Refused { code: ErrorCode::InvalidArg, .. }) => {
+            if holds(&ClusterView::fetch(peer, "").await?) {
+                Ok(ChangeOutcome::Needless)
             } else {
                 Err(refusal.into())
             }
         }
-        Err(error) if error.passes_by_itself() => Err(Failure::Unconfirmed(error)),
+        Err(error) if error.is_transient() => Err(ToolError::Unconfirmed(error)),
         Err(error) => Err(error.into()),
     }
 }
 
-fn say(console: &dyn Console, line: &str) -> Result<(), Failure> {
-    Ok(writeln!(console.out(), "{line}")?)
+fn print_line(console: &dyn ToolOutput, line: &str) -> Result<(), ToolError> {
+    Ok(writeln!(console.stdout(), "{line}")?)
 }

@@ -1,14 +1,14 @@
 //! Tests of the tool's decisions, on cluster states that are hard to produce with real processes.
 
 use super::can_stop;
-use super::error::Failure;
+use super::error::ToolError;
 use super::goal::Goal;
-use super::moves::{Copying, Move};
-use super::view::{Bucket, Member, View, Voter};
-use super::wait::Tracker;
+use super::moves::{CopyProgress, ReplicaMove};
+use super::view::{Bucket, ClusterView, Member, Voter};
+use super::wait::ProgressTracker;
 
 /// Returns a view of five healthy nodes. Each element of `buckets` lists the voting nodes of one bucket.
-fn healthy(buckets: &[&[u64]]) -> View {
+fn healthy(buckets: &[&[u64]]) -> ClusterView {
     let member = |id| Member {
         id,
         status: "up".to_owned(),
@@ -23,23 +23,23 @@ fn healthy(buckets: &[&[u64]]) -> View {
         ..Bucket::default()
     };
     let buckets = (0..).zip(buckets).map(bucket).collect();
-    View { nodes: (0..5).map(member).collect(), buckets, ..View::default() }
+    ClusterView { nodes: (0..5).map(member).collect(), buckets, ..ClusterView::default() }
 }
 
-fn moving(step: &str, entries_left: u64) -> Move {
+fn moving(step: &str, entries_left: u64) -> ReplicaMove {
     let (step, reason) = (step.to_owned(), "the node has a reason".to_owned());
-    Move { step, node: Some(3), reason, entries_left, ..Move::default() }
+    ReplicaMove { step, node: Some(3), reason, entries_left, ..ReplicaMove::default() }
 }
 
-fn refusal(view: &View, node: u64) -> String {
-    can_stop::judge(view, node).unwrap_err().to_string()
+fn refusal(view: &ClusterView, node: u64) -> String {
+    can_stop::check_node(view, node).unwrap_err().to_string()
 }
 
 #[test]
 fn a_node_can_stop_only_if_its_own_buckets_keep_a_caught_up_majority() {
     let mut view = healthy(&[&[0, 1, 2], &[2, 3, 4]]);
     view.buckets[1].voters[2].is_caught_up = Some(false);
-    assert!([0, 1, 4].iter().all(|node| can_stop::judge(&view, *node).is_ok()));
+    assert!([0, 1, 4].iter().all(|node| can_stop::check_node(&view, *node).is_ok()));
     assert!(
         refusal(&view, 2)
             .ends_with("bucket 1 would have no majority, because node 4 is not caught up")
@@ -53,7 +53,7 @@ fn a_node_can_stop_only_if_its_own_buckets_keep_a_caught_up_majority() {
 
     let mut view = healthy(&[&[0, 1, 2, 3, 4]]);
     view.nodes[4].status = "down".to_owned();
-    assert!(can_stop::judge(&view, 0).is_ok(), "three of five are left");
+    assert!(can_stop::check_node(&view, 0).is_ok(), "three of five are left");
     assert!(refusal(&healthy(&[&[0, 1]]), 1).ends_with("it has only two voters"));
 }
 
@@ -77,12 +77,12 @@ fn wait_reports_unconnected_joining_nodes_and_lagging_voters() {
     for goal in [Goal::Drained(4), Goal::Kept(0), Goal::Removed(9)] {
         assert_eq!(goal.obstacles(&view).unwrap().len(), 0, "{goal:?} is not about those nodes");
     }
-    assert!(matches!(Goal::Kept(4).obstacles(&view), Err(Failure::Overridden { node: 4, .. })));
+    assert!(matches!(Goal::Kept(4).obstacles(&view), Err(ToolError::Overridden { node: 4, .. })));
 }
 
 #[test]
 fn wait_fails_on_a_blocked_replica_move_and_shows_the_reason() {
-    let view = View { moves: vec![moving("blocked", 9)], ..healthy(&[&[0]]) };
+    let view = ClusterView { moves: vec![moving("blocked", 9)], ..healthy(&[&[0]]) };
     assert_eq!(
         Goal::Settled.obstacles(&view).unwrap_err().to_string(),
         "a replica move is blocked: bucket 0: blocked, node 3 has a reason"
@@ -91,7 +91,7 @@ fn wait_fails_on_a_blocked_replica_move_and_shows_the_reason() {
 
 #[test]
 fn wait_detects_progress_only_if_a_move_reaches_a_new_step_or_copies_entries() {
-    let mut tracker = Tracker::default();
+    let mut tracker = ProgressTracker::default();
     let readings = [
         ("copying", 90, true),
         ("copying", 90, false),
@@ -102,7 +102,7 @@ fn wait_detects_progress_only_if_a_move_reaches_a_new_step_or_copies_entries() {
         ("waiting", 85, false),
     ];
     for (step, left, is_progress) in readings {
-        let view = View { moves: vec![moving(step, left)], ..healthy(&[&[0]]) };
+        let view = ClusterView { moves: vec![moving(step, left)], ..healthy(&[&[0]]) };
         let change = tracker.observe(&Goal::Settled.obstacles(&view).unwrap());
         assert_eq!(change.is_progress, is_progress, "{step} {left}");
     }
@@ -110,13 +110,13 @@ fn wait_detects_progress_only_if_a_move_reaches_a_new_step_or_copies_entries() {
 
 #[test]
 fn replica_move_is_displayed_with_bytes_percent_and_time_left() {
-    let copy = Some(Copying { total: 4 << 30, left: 3 << 30, per_second: 8 << 20 });
-    let line = Move { copy, ..moving("copying", 5) }.to_string();
+    let copy = Some(CopyProgress { total: 4 << 30, left: 3 << 30, per_second: 8 << 20 });
+    let line = ReplicaMove { copy, ..moving("copying", 5) }.to_string();
     assert!(line.ends_with("(1.00 GiB of 4.00 GiB, 25%, 8.00 MiB/s, 6 min left)"), "{line}");
 }
 
 /// Starts the first nodes of `view` in the zones that the letters name.
-fn configure_zones(view: &mut View, letters: &str) {
+fn configure_zones(view: &mut ClusterView, letters: &str) {
     for (node, zone) in view.nodes.iter_mut().zip(letters.chars()) {
         node.configured_zone = Some(zone.into());
     }
@@ -124,22 +124,23 @@ fn configure_zones(view: &mut View, letters: &str) {
 
 #[test]
 fn a_zone_can_stop_only_if_every_bucket_keeps_a_caught_up_majority_in_other_zones() {
-    let refusal = |view: &View, zone| can_stop::judge_zone(view, zone).unwrap_err().to_string();
+    let refusal =
+        |view: &ClusterView, zone| can_stop::check_zone(view, zone).unwrap_err().to_string();
     let mut view = healthy(&[&[0, 1, 2], &[0, 3, 4]]);
     configure_zones(&mut view, "abca");
     assert!(refusal(&view, "b").contains("node 4 has no zone"));
     configure_zones(&mut view, "abcab");
-    assert_eq!(can_stop::judge_zone(&view, "b").unwrap(), "zone b");
+    assert_eq!(can_stop::check_zone(&view, "b").unwrap(), "zone b");
     assert!(refusal(&view, "a").contains("bucket 1 would have no majority, because at least half"));
     assert!(refusal(&view, "d").starts_with("no node is in zone"));
     view.nodes[2].status = "down".to_owned();
     assert!(refusal(&view, "b").ends_with("node 2 is down"));
-    assert!(can_stop::judge_zone(&view, "c").is_ok());
+    assert!(can_stop::check_zone(&view, "c").is_ok());
 }
 
 #[test]
 fn wait_covers_the_recording_of_zones_once_all_nodes_have_one() {
-    let lines = |view: &View| Goal::Settled.obstacles(view).unwrap().lines();
+    let lines = |view: &ClusterView| Goal::Settled.obstacles(view).unwrap().lines();
     let mut view = healthy(&[&[0, 1, 2]]);
     configure_zones(&mut view, "abca");
     assert!(lines(&view).is_empty());

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{Command, PartitionId, PartitionSelector, Value};
 
-use super::moves::Move;
-use crate::base::prose;
-use crate::data::peer::fields::{boolean, field, items, number, numbers, text};
-use crate::data::peer::{Peer, PeerError};
+use super::moves::ReplicaMove;
+use crate::base::messages;
+use crate::data::resp_client::fields::{boolean, field, items, number, numbers, text};
+use crate::data::resp_client::{RespClient, RespError};
 
 /// A snapshot of the cluster's state.
 #[derive(Debug, Default)]
-pub(super) struct View {
+pub(super) struct ClusterView {
     /// The connection flags to include in suggested commands.
     pub(super) flags: String,
     /// The id of the node that the tool is connected to.
@@ -24,7 +24,7 @@ pub(super) struct View {
     pub(super) factor: u64,
     pub(super) nodes: Vec<Member>,
     pub(super) buckets: Vec<Bucket>,
-    pub(super) moves: Vec<Move>,
+    pub(super) moves: Vec<ReplicaMove>,
     /// The server's warnings about the placement of replicas.
     pub(super) warnings: Vec<String>,
 }
@@ -67,19 +67,19 @@ pub(super) struct Bucket {
 #[derive(Debug)]
 pub(super) struct Voter {
     pub(super) node: u64,
-    /// Whether this voter has all committed entries. `None` until [`View::check_voters`] has run, or if the server does
+    /// Whether this voter has all committed entries. `None` until [`ClusterView::fetch_voter_status`] has run, or if the server does
     /// not know.
     pub(super) is_caught_up: Option<bool>,
 }
 
-fn replicas<'a>(bucket: &'a Value, name: &str) -> impl Iterator<Item = (u64, &'a Value)> {
+fn decode_replicas<'a>(bucket: &'a Value, name: &str) -> impl Iterator<Item = (u64, &'a Value)> {
     let all = field(bucket, name).map(items).unwrap_or_default();
     all.iter().filter_map(|replica| Some((number(replica, "node_id")?, replica)))
 }
 
-impl View {
-    pub(super) async fn read(peer: &mut Peer, flags: &str) -> Result<Self, PeerError> {
-        let mut ask = async |query| peer.ask(&Command::ECluster(query)).await;
+impl ClusterView {
+    pub(super) async fn fetch(peer: &mut RespClient, flags: &str) -> Result<Self, RespError> {
+        let mut ask = async |query| peer.request(&Command::ECluster(query)).await;
         let (status, nodes) = (ask(ECluster::Status).await?, ask(ECluster::Nodes).await?);
         let (buckets, moves) =
             (ask(ECluster::Partitions(None)).await?, ask(ECluster::Moves).await?);
@@ -90,15 +90,18 @@ impl View {
             is_single: text(&status, "cluster_id").bytes().all(|digit| digit == b'0'),
             factor: number(&status, "factor").unwrap_or(1),
             is_paused: boolean(&status, "paused") == Some(true),
-            nodes: items(&nodes).iter().map(Member::read).collect(),
-            buckets: items(&buckets).iter().map(Bucket::read).collect(),
-            moves: items(&moves).iter().map(Move::read).collect(),
+            nodes: items(&nodes).iter().map(Member::from_reply).collect(),
+            buckets: items(&buckets).iter().map(Bucket::from_reply).collect(),
+            moves: items(&moves).iter().map(ReplicaMove::from_reply).collect(),
             warnings: warnings.iter().filter_map(|it| it.text().ok()).map(str::to_owned).collect(),
         })
     }
 
     /// Fills in `is_caught_up` for all voters, by having the server query them.
-    pub(super) async fn check_voters(&mut self, peer: &mut Peer) -> Result<(), PeerError> {
+    pub(super) async fn fetch_voter_status(
+        &mut self,
+        peer: &mut RespClient,
+    ) -> Result<(), RespError> {
         // `ECLUSTER PARTITIONS` selects a bucket by one of its partitions. Partition n belongs to bucket n, so use the
         // bucket number as the partition id.
         let query = |(number, _)| {
@@ -106,10 +109,10 @@ impl View {
             Command::ECluster(ECluster::Partitions(Some(partition)))
         };
         let queries: Vec<_> = (0..=u16::MAX).zip(&self.buckets).map(query).collect();
-        for (bucket, reply) in self.buckets.iter_mut().zip(peer.ask_all(&queries).await?) {
-            let checked = items(&reply).iter().flat_map(|it| replicas(it, "replicas"));
+        for (bucket, reply) in self.buckets.iter_mut().zip(peer.request_all(&queries).await?) {
+            let checked = items(&reply).iter().flat_map(|it| decode_replicas(it, "replicas"));
             let voter = |(node, replica)| {
-                // Older servers do not report `caught_up`, so derive it from `match`, the replica's last log index.
+                // Older servers do not report `await_read_index`, so derive it from `match`, the replica's last log index.
                 // They report `match` only for buckets that they lead.
                 let has_commit = number(replica, "match").map(|matched| matched >= bucket.commit);
                 Voter { node, is_caught_up: boolean(replica, "caught_up").or(has_commit) }
@@ -165,27 +168,27 @@ impl View {
         if !differing.is_empty() {
             warnings.push(format!(
                 "the users of {} differ from those of node {}: compare ACL LIST on each",
-                prose::numbered("node", &differing),
+                messages::format_id_list("node", &differing),
                 self.own
             ));
         }
         if !open.is_empty() && !closed.is_empty() {
             warnings.push(format!(
                 "clients need a login on {}, but not on {}",
-                prose::numbered("node", &closed),
-                prose::numbered("node", &open)
+                messages::format_id_list("node", &closed),
+                messages::format_id_list("node", &open)
             ));
         }
         warnings
     }
 
     /// Returns a warning for each running node whose replicas have stopped storing entries.
-    pub(super) fn stuck_replicas(&self) -> Vec<String> {
+    pub(super) fn stuck_warnings(&self) -> Vec<String> {
         let describe = |node: &Member| {
             format!(
                 "node {} is stuck in {}: its disk is full or has failed. Free space on it, or check its log",
                 node.id,
-                prose::numbered("bucket", &node.stuck)
+                messages::format_id_list("bucket", &node.stuck)
             )
         };
         self.nodes.iter().filter(|it| it.is_up() && !it.stuck.is_empty()).map(describe).collect()
@@ -198,19 +201,19 @@ impl View {
             unavailable.partition(|it| self.has_majority(it));
         let down: BTreeSet<u64> = lost.iter().flat_map(|it| self.down_voters(it)).collect();
         let causes = [
-            (prose::no_majority(&Vec::from_iter(down)), lost),
-            (format!("no leader: {}", prose::NO_ELECTED_LEADER), leaderless),
+            (messages::no_majority_message(&Vec::from_iter(down)), lost),
+            (format!("no leader: {}", messages::NO_ELECTED_LEADER), leaderless),
         ];
         let outage = |(cause, buckets): (String, Vec<&Bucket>)| {
             let ids: Vec<u64> = buckets.iter().map(|bucket| bucket.id).collect();
-            format!("{cause} (no appends to {})", prose::numbered("bucket", &ids))
+            format!("{cause} (no appends to {})", messages::format_id_list("bucket", &ids))
         };
         causes.into_iter().filter(|(_, buckets)| !buckets.is_empty()).map(outage).collect()
     }
 }
 
 impl Member {
-    fn read(node: &Value) -> Self {
+    fn from_reply(node: &Value) -> Self {
         let [id, holds, leads] =
             ["node_id", "replicas", "leaders"].map(|name| number(node, name).unwrap_or(0));
         let [status, state, address, reason] =
@@ -233,7 +236,7 @@ impl Member {
     }
 
     /// Returns the zone that the node runs in, even if placement does not use it yet.
-    pub(super) fn location(&self) -> Option<&str> {
+    pub(super) fn running_zone(&self) -> Option<&str> {
         self.configured_zone.as_deref().or(self.zone.as_deref())
     }
 
@@ -242,7 +245,7 @@ impl Member {
     }
 
     /// Why the node is not up, and what to do about it; `None` if it is up.
-    pub(super) fn absence(&self, flags: &str) -> Option<String> {
+    pub(super) fn down_reason(&self, flags: &str) -> Option<String> {
         let (id, reason) = (self.id, &self.reason);
         let replace = format!("run `sierradb cluster replace {id}{flags}`");
         Some(match self.status.as_str() {
@@ -265,14 +268,14 @@ impl Member {
 }
 
 impl Bucket {
-    fn read(bucket: &Value) -> Self {
+    fn from_reply(bucket: &Value) -> Self {
         let voter = |(node, _)| Voter { node, is_caught_up: None };
         Self {
             id: number(bucket, "bucket").unwrap_or(0),
             leader: number(bucket, "leader"),
             commit: number(bucket, "commit").unwrap_or(0),
-            voters: replicas(bucket, "replicas").map(voter).collect(),
-            learners: replicas(bucket, "learners").map(|(node, _)| node).collect(),
+            voters: decode_replicas(bucket, "replicas").map(voter).collect(),
+            learners: decode_replicas(bucket, "learners").map(|(node, _)| node).collect(),
         }
     }
 

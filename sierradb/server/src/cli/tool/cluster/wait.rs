@@ -9,20 +9,20 @@ use indicatif::ProgressBar;
 use sierradb_io::{Io, mutant};
 
 use super::args::WaitArgs;
-use super::error::Failure;
+use super::error::ToolError;
 use super::goal::{Goal, Obstacles};
-use super::moves::Copying;
+use super::moves::CopyProgress;
 use super::status;
-use super::view::View;
-use crate::cli::tool::Console;
-use crate::data::peer::Peer;
+use super::view::ClusterView;
+use crate::cli::tool::ToolOutput;
+use crate::data::resp_client::RespClient;
 
 /// The interval between polls of the cluster's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The number of consecutive polls that must show the goal as reached. One poll is not enough, because bucket leaders
 /// learn of a change slightly later than the node that received the command.
-const QUIET_POLLS: u32 = 6;
+const STABLE_POLLS: u32 = 6;
 
 /// How often progress is printed if there is no progress bar.
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 /// Detects whether the cluster is making progress towards a goal. Switching back and forth between problems that were
 /// already seen is not progress.
 #[derive(Default)]
-pub(super) struct Tracker {
+pub(super) struct ProgressTracker {
     /// The descriptions of all problems and replica move steps that earlier polls have seen.
     seen: BTreeSet<String>,
     /// The lowest number of obstacles in any poll since a new obstacle last appeared.
@@ -43,18 +43,21 @@ pub(super) struct Tracker {
 }
 
 /// The result of comparing the latest poll of the cluster's state with all earlier polls.
-pub(super) struct Change {
+pub(super) struct ProgressUpdate {
     pub(super) is_progress: bool,
     /// Descriptions of the problems and replica move steps that no earlier poll has seen.
     pub(super) news: Vec<String>,
     /// The combined progress of all replica copies since the wait began.
-    pub(super) copy: Option<Copying>,
+    pub(super) copy: Option<CopyProgress>,
 }
 
-impl Tracker {
-    pub(super) fn observe(&mut self, obstacles: &Obstacles<'_>) -> Change {
-        let keys =
-            obstacles.problems.iter().cloned().chain(obstacles.moves.iter().map(|it| it.stage()));
+impl ProgressTracker {
+    pub(super) fn observe(&mut self, obstacles: &Obstacles<'_>) -> ProgressUpdate {
+        let keys = obstacles
+            .problems
+            .iter()
+            .cloned()
+            .chain(obstacles.moves.iter().map(|it| it.describe_stage()));
         let lines = keys.zip(obstacles.lines());
         let news: Vec<_> =
             lines.filter_map(|(key, line)| self.seen.insert(key).then_some(line)).collect();
@@ -69,52 +72,53 @@ impl Tracker {
             *total = it.copy.map_or(0, |copy| copy.total).max(*total);
         }
         let total = self.totals.values().fold(0, |sum, it| it.saturating_add(sum));
-        let copy =
-            Copying::sum(obstacles.moves.iter().copied()).map(|sum| Copying { total, ..sum });
-        Change { is_progress, news, copy }
+        let copy = CopyProgress::sum(obstacles.moves.iter().copied())
+            .map(|sum| CopyProgress { total, ..sum });
+        ProgressUpdate { is_progress, news, copy }
     }
 }
 
 /// Waits until `goal` is reached, then prints the cluster's status.
-pub(super) async fn wait(
+pub(super) async fn wait_for_goal(
     io: &Io,
-    peer: &mut Peer,
+    peer: &mut RespClient,
     goal: Goal,
     args: &WaitArgs,
-    console: &dyn Console,
-) -> Result<(), Failure> {
-    let bar = console.bar("{bar:30} {wide_msg}");
-    let reached = poll(io, peer, goal, args, &bar, console).await;
+    console: &dyn ToolOutput,
+) -> Result<(), ToolError> {
+    let bar = console.progress_bar("{bar:30} {wide_msg}");
+    let reached = poll_until_reached(io, peer, goal, args, &bar, console).await;
     bar.finish_and_clear();
-    Ok(status::print(&reached?, &mut console.out())?)
+    Ok(status::print(&reached?, &mut console.stdout())?)
 }
 
-async fn poll(
+async fn poll_until_reached(
     io: &Io,
-    peer: &mut Peer,
+    peer: &mut RespClient,
     goal: Goal,
     args: &WaitArgs,
     bar: &ProgressBar,
-    console: &dyn Console,
-) -> Result<View, Failure> {
-    let (mut tracker, mut quiet, flags) = (Tracker::default(), 0, args.server.flags());
+    console: &dyn ToolOutput,
+) -> Result<ClusterView, ToolError> {
+    let (mut tracker, mut quiet, flags) =
+        (ProgressTracker::default(), 0, args.server.format_flags());
     let (mut progressed_at, mut printed_at) = (io.clock().now(), io.clock().now());
     loop {
-        let mut view = View::read(peer, &flags).await?;
+        let mut view = ClusterView::fetch(peer, &flags).await?;
         if goal.obstacles(&view)?.len() == 0 {
-            view.check_voters(peer).await?;
+            view.fetch_voter_status(peer).await?;
         }
         let (obstacles, now) = (goal.obstacles(&view)?, io.clock().now());
         let is_overlooked = mutant!(io, wait_ignores_down_node) && obstacles.moves.is_empty();
         quiet = if obstacles.len() == 0 || is_overlooked { quiet + 1 } else { 0 };
-        if quiet >= QUIET_POLLS || (quiet > 0 && view.is_single) {
+        if quiet >= STABLE_POLLS || (quiet > 0 && view.is_single) {
             return Ok(view);
         }
-        let Change { is_progress, mut news, copy } = tracker.observe(&obstacles);
+        let ProgressUpdate { is_progress, mut news, copy } = tracker.observe(&obstacles);
         if is_progress {
             progressed_at = now;
         } else if quiet == 0 && now.since(progressed_at).as_secs() >= args.timeout {
-            return Err(Failure::NoProgress {
+            return Err(ToolError::NoProgress {
                 seconds: args.timeout,
                 obstacles: obstacles.lines(),
             });
@@ -124,7 +128,7 @@ async fn poll(
             news = obstacles.lines();
             news.extend(copy.map(|copy| format!("all moves: {copy}")));
         }
-        bar.suspend(|| news.iter().try_for_each(|line| writeln!(console.err(), "{line}")))?;
+        bar.suspend(|| news.iter().try_for_each(|line| writeln!(console.stderr(), "{line}")))?;
         if let Some(copy) = copy {
             bar.set_position(copy.percent());
         }

@@ -14,45 +14,45 @@ use sierradb_protocol::{
     Cursor, ErrorCode, PartitionId, PartitionSelector, Position, Selector, Value,
 };
 
-use super::{DumpError, PAGE_EVENTS, Part, Reader, Source, warnings};
-use crate::cli::output::print_above;
+use super::{BoundedSource, DumpError, Dumper, PAGE_EVENTS, Source, warnings};
+use crate::cli::output::print_above_bar;
 use crate::cli::tool::server_info::ServerInfo;
-use crate::data::peer::PeerError;
-use crate::data::peer::fields::{field, items};
 use crate::data::positions::BEFORE_ALL;
+use crate::data::resp_client::RespError;
+use crate::data::resp_client::fields::{field, items};
 
 /// The number of late events that are held back. Beyond it, their complete transactions become part of the dump.
-const LATE_EVENTS: usize = 500;
+const MAX_LATE_EVENTS: usize = 500;
 
-impl Reader<'_> {
+impl Dumper<'_> {
     /// Reads all partitions in their merged order, at least up to the ends in `parts`.
-    pub(super) async fn read_ordered(&mut self, parts: &[Part]) -> Result<(), DumpError> {
-        let server = ServerInfo::ask(&mut self.peer).await?;
+    pub(super) async fn read_ordered(&mut self, parts: &[BoundedSource]) -> Result<(), DumpError> {
+        let server = ServerInfo::fetch(&mut self.peer).await?;
         let action = "an ordered dump of a cluster";
         if server.number("node_count") != Some(1)
             && let Some(warning) = server.flag_warning(action, Feature::Order)
         {
-            print_above(&self.bar, &warning);
+            print_above_bar(&self.bar, &warning);
         }
-        let mut read = self.ordered_read(self.selector.clone());
+        let mut read = self.ordered_command(self.selector.clone());
         read.with_position = true;
-        let mut reply = self.ask_page(&read).await;
+        let mut reply = self.request_page(&read).await;
         if self.filter.after.is_none() && is_unsupported(&reply) {
             // The server is too old for positions, or the user may not run `EALL`, which one partition does not need.
-            self.remarks.push(warnings::ABOUT_NO_POSITION.to_owned());
+            self.remarks.push(warnings::NO_POSITION_WARNING.to_owned());
             if parts.len() <= 1 {
-                return self.read_parts(parts).await;
+                return self.read_sources(parts).await;
             }
             read.with_position = false;
-            reply = self.ask_page(&read).await;
+            reply = self.request_page(&read).await;
         }
         self.print_pages(parts, read, reply?).await?;
         if self.filter.after.is_some()
             && !self.selector.is_empty()
-            && server.has(Feature::Redaction) != Some(false)
+            && server.has_feature(Feature::Redaction) != Some(false)
             && self.may_hide_notices().await?
         {
-            self.remarks.push(warnings::ABOUT_HIDDEN_NOTICES.to_owned());
+            self.remarks.push(warnings::HIDDEN_NOTICES_WARNING.to_owned());
         }
         Ok(())
     }
@@ -60,7 +60,7 @@ impl Reader<'_> {
     /// Prints the pages of `read`, of which `reply` is the first.
     async fn print_pages(
         &mut self,
-        parts: &[Part],
+        parts: &[BoundedSource],
         mut read: EAllFiltered,
         mut reply: Value,
     ) -> Result<(), DumpError> {
@@ -81,7 +81,7 @@ impl Reader<'_> {
                 let due = match late.last() {
                     _ if event.partition_sequence < end => late.len() + 1,
                     Some((last, _))
-                        if late.len() >= LATE_EVENTS
+                        if late.len() >= MAX_LATE_EVENTS
                             && last.transaction_id != event.transaction_id =>
                     {
                         late.len()
@@ -90,7 +90,7 @@ impl Reader<'_> {
                 };
                 late.push((event, if read.with_position { read_positioned(map)? } else { None }));
                 for (event, position) in late.drain(..due) {
-                    if self.filter.fits(&event) {
+                    if self.filter.is_in_time_range(&event) {
                         self.print(&event)?;
                         (self.last_position, has_gap) = (position, has_skipped);
                     } else {
@@ -103,24 +103,24 @@ impl Reader<'_> {
             let passed = ends.iter().map(|(id, end)| next(id).unwrap_or(0).min(*end)).sum::<u64>();
             self.bar.set_position(passed);
             if !page.has_more || passed == ends.values().sum::<u64>() {
-                self.remarks.extend(has_gap.then(|| warnings::ABOUT_UNTIL.to_owned()));
+                self.remarks.extend(has_gap.then(|| warnings::UNTIL_WARNING.to_owned()));
                 return Ok(());
             }
             (read.start, read.all.cursor) = (None, page.cursor);
-            reply = self.ask_page(&read).await?;
+            reply = self.request_page(&read).await?;
         }
     }
 
     /// Returns whether the filter leaves out the notice of an erasure after `--after`, or the user may not find out.
     async fn may_hide_notices(&mut self) -> Result<bool, DumpError> {
-        let mut read = self.ordered_read(Selector::new().prefix(format!("{NOTICE_NAME}.")));
+        let mut read = self.ordered_command(Selector::new().prefix(format!("{NOTICE_NAME}.")));
         loop {
-            let reply = self.ask_page(&read).await;
+            let reply = self.request_page(&read).await;
             if is_unsupported(&reply) {
                 return Ok(true);
             }
             let page = FoundPage::read(&reply?)?;
-            if !page.events.iter().all(|notice| self.selects(notice)) {
+            if !page.events.iter().all(|notice| self.matches_filter(notice)) {
                 return Ok(true);
             }
             if !page.has_more {
@@ -131,7 +131,7 @@ impl Reader<'_> {
         }
     }
 
-    fn ordered_read(&self, selector: Selector) -> EAllFiltered {
+    fn ordered_command(&self, selector: Selector) -> EAllFiltered {
         let all = EAll { cursor: Cursor::default(), count: Some(PAGE_EVENTS) };
         let mut read = EAllFiltered::new(all, selector.into());
         read.is_ordered = true;
@@ -140,14 +140,14 @@ impl Reader<'_> {
         read
     }
 
-    async fn ask_page(&mut self, read: &EAllFiltered) -> Result<Value, PeerError> {
+    async fn request_page(&mut self, read: &EAllFiltered) -> Result<Value, RespError> {
         self.peer.queue_any(&AnyCommand::EAllFiltered(read.clone()));
-        self.peer.answer().await
+        self.peer.next_reply().await
     }
 }
 
 /// Returns whether the server does not know the request, or does not permit it.
-fn is_unsupported(reply: &Result<Value, PeerError>) -> bool {
+fn is_unsupported(reply: &Result<Value, RespError>) -> bool {
     use ErrorCode::{InvalidArg, NoPerm};
-    matches!(reply, Err(PeerError::Refused { code: ErrorCode::Err | InvalidArg | NoPerm, .. }))
+    matches!(reply, Err(RespError::Refused { code: ErrorCode::Err | InvalidArg | NoPerm, .. }))
 }

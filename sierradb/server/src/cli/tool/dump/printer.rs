@@ -10,7 +10,7 @@ use std::io::{IsTerminal, stdout};
 use rustix::fs::{FileType, SeekFrom, fstat, ftruncate, seek, tell};
 use uuid::Uuid;
 
-use crate::base::debug::line::Line;
+use crate::base::debug::json_line::JsonLine;
 
 /// The only field of the last line of a failed dump. Its value is the reason.
 pub(in crate::cli::tool) const FAILURE_FIELD: &str = "dump_failed";
@@ -23,7 +23,7 @@ const PIPE_WRITE_BYTES: usize = if cfg!(target_os = "linux") { 4_096 } else { 51
 
 /// The buffered stdout of a dump.
 pub(super) struct Printer {
-    target: Target,
+    target: OutputKind,
     /// The text that has not been written yet.
     buffer: Vec<u8>,
     /// The offset in `buffer` at which the current transaction begins.
@@ -34,7 +34,7 @@ pub(super) struct Printer {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Target {
+enum OutputKind {
     File,
     Pipe,
     /// A person reads the output and the errors together, so the output needs no marks.
@@ -44,9 +44,9 @@ enum Target {
 impl Printer {
     pub(super) fn new() -> Self {
         let target = match fstat(stdout()).map(|it| FileType::from_raw_mode(it.st_mode)) {
-            Ok(FileType::RegularFile) => Target::File,
-            _ if stdout().is_terminal() => Target::Terminal,
-            _ => Target::Pipe,
+            Ok(FileType::RegularFile) => OutputKind::File,
+            _ if stdout().is_terminal() => OutputKind::Terminal,
+            _ => OutputKind::Pipe,
         };
         Self {
             target,
@@ -64,7 +64,7 @@ impl Printer {
         }
         self.push(line);
         if self.complete_len >= BUFFER_BYTES || !self.is_brace_written {
-            let with_brace = self.target != Target::Terminal;
+            let with_brace = self.target != OutputKind::Terminal;
             self.write_until(self.complete_len + usize::from(with_brace))?;
             self.buffer.drain(..std::mem::take(&mut self.complete_len));
             self.is_brace_written = with_brace;
@@ -80,8 +80,8 @@ impl Printer {
     /// Drops the last transaction, which may be incomplete, and ends the output with the reason for the failure.
     pub(super) fn fail(mut self, reason: &str) -> std::io::Result<()> {
         self.buffer.truncate(self.complete_len);
-        if self.target != Target::Terminal {
-            let mut line = Line::new();
+        if self.target != OutputKind::Terminal {
+            let mut line = JsonLine::new();
             line.text(FAILURE_FIELD, reason);
             self.push(&line.finish());
         }
@@ -98,15 +98,15 @@ impl Printer {
         let all = self.buffer.get(usize::from(self.is_brace_written)..end).unwrap_or_default();
         let mut rest = all;
         while !rest.is_empty() {
-            let piece = if self.target == Target::Pipe { piece_for_pipe(rest) } else { rest };
+            let piece = if self.target == OutputKind::Pipe { next_pipe_chunk(rest) } else { rest };
             // The standard library would split the write at the last line break.
             match rustix::io::retry_on_intr(|| rustix::io::write(stdout(), piece)) {
                 Ok(count) => rest = rest.get(count..).unwrap_or_default(),
                 Err(error) => {
                     self.complete_len = 0;
-                    if self.target == Target::File {
+                    if self.target == OutputKind::File {
                         // The write's error is the one to report, even if the file cannot be shortened either.
-                        take_back((all.len() - rest.len()) as u64).ok();
+                        undo_partial_write((all.len() - rest.len()) as u64).ok();
                     }
                     return Err(error.into());
                 }
@@ -117,7 +117,7 @@ impl Printer {
 }
 
 /// Returns the part of `text` to write next. It ends inside a line, in case the process is killed while the pipe is full.
-fn piece_for_pipe(text: &[u8]) -> &[u8] {
+fn next_pipe_chunk(text: &[u8]) -> &[u8] {
     match text.split_at_checked(PIPE_WRITE_BYTES) {
         None | Some((_, [])) => text,
         Some(([piece @ .., b'}', b'\n'] | [piece @ .., b'}'] | piece, _)) => piece,
@@ -125,7 +125,7 @@ fn piece_for_pipe(text: &[u8]) -> &[u8] {
 }
 
 /// Removes the bytes of a partial write from the end of the output file, because a full disk can cut it after any line.
-fn take_back(bytes: u64) -> rustix::io::Result<()> {
+fn undo_partial_write(bytes: u64) -> rustix::io::Result<()> {
     let end = tell(stdout())?;
     if u64::try_from(fstat(stdout())?.st_size) == Ok(end) {
         ftruncate(stdout(), seek(stdout(), SeekFrom::Start(end.saturating_sub(bytes)))?)?;

@@ -8,9 +8,9 @@ use sierradb_protocol::{Command, Cursor, PartitionId, PartitionSelector, StreamI
 use uuid::Uuid;
 
 use super::{DumpError, Source};
-use crate::base::debug::line::Line;
+use crate::base::debug::json_line::JsonLine;
 use crate::cli::tool::server_info::ServerInfo;
-use crate::data::peer::Peer;
+use crate::data::resp_client::RespClient;
 
 /// The number of streams requested per page.
 const PAGE_STREAMS: u64 = 1_000;
@@ -20,29 +20,29 @@ const PAGE_STREAMS: u64 = 1_000;
 /// `only` is the stream or partition that the dump is limited to. If `prefixes` is not empty, only streams whose id
 /// starts with one of the prefixes are listed.
 pub(super) async fn list(
-    peer: &mut Peer,
+    peer: &mut RespClient,
     only: Option<&Source>,
     prefixes: &[Bytes],
     mut emit: impl FnMut(&str) -> std::io::Result<()>,
 ) -> Result<u64, DumpError> {
     // Listing streams scans the whole log, so skip it if nothing was ever trimmed.
-    if ServerInfo::ask(peer).await?.has(Feature::Trim) == Some(false) {
+    if ServerInfo::fetch(peer).await?.has_feature(Feature::Trim) == Some(false) {
         return Ok(0);
     }
     let mut checksum = 0_u64;
     let mut describe = |reply: &Value| -> Result<(), DumpError> {
-        if let Some(line) = line_of(reply)? {
+        if let Some(line) = format_trim_line(reply)? {
             checksum = checksum.wrapping_add(xxhash_rust::xxh3::xxh3_64(line.as_bytes()));
             emit(&line)?;
         }
         Ok(())
     };
-    let prefixes = disjoint(prefixes);
+    let prefixes = disjoint_prefixes(prefixes);
     let count = peer.partitions;
     let partition = match only {
         Some(Source::Stream(id, key)) => {
             if prefixes.iter().any(|prefix| id.as_bytes().starts_with(prefix)) {
-                describe(&peer.ask(&question(id.clone(), *key)).await?)?;
+                describe(&peer.request(&esinfo_command(id.clone(), *key)).await?)?;
             }
             return Ok(checksum);
         }
@@ -59,17 +59,17 @@ pub(super) async fn list(
         while page.has_more {
             let (cursor, prefix) = (page.cursor, prefix.clone());
             let next = Command::EStreams(EStreams { cursor, prefix, count: Some(PAGE_STREAMS) });
-            page = StreamPage::read(&peer.ask(&next).await?)?;
+            page = StreamPage::read(&peer.request(&next).await?)?;
             let mut questions = Vec::new();
             for stream in &page.streams {
                 if partition.is_none_or(|it| it == PartitionId::of_key(stream.partition_key, count))
                 {
                     let id = StreamId::from_bytes(stream.stream_id.clone());
                     let id = id.map_err(|error| DumpError::Argument(error.to_string()))?;
-                    questions.push(question(id, Some(stream.partition_key)));
+                    questions.push(esinfo_command(id, Some(stream.partition_key)));
                 }
             }
-            peer.ask_all(&questions).await?.iter().try_for_each(&mut describe)?;
+            peer.request_all(&questions).await?.iter().try_for_each(&mut describe)?;
         }
     }
     Ok(checksum)
@@ -77,25 +77,25 @@ pub(super) async fn list(
 
 /// Removes every prefix that starts with another prefix in the list, so that no stream matches twice. For an empty
 /// list, returns the empty prefix, which matches all streams.
-fn disjoint(prefixes: &[Bytes]) -> Vec<Bytes> {
+fn disjoint_prefixes(prefixes: &[Bytes]) -> Vec<Bytes> {
     let mut sorted = if prefixes.is_empty() { vec![Bytes::new()] } else { prefixes.to_vec() };
     sorted.sort_unstable();
     sorted.dedup_by(|longer, shorter| longer.starts_with(shorter));
     sorted
 }
 
-fn question(stream_id: StreamId, partition_key: Option<Uuid>) -> Command {
+fn esinfo_command(stream_id: StreamId, partition_key: Option<Uuid>) -> Command {
     Command::ESInfo(ESInfo { stream_id, partition_key })
 }
 
 /// Converts an `ESINFO` reply to the JSON line that records the stream's trim. Returns `None` if the stream has no
 /// trimmed events.
-fn line_of(reply: &Value) -> Result<Option<String>, DumpError> {
+fn format_trim_line(reply: &Value) -> Result<Option<String>, DumpError> {
     let first_version = read_first_version(reply)?;
     let Some(stream) = StreamInfo::read(reply)?.filter(|_| first_version > 0) else {
         return Ok(None);
     };
-    let mut line = Line::new();
+    let mut line = JsonLine::new();
     line.id("partition_key", Some(stream.partition_key));
     line.number("timestamp", stream.first_timestamp_ms);
     line.text("stream_id", &String::from_utf8_lossy(&stream.stream_id));

@@ -2,19 +2,19 @@
 
 use crate::cli::tool::DumpFilter;
 
-pub(super) const ABOUT_NO_POSITION: &str = "\
+pub(super) const NO_POSITION_WARNING: &str = "\
 warning: this dump has no last position for --after. That needs permission for EALL, and a server of 0.7.0 or later.";
 
-pub(super) const ABOUT_UNTIL: &str = "\
+pub(super) const UNTIL_WARNING: &str = "\
 warning: --until has left out events before the last position, because their timestamps are out of order. A dump that continues \
 with --after does not have them either.";
 
-pub(super) const ABOUT_HIDDEN_NOTICES: &str = "\
+pub(super) const HIDDEN_NOTICES_WARNING: &str = "\
 warning: events of earlier dumps may have been erased since, and the filter leaves out the notices of erasures. To find such \
 events in a copy, also import a dump with the same --after and only --prefix sierradb.erased.";
 
 /// Returns a warning for each filter value that contains `*`, because filters have no wildcards.
-pub(super) fn about_patterns(filter: &DumpFilter) -> Vec<String> {
+pub(super) fn wildcard_warnings(filter: &DumpFilter) -> Vec<String> {
     let DumpFilter { stream, prefix, name, tag, .. } = filter;
     let flags = [("stream", stream.as_slice()), ("prefix", prefix), ("name", name), ("tag", tag)];
     let mut warnings = Vec::new();
@@ -35,7 +35,7 @@ pub(super) fn about_patterns(filter: &DumpFilter) -> Vec<String> {
 }
 
 /// Returns the warning for a dump that skipped trimmed events.
-pub(super) fn about_trimmed(filter: &DumpFilter) -> String {
+pub(super) fn trimmed_warning(filter: &DumpFilter) -> String {
     let has_whole_streams = filter.name.is_empty()
         && filter.tag.is_empty()
         && filter.since.is_none()

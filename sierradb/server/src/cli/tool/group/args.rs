@@ -86,13 +86,13 @@ pub struct UpdateArgs {
     #[arg(long, value_name = "MS", group = "setting")]
     pub lease: Option<u64>,
     /// Failed deliveries after which a stream is parked, or `none`
-    #[arg(long, value_name = "N", group = "setting", value_parser = or_none::<NonZeroU32>)]
+    #[arg(long, value_name = "N", group = "setting", value_parser = parse_or_none::<NonZeroU32>)]
     pub tries: Option<OrNone<NonZeroU32>>,
     /// Time from the append of an event to its delivery, in milliseconds
     #[arg(long, value_name = "MS", group = "setting")]
     pub delay: Option<u64>,
     /// Pause between automatic retries of parked streams, in milliseconds, or `none`
-    #[arg(long, value_name = "MS", group = "setting", value_parser = or_none::<u64>)]
+    #[arg(long, value_name = "MS", group = "setting", value_parser = parse_or_none::<u64>)]
     pub revisit: Option<OrNone<u64>>,
     /// Whether the group stops delivering
     #[arg(long, value_name = "WHETHER", group = "setting", value_parser = ["yes", "no"])]
@@ -107,13 +107,13 @@ pub struct UpdateArgs {
 #[command(group = ArgGroup::new("start").required(true))]
 pub struct SeekArgs {
     /// New position: a sequence for all partitions such as 0, `latest`, or `current` to keep the positions
-    #[arg(long, value_name = "START", group = "start", value_parser = start)]
+    #[arg(long, value_name = "START", group = "start", value_parser = parse_start)]
     pub from: Option<OrNone<FollowFrom<PartitionSelector>>>,
     /// Start at the first events of this time: ISO 8601 (2024-10-18T10:30:00Z; UTC if it has no zone) or milliseconds since 1970
     #[arg(long, value_name = "TIME", group = "start", value_parser = parse_time)]
     pub from_time: Option<u64>,
     /// Start after the event with this position in the order of all events
-    #[arg(long, value_name = "POSITION", group = "start", value_parser = position)]
+    #[arg(long, value_name = "POSITION", group = "start", value_parser = parse_position)]
     pub after: Option<Position>,
     /// Change nothing, and only print how many events the group would drop or repeat
     #[arg(long)]
@@ -129,12 +129,12 @@ pub struct SeekArgs {
 /// A value for which a word stands for `None`. Without the alias, clap would make the value optional.
 type OrNone<T> = Option<T>;
 
-fn or_none<T: FromStr>(text: &str) -> Result<OrNone<T>, &'static str> {
+fn parse_or_none<T: FromStr>(text: &str) -> Result<OrNone<T>, &'static str> {
     let number = (!text.eq_ignore_ascii_case("none")).then(|| text.parse().ok());
     number.map(|it| it.ok_or("expected a positive number or `none`")).transpose()
 }
 
-fn start(text: &str) -> Result<OrNone<FollowFrom<PartitionSelector>>, &'static str> {
+fn parse_start(text: &str) -> Result<OrNone<FollowFrom<PartitionSelector>>, &'static str> {
     match (text.to_ascii_lowercase().as_str(), text.parse()) {
         ("current", _) => Ok(None),
         ("latest", _) => Ok(Some(FollowFrom::Latest)),
@@ -145,14 +145,14 @@ fn start(text: &str) -> Result<OrNone<FollowFrom<PartitionSelector>>, &'static s
     }
 }
 
-fn position(text: &str) -> Result<Position, &'static str> {
+fn parse_position(text: &str) -> Result<Position, &'static str> {
     Position::from_word(text.as_bytes())
         .ok_or("expected 36 lower-case hexadecimal digits, as WITHPOSITION returns them")
 }
 
 impl GroupAction {
     /// The server to connect to.
-    pub(crate) fn server(&mut self) -> &mut ServerArgs {
+    pub(crate) fn server_args(&mut self) -> &mut ServerArgs {
         match self {
             Self::List(it) => it,
             Self::Info(it) | Self::Parked(it) | Self::Resume(it) => &mut it.server,

@@ -6,18 +6,18 @@ use bytes::Bytes;
 use sierradb_protocol::limits::GROUP_TRIES_WARNED;
 use sierradb_protocol::reply::{GroupInfo, ParkedStream, SeekPreview};
 
-use crate::base::prose;
+use crate::base::messages;
 
-pub(super) fn list(groups: &[GroupInfo], out: &mut impl Write) -> std::io::Result<()> {
+pub(super) fn group_list(groups: &[GroupInfo], out: &mut impl Write) -> std::io::Result<()> {
     let row = |it: &GroupInfo| [it.name.clone(), it.lag().to_string(), it.parked().to_string()];
-    table(["group", "lag", "parked"], groups.iter().map(row), out)
+    print_table(["group", "lag", "parked"], groups.iter().map(row), out)
 }
 
-pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
+pub(super) fn group_info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
     let summary = [
         ("group", group.name.clone()),
         ("id", group.id.to_string()),
-        ("filter", filter(&group.filter)),
+        ("filter", format_filter(&group.filter)),
         ("lease", format!("{} ms", group.lease_ms)),
         ("max tries", group.max_tries.map_or("unlimited".to_owned(), |it| it.to_string())),
         ("lag", group.lag().to_string()),
@@ -28,7 +28,7 @@ pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<(
         ("paused", if group.is_paused { "yes" } else { "no" }.to_owned()),
     ];
     for (name, value) in summary {
-        writeln!(out, "{name:<9}  {}", printable(&value))?;
+        writeln!(out, "{name:<9}  {}", escape_controls(&value))?;
     }
     writeln!(out)?;
     let rows = group.partitions.iter().map(|it| {
@@ -41,7 +41,7 @@ pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<(
             it.consumer.clone().unwrap_or_default(),
         ]
     });
-    table(["partition", "next", "lag", "tries", "parked", "consumer"], rows, out)?;
+    print_table(["partition", "next", "lag", "tries", "parked", "consumer"], rows, out)?;
     let mut waiting = group
         .partitions
         .iter()
@@ -58,18 +58,18 @@ pub(super) fn info(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<(
             it.last_error.clone().unwrap_or_default(),
         ]
     });
-    table(["partition", "resumes in", "last error"], rows, out)
+    print_table(["partition", "resumes in", "last error"], rows, out)
 }
 
-pub(super) fn seek(preview: &SeekPreview, out: &mut impl Write) -> std::io::Result<()> {
+pub(super) fn seek_preview(preview: &SeekPreview, out: &mut impl Write) -> std::io::Result<()> {
     let bound = if preview.is_exact { "" } else { "at most " };
-    writeln!(out, "filter            {}", printable(&filter(&preview.filter)))?;
+    writeln!(out, "filter            {}", escape_controls(&format_filter(&preview.filter)))?;
     writeln!(out, "dropped events    {bound}{}", preview.dropped)?;
     writeln!(out, "repeated events   {bound}{}", preview.repeated)?;
     writeln!(out, "unparked streams  {}", preview.unparked)
 }
 
-fn filter(words: &[Bytes]) -> String {
+fn format_filter(words: &[Bytes]) -> String {
     match words {
         [] => "none".to_owned(),
         _ => String::from_utf8_lossy(&words.join(&b' ')).into_owned(),
@@ -77,11 +77,11 @@ fn filter(words: &[Bytes]) -> String {
 }
 
 /// Warns if a group is paused, if an event keeps failing, or if its filter is probably a mistake.
-pub(super) fn warning(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
+pub(super) fn group_warnings(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
     if group.is_paused {
-        writeln!(out, "warning: group '{}' is paused", printable(&group.name))?;
+        writeln!(out, "warning: group '{}' is paused", escape_controls(&group.name))?;
     }
-    let name = printable(&group.name);
+    let name = escape_controls(&group.name);
     for row in group.partitions.iter().filter(|it| it.tries >= GROUP_TRIES_WARNED) {
         let (partition, tries) = (row.partition, row.tries);
         write!(out, "warning: group '{name}': partition {partition} waits for ")?;
@@ -90,27 +90,30 @@ pub(super) fn warning(group: &GroupInfo, out: &mut impl Write) -> std::io::Resul
                 out,
                 "version {} of stream '{}', which has failed {tries} times; fix the worker, or run `sierradb group skip {name} {partition} {}`",
                 event.stream_version,
-                printable(&String::from_utf8_lossy(&event.stream_id)),
+                escape_controls(&String::from_utf8_lossy(&event.stream_id)),
                 event.partition_sequence
             )?,
             None => writeln!(out, "an event that has failed {tries} times")?,
         }
     }
-    if let Some(problem) = prose::time_in_seconds("SINCE", group.since_ms()) {
+    if let Some(problem) = messages::seconds_warning("SINCE", group.since_ms()) {
         writeln!(out, "warning: group '{name}': {problem}")?;
     }
     // Option names never contain `*`, so the first argument that contains it is a value, and the previous argument is
     // its option name.
     let mut pairs = group.filter.iter().zip(group.filter.iter().skip(1));
-    let Some((option, _)) = pairs.find(|(_, value)| prose::has_wildcard(value)) else {
+    let Some((option, _)) = pairs.find(|(_, value)| messages::has_wildcard(value)) else {
         return Ok(());
     };
-    let problem = prose::no_wildcards(&String::from_utf8_lossy(option));
+    let problem = messages::wildcard_warning(&String::from_utf8_lossy(option));
     let line = format!("warning: group '{}': {problem}, in a new group", group.name);
-    writeln!(out, "{}", printable(&line))
+    writeln!(out, "{}", escape_controls(&line))
 }
 
-pub(super) fn parked(streams: &[ParkedStream], out: &mut impl Write) -> std::io::Result<()> {
+pub(super) fn parked_streams(
+    streams: &[ParkedStream],
+    out: &mut impl Write,
+) -> std::io::Result<()> {
     let rows = streams.iter().map(|it| {
         [
             it.partition.to_string(),
@@ -121,16 +124,16 @@ pub(super) fn parked(streams: &[ParkedStream], out: &mut impl Write) -> std::io:
             it.reason.clone(),
         ]
     });
-    table(["partition", "stream", "version", "sequence", "state", "reason"], rows, out)
+    print_table(["partition", "stream", "version", "sequence", "state", "reason"], rows, out)
 }
 
-fn table<const COLUMNS: usize>(
+fn print_table<const COLUMNS: usize>(
     head: [&str; COLUMNS],
     rows: impl Iterator<Item = [String; COLUMNS]>,
     out: &mut impl Write,
 ) -> std::io::Result<()> {
     let mut lines = vec![head.map(str::to_owned)];
-    lines.extend(rows.map(|row| row.map(|cell| printable(&cell))));
+    lines.extend(rows.map(|row| row.map(|cell| escape_controls(&cell))));
     let mut widths = [0; COLUMNS];
     for line in &lines {
         for (cell, width) in line.iter().zip(&mut widths) {
@@ -145,7 +148,7 @@ fn table<const COLUMNS: usize>(
 }
 
 /// Escapes the characters that control a terminal, break a line, or change the direction of text.
-pub(super) fn printable(text: &str) -> String {
+pub(super) fn escape_controls(text: &str) -> String {
     let mut printed = String::with_capacity(text.len());
     for it in text.chars() {
         if it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {

@@ -13,17 +13,17 @@ use sierradb_protocol::{
 };
 
 use super::args::{GroupAction, GroupArgs, RetryArgs, SeekArgs, SkipArgs};
-use super::print::{self, printable};
+use super::print::{self, escape_controls};
 use crate::base::limits::PARKED_LISTED_MAX;
-use crate::cli::output::{DONE, fail};
-use crate::data::peer::{Peer, PeerError};
+use crate::cli::output::{EXIT_OK, fail};
+use crate::data::resp_client::{RespClient, RespError};
 
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum GroupToolError {
     #[error(transparent)]
     Output(#[from] std::io::Error),
     #[error(transparent)]
-    Peer(#[from] PeerError),
+    Peer(#[from] RespError),
     #[error("the server sent an unexpected reply: {0}")]
     Reply(#[from] ReplyError),
     #[error("stream '{0}' is not parked")]
@@ -39,9 +39,9 @@ enum Failure {
     #[error(
         "{0}. The retry may have taken effect: check with `sierradb group parked`, or repeat this command"
     )]
-    Unconfirmed(PeerError),
+    Unconfirmed(RespError),
     #[error("{0}. The change may have taken effect: check with `sierradb group info`")]
-    ChangeUnconfirmed(PeerError),
+    ChangeUnconfirmed(RespError),
     #[error(
         "nothing was skipped, because that event is done or does not pass the filter: `sierradb group info` and `sierradb group parked` show the waiting events"
     )]
@@ -55,29 +55,29 @@ enum Failure {
 /// # Errors
 /// Fails if stdout or stderr cannot be written.
 pub async fn run_group(io: &Io, args: &GroupArgs) -> std::io::Result<u8> {
-    match act(io, args.action.clone()).await {
-        Ok(()) => Ok(DONE),
-        Err(Failure::Output(error)) => Err(error),
-        Err(error) => fail(printable(&error.to_string())),
+    match run_action(io, args.action.clone()).await {
+        Ok(()) => Ok(EXIT_OK),
+        Err(GroupToolError::Output(error)) => Err(error),
+        Err(error) => fail(escape_controls(&error.to_string())),
     }
 }
 
-async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
-    let peer = &mut Peer::connect(io, action.server()).await?;
+async fn run_action(io: &Io, mut action: GroupAction) -> Result<(), GroupToolError> {
+    let peer = &mut RespClient::connect(io, action.server_args()).await?;
     match action {
         GroupAction::List(_) => {
-            let groups = list(peer).await?;
-            print::list(&groups, &mut stdout())?;
-            groups.iter().try_for_each(|group| print::warning(group, &mut stderr()))?;
+            let groups = fetch_groups(peer).await?;
+            print::group_list(&groups, &mut stdout())?;
+            groups.iter().try_for_each(|group| print::group_warnings(group, &mut stderr()))?;
         }
         GroupAction::Info(args) => {
-            let group = info(peer, args.group).await?;
-            print::info(&group, &mut stdout())?;
-            print::warning(&group, &mut stderr())?;
+            let group = fetch_info(peer, args.group).await?;
+            print::group_info(&group, &mut stdout())?;
+            print::group_warnings(&group, &mut stderr())?;
         }
         GroupAction::Parked(args) => {
-            let streams = parked(peer, args.group).await?;
-            print::parked(&streams, &mut stdout())?;
+            let streams = fetch_parked(peer, args.group).await?;
+            print::parked_streams(&streams, &mut stdout())?;
             if streams.len() >= PARKED_LISTED_MAX {
                 writeln!(
                     stderr(),
@@ -86,7 +86,7 @@ async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
             }
         }
         GroupAction::Retry(args) => {
-            let count = retry(peer, args).await?;
+            let count = retry_parked(peer, args).await?;
             let noun = if count == 1 { "stream" } else { "streams" };
             writeln!(stdout(), "retrying {count} parked {noun}")?;
         }
@@ -95,18 +95,20 @@ async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
             (update.lease_ms, update.tries) = (args.lease, args.tries);
             (update.delay_ms, update.revisit_ms) = (args.delay, args.revisit);
             update.is_paused = args.paused.map(|it| it == "yes");
-            send_change(peer, EGroup::Update(update), Failure::ChangeUnconfirmed).await?;
+            send_change(peer, EGroup::Update(update), GroupToolError::ChangeUnconfirmed).await?;
             writeln!(stdout(), "updated the group")?;
         }
-        GroupAction::Seek(args) => seek(peer, args).await?,
+        GroupAction::Seek(args) => run_seek(peer, args).await?,
         GroupAction::Skip(SkipArgs { target, partition, sequence }) => {
             let skip = EGroup::Skip {
                 group: target.group,
                 partition: PartitionId::new(partition),
                 sequence,
             };
-            if send_change(peer, skip, Failure::ChangeUnconfirmed).await? == Value::Integer(0) {
-                return Err(Failure::NotWaiting);
+            if send_change(peer, skip, GroupToolError::ChangeUnconfirmed).await?
+                == Value::Integer(0)
+            {
+                return Err(GroupToolError::NotWaiting);
             }
             writeln!(
                 stdout(),
@@ -123,7 +125,8 @@ async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
             }
         }
         GroupAction::Resume(args) => {
-            send_change(peer, EGroup::Resume(args.group), Failure::ChangeUnconfirmed).await?;
+            send_change(peer, EGroup::Resume(args.group), GroupToolError::ChangeUnconfirmed)
+                .await?;
             writeln!(stdout(), "ended the waits of the group")?;
         }
     }
@@ -132,7 +135,7 @@ async fn act(io: &Io, mut action: GroupAction) -> Result<(), Failure> {
 
 /// Returns whether the next event is in the same transaction, or `None` if it does not exist or cannot be read.
 async fn transaction_continues(
-    peer: &mut Peer,
+    peer: &mut RespClient,
     partition: PartitionId,
     sequence: u64,
 ) -> Option<bool> {
@@ -143,125 +146,133 @@ async fn transaction_continues(
         is_reversed: false,
         count: Some(2),
     };
-    let events = EventBatch::read(&peer.ask(&Command::EPScan(scan)).await.ok()?).ok()?.events;
+    let events = EventBatch::read(&peer.request(&Command::EPScan(scan)).await.ok()?).ok()?.events;
     Some(events.first()?.transaction_id == events.get(1)?.transaction_id)
 }
 
-async fn seek(peer: &mut Peer, args: SeekArgs) -> Result<(), Failure> {
+async fn run_seek(peer: &mut RespClient, args: SeekArgs) -> Result<(), GroupToolError> {
     let mut seek = GroupSeek::new(args.target.group, args.from.flatten());
     seek.start = args.from_time.map(GroupStart::Time).or(args.after.map(GroupStart::After));
     (seek.lanes, seek.is_dry_run) = (args.lanes, true);
-    let preview = match send_change(peer, EGroup::Seek(seek.clone()), Failure::Peer).await {
+    let preview = match send_change(peer, EGroup::Seek(seek.clone()), GroupToolError::Peer).await {
         Ok(reply) => Ok(SeekPreview::read(&reply)?),
         // A seek can succeed without a preview, which needs a newer server and the leaders of all buckets.
-        Err(error @ (Failure::OldServer | Failure::Peer(PeerError::Refused { .. })))
-            if !args.dry_run =>
-        {
-            Err(error)
-        }
+        Err(
+            error @ (GroupToolError::OldServer | GroupToolError::Peer(RespError::Refused { .. })),
+        ) if !args.dry_run => Err(error),
         Err(error) => return Err(error),
     };
     if args.dry_run {
         writeln!(stdout(), "dry run: the group was not moved")?;
     } else {
         seek.is_dry_run = false;
-        send_change(peer, EGroup::Seek(seek), Failure::ChangeUnconfirmed).await?;
+        send_change(peer, EGroup::Seek(seek), GroupToolError::ChangeUnconfirmed).await?;
         writeln!(stdout(), "moved the group")?;
     }
     match preview {
-        Ok(preview) => print::seek(&preview, &mut stdout())?,
+        Ok(preview) => print::seek_preview(&preview, &mut stdout())?,
         Err(error) => writeln!(
             stderr(),
             "warning: failed to count the dropped and repeated events: {}",
-            printable(&error.to_string())
+            escape_controls(&error.to_string())
         )?,
     }
     Ok(())
 }
 
-async fn list(peer: &mut Peer) -> Result<Vec<GroupInfo>, Failure> {
+async fn fetch_groups(peer: &mut RespClient) -> Result<Vec<GroupInfo>, GroupToolError> {
     let read_name =
         |it: &Value| GroupName::new(it.bytes()?).map_err(|_| it.unexpected("a group name"));
     let mut groups = Vec::new();
-    for name in read_each(&ask(peer, EGroup::List).await?, read_name)? {
-        match info(peer, name).await {
+    for name in read_each(&send_request(peer, EGroup::List).await?, read_name)? {
+        match fetch_info(peer, name).await {
             // The group was deleted after it was listed.
-            Err(Failure::Peer(PeerError::Refused { code: ErrorCode::NotFound, .. })) => {}
+            Err(GroupToolError::Peer(RespError::Refused { code: ErrorCode::NotFound, .. })) => {}
             group => groups.push(group?),
         }
     }
     Ok(groups)
 }
 
-async fn info(peer: &mut Peer, group: GroupName) -> Result<GroupInfo, Failure> {
-    Ok(GroupInfo::read(&ask(peer, EGroup::Info(group)).await?)?)
+async fn fetch_info(peer: &mut RespClient, group: GroupName) -> Result<GroupInfo, GroupToolError> {
+    Ok(GroupInfo::read(&send_request(peer, EGroup::Info(group)).await?)?)
 }
 
-async fn parked(peer: &mut Peer, group: GroupName) -> Result<Vec<ParkedStream>, Failure> {
-    Ok(ParkedStream::read_all(&ask(peer, EGroup::Parked(group)).await?)?)
+async fn fetch_parked(
+    peer: &mut RespClient,
+    group: GroupName,
+) -> Result<Vec<ParkedStream>, GroupToolError> {
+    Ok(ParkedStream::read_all(&send_request(peer, EGroup::Parked(group)).await?)?)
 }
 
 /// Sends `EGROUP RETRY` for one or all parked streams, and returns the number of streams that are now being retried.
-async fn retry(peer: &mut Peer, args: RetryArgs) -> Result<u64, Failure> {
+async fn retry_parked(peer: &mut RespClient, args: RetryArgs) -> Result<u64, GroupToolError> {
     let group = args.target.group;
     let Some(stream_id) = args.stream else {
         return send_retry(peer, group, None).await;
     };
     let partition = match args.partition {
         Some(partition) => PartitionId::new(partition),
-        None => find_partition(&parked(peer, group.clone()).await?, &stream_id)?,
+        None => find_partition(&fetch_parked(peer, group.clone()).await?, &stream_id)?,
     };
     let stream = RetryStream { partition, stream_id: stream_id.clone(), from_version: args.from };
     match send_retry(peer, group, Some(stream)).await? {
-        0 => Err(Failure::NotParkedIn(stream_id, partition)),
+        0 => Err(GroupToolError::NotParkedIn(stream_id, partition)),
         count => Ok(count),
     }
 }
 
 async fn send_retry(
-    peer: &mut Peer,
+    peer: &mut RespClient,
     group: GroupName,
     stream: Option<RetryStream>,
-) -> Result<u64, Failure> {
-    Ok(send_change(peer, EGroup::Retry { group, stream }, Failure::Unconfirmed).await?.number()?)
+) -> Result<u64, GroupToolError> {
+    Ok(send_change(peer, EGroup::Retry { group, stream }, GroupToolError::Unconfirmed)
+        .await?
+        .number()?)
 }
 
 /// Sends a request that changes a group. `unconfirmed` wraps the errors after which it may have taken effect, for example
 /// in some of the buckets.
 async fn send_change(
-    peer: &mut Peer,
+    peer: &mut RespClient,
     command: EGroup,
-    unconfirmed: fn(PeerError) -> Failure,
-) -> Result<Value, Failure> {
+    unconfirmed: fn(RespError) -> GroupToolError,
+) -> Result<Value, GroupToolError> {
     use ErrorCode::{InvalidArg, NoPerm, NotFound};
-    ask(peer, command).await.map_err(|error| match error {
+    send_request(peer, command).await.map_err(|error| match error {
         // This tool sends only valid syntax.
-        PeerError::Refused { text, .. }
+        RespError::Refused { text, .. }
             if ["unknown option", "unknown subcommand", "invalid FROM"]
                 .iter()
                 .any(|it| text.starts_with(it)) =>
         {
-            Failure::OldServer
+            GroupToolError::OldServer
         }
-        PeerError::Refused { code: InvalidArg | NoPerm | NotFound, .. } => error.into(),
+        RespError::Refused { code: InvalidArg | NoPerm | NotFound, .. } => error.into(),
         error => unconfirmed(error),
     })
 }
 
-fn find_partition(parked: &[ParkedStream], stream_id: &StreamId) -> Result<PartitionId, Failure> {
+fn find_partition(
+    parked: &[ParkedStream],
+    stream_id: &StreamId,
+) -> Result<PartitionId, GroupToolError> {
     let found = parked.iter().filter(|it| it.stream_id == stream_id.as_bytes());
     match found.map(|it| it.partition).collect::<Vec<_>>().as_slice() {
         [partition] => Ok(*partition),
-        [] if parked.len() >= PARKED_LISTED_MAX => Err(Failure::NotListed(stream_id.clone())),
-        [] => Err(Failure::NotParked(stream_id.clone())),
+        [] if parked.len() >= PARKED_LISTED_MAX => {
+            Err(GroupToolError::NotListed(stream_id.clone()))
+        }
+        [] => Err(GroupToolError::NotParked(stream_id.clone())),
         several => {
             let numbers: Vec<_> = several.iter().map(ToString::to_string).collect();
-            Err(Failure::Ambiguous(stream_id.clone(), numbers.join(", ")))
+            Err(GroupToolError::Ambiguous(stream_id.clone(), numbers.join(", ")))
         }
     }
 }
 
-async fn ask(peer: &mut Peer, command: EGroup) -> Result<Value, PeerError> {
+async fn send_request(peer: &mut RespClient, command: EGroup) -> Result<Value, RespError> {
     peer.queue_any(&command.into());
-    peer.answer().await
+    peer.next_reply().await
 }

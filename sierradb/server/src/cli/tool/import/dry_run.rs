@@ -14,23 +14,25 @@ use sierradb_protocol::{Command, PartitionId, StreamId, Value};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::cli::tool::import::Line;
-use crate::cli::tool::import::gather::Batch;
-use crate::cli::tool::import::values::Fault;
-use crate::cli::tool::settle::{ask_stored, ask_streams};
-use crate::cli::tool::verdict::{Extents, Trouble, Versions, explain_version, stream_of};
-use crate::data::peer::{Peer, PeerError};
+use crate::cli::tool::import::EventLine;
+use crate::cli::tool::import::batcher::Batch;
+use crate::cli::tool::import::json_splitter::LineError;
+use crate::cli::tool::import_policy::{
+    AppendFailure, VersionPolicy, VersionRanges, explain_version, stream_key,
+};
+use crate::cli::tool::import_writer::{fetch_next_versions, fetch_stored_events};
+use crate::data::resp_client::{RespClient, RespError};
 
 /// The maximum number of event ids that are remembered. Later ids are compared only with these, and the summary says so.
 const REMEMBERED_IDS: usize = 10_000_000;
 
 /// The state that the database would have after the lines so far.
 pub(super) struct DryRun {
-    peer: Peer,
-    versions: Versions,
+    peer: RespClient,
+    versions: VersionPolicy,
     max_transaction_bytes: Option<usize>,
-    ids: BTreeMap<(PartitionId, Uuid), FirstUse>,
-    streams: BTreeMap<(PartitionId, StreamId), Stream>,
+    ids: BTreeMap<(PartitionId, Uuid), FirstOccurrence>,
+    streams: BTreeMap<(PartitionId, StreamId), StreamState>,
     /// The numbers of the lines that could not be parsed, in ascending order.
     unparsed: Vec<u64>,
     events: u64,
@@ -38,12 +40,12 @@ pub(super) struct DryRun {
 }
 
 /// The first line that has an event id.
-struct FirstUse {
+struct FirstOccurrence {
     line: u64,
     content_hash: u64,
 }
 
-struct Stream {
+struct StreamState {
     key: Uuid,
     /// The versions that are not trimmed.
     visible: Range<u64>,
@@ -52,8 +54,8 @@ struct Stream {
 
 impl DryRun {
     pub(super) fn new(
-        peer: Peer,
-        versions: Versions,
+        peer: RespClient,
+        versions: VersionPolicy,
         max_transaction_bytes: Option<usize>,
     ) -> Self {
         let (ids, streams, unparsed) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
@@ -61,14 +63,15 @@ impl DryRun {
     }
 
     /// Returns the errors of a batch, in the order of their lines.
-    pub(super) async fn check(&mut self, batch: Batch) -> Result<Vec<Fault>, PeerError> {
+    pub(super) async fn check(&mut self, batch: Batch) -> Result<Vec<LineError>, RespError> {
         let Batch { appends, mut faults, .. } = batch;
         self.unparsed.extend(faults.iter().map(|fault| fault.line));
-        let mut report =
-            |line, cause: Option<String>| faults.extend(cause.map(|cause| Fault { line, cause }));
+        let mut report = |line, cause: Option<String>| {
+            faults.extend(cause.map(|cause| LineError { line, cause }))
+        };
         for append in &appends {
             let limit = self.max_transaction_bytes.filter(|limit| append.bytes > *limit);
-            report(append.line(), limit.map(|limit| {
+            report(append.line_number(), limit.map(|limit| {
                 format!("the transaction is larger than {limit} bytes; raise append.max_transaction_bytes")
             }));
             let mut ids = BTreeSet::new();
@@ -77,32 +80,32 @@ impl DryRun {
             }
         }
         let lines: Vec<_> = appends.iter().flat_map(|append| &append.lines).collect();
-        let ends = ask_streams(&mut self.peer, &appends).await?;
-        let (stored, extents) = ask_stored(&mut self.peer, &lines).await?;
+        let ends = fetch_next_versions(&mut self.peer, &appends).await?;
+        let (stored, extents) = fetch_stored_events(&mut self.peer, &lines).await?;
         for ((key, stream_id), _) in ends.iter().filter(|(_, it)| it.next > 0) {
             self.load_key(*key, stream_id).await?;
         }
         let mut postponed = Vec::new();
         for (line, stored) in lines.into_iter().zip(&stored) {
             self.events += u64::from(!line.is_placeholder());
-            let conflict = match self.is_known(line, stored) {
+            let conflict = match self.is_duplicate(line, stored) {
                 Ok(true) => continue,
                 result => result.err(),
             };
-            let (name, version) = (stream_of(line), self.versions.of(line));
-            let Stream { visible, .. } = self.stream(line);
+            let (name, version) = (stream_key(line), self.versions.required_version(line));
+            let StreamState { visible, .. } = self.stream_state(line);
             visible.start = extents.get(&name).map_or(visible.start, |it| it.start);
             visible.end = ends.get(&name).map_or(0, |it| it.next).max(visible.end);
             if !line.is_ordered && version.is_some_and(|version| version > visible.end) {
                 postponed.push((line, conflict));
             } else {
-                report(line.number, conflict.or(self.append(line)));
+                report(line.number, conflict.or(self.simulate_append(line)));
             }
         }
         // An import also sorts such lines within a batch.
         sierradb_io::cold_sort_by_key(&mut postponed, |(line, _)| line.version);
         for (line, conflict) in postponed {
-            report(line.number, conflict.or(self.append(line)));
+            report(line.number, conflict.or(self.simulate_append(line)));
         }
         sierradb_io::cold_sort_by_key(&mut faults, |fault| fault.line);
         faults.dedup();
@@ -111,7 +114,7 @@ impl DryRun {
     }
 
     /// Looks up the key under which the partition of `key` stores a stream, unless it is known.
-    async fn load_key(&mut self, key: Uuid, stream_id: &StreamId) -> Result<(), PeerError> {
+    async fn load_key(&mut self, key: Uuid, stream_id: &StreamId) -> Result<(), RespError> {
         let name = (PartitionId::of_key(key, self.peer.partitions), stream_id.clone());
         let Entry::Vacant(entry) = self.streams.entry(name) else { return Ok(()) };
         let scan = EScan {
@@ -121,9 +124,9 @@ impl DryRun {
             partition_key: Some(key),
             count: Some(1),
         };
-        let reply = self.peer.ask(&Command::EScan(scan)).await?;
+        let reply = self.peer.request(&Command::EScan(scan)).await?;
         if let Some(event) = EventBatch::read(&reply).ok().and_then(|mut it| it.events.pop()) {
-            entry.insert(Stream { key: event.partition_key, visible: 0..0, last_line: 0 });
+            entry.insert(StreamState { key: event.partition_key, visible: 0..0, last_line: 0 });
         }
         Ok(())
     }
@@ -143,18 +146,19 @@ impl DryRun {
 
     /// Returns whether an earlier line or the database has the same event. Fails if another event has its id. `stored` is
     /// the `EGET` reply for that id.
-    fn is_known(&mut self, line: &Line, stored: &Value) -> Result<bool, String> {
+    fn is_duplicate(&mut self, line: &EventLine, stored: &Value) -> Result<bool, String> {
         let (partition, id) = (self.partition(line), line.event.event_id.unwrap_or_default());
         let content_hash = content_hash(line, self.versions);
         match self.ids.get(&(partition, id)) {
             Some(first) if first.content_hash == content_hash => return Ok(true),
-            Some(FirstUse { line, .. }) => {
+            Some(FirstOccurrence { line, .. }) => {
                 return Err(format!(
                     "a different event on line {line} has the same event_id {id}; give one a new id"
                 ));
             }
             None if self.ids.len() < REMEMBERED_IDS => {
-                self.ids.insert((partition, id), FirstUse { line: line.number, content_hash });
+                self.ids
+                    .insert((partition, id), FirstOccurrence { line: line.number, content_hash });
             }
             None => {}
         }
@@ -162,16 +166,20 @@ impl DryRun {
         if event.partition_id != partition {
             return Ok(false);
         }
-        match self.versions.presence((line, stored), &Trouble::Open, &Extents::new()) {
-            Err(Trouble::Other { cause, .. }) => Err(cause),
+        match self.versions.check_presence(
+            (line, stored),
+            &AppendFailure::Open,
+            &VersionRanges::new(),
+        ) {
+            Err(AppendFailure::Other { cause, .. }) => Err(cause),
             _ => Ok(true),
         }
     }
 
     /// Adds the event to its stream, and returns the reason why it does not fit there, if any.
-    fn append(&mut self, line: &Line) -> Option<String> {
-        let (version, name) = (self.versions.of(line), line.event.stream_id.as_str());
-        let stream = self.stream(line);
+    fn simulate_append(&mut self, line: &EventLine) -> Option<String> {
+        let (version, name) = (self.versions.required_version(line), line.event.stream_id.as_str());
+        let stream = self.stream_state(line);
         if stream.key != line.partition_key {
             let place = match stream.last_line {
                 0 => "in the database".to_owned(),
@@ -197,21 +205,21 @@ impl DryRun {
         })
     }
 
-    fn stream(&mut self, line: &Line) -> &mut Stream {
+    fn stream_state(&mut self, line: &EventLine) -> &mut StreamState {
         let entry = self.streams.entry((self.partition(line), line.event.stream_id.clone()));
-        entry.or_insert(Stream { key: line.partition_key, visible: 0..0, last_line: 0 })
+        entry.or_insert(StreamState { key: line.partition_key, visible: 0..0, last_line: 0 })
     }
 
-    fn partition(&self, line: &Line) -> PartitionId {
+    fn partition(&self, line: &EventLine) -> PartitionId {
         PartitionId::of_key(line.partition_key, self.peer.partitions)
     }
 }
 
 /// Hashes everything in which two lines with one event id must agree.
-fn content_hash(line: &Line, versions: Versions) -> u64 {
+fn content_hash(line: &EventLine, versions: VersionPolicy) -> u64 {
     let event = &line.event;
-    let [version, time] =
-        [versions.of(line), event.timestamp_ms].map(|it| it.unwrap_or(u64::MAX).to_le_bytes());
+    let [version, time] = [versions.required_version(line), event.timestamp_ms]
+        .map(|it| it.unwrap_or(u64::MAX).to_le_bytes());
     let (stream, name) = (event.stream_id.as_bytes(), event.event_name.as_bytes());
     let parts: [&[u8]; 7] = [
         stream,

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::cli::tool::import::foreign;
+use crate::cli::tool::import::format_hints;
 
 /// The accepted field names: exactly those in `dump` output and pub/sub messages.
 const NAMES: [&str; 19] = [
@@ -63,7 +63,7 @@ impl<'de> Visitor<'de> for FieldsVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut fields = Vec::<(&'static str, &RawValue)>::with_capacity(NAMES.len());
-        while let Some((Name(name), value)) = map.next_entry::<_, &RawValue>()? {
+        while let Some((FieldName(name), value)) = map.next_entry::<_, &RawValue>()? {
             if fields.iter().any(|(it, _)| *it == name) {
                 return Err(A::Error::custom(format!("duplicate field {name}")));
             }
@@ -75,9 +75,9 @@ impl<'de> Visitor<'de> for FieldsVisitor {
 }
 
 /// A known field name, matched regardless of case and word separators.
-struct Name(&'static str);
+struct FieldName(&'static str);
 
-impl<'de> Deserialize<'de> for Name {
+impl<'de> Deserialize<'de> for FieldName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_str(NameVisitor)
     }
@@ -86,28 +86,30 @@ impl<'de> Deserialize<'de> for Name {
 struct NameVisitor;
 
 impl Visitor<'_> for NameVisitor {
-    type Value = Name;
+    type Value = FieldName;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the name of a field")
     }
 
-    fn visit_str<E: Error>(self, name: &str) -> Result<Name, E> {
+    fn visit_str<E: Error>(self, name: &str) -> Result<FieldName, E> {
         // Reject unknown fields. Ignoring a misspelled field would silently drop its data.
-        known(name).map(Name).ok_or_else(|| E::custom(foreign::unknown_field(name)))
+        canonical_name(name)
+            .map(FieldName)
+            .ok_or_else(|| E::custom(format_hints::explain_unknown_field(name)))
     }
 }
 
 /// Returns the canonical field name that matches `name`, ignoring case and separators.
-pub(super) fn known(name: &str) -> Option<&'static str> {
+pub(super) fn canonical_name(name: &str) -> Option<&'static str> {
     NAMES.into_iter().find(|known| *known == name).or_else(|| {
-        let letters = letters(name);
-        NAMES.into_iter().find(|known| letters == self::letters(known))
+        let letters = normalize_name(name);
+        NAMES.into_iter().find(|known| letters == self::normalize_name(known))
     })
 }
 
 /// The letters and digits of a name, in lower case.
-pub(super) fn letters(name: &str) -> String {
+pub(super) fn normalize_name(name: &str) -> String {
     let letters = name.chars().filter(|it| it.is_alphanumeric());
     letters.flat_map(char::to_lowercase).collect()
 }

@@ -11,7 +11,7 @@ const PYTHON_STREAMS: [&str; 4] = ["events:{", "snapshots:{", "tracking:{", "dcb
 
 /// How an import chooses partition keys.
 #[derive(Debug, Clone)]
-pub(in crate::cli::tool) struct Keys {
+pub(in crate::cli::tool) struct KeyPolicy {
     /// The server's key rule, or the reason why it is unknown.
     pub(super) rule: Result<KeyRule, String>,
     /// Whether `--rekey` was given, which recomputes partition keys that were derived with a different key rule than
@@ -19,15 +19,15 @@ pub(in crate::cli::tool) struct Keys {
     pub(super) converts: bool,
 }
 
-impl Keys {
+impl KeyPolicy {
     /// Reads the server's key rule from `INFO`. A failure is stored rather than returned, so that a user who may not
     /// run `INFO` can still import events whose partition keys do not depend on that rule.
     pub(super) fn new(server: &ServerInfo, converts: bool) -> Self {
-        Self { rule: server.field("key_rule").and_then(rule_named), converts }
+        Self { rule: server.field("key_rule").and_then(parse_key_rule), converts }
     }
 
     /// Returns the default partition key of `stream` under the server's key rule.
-    pub(super) fn default_of(&self, stream: &StreamId) -> Result<Uuid, String> {
+    pub(super) fn default_key(&self, stream: &StreamId) -> Result<Uuid, String> {
         match &self.rule {
             Err(cause) if depends_on_rule(stream) => Err(format!(
                 "the partition key of stream {stream} depends on the server's key rule, which is unknown: {cause}"
@@ -38,25 +38,25 @@ impl Keys {
 
     /// Returns the partition key to store for an event whose key in the input is `key`. Without `--rekey`, returns
     /// `key` unchanged, or fails if the server would refuse it.
-    pub(super) fn converted(&self, stream: &StreamId, key: Uuid) -> Result<Uuid, String> {
+    pub(super) fn convert_key(&self, stream: &StreamId, key: Uuid) -> Result<Uuid, String> {
         if self.rule == Ok(KeyRule::Single) {
-            let only = self.default_of(stream)?;
+            let only = self.default_key(stream)?;
             return (self.converts || key == only).then_some(only).ok_or_else(|| format!("stream {stream} has its own partition key, but the server's key rule is 'single'; add --rekey"));
         }
-        match self.converts.then(|| rule_of(stream, key)).flatten() {
+        match self.converts.then(|| infer_key_rule(stream, key)).flatten() {
             // The Python backend names the text in braces as its key.
-            Some(KeyRule::Single) if is_of_python_backend(stream) => {
+            Some(KeyRule::Single) if is_python_stream(stream) => {
                 Ok(KeyRule::Braces.key_of(stream.as_bytes()))
             }
-            Some(_) => self.default_of(stream),
+            Some(_) => self.default_key(stream),
             None => Ok(key),
         }
     }
 
     /// Returns a warning if `key` was derived with a different key rule than the server's.
-    pub(super) fn warning(&self, stream: &StreamId, key: Uuid) -> Option<String> {
+    pub(super) fn mismatch_warning(&self, stream: &StreamId, key: Uuid) -> Option<String> {
         let own = *self.rule.as_ref().ok().filter(|rule| **rule != KeyRule::Single)?;
-        let other = rule_of(stream, key).filter(|rule| *rule != own)?;
+        let other = infer_key_rule(stream, key).filter(|rule| *rule != own)?;
         // A dump does not show whether a partition key was the default or was passed explicitly, so the advice covers
         // both cases. `--rekey` is wrong for explicit keys: an application that passes `KEY 7` for `order-{7}` would no
         // longer find that stream.
@@ -83,7 +83,7 @@ impl Keys {
 
 /// Parses the key rule name from `INFO`. A missing name means `WholeName`, because older servers report no rule and
 /// derive partition keys from the whole stream id.
-fn rule_named(name: Option<&str>) -> Result<KeyRule, String> {
+fn parse_key_rule(name: Option<&str>) -> Result<KeyRule, String> {
     name.map_or(Ok(KeyRule::WholeName), |name| {
         KeyRule::named(name).ok_or_else(|| format!("this version does not support '{name}'"))
     })
@@ -95,19 +95,19 @@ fn depends_on_rule(stream: &StreamId) -> bool {
 
 /// Returns the key rule that derives `key` from the stream id. Returns `None` if no rule or several rules do, or if the
 /// application is known to pass the key explicitly.
-fn rule_of(stream: &StreamId, key: Uuid) -> Option<KeyRule> {
+fn infer_key_rule(stream: &StreamId, key: Uuid) -> Option<KeyRule> {
     if key == KeyRule::Single.key_of(stream.as_bytes()) {
         return Some(KeyRule::Single);
     }
     let mut rules = [KeyRule::WholeName, KeyRule::Braces].into_iter();
     let rule = depends_on_rule(stream)
         .then(|| rules.find(|rule| rule.key_of(stream.as_bytes()) == key))??;
-    (rule != KeyRule::Braces || !is_of_python_backend(stream)).then_some(rule)
+    (rule != KeyRule::Braces || !is_python_stream(stream)).then_some(rule)
 }
 
 /// Returns whether `stream` is named like a stream of the Python backend. That backend always sends an explicit
 /// partition key, whatever the server's key rule.
-fn is_of_python_backend(stream: &StreamId) -> bool {
+fn is_python_stream(stream: &StreamId) -> bool {
     let rest = PYTHON_STREAMS.iter().find_map(|start| stream.as_str().strip_prefix(start));
     rest.and_then(|rest| rest.split_once('}')).is_some_and(|(_, after)| after.starts_with(':'))
 }
@@ -118,18 +118,18 @@ mod tests {
 
     #[test]
     fn the_key_rule_defaults_to_whole_name_if_the_server_reports_none() {
-        assert_eq!(rule_named(None), Ok(KeyRule::WholeName));
-        assert_eq!(rule_named(Some("braces")), Ok(KeyRule::Braces));
-        assert!(rule_named(Some("other")).unwrap_err().contains("'other'"));
+        assert_eq!(parse_key_rule(None), Ok(KeyRule::WholeName));
+        assert_eq!(parse_key_rule(Some("braces")), Ok(KeyRule::Braces));
+        assert!(parse_key_rule(Some("other")).unwrap_err().contains("'other'"));
     }
 
     #[test]
     fn an_unknown_key_rule_matters_only_for_stream_ids_with_braces() {
-        let keys = Keys { rule: Err("NOPERM".to_owned()), converts: true };
+        let keys = KeyPolicy { rule: Err("NOPERM".to_owned()), converts: true };
         let [plain, braced] = ["a-7", "a-{7}"].map(|name| StreamId::new(name).unwrap());
-        assert_eq!(keys.default_of(&plain), Ok(KeyRule::WholeName.key_of(b"a-7")));
-        assert!(keys.default_of(&braced).unwrap_err().ends_with("unknown: NOPERM"));
-        assert!(keys.converted(&braced, KeyRule::Braces.key_of(b"7")).is_err());
-        assert_eq!(keys.converted(&braced, Uuid::nil()), Ok(Uuid::nil()));
+        assert_eq!(keys.default_key(&plain), Ok(KeyRule::WholeName.key_of(b"a-7")));
+        assert!(keys.default_key(&braced).unwrap_err().ends_with("unknown: NOPERM"));
+        assert!(keys.convert_key(&braced, KeyRule::Braces.key_of(b"7")).is_err());
+        assert_eq!(keys.convert_key(&braced, Uuid::nil()), Ok(Uuid::nil()));
     }
 }

@@ -13,9 +13,9 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::cli::tool::import::fields::Fields;
-use crate::cli::tool::import::keys::Keys;
-use crate::cli::tool::import::{foreign, integrity};
-use crate::cli::tool::time::{not_seconds, parse_time};
+use crate::cli::tool::import::keys::KeyPolicy;
+use crate::cli::tool::import::{format_hints, integrity};
+use crate::cli::tool::time::{parse_time, reject_seconds};
 
 /// The event name of placeholders: empty events that an import stores in place of trimmed events.
 const PLACEHOLDER_NAME: &str = "sierradb.trimmed";
@@ -25,19 +25,19 @@ const TRIM_FIELDS: [&str; 4] = ["stream_id", "partition_key", "timestamp", "trim
 
 /// Whether an event is kept, erased or trimmed after it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli::tool) enum Kind {
+pub(in crate::cli::tool) enum LineKind {
     /// An ordinary event, which is kept.
     Event,
     /// An event that is stored without content and then erased.
     Erased,
-    /// The trimmed start of a stream. The line becomes a [placeholder](Line::placeholder) for each version below
+    /// The trimmed start of a stream. The line becomes a [placeholder](EventLine::placeholder) for each version below
     /// `before`.
     Trimmed { before: u64 },
 }
 
 /// One event to be appended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cli::tool) struct Line {
+pub(in crate::cli::tool) struct EventLine {
     /// The line number in the input.
     pub(in crate::cli::tool) number: u64,
     pub(in crate::cli::tool) partition_key: Uuid,
@@ -46,11 +46,11 @@ pub(in crate::cli::tool) struct Line {
     /// The stream version, if the line specifies one.
     pub(in crate::cli::tool) version: Option<u64>,
     /// Whether the event id was generated from the line's text and position.
-    pub(in crate::cli::tool) has_made_id: bool,
+    pub(in crate::cli::tool) has_derived_id: bool,
     pub(in crate::cli::tool) event: AppendEvent,
     /// The event's tags, sorted and without duplicates, as the server returns them.
     pub(in crate::cli::tool) tags: Vec<Bytes>,
-    pub(in crate::cli::tool) kind: Kind,
+    pub(in crate::cli::tool) kind: LineKind,
     /// Whether `EALL ORDERED` must return this event after the event on the previous input line, even if the two are in
     /// different partitions.
     pub(in crate::cli::tool) is_ordered: bool,
@@ -68,7 +68,7 @@ pub(in crate::cli::tool) struct InputPosition<'a> {
     pub(in crate::cli::tool) nth: u64,
 }
 
-impl Line {
+impl EventLine {
     /// Parses a JSON object. A missing event id is derived from the text and its position, so importing a file again
     /// stores no duplicates, even if lines were appended to it.
     ///
@@ -77,52 +77,52 @@ impl Line {
     pub(in crate::cli::tool) fn parse(
         text: &[u8],
         place: InputPosition<'_>,
-        keys: &Keys,
+        keys: &KeyPolicy,
     ) -> Result<Self, String> {
         let text = std::str::from_utf8(text).map_err(|error| {
             let column = error.valid_up_to() + 1;
             format!("invalid UTF-8 at byte {column} of the object: save the file as UTF-8")
         })?;
         let fields: Fields<'_> = serde_json::from_str(text).map_err(|error| {
-            integrity::failed_dump(text.as_bytes())
-                .or_else(|| foreign::invalid_token(text, &error))
-                .or_else(|| foreign::invalid_object(text))
-                .unwrap_or_else(|| explain(&error))
+            integrity::detect_failed_dump(text.as_bytes())
+                .or_else(|| format_hints::explain_bad_token(text, &error))
+                .or_else(|| format_hints::explain_bad_object(text))
+                .unwrap_or_else(|| format_json_error(&error))
         })?;
         let needed =
-            |name: &str| text_of(&fields, name)?.ok_or_else(|| format!("{name} is missing"));
-        let id = |name: &str| fields.get(name).map(|json| uuid(name, json)).transpose();
-        let kind = kind(&fields)?;
+            |name: &str| string_field(&fields, name)?.ok_or_else(|| format!("{name} is missing"));
+        let id = |name: &str| fields.get(name).map(|json| parse_uuid_field(name, json)).transpose();
+        let kind = parse_kind(&fields)?;
         let stream_id = StreamId::new(needed("stream_id")?).map_err(|error| error.to_string())?;
         let name = match kind {
-            Kind::Event | Kind::Erased => needed("event_name")?,
-            Kind::Trimmed { .. } => PLACEHOLDER_NAME.into(),
+            LineKind::Event | LineKind::Erased => needed("event_name")?,
+            LineKind::Trimmed { .. } => PLACEHOLDER_NAME.into(),
         };
         let name = EventName::new(name).map_err(|error| error.to_string())?;
         let key = id("partition_key")?;
         let event_id = id("event_id")?;
         let line = Self {
             number: place.line,
-            partition_key: key.map_or_else(|| keys.default_of(&stream_id), Ok)?,
+            partition_key: key.map_or_else(|| keys.default_key(&stream_id), Ok)?,
             transaction_id: id("transaction_id")?,
             version: fields
                 .get("stream_version")
-                .map(|it| number("stream_version", it))
+                .map(|it| parse_number("stream_version", it))
                 .transpose()?,
-            has_made_id: event_id.is_none(),
+            has_derived_id: event_id.is_none(),
             event: AppendEvent {
-                event_id: event_id.or_else(|| Some(place.id(text))),
-                timestamp_ms: timestamp(&fields)?,
-                payload: bytes(&fields, ["payload", "payload_base64"])?,
-                metadata: bytes(&fields, ["metadata", "metadata_base64"])?,
+                event_id: event_id.or_else(|| Some(place.derive_event_id(text))),
+                timestamp_ms: parse_timestamp(&fields)?,
+                payload: parse_bytes(&fields, ["payload", "payload_base64"])?,
+                metadata: parse_bytes(&fields, ["metadata", "metadata_base64"])?,
                 ..AppendEvent::new(stream_id, name)
             },
-            tags: tags(&fields)?,
+            tags: parse_tags(&fields)?,
             kind,
-            is_ordered: switch(&fields, "ordered")?,
-            position: position(&fields),
+            is_ordered: parse_bool(&fields, "ordered")?,
+            position: parse_position(&fields),
         };
-        if kind == Kind::Erased && line.has_content() {
+        if kind == LineKind::Erased && line.has_content() {
             return Err("an erased event cannot have a payload, metadata or tags".to_owned());
         }
         Ok(line)
@@ -139,7 +139,7 @@ impl Line {
 
     /// Returns whether this is a placeholder for a trimmed event.
     pub(in crate::cli::tool) fn is_placeholder(&self) -> bool {
-        matches!(self.kind, Kind::Trimmed { .. })
+        matches!(self.kind, LineKind::Trimmed { .. })
     }
 
     /// Returns whether the event has a payload, metadata or tags, which an erasure would remove.
@@ -162,12 +162,13 @@ impl Line {
     }
 
     /// Returns the ids of the erased events that a notice lists. A notice that is itself erased lists none.
-    pub(super) fn noticed_ids(&self) -> Vec<Uuid> {
+    pub(super) fn erased_ids(&self) -> Vec<Uuid> {
         #[derive(serde::Deserialize)]
-        struct Notice {
+        struct ErasureNotice {
             event_ids: Vec<Uuid>,
         }
-        serde_json::from_slice(&self.event.payload).map_or(Vec::new(), |it: Notice| it.event_ids)
+        serde_json::from_slice(&self.event.payload)
+            .map_or(Vec::new(), |it: ErasureNotice| it.event_ids)
     }
 
     /// The size of the event with its tags.
@@ -177,7 +178,7 @@ impl Line {
 }
 
 impl InputPosition<'_> {
-    fn id(&self, text: &str) -> Uuid {
+    fn derive_event_id(&self, text: &str) -> Uuid {
         let nth = if self.nth == 0 { &[][..] } else { &self.nth.to_le_bytes() };
         let line = self.line.to_le_bytes();
         let hash = xxh3_128(&[text.as_bytes(), b"\n", &line, nth, self.source].concat());
@@ -186,7 +187,7 @@ impl InputPosition<'_> {
 }
 
 /// Formats a `serde_json` error, rewording its position, which is relative to the object rather than the file.
-fn explain(error: &serde_json::Error) -> String {
+fn format_json_error(error: &serde_json::Error) -> String {
     if error.is_eof() {
         return "the object that begins here is not closed: a brace is missing, or the file is truncated"
             .to_owned();
@@ -203,19 +204,19 @@ fn explain(error: &serde_json::Error) -> String {
     }
 }
 
-fn kind(fields: &Fields<'_>) -> Result<Kind, String> {
+fn parse_kind(fields: &Fields<'_>) -> Result<LineKind, String> {
     let Some(json) = fields.get("trimmed_before") else {
-        return Ok(if switch(fields, "erased")? { Kind::Erased } else { Kind::Event });
+        return Ok(if parse_bool(fields, "erased")? { LineKind::Erased } else { LineKind::Event });
     };
     match fields.names().find(|name| !TRIM_FIELDS.contains(name)) {
         Some(name) => {
             Err(format!("a line with trimmed_before is no event, so it cannot have {name}"))
         }
-        None => Ok(Kind::Trimmed { before: number("trimmed_before", json)? }),
+        None => Ok(LineKind::Trimmed { before: parse_number("trimmed_before", json)? }),
     }
 }
 
-fn switch(fields: &Fields<'_>, name: &str) -> Result<bool, String> {
+fn parse_bool(fields: &Fields<'_>, name: &str) -> Result<bool, String> {
     match fields.get(name) {
         Some("true") => Ok(true),
         None | Some("false") => Ok(false),
@@ -225,34 +226,34 @@ fn switch(fields: &Fields<'_>, name: &str) -> Result<bool, String> {
 
 /// Returns the partition and sequence that the event had in the dumped database. Invalid values give `None` instead of
 /// an error, because the server assigns a new position anyway.
-fn position(fields: &Fields<'_>) -> Option<(u16, u64)> {
+fn parse_position(fields: &Fields<'_>) -> Option<(u16, u64)> {
     let partition = fields.get("partition_id")?.parse().ok()?;
     Some((partition, fields.get("partition_sequence")?.parse().ok()?))
 }
 
-fn uuid(name: &str, json: &str) -> Result<Uuid, String> {
-    let found = text(name, json).unwrap_or(Cow::Borrowed(json));
+fn parse_uuid_field(name: &str, json: &str) -> Result<Uuid, String> {
+    let found = parse_string(name, json).unwrap_or(Cow::Borrowed(json));
     parse_uuid(found.as_bytes()).filter(|_| json.starts_with('"')).ok_or_else(|| {
         format!("{name} must be a UUID, not '{found}'; leave it out, or move it into metadata")
     })
 }
 
-fn text_of<'a>(fields: &Fields<'a>, name: &str) -> Result<Option<Cow<'a, str>>, String> {
-    fields.get(name).map(|json| text(name, json)).transpose()
+fn string_field<'a>(fields: &Fields<'a>, name: &str) -> Result<Option<Cow<'a, str>>, String> {
+    fields.get(name).map(|json| parse_string(name, json)).transpose()
 }
 
 /// Decodes a JSON string, without allocating in the common case that it has no escapes.
-fn text<'a>(name: &str, json: &'a str) -> Result<Cow<'a, str>, String> {
+fn parse_string<'a>(name: &str, json: &'a str) -> Result<Cow<'a, str>, String> {
     let inner = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let inner = inner.ok_or_else(|| format!("{name} must be a JSON string, not {json}"))?;
     if !inner.contains('\\') {
         return Ok(Cow::Borrowed(inner));
     }
     let text = serde_json::from_str(json).map(Cow::Owned);
-    text.map_err(|error| format!("{name}: {}", explain(&error)))
+    text.map_err(|error| format!("{name}: {}", format_json_error(&error)))
 }
 
-fn number(name: &str, json: &str) -> Result<u64, String> {
+fn parse_number(name: &str, json: &str) -> Result<u64, String> {
     let digits = json.trim_matches('"');
     digits
         .parse()
@@ -261,24 +262,27 @@ fn number(name: &str, json: &str) -> Result<u64, String> {
 
 /// Parses the timestamp, as milliseconds or ISO 8601. A number that looks like seconds is rejected, unless the line
 /// comes from `dump`.
-fn timestamp(fields: &Fields<'_>) -> Result<Option<u64>, String> {
+fn parse_timestamp(fields: &Fields<'_>) -> Result<Option<u64>, String> {
     let Some(json) = fields.get("timestamp") else { return Ok(None) };
     let time = if json.bytes().all(|byte| byte.is_ascii_digit()) {
-        let time = number("timestamp", json)?;
+        let time = parse_number("timestamp", json)?;
         let is_dumped = fields.get("partition_sequence").or(fields.get("trimmed_before")).is_some();
-        if is_dumped { Ok(time) } else { not_seconds(time) }
+        if is_dumped { Ok(time) } else { reject_seconds(time) }
     } else if !json.starts_with('"') {
         Err(format!("expected whole milliseconds since 1970 or an ISO 8601 string, not {json}"))
     } else {
-        text("timestamp", json).and_then(|text| parse_time(&text))
+        parse_string("timestamp", json).and_then(|text| parse_time(&text))
     };
     time.map(Some).map_err(|cause| format!("timestamp: {cause}"))
 }
 
-fn tags(fields: &Fields<'_>) -> Result<Vec<Bytes>, String> {
+fn parse_tags(fields: &Fields<'_>) -> Result<Vec<Bytes>, String> {
     let Some(json) = fields.get("tags") else { return Ok(Vec::new()) };
     let tags: Vec<String> = serde_json::from_str(json).map_err(|error| {
-        format!("tags must be a JSON array of strings, such as [\"course:7\"]: {}", explain(&error))
+        format!(
+            "tags must be a JSON array of strings, such as [\"course:7\"]: {}",
+            format_json_error(&error)
+        )
     })?;
     let mut tags: Vec<_> = tags.into_iter().map(Bytes::from).collect();
     tags.sort_unstable();
@@ -289,21 +293,21 @@ fn tags(fields: &Fields<'_>) -> Result<Vec<Bytes>, String> {
 
 /// Returns the bytes of the field `name`, or of its base64 alternative `in_base64`. If `name` is a JSON string, the
 /// result is the unescaped text. Any other JSON value is kept verbatim.
-fn bytes(fields: &Fields<'_>, [name, in_base64]: [&str; 2]) -> Result<Bytes, String> {
+fn parse_bytes(fields: &Fields<'_>, [name, in_base64]: [&str; 2]) -> Result<Bytes, String> {
     match (fields.get(name), fields.get(in_base64)) {
         (None, None) => Ok(Bytes::new()),
         (Some(json), None) if json.starts_with('"') => {
-            Ok(Bytes::copy_from_slice(text(name, json)?.as_bytes()))
+            Ok(Bytes::copy_from_slice(parse_string(name, json)?.as_bytes()))
         }
         (Some(json), None) => Ok(Bytes::copy_from_slice(json.as_bytes())),
         (None, Some(json)) => {
             // PostgreSQL, MySQL and the `base64` program wrap their output in lines.
-            let text = text(in_base64, json)?;
+            let text = parse_string(in_base64, json)?;
             let decoded = STANDARD
                 .decode(text.as_bytes())
                 .or_else(|_| STANDARD.decode(text.lines().map(str::trim).collect::<String>()));
             decoded.map(Bytes::from).map_err(|_| {
-                format!("{in_base64} is not base64: {}", foreign::invalid_base64(&text))
+                format!("{in_base64} is not base64: {}", format_hints::explain_bad_base64(&text))
             })
         }
         (Some(_), Some(_)) => Err(format!("expected {name} or {in_base64}, not both")),
@@ -321,10 +325,10 @@ mod tests {
     use crate::serve::pubsub::json;
 
     const PLACE: InputPosition<'_> = InputPosition { source: b"a", line: 1, nth: 0 };
-    const KEYS: &Keys = &Keys { rule: Ok(KeyRule::WholeName), converts: false };
+    const KEYS: &KeyPolicy = &KeyPolicy { rule: Ok(KeyRule::WholeName), converts: false };
 
-    fn parse(text: &str) -> Result<Line, String> {
-        Line::parse(text.as_bytes(), PLACE, KEYS)
+    fn parse(text: &str) -> Result<EventLine, String> {
+        EventLine::parse(text.as_bytes(), PLACE, KEYS)
     }
 
     proptest! {
@@ -353,7 +357,7 @@ mod tests {
                 payload: &payload,
             };
             let view = EventView { fields, tags: tags.iter().map(String::as_bytes), is_erased: false };
-            let line = parse(&json::event(view, None).finish()).unwrap();
+            let line = parse(&json::encode_event(view, None).finish()).unwrap();
             prop_assert_eq!(line.tags, Vec::from_iter(tags));
             prop_assert_eq!((line.partition_key, line.transaction_id), (id, Some(id)));
             prop_assert_eq!(line.version, Some(stream_version));
@@ -388,7 +392,7 @@ mod tests {
             InputPosition { nth: 1, ..PLACE },
             InputPosition { source: b"b", ..PLACE },
         ] {
-            let other = Line::parse(text.as_bytes(), other, KEYS).unwrap();
+            let other = EventLine::parse(text.as_bytes(), other, KEYS).unwrap();
             assert_ne!(other.event.event_id, line.event.event_id);
         }
     }
@@ -442,7 +446,9 @@ mod tests {
         let both = with(r#""payload":"","payload_base64":"""#).unwrap_err();
         assert_eq!(both, "expected payload or payload_base64, not both");
         assert!(
-            Line::parse(b"{\"a\":\"\xE9\"}", PLACE, KEYS).unwrap_err().contains("invalid UTF-8")
+            EventLine::parse(b"{\"a\":\"\xE9\"}", PLACE, KEYS)
+                .unwrap_err()
+                .contains("invalid UTF-8")
         );
     }
 }

@@ -17,20 +17,20 @@ use uuid::Uuid;
 
 use crate::base::limits::IMPORT_WINDOW;
 use crate::cli::tool::ServerArgs;
-use crate::cli::tool::import::leftovers::Leftovers;
-use crate::cli::tool::import::{Append, Kind, Line};
+use crate::cli::tool::import::missed_erasures::MissedErasures;
+use crate::cli::tool::import::{Append, EventLine, LineKind};
+use crate::cli::tool::import_policy::stream_key;
 use crate::cli::tool::server_info::ServerInfo;
-use crate::cli::tool::verdict::stream_of;
-use crate::data::peer::{Peer, PeerError, REPLY_TIMEOUT};
+use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 
 /// The `REASON` that an import passes to `EERASE`.
 const REASON: &str = "sierradb import";
 
 /// Prints a line to the user.
-type Tell<'a> = &'a (dyn Fn(&str) + Sync);
+type PrintFn<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// The reply to a request, or a permanent error.
-type Reply = Result<Value, PeerError>;
+type Reply = Result<Value, RespError>;
 
 /// Why an import could not trim or erase.
 #[derive(Debug, thiserror::Error)]
@@ -39,16 +39,16 @@ pub(super) enum RemovalError {
         "line {line}: {cause}; a trimmed stream needs a server of 0.6.0 or later and permission for ETRIM. Without them, make \
          the dump without --trimmed and import it with --renumber, which changes the versions"
     )]
-    CannotTrim { line: u64, cause: PeerError },
+    CannotTrim { line: u64, cause: RespError },
     #[error("failed to trim the placeholders of trimmed events: {0}")]
-    Trim(PeerError),
+    Trim(RespError),
     #[error("failed to erase the events that the file marks as erased: {0}")]
-    Erase(PeerError),
+    Erase(RespError),
 }
 
 /// Stored events that have to be trimmed or erased.
 #[derive(Debug, Default)]
-pub(in crate::cli::tool) struct Removals {
+pub(in crate::cli::tool) struct PendingRemovals {
     /// The version to pass to `ETRIM BEFORE`, by partition key and stream id. It is one above the stream's last stored
     /// placeholder.
     trims: BTreeMap<(Uuid, StreamId), u64>,
@@ -59,40 +59,40 @@ pub(in crate::cli::tool) struct Removals {
 /// The count of events that the input marks as erased but that remain ordinary empty events, because the server lacks
 /// `EERASE` or the user may not run it.
 #[derive(Debug, Clone)]
-pub(super) struct Unerased {
+pub(super) struct SkippedErasures {
     events: usize,
-    cause: PeerError,
+    cause: RespError,
 }
 
 /// Sends an import's `ETRIM` and `EERASE` commands, on a separate connection that is opened on first use.
 pub(super) struct Remover<'a> {
     io: &'a Io,
     server: &'a ServerArgs,
-    peer: Option<Peer>,
+    peer: Option<RespClient>,
     has_checked_trim: bool,
     /// The warnings that trimming and erasing will enable a feature flag. Each is cleared once it has been printed.
     trim_warning: Option<String>,
     erase_warning: Option<String>,
-    pub(super) unerased: Option<Unerased>,
+    pub(super) unerased: Option<SkippedErasures>,
 }
 
-impl Removals {
+impl PendingRemovals {
     /// Queues the trim or erasure, if any, that `line` requires now that its event is stored.
-    pub(in crate::cli::tool) fn add(&mut self, line: &Line) {
+    pub(in crate::cli::tool) fn add(&mut self, line: &EventLine) {
         match line.kind {
-            Kind::Event => {}
-            Kind::Erased => {
+            LineKind::Event => {}
+            LineKind::Erased => {
                 self.erasures.extend(line.event.event_id.map(|id| (line.partition_key, id)))
             }
-            Kind::Trimmed { .. } => {
-                let before = self.trims.entry(stream_of(line)).or_default();
+            LineKind::Trimmed { .. } => {
+                let before = self.trims.entry(stream_key(line)).or_default();
                 *before = line.version.map_or(0, |version| version + 1).max(*before);
             }
         }
     }
 }
 
-impl Unerased {
+impl SkippedErasures {
     /// Returns the warning to print at the end of the import.
     pub(super) fn warning(&self) -> String {
         format!(
@@ -119,10 +119,10 @@ impl<'a> Remover<'a> {
 
     /// Checks that `ETRIM` is available if `appends` contain placeholders, and warns if importing them will enable a
     /// feature flag. Call this before storing `appends`.
-    pub(super) async fn prepare(
+    pub(super) async fn check_trim_support(
         &mut self,
         appends: &[Append],
-        tell: Tell<'_>,
+        tell: PrintFn<'_>,
     ) -> Result<(), RemovalError> {
         let lines = || appends.iter().flat_map(|append| &append.lines);
         if !self.has_checked_trim
@@ -130,9 +130,9 @@ impl<'a> Remover<'a> {
         {
             // Probe for `ETRIM` support and permission. Trimming before version 0 removes nothing and enables no
             // feature flag.
-            let replies = self.ask(&[trim(stream_of(line), 0)], tell).await;
+            let replies = self.send_with_retry(&[trim_command(stream_key(line), 0)], tell).await;
             match replies.map_err(RemovalError::Trim)?.pop() {
-                None | Some(Ok(_) | Err(PeerError::Refused { code: ErrorCode::NotFound, .. })) => {}
+                None | Some(Ok(_) | Err(RespError::Refused { code: ErrorCode::NotFound, .. })) => {}
                 Some(Err(cause)) => {
                     return Err(RemovalError::CannotTrim { line: line.number, cause });
                 }
@@ -143,7 +143,7 @@ impl<'a> Remover<'a> {
             }
         }
         if let Some(warning) =
-            self.erase_warning.take_if(|_| lines().any(|it| it.kind == Kind::Erased))
+            self.erase_warning.take_if(|_| lines().any(|it| it.kind == LineKind::Erased))
         {
             tell(&warning);
         }
@@ -153,49 +153,54 @@ impl<'a> Remover<'a> {
     /// Sends the pending trims, then the pending erasures.
     pub(super) async fn remove(
         &mut self,
-        Removals { trims, erasures }: Removals,
-        tell: Tell<'_>,
+        PendingRemovals { trims, erasures }: PendingRemovals,
+        tell: PrintFn<'_>,
     ) -> Result<(), RemovalError> {
         let trims: Vec<_> =
-            trims.into_iter().map(|(stream, before)| trim(stream, before)).collect();
-        for reply in self.ask(&trims, tell).await.map_err(RemovalError::Trim)? {
+            trims.into_iter().map(|(stream, before)| trim_command(stream, before)).collect();
+        for reply in self.send_with_retry(&trims, tell).await.map_err(RemovalError::Trim)? {
             reply.map_err(RemovalError::Trim)?;
         }
         self.erase(erasures, tell).await.map_err(RemovalError::Erase)
     }
 
-    async fn erase(&mut self, events: Vec<(Uuid, Uuid)>, tell: Tell<'_>) -> Result<(), PeerError> {
-        let events = self.not_erased(events, tell).await?;
+    async fn erase(
+        &mut self,
+        events: Vec<(Uuid, Uuid)>,
+        tell: PrintFn<'_>,
+    ) -> Result<(), RespError> {
+        let events = self.filter_unerased(events, tell).await?;
         // First try `EERASE` without a partition key, which covers many partitions in one request. It fails if an event
         // id exists in two partitions; those requests are then repeated per partition key.
         let groups: Vec<_> = events.chunks(ERASE_IDS_MAX).collect();
-        let commands: Vec<_> = groups.iter().map(|it| AnyCommand::EErase(erasure(it))).collect();
+        let commands: Vec<_> =
+            groups.iter().map(|it| AnyCommand::EErase(erase_command(it))).collect();
         let (mut by_key, mut commands_by_key) = (Vec::new(), Vec::new());
-        for (group, reply) in groups.into_iter().zip(self.ask(&commands, tell).await?) {
-            if let Err(PeerError::Refused { code: ErrorCode::InvalidArg, .. }) = reply {
+        for (group, reply) in groups.into_iter().zip(self.send_with_retry(&commands, tell).await?) {
+            if let Err(RespError::Refused { code: ErrorCode::InvalidArg, .. }) = reply {
                 by_key.extend(group.chunk_by(|one, next| one.0 == next.0));
             } else {
                 self.check_erasure(group.len(), reply)?;
             }
         }
         for group in &by_key {
-            let mut command = erasure(group);
+            let mut command = erase_command(group);
             command.partition_key = group.first().map(|(key, _)| *key);
             commands_by_key.push(AnyCommand::EErase(command));
         }
-        let replies = self.ask(&commands_by_key, tell).await?;
+        let replies = self.send_with_retry(&commands_by_key, tell).await?;
         by_key.iter().zip(replies).try_for_each(|(it, reply)| self.check_erasure(it.len(), reply))
     }
 
     /// Sorts `events` and removes the events that are already erased, because erasing them again could make the server
     /// append a duplicate `sierradb.erased` event.
-    async fn not_erased(
+    async fn filter_unerased(
         &mut self,
         mut events: Vec<(Uuid, Uuid)>,
-        tell: Tell<'_>,
-    ) -> Result<Vec<(Uuid, Uuid)>, PeerError> {
+        tell: PrintFn<'_>,
+    ) -> Result<Vec<(Uuid, Uuid)>, RespError> {
         events.sort_unstable();
-        let mut replies = self.get(&events, tell).await?.into_iter();
+        let mut replies = self.fetch_events(&events, tell).await?.into_iter();
         events.retain(|(key, _)| {
             let stored = replies.next().and_then(|reply| TaggedEvent::read(&reply.ok()?).ok());
             !stored.is_some_and(|event| event.is_erased && event.partition_key == *key)
@@ -204,42 +209,42 @@ impl<'a> Remover<'a> {
     }
 
     /// Looks up `events`, which the input reports as erased, and adds those that have their content to `leftovers`.
-    pub(super) async fn find_leftovers(
+    pub(super) async fn find_missed_erasures(
         &mut self,
         events: &[(Uuid, Uuid)],
-        leftovers: &mut Leftovers,
-        tell: Tell<'_>,
-    ) -> Result<(), PeerError> {
+        leftovers: &mut MissedErasures,
+        tell: PrintFn<'_>,
+    ) -> Result<(), RespError> {
         for some in events.chunks(IMPORT_WINDOW) {
-            for (event, reply) in some.iter().zip(self.get(some, tell).await?) {
-                leftovers.examine(*event, reply);
+            for (event, reply) in some.iter().zip(self.fetch_events(some, tell).await?) {
+                leftovers.check_reply(*event, reply);
             }
         }
         Ok(())
     }
 
-    async fn get(
+    async fn fetch_events(
         &mut self,
         events: &[(Uuid, Uuid)],
-        tell: Tell<'_>,
-    ) -> Result<Vec<Reply>, PeerError> {
+        tell: PrintFn<'_>,
+    ) -> Result<Vec<Reply>, RespError> {
         let question = |&(_, event_id): &(Uuid, Uuid)| Command::EGet(EGet { event_id }).into();
         let questions: Vec<AnyCommand> = events.iter().map(question).collect();
-        self.ask(&questions, tell).await
+        self.send_with_retry(&questions, tell).await
     }
 
     /// Checks the reply to `EERASE`. If the command is unsupported or not permitted, the events are counted for a
     /// warning instead of failing the import, because earlier releases could import such files without `EERASE`.
-    fn check_erasure(&mut self, events: usize, reply: Reply) -> Result<(), PeerError> {
+    fn check_erasure(&mut self, events: usize, reply: Reply) -> Result<(), RespError> {
         match reply {
             Ok(_) => Ok(()),
             Err(
-                cause @ PeerError::Refused {
+                cause @ RespError::Refused {
                     code: ErrorCode::NoPerm | ErrorCode::Err | ErrorCode::InvalidArg,
                     ..
                 },
             ) => {
-                self.unerased.get_or_insert(Unerased { events: 0, cause }).events += events;
+                self.unerased.get_or_insert(SkippedErasures { events: 0, cause }).events += events;
                 Ok(())
             }
             Err(error) => Err(error),
@@ -247,11 +252,11 @@ impl<'a> Remover<'a> {
     }
 
     /// Sends requests that are safe to repeat, and returns their replies. It fails after [`REPLY_TIMEOUT`] without progress.
-    async fn ask(
+    async fn send_with_retry(
         &mut self,
         commands: &[AnyCommand],
-        tell: Tell<'_>,
-    ) -> Result<Vec<Reply>, PeerError> {
+        tell: PrintFn<'_>,
+    ) -> Result<Vec<Reply>, RespError> {
         let mut replies = Vec::with_capacity(commands.len());
         let (mut progressed_at, mut has_told) = (self.io.clock().now(), false);
         while replies.len() < commands.len() {
@@ -263,7 +268,7 @@ impl<'a> Remover<'a> {
             }
             let Err(error) = sent else { continue };
             let is_late = self.io.clock().now().since(progressed_at) >= REPLY_TIMEOUT;
-            if is_late || error.is_silence() || !error.passes_by_itself() {
+            if is_late || error.is_timeout() || !error.is_transient() {
                 return Err(error);
             }
             if !std::mem::replace(&mut has_told, true) {
@@ -280,16 +285,16 @@ impl<'a> Remover<'a> {
         &mut self,
         commands: &[AnyCommand],
         replies: &mut Vec<Reply>,
-    ) -> Result<(), PeerError> {
+    ) -> Result<(), RespError> {
         let mut peer = match self.peer.take() {
             Some(peer) => peer,
-            None => Peer::connect(self.io, self.server).await?,
+            None => RespClient::connect(self.io, self.server).await?,
         };
         let window = commands.get(..IMPORT_WINDOW).unwrap_or(commands);
         window.iter().for_each(|command| peer.queue_any(command));
         for _ in window {
-            match peer.answer().await {
-                Err(error) if error.passes_by_itself() => return Err(error),
+            match peer.next_reply().await {
+                Err(error) if error.is_transient() => return Err(error),
                 reply => replies.push(reply),
             }
         }
@@ -298,10 +303,10 @@ impl<'a> Remover<'a> {
     }
 }
 
-fn trim((key, stream_id): (Uuid, StreamId), before: u64) -> AnyCommand {
+fn trim_command((key, stream_id): (Uuid, StreamId), before: u64) -> AnyCommand {
     AnyCommand::ETrim(ETrim::before(stream_id, before).partition_key(key))
 }
 
-fn erasure(events: &[(Uuid, Uuid)]) -> EErase {
+fn erase_command(events: &[(Uuid, Uuid)]) -> EErase {
     EErase::events(events.iter().map(|(_, event_id)| *event_id)).reason(REASON)
 }

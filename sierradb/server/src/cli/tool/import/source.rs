@@ -16,14 +16,14 @@ const ILLEGAL_SEEK: i32 = 29;
 /// The input of an import: a file or stdin.
 pub(in crate::cli::tool) struct Source {
     pub(super) name: String,
-    from: Origin,
+    from: SourceKind,
     /// Bytes read so far.
     pub(super) position: u64,
     /// The size of the file in bytes; 0 if unknown.
     pub(in crate::cli::tool) len: u64,
 }
 
-enum Origin {
+enum SourceKind {
     Stdin,
     File(Arc<dyn File>),
 }
@@ -35,7 +35,12 @@ impl Source {
     /// Fails if the file cannot be opened or read.
     pub(in crate::cli::tool) async fn open(io: &Io, name: &str) -> Result<Self, InputError> {
         if name == "-" {
-            return Ok(Self { name: "stdin".to_owned(), from: Origin::Stdin, position: 0, len: 0 });
+            return Ok(Self {
+                name: "stdin".to_owned(),
+                from: SourceKind::Stdin,
+                position: 0,
+                len: 0,
+            });
         }
         let fault = |error: DiskError| match error.errno {
             Some(ILLEGAL_SEEK) => {
@@ -49,22 +54,22 @@ impl Source {
         let len = file.len().await.map_err(fault)?;
         // A directory can be opened but not read. Detect that before connecting to the server.
         file.read_at(BytesMut::zeroed(1), 0).await.1.map_err(fault)?;
-        Ok(Self { name: name.to_owned(), from: Origin::File(file), position: 0, len })
+        Ok(Self { name: name.to_owned(), from: SourceKind::File(file), position: 0, len })
     }
 
     /// Returns whether the input is stdin, where a read can block on the producer.
-    pub(super) fn is_live(&self) -> bool {
-        matches!(self.from, Origin::Stdin)
+    pub(super) fn is_stdin(&self) -> bool {
+        matches!(self.from, SourceKind::Stdin)
     }
 
     /// Reads the next chunk, which is empty at the end of the input. On stdin it can block indefinitely.
     pub(super) async fn read(&mut self) -> Result<BytesMut, InputError> {
         let mut buffer = BytesMut::zeroed(IMPORT_READ_BYTES);
         let count = match &self.from {
-            Origin::Stdin => std::io::stdin().lock().read(&mut buffer).map_err(|error| {
+            SourceKind::Stdin => std::io::stdin().lock().read(&mut buffer).map_err(|error| {
                 InputError::File { file: self.name.clone(), cause: error.to_string() }
             })?,
-            Origin::File(file) => {
+            SourceKind::File(file) => {
                 let (bytes, read) = file.read_at(buffer, self.position).await;
                 buffer = bytes;
                 read?

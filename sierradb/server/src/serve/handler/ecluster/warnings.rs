@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sierradb_cluster::{BucketView, Charter, Node, NodeState, NodeView, Zone};
+use sierradb_cluster::{BucketView, ClusterSpec, Node, NodeState, NodeView, Zone};
 use sierradb_io::NodeId;
 
-use crate::base::prose::numbered;
+use crate::base::messages::format_id_list;
 
 /// Returns the warnings for the cluster as `member` sees it.
-pub(super) fn of(member: &Node, nodes: &[NodeView], buckets: &[BucketView]) -> Vec<String> {
+pub(super) fn collect(member: &Node, nodes: &[NodeView], buckets: &[BucketView]) -> Vec<String> {
     let (charter, zone) =
-        (member.charter(), |it: &NodeView| Some((it.node, member.zone_of(it.node)?)));
+        (member.cluster_spec(), |it: &NodeView| Some((it.node, member.zone_of(it.node)?)));
     let zones: BTreeMap<NodeId, Zone> = nodes.iter().filter_map(zone).collect();
     let active = nodes.iter().filter(|it| it.state == NodeState::Active);
     let active_zones: BTreeSet<_> = active.clone().filter_map(|it| zones.get(&it.node)).collect();
@@ -19,26 +19,26 @@ pub(super) fn of(member: &Node, nodes: &[NodeView], buckets: &[BucketView]) -> V
         (_, 0..=2) => "run active nodes in at least three zones",
         _ => "let the moves finish, or add nodes to the other zones",
     };
-    let exposed = exposed_buckets(&zones, buckets).into_iter().map(|(zone, buckets)| {
+    let exposed = zone_dependent_buckets(&zones, buckets).into_iter().map(|(zone, buckets)| {
         format!(
             "the loss of zone {} would stop {}: {remedy}",
             zone.as_str(),
-            numbered("bucket", &buckets)
+            format_id_list("bucket", &buckets)
         )
     });
     let foreign = member.foreign_members().into_iter().map(|address| {
         format!("the node at {address} belongs to another cluster, and its clients see another database: if it should be in this one, stop it and check its disk and settings, and otherwise correct cluster.seeds")
     });
     foreign
-        .chain(down_zones(nodes, &zones, buckets))
+        .chain(down_zone_warnings(nodes, &zones, buckets))
         .chain(exposed)
-        .chain(missing_zones(member, nodes, &zones))
-        .chain(few_buckets(&charter, active.count()))
+        .chain(missing_zone_warning(member, nodes, &zones))
+        .chain(few_buckets_warning(&charter, active.count()))
         .collect()
 }
 
 /// Returns a warning for each zone whose nodes are all down. Drained nodes do not count.
-fn down_zones(
+fn down_zone_warnings(
     nodes: &[NodeView],
     zones: &BTreeMap<NodeId, Zone>,
     buckets: &[BucketView],
@@ -54,7 +54,7 @@ fn down_zones(
             format!(
                 "zone {} is down: start or reconnect {}, and stop no other node until then",
                 zone.as_str(),
-                numbered("node", &ids)
+                format_id_list("node", &ids)
             )
         })
     };
@@ -62,7 +62,7 @@ fn down_zones(
 }
 
 /// Returns, for each zone, the buckets that have no majority without it.
-fn exposed_buckets<'a>(
+fn zone_dependent_buckets<'a>(
     zones: &'a BTreeMap<NodeId, Zone>,
     buckets: &[BucketView],
 ) -> BTreeMap<&'a Zone, Vec<u64>> {
@@ -79,7 +79,7 @@ fn exposed_buckets<'a>(
 }
 
 /// Returns a warning if only some nodes have a zone.
-fn missing_zones(
+fn missing_zone_warning(
     member: &Node,
     nodes: &[NodeView],
     zones: &BTreeMap<NodeId, Zone>,
@@ -96,13 +96,13 @@ fn missing_zones(
     (1..nodes.len()).contains(&missing.len()).then(|| {
         format!(
             "no zone is known for {}, {effect}: start each node with node.zone",
-            numbered("node", &missing)
+            format_id_list("node", &missing)
         )
     })
 }
 
 /// Returns a warning if there are more active nodes than buckets, unless the replicas need that many nodes.
-fn few_buckets(charter: &Charter, active: usize) -> Option<String> {
+fn few_buckets_warning(charter: &ClusterSpec, active: usize) -> Option<String> {
     let buckets = charter.bucket_count;
     let remedy = match charter.partition_count > buckets {
         true => "restore a backup with `sierradb restore --buckets N`",
@@ -130,6 +130,6 @@ mod tests {
             takes_part: true,
         };
         let buckets = [bucket(0, &[1, 3, 4]), bucket(1, &[1, 2, 3]), bucket(2, &[1, 2, 3, 4])];
-        assert_eq!(exposed_buckets(&zones, &buckets), [(&zone('a'), vec![1, 2])].into());
+        assert_eq!(zone_dependent_buckets(&zones, &buckets), [(&zone('a'), vec![1, 2])].into());
     }
 }

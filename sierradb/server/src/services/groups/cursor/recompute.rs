@@ -6,7 +6,7 @@ use super::{Cursor, Position};
 
 impl Cursor {
     /// Checks a cursor whose lease was removed if it was overdue at `now`.
-    pub(in crate::services::groups) fn recompute(&self, now: Mono, claimed_ms: u64) {
+    pub(in crate::services::groups) fn check_invariants(&self, now: Mono, claimed_ms: u64) {
         let Position { next, failures, failed_end, has_failed_alone, .. } = self.position;
         assert_eq!(failures > 0, next < failed_end, "recomputed failed batch: {self:?}");
         // Only the first failure of an event can be shared with other events.

@@ -16,13 +16,13 @@ fn deliver(cursor: &mut Cursor, end: u64, events: usize, now: Mono, repeats: Opt
 fn failure_count_resets_to_zero_only_after_the_cursor_advances_past_the_failed_batch() {
     let mut cursor = Cursor::at(0);
     deliver(&mut cursor, 3, 3, at(0), None);
-    cursor.expire(at(9));
+    cursor.expire_lease(at(9));
     assert!(cursor.lease.is_some());
-    cursor.expire(at(10));
+    cursor.expire_lease(at(10));
     assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (1, false));
 
     deliver(&mut cursor, 1, 1, at(10), None);
-    cursor.expire(at(20));
+    cursor.expire_lease(at(20));
     assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (2, true));
     cursor.position.advance(2);
     assert_eq!((cursor.position.failures, cursor.position.has_failed_alone), (1, false));
@@ -34,11 +34,11 @@ fn failure_count_resets_to_zero_only_after_the_cursor_advances_past_the_failed_b
 fn rereading_a_batch_is_a_failed_delivery_only_once_its_first_lease_period_has_elapsed() {
     let mut cursor = Cursor::at(0);
     deliver(&mut cursor, 3, 3, at(0), None);
-    let first = cursor.take_back(at(6)).unwrap();
+    let first = cursor.reclaim_lease(at(6)).unwrap();
     deliver(&mut cursor, 3, 3, at(6), Some(&first));
-    cursor.expire(at(12));
+    cursor.expire_lease(at(12));
     assert_eq!((cursor.lease.is_some(), cursor.position.failures), (true, 0));
-    assert_eq!(cursor.take_back(at(12)), None);
+    assert_eq!(cursor.reclaim_lease(at(12)), None);
     assert_eq!(cursor.position.failures, 1);
 }
 
@@ -46,12 +46,12 @@ fn rereading_a_batch_is_a_failed_delivery_only_once_its_first_lease_period_has_e
 fn retrying_a_parked_stream_advances_its_position_but_not_the_main_position() {
     let mut cursor = Cursor::at(0);
     cursor.park(&Batch { end: 9, events: 9, ..Batch::default() }, "s", 2, 4, "why".into());
-    assert_eq!((cursor.position.next, cursor.retrying(at(0))), (5, None));
+    assert_eq!((cursor.position.next, cursor.retryable_stream(at(0))), (5, None));
     cursor.position.advance(9);
     cursor.park_mut("s").unwrap().is_retrying = true;
     cursor
         .advance(&Batch { end: 7, events: 2, retry: Some(("s".into(), 4)), ..Batch::default() }, 7);
-    let (_, park) = cursor.retrying(at(0)).unwrap();
+    let (_, park) = cursor.retryable_stream(at(0)).unwrap();
     assert_eq!((park.position.next, park.version, cursor.position.next), (7, 4, 9));
 }
 
@@ -61,17 +61,17 @@ fn the_expiry_of_a_skipped_retry_batch_is_no_failure_of_the_next_event() {
     cursor.park(&Batch { end: 9, events: 9, ..Batch::default() }, "s", 2, 4, "why".into());
     let batch = Batch { end: 5, events: 1, retry: Some(("s".into(), 3)), ..Batch::default() };
     cursor.lease = Some(Lease::new(1, "w", batch, at(0), LEASE_MS, None));
-    *cursor.track(Some("s")) = Position::at(5);
-    cursor.expire(at(10));
-    assert_eq!(*cursor.track(Some("s")), Position::at(5));
+    *cursor.position_mut(Some("s")) = Position::at(5);
+    cursor.expire_lease(at(10));
+    assert_eq!(*cursor.position_mut(Some("s")), Position::at(5));
 }
 
 #[test]
 fn passing_only_filtered_events_keeps_the_failures_of_the_next_event() {
     let (mut cursor, batch) =
         (Cursor::at(0), Batch { first: Some(4), end: 5, events: 1, ..Batch::default() });
-    cursor.fail(&batch);
-    cursor.fail(&batch);
+    cursor.record_failure(&batch);
+    cursor.record_failure(&batch);
     cursor.advance(&batch, 4);
     assert_eq!((cursor.position.next, cursor.position.failures), (4, 2));
 }
@@ -83,11 +83,11 @@ fn the_pause_of_revisit_begins_once_the_previous_round_is_over() {
         |cursor: &mut Cursor, stream| cursor.park(&Batch::default(), stream, 0, 0, String::new());
     park(&mut cursor, "a");
     park(&mut cursor, "b");
-    assert_eq!([0, 4, 5].map(|it| cursor.revisit(at(it), pause)), [false, false, true]);
+    assert_eq!([0, 4, 5].map(|it| cursor.revisit_parked(at(it), pause)), [false, false, true]);
     park(&mut cursor, "a");
-    assert_eq!([6, 20].map(|it| cursor.revisit(at(it), pause)), [false, false]);
+    assert_eq!([6, 20].map(|it| cursor.revisit_parked(at(it), pause)), [false, false]);
     park(&mut cursor, "b");
-    assert_eq!([21, 25, 26].map(|it| cursor.revisit(at(it), pause)), [false, false, true]);
+    assert_eq!([21, 25, 26].map(|it| cursor.revisit_parked(at(it), pause)), [false, false, true]);
 }
 
 #[test]
@@ -95,8 +95,8 @@ fn a_failed_revisit_changes_no_saved_park_and_lets_the_main_track_catch_up() {
     let mut cursor = Cursor::at(0);
     cursor.park(&Batch::default(), "a", 0, 0, "why".into());
     cursor.park(&Batch::default(), "b", 0, 1, "why".into());
-    cursor.take_changed();
-    assert!(cursor.revisit(at(0), Duration::ZERO));
+    cursor.take_changed_parks();
+    assert!(cursor.revisit_parked(at(0), Duration::ZERO));
     assert_eq!(cursor.next_track(at(0), 9).as_deref(), Some("a"));
     let batch = Batch {
         first: Some(0),
@@ -106,10 +106,10 @@ fn a_failed_revisit_changes_no_saved_park_and_lets_the_main_track_catch_up() {
         ..Batch::default()
     };
     cursor.advance(&batch, 0);
-    cursor.fail(&batch);
-    let reason = cursor.gives_up(&batch, None).unwrap();
+    cursor.record_failure(&batch);
+    let reason = cursor.auto_park_reason(&batch, None).unwrap();
     cursor.park(&batch, "a", 0, 0, reason);
-    assert_eq!((cursor.take_changed().len(), cursor.next_track(at(0), 9)), (0, None));
+    assert_eq!((cursor.take_changed_parks().len(), cursor.next_track(at(0), 9)), (0, None));
     cursor.position.advance(9);
     assert_eq!(cursor.next_track(at(0), 20).as_deref(), Some("b"));
 }
@@ -121,8 +121,8 @@ fn used_up_tries_park_a_stream_only_below_the_limit_of_parked_streams() {
         for stream in 0..parked {
             cursor.park(&batch, &stream.to_string(), 0, 0, String::new());
         }
-        cursor.fail(&batch);
-        assert_eq!(cursor.gives_up(&batch, NonZeroU32::new(1)).as_deref(), expected);
+        cursor.record_failure(&batch);
+        assert_eq!(cursor.auto_park_reason(&batch, NonZeroU32::new(1)).as_deref(), expected);
     }
 }
 
@@ -131,8 +131,8 @@ fn an_unparked_stream_does_not_inherit_the_failure_of_a_later_event() {
     let mut cursor = Cursor::at(0);
     cursor.park(&Batch::default(), "a", 0, 0, String::new());
     let batch = |first| Batch { first: Some(first), end: first + 1, events: 1, ..Batch::default() };
-    cursor.end_turn(&batch(2), false);
-    cursor.fail(&batch(2));
+    cursor.record_delivery(&batch(2), false);
+    cursor.record_failure(&batch(2));
     cursor.unpark("a");
-    assert_eq!(cursor.gives_up(&batch(1), NonZeroU32::new(1)), None);
+    assert_eq!(cursor.auto_park_reason(&batch(1), NonZeroU32::new(1)), None);
 }

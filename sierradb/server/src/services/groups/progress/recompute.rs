@@ -4,11 +4,11 @@ use sierradb::LoggedEvent;
 use sierradb::note::NoteStream;
 use sierradb_io::{Probe, Site};
 
-use super::{Item, Note, Progress, Replay, Save, base_of};
+use super::{PendingSave, Progress, ProgressNote, Replay, SavedItem, decode_base_version};
 use crate::services::groups::cursor::Cursor;
 
 impl Progress {
-    pub(in crate::services::groups) fn recompute(
+    pub(in crate::services::groups) fn check_against_log(
         &self,
         probe: &dyn Probe,
         bucket_id: u16,
@@ -27,10 +27,10 @@ impl Progress {
         };
         assert_eq!(
             Some(self.base),
-            base_of(&last.payload),
+            decode_base_version(&last.payload),
             "recomputed base of the groups' progress"
         );
-        let mut replay = Replay::from(self.base);
+        let mut replay = Replay::starting_at(self.base);
         let replayed =
             notes(NoteStream::Progress).filter(|it| (self.base..self.len).contains(&it.version));
         replayed.for_each(|it| replay.apply(&it.payload));
@@ -56,28 +56,30 @@ impl Progress {
                     .cursors
                     .iter()
                     .zip(&saved.cursors)
-                    .all(|(it, saved)| is_handed_over(it, saved));
+                    .all(|(it, saved)| are_deliveries_saved(it, saved));
                 assert!(is_complete, "recomputed handover: {group:?} would be loaded as {saved:?}");
             }
         }
     }
 }
 
-impl Save {
+impl PendingSave {
     /// Checks that a crash between two records of this save cannot skip an event.
-    pub(in crate::services::groups) fn recompute(&self) {
-        let notes =
-            self.payloads.iter().filter_map(|it| serde_json::from_slice::<Note<Item>>(it).ok());
+    pub(in crate::services::groups) fn check_crash_safety(&self) {
+        let notes = self
+            .payloads
+            .iter()
+            .filter_map(|it| serde_json::from_slice::<ProgressNote<SavedItem>>(it).ok());
         let kinds: Vec<_> = notes
             .flat_map(|it| it.items)
-            .map(|it| (!matches!(it, Item::Park(..)), matches!(it, Item::Unpark(..))))
+            .map(|it| (!matches!(it, SavedItem::Park(..)), matches!(it, SavedItem::Unpark(..))))
             .collect();
         assert!(kinds.is_sorted(), "recomputed order of parks, positions and unparks: {kinds:?}");
     }
 }
 
 /// Whether `saved` has the current and the last finished delivery. The expiry of a lease needs no save.
-fn is_handed_over(cursor: &Cursor, saved: &Cursor) -> bool {
+fn are_deliveries_saved(cursor: &Cursor, saved: &Cursor) -> bool {
     let lease = |it: &Cursor| it.lease.clone().map(|it| (it.number, it.consumer, it.batch));
     cursor.ended == saved.ended && (cursor.lease.is_none() || lease(cursor) == lease(saved))
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use sierradb::backup::{GroupSplitter, SplitShape};
 
-use super::{Progress, Replay, base_of, note_bytes};
+use super::{Progress, Replay, decode_base_version, max_note_bytes};
 use crate::services::groups::state::GroupState;
 
 /// Replays the notes of a bucket as its next leader would, and writes a full snapshot for each new bucket.
@@ -18,7 +18,7 @@ pub(crate) struct ProgressSplitter {
 
 impl GroupSplitter for ProgressSplitter {
     fn add(&mut self, payload: &[u8]) {
-        let base = base_of(payload).unwrap_or(0);
+        let base = decode_base_version(payload).unwrap_or(0);
         while self.base < base && self.payloads.pop_front().is_some() {
             self.base += 1;
         }
@@ -30,22 +30,22 @@ impl GroupSplitter for ProgressSplitter {
         if payloads.is_empty() {
             return Ok(vec![Vec::new(); shape.parts]);
         }
-        let mut replay = Replay::from(base);
+        let mut replay = Replay::starting_at(base);
         payloads.into_iter().for_each(|payload| replay.apply(&payload));
         let (old, is_lost) = replay.finish();
         let save = |mut part: Progress| {
-            let save = part.begin_save(note_bytes(shape.max_transaction_bytes), 0);
+            let save = part.begin_save(max_note_bytes(shape.max_transaction_bytes), 0);
             let mut payloads = save.map_err(|error| error.to_string())?.payloads;
             // Keep a placeholder, so that the server still warns that the groups start over.
             payloads.extend(is_lost.then(Vec::new));
             Ok(payloads)
         };
-        divide(old, shape)?.into_iter().map(save).collect()
+        split_progress(old, shape)?.into_iter().map(save).collect()
     }
 }
 
 /// Moves the cursors of each partition, with their deliveries and parked streams, to the progress of its new bucket.
-fn divide(old: Progress, shape: SplitShape) -> Result<Vec<Progress>, String> {
+fn split_progress(old: Progress, shape: SplitShape) -> Result<Vec<Progress>, String> {
     let empty = |_| Progress { epoch: old.epoch, needs_base: true, ..Progress::default() };
     let mut parts: Vec<_> = (0..shape.parts).map(empty).collect();
     for (id, mut group) in old.groups {

@@ -21,7 +21,7 @@ impl Log {
 
     fn change(&mut self, change: impl FnOnce(&mut Cursor)) {
         change(&mut self.progress.groups.get_mut(&ID).unwrap().cursors[0]);
-        self.progress.touch(ID);
+        self.progress.mark_dirty(ID);
     }
 
     fn park(&mut self, sequence: u64) {
@@ -38,8 +38,8 @@ impl Log {
 }
 
 fn replay(notes: &[Vec<u8>]) -> (Progress, bool) {
-    let base = notes.iter().rev().find_map(|it| base_of(it)).unwrap_or(0);
-    let mut replay = Replay::from(base);
+    let base = notes.iter().rev().find_map(|it| decode_base_version(it)).unwrap_or(0);
+    let mut replay = Replay::starting_at(base);
     notes.iter().skip(usize::try_from(base).unwrap()).for_each(|note| replay.apply(note));
     replay.finish()
 }
@@ -106,7 +106,7 @@ fn a_split_moves_the_lanes_and_parked_streams_of_each_partition() {
     let batch = Batch { end: 71, events: 1, ..Batch::default() };
     group.cursors[7].park(&batch, "poison", 0, 70, "failed".to_owned());
     for _ in 0..20 {
-        log.progress.touch(ID);
+        log.progress.mark_dirty(ID);
         log.save();
     }
     log.notes[0].clear(); // a loss before the base has no effect
@@ -135,5 +135,5 @@ fn a_split_refuses_a_wrong_number_of_cursors_and_passes_on_a_loss() {
 
 #[test]
 fn a_note_takes_at_most_a_quarter_of_a_transaction() {
-    assert_eq!([64 << 10, 64 << 20].map(note_bytes), [16 << 10, 256 << 10]);
+    assert_eq!([64 << 10, 64 << 20].map(max_note_bytes), [16 << 10, 256 << 10]);
 }

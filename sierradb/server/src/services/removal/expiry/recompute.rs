@@ -7,11 +7,11 @@ use sierradb::note::NoteStream;
 use sierradb::removal::{Removal, Targets};
 use sierradb_io::{Probe, site};
 
-use super::{Cursor, Cursors, Leader, Rule};
+use super::{Leader, Rule, RuleCursor, RuleCursors};
 
-impl Cursors {
+impl RuleCursors {
     /// `notes` is the number of removal records that the cursors reflect.
-    pub(in crate::services::removal) fn recompute(
+    pub(in crate::services::removal) fn check_against_log(
         &self,
         probe: &dyn Probe,
         leader: Leader<'_>,
@@ -26,7 +26,7 @@ impl Cursors {
             return;
         }
         let Some(log) = LoggedEvent::read_all(probe, site, leader.bucket_id) else { return };
-        let Some(visible) = visible(&log, notes) else { return };
+        let Some(visible) = visible_events(&log, notes) else { return };
         for (partition, (rule, cursor)) in all {
             let end =
                 log.iter().rfind(|it| it.partition == partition).map_or(0, |it| it.sequence + 1);
@@ -34,14 +34,18 @@ impl Cursors {
                 let events = visible
                     .iter()
                     .filter(|(it, _)| it.partition == partition && rule.covers(&it.stream_id));
-                cursor.recompute(rule, events.copied());
+                cursor.check_against_log(rule, events.copied());
             }
         }
     }
 }
 
-impl Cursor {
-    fn recompute<'a>(&self, rule: &Rule, events: impl Iterator<Item = (&'a LoggedEvent, u64)>) {
+impl RuleCursor {
+    fn check_against_log<'a>(
+        &self,
+        rule: &Rule,
+        events: impl Iterator<Item = (&'a LoggedEvent, u64)>,
+    ) {
         let (mut bytes, mut counts) = (0, BTreeMap::new());
         for (&LoggedEvent { sequence, ref stream_id, .. }, size) in events {
             assert!(sequence >= self.oldest, "recomputed retention: {rule:?} skipped {sequence}");
@@ -56,7 +60,7 @@ impl Cursor {
 
 /// Returns the events that the first `notes` removal records leave untrimmed, each with its size. Returns `None` if
 /// such a record is lost or corrupt.
-fn visible(log: &[LoggedEvent], notes: u64) -> Option<Vec<(&LoggedEvent, u64)>> {
+fn visible_events(log: &[LoggedEvent], notes: u64) -> Option<Vec<(&LoggedEvent, u64)>> {
     let (mut erased, mut trimmed, stream) =
         (BTreeSet::new(), BTreeSet::new(), NoteStream::Removals.id());
     let mut records = log.iter().filter(|it| it.is_note && it.stream_id == stream.as_bytes());

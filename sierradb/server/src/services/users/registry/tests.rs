@@ -3,7 +3,7 @@ use std::path::Path;
 use sierradb_io::sim::run;
 
 use super::*;
-use crate::base::config::{self, ConfigFile, Machine};
+use crate::base::config::{self, ConfigFile, MachineInfo};
 
 /// An ACL password rule with the SHA-256 of `foobar`. `OTHER` is a rule with a different hash.
 const FOOBAR: &str = "#c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
@@ -14,10 +14,10 @@ async fn start(io: &Io, dir: &str, settings: &str) -> Result<Arc<Users>, UsersEr
     let text = format!("dir = '{dir}'\n{settings}");
     let file = Some(ConfigFile { name: "test.toml".to_owned(), text });
     let loaded = config::load(&config::Sources { file, ..config::Sources::default() }).unwrap();
-    let machine = Machine { cores: 2, process_id: 1, ..Machine::default() };
+    let machine = MachineInfo { cores: 2, process_id: 1, ..MachineInfo::default() };
     let users = Users::load(io, &config::check(loaded, &machine).unwrap()).await?;
     io.disk().create_dir(Path::new(dir)).await.unwrap_or_default();
-    users.mark_directory().await;
+    users.update_login_marker().await;
     Ok(Arc::new(users))
 }
 
@@ -53,12 +53,12 @@ fn new_node_keeps_users_copied_from_a_peer_until_its_settings_override_them() {
         let io = host.boot();
         let settings = format!("auth.users = \"user default off\\nuser ann on {FOOBAR} +@all\"");
         let old = start(&io, "/a", &settings).await.unwrap();
-        start(&io, "/b", "").await.unwrap().close_like(old.export()).await.unwrap();
+        start(&io, "/b", "").await.unwrap().adopt_required_login(old.export()).await.unwrap();
         let new = start(&io, "/b", "").await.unwrap();
-        assert!(new.without_login().is_none() && admits(&new, "ann", "foobar"));
+        assert!(new.anonymous_user().is_none() && admits(&new, "ann", "foobar"));
         assert_eq!(new.digest(), old.digest());
         let new = start(&io, "/b", "auth.users = 'user ann off'").await.unwrap();
-        assert!(new.without_login().is_none() && !admits(&new, "ann", "foobar"));
+        assert!(new.anonymous_user().is_none() && !admits(&new, "ann", "foobar"));
     });
 }
 
@@ -70,13 +70,13 @@ fn node_that_copied_a_login_requirement_accepts_a_password_configured_afterwards
         assert_eq!(exported, "user default on ~* +@all\n");
         for (dir, lines) in [("/b", exported), ("/c", String::new())] {
             let new = start(&io, dir, "").await.unwrap();
-            Arc::clone(&new).close_like(lines).await.unwrap();
-            assert!(new.without_login().is_none() && !admits(&new, "default", "hush"));
+            Arc::clone(&new).adopt_required_login(lines).await.unwrap();
+            assert!(new.anonymous_user().is_none() && !admits(&new, "default", "hush"));
             let new = start(&io, dir, "auth.password = 'hush'").await.unwrap();
             assert!(admits(&new, "default", "hush"));
         }
         let open = start(&io, "/d", "auth.users = 'user default on nopass'").await.unwrap();
-        let error = open.close_like(String::new()).await.unwrap_err();
+        let error = open.adopt_required_login(String::new()).await.unwrap_err();
         assert!(error.to_string().starts_with("auth.users lets"), "{error}");
     });
 }
@@ -86,7 +86,11 @@ fn startup_fails_if_removing_auth_users_would_allow_anonymous_access() {
     run(0, |host| async move {
         let io = host.boot();
         let users = start(&io, "/a", "auth.users = 'user default off'").await.unwrap();
-        assert_eq!(users.change(Change::Reload, |_, _| ()).await.unwrap(), 0, "it needs no file");
+        assert_eq!(
+            users.change_local(AclChange::Reload, |_, _| ()).await.unwrap(),
+            0,
+            "it needs no file"
+        );
         assert!(matches!(start(&io, "/a", "").await, Err(UsersError::Vanished { .. })));
         assert!(start(&io, "/a", "auth.password = 'hush'").await.is_ok());
     });
@@ -99,13 +103,13 @@ fn default_user_with_a_configured_password_can_be_reset_only_if_left_disabled() 
         let users = start(&io, "/a", "auth.password = 'hush'").await.unwrap();
         let set = |rules: Vec<&'static str>| {
             let rules = rules.into_iter().map(bytes::Bytes::from).collect();
-            let edit = Edit::Set { name: "default".into(), rules };
-            Arc::clone(&users).change(Change::Write(edit), |_, _| ())
+            let edit = FileEdit::Set { name: "default".into(), rules };
+            Arc::clone(&users).change_local(AclChange::Write(edit), |_, _| ())
         };
         let error = set(vec!["reset", "on"]).await.unwrap_err();
         assert!(error.to_string().starts_with("reset cannot remove the password"), "{error}");
         assert!(admits(&users, "default", "hush"));
         set(vec!["reset"]).await.unwrap();
-        assert!(users.without_login().is_none() && !admits(&users, "default", "hush"));
+        assert!(users.anonymous_user().is_none() && !admits(&users, "default", "hush"));
     });
 }

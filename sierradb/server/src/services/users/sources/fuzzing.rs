@@ -5,9 +5,9 @@ use std::path::Path;
 use bytes::Bytes;
 use sierradb_io::Io;
 
-use super::{Change, Edit, FILE_NAME, Sources};
+use super::{AclChange, FILE_NAME, FileEdit, UserSources};
 use crate::base::config::DEFAULT_USER;
-use crate::services::users::document::Document;
+use crate::services::users::document::AclDocument;
 use crate::services::users::file;
 use crate::services::users::fuzzing::{describe, may_hash_slowly};
 
@@ -36,10 +36,10 @@ pub async fn check_users_file(io: &Io, dir: &Path, input: UsersInput<'_>) -> boo
     if [file, change.as_bytes(), users.as_bytes()].into_iter().any(may_hash_slowly) {
         return false;
     }
-    let Ok(fixed) = Document::parse(io, "auth.users", users, &Document::default()) else {
+    let Ok(fixed) = AclDocument::parse(io, "auth.users", users, &AclDocument::default()) else {
         return false;
     };
-    let sources = Sources {
+    let sources = UserSources {
         io: io.clone(),
         dir: dir.to_owned(),
         path: dir.join(FILE_NAME),
@@ -48,58 +48,63 @@ pub async fn check_users_file(io: &Io, dir: &Path, input: UsersInput<'_>) -> boo
         password: password.map(str::to_owned),
         database: Default::default(),
     };
-    let stored = start(&sources, file).await;
+    let stored = write_and_load(&sources, file).await;
     let Some(text) = std::str::from_utf8(file).ok().filter(|text| !text.contains('\0')) else {
         assert!(stored.is_err(), "a file that is not text was accepted");
         return false;
     };
     if !text.contains('\r') && !text.starts_with('\u{feff}') {
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-        let again = start(&sources, windows.as_bytes()).await;
+        let again = write_and_load(&sources, windows.as_bytes()).await;
         assert_eq!(again.as_ref().map(contents), stored.as_ref().map(contents));
     }
     let Ok(stored) = stored else { return false };
-    let written = stored.text().expect("the input is small");
+    let written = stored.render().expect("the input is small");
     assert!(written.len() <= 64 * file.len() + 128, "{text:?} became {written:?}");
-    sources.mark(&stored).await;
+    sources.update_login_marker(&stored).await;
     let stored = check_change(&sources, stored, change).await;
-    sources.mark(&stored).await;
-    if let Ok(lost) = start(&sources, b"# The users were lost.").await {
+    sources.update_login_marker(&stored).await;
+    if let Ok(lost) = write_and_load(&sources, b"# The users were lost.").await {
         assert!(is_open(&sources, &stored) || !is_open(&sources, &lost), "the server opened");
     }
     true
 }
 
 /// Overwrites the users file with `file`, and reads it as a server does at startup.
-async fn start(sources: &Sources, file: &[u8]) -> Result<Document, String> {
+async fn write_and_load(sources: &UserSources, file: &[u8]) -> Result<AclDocument, String> {
     let file = Bytes::copy_from_slice(file);
-    sources.io.replace_file(&sources.dir, FILE_NAME, file).await.expect("the disk works");
-    sources.read_first().await.map(|(stored, _)| stored).map_err(|error| error.to_string())
+    sources
+        .io
+        .replace_file(&sources.dir, FILE_NAME, file)
+        .await
+        .expect("no disk faults are injected");
+    sources.read_at_startup().await.map(|(stored, _)| stored).map_err(|error| error.to_string())
 }
 
 /// Applies an ACL change, checks that it is persisted and affects only the named users, and returns the resulting users
 /// file.
-async fn check_change(sources: &Sources, before: Document, change: &str) -> Document {
+async fn check_change(sources: &UserSources, before: AclDocument, change: &str) -> AclDocument {
     let (verb, rest) = change.split_once(' ').unwrap_or((change, ""));
     let mut words = rest.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
     let edit = match verb {
-        "set" => Edit::Set { name: words.next().unwrap_or_default(), rules: words.collect() },
-        "remove" => Edit::Remove(words.collect()),
-        "adopt" => Edit::Adopt(rest.to_owned()),
-        "limit" => Edit::AdoptLimited(rest.to_owned()),
-        _ => Edit::Save,
+        "set" => FileEdit::Set { name: words.next().unwrap_or_default(), rules: words.collect() },
+        "remove" => FileEdit::Remove(words.collect()),
+        "adopt" => FileEdit::Adopt(rest.to_owned()),
+        "limit" => FileEdit::AdoptLimited(rest.to_owned()),
+        _ => FileEdit::Save,
     };
     let old = file::read(&sources.io, &sources.path).await.expect("the file was read before");
-    let changed = sources.change(&before, Change::Write(edit)).await;
+    let changed = sources.apply_change(&before, AclChange::Write(edit)).await;
     let new = file::read(&sources.io, &sources.path).await.expect("the file is still text");
     let Ok(changed) = changed else {
         assert_eq!(new, old, "the change was rejected");
         return before;
     };
     let after = changed.stored;
-    let (restarted, _) = sources.read_first().await.expect("a written file is valid");
+    let (restarted, _) = sources.read_at_startup().await.expect("a written file is valid");
     assert_eq!(contents(&restarted), contents(&after));
-    let loaded = sources.change(&before, Change::Load).await.expect("a written file is valid");
+    let loaded =
+        sources.apply_change(&before, AclChange::Load).await.expect("a written file is valid");
     assert_eq!(contents(&loaded.stored), contents(&after));
     assert!(!new.lines().any(has_clear_text), "{new}");
 
@@ -122,13 +127,16 @@ async fn check_change(sources: &Sources, before: Document, change: &str) -> Docu
 }
 
 /// Returns a document's file text and a description of each user, for comparing documents.
-fn contents(document: &Document) -> (Option<String>, Vec<String>) {
-    (document.text().ok(), document.users().map(|user| describe(user)).collect())
+fn contents(document: &AclDocument) -> (Option<String>, Vec<String>) {
+    (document.render().ok(), document.users().map(|user| describe(user)).collect())
 }
 
 /// Whether a client without a login may do everything.
-fn is_open(sources: &Sources, stored: &Document) -> bool {
-    sources.with(stored).get(DEFAULT_USER).is_some_and(|it| it.is_open() && it.is_unlimited())
+fn is_open(sources: &UserSources, stored: &AclDocument) -> bool {
+    sources
+        .merged_table(stored)
+        .get(DEFAULT_USER)
+        .is_some_and(|it| it.is_passwordless() && it.is_unlimited())
 }
 
 /// Whether a line defines a user with a clear-text password.

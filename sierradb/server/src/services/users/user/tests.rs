@@ -8,17 +8,17 @@ use super::*;
 const FOOBAR: &str = "#c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2";
 
 /// Applies the space-separated ACL `rules` to a new user, skipping invalid rules. Returns the user and the first error.
-fn made(rules: &str) -> (User, Result<(), RuleError>) {
+fn build_user(rules: &str) -> (User, Result<(), RuleError>) {
     run(0, |host| async move {
         let (io, mut user) = (host.boot(), User::new(b"ann").unwrap());
         let applied: Vec<_> =
-            rules.split(' ').map(|rule| user.apply(&io, rule.as_bytes())).collect();
+            rules.split(' ').map(|rule| user.apply_rule(&io, rule.as_bytes())).collect();
         (user, applied.into_iter().collect())
     })
 }
 
 fn user(rules: &str) -> User {
-    let (user, applied) = made(rules);
+    let (user, applied) = build_user(rules);
     applied.unwrap();
     user
 }
@@ -28,13 +28,21 @@ fn redis_acl_line_defines_an_equivalent_user() {
     let user = user(&format!(
         "on sanitize-payload {FOOBAR} ~order-* %R~invoice-? resetchannels &* -@all +@read -eall"
     ));
-    assert!(user.admits(&Guess::of(b"foobar")) && !user.admits(&Guess::of(b"foobar ")));
+    assert!(
+        user.accepts_password(&PasswordDigest::new(b"foobar"))
+            && !user.accepts_password(&PasswordDigest::new(b"foobar "))
+    );
     assert_eq!(
-        user.line(),
+        user.acl_line(),
         format!("user ann on {FOOBAR} ~order-* %R~invoice-? -@all +@read -eall")
     );
-    assert!(user.may(Access::Write, b"order-1") && !user.may(Access::Write, b"Order-1"));
-    assert!(user.may(Access::Read, b"invoice-1") && !user.may(Access::Write, b"invoice-1"));
+    assert!(
+        user.may_access(Access::Write, b"order-1") && !user.may_access(Access::Write, b"Order-1")
+    );
+    assert!(
+        user.may_access(Access::Read, b"invoice-1")
+            && !user.may_access(Access::Write, b"invoice-1")
+    );
     let may_run = |name: &str| user.may_run(Entry::find(name.as_bytes()).unwrap());
     assert_eq!(["escan", "eall", "eappend"].map(may_run), [true, false, false]);
 }
@@ -43,10 +51,10 @@ fn redis_acl_line_defines_an_equivalent_user() {
 #[cfg(feature = "argon2")]
 fn a_sha256_hash_replaces_only_the_argon2id_hash_of_the_same_password() {
     let user = user(&format!("on >foobar >other {FOOBAR}"));
-    let line = user.line();
+    let line = user.acl_line();
     assert!(line.contains(FOOBAR), "{line}");
     assert_eq!(line.matches("$argon2id$").count(), 1, "{line}");
-    assert!(user.admits(&Guess::of(b"other")));
+    assert!(user.accepts_password(&PasswordDigest::new(b"other")));
 }
 
 #[test]
@@ -66,7 +74,7 @@ fn invalid_acl_rules_return_specific_errors() {
         ("(+escan", RuleError::Selector),
     ];
     for (rule, error) in wrong {
-        assert_eq!(made(rule).1, Err(error), "{rule}");
+        assert_eq!(build_user(rule).1, Err(error), "{rule}");
     }
 }
 
@@ -85,10 +93,10 @@ fn revoking_the_read_category_denies_subscribing_but_granting_it_does_not_allow_
 }
 
 /// Applies `rules`, as `ACL SETUSER` would, to a user defined by the rules in `stored`.
-fn requested(stored: &str, rules: &str) -> Result<(), String> {
+fn set_user(stored: &str, rules: &str) -> Result<(), String> {
     let mut user = user(stored);
     let rules: Vec<Bytes> = rules.split(' ').map(|rule| rule.to_owned().into()).collect();
-    run(0, |host| async move { user.apply_request(&host.boot(), &rules) })
+    run(0, |host| async move { user.apply_setuser(&host.boot(), &rules) })
 }
 
 #[test]
@@ -106,7 +114,7 @@ fn acl_rules_without_effect_are_refused_by_setuser_but_accepted_in_the_users_fil
         ("on", "sanitize-payload", "no effect"),
     ];
     for (stored, rules, cause) in refused {
-        let error = requested(stored, rules).expect_err(rules);
+        let error = set_user(stored, rules).expect_err(rules);
         assert!(error.contains(cause), "{rules}: {error}");
         user(&format!("{stored} {rules}"));
     }
@@ -120,7 +128,7 @@ fn acl_rules_without_effect_are_refused_by_setuser_but_accepted_in_the_users_fil
         ("~order-1 ~order-*", "~order-1"),
     ];
     for (stored, rules) in accepted {
-        assert_eq!(requested(stored, rules), Ok(()), "{rules}");
+        assert_eq!(set_user(stored, rules), Ok(()), "{rules}");
     }
 }
 
@@ -139,19 +147,19 @@ proptest! {
 
     #[test]
     fn user_round_trips_through_its_acl_line(rules in rules()) {
-        let (first, _) = made(&rules);
-        let again = user(first.line().strip_prefix("user ann ").unwrap());
-        prop_assert_eq!(again.line(), first.line());
+        let (first, _) = build_user(&rules);
+        let again = user(first.acl_line().strip_prefix("user ann ").unwrap());
+        prop_assert_eq!(again.acl_line(), first.acl_line());
         prop_assert_eq!((again.commands, again.streams), (first.commands, first.streams));
     }
 
     #[test]
     fn permission_superset_and_prefix_checks_agree_with_per_stream_access(own in rules(), other in rules(), stream in "[ab*]{1,3}") {
-        let ((own, _), (other, _), stream) = (made(&own), made(&other), stream.as_bytes());
+        let ((own, _), (other, _), stream) = (build_user(&own), build_user(&other), stream.as_bytes());
         for access in [Access::Read, Access::Write] {
-            prop_assert!(own.may(access, stream) || !own.covers(&other) || !other.may(access, stream));
-            let has_prefix = (0..=stream.len()).any(|len| own.has_all_from(access, &stream[..len]));
-            prop_assert!(own.may(access, stream) || !has_prefix);
+            prop_assert!(own.may_access(access, stream) || !own.has_permissions_of(&other) || !other.may_access(access, stream));
+            let has_prefix = (0..=stream.len()).any(|len| own.may_access_prefix(access, &stream[..len]));
+            prop_assert!(own.may_access(access, stream) || !has_prefix);
         }
     }
 }

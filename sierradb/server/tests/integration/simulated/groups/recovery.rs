@@ -226,7 +226,7 @@ fn check(settings: Settings, steps: &[Step]) {
     );
     create.extend(settings.tries.map(|it| format!(" TRIES {it}")));
     create.extend(settings.has_revisit.then_some(" REVISIT 1000"));
-    Knobs::Least.during(|| {
+    Knobs::Least.apply_during(|| {
         simulate("bucket.count = 1\npartition.count = 1", async |server, mut client| {
             client.succeed(&create).await;
             let mut run = Run { server, client, settings, events: Vec::new() };

@@ -1,7 +1,7 @@
 //! Finds out why S3 has refused a request, and what to do about it.
 //!
 //! # Invariant
-//! No error contains a credential. S3 repeats parts of a request in its error replies, so [`summarize`] keeps only
+//! No error contains a credential. S3 repeats parts of a request in its error replies, so [`summarize_reply`] keeps only
 //! their code, a region and fixed phrases.
 
 use std::error::Error;
@@ -86,15 +86,15 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&["certificate"], "check AWS_ENDPOINT_URL, or name the file with its CA in AWS_CA_BUNDLE"),
 ];
 
-pub(super) fn advice(cause: &str) -> &'static str {
+pub(super) fn advice_for_cause(cause: &str) -> &'static str {
     let found = ADVICE.iter().find(|(texts, _)| texts.iter().any(|it| cause.contains(it)));
     found.map_or("check AWS_ENDPOINT_URL and the S3 server, then run the command again", |it| it.1)
 }
 
 /// Returns the innermost cause, which has neither a URL nor a header.
-pub(super) fn cause_of(error: &dyn Error) -> String {
+pub(super) fn root_cause(error: &dyn Error) -> String {
     match error.source() {
-        Some(source) => cause_of(source),
+        Some(source) => root_cause(source),
         None => {
             error.to_string().replace("Server returned non-2xx status code:", "the server replied")
         }
@@ -102,16 +102,17 @@ pub(super) fn cause_of(error: &dyn Error) -> String {
 }
 
 /// Reduces an error reply to what may be printed.
-pub(super) fn summarize(headers: &HeaderMap, body: &[u8]) -> String {
+pub(super) fn summarize_reply(headers: &HeaderMap, body: &[u8]) -> String {
     let is_name = |text: &&str| {
         (1..=64).contains(&text.len())
             && text.chars().all(|it| it.is_ascii_alphanumeric() || ".:-".contains(it))
     };
-    let code = element(body, "Code").filter(is_name).unwrap_or(NO_CODE);
-    let text = format!(" {code} {}", element(body, "Message").unwrap_or_default()).to_lowercase();
+    let code = xml_element(body, "Code").filter(is_name).unwrap_or(NO_CODE);
+    let text =
+        format!(" {code} {}", xml_element(body, "Message").unwrap_or_default()).to_lowercase();
     let cause = CAUSES.iter().find(|(signs, _)| signs.iter().any(|it| text.contains(it)));
     let header = headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok());
-    match (cause.map(|it| it.1), header.or(element(body, "Region")).filter(is_name)) {
+    match (cause.map(|it| it.1), header.or(xml_element(body, "Region")).filter(is_name)) {
         (Some(REGION), Some(region)) => format!("{code}, {REGION} (the bucket is in {region})"),
         (Some(cause), _) => format!("{code}, {cause}"),
         (None, _) => code.to_owned(),
@@ -119,7 +120,7 @@ pub(super) fn summarize(headers: &HeaderMap, body: &[u8]) -> String {
 }
 
 /// Returns the text of the first XML element with this name.
-pub(super) fn element<'a>(body: &'a [u8], name: &str) -> Option<&'a str> {
+pub(super) fn xml_element<'a>(body: &'a [u8], name: &str) -> Option<&'a str> {
     Some(str::from_utf8(body).ok()?.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
 }
 
@@ -138,7 +139,7 @@ mod tests {
             ),
             ("<Code>A</Code><Message>denied on arn:aws:s3:::kms/region</Message>", "A"),
         ] {
-            assert_eq!(summarize(&HeaderMap::new(), body.as_bytes()), summary);
+            assert_eq!(summarize_reply(&HeaderMap::new(), body.as_bytes()), summary);
         }
     }
 }

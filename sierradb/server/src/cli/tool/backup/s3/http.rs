@@ -18,7 +18,7 @@ use object_store::client::{
 use sierradb_io::{Fut, Io, ObjectError, TaskName};
 use sierradb_net::{TlsConnector, TlsFiles};
 
-use super::errors::{OTHER_BUCKET, WEB_PAGE, element, summarize};
+use super::errors::{OTHER_BUCKET, WEB_PAGE, summarize_reply, xml_element};
 use crate::base::mutex::lock;
 
 /// An attempt fails if the server is silent for this long.
@@ -39,28 +39,28 @@ const CA_BUNDLES: [&str; 4] = [
 ];
 
 /// An idle connection, and the URL of its last request.
-type Idle = (Uri, SendRequest<HttpRequestBody>);
+type IdleConnection = (Uri, SendRequest<HttpRequestBody>);
 
 /// An HTTP/1.1 client that reuses its connections. It has at most as many per server as requests were in flight.
 #[derive(Clone)]
-pub(super) struct Http {
+pub(super) struct PooledClient {
     io: Io,
     ca_bundle: Option<PathBuf>,
     /// The bucket that listings must name, if it is the endpoint that selects the bucket.
     hosted_bucket: Option<String>,
-    idle: Arc<Mutex<Vec<Idle>>>,
+    idle: Arc<Mutex<Vec<IdleConnection>>>,
 }
 
 /// Returns an error after which the request is sent again. The contract of `Objects` allows that for all requests.
-fn transient(cause: impl Display) -> HttpError {
+fn transient_error(cause: impl Display) -> HttpError {
     HttpError::new(HttpErrorKind::Request, ObjectError(cause.to_string()))
 }
 
-fn permanent(cause: impl Display) -> HttpError {
+fn permanent_error(cause: impl Display) -> HttpError {
     HttpError::new(HttpErrorKind::InvalidRequest, ObjectError(cause.to_string()))
 }
 
-impl Http {
+impl PooledClient {
     pub(super) fn new(io: &Io, ca_bundle: Option<PathBuf>, hosted_bucket: Option<String>) -> Self {
         Self { io: io.clone(), ca_bundle, hosted_bucket, idle: Arc::default() }
     }
@@ -68,17 +68,20 @@ impl Http {
     pub(super) async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (uri, len) = (request.uri().clone(), request.body().content_length() as u64);
         let authority = uri.authority().map_or("", |it| it.as_str());
-        let silent = || transient(format_args!("no reply from {authority}"));
+        let silent = || transient_error(format_args!("no reply from {authority}"));
         let broken = |cause: &dyn Display| {
-            transient(format_args!("the connection to {authority} failed ({cause})"))
+            transient_error(format_args!("the connection to {authority} failed ({cause})"))
         };
-        request.headers_mut().entry(HOST).or_insert(authority.parse().map_err(permanent)?);
+        request.headers_mut().entry(HOST).or_insert(authority.parse().map_err(permanent_error)?);
         if [Method::PUT, Method::POST].contains(request.method()) {
             request.headers_mut().insert(CONTENT_LENGTH, len.into());
         }
         *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        let mut sender =
-            self.io.timeout(STALL_TIMEOUT, self.connection(&uri)).await.ok_or_else(silent)??;
+        let mut sender = self
+            .io
+            .timeout(STALL_TIMEOUT, self.reuse_or_connect(&uri))
+            .await
+            .ok_or_else(silent)??;
         let patience = STALL_TIMEOUT + Duration::from_secs(len / SLOWEST_BYTES_PER_SECOND);
         let reply =
             self.io.timeout(patience, sender.send_request(request)).await.ok_or_else(silent)?;
@@ -92,15 +95,15 @@ impl Http {
             );
         }
         if head.status.is_success() {
-            self.check_origin(&uri, &bytes).map_err(permanent)?;
+            self.check_origin(&uri, &bytes).map_err(permanent_error)?;
         } else {
-            let (status, summary) = (head.status, summarize(&head.headers, &bytes));
+            let (status, summary) = (head.status, summarize_reply(&head.headers, &bytes));
             if status.is_client_error() && summary == "RequestTimeout" {
                 return Err(broken(&summary));
             }
             // `object_store` would drop the summary of a redirect.
             if status.is_redirection() && status != StatusCode::NOT_MODIFIED {
-                return Err(permanent(format_args!(
+                return Err(permanent_error(format_args!(
                     "the server replied with a redirect ({status}): {summary}"
                 )));
             }
@@ -124,16 +127,17 @@ impl Http {
         if let Some(bucket) = &self.hosted_bucket
             && uri.query().is_some_and(|it| it.contains("list-type="))
             && (String::from_utf8_lossy(body).contains("<ListAllMyBucketsResult")
-                || element(body, "Name").is_some_and(|it| it != bucket))
+                || xml_element(body, "Name").is_some_and(|it| it != bucket))
         {
             return Err(OTHER_BUCKET);
         }
         Ok(())
     }
 
-    async fn connection(&self, uri: &Uri) -> Result<SendRequest<HttpRequestBody>, HttpError> {
-        let is_same =
-            |it: &mut Idle| (it.0.scheme(), it.0.authority()) == (uri.scheme(), uri.authority());
+    async fn reuse_or_connect(&self, uri: &Uri) -> Result<SendRequest<HttpRequestBody>, HttpError> {
+        let is_same = |it: &mut IdleConnection| {
+            (it.0.scheme(), it.0.authority()) == (uri.scheme(), uri.authority())
+        };
         let idle = lock(&self.idle).extract_if(.., is_same).next();
         if let Some((_, mut sender)) = idle
             && sender.ready().await.is_ok()
@@ -145,25 +149,26 @@ impl Http {
             uri.scheme_str() == Some("http"),
         );
         let port = uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
-        let mut stream = self.io.net().connect(host, port).await.map_err(transient)?;
+        let mut stream = self.io.net().connect(host, port).await.map_err(transient_error)?;
         stream.set_nodelay(true);
         if !is_plain {
-            stream = self.tls().await?.connect(host, stream).await.map_err(|error| match error
-                .kind()
-            {
-                std::io::ErrorKind::InvalidData => permanent(error),
-                _ => transient(error),
-            })?;
+            stream =
+                self.tls_connector().await?.connect(host, stream).await.map_err(
+                    |error| match error.kind() {
+                        std::io::ErrorKind::InvalidData => permanent_error(error),
+                        _ => transient_error(error),
+                    },
+                )?;
         }
         let (sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(transient)?;
+            http1::handshake(TokioIo::new(stream)).await.map_err(transient_error)?;
         // The errors of a connection reach its requests.
         let body = Box::pin(async move { drop(connection.await) });
         self.io.spawner().spawn(TaskName { role: "s3", key: 1 }, body);
         Ok(sender)
     }
 
-    async fn tls(&self) -> Result<TlsConnector, HttpError> {
+    async fn tls_connector(&self) -> Result<TlsConnector, HttpError> {
         let mut failure = String::new();
         for path in self
             .ca_bundle
@@ -172,15 +177,15 @@ impl Http {
         {
             match (TlsFiles { authorities: Some(path), ..TlsFiles::default() }).read(&self.io).await
             {
-                Ok(pems) => return TlsConnector::new(&pems).map_err(permanent),
+                Ok(pems) => return TlsConnector::new(&pems).map_err(permanent_error),
                 Err(error) => failure = error.to_string(),
             }
         }
-        Err(permanent(format_args!("found no CA certificates ({failure})")))
+        Err(permanent_error(format_args!("found no CA certificates ({failure})")))
     }
 }
 
-impl HttpService for Http {
+impl HttpService for PooledClient {
     fn call<'a: 'f, 'f>(&'a self, request: HttpRequest) -> Fut<'f, Result<HttpResponse, HttpError>>
     where
         Self: 'f,
@@ -189,13 +194,13 @@ impl HttpService for Http {
     }
 }
 
-impl HttpConnector for Http {
+impl HttpConnector for PooledClient {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
     }
 }
 
-impl fmt::Debug for Http {
+impl fmt::Debug for PooledClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Http").finish_non_exhaustive()
     }

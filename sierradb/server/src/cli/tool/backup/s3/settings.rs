@@ -8,8 +8,8 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::{BackoffConfig, RetryConfig};
 use sierradb_io::Io;
 
-use super::errors::cause_of;
-use super::http::Http;
+use super::errors::root_cause;
+use super::http::PooledClient;
 
 /// The pauses between the attempts of a request add up to about 30 seconds.
 const RETRIES: usize = 20;
@@ -35,27 +35,27 @@ const CREDENTIALS: [&[&str]; 4] = [
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
 ];
 
-pub(super) fn build(
+pub(super) fn build_client(
     io: &Io,
     bucket: &str,
     variables: Vec<(String, String)>,
-) -> Result<(AmazonS3, Http), String> {
+) -> Result<(AmazonS3, PooledClient), String> {
     // A value from a file often ends with a line break, and an empty variable counts as unset.
     let trimmed = variables.iter().map(|(name, value)| (name.as_str(), value.trim()));
     let variables: BTreeMap<_, _> = trimmed.filter(|(_, value)| !value.is_empty()).collect();
-    check(&variables)?;
+    check_variables(&variables)?;
     let mut builder = AmazonS3Builder::new();
     for (name, value) in &variables {
         if let Ok(key) = name.to_ascii_lowercase().parse() {
             builder = builder.with_config(key, *value);
         }
     }
-    let hosted = hosted_endpoint(&variables, bucket)?;
+    let hosted = virtual_host_endpoint(&variables, bucket)?;
     if let Some(endpoint) = hosted {
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
     let ca_bundle = variables.get("AWS_CA_BUNDLE").map(Into::into);
-    let http = Http::new(io, ca_bundle, hosted.map(|_| bucket.to_owned()));
+    let http = PooledClient::new(io, ca_bundle, hosted.map(|_| bucket.to_owned()));
     builder
         .with_bucket_name(bucket)
         .with_disable_bulk_delete(true)
@@ -67,12 +67,12 @@ pub(super) fn build(
         .with_http_connector(http.clone())
         .build()
         .map(|store| (store, http))
-        .map_err(|error| format!("the AWS_ variables are invalid: {}", cause_of(&error)))
+        .map_err(|error| format!("the AWS_ variables are invalid: {}", root_cause(&error)))
 }
 
 /// Returns the endpoint if it is in virtual-hosted style. `object_store` then leaves the bucket out of all requests, so
 /// the endpoint must name it. Otherwise the first folder of the prefix would be taken for the bucket.
-fn hosted_endpoint<'a>(
+fn virtual_host_endpoint<'a>(
     variables: &BTreeMap<&str, &'a str>,
     bucket: &str,
 ) -> Result<Option<&'a str>, String> {
@@ -97,7 +97,7 @@ fn hosted_endpoint<'a>(
     }
 }
 
-fn check(variables: &BTreeMap<&str, &str>) -> Result<(), String> {
+fn check_variables(variables: &BTreeMap<&str, &str>) -> Result<(), String> {
     let uses_instance_role = variables
         .get("AWS_EC2_METADATA_DISABLED")
         .is_some_and(|it| it.eq_ignore_ascii_case("false"));
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn the_metadata_service_needs_an_explicit_choice() {
-        let is_valid = |name, value| check(&[(name, value)].into()).is_ok();
+        let is_valid = |name, value| check_variables(&[(name, value)].into()).is_ok();
         assert!(is_valid("AWS_EC2_METADATA_DISABLED", "false"));
         assert!(!is_valid("AWS_EC2_METADATA_DISABLED", "true"));
         for incomplete in [
@@ -166,7 +166,11 @@ mod tests {
         ] {
             let variables =
                 [("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "On"), ("AWS_ENDPOINT", endpoint)];
-            assert_eq!(hosted_endpoint(&variables.into(), "vault").is_ok(), is_valid, "{endpoint}");
+            assert_eq!(
+                virtual_host_endpoint(&variables.into(), "vault").is_ok(),
+                is_valid,
+                "{endpoint}"
+            );
         }
     }
 
@@ -178,7 +182,8 @@ mod tests {
             ("AWS_ENDPOINT_URL", "https://key:secret@host:1"),
             ("AWS_SESSION_TOKEN", "secret\nmore"),
         ] {
-            let error = check(&[(KEYS[0], "a"), (KEYS[1], "b"), (name, value)].into()).unwrap_err();
+            let error = check_variables(&[(KEYS[0], "a"), (KEYS[1], "b"), (name, value)].into())
+                .unwrap_err();
             assert!(error.starts_with(name) && !error.contains("secret"), "{error}");
         }
     }

@@ -1,0 +1,129 @@
+//! A running example program and its output.
+
+use super::programs::Program;
+use crate::error::Failure;
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+
+/// The maximum number of bytes read from one run of a program. Its stdout pipe is closed after that.
+const OUTPUT_MAX: u64 = 1 << 20;
+/// The number of stderr lines shown for a failure.
+const SHOWN_ERRORS: usize = 3;
+
+/// A running program, with the output of each of its runs. It is killed on drop.
+pub(super) struct RunningProgram {
+    pub(super) program: &'static Program,
+    command: Vec<String>,
+    dir: PathBuf,
+    child: Child,
+    input: Option<ChildStdin>,
+    lives: Vec<Arc<Mutex<Vec<String>>>>,
+}
+
+impl RunningProgram {
+    /// Starts the program in `dir`, which holds its files.
+    pub(super) fn start(
+        program: &'static Program,
+        command: Vec<String>,
+        dir: PathBuf,
+    ) -> Result<Self, Failure> {
+        let mut child = spawn(&command, &dir)?;
+        let input = child.stdin.take();
+        let lives = vec![collect_stdout(&mut child)];
+        Ok(Self { program, command, dir, child, input, lives })
+    }
+
+    /// Kills and restarts the program.
+    pub(super) fn restart(&mut self) -> Result<(), Failure> {
+        self.end();
+        self.child = spawn(&self.command, &self.dir)?;
+        self.input = self.child.stdin.take();
+        self.lives.push(collect_stdout(&mut self.child));
+        Ok(())
+    }
+
+    /// Writes to the program's stdin. Write errors are ignored, because a later check reports the missing payments.
+    pub(super) fn write_stdin(&mut self, lines: &str) {
+        if let Some(input) = &mut self.input {
+            input.write_all(lines.as_bytes()).ok();
+        }
+    }
+
+    /// Returns the printed balances by account, with one list per run of the program.
+    pub(super) fn balances(&self) -> BTreeMap<String, Vec<Vec<u64>>> {
+        let mut found = BTreeMap::<_, Vec<Vec<u64>>>::new();
+        for (life, lines) in self.lives.iter().enumerate() {
+            for line in lines.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+                let Some((account, balance)) = line.split_once(" has ") else { continue };
+                let runs = found.entry(account.to_owned()).or_default();
+                runs.resize(life + 1, Vec::new());
+                let balance = balance.parse().unwrap_or(0);
+                runs.last_mut().expect("this run has an entry").push(balance);
+            }
+        }
+        found
+    }
+
+    /// Returns the exit status if the program has exited.
+    fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().ok().flatten()
+    }
+
+    /// Describes the program's exit status, if any, and its last lines on stderr.
+    pub(super) fn failure_details(&mut self) -> String {
+        let errors = std::fs::read_to_string(self.dir.join(ERRORS)).unwrap_or_default();
+        let lines: Vec<_> = errors.lines().rev().take(SHOWN_ERRORS).collect();
+        let lines = lines.into_iter().rev().collect::<Vec<_>>().join(" / ");
+        match self.exit_status() {
+            Some(status) => format!("it exited with {status}: {lines}"),
+            _ => format!("still running; stderr: {lines}"),
+        }
+    }
+
+    fn end(&mut self) {
+        // Ignore errors: `kill` and `wait` fail only if the process has already exited.
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}
+
+impl Drop for RunningProgram {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+const ERRORS: &str = "errors.txt";
+
+fn spawn(command: &[String], dir: &Path) -> Result<Child, Failure> {
+    let errors = dir.join(ERRORS);
+    let file = std::fs::OpenOptions::new().create(true).append(true).open(&errors);
+    let (program, arguments) = command.split_first().expect("a program has a name");
+    Command::new(program)
+        .args(arguments)
+        .current_dir(dir)
+        .env("PYTHONUNBUFFERED", "1")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(file.map_err(Failure::file(errors))?)
+        .spawn()
+        .map_err(|source| Failure::Start { command: command.join(" "), source })
+}
+
+/// Collects the child's stdout lines on a background thread.
+fn collect_stdout(child: &mut Child) -> Arc<Mutex<Vec<String>>> {
+    let lines = Arc::<Mutex<Vec<String>>>::default();
+    if let Some(output) = child.stdout.take() {
+        let lines = Arc::clone(&lines);
+        thread::spawn(move || {
+            for line in BufReader::new(output.take(OUTPUT_MAX)).lines().map_while(Result::ok) {
+                lines.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+            }
+        });
+    }
+    lines
+}

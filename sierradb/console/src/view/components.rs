@@ -1,0 +1,103 @@
+//! Small HTML components that several pages share.
+
+use maud::{Markup, Render, html};
+
+use super::format::{count, user_text};
+use crate::console::ConsoleOptions;
+use crate::error::Result;
+use crate::limits::PAGE_ROWS;
+use crate::link::Link;
+use crate::server::ServerConnection;
+
+/// Renders a link that looks like a button. Without a `target` it is disabled instead of hidden, so that the layout
+/// does not shift.
+pub(crate) fn button(label: &str, target: Option<Link>) -> Markup {
+    html! { a.button role="link" aria-disabled=(target.is_none()) href=[target] { (label) } }
+}
+
+pub(crate) fn tab(label: &str, target: &Link, is_current: bool) -> Markup {
+    html! { a.button href=(target) aria-current=[is_current.then_some("true")] { (label) } }
+}
+
+/// Renders a table that can be scrolled horizontally in a narrow window, including with the keyboard.
+pub(crate) fn table(label: &str, class: &str, content: &Markup) -> Markup {
+    html! { div.table role="region" aria-label=(label) tabindex="0" { table class=(class) { (content) } } }
+}
+
+/// Renders a label and its value as one entry of an HTML description list (`<dl>`).
+pub(crate) fn labelled_value(label: &str, value: impl Render) -> Markup {
+    html! { div { dt { (label) } dd { (value) } } }
+}
+
+/// Renders a labelled text field, prefilled with the parameter `name` from `values`.
+pub(crate) fn input(label: &str, name: &str, values: &Link, hint: &str) -> Markup {
+    html! { label { (label) input name=(name) value=[values.get(name)] placeholder=(hint) autocomplete="off" spellcheck="false"; } }
+}
+
+pub(crate) fn tags(tags: &[String]) -> Markup {
+    html! { @for tag in tags { a.tag href=(Link::to("events").with("tag", tag)) { (user_text(tag)) } " " } }
+}
+
+/// If the user may read only some stream prefixes, renders a notice that the list is limited to those prefixes.
+pub(crate) fn scope_notice(server: &ServerConnection) -> Markup {
+    html! { @if let Some(prefixes) = server.prefixes.as_ref().filter(|it| !it.is_empty()) {
+        span.muted { "only streams that begin with " (user_text(&prefixes.join(", "))) }
+    } }
+}
+
+/// If `value` contains `*` or `?`, renders a warning that it is matched literally. `kind` is "prefix", "name" or "tag".
+pub(crate) fn wildcard_hint(kind: &str, value: &str) -> Markup {
+    let found = value.char_indices().find(|(_, letter)| matches!(letter, '*' | '?'));
+    html! { @if let Some((at, wildcard)) = found {
+        p.notice.warn.wildcard { span {
+            "The " (kind) " “" (user_text(value)) "” is matched literally, because " (wildcard) " is not a wildcard."
+            @if let Some(start) = value.get(..at).filter(|it| kind == "prefix" && !it.is_empty()) {
+                " Use “" (user_text(start)) "” for all streams that begin with it."
+            }
+        } }
+    } }
+}
+
+/// Renders a `redis-cli` command, quoted for a POSIX shell, with a button that copies it.
+pub(crate) fn cli_command(options: &ConsoleOptions, arguments: &[&str]) -> Markup {
+    let (host, port) = options.server.rsplit_once(':').unwrap_or((&options.server, "9090"));
+    let tls: &[&str] = if options.tls.is_some() { &["--tls"] } else { &[] };
+    let words =
+        [&["redis-cli", "-3", "-h", host.trim_matches(['[', ']']), "-p", port], tls, arguments]
+            .concat();
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.:/".contains(it);
+    let quoted = |word: &&str| match word.chars().all(is_plain) {
+        true => (*word).to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    };
+    html! { div.command {
+        code { (words.iter().map(quoted).collect::<Vec<_>>().join(" ")) }
+        button type="button" data-copy { "Copy" }
+    } }
+}
+
+pub(crate) fn empty_database(options: &ConsoleOptions) -> Markup {
+    html! { div.empty {
+        h2 { "There are no events yet" }
+        p { "Append the first one with this command, or " a href=(Link::to("append")) { "with a form" } "." }
+        (cli_command(options, &["EAPPEND", "user-1", "UserRegistered", "PAYLOAD", r#"{"name":"Alice"}"#]))
+    } }
+}
+
+/// Returns the page of `items` that the parameter `parameter` selects, and the links to its neighbours.
+pub(crate) fn paginate<'a, T>(
+    items: &'a [T],
+    link: &Link,
+    parameter: &str,
+) -> Result<(&'a [T], Markup)> {
+    let pages = items.len().div_ceil(PAGE_ROWS).max(1);
+    let page = link.parse_param(parameter)?.unwrap_or(1).clamp(1, pages);
+    let links = html! { @if pages > 1 { div.toolbar {
+        span.joined {
+            (button("Previous", (page > 1).then(|| link.with(parameter, page - 1))))
+            (button("Next", (page < pages).then(|| link.with(parameter, page + 1))))
+        }
+        span.muted { "Page " (page) " of " (pages) ", " (count(items.len() as u64)) " in total" }
+    } } };
+    Ok((items.chunks(PAGE_ROWS).nth(page - 1).unwrap_or_default(), links))
+}

@@ -1,0 +1,416 @@
+//! Chooses the expected versions for the appends of `import`, and decides from each reply whether to retry.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use sierradb_protocol::command::{AnyCommand, AppendEvent, EAppend, EMAppend, EWrite, WriteEvent};
+use sierradb_protocol::reply::{Appended, MultiAppended, ReplyError, TaggedEvent};
+use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, Key, PartitionId, StreamId, Value};
+use uuid::Uuid;
+
+use crate::cli::tool::import::{Append, EventLine, LineKind};
+use crate::data::resp_client::RespError;
+
+/// Whether the import keeps the stream versions in the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum VersionPolicy {
+    /// Each event must be stored at the `stream_version` given in the input. Otherwise it is refused.
+    Held,
+    /// Each event gets the next version of its stream (`--renumber`).
+    New,
+}
+
+/// Streams by partition key and id.
+pub(super) type StreamStates = BTreeMap<(Uuid, StreamId), StreamState>;
+
+/// The state that the import tracks for a stream in order to choose expected versions.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) struct StreamState {
+    /// The version of the stream's next event.
+    pub(super) next: u64,
+    /// Whether the import has sent events for versions that this stream already has, and the server has not yet
+    /// confirmed that they are duplicates of the stored events.
+    pub(super) is_in_question: bool,
+}
+
+/// The range of untrimmed versions of each stream, by partition key and stream id. A stream is absent if the user may
+/// not run `ESINFO` on it.
+pub(super) type VersionRanges = BTreeMap<(Uuid, StreamId), Range<u64>>;
+
+/// The partition and first sequence at which the server stored an append.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AppendLocation {
+    pub(super) partition: PartitionId,
+    pub(super) first_sequence: u64,
+    /// Whether any dumped event got a different stream version than in the file.
+    pub(super) is_renumbered: bool,
+}
+
+/// Whether the event of a line is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EventPresence {
+    Missing,
+    Visible,
+    Trimmed,
+}
+
+/// The reason why an attempt did not complete an append.
+#[derive(Debug)]
+pub(super) enum AppendFailure {
+    /// The append was not sent, or got no reply.
+    Open,
+    Refused(RespError),
+    /// Some events were already stored and have been removed from the append.
+    Shrunk,
+    /// A permanent conflict: an event with this id is stored, but it differs from the input line.
+    Other {
+        line: u64,
+        cause: String,
+    },
+}
+
+/// How to handle a failed append, given that all earlier appends are stored.
+#[derive(Debug)]
+pub(super) enum RetryDecision {
+    /// Retry without a pause, because the next attempt uses freshly fetched stream versions.
+    AtOnce(Option<RespError>),
+    Later(RespError),
+    /// The stream is not at the version that the append expects. The stream's earlier events may come later in the
+    /// file.
+    Misplaced {
+        line: u64,
+        cause: String,
+    },
+    Never {
+        line: u64,
+        cause: String,
+    },
+}
+
+impl AppendFailure {
+    pub(super) fn is_duplicate_id(&self) -> bool {
+        matches!(self, Self::Refused(RespError::Refused { code: ErrorCode::DupEvent, .. }))
+    }
+
+    /// Returns whether the error suggests that some events of `append` are already stored. That is the case for a
+    /// duplicate id, and for a version conflict of placeholders, whose versions may already belong to trimmed events.
+    pub(super) fn may_be_stored(&self, append: &Append) -> bool {
+        let is_misplaced =
+            matches!(self, Self::Refused(RespError::Refused { code: ErrorCode::WrongVer, .. }));
+        self.is_duplicate_id() || is_misplaced && append.has_placeholders()
+    }
+
+    /// Returns whether this is a duplicate id error that names the event id of `line`.
+    fn is_duplicate_of(&self, line: &EventLine) -> bool {
+        let Self::Refused(RespError::Refused { text, .. }) = self else { return false };
+        let id = line.event.event_id.unwrap_or_default();
+        text.starts_with(&format!("event id {id} is already used"))
+    }
+}
+
+impl VersionPolicy {
+    /// Returns the stream version at which the event of `line` must be stored, or `None` if any version is acceptable.
+    pub(super) fn required_version(self, line: &EventLine) -> Option<u64> {
+        line.version.filter(|_| self == Self::Held || line.is_placeholder())
+    }
+
+    /// Returns whether any event of `append` must be stored at a stream version that already exists. Such an append is
+    /// either a duplicate or a conflict, so it cannot store new events.
+    pub(super) fn has_existing_version(self, append: &Append, streams: &StreamStates) -> bool {
+        append.lines.iter().any(|line| {
+            let stream = streams.get(&stream_key(line));
+            self.required_version(line)
+                .zip(stream)
+                .is_some_and(|(version, stream)| version < stream.next)
+        })
+    }
+
+    /// Builds the request for `append`, or returns `None` if it must wait for earlier appends.
+    ///
+    /// An event whose version already exists is normally a duplicate. If the stored event turns out to be different,
+    /// the stream's next input event could still pass its version check and be stored after the wrong predecessor. So
+    /// no new events are sent to such a stream until the server has confirmed the duplicate.
+    pub(super) fn build_command(
+        self,
+        append: &Append,
+        streams: &mut StreamStates,
+    ) -> Option<AnyCommand> {
+        let partition_key = append.lines.first()?.partition_key;
+        let mut events = Vec::with_capacity(append.lines.len());
+        let (mut is_old, mut waits) = (false, false);
+        for line in &append.lines {
+            let mut event = line.event.clone();
+            let stream = streams.entry((partition_key, event.stream_id.clone())).or_default();
+            let version = self.required_version(line).unwrap_or(stream.next);
+            is_old |= version < stream.next;
+            waits |= stream.is_in_question;
+            stream.next = stream.next.max(version.saturating_add(1));
+            event.expected_version =
+                version.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact);
+            events.push(event);
+        }
+        if is_old {
+            for line in &append.lines {
+                let stream = streams.entry((partition_key, line.event.stream_id.clone()));
+                stream.or_default().is_in_question = true;
+            }
+        } else if waits {
+            return None;
+        }
+        build_request(append, partition_key, events)
+    }
+
+    /// Decodes the partition and sequence from the server's reply to `append`, and checks that the events got the
+    /// required stream versions.
+    pub(super) fn check_reply(
+        self,
+        append: &Append,
+        answer: Result<Value, RespError>,
+    ) -> Result<AppendLocation, AppendFailure> {
+        let answer = answer.map_err(AppendFailure::Refused)?;
+        let (partition, first_sequence, versions) =
+            decode_append_reply(append, &answer).map_err(|error| AppendFailure::Other {
+                line: append.line_number(),
+                cause: format!("the server sent an unexpected reply to an append: {error}"),
+            })?;
+        let mut is_renumbered = false;
+        for (line, version) in append.lines.iter().zip(versions) {
+            is_renumbered |=
+                line.position.is_some() && line.version.is_some_and(|it| it != version);
+            if let Some(expected) = self.required_version(line)
+                && expected != version
+            {
+                return Err(version_mismatch(line, expected, version));
+            }
+        }
+        Ok(AppendLocation { partition, first_sequence, is_renumbered })
+    }
+
+    /// Determines whether the event of `line` is stored. `stored` is the `EGET` reply for its id, and `trouble` is the
+    /// failure of its append.
+    pub(super) fn check_presence(
+        self,
+        (line, stored): (&EventLine, &Value),
+        trouble: &AppendFailure,
+        extents: &VersionRanges,
+    ) -> Result<EventPresence, AppendFailure> {
+        let Ok(event) = TaggedEvent::read(stored) else {
+            let first_visible = extents.get(&stream_key(line)).map_or(0, |extent| extent.start);
+            let is_trimmed = self.required_version(line).unwrap_or(0) < first_visible
+                && (line.is_placeholder() || trouble.is_duplicate_of(line));
+            return Ok(if is_trimmed { EventPresence::Trimmed } else { EventPresence::Missing });
+        };
+        if let Some(field) = differing_field(line, &event) {
+            let cause = match (line.kind, field) {
+                (LineKind::Erased, "payload" | "metadata" | "set of tags") => format!(
+                    "the file marks the event as erased, but it is stored with its content; if it should be erased here too, \
+                     send EERASE {} PARTITION_KEY {}",
+                    event.event_id, event.partition_key
+                ),
+                _ => format!(
+                    "an event with the same event_id but a different {field} is already stored"
+                ),
+            };
+            return Err(AppendFailure::Other { line: line.number, cause });
+        }
+        match self.required_version(line) {
+            Some(expected) if expected != event.stream_version => {
+                Err(version_mismatch(line, expected, event.stream_version))
+            }
+            _ => Ok(EventPresence::Visible),
+        }
+    }
+
+    /// Decides how to handle a failed append, given that all earlier appends are stored.
+    pub(super) fn decide_retry(self, append: &Append, trouble: &AppendFailure) -> RetryDecision {
+        let error = match trouble {
+            AppendFailure::Other { line, cause } => {
+                return RetryDecision::Never { line: *line, cause: cause.clone() };
+            }
+            AppendFailure::Open | AppendFailure::Shrunk => return RetryDecision::AtOnce(None),
+            AppendFailure::Refused(error) => error.clone(),
+        };
+        let line = append.line_number();
+        match &error {
+            _ if error.is_transient() => RetryDecision::Later(error),
+            RespError::Refused { code: ErrorCode::WrongVer, .. } => {
+                if append.lines.iter().any(|line| self.required_version(line).is_none()) {
+                    return RetryDecision::AtOnce(Some(error));
+                }
+                RetryDecision::Misplaced { line, cause: error.to_string() }
+            }
+            RespError::Refused { code: ErrorCode::Err, .. } if append.needs_ewrite() => {
+                let cause = format!("{error}; events with tags need a server that supports EWRITE");
+                RetryDecision::Never { line, cause }
+            }
+            RespError::Refused { text, .. }
+                if text.starts_with("partition key must be the same") =>
+            {
+                let cause = format!(
+                    "{error}; streams with the same id and different keys must be in different partitions, so if the file \
+                     has both, import it into a database with another partition.count"
+                );
+                RetryDecision::Never { line, cause }
+            }
+            _ => RetryDecision::Never { line, cause: error.to_string() },
+        }
+    }
+}
+
+/// The partition key and the id of the stream of `line`.
+pub(super) fn stream_key(line: &EventLine) -> (Uuid, StreamId) {
+    (line.partition_key, line.event.stream_id.clone())
+}
+
+/// Returns a message with the likely cause of a `WRONGVER` error for `append`, and how to fix it.
+pub(super) fn explain_wrongver(append: &Append, extents: &VersionRanges) -> String {
+    let mut extents = extents.clone();
+    for line in &append.lines {
+        let Some((version, extent)) = line.version.zip(extents.get_mut(&stream_key(line))) else {
+            continue;
+        };
+        if version != extent.end {
+            return explain_version(line, version, extent);
+        }
+        extent.end += 1;
+    }
+    "if the file has only part of a stream, or the stream already has other events, use --renumber to append at the end of \
+     the stream"
+        .to_owned()
+}
+
+/// Explains why `line` cannot be stored at `version` in a stream that has the versions `visible`.
+pub(super) fn explain_version(line: &EventLine, version: u64, visible: &Range<u64>) -> String {
+    let (stream, next) = (line.event.stream_id.as_str(), visible.end);
+    if let LineKind::Trimmed { before } = line.kind {
+        return format!(
+            "the file marks the first events of this stream as trimmed, but the database has visible events there; if they \
+             should be trimmed here too, send ETRIM '{stream}' BEFORE {} PARTITION_KEY {}",
+            before.min(next),
+            line.partition_key
+        );
+    }
+    if version < visible.start {
+        "this version is trimmed in the database, and no event has the line's id; to read an archive, import it into another \
+         database"
+            .to_owned()
+    } else if version < next {
+        "the stream already has other events; use --renumber to append at its end".to_owned()
+    } else if version == 1 && line.position.is_none() {
+        "the file's stream versions begin at 1, but SierraDB's begin at 0; subtract 1 from stream_version, or use --renumber"
+            .to_owned()
+    } else {
+        format!(
+            "version {next} of the stream does not come before this line. If it is further down, sort the file by version. If \
+             it is trimmed, use `dump --trimmed`. Otherwise, --renumber gives the events lower versions"
+        )
+    }
+}
+
+/// Builds the request for `append`. It uses `EWRITE` only if necessary, because older servers lack that command.
+/// `events` are the events of `append`, with their expected versions.
+fn build_request(
+    append: &Append,
+    partition_key: Uuid,
+    mut events: Vec<AppendEvent>,
+) -> Option<AnyCommand> {
+    if append.needs_ewrite() {
+        let events = events.into_iter().zip(&append.lines);
+        let events = events.map(|(event, line)| WriteEvent::new(event, line.tags.clone()));
+        let key = Some(Key::Uuid(partition_key));
+        return Some(AnyCommand::EWrite(EWrite::new(None, key, Vec::new(), events.collect())));
+    }
+    if events.len() > 1 {
+        return Some(Command::EMAppend(EMAppend { partition_key, events }).into());
+    }
+    let event = events.pop()?;
+    Some(Command::EAppend(EAppend { partition_key: Some(partition_key), event }).into())
+}
+
+/// Decodes the partition, the first sequence and the stream versions from the server's reply to `append`.
+fn decode_append_reply(
+    append: &Append,
+    answer: &Value,
+) -> Result<(PartitionId, u64, Vec<u64>), ReplyError> {
+    if append.lines.len() == 1 && !append.needs_ewrite() {
+        let one = Appended::read(answer)?;
+        return Ok((one.partition_id, one.partition_sequence, vec![one.stream_version]));
+    }
+    let many = MultiAppended::read(answer)?;
+    let versions = many.events.iter().map(|event| event.stream_version).collect();
+    Ok((many.partition_id, many.first_partition_sequence, versions))
+}
+
+fn version_mismatch(line: &EventLine, expected: u64, found: u64) -> AppendFailure {
+    let stream = line.event.stream_id.as_str();
+    let cause = format!(
+        "the event is already stored as version {found} of stream {stream}, not as version {expected}; use \
+         --renumber to accept the stored version"
+    );
+    AppendFailure::Other { line: line.number, cause }
+}
+
+fn differing_field(line: &EventLine, stored: &TaggedEvent) -> Option<&'static str> {
+    let event = &line.event;
+    let time = event.timestamp_ms.unwrap_or(stored.timestamp_ms);
+    [
+        ("partition_key", line.partition_key == stored.partition_key),
+        ("stream_id", event.stream_id.as_bytes() == stored.stream_id),
+        ("event_name", event.event_name.as_bytes() == stored.event_name),
+        ("timestamp", time == stored.timestamp_ms),
+        // Do not compare the content of an erased event, so that importing a dump from before the erasure neither fails
+        // nor restores the content.
+        ("payload", stored.is_erased || event.payload == stored.payload),
+        ("metadata", stored.is_erased || event.metadata == stored.metadata),
+        ("set of tags", stored.is_erased || line.tags == stored.tags),
+    ]
+    .into_iter()
+    .find_map(|(field, is_equal)| (!is_equal).then_some(field))
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_protocol::EventName;
+
+    use super::*;
+
+    fn append(version: Option<u64>) -> Append {
+        let (stream, name) = (StreamId::new("s").unwrap(), EventName::new("E").unwrap());
+        let line = EventLine {
+            number: 1,
+            partition_key: Uuid::nil(),
+            transaction_id: None,
+            version,
+            has_derived_id: false,
+            event: AppendEvent::new(stream, name),
+            tags: Vec::new(),
+            kind: LineKind::Event,
+            is_ordered: false,
+            position: None,
+        };
+        Append { lines: vec![line], bytes: 0 }
+    }
+
+    /// Returns the expected versions sent for lines with `versions`, when the stream's next version is `next`.
+    fn expected_versions(next: u64, versions: [Option<u64>; 2]) -> [Option<ExpectedVersion>; 2] {
+        let stream = StreamState { next, is_in_question: false };
+        let mut streams =
+            StreamStates::from([((Uuid::nil(), StreamId::new("s").unwrap()), stream)]);
+        versions.map(|version| {
+            match VersionPolicy::Held.build_command(&append(version), &mut streams)? {
+                AnyCommand::Base(Command::EAppend(one)) => Some(one.event.expected_version),
+                other => panic!("{other:?}"),
+            }
+        })
+    }
+
+    #[test]
+    fn import_sets_expected_versions_that_keep_the_appends_of_a_stream_in_order() {
+        use ExpectedVersion::{Empty, Exact};
+        assert_eq!(expected_versions(0, [Some(0), Some(1)]), [Some(Empty), Some(Exact(0))]);
+        assert_eq!(expected_versions(5, [None, None]), [Some(Exact(4)), Some(Exact(5))]);
+        // The stream already has a version 0, which may be a different event. So version 1 is not sent until the server
+        // has replied to the append of version 0.
+        assert_eq!(expected_versions(1, [Some(0), Some(1)]), [Some(Empty), None]);
+    }
+}

@@ -1,0 +1,494 @@
+//! Stores one batch of an import: pipelines its appends, stores each exactly once, and keeps the order within each
+//! stream.
+//!
+//! Each append has an expected version, taken from the input or computed from the stream's current version. So if the
+//! server rejects an append with a transient error, it also rejects the later appends to that stream. Rejected appends
+//! are retried in rounds, in file order, until all are stored or the earliest remaining append fails permanently. In
+//! that case all appends before it are stored, and later appends to other streams may be stored too.
+//!
+//! Event ids make retries safe: for an append that is already stored, the server repeats its original reply.
+//!
+//! The server guarantees the order of two appends to different partitions only if the first was acknowledged before the
+//! second began. So an append that the file marks as ordered waits until no append to another partition is in flight.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use sierradb_io::{Io, cold_sort_by_key};
+use sierradb_protocol::command::{EGet, EPSeq, ESInfo, ESVer};
+use sierradb_protocol::reply::{StreamInfo, read_first_version, read_position};
+use sierradb_protocol::{Command, PartitionId, StreamId, Value};
+use uuid::Uuid;
+
+use crate::base::limits::{IMPORT_WINDOW, IMPORT_WINDOW_BYTES, IMPORT_WINDOW_EVENTS};
+use crate::cli::tool::ServerArgs;
+use crate::cli::tool::import::{Append, EventLine, PendingRemovals};
+use crate::cli::tool::import_policy::{
+    AppendFailure, AppendLocation, EventPresence, RetryDecision, StreamState, StreamStates,
+    VersionPolicy, VersionRanges, explain_wrongver, stream_key,
+};
+use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
+
+/// Why a batch was not stored.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WriteError {
+    #[error("line {line}: {cause}")]
+    Line { line: u64, cause: String },
+    #[error(transparent)]
+    Peer(#[from] RespError),
+}
+
+/// Counts of the file's events that are stored in the database.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) struct StoredCounts {
+    pub(super) new: u64,
+    /// Events that were already stored, before this import began or by an earlier line.
+    pub(super) before: u64,
+    /// Events that were stored before this import began, and have since been trimmed.
+    pub(super) trimmed: u64,
+    /// Placeholder events for versions that the file marks as trimmed. They are not included in the other counts.
+    pub(super) placeholders: u64,
+}
+
+/// The ways in which the imported events' positions, versions or order differ from those in the input file.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct InputDeviations {
+    /// Whether any event has a different partition or sequence than in the file.
+    pub(super) has_moved: bool,
+    /// Whether any dumped event has a different stream version than in the file.
+    pub(super) is_renumbered: bool,
+    /// Whether an append marked as ordered was stored ahead of an earlier one, by this import or by a previous one.
+    pub(super) is_reordered: bool,
+}
+
+/// Stores the batches of an import, and tracks the results.
+pub(super) struct ImportWriter<'a> {
+    io: &'a Io,
+    server: &'a ServerArgs,
+    versions: VersionPolicy,
+    peer: Option<RespClient>,
+    /// The last sequence of each partition before this import first appended to it.
+    ends: BTreeMap<PartitionId, Option<u64>>,
+    /// The first sequence and the line of the last append that this import has stored in each partition.
+    newest: BTreeMap<PartitionId, (u64, u64)>,
+    /// The first and the last ordered line that this import has stored.
+    ordered_lines: Option<RangeInclusive<u64>>,
+    /// Whether a duplicate id error has turned out to mean that the same events were already stored. Until then, such an
+    /// error holds up the ordered appends after it. Afterwards it does not, because each would cost a round.
+    expects_duplicates: bool,
+    pub(super) stored: StoredCounts,
+    pub(super) changes: InputDeviations,
+    /// The stored events that have yet to be trimmed or erased.
+    pub(super) removals: PendingRemovals,
+}
+
+impl<'a> ImportWriter<'a> {
+    pub(super) fn new(
+        io: &'a Io,
+        server: &'a ServerArgs,
+        peer: RespClient,
+        versions: VersionPolicy,
+    ) -> Self {
+        let (ends, stored) = (BTreeMap::new(), StoredCounts::default());
+        let (changes, removals) = (InputDeviations::default(), PendingRemovals::default());
+        Self {
+            io,
+            server,
+            versions,
+            peer: Some(peer),
+            ends,
+            newest: BTreeMap::new(),
+            ordered_lines: None,
+            expects_duplicates: false,
+            stored,
+            changes,
+            removals,
+        }
+    }
+
+    /// Stores all `appends`, reconnecting and retrying as needed. Fails after [`REPLY_TIMEOUT`] without progress. The
+    /// reasons for retries are passed to `tell`.
+    pub(super) async fn write_batch(
+        &mut self,
+        mut appends: Vec<Append>,
+        tell: &(dyn Fn(&str) + Sync),
+    ) -> Result<(), WriteError> {
+        let (mut idle_rounds, mut is_sorted) = (0, false);
+        let mut progressed_at = self.io.clock().now();
+        while !appends.is_empty() {
+            let before = self.stored;
+            let troubles = self.try_write(&appends).await;
+            let left = appends.into_iter().zip(troubles);
+            let mut left: Vec<_> = left.filter_map(|(it, trouble)| Some((it, trouble?))).collect();
+            self.drop_stored_events(&mut left).await;
+            idle_rounds = if self.stored == before { idle_rounds + 1 } else { 0 };
+            if idle_rounds == 0 {
+                progressed_at = self.io.clock().now();
+            }
+            let Some((first, trouble)) = left.first() else { return Ok(()) };
+            let overtaken =
+                self.ordered_lines.as_ref().is_some_and(|it| first.line_number() < *it.end());
+            self.changes.is_reordered |= overtaken;
+            let error = match self.versions.decide_retry(first, trouble) {
+                // The version mismatch may only mean that the file is not sorted by stream version. Sort the batch's
+                // remaining appends by version, and retry them.
+                RetryDecision::Misplaced { .. }
+                    if !first.is_ordered() && (!is_sorted || idle_rounds == 0) =>
+                {
+                    is_sorted = true;
+                    cold_sort_by_key(&mut left, |(append, _)| {
+                        append.lines.first().and_then(|it| it.version)
+                    });
+                    None
+                }
+                RetryDecision::Misplaced { line, cause } => {
+                    let extents = self.version_ranges(first).await;
+                    let cause = format!("{cause}; {}", explain_wrongver(first, &extents));
+                    return Err(WriteError::Line { line, cause });
+                }
+                RetryDecision::Never { line, cause } => {
+                    return Err(WriteError::Line { line, cause });
+                }
+                RetryDecision::AtOnce(error) => error.filter(|_| idle_rounds > 1),
+                RetryDecision::Later(error) => Some(error),
+            };
+            if let Some(error) = error {
+                let idle = self.io.clock().now().since(progressed_at);
+                if error.is_timeout() || idle >= REPLY_TIMEOUT {
+                    return Err(error.into());
+                }
+                if idle_rounds <= 1 {
+                    tell(&format!("{error}; retrying"));
+                }
+                self.io.sleep(Duration::from_secs(1)).await;
+            }
+            appends = left.into_iter().map(|(append, _)| append).collect();
+        }
+        Ok(())
+    }
+
+    /// Makes one attempt to store `appends`. Returns the failure of each append, or `None` if it is stored.
+    async fn try_write(&mut self, appends: &[Append]) -> Vec<Option<AppendFailure>> {
+        let mut troubles: Vec<_> = appends.iter().map(|_| Some(AppendFailure::Open)).collect();
+        if let Err(error) = self.send_appends(appends, &mut troubles).await {
+            // Unanswered appends may or may not have been stored. Retry them on a new connection; event ids prevent
+            // duplicates.
+            self.peer = None;
+            for trouble in troubles.iter_mut().filter(|it| matches!(it, Some(AppendFailure::Open)))
+            {
+                *trouble = Some(AppendFailure::Refused(error.clone()));
+            }
+        }
+        troubles
+    }
+
+    async fn send_appends(
+        &mut self,
+        appends: &[Append],
+        troubles: &mut [Option<AppendFailure>],
+    ) -> Result<(), RespError> {
+        let mut peer = match self.peer.take() {
+            Some(peer) => peer,
+            None => RespClient::connect(self.io, self.server).await?,
+        };
+        self.fetch_partition_ends(&mut peer, appends).await?;
+        let mut streams = fetch_next_versions(&mut peer, appends).await?;
+        let (mut waiting, mut load) = (VecDeque::new(), SendWindow::default());
+        let mut unsent = appends.iter().zip(troubles).peekable();
+        // The partitions in which an append was postponed to the next attempt. Later appends to such a partition are
+        // postponed too, so that partition sequences follow the order of the file.
+        let mut held_up = BTreeSet::new();
+        let (partitions, versions) = (peer.partitions, self.versions);
+        // `writing` is the partition of the last ordered append that may store new events. `has_refusal` is set once
+        // the server refuses an append that is probably not stored yet.
+        let (mut writing, mut has_refusal) = (None, false);
+        loop {
+            // Refill the pipeline only once it is half empty, so that requests are written in batches.
+            if load.is_half_empty() {
+                while let Some((append, trouble)) = unsent.next_if(|(append, _)| {
+                    let keeps_order = || {
+                        let is_free = waiting.is_empty()
+                            || writing == append.partition(partitions)
+                            || versions.has_existing_version(append, &streams);
+                        is_free && !has_refusal && held_up.is_empty()
+                    };
+                    load.has_room_for(append) && (!append.is_ordered() || keeps_order())
+                }) {
+                    let partition = append.partition(partitions);
+                    if held_up.contains(&partition) {
+                        continue;
+                    }
+                    if append.is_ordered() && !versions.has_existing_version(append, &streams) {
+                        writing = partition;
+                    }
+                    if let Some(command) = versions.build_command(append, &mut streams) {
+                        peer.queue_any(&command);
+                        load.add(append);
+                        waiting.push_back((append, trouble));
+                    } else {
+                        held_up.insert(partition);
+                    }
+                }
+            }
+            let Some((append, trouble)) = waiting.pop_front() else { break };
+            load.remove(append);
+            let answer = match peer.next_reply().await {
+                Err(error) if !matches!(error, RespError::Refused { .. }) => return Err(error),
+                answer => answer,
+            };
+            *trouble = match versions.check_reply(append, answer) {
+                Err(trouble) => {
+                    has_refusal |= !(self.expects_duplicates && trouble.is_duplicate_id());
+                    Some(trouble)
+                }
+                Ok(placed) => {
+                    self.record_stored(append, placed);
+                    None
+                }
+            };
+        }
+        self.peer = Some(peer);
+        Ok(())
+    }
+
+    /// Adds a stored append to the statistics.
+    fn record_stored(&mut self, append: &Append, placed: AppendLocation) {
+        let AppendLocation { partition, first_sequence, is_renumbered } = placed;
+        let end = self.ends.get(&partition).copied().flatten();
+        let is_old = end.is_some_and(|end| first_sequence <= end);
+        // The input can have an event twice, for example if it consists of dumps that overlap.
+        let newest = self.newest.entry(partition).or_insert((0, u64::MAX));
+        let is_repeated = first_sequence <= newest.0 && append.line_number() > newest.1;
+        let is_new = !is_old && !is_repeated;
+        if is_new && first_sequence >= newest.0 {
+            *newest = (first_sequence, append.line_number());
+        }
+        self.changes.is_renumbered |= is_renumbered;
+        for (line, sequence) in append.lines.iter().zip(first_sequence..) {
+            self.changes.has_moved |=
+                line.position.is_some_and(|old| old != (partition.get(), sequence));
+            self.removals.add(line);
+            self.count_line(
+                line,
+                |stored| if is_new { &mut stored.new } else { &mut stored.before },
+            );
+        }
+        if is_old {
+            self.check_existing_order(append);
+        } else if is_new && append.is_ordered() {
+            let line = append.line_number();
+            let (first, last) =
+                self.ordered_lines.take().map_or((line, line), RangeInclusive::into_inner);
+            self.ordered_lines = Some(first.min(line)..=last.max(line));
+        }
+    }
+
+    /// Records a change of order if `append`, which a previous import stored, follows a line that only this one has stored.
+    fn check_existing_order(&mut self, append: &Append) {
+        let follows_new =
+            self.ordered_lines.as_ref().is_some_and(|it| *it.start() < append.line_number());
+        self.changes.is_reordered |= follows_new && append.is_ordered();
+    }
+
+    /// Increments the placeholder count if `line` is a placeholder, and otherwise the counter that `sum` selects.
+    fn count_line(&mut self, line: &EventLine, sum: impl FnOnce(&mut StoredCounts) -> &mut u64) {
+        if line.is_placeholder() {
+            self.stored.placeholders += 1;
+        } else {
+            *sum(&mut self.stored) += 1;
+        }
+    }
+
+    /// Fetches the last sequence of each partition that this import has not appended to yet.
+    async fn fetch_partition_ends(
+        &mut self,
+        peer: &mut RespClient,
+        appends: &[Append],
+    ) -> Result<(), RespError> {
+        let mut unknown = BTreeSet::new();
+        for partition in appends.iter().filter_map(|append| append.partition(peer.partitions)) {
+            if !self.ends.contains_key(&partition) {
+                unknown.insert(partition);
+            }
+        }
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let questions: Vec<_> = unknown
+            .iter()
+            .map(|partition| Command::EPSeq(EPSeq { partition: (*partition).into() }))
+            .collect();
+        let answers = peer.request_all(&questions).await?;
+        let ends = answers.iter().map(|answer| read_position(answer).ok().flatten());
+        self.ends.extend(unknown.into_iter().zip(ends));
+        Ok(())
+    }
+
+    /// Looks up the events of the failed appends in `left`, and removes the events that are already stored.
+    ///
+    /// This is needed because the server does not always recognize such an append as a retry: the file may be a dump of
+    /// this same database, or truncating or sorting the file may have split a transaction.
+    async fn drop_stored_events(&mut self, left: &mut Vec<(Append, AppendFailure)>) {
+        let is_asked = |(append, trouble): &(Append, AppendFailure)| trouble.may_be_stored(append);
+        let asked = left.iter().filter(|it| is_asked(it));
+        let lines: Vec<_> = asked.flat_map(|(append, _)| &append.lines).collect();
+        let Some(mut peer) = self.peer.take_if(|_| !lines.is_empty()) else { return };
+        let (stored, extents) = match fetch_stored_events(&mut peer, &lines).await {
+            Ok(found) => found,
+            Err(error) => {
+                let asked = left.iter_mut().filter(|it| is_asked(it));
+                return asked
+                    .for_each(|(_, trouble)| *trouble = AppendFailure::Refused(error.clone()));
+            }
+        };
+        self.peer = Some(peer);
+        let mut stored = stored.into_iter();
+        for entry in std::mem::take(left) {
+            if is_asked(&entry) {
+                let stored: Vec<_> = stored.by_ref().take(entry.0.lines.len()).collect();
+                left.extend(self.without_stored_events(entry, &stored, &extents));
+            } else {
+                left.push(entry);
+            }
+        }
+    }
+
+    /// Removes the already stored events from an append, and returns the rest. `stored` has the `EGET` reply for each
+    /// line.
+    fn without_stored_events(
+        &mut self,
+        (append, trouble): (Append, AppendFailure),
+        stored: &[Value],
+        extents: &VersionRanges,
+    ) -> Vec<(Append, AppendFailure)> {
+        let found = append.lines.iter().zip(stored);
+        let found = found.map(|it| self.versions.check_presence(it, &trouble, extents));
+        let found = match found.collect::<Result<Vec<_>, _>>() {
+            Ok(found) if found.iter().any(|it| *it != EventPresence::Missing) => found,
+            Ok(_) => return vec![(append, trouble)],
+            Err(other) => return vec![(append, other)],
+        };
+        self.expects_duplicates |= trouble.is_duplicate_id();
+        self.check_existing_order(&append);
+        // `EGET` does not find a trimmed event, so only a duplicate id error shows that it is stored, and that error
+        // names just one event per append. So if one event is trimmed, retry each remaining event in its own append.
+        let is_split = !append.has_placeholders() && found.contains(&EventPresence::Trimmed);
+        let mut rest = Vec::new();
+        for (line, presence) in append.lines.into_iter().zip(found) {
+            match presence {
+                EventPresence::Missing => rest.push(line),
+                EventPresence::Trimmed => self.count_line(&line, |stored| &mut stored.trimmed),
+                EventPresence::Visible => {
+                    self.removals.add(&line);
+                    self.count_line(&line, |stored| &mut stored.before);
+                }
+            }
+        }
+        let parts = rest.chunks(if is_split { 1 } else { usize::MAX });
+        parts.map(|lines| (Append::new(lines.to_vec()), AppendFailure::Shrunk)).collect()
+    }
+
+    /// Fetches the range of untrimmed versions of each stream in `append`. The result only improves an error message,
+    /// so a failure returns an empty map.
+    async fn version_ranges(&mut self, append: &Append) -> VersionRanges {
+        let Some(peer) = &mut self.peer else { return VersionRanges::new() };
+        let streams = append.lines.iter().map(stream_key).collect();
+        fetch_version_ranges(peer, streams).await.unwrap_or_default()
+    }
+}
+
+/// Returns the `EGET` reply for each line, and the visible versions of the streams whose events were not found.
+pub(super) async fn fetch_stored_events(
+    peer: &mut RespClient,
+    lines: &[&EventLine],
+) -> Result<(Vec<Value>, VersionRanges), RespError> {
+    let ids = lines.iter().filter_map(|line| line.event.event_id);
+    let questions: Vec<_> = ids.map(|event_id| Command::EGet(EGet { event_id })).collect();
+    let stored = peer.request_all(&questions).await?;
+    let unseen = lines.iter().zip(&stored).filter(|(_, stored)| **stored == Value::Null);
+    let streams = unseen.map(|(line, _)| stream_key(line)).collect();
+    let extents = fetch_version_ranges(peer, streams).await?;
+    Ok((stored, extents))
+}
+
+async fn fetch_version_ranges(
+    peer: &mut RespClient,
+    streams: BTreeSet<(Uuid, StreamId)>,
+) -> Result<VersionRanges, RespError> {
+    let mut extents = VersionRanges::new();
+    for some in Vec::from_iter(streams).chunks(IMPORT_WINDOW) {
+        for (key, id) in some {
+            peer.queue(&Command::ESInfo(ESInfo {
+                stream_id: id.clone(),
+                partition_key: Some(*key),
+            }));
+        }
+        for stream in some {
+            let reply = match peer.next_reply().await {
+                Err(error @ RespError::Refused { .. }) if !error.is_transient() => continue,
+                reply => reply?,
+            };
+            if let (Ok(first), Ok(found)) = (read_first_version(&reply), StreamInfo::read(&reply)) {
+                extents.insert(stream.clone(), first..found.map_or(0, |it| it.stream_version + 1));
+            }
+        }
+    }
+    Ok(extents)
+}
+
+/// Fetches the next version of each stream in `appends`.
+pub(super) async fn fetch_next_versions(
+    peer: &mut RespClient,
+    appends: &[Append],
+) -> Result<StreamStates, RespError> {
+    let lines = appends.iter().flat_map(|append| &append.lines);
+    let mut streams: StreamStates =
+        lines.map(|line| (stream_key(line), StreamState::default())).collect();
+    let questions = streams.keys().map(|(key, stream_id)| {
+        Command::ESVer(ESVer { stream_id: stream_id.clone(), partition_key: Some(*key) })
+    });
+    let answers = peer.request_all(&questions.collect::<Vec<_>>()).await?;
+    for (stream, answer) in streams.values_mut().zip(&answers) {
+        let last = read_position(answer).ok().flatten();
+        stream.next = last.map_or(0, |last| last + 1);
+    }
+    Ok(streams)
+}
+
+/// The number of appends in flight, and their total events and bytes.
+#[derive(Default)]
+struct SendWindow {
+    appends: usize,
+    events: usize,
+    bytes: usize,
+}
+
+impl SendWindow {
+    fn add(&mut self, append: &Append) {
+        self.appends += 1;
+        self.events += append.lines.len();
+        self.bytes += append.bytes;
+    }
+
+    fn remove(&mut self, append: &Append) {
+        self.appends -= 1;
+        self.events -= append.lines.len();
+        self.bytes -= append.bytes;
+    }
+
+    fn is_half_empty(&self) -> bool {
+        self.appends <= IMPORT_WINDOW / 2
+            && self.events <= IMPORT_WINDOW_EVENTS / 2
+            && self.bytes <= IMPORT_WINDOW_BYTES / 2
+    }
+
+    /// Returns whether sending `append` stays within the limits on appends in flight. If nothing is in flight, an
+    /// append of any size is allowed.
+    fn has_room_for(&self, append: &Append) -> bool {
+        self.appends == 0
+            || self.appends < IMPORT_WINDOW
+                && self.events + append.lines.len() <= IMPORT_WINDOW_EVENTS
+                && self.bytes + append.bytes <= IMPORT_WINDOW_BYTES
+    }
+}

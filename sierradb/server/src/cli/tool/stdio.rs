@@ -1,0 +1,56 @@
+//! An abstraction of the subcommands' stdout and stderr, so that the simulator can capture and check their output.
+
+use std::fmt::Display;
+use std::io::Write;
+use std::sync::Arc;
+
+use indicatif::ProgressBar;
+use sierradb::backup::Report;
+use sierradb_io::Objects;
+
+use crate::cli::output::{EXIT_FAILED, progress_bar};
+
+/// Receives everything that `backup`, `restore`, `ping` and `cluster` print.
+#[doc(hidden)]
+pub trait ToolOutput: Sync {
+    /// Returns the writer for results (stdout).
+    fn stdout(&self) -> Box<dyn Write + '_>;
+
+    /// Returns the writer for errors, warnings and progress (stderr).
+    fn stderr(&self) -> Box<dyn Write + '_>;
+
+    /// Returns a progress bar that runs from 0 to 100. If the bar is hidden, callers print progress as lines instead.
+    fn progress_bar(&self, _template: &str) -> ProgressBar {
+        ProgressBar::hidden()
+    }
+
+    /// Receives every report of a backup or restore, including those that are not printed.
+    fn on_report(&self, _report: &Report) {}
+
+    /// Returns a simulated object store to use for `s3://` targets.
+    fn object_store(&self) -> Option<Arc<dyn Objects>> {
+        None
+    }
+}
+
+/// The stdout and stderr of the process.
+pub(super) struct Stdio;
+
+impl ToolOutput for Stdio {
+    fn stdout(&self) -> Box<dyn Write + '_> {
+        Box::new(std::io::stdout().lock())
+    }
+
+    fn stderr(&self) -> Box<dyn Write + '_> {
+        Box::new(std::io::stderr().lock())
+    }
+
+    fn progress_bar(&self, template: &str) -> ProgressBar {
+        progress_bar(100, template)
+    }
+}
+
+/// Prints an error and returns [`EXIT_FAILED`].
+pub(super) fn fail(console: &dyn ToolOutput, error: impl Display) -> std::io::Result<u8> {
+    writeln!(console.stderr(), "error: {error}").map(|()| EXIT_FAILED)
+}

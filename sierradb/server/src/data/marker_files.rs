@@ -1,0 +1,96 @@
+//! The marker files `users.required` and `users.new` in the data directory. The server checks only whether they exist,
+//! and ignores their content.
+
+use std::path::Path;
+
+use sierradb::{Database, Feature};
+use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
+use sierradb_protocol::PartitionId;
+
+use super::node_key;
+use crate::base::compute;
+use crate::base::users_error::UsersError;
+
+/// The name and explanatory text of a marker file.
+pub(crate) struct MarkerFile {
+    name: &'static str,
+    text: &'static str,
+}
+
+/// The marker file which records that the server requires a login. Without this file, startup could not distinguish a
+/// server that has lost its users from one that is intentionally open.
+pub(crate) const USERS_REQUIRED: MarkerFile = MarkerFile {
+    name: "users.required",
+    text: "This server requires a login. While this file exists, the server refuses to start if losing its users would give everyone access.\n",
+};
+
+/// Marks a new database that will automatically store its users in the log, as after `ACL SHARE`, but has not done so
+/// yet.
+pub(crate) const USERS_NEW: MarkerFile = MarkerFile {
+    name: "users.new",
+    text: "This database will store its users in its log. Delete this file while the server is stopped to prevent that.\n",
+};
+
+impl MarkerFile {
+    pub(crate) async fn exists(&self, io: &Io, dir: &Path) -> Result<bool, DiskError> {
+        match io.disk().open(&dir.join(self.name), OpenOptions::READ).await {
+            Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),
+            opened => opened.map(|_| true),
+        }
+    }
+
+    /// Creates or removes the marker. Durable on return.
+    pub(crate) async fn set(&self, io: &Io, dir: &Path, is_set: bool) -> Result<(), DiskError> {
+        let (disk, path) = (io.disk(), dir.join(self.name));
+        match (self.exists(io, dir).await?, is_set) {
+            (false, true) => {
+                let file = disk.open(&path, OpenOptions::OPEN_OR_CREATE).await?;
+                file.write_all_at(vec![self.text.into()], 0).await?;
+                file.sync_data().await?;
+            }
+            (true, false) => disk.remove(&path).await?,
+            (true, true) | (false, false) => return Ok(()),
+        }
+        disk.sync_dir(dir).await
+    }
+}
+
+/// Creates the `users.new` marker file if no server has used the data directory yet. Call this before the node key is
+/// created, because an existing key shows that the directory has been used.
+///
+/// # Errors
+/// Fails on a disk error.
+pub(crate) async fn mark_if_new(
+    io: &Io,
+    dir: &Path,
+    database: &Database,
+) -> Result<(), UsersError> {
+    if has_events(database) || database.features().contains(Feature::Users) {
+        return Ok(());
+    }
+    let (world, dir, database) = (io.clone(), dir.to_owned(), database.clone());
+    let mark = async move {
+        // Keep the directory locked, even if startup is cancelled.
+        let _database = database;
+        match node_key::exists(&world, &dir).await? {
+            true => Ok(()),
+            false => USERS_NEW.set(&world, &dir, true).await,
+        }
+    };
+    Ok(compute::on_own_thread(io, "users", mark).await.unwrap_or(Ok(()))?)
+}
+
+/// Returns whether the marker file from [`mark_if_new`] exists, which means that the database is new and does not store
+/// its users in the log yet.
+///
+/// # Errors
+/// Fails on a disk error.
+pub(crate) async fn is_new_database(io: &Io, dir: &Path) -> Result<bool, UsersError> {
+    Ok(USERS_NEW.exists(io, dir).await?)
+}
+
+/// Whether a client has appended anything to this node.
+pub(crate) fn has_events(database: &sierradb::Database) -> bool {
+    let feed = database.watch_all();
+    (0..database.partition_count()).any(|it| feed.watermark(PartitionId::new(it)) > 0)
+}

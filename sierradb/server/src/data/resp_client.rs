@@ -1,0 +1,281 @@
+//! The RESP client of all subcommands: connects, sets up TLS, logs in, pipelines requests and reads the replies.
+
+pub(crate) mod args;
+pub(crate) mod fields;
+
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use redis_protocol::resp3::decode::complete::decode_bytes_mut;
+use redis_protocol::resp3::types::BytesFrame;
+use sierradb_io::{Io, Stream};
+use sierradb_net::{TlsConnector, TlsError, TlsFiles};
+use sierradb_protocol::command::AnyCommand;
+use sierradb_protocol::reply::HelloReply;
+use sierradb_protocol::{Command, ErrorCode, Value};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::base::config::{DEFAULT_USER, split_address};
+use crate::data::resp_client::args::ServerArgs;
+
+/// The reply timeout, which is longer than any request should take. Tools also stop retrying after this long without
+/// progress.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum number of requests that `request_all` pipelines at once.
+const PIPELINE_DEPTH: usize = 1_000;
+
+/// An error from connecting to a server or sending it a request.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum RespError {
+    #[error("failed to connect to {address}: {cause}")]
+    Unreachable { address: String, cause: String },
+    #[error("the connection to {address} failed: {cause}")]
+    Broken { address: String, cause: String },
+    #[error("no reply from {address} within {} s", timeout.as_secs())]
+    Silent { address: String, timeout: Duration },
+    #[error("{address} requires a password: use --password or set SIERRA_AUTH_PASSWORD")]
+    PasswordMissing { address: String },
+    #[error(
+        "{address} rejected the user name or password: the default user's password is the server's auth.password; for another user, add --user"
+    )]
+    PasswordWrong { address: String },
+    #[error("failed to set up TLS with {address}: {cause}")]
+    Tls { address: String, cause: String },
+    #[error("{code} {text}")]
+    Refused { code: ErrorCode, text: String },
+}
+
+impl RespError {
+    /// Returns whether the request timed out. A subcommand should not retry such a request, because it has already
+    /// waited for [`REPLY_TIMEOUT`].
+    pub(crate) fn is_timeout(&self) -> bool {
+        matches!(self, Self::Silent { .. })
+    }
+
+    /// Returns whether the error is transient, so that a retry may succeed.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Unreachable { .. } | Self::Broken { .. } | Self::Silent { .. } => true,
+            Self::PasswordMissing { .. } | Self::PasswordWrong { .. } | Self::Tls { .. } => false,
+            Self::Refused { code, .. } => {
+                matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout)
+            }
+        }
+    }
+}
+
+/// A client connection to a server.
+pub(crate) struct RespClient {
+    io: Io,
+    pub(super) stream: Box<dyn Stream>,
+    address: String,
+    requests: BytesMut,
+    pub(crate) replies: BytesMut,
+    reply_timeout: Duration,
+    max_reply_bytes: usize,
+    /// How many partitions the database has.
+    pub(crate) partitions: u16,
+}
+
+impl RespClient {
+    /// Connects and logs in, with [`REPLY_TIMEOUT`] as the timeout for each reply and no limit on reply size.
+    pub(crate) async fn connect(io: &Io, server: &ServerArgs) -> Result<Self, RespError> {
+        Self::connect_with_limits(io, server, REPLY_TIMEOUT, usize::MAX).await
+    }
+
+    /// Connects and logs in. `reply_timeout` and `max_reply_bytes` apply to every reply, including the login reply.
+    pub(crate) async fn connect_with_limits(
+        io: &Io,
+        server: &ServerArgs,
+        reply_timeout: Duration,
+        max_reply_bytes: usize,
+    ) -> Result<Self, RespError> {
+        let address = server.address().to_owned();
+        let unreachable =
+            |cause: String| RespError::Unreachable { address: address.clone(), cause };
+        let (host, port) =
+            split_address(&address).ok_or_else(|| unreachable("expected host:port".to_owned()))?;
+        let stream = io.timeout(CONNECT_TIMEOUT, io.net().connect(host, port)).await;
+        let stream = stream.ok_or_else(|| unreachable("timed out".to_owned()))?;
+        let mut stream = stream.map_err(|error| unreachable(error.kind.to_string()))?;
+        stream.set_nodelay(true);
+        if server.cacert.is_some() {
+            let no_tls = |cause: String| RespError::Tls { address: address.clone(), cause };
+            let connector = tls_connector(io, server).await.map_err(|it| no_tls(it.to_string()))?;
+            stream = match io.timeout(CONNECT_TIMEOUT, connector.connect(host, stream)).await {
+                Some(Ok(stream)) => stream,
+                Some(Err(error)) if is_tls_error(&error) => return Err(no_tls(error.to_string())),
+                Some(Err(error)) => return Err(unreachable(error.to_string())),
+                None => {
+                    return Err(unreachable(
+                        "the TLS handshake timed out; check that the server has TLS enabled"
+                            .to_owned(),
+                    ));
+                }
+            };
+        }
+        let mut peer = Self {
+            io: io.clone(),
+            stream,
+            address,
+            requests: BytesMut::new(),
+            replies: BytesMut::new(),
+            reply_timeout,
+            max_reply_bytes,
+            partitions: 0,
+        };
+        let mut hello = vec!["HELLO", "3"];
+        let user = server.user.as_deref().filter(|user| *user != DEFAULT_USER);
+        if user.is_some() || server.password.is_some() {
+            let password = server.password.as_deref().unwrap_or_default();
+            hello.extend(["AUTH", user.unwrap_or(DEFAULT_USER), password]);
+        }
+        peer.queue_words(
+            hello.into_iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect(),
+        );
+        let hello = peer.next_reply().await.map_err(|error| match error {
+            RespError::Refused { code: ErrorCode::NoAuth, .. } => {
+                RespError::PasswordMissing { address: peer.address.clone() }
+            }
+            RespError::Refused { code: ErrorCode::WrongPass, .. } => {
+                RespError::PasswordWrong { address: peer.address.clone() }
+            }
+            error => error,
+        })?;
+        peer.partitions = match HelloReply::read(&hello) {
+            Ok(hello) => hello.num_partitions,
+            Err(_) => return Err(peer.connection_error("the server is not SierraDB")),
+        };
+        Ok(peer)
+    }
+
+    /// Buffers a request, which the next call to `answer` sends.
+    pub(crate) fn queue(&mut self, command: &Command) {
+        self.queue_words(command.to_args());
+    }
+
+    /// Like [`RespClient::queue`], but also accepts the newer commands that only `AnyCommand` can represent.
+    pub(crate) fn queue_any(&mut self, command: &AnyCommand) {
+        self.queue_words(command.to_args());
+    }
+
+    fn queue_words(&mut self, words: Vec<Bytes>) {
+        self.requests.put_slice(format!("*{}\r\n", words.len()).as_bytes());
+        for word in words {
+            self.requests.put_slice(format!("${}\r\n", word.len()).as_bytes());
+            self.requests.put_slice(&word);
+            self.requests.put_slice(b"\r\n");
+        }
+    }
+
+    /// Sends the queued requests and returns the next reply. An error reply becomes `RespError::Refused`.
+    pub(crate) async fn next_reply(&mut self) -> Result<Value, RespError> {
+        let (io, timeout) = (self.io.clone(), self.reply_timeout);
+        match io.timeout(timeout, self.flush_and_read()).await {
+            Some(Ok(Value::Error { code, text })) => Err(RespError::Refused { code, text }),
+            Some(answer) => answer,
+            None => Err(RespError::Silent { address: self.address.clone(), timeout }),
+        }
+    }
+
+    /// Sends one request, and returns its reply.
+    pub(crate) async fn request(&mut self, command: &Command) -> Result<Value, RespError> {
+        self.queue(command);
+        self.next_reply().await
+    }
+
+    /// Pipelines requests and returns their replies in order. Stops at the first error, after which the connection must
+    /// not be reused.
+    pub(crate) async fn request_all(
+        &mut self,
+        commands: &[Command],
+    ) -> Result<Vec<Value>, RespError> {
+        let mut replies = Vec::with_capacity(commands.len());
+        for some in commands.chunks(PIPELINE_DEPTH) {
+            some.iter().for_each(|command| self.queue(command));
+            for _ in some {
+                replies.push(self.next_reply().await?);
+            }
+        }
+        Ok(replies)
+    }
+
+    async fn flush_and_read(&mut self) -> Result<Value, RespError> {
+        if !self.requests.is_empty() {
+            let requests = self.requests.split();
+            let sent = self.stream.write_all(&requests).await.and(self.stream.flush().await);
+            sent.map_err(|error| self.connection_error(&error.to_string()))?;
+        }
+        loop {
+            match decode_bytes_mut(&mut self.replies) {
+                Ok(Some((frame, ..))) => {
+                    return frame_to_value(frame).ok_or_else(|| {
+                        self.connection_error("received a reply of an unknown type")
+                    });
+                }
+                Ok(None) if self.replies.len() > self.max_reply_bytes => {
+                    return Err(self.connection_error("the reply is too large"));
+                }
+                Ok(None) => {}
+                Err(error) => return Err(self.connection_error(&error.to_string())),
+            }
+            match self.stream.read_buf(&mut self.replies).await {
+                Ok(0) => return Err(self.connection_error("the server closed it")),
+                Ok(_) => {}
+                // A TLS error can still occur here, because the server's rejection of the client certificate arrives
+                // only after the client has finished its handshake.
+                Err(error) if is_tls_error(&error) => {
+                    return Err(RespError::Tls {
+                        address: self.address.clone(),
+                        cause: error.to_string(),
+                    });
+                }
+                Err(error) => return Err(self.connection_error(&error.to_string())),
+            }
+        }
+    }
+
+    fn connection_error(&self, cause: &str) -> RespError {
+        RespError::Broken { address: self.address.clone(), cause: cause.to_owned() }
+    }
+}
+
+async fn tls_connector(io: &Io, server: &ServerArgs) -> Result<TlsConnector, TlsError> {
+    let ServerArgs { cacert, cert, key, .. } = server.clone();
+    TlsConnector::new(&TlsFiles { certificate: cert, key, authorities: cacert }.read(io).await?)
+}
+
+/// Returns whether an error comes from TLS. Plain sockets never return `InvalidData`.
+fn is_tls_error(error: &std::io::Error) -> bool {
+    error.kind() == std::io::ErrorKind::InvalidData
+}
+
+/// Converts a RESP frame to a `Value`. Returns `None` for frames that SierraDB never sends.
+fn frame_to_value(frame: BytesFrame) -> Option<Value> {
+    let values =
+        |frames: Vec<BytesFrame>| frames.into_iter().map(frame_to_value).collect::<Option<_>>();
+    Some(match frame {
+        BytesFrame::BlobString { data, .. } => Value::Bulk(data),
+        BytesFrame::SimpleString { data, .. } => {
+            Value::Simple(String::from_utf8_lossy(&data).into_owned())
+        }
+        BytesFrame::SimpleError { data, .. } => {
+            let (code, text) = data.split_once(' ')?;
+            Value::Error { code: ErrorCode::from_word(code)?, text: text.to_owned() }
+        }
+        BytesFrame::Boolean { data, .. } => Value::Boolean(data),
+        BytesFrame::Number { data, .. } => Value::Integer(data),
+        BytesFrame::Null => Value::Null,
+        BytesFrame::Array { data, .. } => Value::Array(values(data)?),
+        BytesFrame::Push { data, .. } => Value::Push(values(data)?),
+        BytesFrame::Map { data, .. } => {
+            let entries = data
+                .into_iter()
+                .map(|(key, entry)| Some((frame_to_value(key)?, frame_to_value(entry)?)));
+            Value::Map(entries.collect::<Option<_>>()?)
+        }
+        _ => return None,
+    })
+}

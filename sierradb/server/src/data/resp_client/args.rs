@@ -1,0 +1,49 @@
+//! The address and the credentials of a server.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::base::config::parse_path;
+
+/// The address of a server with default settings.
+const DEFAULT_SERVER: &str = "127.0.0.1:9090";
+
+/// How to reach a server and log in.
+#[derive(Debug, Clone, Default, Args)]
+pub struct ServerArgs {
+    /// Client address of the server [default: from the local configuration, else 127.0.0.1:9090]
+    #[arg(short, long, value_name = "HOST:PORT")]
+    pub server: Option<String>,
+    /// User to log in as [default: default]
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+    /// Password to log in with [default: from the local configuration, unless --server is given]
+    #[arg(long, value_name = "PASSWORD", env = "SIERRA_AUTH_PASSWORD", hide_env_values = true)]
+    pub password: Option<String>,
+    /// Server configuration file to take the address and password from [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
+    #[arg(long, value_name = "FILE", value_parser = parse_path)]
+    pub config: Option<String>,
+    /// Connect with TLS, and trust the CA certificates in this PEM file
+    #[arg(long, value_name = "FILE")]
+    pub cacert: Option<PathBuf>,
+    /// Client certificate (PEM), for a server that requires one
+    #[arg(long, value_name = "FILE", requires = "cacert", requires = "key")]
+    pub cert: Option<PathBuf>,
+    /// Private key of the client certificate (PEM)
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub key: Option<PathBuf>,
+    /// Whether the server was found in the settings of this machine, and not named with `--server`.
+    #[arg(skip)]
+    pub is_from_settings: bool,
+    /// The server's HTTP address, from the local configuration.
+    #[arg(skip)]
+    pub http_address: Option<String>,
+}
+
+impl ServerArgs {
+    /// Returns the server's client address.
+    pub(crate) fn address(&self) -> &str {
+        self.server.as_deref().unwrap_or(DEFAULT_SERVER)
+    }
+}

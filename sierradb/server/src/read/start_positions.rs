@@ -1,0 +1,68 @@
+//! Resolves the streams or partitions of a read or subscription, and their start positions. Positions are clamped to
+//! `POSITION_MAX`.
+
+use sierradb::{ReadError, Source, Sources, Subject};
+use sierradb_io::{Io, mutant};
+use sierradb_protocol::command::{EPSub, ESub};
+use sierradb_protocol::limits::POSITION_MAX;
+use sierradb_protocol::{PartitionId, Refusal};
+use uuid::Uuid;
+
+use super::concurrent::run_lookups;
+use crate::base::errors;
+use crate::data::store::Store;
+
+/// Resolves the sources of an `ESUB`. A stream without a start position starts after its current last event.
+pub(crate) async fn resolve_streams(
+    io: &Io,
+    database: &Store,
+    command: &ESub,
+) -> Result<Sources, Refusal> {
+    let mut starts = Vec::with_capacity(command.sources.len());
+    for (source, start) in command.starts() {
+        let default = || database.key_rule().key_of(source.stream_id.as_bytes());
+        let partition = database.partition_of_key(source.partition_key.unwrap_or_else(default));
+        let start = match start {
+            Some(version) if mutant!(io, resume_plus_one) => Some(version + 1),
+            Some(version) if mutant!(io, resume_minus_one) => Some(version.saturating_sub(1)),
+            start => start,
+        };
+        starts.push((partition, Subject::Stream(source.stream_id.detached()), start));
+    }
+    resolve(database, starts).await
+}
+
+/// Resolves the sources of an `EPSUB`. A partition without a start position starts at its current watermark.
+pub(crate) async fn resolve_partitions(
+    database: &Store,
+    command: &EPSub,
+) -> Result<Sources, Refusal> {
+    let mut starts = Vec::new();
+    for (partition, start) in command.starts(database.partition_count())? {
+        starts.push((partition, Subject::Partition, start));
+    }
+    resolve(database, starts).await
+}
+
+/// Resolves a read by partition key to its only source: the partition that `key` belongs to.
+pub(crate) async fn resolve_key(
+    database: &Store,
+    key: Uuid,
+    start: Option<u64>,
+) -> Result<Sources, Refusal> {
+    resolve(database, vec![(database.partition_of_key(key), Subject::Partition, start)]).await
+}
+
+async fn resolve(
+    database: &Store,
+    starts: Vec<(PartitionId, Subject, Option<u64>)>,
+) -> Result<Sources, Refusal> {
+    let lookups = starts.into_iter().map(|(partition, subject, start)| async move {
+        let next = match start {
+            Some(start) => start,
+            None => Box::pin(database.next_position(partition, &subject)).await?,
+        };
+        Ok::<_, ReadError>(Source::new(partition, subject, next.min(POSITION_MAX)))
+    });
+    run_lookups(database, lookups).await.map(Sources::new).map_err(errors::read_refusal)
+}

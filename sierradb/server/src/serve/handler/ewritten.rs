@@ -1,0 +1,166 @@
+//! EWRITTEN: finds the first event of a write by its derived id, and rebuilds the write's reply from its transaction.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
+use sierradb::{EventRecord, ReadRange, Subject};
+use sierradb_net::Dialect;
+use sierradb_protocol::command::EWritten;
+use sierradb_protocol::reply::{AppendedEvent, MultiAppended, Written, write_positioned};
+use sierradb_protocol::{KeyRule, Refusal, StreamId, Value, id};
+use uuid::Uuid;
+
+use super::Caller;
+use crate::base::compute::offload_blocking;
+use crate::base::errors;
+use crate::base::event_view::NANOS_PER_MILLI;
+use crate::base::knobs::LARGE_APPEND_EVENTS;
+use crate::base::limits::WRITTEN_PAGE_BYTES;
+use crate::data::positions::position_at;
+use crate::data::store::Store;
+use crate::read::page::encode_reply;
+use crate::read::reply_budget::ReplyBudget;
+use crate::serve::handler::budgeted_read::{BudgetedRead, reserve_reply, run_within_budget};
+use crate::serve::session::{Reply, Work};
+use crate::serve::shared::Shared;
+use crate::services::users::{Access, User};
+
+/// The approximate memory that one event takes while the reply is built.
+const EVENT_BYTES: usize = 256;
+
+/// Starts an `EWRITTEN`.
+pub(super) fn run(caller: &Caller<'_>, command: &EWritten) -> Result<Work, Refusal> {
+    let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
+    let user = caller.state.user.clone().ok_or(Refusal::NotLoggedIn)?;
+    let key = match (&command.key, shared.database.key_rule()) {
+        (Some(key), rule) => rule.resolve(key).uuid(),
+        (None, rule @ KeyRule::Single) => rule.key_of(b""),
+        (None, _) => return Err(Refusal::WriteKeyMissing),
+    };
+    let first_id = id::event_id_of_write(key, &command.write_id, 0);
+    let partition = Some(shared.database.partition_of_key(key));
+    let with_position = command.with_position;
+    let lookup = WriteLookup { shared, user, key, first_id, with_position, dialect };
+    Ok(Work::Read {
+        future: Box::pin(run_within_budget(caller.shared.output.clone(), lookup)),
+        partition,
+    })
+}
+
+/// A pending `EWRITTEN` request.
+struct WriteLookup {
+    shared: Arc<Shared>,
+    user: Arc<User>,
+    key: Uuid,
+    first_id: Uuid,
+    with_position: bool,
+    dialect: Dialect,
+}
+
+impl BudgetedRead for WriteLookup {
+    async fn read(&self, meter: &mut ReplyBudget) -> Reply {
+        let Self { ref shared, ref user, key, first_id, with_position, dialect } = *self;
+        let write = match find_write(&shared.database, key, first_id, meter).await {
+            Ok(Some(write)) if may_read_streams(user, &write) => write,
+            Ok(_) => return Reply::Tree(Value::Null),
+            Err(refusal) => return refusal.into(),
+        };
+        let mut position = None;
+        if with_position {
+            match position_at(&shared.database, write.partition_id, write.last_partition_sequence)
+                .await
+            {
+                Ok(None) => return Reply::Tree(Value::Null), // it has just been trimmed
+                Ok(found) => position = found,
+                Err(error) => return errors::read_refusal(error).into(),
+            }
+        }
+        let is_large = write.events.len() > LARGE_APPEND_EVENTS.get();
+        let encode = move || {
+            let written = Written::new(write, true);
+            Reply::Encoded(encode_reply(dialect, |sink| match position {
+                Some(_) => write_positioned(sink, position, |sink| written.write_to(sink)),
+                None => written.write_to(sink),
+            }))
+        };
+        let reply = if is_large { offload_blocking(&shared.io, encode).await } else { encode() };
+        reserve_reply(meter, Ok(reply))
+    }
+}
+
+fn may_read_streams(user: &User, write: &MultiAppended) -> bool {
+    let mut streams = write.events.iter().map(|event| event.stream_id.as_bytes());
+    streams.all(|id| user.may_access(Access::Read, id) || user.may_access(Access::Write, id))
+}
+
+/// Returns the transaction that begins with the event `first_id`, unless one of its events is trimmed.
+async fn find_write(
+    database: &Store,
+    key: Uuid,
+    first_id: Uuid,
+    meter: &mut ReplyBudget,
+) -> Result<Option<MultiAppended>, Refusal> {
+    let partition = database.partition_of_key(key);
+    let first = database.read_event_in(partition, first_id).await.map_err(errors::read_refusal)?;
+    let Some(first) = first.filter(|event| event.partition_key == key) else { return Ok(None) };
+    let (transaction_id, first_partition_sequence) =
+        (first.transaction_id, first.partition_sequence);
+    let is_part = |event: &EventRecord, sequence| {
+        event.transaction_id == transaction_id && event.partition_sequence == sequence
+    };
+    let (mut events, mut next) = (vec![to_appended_event(&first)?], first_partition_sequence + 1);
+    drop(first); // it can be large
+    let mut page: Vec<EventRecord> = Vec::new();
+    // An event does not tell the length of its transaction, so the pages grow until one has another event.
+    'pages: loop {
+        if !meter.try_reserve(events.len() * EVENT_BYTES) {
+            meter.try_reserve(MAX_EVENTS_PER_TRANSACTION * EVENT_BYTES); // the read is retried with this much memory
+            return Ok(None);
+        }
+        let range =
+            ReadRange { max_bytes: WRITTEN_PAGE_BYTES, ..ReadRange::from(next, 2 * events.len()) };
+        let visited = database
+            .visit_partition(partition, range, &mut page)
+            .await
+            .map_err(errors::read_refusal)?;
+        for event in page.drain(..) {
+            if !is_part(&event, next) {
+                break 'pages;
+            }
+            events.push(to_appended_event(&event)?);
+            next += 1;
+        }
+        if !visited.has_more || visited.events == 0 {
+            break;
+        }
+    }
+    if database.may_have_trims() {
+        let range = ReadRange { end: next, ..ReadRange::from(next, 1) };
+        database
+            .visit_with_trimmed(partition, &Subject::Partition, range, &mut page)
+            .await
+            .map_err(errors::read_refusal)?;
+        if page.iter().any(|event| is_part(event, next)) {
+            return Ok(None);
+        }
+    }
+    Ok(Some(MultiAppended {
+        partition_key: key,
+        partition_id: partition,
+        first_partition_sequence,
+        last_partition_sequence: next - 1,
+        events,
+    }))
+}
+
+fn to_appended_event(event: &EventRecord) -> Result<AppendedEvent, Refusal> {
+    // Copy the stream id, so that the reply does not keep the event's frame in memory.
+    let stream_id = StreamId::from_bytes(Bytes::copy_from_slice(&event.stream_id));
+    Ok(AppendedEvent {
+        event_id: event.event_id,
+        stream_id: stream_id.map_err(|error| errors::internal(&error.to_string()))?,
+        stream_version: event.stream_version,
+        timestamp_ms: event.timestamp_ns / NANOS_PER_MILLI,
+    })
+}

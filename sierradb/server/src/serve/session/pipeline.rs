@@ -1,0 +1,631 @@
+//! Drives the requests of one connection from parsing to their replies.
+//!
+//! A request is parsed, checked against the login and the connection mode, and started as soon as [`ReplyQueue`] admits it.
+//! While a request waits for admission, no further request is accepted. The connection task polls the session, which
+//! encodes finished replies into the output buffer.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use sierradb::Arrival;
+use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
+use sierradb_net::{OutputBuffer, ProtocolError};
+use sierradb_protocol::command::{AnyCommand, ClientCommand, Command, Profile, Spec, table};
+use sierradb_protocol::{ErrorCode, KeyRule, ParseError, Refusal, Request, StreamId, Word};
+
+use crate::base::clients::Client;
+use crate::base::compute::offload_blocking;
+use crate::base::config::DEFAULT_USER;
+use crate::base::debug::json_line::JsonLine;
+use crate::base::ids::IdGenerator;
+use crate::base::knobs::LONG_REQUEST_WORDS;
+use crate::base::metrics::{OutcomeBatch, RequestOutcome, RequestStatus};
+use crate::base::slow_log::RequestSummary;
+use crate::serve::handler::{self, Caller, Target};
+use crate::serve::memory::requests::refuse_oversized;
+use crate::serve::pubsub::push_format::pubsub_dialect;
+use crate::serve::session::reply_queue::{DataAccess, ReplyQueue, RequestInfo, Work};
+use crate::serve::session::request_log::{self, RequestLogger};
+use crate::serve::session::state::{ReplyMode, SessionState};
+use crate::serve::session::{PendingSubscription, Reply, ReplyFormat};
+use crate::serve::shared::Shared;
+use crate::serve::subscription::handle::Subscription;
+use crate::serve::subscription::registry::Subscriptions;
+use crate::serve::subscription::task::run_subscription;
+use crate::services::users::permissions;
+
+/// The session of one connection.
+pub(crate) struct Session {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    state: SessionState,
+    ids: IdGenerator,
+    /// The cached arrival time of the last append.
+    arrival: Option<Arrival>,
+    replies: ReplyQueue,
+    subscriptions: Subscriptions,
+    /// A request that cannot start until another thread has parsed it or hashed its password.
+    offloaded: Option<OffloadedRequest>,
+    /// A parsed request that must wait for earlier requests to finish.
+    waiting: Option<WaitingRequest>,
+    /// Whether exclusive work, such as creating a subscription or changing users, is blocking later requests.
+    is_alone: bool,
+    /// Whether the connection is closing and accepts no further requests.
+    is_closing: bool,
+    /// The position in the reply queue of the latest long-lived request: a subscription, blocking read or transaction.
+    /// The client's [`long_lived_users`](crate::base::clients::ClientAttributes::long_lived_users) set, which names the users who started such
+    /// requests, is not cleared before this request is answered. `None` once that set is cleared.
+    last_lasting: Option<u64>,
+    /// The most recently started command.
+    ran: Option<&'static Spec>,
+    /// The request log for debug bundles, if enabled.
+    request_log: Option<RequestLogger>,
+}
+
+struct OffloadedRequest {
+    command: Fut<'static, Result<AnyCommand, ParseError>>,
+    /// The command name.
+    name: Bytes,
+    received: Mono,
+}
+
+struct WaitingRequest {
+    command: AnyCommand,
+    target: Target,
+}
+
+impl Session {
+    /// Creates the session of a new connection.
+    pub(crate) fn new(shared: Arc<Shared>, client: Arc<Client>) -> Self {
+        let state = SessionState::new(&shared);
+        client.with_attributes(|named| {
+            (named.resp, named.user) = (state.dialect.version(), DEFAULT_USER.to_owned())
+        });
+        Self {
+            ids: IdGenerator::new(&shared.io, client.id),
+            arrival: None,
+            subscriptions: Subscriptions::new(state.dialect, client.kill.clone()),
+            replies: ReplyQueue::default(),
+            offloaded: None,
+            waiting: None,
+            is_alone: false,
+            is_closing: false,
+            last_lasting: None,
+            ran: None,
+            request_log: shared.debug.ops.clone().map(|log| RequestLogger::new(log, client.id)),
+            shared,
+            client,
+            state,
+        }
+    }
+
+    /// Ends all subscriptions without a final frame, because the client is no longer reading.
+    pub(crate) fn end_subscriptions(&mut self) {
+        self.subscriptions.end_all();
+    }
+
+    /// Returns whether all subscriptions have sent their last frame. If not, `context` is woken when the next
+    /// subscription ends.
+    pub(crate) fn subscriptions_ended(&mut self, context: &Context<'_>) -> bool {
+        self.subscriptions.push_context().register_end_waker(context); // register first, to avoid a lost wake-up
+        self.subscriptions.count() == 0
+    }
+
+    /// Whether a further request may be given to [`Session::request`].
+    pub(crate) fn can_accept(&self) -> bool {
+        let is_open = !self.is_closing && !self.is_alone && self.offloaded.is_none();
+        is_open && self.waiting.is_none() && self.replies.can_start(DataAccess::Nothing)
+    }
+
+    /// Whether the connection is to be closed once everything is answered.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.is_closing
+    }
+
+    /// Whether every accepted request has been answered.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.offloaded.is_none() && self.waiting.is_none() && self.replies.is_empty()
+    }
+
+    /// Resets the count of bytes read since the last yield. Called each time the connection task is polled.
+    pub(crate) fn reset_poll_budget(&mut self) {
+        self.replies.reset_poll_budget();
+    }
+
+    /// Returns whether the connection task has reached its limit on bytes read in one poll. If so, the task must wake
+    /// itself and yield.
+    pub(crate) fn must_yield(&self) -> bool {
+        self.replies.must_yield()
+    }
+
+    /// Returns the total size of the in-flight appends.
+    pub(crate) fn append_bytes(&self) -> usize {
+        self.replies.append_bytes()
+    }
+
+    /// Returns whether the client is logged in. Before login, a smaller request size limit applies.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.state.user.is_some()
+    }
+
+    /// Begins shutdown: accepts no further requests, drops those that have not started, and ends subscriptions with a
+    /// final frame. In-flight requests are still answered.
+    pub(crate) fn stop(&mut self) {
+        self.is_closing = true;
+        (self.offloaded, self.waiting) = (None, None);
+        self.subscriptions.end_gracefully();
+    }
+
+    /// Accepts one request. A long request is parsed on another thread.
+    pub(crate) fn accept_request(&mut self, request: &Request<'_>, now: Mono) {
+        let name = request.words().next().map(Word::as_bytes).unwrap_or_default();
+        if let Some(refusal) = refuse_oversized(request, self.shared.config.memory_limit_bytes) {
+            return self.reject((refusal.code(), refusal.to_string()), table::find(name), now);
+        }
+        let rule = match mutant!(self.shared.io, key_name_bypasses_rule) {
+            true => KeyRule::WholeName,
+            false => self.shared.database.key_rule(),
+        };
+        if request.len() < LONG_REQUEST_WORDS.get() {
+            return self.handle_parsed(AnyCommand::parse_with(request, rule), name, now);
+        }
+        let (io, name, request) =
+            (self.shared.io.clone(), Bytes::copy_from_slice(name), request.kept());
+        let command = async move {
+            offload_blocking(&io, move || AnyCommand::parse_with(&request.request(), rule)).await
+        };
+        self.offloaded = Some(OffloadedRequest { command: Box::pin(command), name, received: now });
+    }
+
+    /// Resumes the request in `unread` once another thread has parsed it or hashed its password. Returns whether it was
+    /// resumed.
+    fn poll_offloaded(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(unread) = &mut self.offloaded else { return false };
+        let Poll::Ready(command) = unread.command.as_mut().poll(context) else { return false };
+        if let Some(OffloadedRequest { name, received, .. }) = self.offloaded.take() {
+            self.handle_parsed(command, &name, received);
+        }
+        true
+    }
+
+    /// Rejects, queues or admits a request after parsing. `name` is its first word.
+    fn handle_parsed(&mut self, command: Result<AnyCommand, ParseError>, name: &[u8], now: Mono) {
+        match command {
+            Ok(command) => match self.check_allowed(&command) {
+                Some(refusal) => {
+                    let spec = command.spec();
+                    let error = match spec.name == "EXEC" && self.state.multi.is_some() {
+                        true => exec_aborted(format!("{} {refusal}", refusal.code())),
+                        false => (refusal.code(), refusal.to_string()),
+                    };
+                    self.reject(error, Some(spec), now);
+                }
+                None if self.state.multi.is_some() && !Profile::of(&command).skips_queue => {
+                    self.queue_for_exec(command, now);
+                }
+                None => self.start_or_defer(command, now),
+            },
+            Err(error) => {
+                let (code, text) = self.parse_error_reply(&error, name);
+                let spec = table::find(name);
+                let error = match spec {
+                    Some(spec) if spec.name == "EXEC" => exec_aborted(text),
+                    _ => (code, text),
+                };
+                self.reject(error, spec, now);
+            }
+        }
+    }
+
+    /// Starts a request, or stores it in `waiting` if earlier requests must finish first.
+    fn start_or_defer(&mut self, command: AnyCommand, now: Mono) {
+        let target = match command {
+            AnyCommand::Base(Command::Exec) => {
+                handler::transaction::take_exec_target(&mut self.state)
+            }
+            _ => handler::resolve_target(&self.shared, &command),
+        };
+        if self.replies.can_start(target.data_access()) {
+            self.start_request(command, target, now);
+        } else {
+            self.waiting = Some(WaitingRequest { command, target });
+        }
+    }
+
+    /// Queues a command for `EXEC`.
+    fn queue_for_exec(&mut self, command: AnyCommand, now: Mono) {
+        let spec = command.spec();
+        let line = self.request_log.is_some().then(|| {
+            request_log::request_line(&command, &Target::Nothing, self.shared.database.key_rule())
+        });
+        let queued = self.state.multi.as_mut().map_or(Ok(()), |multi| multi.queue(command));
+        match queued {
+            Ok(()) => {
+                let ticket = self.request_info(Some(spec), now);
+                if let Some(line) = line {
+                    self.log_request(|| line, now);
+                }
+                self.replies.push(ticket, Work::Done(Reply::Queued));
+            }
+            Err(refusal) => self.reject((refusal.code(), refusal.to_string()), Some(spec), now),
+        }
+    }
+
+    /// Replies to malformed RESP input, and marks the connection as closing.
+    pub(crate) fn handle_protocol_error(&mut self, error: ProtocolError, now: Mono) {
+        self.is_closing = true;
+        if let Some(text) = error.reply() {
+            let ticket = RequestInfo { is_muted: false, ..self.request_info(None, now) };
+            self.log_request(|| request_log::rejection_line(None), now);
+            self.replies.push(ticket, Work::Done(Reply::Rejected(ErrorCode::Err, text)));
+        }
+    }
+
+    /// Returns the reply to a parse error. Before login, most argument errors are replaced by `NOAUTH`.
+    fn parse_error_reply(&self, error: &ParseError, name: &[u8]) -> (ErrorCode, String) {
+        let is_open =
+            matches!(error, ParseError::UnknownCommand { .. } | ParseError::WrongArity { .. })
+                || table::find(name).is_some_and(|spec| spec.runs_before_login());
+        if self.is_authenticated() || is_open {
+            return (error.code(), error.to_string());
+        }
+        (Refusal::NotLoggedIn.code(), Refusal::NotLoggedIn.to_string())
+    }
+
+    fn check_allowed(&mut self, command: &AnyCommand) -> Option<Refusal> {
+        let spec = command.spec();
+        // Record the user of a long-lived request before checking its permissions. A concurrent ACL change then either
+        // finds this connection in order to close it, or is visible to the permission check below.
+        if Profile::of(command).lasts && self.is_authenticated() {
+            self.last_lasting = Some(self.replies.next_slot_number());
+            self.client.with_attributes(|named| {
+                named.long_lived_users.insert(named.user.clone());
+                named.has_followed |= !matches!(command, AnyCommand::Base(Command::Multi));
+            });
+        } else if self.state.multi.is_some() {
+            // Keep the transaction's user in `long_lived_users` until this request is answered, so that an ACL change can still
+            // close the connection. An `EXEC` may wait behind other requests, and does not recheck the permissions of
+            // its queued commands.
+            self.last_lasting = Some(self.replies.next_slot_number());
+        }
+        self.refresh_user();
+        let Shared { io, denials, .. } = &*self.shared;
+        match self.state.user.as_ref().map(|user| permissions::check(io, user, command)) {
+            None if !spec.runs_before_login() => return Some(Refusal::NotLoggedIn),
+            Some(Err(refusal)) => {
+                self.ran = Some(spec);
+                self.client.record_command(spec.name);
+                denials.record_request(io, &self.client, spec, &refusal);
+                return Some(refusal);
+            }
+            None | Some(Ok(())) => {}
+        }
+        let is_subscriber = self.state.is_subscriber(&mut self.subscriptions);
+        if is_subscriber && !spec.runs_in_subscriber_mode() {
+            return Some(Refusal::SubscriberMode { command: spec.name });
+        }
+        None
+    }
+
+    /// Clears the set of users with long-lived requests (`long_lived_users`) once the connection has no subscription, blocking
+    /// read or transaction left. From then on, reducing those users' permissions does not close the connection.
+    fn clear_long_lived_users(&mut self) {
+        if self.last_lasting.is_some_and(|number| self.replies.is_answered(number))
+            && self.state.multi.is_none()
+            && !self.subscriptions.has_open()
+            && !mutant!(self.shared.io, ended_request_lasts)
+        {
+            self.last_lasting = None;
+            self.client.with_attributes(|named| named.long_lived_users.clear());
+        }
+    }
+
+    /// Reloads the connection's user if the user table has changed. Closes the connection if its user was deleted, or
+    /// has lost permissions during a subscription or transaction. An ACL change closes the other affected connections
+    /// directly, but relies on this check for the connection that sent it.
+    fn refresh_user(&mut self) {
+        let users = &self.shared.users;
+        let generation = users.generation();
+        if generation == self.state.generation || mutant!(self.shared.io, rights_of_login_kept) {
+            return;
+        }
+        self.state.generation = generation;
+        let Some(before) = self.state.user.take() else { return };
+        self.state.user = users.get(before.name.as_bytes());
+        let lives_on = self.state.multi.is_some() || self.subscriptions.count() > 0;
+        self.is_closing |=
+            self.state.user.as_ref().is_none_or(|now| lives_on && !now.has_permissions_of(&before));
+    }
+
+    fn reject(
+        &mut self,
+        (code, text): (ErrorCode, String),
+        command: Option<&'static Spec>,
+        now: Mono,
+    ) {
+        if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD"))
+            && !mutant!(self.shared.io, denied_exec_keeps_queue)
+        {
+            // End the transaction even though `EXEC` or `DISCARD` was rejected, because the client considers it ended.
+            // Otherwise the next append would be queued and never stored.
+            self.state.multi = None;
+        } else if let Some(multi) = &mut self.state.multi {
+            multi.abort(Refusal::Discarded);
+        }
+        let ticket = self.request_info(command, now);
+        if !mutant!(self.shared.io, request_log_drops_errors) {
+            self.log_request(|| request_log::rejection_line(command), now);
+        }
+        self.replies.push(ticket, Work::Done(Reply::Rejected(code, text)));
+    }
+
+    fn log_request(&mut self, request: impl FnOnce() -> JsonLine, now: Mono) {
+        if let Some(journal) = &mut self.request_log {
+            journal.record_request(request(), now);
+        }
+    }
+
+    fn request_info(&mut self, command: Option<&'static Spec>, started: Mono) -> RequestInfo {
+        let is_muted = self.state.take_muted();
+        RequestInfo {
+            command,
+            started,
+            dialect: self.state.dialect,
+            is_muted,
+            may_block: false,
+            stream_id: None,
+        }
+    }
+
+    /// Starts the waiting request once it is admitted, or rejects it if its user has lost the permission. Returns
+    /// whether either happened.
+    fn resume_waiting(&mut self, now: Mono) -> bool {
+        let order = &self.replies;
+        let Some(waiting) = self.waiting.take_if(|it| order.can_start(it.target.data_access()))
+        else {
+            return false;
+        };
+        let is_outdated = self.shared.users.generation() != self.state.generation
+            && !mutant!(self.shared.io, waiting_request_unchecked);
+        match is_outdated.then(|| self.check_allowed(&waiting.command)).flatten() {
+            Some(refusal) => self.reject(
+                (refusal.code(), refusal.to_string()),
+                Some(waiting.command.spec()),
+                now,
+            ),
+            None => self.start_request(waiting.command, waiting.target, now),
+        }
+        true
+    }
+
+    /// Starts a request that does not conflict with those in flight.
+    fn start_request(&mut self, command: AnyCommand, target: Target, now: Mono) {
+        #[cfg(feature = "recompute")]
+        self.shared.io.recompute(|_| {
+            self.state.check_invariants(&self.shared, &command);
+            self.replies.check_invariants();
+        });
+        let profile = Profile::of(&command);
+        if let Some(auth) = profile.login
+            && let Some(hashed) = self.shared.users.prepare_login(&self.client, auth)
+        {
+            let command = Box::pin(async move {
+                hashed.await;
+                Ok(command)
+            });
+            self.offloaded = Some(OffloadedRequest { command, name: Bytes::new(), received: now });
+            return;
+        }
+        let spec = command.spec();
+        let mut before = self.request_info(Some(spec), now);
+        before.stream_id = profile.stream_id.cloned();
+        before.may_block = profile.may_block;
+        if let Some(journal) = &mut self.request_log {
+            journal.record_request(
+                request_log::request_line(&command, &target, self.shared.database.key_rule()),
+                now,
+            );
+        }
+        let sets_replies =
+            matches!(command.as_base(), Some(Command::Client(ClientCommand::Reply(_))));
+        let replies_before = self.state.replies;
+        let mut caller = Caller {
+            shared: &self.shared,
+            client: &self.client,
+            state: &mut self.state,
+            ids: &mut self.ids,
+            subscriptions: &mut self.subscriptions,
+            now,
+            arrival: &mut self.arrival,
+            asks_close: false,
+        };
+        if self.ran.is_none_or(|ran| !std::ptr::eq(ran, spec)) {
+            self.ran = Some(spec);
+            caller.client.record_command(spec.name);
+        }
+        self.is_alone |= matches!(target, Target::StrictAppend(..));
+        let work = handler::run(&mut caller, command, target);
+        self.is_closing |= caller.asks_close;
+        if self.client.subscription_count() > 0 {
+            self.client.set_subscriptions(self.subscriptions.counts_by_kind());
+        }
+        self.is_alone |= matches!(work, Work::Alone { .. });
+        // The reply to `HELLO` uses the new protocol version, and the reply to `CLIENT REPLY` follows the new reply
+        // mode.
+        let is_muted = if self.state.replies == replies_before && !sets_replies {
+            before.is_muted
+        } else {
+            self.state.replies != ReplyMode::On
+        };
+        let dialect = match spec.group {
+            "pubsub" => pubsub_dialect(self.state.dialect),
+            _ => self.state.dialect,
+        };
+        self.replies.push(RequestInfo { dialect, is_muted, ..before }, work);
+    }
+
+    /// Polls the in-flight requests and writes the replies that are ready. Returns whether any progress was made.
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>, out: &mut OutputBuffer) -> bool {
+        let has_taken = self.poll_offloaded(context);
+        self.replies.poll_reads(context);
+        let first = self.replies.pop_ready(context);
+        if first.is_none() && self.waiting.is_none() {
+            self.clear_long_lived_users(); // a subscription can end without a request
+            return has_taken;
+        }
+        let now = self.shared.io.clock().now();
+        let has_replied = first.is_some();
+        if let Some(first) = first {
+            self.write_replies(first, context, out, now);
+            self.clear_long_lived_users();
+        }
+        self.resume_waiting(now) || has_replied || has_taken
+    }
+
+    /// Writes `first` and the finished replies that follow it, until the output buffer is full.
+    fn write_replies(
+        &mut self,
+        first: (RequestInfo, Reply),
+        context: &mut Context<'_>,
+        out: &mut OutputBuffer,
+        now: Mono,
+    ) {
+        let mut tally = OutcomeBatch::new(now);
+        let mut replies = out.replies();
+        let mut due = Some(first);
+        let mut subscribed = Vec::new();
+        while let Some((ticket, mut reply)) = due {
+            let RequestInfo { command, started, dialect, is_muted, may_block, stream_id } = ticket;
+            self.record_metrics(
+                &mut tally,
+                RequestOutcome { command, started, status: reply.status() },
+                &reply,
+            );
+            if let Some(journal) = &mut self.request_log {
+                journal.record_reply(&reply, dialect, now);
+            }
+            if self.shared.settings.is_slow_or_spike(now.0.saturating_sub(started.0))
+                && let Some(command) = command.filter(|_| !may_block)
+            {
+                self.record_if_slow(command, stream_id, reply.status(), started, now);
+            }
+            let is_lost =
+                mutant!(self.shared.io, refusal_lost) && matches!(reply, Reply::Failed(..));
+            // As in Redis, the confirmations of `SUBSCRIBE` and `UNSUBSCRIBE` count as push frames, so they are never
+            // suppressed.
+            if (!is_muted || matches!(reply, Reply::Joined(..))) && !is_lost {
+                reply.write(replies.encoder(dialect));
+            }
+            if std::mem::take(&mut self.is_alone) {
+                self.refresh_user();
+            }
+            match reply {
+                // Drop a suppressed reply's memory leases now. Leases passed to `hold_lease` are released only by a socket
+                // write, and this reply causes none.
+                Reply::Long(_) if is_muted => {}
+                Reply::Long(long) => long.leases.into_iter().for_each(|it| replies.hold_lease(it)),
+                Reply::Subscribed(prepared) => {
+                    subscribed.push(*prepared);
+                    break;
+                }
+                Reply::Joined(_, mut prepared) => {
+                    subscribed.append(&mut prepared);
+                    break;
+                }
+                _ => {}
+            }
+            if replies.is_over_budget() {
+                break;
+            }
+            due = self.replies.pop_ready(context);
+        }
+        drop(replies);
+        tally.flush(&self.shared.metrics);
+        for prepared in subscribed {
+            self.subscribe(prepared, out);
+        }
+    }
+
+    /// Records a request in the metrics. Queued commands are recorded when their `EXEC` finishes.
+    fn record_metrics(&self, tally: &mut OutcomeBatch, outcome: RequestOutcome, reply: &Reply) {
+        match reply {
+            Reply::Queued => return,
+            Reply::Executed(_, parts) => parts.iter().for_each(|part| {
+                let status = match &part.answer {
+                    ReplyFormat::Ready(reply) => reply.status(),
+                    _ => RequestStatus::Succeeded,
+                };
+                let command = Some(part.command);
+                tally.add(&self.shared.metrics, RequestOutcome { command, status, ..outcome });
+            }),
+            _ => {}
+        }
+        tally.add(&self.shared.metrics, outcome);
+    }
+
+    fn record_if_slow(
+        &self,
+        command: &'static Spec,
+        stream_id: Option<StreamId>,
+        ended: RequestStatus,
+        started: Mono,
+        now: Mono,
+    ) {
+        let Shared { settings, slow_log, io, .. } = &*self.shared;
+        let took = now.since(started);
+        let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        if settings.is_slow(took_ns) {
+            let error = match ended {
+                RequestStatus::Succeeded => None,
+                RequestStatus::Failed(code) | RequestStatus::Rejected(code) => Some(code),
+            };
+            slow_log.record(
+                &self.client,
+                RequestSummary { command: command.name, stream_id: stream_id.as_ref(), error },
+                io.clock().wall_ns(),
+                took_ns / 1_000,
+                settings.slowlog_len(),
+            );
+        }
+        if settings.is_spike(took_ns) {
+            slow_log.record_spike(io.clock().wall_ns() / 1_000_000_000, took_ns / 1_000_000);
+        }
+    }
+
+    /// Starts the task of a subscription. Its frames follow the reply that contains its id.
+    fn subscribe(&mut self, prepared: PendingSubscription, out: &OutputBuffer) {
+        let PendingSubscription { id, sources, search, window, form, memory } = prepared;
+        let lane = Arc::clone(self.subscriptions.push_context());
+        let mut sender = out.push_sender();
+        sender.leaves_no_waker = mutant_flag!(self.shared.io, end_wakes_nobody);
+        let subscription = Arc::new(Subscription::new(id, form, window, lane, sender));
+        if self.is_closing {
+            subscription.ends.cancel(); // shutdown began while the subscription was being created
+        }
+        self.subscriptions.register(Arc::clone(&subscription));
+        if subscription.form.channel().is_some() {
+            self.shared.pubsub.register(Arc::clone(&subscription));
+        }
+        let counts = self.subscriptions.counts_by_kind();
+        self.client.set_subscriptions(counts);
+        let count = u64::try_from(counts.total()).unwrap_or(u64::MAX);
+        let name = TaskName { role: "subscription", key: self.client.id };
+        let body = run_subscription(
+            Arc::clone(&self.shared),
+            subscription,
+            Arc::clone(&self.client),
+            sources,
+            search,
+            count,
+        );
+        self.shared.io.spawner().spawn(name, Box::pin(body.map(|()| drop(memory))));
+    }
+}
+
+/// Returns the error code and message for an `EXEC` whose transaction is discarded because of `cause`.
+fn exec_aborted(cause: String) -> (ErrorCode, String) {
+    let refusal = Refusal::DiscardedFor { cause };
+    (refusal.code(), refusal.to_string())
+}

@@ -1,0 +1,201 @@
+//! Finds the event at which a track waits, to report its age or to skip it.
+//!
+//! A position alone does not tell: the events after it can be filtered, parked or in another lane. The search needs no
+//! worker, so it also covers a group whose workers have stopped.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use sierradb::EventRecord;
+use sierradb_io::mutant;
+use sierradb_protocol::{PartitionId, Refusal};
+
+use super::cursor::Cursor;
+use super::deliver::stream_id_str;
+use super::leader::{missing_cursor_error, partition_lanes};
+use super::message::{GroupError, LanesRow, Outcome, WaitingEvent};
+use super::serve::GroupLeader;
+use crate::base::errors;
+use crate::base::limits::GROUP_CHANGE_ATTEMPTS;
+
+/// How long `EGROUP INFO` or a scrape looks for the oldest waiting events. It then reports what it has found so far, and
+/// the next request continues.
+pub(super) const OLDEST_SEARCH_TIME: Duration = Duration::from_millis(500);
+
+/// The events that one read returns while searching for the first of a track.
+const PAGE_EVENTS: usize = 16;
+
+#[derive(Clone, Copy)]
+struct LaneId {
+    partition: PartitionId,
+    index: usize,
+}
+
+impl GroupLeader<'_> {
+    /// Updates the oldest waiting event of every lane in the bucket. It can be cancelled at any point.
+    pub(super) async fn refresh_oldest(self) {
+        let feed = self.service.database.local().watch_all();
+        let behind = self.lead.with_group(self.service, self.group, |state, _| {
+            let cursors = self.lead.partitions(self.service, self.group).zip(&state.cursors);
+            cursors
+                .enumerate()
+                .filter(|(_, (partition, it))| it.position.next < feed.watermark(*partition))
+                .map(|(nth, (partition, _))| LaneId {
+                    partition,
+                    index: nth % self.group.lane_count(),
+                })
+                .collect::<Vec<_>>()
+        });
+        for lane in behind.into_iter().flatten() {
+            // A lane that cannot be read keeps its last result. Its deliveries report the error.
+            self.refresh_lane_oldest(lane, feed.watermark(lane.partition)).await.ok();
+        }
+    }
+
+    async fn refresh_lane_oldest(self, lane: LaneId, end: u64) -> Result<(), GroupError> {
+        loop {
+            let (start, unparked) =
+                self.with_lane(lane, |it| (it.position.next.max(it.searched), it.unparked))?;
+            if start >= end {
+                return Ok(());
+            }
+            let (found, next) = self.search_track(lane, None, start..end).await?;
+            let is_found = found.is_some();
+            self.with_lane(lane, |cursor| {
+                if cursor.unparked == unparked {
+                    (cursor.oldest, cursor.searched) = (found.map(Box::new), next);
+                }
+            })?;
+            if is_found {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Describes the lanes of each partition, with the results of [`Self::refresh_oldest`].
+    pub(super) fn lanes_rows(self) -> Result<Vec<LanesRow>, GroupError> {
+        let delay_ms = self.group.settings().delay_ms;
+        let row = |lanes: &[Cursor]| {
+            let appended_ns =
+                lanes.iter().filter_map(oldest_waiting).map(|it| it.appended_ns).min();
+            let failing = lanes.iter().filter(|it| it.position.failures > 0);
+            LanesRow {
+                positions: lanes.iter().map(|it| it.position.next).collect(),
+                waiting_since_ms: appended_ns
+                    .map(|it| self.group.created_ms.max(it / 1_000_000 + delay_ms)),
+                failing: failing
+                    .max_by_key(|it| it.position.failures)
+                    .and_then(oldest_waiting)
+                    .cloned(),
+            }
+        };
+        self.lead.with_group(self.service, self.group, |state, _| {
+            state.cursors.chunks(self.group.lane_count()).map(row).collect()
+        })
+    }
+
+    /// Runs `EGROUP SKIP`. The outcome is 0 if the group was not going to deliver the event.
+    pub(super) async fn skip_event(
+        self,
+        partition: PartitionId,
+        sequence: u64,
+    ) -> Result<Outcome, GroupError> {
+        let end =
+            self.service.database.next_sequence(partition).await.map_err(errors::read_refusal)?;
+        if sequence >= end {
+            return Err(Refusal::BeyondEnd { partition, from: sequence }.into());
+        }
+        let Some(event) = self.event_at(partition, sequence).await? else {
+            return Ok(Outcome::Number(0));
+        };
+        for _ in 0..GROUP_CHANGE_ATTEMPTS {
+            if let Some(is_skipped) = self.try_skip(&event).await? {
+                return self
+                    .lead
+                    .save(self.service)
+                    .await
+                    .map(|()| Outcome::Number(is_skipped.into()));
+            }
+        }
+        Err(Refusal::GroupsContended.into())
+    }
+
+    /// Returns whether `event` was waiting, or `None` if its lane has changed during the attempt.
+    async fn try_skip(self, event: &EventRecord) -> Result<Option<bool>, GroupError> {
+        let (partition, sequence, stream) =
+            (event.partition_id, event.partition_sequence, stream_id_str(event));
+        let lane = LaneId { partition, index: self.group.lane_of(&event.stream_id) };
+        let state_of = |it: &mut Cursor| {
+            (it.position_mut(Some(stream)).next, it.parks.contains_key(stream), it.unparked)
+        };
+        let before = self.with_lane(lane, state_of)?;
+        let (mut start, is_parked, _) = before;
+        if sequence < start {
+            return Ok(Some(false));
+        }
+        let not_next = Refusal::SkipNotNext { partition, sequence };
+        while start < sequence && !mutant!(self.service.io, skip_drops_earlier_events) {
+            match self.search_track(lane, is_parked.then_some(stream), start..sequence).await? {
+                (Some(_), _) => return Err(not_next.into()),
+                (None, next) => start = next,
+            }
+        }
+        self.lead.change_lanes(self.service, self.group, partition, |lanes, _| {
+            let cursor = lanes.get_mut(lane.index).ok_or_else(missing_cursor_error)?;
+            if state_of(cursor) != before {
+                return Ok(None);
+            }
+            cursor
+                .skip(stream, event.stream_version, sequence)
+                .then_some(Some(true))
+                .ok_or(not_next)
+        })
+    }
+
+    /// Reads one page of `sequences`. Returns its first event on the track of the `parked` stream or on the main track,
+    /// and the sequence before which that track has no event.
+    async fn search_track(
+        self,
+        lane: LaneId,
+        parked: Option<&str>,
+        sequences: Range<u64>,
+    ) -> Result<(Option<WaitingEvent>, u64), GroupError> {
+        let page = self
+            .service
+            .search_page(lane.partition, &self.group.search, sequences, PAGE_EVENTS)
+            .await?;
+        self.with_lane(lane, |cursor| {
+            let mut events = page.events.iter().zip(&page.append_times_ns);
+            let found = events.find(|(it, _)| match parked {
+                Some(stream) => stream_id_str(it) == stream,
+                None => {
+                    self.group.lane_of(&it.stream_id) == lane.index
+                        && !cursor.parks.contains_key(stream_id_str(it))
+                }
+            });
+            let next = found.map_or(page.next, |(it, _)| it.partition_sequence);
+            let found = found.map(|(it, appended_ns)| WaitingEvent {
+                stream: stream_id_str(it).to_owned(),
+                version: it.stream_version,
+                sequence: it.partition_sequence,
+                appended_ns: *appended_ns,
+            });
+            (found, next)
+        })
+    }
+
+    fn with_lane<T>(
+        self,
+        lane: LaneId,
+        read: impl FnOnce(&mut Cursor) -> T,
+    ) -> Result<T, GroupError> {
+        self.lead.with_group(self.service, self.group, |state, _| {
+            let lanes = partition_lanes(self.service, self.group, state, lane.partition)?;
+            Ok(read(lanes.get_mut(lane.index).ok_or_else(missing_cursor_error)?))
+        })?
+    }
+}
+
+fn oldest_waiting(cursor: &Cursor) -> Option<&WaitingEvent> {
+    cursor.oldest.as_deref().filter(|it| it.sequence >= cursor.position.next)
+}

@@ -1,0 +1,257 @@
+//! Checks that a read returns exactly the stored events that it asks for.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use sierradb_protocol::command::{EAll, EPSub, ESub, FilteredSources, ReadSources};
+use sierradb_protocol::reply::{FoundEvents, FoundPage, TaggedBatch, TaggedEvent};
+use sierradb_protocol::{AnyCommand, Command, Filter, PartitionSelector, Range, Value};
+use uuid::Uuid;
+
+use super::ReplayChecker;
+use crate::history::SeenEvent;
+use crate::oracle::filter::{ReadFilter, SequenceSpan};
+use crate::oracle::trimmed::{ReadChecker, ScanSummary};
+use crate::violation::{CheckResult, require};
+use crate::workload::replies::{parse_violation, to_seen_event};
+
+impl ReplayChecker {
+    /// Returns the append time that an event has in the replay.
+    pub(in crate::bundle) fn append_time_ns(&self, partition: u16, sequence: u64) -> Option<u64> {
+        self.disk_log
+            .append_times()
+            .time_of(self.disk_log.events_from(partition, sequence).next()?.id)
+    }
+
+    pub(super) fn check_read(&self, command: &AnyCommand, reply: &Value) -> Option<CheckResult> {
+        let wanted = |filter: &Filter| ReadFilter { filter: filter.clone(), key: None };
+        let resolved = |it: PartitionSelector| it.resolve(self.partitions).ok().map(|it| it.get());
+        let starts = |it: &EPSub| {
+            let starts = it.starts(self.partitions).ok()?.into_iter();
+            Some(starts.map(|(partition, start)| (partition.get(), start)).collect::<Vec<_>>())
+        };
+        Some(match command {
+            AnyCommand::Base(Command::EGet(it)) => self.check_get(it.event_id, reply),
+            AnyCommand::Base(Command::EScan(it)) => {
+                let (partition, stream) = (
+                    self.partition_of_stream(&it.stream_id, it.partition_key),
+                    it.stream_id.to_bytes(),
+                );
+                self.check_scan(
+                    self.read_checker(partition, Some(&stream)),
+                    it.range,
+                    it.is_reversed,
+                    reply,
+                )
+            }
+            AnyCommand::Base(Command::EPScan(it)) => self.check_scan(
+                self.read_checker(resolved(it.partition)?, None),
+                it.range,
+                it.is_reversed,
+                reply,
+            ),
+            AnyCommand::Base(Command::ESVer(it)) => {
+                let partition = self.partition_of_stream(&it.stream_id, it.partition_key);
+                check_last_position(
+                    self.read_checker(partition, Some(&it.stream_id.to_bytes())),
+                    reply,
+                )
+            }
+            AnyCommand::Base(Command::EPSeq(it)) => {
+                check_last_position(self.read_checker(resolved(it.partition)?, None), reply)
+            }
+            AnyCommand::Base(Command::EAll(all)) => {
+                self.check_eall(all, &ReadFilter::default(), reply)
+            }
+            AnyCommand::EAllOrdered(it) => self.check_eall(&it.all, &ReadFilter::default(), reply),
+            AnyCommand::EGetPositioned(it) => self.check_get(it.get.event_id, reply),
+            // The checks of pages need the sequences at which a forward read began.
+            AnyCommand::EAllFiltered(it) if it.start.is_some() || it.is_reversed => return None,
+            AnyCommand::EReadFiltered(it) if it.is_reversed => return None,
+            AnyCommand::EAllFiltered(it) => self.check_eall(&it.all, &wanted(&it.filter), reply),
+            AnyCommand::Base(Command::ERead(it)) => match &it.sources {
+                // The reply identifies a stream only by its id.
+                ReadSources::Streams(streams) if has_duplicate_id(streams) => return None,
+                ReadSources::Streams(streams) => self.check_stream_read(streams, reply),
+                ReadSources::Partitions(it) => {
+                    self.check_partition_read(&starts(it)?, &ReadFilter::default(), reply)
+                }
+            },
+            AnyCommand::EReadFiltered(read) => match &read.sources {
+                FilteredSources::Partitions(it) => {
+                    self.check_partition_read(&starts(it)?, &wanted(&read.filter), reply)
+                }
+                FilteredSources::Key { key, from } => {
+                    let key = self.key_rule.resolve(key).uuid();
+                    let wanted = ReadFilter { key: Some(key.as_u128()), ..wanted(&read.filter) };
+                    self.check_partition_read(&[(self.partition_of(key), *from)], &wanted, reply)
+                }
+            },
+            _ => return None,
+        })
+    }
+
+    fn read_checker<'a>(&'a self, partition: u16, stream: Option<&'a Bytes>) -> ReadChecker<'a> {
+        ReadChecker { disk_log: &self.disk_log, floors: &self.floors, partition, stream }
+    }
+
+    /// Checks that returned events are visible, wanted and equal to the stored ones.
+    pub(super) fn check_events(
+        &self,
+        events: &[TaggedEvent],
+        wanted: &ReadFilter,
+    ) -> CheckResult<Vec<SeenEvent>> {
+        let check = |event: &TaggedEvent| {
+            let found = to_seen_event(event);
+            let stored = self.stored_event(event.event_id).cloned().map(|it| {
+                let it = if found.is_erased { it.into_erased() } else { it };
+                SeenEvent {
+                    payload: if wanted.filter.omits_payload { Bytes::new() } else { it.payload },
+                    timestamp_ns: it.timestamp_ns - it.timestamp_ns % 1_000_000,
+                    transaction_id: it.transaction_id.or(found.transaction_id),
+                    ..it
+                }
+            });
+            let place = found.position();
+            require(stored.as_ref() == Some(&found), "invention", "event", || {
+                format!("the event at {place:?} differs from the log")
+            })?;
+            require(wanted.matches(&found), "filter", "unwanted", || {
+                format!("{wanted:?} returned the event at {place:?}")
+            })?;
+            self.removal_window().check(&found).map(|()| found)
+        };
+        events.iter().map(check).collect()
+    }
+
+    fn check_get(&self, id: Uuid, reply: &Value) -> CheckResult {
+        if *reply == Value::Null {
+            let may_lack = self
+                .stored_event(id)
+                .is_none_or(|it| self.removal_window().may_hide(it.position()));
+            return require(may_lack, "acked", "lost", || format!("event {id} was not found"));
+        }
+        let event = TaggedEvent::read(reply).map_err(parse_violation(reply))?;
+        require(event.event_id == id, "invention", "event", || {
+            format!("it returned {} for {id}", event.event_id)
+        })?;
+        self.check_events(&[event], &ReadFilter::default()).map(drop)
+    }
+
+    fn check_scan(
+        &self,
+        source: ReadChecker<'_>,
+        range: Range,
+        is_reversed: bool,
+        reply: &Value,
+    ) -> CheckResult {
+        let TaggedBatch { has_more, trimmed, events, .. } =
+            TaggedBatch::read(reply).map_err(parse_violation(reply))?;
+        let (mut events, len) =
+            (self.check_events(&events, &ReadFilter::default())?, source_len(source));
+        if is_reversed {
+            events.reverse();
+        }
+        let range = range.first()..range.last().saturating_add(1);
+        source.check_scan(
+            &ScanSummary { range, is_reversed, ends: (len, len), has_more, trimmed },
+            &events,
+        )
+    }
+
+    fn check_eall(&self, all: &EAll, wanted: &ReadFilter, reply: &Value) -> CheckResult {
+        let page = FoundPage::read(reply).map_err(parse_violation(reply))?;
+        let span = |partition: u16| {
+            let [start, next] = [&all.cursor, &page.cursor]
+                .map(|it| it.next.get(usize::from(partition)).copied().unwrap_or(0));
+            SequenceSpan { partition, start, next }
+        };
+        self.check_page((0..self.partitions).map(span), wanted, &page.events)
+    }
+
+    fn check_partition_read(
+        &self,
+        starts: &[(u16, Option<u64>)],
+        wanted: &ReadFilter,
+        reply: &Value,
+    ) -> CheckResult {
+        let found = FoundEvents::read(reply).map_err(parse_violation(reply))?;
+        let span = |&(partition, start): &(u16, Option<u64>)| {
+            let start = start.unwrap_or_else(|| self.partition_end(partition));
+            let next = found.next.iter().find(|(name, _)| *name == partition.to_string());
+            SequenceSpan { partition, start, next: next.map_or(start, |it| it.1) }
+        };
+        self.check_page(starts.iter().map(span), wanted, &found.events)
+    }
+
+    fn check_stream_read(&self, streams: &ESub, reply: &Value) -> CheckResult {
+        let found = FoundEvents::read(reply).map_err(parse_violation(reply))?;
+        let events = self.check_events(&found.events, &ReadFilter::default())?;
+        for ((it, start), (_, next)) in streams.starts().zip(&found.next) {
+            let (partition, stream) = (
+                self.partition_of_stream(&it.stream_id, it.partition_key),
+                it.stream_id.to_bytes(),
+            );
+            let source = self.read_checker(partition, Some(&stream));
+            let own = events.iter().filter(|it| it.partition == partition && it.stream == stream);
+            source.check_span(start.unwrap_or_else(|| source_len(source))..*next, own)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that `events` are exactly the wanted events within `spans`.
+    fn check_page(
+        &self,
+        spans: impl Iterator<Item = SequenceSpan>,
+        wanted: &ReadFilter,
+        events: &[TaggedEvent],
+    ) -> CheckResult {
+        let (events, window, mut total) =
+            (self.check_events(events, wanted)?, self.removal_window(), 0);
+        for span @ SequenceSpan { partition, start, next } in spans {
+            let end = self.partition_end(partition);
+            require((start..=end.max(start)).contains(&next), "filter", "position", || {
+                format!("{span:?} of {end} events")
+            })?;
+            let found: Vec<u64> = events
+                .iter()
+                .filter(|it| it.partition == partition)
+                .map(|it| it.sequence)
+                .collect();
+            let is_required = |it: &SeenEvent| {
+                wanted.matches_if_erased(&self.disk_log, it) && !window.may_hide(it.position())
+            };
+            let stored =
+                self.disk_log.events_from(partition, start).take_while(|it| it.sequence < next);
+            let expected =
+                stored.filter(|it| found.binary_search(&it.sequence).is_ok() || is_required(it));
+            let expected: Vec<u64> = expected.map(|it| it.sequence).collect();
+            require(found == expected, "filter", "events", || {
+                format!(
+                    "{span:?} has {:.300} for {wanted:?}",
+                    format!("{expected:?}, not {found:?}")
+                )
+            })?;
+            total += found.len();
+        }
+        require(total == events.len(), "filter", "events", || {
+            "it returned events of other partitions".to_owned()
+        })
+    }
+}
+
+fn has_duplicate_id(streams: &ESub) -> bool {
+    let mut ids = BTreeSet::new();
+    !streams.sources.iter().all(|it| ids.insert(&it.stream_id))
+}
+
+fn source_len(source: ReadChecker<'_>) -> u64 {
+    source.disk_log.event_ids(source.partition, source.stream).len() as u64
+}
+
+fn check_last_position(source: ReadChecker<'_>, reply: &Value) -> CheckResult {
+    let last = source_len(source).checked_sub(1);
+    require(reply.number().ok() == last, "gapless", "last-position", || {
+        format!("the log ends at {last:?}, but the reply is {reply:?}")
+    })
+}

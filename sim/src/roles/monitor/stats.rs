@@ -1,0 +1,265 @@
+//! Parses `INFO` and `/metrics`, and checks their invariants: valid syntax, constant values, and the relations between
+//! fields. The expected names and types of the metrics come from `metrics.md`.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use super::compare::{ensure, ensure_eq, violation};
+use crate::violation::CheckResult;
+
+const METRICS_PAGE: &str = include_str!("../../../../sierradb/docs/reference/metrics.md");
+
+/// The sections of `INFO all`, in order.
+const SECTIONS: [&str; 19] = [
+    "server",
+    "clients",
+    "memory",
+    "persistence",
+    "stats",
+    "replication",
+    "cpu",
+    "commandstats",
+    "latencystats",
+    "errorstats",
+    "cluster",
+    "keyspace",
+    "partitions",
+    "segments",
+    "subscriptions",
+    "consensus",
+    "cache",
+    "index",
+    "subscribers",
+];
+
+/// Fields of `INFO` that always have the same value.
+const FIXED: [(&str, &str); 13] = [
+    ("server.redis_version", "7.4.0"),
+    ("server.sierradb_version", env!("CARGO_PKG_VERSION")),
+    ("server.redis_mode", "standalone"),
+    ("server.os", std::env::consts::OS),
+    ("memory.maxmemory", "0"),
+    ("memory.maxmemory_policy", "noeviction"),
+    ("persistence.loading", "0"),
+    ("persistence.async_loading", "0"),
+    ("persistence.rdb_last_bgsave_status", "ok"),
+    ("persistence.aof_enabled", "1"),
+    ("replication.role", "master"),
+    ("replication.connected_slaves", "0"),
+    ("cluster.cluster_enabled", "0"),
+];
+
+/// Pairs of `INFO` fields. In each pair, the first field's value must not exceed the second field's value.
+const ORDERED: [(&str, &str); 13] = [
+    ("cache.memory_bytes", "cache.max_bytes"),
+    ("cache.stream_cache_bytes", "cache.stream_cache_max_bytes"),
+    ("index.index_head_bytes", "index.index_head_max_bytes"),
+    ("clients.pubsub_clients", "subscriptions.count"),
+    ("clients.pubsub_clients", "clients.connected_clients"),
+    ("clients.connected_clients", "stats.total_connections_received"),
+    ("stats.total_error_replies", "stats.total_commands_processed"),
+    ("persistence.append_refusing_buckets", "consensus.unavailable_buckets"),
+    ("consensus.unavailable_buckets", "partitions.buckets"),
+    ("partitions.held", "partitions.count"),
+    ("segments.sealed", "segments.count"),
+    ("index.index_filter_bytes", "index.index_filter_wanted_bytes"),
+    ("index.index_sources", "segments.sealed"),
+];
+
+/// Metrics, each with the field of `INFO` that has the same value while the server is idle.
+const SAME_IN_INFO: [(&str, &str); 27] = [
+    ("sierradb_replicas_stuck", "persistence.stuck_replicas"),
+    ("sierradb_erased_events", "persistence.erased_events"),
+    ("sierradb_unredacted_events", "persistence.unredacted_events"),
+    ("sierradb_trimmed_events", "persistence.trimmed_events"),
+    ("sierradb_undoable_events", "persistence.undoable_events"),
+    ("process_resident_memory_bytes", "memory.used_memory_rss"),
+    ("sierradb_connections", "clients.connected_clients"),
+    ("sierradb_connections_limit", "clients.maxclients"),
+    ("sierradb_connections_refused_total", "stats.rejected_connections"),
+    ("sierradb_logins_refused_total", "stats.acl_access_denied_auth"),
+    ("sierradb_output_buffer_bytes", "memory.output_buffer_bytes"),
+    ("sierradb_slow_clients_closed_total", "stats.client_output_buffer_limit_disconnections"),
+    ("sierradb_append_buffer_bytes", "memory.append_buffer_bytes"),
+    ("sierradb_appends_in_flight", "partitions.append_in_flight"),
+    ("sierradb_buckets_refusing", "persistence.append_refusing_buckets"),
+    ("sierradb_events", "partitions.events"),
+    ("sierradb_log_bytes", "segments.bytes"),
+    ("sierradb_disk_free_bytes", "segments.disk_free_bytes"),
+    ("sierradb_damaged_places", "segments.quarantined"),
+    ("sierradb_cache_hits_total", "cache.hits"),
+    ("sierradb_cache_misses_total", "cache.misses"),
+    ("sierradb_stream_cache_hits_total", "cache.stream_cache_hits"),
+    ("sierradb_stream_cache_misses_total", "cache.stream_cache_misses"),
+    ("sierradb_index_merges_due", "index.index_merges_due"),
+    ("sierradb_subscriptions", "subscriptions.count"),
+    ("sierradb_subscription_events_total", "subscriptions.events_sent"),
+    ("sierradb_subscription_throttled_total", "subscriptions.throttled"),
+];
+
+/// The values parsed from `INFO` or `/metrics`, by name. An `INFO` field is named `section.field`. A metric sample's
+/// name includes its labels.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Stats {
+    /// The sections of `INFO` in lower case, in the order of the reply.
+    pub(super) sections: Vec<String>,
+    values: BTreeMap<String, String>,
+}
+
+impl Stats {
+    /// Parses the reply to `INFO`.
+    pub(super) fn parse_info(text: &str) -> CheckResult<Self> {
+        let mut figures = Self::default();
+        for block in text.split("\r\n\r\n").filter(|block| !block.is_empty()) {
+            let malformed = || violation("info/syntax", format!("INFO has the section {block:?}"));
+            let mut lines = block.split_terminator("\r\n");
+            let title = lines.next().and_then(|line| line.strip_prefix("# "));
+            let section = title.ok_or_else(malformed)?.to_lowercase();
+            for line in lines {
+                let (name, value) = line.split_once(':').ok_or_else(malformed)?;
+                figures.insert(format!("{section}.{name}"), value)?;
+            }
+            figures.sections.push(section);
+        }
+        Ok(figures)
+    }
+
+    /// Parses a `/metrics` response, and checks that it declares exactly the metric names and types in `metrics.md`.
+    pub(super) fn parse_metrics(text: &str, is_open_metrics: bool) -> CheckResult<Self> {
+        let (mut figures, mut types) = (Self::default(), Vec::new());
+        for line in text.lines() {
+            if let Some(declared) = line.strip_prefix("# TYPE ") {
+                types.push(declared);
+            } else if !line.starts_with('#') {
+                let malformed = || violation("metrics/syntax", format!("a scrape has {line:?}"));
+                let (name, value) = line.rsplit_once(' ').ok_or_else(malformed)?;
+                figures.insert(name.to_owned(), value)?;
+            }
+        }
+        let documented = METRICS_PAGE.lines().filter_map(|row| {
+            let (name, rest) = row.strip_prefix("| `")?.split_once("` | ")?;
+            let name = if is_open_metrics { name.trim_end_matches("_total") } else { name };
+            Some(format!("{name} {}", rest.split(' ').next()?))
+        });
+        let documented: Vec<String> = documented.collect();
+        ensure_eq("metrics/types", "the list of metrics", types.join(","), documented.join(","))?;
+        ensure_eq("metrics/syntax", "a final # EOF", text.ends_with("# EOF\n"), is_open_metrics)?;
+        Ok(figures)
+    }
+
+    fn insert(&mut self, name: String, value: &str) -> CheckResult {
+        ensure(!self.values.contains_key(&name), "figure/twice", || format!("{name} is repeated"))?;
+        self.values.insert(name, value.to_owned());
+        Ok(())
+    }
+
+    /// Returns the value of the field or metric `name`, if present.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.values.get(name).map(String::as_str)
+    }
+
+    /// Returns the field or metric `name` as an integer. Fails if it is missing or not an integer.
+    pub(super) fn number(&self, name: &str) -> CheckResult<u64> {
+        let parsed = self.get(name).and_then(|value| value.parse().ok());
+        parsed.ok_or_else(|| violation("figure/missing", format!("{name} is {:?}", self.get(name))))
+    }
+
+    /// Returns the values whose names start with `prefix`, keyed by the name without the prefix.
+    pub(super) fn with_prefix(&self, prefix: &str) -> BTreeMap<&str, &str> {
+        let from = self.values.range(prefix.to_owned()..);
+        from.map_while(|(name, value)| Some((name.strip_prefix(prefix)?, value.as_str()))).collect()
+    }
+
+    /// Checks that the field or metric `name` equals `expected`.
+    pub(super) fn expect_value(&self, name: &str, expected: impl Display) -> CheckResult {
+        let expected = expected.to_string();
+        ensure(self.get(name) == Some(&expected), &violation_code(name), || {
+            format!("{name} is {:?}; expected {expected}", self.get(name))
+        })
+    }
+
+    /// Checks that each named field or metric has its expected value.
+    pub(super) fn expect_all(&self, expected: &[(&str, u64)]) -> CheckResult {
+        expected.iter().try_for_each(|(name, value)| self.expect_value(name, value))
+    }
+
+    /// Checks that a number is within inclusive bounds.
+    pub(super) fn expect_between(&self, name: &str, low: u64, high: u64) -> CheckResult {
+        let found = self.number(name)?;
+        ensure((low..=high).contains(&found), &violation_code(name), || {
+            format!("{name} is {found}; expected {low} to {high}")
+        })
+    }
+
+    /// Checks the invariants of a reply to `INFO all`.
+    pub(super) fn check_info(&self) -> CheckResult {
+        ensure_eq(
+            "info/sections",
+            "the list of sections",
+            self.sections.join(" "),
+            SECTIONS.join(" "),
+        )?;
+        FIXED.iter().try_for_each(|(name, value)| self.expect_value(name, value))?;
+        for (lower, higher) in ORDERED {
+            self.expect_between(lower, 0, self.number(higher)?)?;
+        }
+        let (hits, misses) = (self.number("cache.hits")?, self.number("cache.misses")?);
+        self.expect_value("cache.hit_ratio", format_ratio(hits, hits + misses))?;
+        self.expect_value(
+            "replication.master_replid",
+            self.get("server.run_id").unwrap_or_default(),
+        )?;
+        let per_bucket =
+            self.number("partitions.count")? / self.number("partitions.buckets")?.max(1);
+        let errors = self.with_prefix("errorstats.errorstat_");
+        let errors =
+            errors.values().filter_map(|it| it.strip_prefix("count=")?.parse::<u64>().ok());
+        self.expect_all(&[
+            ("server.arch_bits", usize::BITS.into()),
+            ("server.uptime_in_days", self.number("server.uptime_in_seconds")? / 86_400),
+            ("replication.master_repl_offset", self.number("partitions.events")?),
+            ("partitions.led", self.number("consensus.leader_buckets")? * per_bucket),
+            ("stats.total_error_replies", errors.sum()),
+        ])?;
+        let listed = self.with_prefix("segments.damaged_").len() as u64;
+        ensure_eq(
+            "info/damaged",
+            "listed ranges",
+            listed,
+            self.number("segments.quarantined")?.min(16),
+        )?;
+        let has_cause = self.get("persistence.append_refusing_cause").is_some();
+        let is_refusing = self.number("persistence.append_refusing_buckets")? > 0;
+        ensure_eq("info/cause", "the presence of append_refusing_cause", has_cause, is_refusing)
+    }
+
+    /// Checks that these metrics, except `skipped`, agree with `info`. The server must have been idle between the
+    /// scrape and the `INFO` request.
+    pub(super) fn check_agreement(&self, info: &Self, skipped: &[&str]) -> CheckResult {
+        for (metric, name) in SAME_IN_INFO.iter().filter(|(it, _)| !skipped.contains(it)) {
+            self.expect_value(metric, info.number(name)?)?;
+        }
+        for (label, count) in self.with_prefix("sierradb_errors_total{code=\"") {
+            let name = format!("errorstats.errorstat_{}", label.trim_end_matches("\"}"));
+            let in_info = info.get(&name).unwrap_or("count=0");
+            ensure_eq("metrics/errors", &name, format!("count={count}").as_str(), in_info)?;
+        }
+        let has_failed = info.get("persistence.aof_last_write_status") == Some("err");
+        self.expect_value("sierradb_disk_refusing", u64::from(has_failed))?;
+        self.expect_value(
+            concat!("sierradb_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}"),
+            1,
+        )
+    }
+}
+
+/// Returns the violation code for a wrong value of `name`, without any metric labels.
+fn violation_code(name: &str) -> String {
+    format!("figure/{}", name.split('{').next().unwrap_or_default())
+}
+
+/// Formats `part / whole` with three decimals, as `INFO` does.
+fn format_ratio(part: u64, whole: u64) -> String {
+    let thousandths = part * 1_000 / whole.max(1);
+    format!("{}.{:03}", thousandths / 1_000, thousandths % 1_000)
+}
