@@ -104,7 +104,6 @@ pub(crate) struct Store {
     feature_turn: tokio::sync::Mutex<()>,
 }
 
-/// The result of recovery, before any task is started.
 struct RecoveredStore {
     lock: Arc<DirLock>,
     max_transaction_bytes: u64,

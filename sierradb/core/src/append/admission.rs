@@ -59,7 +59,6 @@ struct HeldReply {
     begun: Mono,
 }
 
-/// The limits on a bucket's in-flight appends.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AdmissionLimits {
     /// The maximum number of entries in flight.
@@ -112,7 +111,6 @@ pub(crate) struct Bugs {
 }
 
 impl Bugs {
-    /// Returns the bugs that are switched on in `io`.
     pub(crate) fn from_io(io: &Io) -> Self {
         Self {
             tells_early: mutant_flag!(io, wrongver_from_tail),
@@ -128,11 +126,8 @@ impl Bugs {
 /// Whether this node is the bucket's leader, and so may plan its appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leadership {
-    /// There is no cluster, so this node always plans the bucket's appends.
     Standalone,
-    /// This node leads the bucket in the given term.
     Leader(u64),
-    /// This node does not lead the bucket.
     NotLeader,
 }
 
@@ -190,7 +185,6 @@ impl Admission {
         self.in_flight.back().map(|planned| planned.index)
     }
 
-    /// Returns the number of entries that the writer has not taken yet.
     pub(crate) fn queued_count(&self) -> usize {
         self.outbox.len()
     }
@@ -202,7 +196,6 @@ impl Admission {
         self.outbox.len() >= self.enough
     }
 
-    /// Returns the number of appends that are waiting to be planned.
     pub(crate) fn waiting_count(&self) -> usize {
         self.waiting.len()
     }
@@ -310,21 +303,18 @@ impl Admission {
         Ok(Err(AppendError::Duplicate { event_id, partition_id: planned.fields.partition }))
     }
 
-    /// Returns entry `index` if it is in flight.
     pub(crate) fn in_flight_entry(&self, index: u64) -> Option<&PlannedEntry> {
         let first = self.in_flight.front()?.index;
         let position = usize::try_from(index.checked_sub(first)?).ok()?;
         self.in_flight.get(position)
     }
 
-    /// Recycles the buffer of a written batch for later frames.
     pub(crate) fn recycle_buffer(&mut self, memory: Option<Vec<u8>>) {
         if let Some(memory) = memory {
             self.outbox.recycle_buffer(memory);
         }
     }
 
-    /// Takes the next batch of frames for the writer.
     pub(crate) fn take_batch(&mut self) -> PendingFrames {
         self.outbox.take_batch()
     }
@@ -394,7 +384,6 @@ impl ReplyBatch {
         self.given.push((waiter, answer));
     }
 
-    /// Wakes the tasks and sends the replies.
     pub(crate) fn send(mut self) {
         self.wake_all();
         for (waiter, answer) in std::mem::take(&mut self.given) {

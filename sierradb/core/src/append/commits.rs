@@ -4,8 +4,8 @@
 //! therefore resolves all in-flight appends, with no allocation or lookup per append. Only callers that have to wait
 //! register a waker, and a connection registers one only for its oldest append.
 //!
-//! Log indexes are reused after a rollback, so the admission then creates a new `CommitTracker`. Callers that wait for a
-//! rolled-back entry get their error from the old one.
+//! Log indexes are reused after a rollback, so the admission then creates a new `CommitTracker`. Callers that wait for
+//! a rolled-back entry get their error from the old one.
 //!
 //! Invariants: the committed index rises under the lock, so no wakeup is lost. The code that collects wakers calls them
 //! after releasing all locks.
@@ -20,7 +20,6 @@ use sierradb_io::Mono;
 
 use crate::base::error::AppendError;
 
-/// Tracks which planned entries have been committed and which have failed.
 #[derive(Debug)]
 pub(crate) struct CommitTracker {
     bucket_id: u16,
@@ -48,7 +47,6 @@ struct CommitWaiter {
     waker: Waker,
 }
 
-/// The reason why entries failed to commit.
 #[derive(Debug)]
 pub(crate) enum CommitFailure {
     /// A disk error occurred. Entries up to `begun_index` have an unknown outcome, and later ones were not written.
@@ -67,7 +65,6 @@ pub(crate) enum CommitFailure {
 }
 
 impl CommitTracker {
-    /// Creates a tracker for the entries after `committed_index`.
     pub(crate) fn new(bucket_id: u16, timeout: Duration, committed_index: u64) -> Self {
         Self {
             bucket_id,
@@ -138,7 +135,6 @@ impl CommitTracker {
         AppendError::OutcomeUnknown { bucket_id, waited, cause }
     }
 
-    /// Marks the entries up to `index` as committed and visible, and adds their waiters to `wakers`.
     pub(crate) fn commit(&self, index: u64, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         self.committed_index.store(index, Ordering::Release);
@@ -147,7 +143,6 @@ impl CommitTracker {
         }
     }
 
-    /// Fails the entries after index `after` with `ending`, and adds their waiters to `wakers`.
     pub(crate) fn fail_after(&self, after: u64, ending: CommitFailure, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         state.endings.push((after, ending));
@@ -155,7 +150,6 @@ impl CommitTracker {
         wakers.extend(ended.into_values().map(|call| call.waker));
     }
 
-    /// Times out overdue appends, and adds their waiters to `wakers`.
     pub(crate) fn expire_overdue(&self, now: Mono, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         state.looked_at = state.looked_at.max(Some(now));

@@ -63,22 +63,18 @@ pub(super) struct FinalizedFrames {
 }
 
 impl PendingFrames {
-    /// Returns the number of frames.
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// Returns the total size of the frames in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Returns the size of the first frame in bytes.
     pub(crate) fn first_len(&self) -> Option<u64> {
         self.slots.first().map(FrameMeta::frame_len)
     }
 
-    /// Whether the frames have reached the size or count limit of a batch.
     fn is_full(&self) -> bool {
         let frames = u64::try_from(self.slots.len()).unwrap_or(u64::MAX);
         self.bytes >= MAX_BATCH_BYTES || frames >= MAX_BATCH_FRAMES
@@ -143,7 +139,6 @@ impl PendingFrames {
         behind
     }
 
-    /// Returns the log index of the last frame.
     pub(crate) fn last_index(&self) -> Option<u64> {
         self.slots.last().map(|slot| slot.index)
     }
@@ -170,7 +165,6 @@ impl PendingFrames {
         single
     }
 
-    /// Returns how many of the leading frames fit into `segment`.
     pub(super) fn count_fitting(&self, segment: &ActiveSegment) -> usize {
         let mut len = 0;
         let fits = |slot: &&FrameMeta| {
@@ -260,7 +254,6 @@ pub(super) struct WriteQueue {
 }
 
 impl WriteQueue {
-    /// Returns the number of queued frames.
     pub(super) fn len(&self) -> usize {
         self.frames
     }
@@ -294,21 +287,18 @@ impl WriteQueue {
         }
     }
 
-    /// Discards all queued frames.
     pub(super) fn clear(&mut self) {
         self.batches.clear();
         self.frames = 0;
     }
 }
 
-/// The position in the log at which a batch is written.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchPosition {
     /// The state of the segment before the batch.
     pub(crate) before: ActiveSegment,
     /// Whether the segment header is already written. If not, the batch starts with it.
     pub(crate) has_header: bool,
-    /// The term of the batch's frames.
     pub(crate) term: u64,
 }
 
@@ -323,11 +313,9 @@ pub(crate) struct Batch {
 /// Consecutive frames that have been written and synced.
 #[derive(Debug)]
 pub(crate) struct WrittenFrames {
-    /// The log index of the first frame.
     pub(crate) first_index: u64,
     /// The file offset of each frame.
     pub(crate) offsets: Vec<u64>,
-    /// The file offset at which the last frame ends.
     pub(crate) end_offset: u64,
     /// The header checksum of the last frame.
     pub(crate) chain: u32,
@@ -347,13 +335,11 @@ impl WrittenFrames {
         Some(bytes.slice(skip..))
     }
 
-    /// Returns the log index that follows the last frame.
     pub(crate) fn next_index(&self) -> u64 {
         self.first_index + u64::try_from(self.offsets.len()).unwrap_or(u64::MAX)
     }
 }
 
-/// A finalized batch, ready to be written.
 pub(crate) struct FinalizedBatch {
     /// The buffers to write, in order.
     pub(crate) buffers: Vec<Bytes>,
@@ -376,32 +362,26 @@ impl Batch {
         Self { frames: std::mem::replace(frames, behind), place, filling: Bytes::new() }
     }
 
-    /// Sets the zero padding to write after the frames.
     pub(crate) fn set_padding(&mut self, zeros: Bytes) {
         self.filling = zeros;
     }
 
-    /// Returns the file offset at which the batch is written.
     pub(crate) fn offset(&self) -> u64 {
         if self.place.has_header { self.place.before.end().end_offset } else { 0 }
     }
 
-    /// Returns the file offset at which the last frame ends.
     pub(crate) fn end_offset(&self) -> u64 {
         self.place.before.end().end_offset + self.frames.bytes()
     }
 
-    /// Returns the size of the write in bytes, excluding padding.
     pub(crate) fn bytes(&self) -> u64 {
         self.end_offset() - self.offset()
     }
 
-    /// Returns the number of entries in the batch.
     pub(crate) fn len(&self) -> usize {
         self.frames.len()
     }
 
-    /// Returns the log index of the batch's last entry.
     pub(crate) fn last_index(&self) -> u64 {
         let count = u64::try_from(self.frames.len()).unwrap_or(u64::MAX);
         self.place.before.end().next_index + count - 1

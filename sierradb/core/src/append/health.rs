@@ -32,7 +32,6 @@ impl Health {
         matches!(self, Self::Serving | Self::Full { .. })
     }
 
-    /// Whether an error has made the bucket read-only.
     pub(crate) fn is_read_only(&self) -> bool {
         matches!(self, Self::FileLimit | Self::ReadOnly { .. } | Self::Poisoned { .. })
     }
@@ -51,7 +50,6 @@ impl Health {
         }
     }
 
-    /// Returns the error for a new append, or `None` if appends are accepted.
     pub(crate) fn append_error(&self, bucket_id: u16) -> Option<AppendError> {
         match self {
             Self::Serving => None,

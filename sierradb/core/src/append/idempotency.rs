@@ -24,7 +24,6 @@ use crate::segment::frame::{Frame, FrameHeader, LogEntry};
 pub(crate) enum RetryMatch {
     /// The transaction is a retry. Holds the original result.
     Same(AppendResult),
-    /// The transactions differ.
     Different,
 }
 

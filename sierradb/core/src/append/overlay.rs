@@ -22,7 +22,6 @@ use crate::base::limits::KEPT_HEADS;
 use crate::index::lookup::StreamLocation;
 pub(crate) use crate::index::lookup::head_cache::StreamHead as Head;
 
-/// The identity of a stream (partition and stream id), with its hash.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StreamName<'a> {
     pub(crate) partition: u16,
@@ -50,7 +49,6 @@ struct OverlayStream {
     head: OverlaidHead,
 }
 
-/// A stream id, stored inline if it is short.
 #[derive(Debug)]
 enum InlineStreamId {
     /// The length, and the bytes padded with zeros.
@@ -121,12 +119,10 @@ impl Overlay {
         (self.kept_heads, self.max_streams) = (count, count);
     }
 
-    /// Returns the head of a stream, if the overlay has it.
     pub(crate) fn head(&self, name: StreamName<'_>) -> Option<OverlaidHead> {
         self.streams.find(name.hash, |it| it.has_name(name)).map(|it| it.head)
     }
 
-    /// Returns the log index of the in-flight entry that contains an event id.
     pub(crate) fn entry_with_event(&self, partition: u16, event_id: Uuid) -> Option<u64> {
         self.ids.get(&(partition, event_id)).copied()
     }
@@ -136,7 +132,6 @@ impl Overlay {
         self.streams.reserve(events, |it| it.hash);
     }
 
-    /// Sets the head of a stream.
     pub(crate) fn set_head(&mut self, name: StreamName<'_>, head: OverlaidHead) {
         match self.streams.entry(name.hash, |it| it.has_name(name), |it| it.hash) {
             Entry::Occupied(mut overlaid) => overlaid.get_mut().head = head,
@@ -148,7 +143,6 @@ impl Overlay {
         }
     }
 
-    /// Records that entry `index` contains an event id.
     pub(crate) fn add_id(&mut self, partition: u16, event_id: Uuid, index: u64) {
         self.ids.insert((partition, event_id), index);
     }
@@ -181,7 +175,6 @@ impl Overlay {
         self.tags.get(&hash).copied()
     }
 
-    /// Records that the in-flight event at `sequence` has the tag with this hash.
     pub(crate) fn add_tag(&mut self, hash: u64, sequence: u64) {
         self.tags.insert(hash, sequence);
     }
@@ -193,14 +186,12 @@ impl Overlay {
         }
     }
 
-    /// Removes all heads, ids and tags.
     pub(crate) fn clear(&mut self) {
         self.streams.clear();
         self.ids.clear();
         self.tags.clear();
     }
 
-    /// Returns true if the overlay contains no event ids of in-flight entries.
     pub(crate) fn has_no_ids(&self) -> bool {
         self.ids.is_empty()
     }

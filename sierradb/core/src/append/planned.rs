@@ -30,7 +30,6 @@ pub(crate) struct PlannedEntry {
     pub(crate) events: SmallVec<[PlannedEvent; 1]>,
     /// The entry's terms for the secondary index.
     pub(crate) terms: IndexTerms,
-    /// The size of the frame body in bytes.
     pub(crate) body_len: u32,
     pub(crate) salt: Option<Salt>,
     /// The events, for comparison with a retry. Empty unless the caller supplied an event id.
@@ -42,7 +41,6 @@ pub(crate) struct PlannedEntry {
 pub(crate) struct PlannedEvent {
     /// The upper 32 bits of the event id's hash.
     pub(crate) id_hash: u32,
-    /// The event's stream version.
     pub(crate) version: u64,
     /// Whether the event starts its stream and the client gave an expected version. Such a stream is likely to be read
     /// soon.
@@ -54,14 +52,12 @@ pub(crate) struct PlannedEvent {
 }
 
 impl PlannedEntry {
-    /// Returns the body size in bytes of an entry with these events.
     pub(crate) fn body_len(drafts: &[EventDraft], salt_len: usize) -> u32 {
         let lens = drafts.iter().map(|draft| event_ref(draft, 0, 0).encoded_len());
         let len = lens.fold(TRANSACTION_HEADER_LEN + salt_len, usize::saturating_add);
         u32::try_from(len).expect("the transaction size limit is below 4 GiB")
     }
 
-    /// Returns the number of bytes that the entry occupies in a segment.
     pub(crate) fn frame_len(&self) -> u64 {
         frame::frame_len(self.body_len)
     }
@@ -138,7 +134,6 @@ impl PlannedEvent {
     }
 }
 
-/// A list of stream ids, packed into one buffer.
 #[derive(Debug, Default)]
 pub(crate) struct StreamIdList {
     bytes: Vec<u8>,
@@ -146,13 +141,11 @@ pub(crate) struct StreamIdList {
 }
 
 impl StreamIdList {
-    /// Appends a stream id.
     pub(crate) fn push(&mut self, name: &[u8]) {
         self.bytes.extend_from_slice(name);
         self.ends.push(self.bytes.len());
     }
 
-    /// Iterates over the stream ids in insertion order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
         let ranges = starts.zip(&self.ends);
@@ -160,7 +153,6 @@ impl StreamIdList {
     }
 }
 
-/// Converts a draft to the form in which it is encoded.
 fn event_ref(draft: &EventDraft, stream_version: u64, append_time_ns: u64) -> NewEventRef<'_> {
     let mut flags = EventFlags::NONE;
     if draft.timestamp_ns.is_none() {

@@ -8,8 +8,8 @@
 //! 3. that each stream's partition key matches that of the stream's first event;
 //! 4. the expected version of each event, counting earlier events of the same transaction.
 //!
-//! If a check needs data from disk, the planner returns [`PlanOutcome::NeedsLookup`]. The caller reads the data and plans again
-//! with the resulting [`LookupResults`].
+//! If a check needs data from disk, the planner returns [`PlanOutcome::NeedsLookup`]. The caller reads the data and
+//! plans again with the resulting [`LookupResults`].
 //!
 //! Invariants:
 //! - No two committed or in-flight events get the same partition sequence or stream version.
@@ -117,7 +117,6 @@ impl LookupRequest {
         }
     }
 
-    /// Merges the disk reads that `other` requests into this request.
     pub(crate) fn merge(mut self, other: Self) -> Self {
         self.streams.extend(other.streams);
         self.ids.extend(other.ids);
@@ -164,7 +163,6 @@ pub(crate) struct Planner {
     pub(crate) bugs: Bugs,
 }
 
-/// Deliberate bugs of a planner.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     pub(crate) identity: idempotency::Bugs,
@@ -176,14 +174,12 @@ pub(crate) struct Bugs {
 /// Where the committed log of a bucket ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PlanStart {
-    /// Index of the last committed entry.
     pub(crate) last_index: u64,
     /// Next sequence per partition of the bucket, by `partition / bucket_count`.
     pub(crate) next_sequences: Vec<u64>,
     pub(crate) last_append_time_ns: u64,
 }
 
-/// The state of one attempt to plan a transaction.
 struct PlanAttempt<'a> {
     transaction: &'a Transaction,
     partition: PartitionId,
@@ -234,7 +230,6 @@ impl Planner {
         self.clock = Arc::clone(clock);
     }
 
-    /// Returns the log index of the last entry that was planned.
     pub(crate) fn last_index(&self) -> u64 {
         self.next_index - 1
     }
@@ -421,7 +416,6 @@ impl Planner {
         Ok(numbered)
     }
 
-    /// Checks `draft` against its stream and assigns its version.
     fn assign_version(
         &self,
         transaction: &Transaction,
@@ -516,7 +510,6 @@ impl Planner {
         self.overlay.evict_committed(if is_open_too { u64::MAX } else { self.committed_index });
     }
 
-    /// Returns the log index of the last entry known to be committed and durable.
     pub(crate) fn committed_index(&self) -> u64 {
         self.committed_index
     }
@@ -537,7 +530,6 @@ impl StreamState {
         Self { standing, key: Some(StreamKey::Chosen(head.partition_key)), hash, place }
     }
 
-    /// Creates the state of a stream that has entries in flight.
     fn in_flight(overlaid: OverlaidHead, committed_next: u64, hash: u64) -> Self {
         let OverlaidHead { head, index, place } = overlaid;
         Self {

@@ -14,7 +14,6 @@ use crate::base::feed::Feed;
 use crate::base::knobs::SALTS_PER_DRAW;
 use crate::base::transaction::Transaction;
 
-/// The source of random salts for one bucket.
 pub(crate) struct SaltGenerator {
     io: Io,
     feed: Arc<Feed>,

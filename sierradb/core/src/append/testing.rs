@@ -63,7 +63,6 @@ impl CommittedView for FakeView {
     }
 }
 
-/// Returns a partition key made from `number`.
 pub(super) fn key(number: u128) -> Uuid {
     Uuid::from_u128(number)
 }

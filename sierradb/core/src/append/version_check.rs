@@ -6,7 +6,6 @@
 
 use sierradb_protocol::{CurrentVersion, ExpectedVersion};
 
-/// The committed and in-flight versions of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamVersions {
     /// The next version, counting only committed entries.
@@ -17,7 +16,6 @@ pub(crate) struct StreamVersions {
     pub(crate) in_flight: Option<u64>,
 }
 
-/// The result of checking an expected version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VersionCheck {
     /// The expectation is met.
@@ -28,7 +26,6 @@ pub(crate) enum VersionCheck {
     Held { current: CurrentVersion, index: u64 },
 }
 
-/// Checks `expected` against the stream's versions.
 pub(crate) fn check_expected(expected: ExpectedVersion, standing: StreamVersions) -> VersionCheck {
     let current = current_version(standing.next);
     if expected.is_met_by(current) {
@@ -43,7 +40,6 @@ pub(crate) fn check_expected(expected: ExpectedVersion, standing: StreamVersions
     }
 }
 
-/// Converts a stream's next version to the current version that replies report.
 pub(crate) fn current_version(next_version: u64) -> CurrentVersion {
     next_version.checked_sub(1).map_or(CurrentVersion::Empty, CurrentVersion::Current)
 }

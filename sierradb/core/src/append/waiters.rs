@@ -1,9 +1,9 @@
 //! Futures and reply slots of pending appends.
 //!
 //! Almost every append is planned immediately. Its result is then known, and it only waits for the shared committed
-//! index to reach it ([`CommitTracker`]). Appends that wait before being planned, and rejections that depend on an in-flight
-//! entry, use a one-shot slot that is lighter than a tokio channel. The slot's lock is held only briefly, and never
-//! while a waker runs.
+//! index to reach it ([`CommitTracker`]). Appends that wait before being planned, and rejections that depend on an
+//! in-flight entry, use a one-shot slot that is lighter than a tokio channel. The slot's lock is held only briefly, and
+//! never while a waker runs.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,7 +17,6 @@ use super::commits::CommitTracker;
 use crate::base::error::AppendError;
 use crate::base::event::AppendResult;
 
-/// The result of an append.
 pub(crate) type AppendReply = Result<AppendResult, AppendError>;
 
 /// The one-shot slot that a `ReplySender` and its `PendingAppend` share.
@@ -26,9 +25,7 @@ struct ReplySlot(Mutex<ReplyState>);
 
 #[derive(Debug, Default)]
 struct ReplyState {
-    /// The result, if it has been sent but not yet received.
     reply: Option<AppendReply>,
-    /// The waker of the receiving task.
     waker: Option<Waker>,
     /// Whether the `ReplySender` was dropped without sending a result.
     is_abandoned: bool,
@@ -60,7 +57,6 @@ impl ReplySlot {
     }
 }
 
-/// The one-shot sender of an append's result.
 #[derive(Debug)]
 pub(crate) struct ReplySender(Option<Arc<ReplySlot>>);
 
@@ -129,20 +125,17 @@ impl PendingAppend {
         Self(PendingState::Elsewhere(answer))
     }
 
-    /// Creates an append that has already completed with `answer`.
     pub(crate) fn ready(answer: AppendReply) -> Self {
         let (waiter, pending) = Self::channel(0);
         waiter.send(answer);
         pending
     }
 
-    /// Creates a pending append and the `ReplySender` that completes it.
     pub(crate) fn channel(bucket_id: u16) -> (ReplySender, Self) {
         let slot = Arc::new(ReplySlot::default());
         (ReplySender(Some(slot.clone())), Self(PendingState::Slot { slot, bucket_id }))
     }
 
-    /// Creates an append that resolves to `result` once entry `index` commits.
     pub(crate) fn awaiting_commit(
         commits: Arc<CommitTracker>,
         index: u64,

@@ -75,7 +75,6 @@ pub(super) struct UnappliedStart {
 }
 
 impl Catalog {
-    /// Creates an empty catalog for the database that `moment` is a snapshot of.
     pub(super) fn new(moment: &Moment) -> Self {
         let beginning =
             Moment { time_ms: 0, events: vec![0; moment.events.len()], ..moment.clone() };
@@ -140,12 +139,10 @@ impl Catalog {
         self.unapplied_mut().entry(bucket_id).or_insert(tombstone);
     }
 
-    /// Records that all tombstones of a log must be applied again.
     pub(super) fn set_all_unapplied(&mut self, bucket_id: u16) {
         self.unapplied_mut().insert(bucket_id, WHOLE_LOG);
     }
 
-    /// Records that all tombstones of a log are applied.
     pub(super) fn set_applied(&mut self, bucket_id: u16) {
         self.unapplied_mut().remove(&bucket_id);
     }
@@ -164,12 +161,10 @@ impl Catalog {
         self.unapplied.get_or_insert_with(|| self.logs.iter().map(whole).collect())
     }
 
-    /// Returns the length in bytes of the full segment `number` of a bucket, if the catalog records it.
     pub(super) fn segment_len(&self, bucket_id: u16, number: u64) -> Option<u64> {
         self.lengths.get(&bucket_id)?.get(segment_slot(number)).copied().filter(|len| *len > 0)
     }
 
-    /// Records where a full segment ends.
     pub(super) fn set_segment_len(&mut self, end: LogPlace) {
         let (lengths, slot) =
             (self.lengths.entry(end.bucket_id).or_default(), segment_slot(end.segment));
@@ -179,14 +174,12 @@ impl Catalog {
         }
     }
 
-    /// Whether the snapshot `moment` comes from the same database as this catalog.
     pub(super) fn is_same_database(&self, moment: &Moment) -> bool {
         let names =
             |it: &Moment| (it.database, it.partition_count, it.events.len(), it.segment_size_bytes);
         names(&self.beginning) == names(moment)
     }
 
-    /// Whether the database had enabled compression at the snapshot `moment`.
     pub(super) fn is_compressed(&self, moment: &Moment) -> bool {
         self.compression_note
             .zip(moment.events.first())
@@ -410,7 +403,6 @@ fn parse_end(numbers: Vec<u64>, other: &CopyEnd) -> Option<CopyEnd> {
     Some(CopyEnd { segment, last_frame_offset, events })
 }
 
-/// Returns the position of segment `number` in its bucket's list of lengths.
 fn segment_slot(number: u64) -> usize {
     usize::try_from(number.saturating_sub(1)).unwrap_or(usize::MAX)
 }

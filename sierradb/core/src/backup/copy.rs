@@ -33,7 +33,6 @@ pub struct Pace {
     pub bytes_per_second: u64,
 }
 
-/// Where the copy of a log ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CopyEnd {
     /// The last segment. Of its header, the catalog stores only the segment number, segment size and partition count.
@@ -44,7 +43,6 @@ pub(super) struct CopyEnd {
 }
 
 impl CopyEnd {
-    /// Returns the end of an empty copy of this bucket's log.
     pub(super) fn empty(moment: &Moment, bucket_id: u16) -> Self {
         let (size, partitions) = (moment.segment_size_bytes, moment.partition_count.into());
         let segment = ActiveSegment::new(SegmentHeader::first(bucket_id + 1, size, partitions));
@@ -90,7 +88,6 @@ impl Requirements {
     }
 }
 
-/// Wraps the source of a backup, and limits the read rate to a [`Pace`].
 pub(super) struct ThrottledOrigin<'a, O> {
     io: &'a Io,
     origin: &'a mut O,
@@ -271,7 +268,6 @@ impl<'a> LogWriter<'a> {
     }
 }
 
-/// Where the frames of a segment are written.
 pub(super) enum SegmentSink<'a> {
     File(FileWriter<'a>),
     Pieces(PieceWriter),

@@ -50,7 +50,6 @@ pub(super) struct LogFiles<'a> {
 pub(super) struct SegmentListing {
     /// The lengths of the segment files, by number.
     pub(super) lengths: BTreeMap<u64, u64>,
-    /// The segments that are marked as corrupt.
     pub(super) marked: BTreeSet<u64>,
 }
 
@@ -62,7 +61,6 @@ pub(crate) struct ExpectedEnd {
     pub(super) chain: u32,
 }
 
-/// The result of reading a segment file.
 pub(super) struct SegmentCheck {
     /// The state of the segment after its last intact frame.
     pub(super) end: ActiveSegment,
@@ -78,7 +76,6 @@ pub(super) struct SegmentCheck {
 }
 
 impl SegmentListing {
-    /// Records the file `name` if it is a mark.
     pub(super) fn add_mark(&mut self, name: &str) {
         self.marked
             .extend(name.strip_suffix(MARK_SUFFIX).and_then(|number| number.parse::<u64>().ok()));

@@ -9,7 +9,6 @@ use super::catalog::{join_numbers, parse_field, parse_numbers};
 use crate::base::limits::MAX_CATALOG_BYTES;
 use crate::base::text_file;
 
-/// File name inside the data directory.
 const HISTORY_NAME: &str = "history";
 
 /// The point at which a restored database diverges from the one that was backed up. Earlier positions refer to the same

@@ -25,7 +25,6 @@ pub(crate) const MAGIC: [u8; 8] = *b"SIERRSQ1";
 pub(crate) struct SequenceRanges(pub(super) BTreeMap<u16, Range<u64>>);
 
 impl SequenceRanges {
-    /// Adds the next frame of the segment.
     pub(super) fn add(&mut self, header: &FrameHeader) {
         if header.kind.has_events() {
             let range = self
@@ -36,7 +35,6 @@ impl SequenceRanges {
         }
     }
 
-    /// The number of `events` that are in the segment.
     pub(crate) fn count(&self, events: &EventSet) -> u64 {
         self.0.iter().map(|(partition, range)| events.count_in(*partition, range.clone())).sum()
     }

@@ -31,7 +31,6 @@ pub(super) enum PreferredSource {
     Origin,
 }
 
-/// The result of rebuilding a segment.
 pub(super) struct RebuiltSegment {
     pub(super) end: ActiveSegment,
     pub(super) needs: Requirements,

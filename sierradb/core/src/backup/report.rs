@@ -103,7 +103,6 @@ impl fmt::Display for Corruption {
     }
 }
 
-/// Returns a report callback that forwards `Report::Copying` to `on_progress`, and ignores all other reports.
 pub(super) fn forward_progress(on_progress: OnProgress<'_>) -> impl FnMut(Report) + Send {
     move |report| {
         if let Report::Copying(progress) = report {

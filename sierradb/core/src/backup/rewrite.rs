@@ -20,9 +20,7 @@ use crate::segment::patch::{FramePatch, overlapping};
 use crate::segment::redact::redact;
 use crate::segment::tolerant_read::OnUnreadable;
 
-/// The result of [`redact_segment`].
 pub(super) struct RedactedSegment {
-    /// The segment's sequence range for each partition.
     pub(super) ranges: SequenceRanges,
     pub(super) end: ActiveSegment,
     /// Whether the segment still held content of the erased events.

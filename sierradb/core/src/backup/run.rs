@@ -139,7 +139,6 @@ async fn lock(io: &Io, dir: &Path) -> Result<DirLock, BackupError> {
 }
 
 impl<'a, O: Origin> BackupRun<'a, O> {
-    /// Returns the files of the log that ends at `end`.
     pub(super) fn log_files(&self, end: CopyEnd) -> LogFiles<'a> {
         LogFiles::new(self.io, self.dir, self.objects.clone(), end)
     }
@@ -326,8 +325,8 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         needs: Requirements,
     ) -> Result<(), BackupError> {
         if self.catalog.require_features(needs) && needs.removals.allow_removals() {
-            // Do not use `save_catalog`: this write records no copy progress, so it must not reset the timer for the next
-            // resume point.
+            // Do not use `save_catalog`: this write records no copy progress, so it must not reset the timer for the
+            // next resume point.
             self.write_catalog().await?;
         }
         Ok(())

@@ -26,7 +26,6 @@ use crate::index::removed::RemovalState;
 use crate::segment::file::ActiveSegment;
 use crate::store::folders::create_dirs;
 
-/// A segment that is to be verified.
 #[derive(Clone, Copy)]
 struct VerifyJob {
     /// The end of the log that the segment belongs to.

@@ -114,14 +114,12 @@ impl Database {
 }
 
 impl LogPlace {
-    /// Returns the position just after the last frame of `segment`.
     pub(super) fn end_of(segment: &ActiveSegment) -> Self {
         let (header, end) = (segment.header(), segment.end());
         let (bucket_id, segment) = (header.group - 1, header.number);
         Self { bucket_id, segment, offset: end.end_offset, index: end.next_index }
     }
 
-    /// Returns the equivalent position at the start of the next segment.
     pub(super) fn next_segment_start(self) -> Self {
         Self { segment: self.segment.saturating_add(1), offset: FIRST_FRAME_OFFSET, ..self }
     }

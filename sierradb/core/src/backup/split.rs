@@ -105,7 +105,6 @@ impl Split<'_> {
     }
 }
 
-/// Writes the logs of the new buckets that replace one old bucket.
 pub(super) struct SplitWriter<'a, 'b> {
     io: &'a Io,
     moment: &'a Moment,

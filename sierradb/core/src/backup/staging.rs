@@ -28,7 +28,6 @@ use crate::store::folders::create_dirs;
 pub(super) struct StagingDir<'a> {
     io: &'a Io,
     target: &'a Path,
-    /// The staging directory, in which the restored database is built.
     pub(super) dir: PathBuf,
     _lock: DirLock,
 }

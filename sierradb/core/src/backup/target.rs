@@ -36,7 +36,6 @@ impl TargetDisk {
         self.has_skipped_sync.load(Ordering::Relaxed)
     }
 
-    /// Emits `Report::DirectoriesNotSynced` if any directory sync was skipped.
     pub(super) fn report_skipped_sync(&self, on_report: OnReport<'_>) {
         if self.has_skipped_sync() {
             on_report(Report::DirectoriesNotSynced);

@@ -51,7 +51,6 @@ async fn run_into(io: &Io, database: &Database, dir: &str) -> Result<BackedUp, B
     back_up(io, &mut database.clone(), Path::new(dir), Pace::default(), &mut |_| {}).await
 }
 
-/// Backs up into `/mirror`, and returns the result with all reports.
 async fn back_up_with_reports(
     io: &Io,
     database: &Database,

@@ -27,7 +27,6 @@ pub(super) struct TrimReplay {
 }
 
 impl TrimReplay {
-    /// Adds the next frame of `log`.
     pub(super) fn add(&mut self, log: &LogFiles<'_>, frame: &Frame) {
         self.state.replay(frame, log.end.segment.header().partition_count, 0);
         compacted_sequences(frame).for_each(|it| self.compacted.insert(frame.header.partition, it));

@@ -38,7 +38,6 @@ pub(crate) type Salt = [u8; 4];
 /// readers.
 pub(crate) const SALT_HEADER: [u8; HEADER_LEN] = [0x13, 0, 4, 0];
 
-/// The encoded length of the salt extension.
 pub(crate) const SALT_LEN: usize = HEADER_LEN + size_of::<Salt>();
 
 /// The encoded extension (type 0x14, empty value) that tells readers that an event was erased. Reads return it in place

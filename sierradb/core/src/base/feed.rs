@@ -58,7 +58,6 @@ impl Feed {
         Self { visible_count: partition_count, ..Self::new(all) }
     }
 
-    /// The features that are durably enabled.
     pub(crate) fn features(&self) -> Features {
         Features(self.features.load(Ordering::Acquire))
     }
@@ -68,7 +67,6 @@ impl Feed {
         self.noted.notify_waiters();
     }
 
-    /// Waits until the enabled features satisfy `is_enough`.
     pub(crate) async fn wait_for_features(&self, is_enough: fn(Features) -> bool) {
         loop {
             let noted = self.noted.notified();
@@ -111,8 +109,7 @@ impl Feed {
         }
     }
 
-    /// Stores the new watermark. Called under the index's write lock, so a reader that sees new events also sees the
-    /// new watermark.
+    /// Called under the index's write lock, so a reader that sees new events also sees the new watermark.
     pub(crate) fn raise_watermark(&self, partition: PartitionId, next_sequence: u64) {
         if let Some(cell) = self.partition_state(partition) {
             let before = cell.next_sequence.swap(next_sequence, Ordering::AcqRel);
@@ -131,8 +128,8 @@ impl Feed {
         }
     }
 
-    /// Clears the watermark that `reset_watermark` or `set_remote_watermark` recorded for watchers. Used when this node's copy of the partition
-    /// turns out to belong to a different database history.
+    /// Clears the watermark that `reset_watermark` or `set_remote_watermark` recorded for watchers. Used when this
+    /// node's copy of the partition turns out to belong to a different database history.
     pub(crate) fn clear_remote_watermark(&self, partition: PartitionId) {
         if let Some(cell) = self.partition_state(partition) {
             cell.remote.store(0, Ordering::Release);

@@ -1,7 +1,6 @@
 //! Finds items that two lists have in common. It sorts to avoid quadratic time, since a transaction may have 65,535
 //! events.
 
-/// Returns the smallest item that is in both `items` and `others`.
 pub(crate) fn smallest_common<T: Ord>(
     items: impl Iterator<Item = T>,
     others: impl Iterator<Item = T>,

@@ -12,10 +12,8 @@ pub(crate) const INDEX_REPAIRS_PER_READ: u32 = 16;
 /// restart.
 pub(crate) const INDEX_REBUILD_ATTEMPTS: u32 = 8;
 
-/// How long opening a database waits for the directory lock.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The interval between attempts to take the directory lock.
 pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long a log writer waits before retrying when it is out of file handles.
@@ -437,7 +435,6 @@ pub const BACKUP_SYNC_BYTES: u64 = 4 << 20;
 pub const RESTORE_SEALS: (Duration, Duration) =
     (Duration::from_millis(20), Duration::from_secs(600));
 
-/// The interval at which a restore reports its indexing progress.
 pub(crate) const RESTORE_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The interval at which a backup saves its progress, and so the most work that an interruption can lose.

@@ -95,7 +95,6 @@ impl Pattern {
 }
 
 impl PatternTable {
-    /// Builds the table from one list of values per selector.
     fn new<'a>(lists: impl Iterator<Item = &'a Vec<Bytes>>) -> Self {
         let (mut values, mut listed) = (Self::default(), BTreeMap::<&Bytes, u64>::new());
         for (nth, list) in lists.enumerate() {

@@ -87,7 +87,6 @@ pub(crate) fn count_with_hidden(partition_count: u16, bucket_count: u16) -> Opti
     partition_count.checked_add(bucket_count)
 }
 
-/// Returns the partition key of a bucket's notes (internal log records).
 pub(crate) fn key_of(bucket_id: u16) -> Uuid {
     Uuid::from_u128(KEY_PREFIX | u128::from(bucket_id))
 }
@@ -108,8 +107,8 @@ pub(crate) fn partition_of(bucket_id: u16, partition_count: u16) -> Option<Parti
 /// # Errors
 /// Returns the name of the first feature that this release does not know.
 pub fn enabled_by(notes: &[EventRecord]) -> Result<Features, &str> {
-    // Skip records whose name lacks the `ENABLED_PREFIX` prefix. They come from later releases or are placeholders for lost
-    // records.
+    // Skip records whose name lacks the `ENABLED_PREFIX` prefix. They come from later releases or are placeholders for
+    // lost records.
     let names = notes.iter().filter_map(|note| str::from_utf8(&note.event_name).ok());
     Features::named(names.filter_map(|name| name.strip_prefix(ENABLED_PREFIX)))
 }

@@ -17,7 +17,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::limits::MAX_TIMESTAMP_NS;
 
-/// The latest append time that a node has assigned or heard of, in nanoseconds since the Unix epoch.
 #[derive(Debug, Default)]
 pub(crate) struct OrderClock(AtomicU64);
 
@@ -31,7 +30,6 @@ impl OrderClock {
         self.0.fetch_max(time_ns.min(MAX_TIMESTAMP_NS), Ordering::SeqCst);
     }
 
-    /// Assigns the next append time.
     pub(crate) fn next(&self, wall_ns: u64) -> u64 {
         let after = |last: u64| (last + 1).max(wall_ns).min(MAX_TIMESTAMP_NS);
         let (Ok(last) | Err(last)) =

@@ -21,7 +21,6 @@ use super::varint;
 /// The event name, and the stream id prefix, of erasure notices: the events that list the ids of erased events.
 pub const NOTICE_NAME: &str = "sierradb.erased";
 
-/// The event name of the internal log records that trim events.
 pub(crate) const TRIM_NOTE_NAME: &str = "trimmed";
 
 /// The content of an internal log record in [`NoteStream::Removals`](super::note::NoteStream::Removals).

@@ -8,10 +8,8 @@ use std::path::Path;
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 
-/// The prefix of the checksum line, which ends the file.
 const CHECKSUM: &str = "crc32c = ";
 
-/// An error from parsing a `key = value` file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TextFileError {
     #[error("the file is not valid UTF-8")]

@@ -349,7 +349,6 @@ impl Transaction {
         }
     }
 
-    /// Whether the caller supplied any event id, in which case the transaction may be a retry of a stored one.
     pub(crate) fn has_client_ids(&self) -> bool {
         self.events.iter().any(|event| event.id_origin == IdOrigin::Given)
     }

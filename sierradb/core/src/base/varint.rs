@@ -1,9 +1,7 @@
 //! Unsigned integers of variable length (LEB128).
 
-/// The length of the longest encoding.
 const MAX_LEN: u32 = 10;
 
-/// Appends `value` to `out`.
 #[inline]
 pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
     loop {

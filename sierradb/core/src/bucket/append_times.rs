@@ -10,7 +10,6 @@ use super::state::Bucket;
 use crate::base::error::ReadError;
 use crate::base::feed::WatchAll;
 
-/// The newest append times of a bucket.
 #[derive(Debug, Default)]
 pub(crate) struct AppendTimes {
     /// The number of client-visible partitions. Higher partition ids store internal log records.

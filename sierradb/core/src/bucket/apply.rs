@@ -35,7 +35,6 @@ use crate::segment::frame::{self, Frame, FrameHeader};
 /// Entries that are visible to readers but not yet acknowledged.
 pub(crate) struct AppliedBatch {
     entries: Vec<PlannedEntry>,
-    /// The segment that contains the entries.
     segment: u64,
     touched: Vec<PartitionId>,
     /// An earlier batch's buffer that was just evicted from the cache of recent frames. A new batch can reuse it.
@@ -238,7 +237,6 @@ impl Bucket {
 }
 
 impl LiveSegment {
-    /// A segment without frames.
     pub(crate) fn empty(file: Arc<DataFile>, hash_seed: u64) -> Self {
         let index = LiveIndex::new(hash_seed);
         let delta = DeltaBuilder::new(&index);
@@ -342,7 +340,6 @@ impl LiveSegment {
         self.end = Some(end);
     }
 
-    /// Whether the segment has grown enough to need a new checkpoint.
     pub(crate) fn needs_checkpoint(&self) -> bool {
         self.used_len - self.checkpointed_len >= crate::base::knobs::DELTA_LOG_BYTES.get()
     }
@@ -355,7 +352,6 @@ fn reclaim_buffer(bytes: Bytes) -> Option<Vec<u8>> {
     Some(Vec::from(memory))
 }
 
-/// Sets the next sequence of `partition` in `ends`.
 pub(crate) fn set_partition_end(
     ends: &mut Vec<(PartitionId, u64)>,
     partition: PartitionId,
@@ -367,7 +363,6 @@ pub(crate) fn set_partition_end(
     }
 }
 
-/// Converts a decoded event to the form that the in-memory index takes.
 pub(crate) fn live_event<'a>(
     hash_seed: u64,
     partition: u16,

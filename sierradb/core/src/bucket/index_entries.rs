@@ -29,7 +29,6 @@ use crate::segment::reader::{FrameReader, ReadFrameError, ScanError, read_frame}
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LiveIndexHandle<'a> {
     pub(crate) segment_set: &'a SegmentSet,
-    /// Number of the segment.
     pub(crate) segment: u64,
 }
 
@@ -48,7 +47,6 @@ impl LiveIndexHandle<'_> {
             .unwrap_or_default()
     }
 
-    /// How many events the segment has.
     fn event_count(&self) -> usize {
         let events = self.with_segment(|segment| usize::try_from(segment.index.len()).ok());
         events.unwrap_or_default()
@@ -79,10 +77,8 @@ pub(super) struct EntryCollector<'a> {
     is_corrupt: bool,
 }
 
-/// The result of scanning a segment.
 pub(super) struct CollectedEntries {
     pub(super) builder: IndexBuilder,
-    /// The end of the segment's frames.
     pub(super) end: LogEnd,
     /// The digest of all bytes up to `end`, or `None` if any of them are corrupt.
     pub(super) digest: Option<u128>,
@@ -154,13 +150,11 @@ impl<'a> EntryCollector<'a> {
         }
     }
 
-    /// Returns true if the position `end` is the expected end of the segment.
     fn is_end(&self, end: LogEnd) -> bool {
         self.request.used_len == Some(end.end_offset)
             || self.request.next == Some((end.next_index, end.chain))
     }
 
-    /// Indexes the frames that `reader` has already buffered.
     fn index_buffered(&mut self, reader: &mut FrameReader) -> Result<Option<ScanError>, SealError> {
         while !self.is_end(reader.segment().end()) {
             match reader.next_loaded() {

@@ -46,7 +46,6 @@ pub(crate) struct OpenLog {
     pub(crate) hash_seed: u64,
 }
 
-/// Appends batches to a log.
 pub(crate) struct LogWriter {
     bucket: Arc<Bucket>,
     pub(crate) log: OpenLog,
@@ -62,14 +61,12 @@ pub(crate) struct LogWriter {
 /// The resources that a log writer waits for. Running out of any other resource rejects the appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WaitPolicy {
-    /// Wait only for file handles.
     Handles,
     /// Wait for file handles and for disk space. A replica can afford to wait, because the other replicas commit
     /// without it.
     HandlesAndSpace,
 }
 
-/// The reason why a log write failed.
 #[derive(Debug)]
 pub(crate) enum WriteFailure {
     /// The disk is full. Nothing was written.
@@ -109,7 +106,6 @@ impl LogWriter {
         Self { bucket, log, markers, unmarked: 0, waits_for, is_waiting: false }
     }
 
-    /// Returns the index of the log's last entry.
     pub(crate) fn last_index(&self) -> u64 {
         self.log.active.end().next_index - 1
     }
@@ -292,7 +288,6 @@ impl LogWriter {
         ))
     }
 
-    /// Whether any sync has completed since the last sync marker.
     pub(crate) fn has_unmarked_sync(&self) -> bool {
         self.unmarked > 0
     }

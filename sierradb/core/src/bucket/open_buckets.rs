@@ -31,7 +31,6 @@ impl Drop for OpenBucket {
     }
 }
 
-/// The open buckets of a store, sorted by id.
 #[derive(Debug, Default)]
 pub(crate) struct OpenBuckets {
     open: RwLock<Vec<Arc<OpenBucket>>>,

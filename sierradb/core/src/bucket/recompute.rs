@@ -146,7 +146,6 @@ fn recompute_live(index: &LiveIndex, events: &[LoggedEvent]) {
     }
 }
 
-/// Returns the last event of each stream.
 fn last_events(events: &[LoggedEvent]) -> BTreeMap<(u16, &[u8]), &LoggedEvent> {
     let mut last = BTreeMap::new();
     last.extend(events.iter().map(|it| ((it.partition, &*it.stream_id), it)));

@@ -35,7 +35,6 @@ use crate::segment::reader::{ReadHeaderError, ScanError, read_segment_header};
 /// The placeholder digest that is stored for a segment that was already corrupt when it was sealed.
 pub(crate) const NO_DIGEST: u128 = 0;
 
-/// A segment to be indexed.
 pub(crate) struct SealRequest<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) file: Arc<dyn File>,
@@ -58,7 +57,6 @@ pub(crate) struct EncodedIndex {
     is_corrupt: bool,
 }
 
-/// An error from sealing a segment or building its index file.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SealError {
     #[error(transparent)]
@@ -122,7 +120,6 @@ impl SealError {
         }
     }
 
-    /// Returns the offset of the corruption, if corruption caused this error.
     fn corrupt_offset(&self) -> Option<u64> {
         match self {
             Self::Scan(ScanError::Bad(bad)) => Some(bad.offset),
@@ -195,7 +192,6 @@ pub(crate) async fn seal_at_startup(
     Ok(end.end_offset)
 }
 
-/// Records the corruption, if any, that prevented a segment from being indexed.
 pub(crate) fn record_corruption(bucket: &Bucket, segment: u64, error: &SealError) {
     if let Some(offset) = error.corrupt_offset() {
         bucket.segment_set.record_corruption(segment, offset, &error.to_string());

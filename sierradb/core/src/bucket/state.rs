@@ -247,7 +247,6 @@ impl Bucket {
         answers.send();
     }
 
-    /// Whether a disk error or corruption has made the bucket read-only.
     pub(crate) fn is_read_only(&self) -> bool {
         self.admission().health().is_read_only()
     }

@@ -30,7 +30,6 @@ use crate::base::limits::{GATHER_TIME, SMALL_BATCH_APPENDS};
 use crate::directory::data_dir::holding_lock;
 use crate::segment::file::ActiveSegment;
 
-/// Writes one bucket's log.
 pub(crate) struct Writer {
     bucket: Arc<Bucket>,
     io: Io,
@@ -292,7 +291,6 @@ impl ActiveWriters {
 }
 
 impl ActiveGuard {
-    /// Whether no other writer is active.
     pub(crate) fn is_only_writer(&self) -> bool {
         self.0.load(Ordering::Relaxed) == 1
     }

@@ -43,7 +43,6 @@ const BLOCK_ALIGN: usize = 4096;
 const SPREAD_FILE: u64 = 0x9e37_79b9_7f4a_7c15;
 const SPREAD_BLOCK: u64 = 0xbf58_476d_1ce4_e5b9;
 
-/// Settings of a [`BlockCache`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CacheOptions {
     /// The memory limit, including per-entry overhead. Less than one block disables caching.
@@ -62,27 +61,19 @@ impl Default for CacheOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct FileId(u64);
 
-/// Identifies a block in the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct BlockKey {
-    /// The file that contains the block.
     pub(crate) file: FileId,
-    /// The block's number in the file, starting at 0.
     pub(crate) block: u64,
 }
 
-/// The counters and current size of the block cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct CacheStats {
-    /// The number of lookups served from the cache.
     pub(crate) hits: u64,
-    /// The number of lookups that missed the cache and read from the file.
     pub(crate) misses: u64,
     /// The number of lookups that waited for another reader's load.
     pub(crate) joins: u64,
-    /// The number of blocks evicted to make room.
     pub(crate) evictions: u64,
-    /// The number of cached blocks.
     pub(crate) entries: u64,
     /// The memory in use, in bytes, including per-entry overhead.
     pub(crate) bytes: u64,
@@ -104,7 +95,6 @@ pub(crate) struct BlockCache {
 }
 
 impl BlockCache {
-    /// An empty cache.
     pub(crate) fn new(options: CacheOptions) -> Self {
         let block_len = options.block_bytes.max(1).next_multiple_of(BLOCK_ALIGN);
         let block_cost =
@@ -133,12 +123,10 @@ impl BlockCache {
         self.block_len
     }
 
-    /// Allocates a new file id.
     pub(crate) fn next_file_id(&self) -> FileId {
         FileId(self.next_file.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Returns the block if it is cached.
     pub(crate) fn get(&self, key: BlockKey) -> Option<Bytes> {
         self.shard(key).get(key)
     }
@@ -226,7 +214,6 @@ impl BlockCache {
         self.opened.remove_file(file);
     }
 
-    /// Returns the statistics, summed over all shards.
     pub(crate) fn stats(&self) -> CacheStats {
         let mut sum = CacheStats::default();
         for shard in &self.shards {
@@ -241,7 +228,6 @@ impl BlockCache {
         sum
     }
 
-    /// Locks and returns the shard that `key` belongs to.
     fn shard(&self, key: BlockKey) -> MutexGuard<'_, Shard> {
         // Pick the shard from the high bits of the product. Its low bits are poorly mixed, because keys can be frame
         // offsets, which are multiples of 8.
@@ -262,9 +248,7 @@ fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The result of [`BlockCache::get_or_claim`].
 pub(crate) enum BlockLookup<'a> {
-    /// The block was cached.
     Hit(Bytes),
     /// Another reader is loading the block. The receiver gets its bytes, or an error if that load is abandoned.
     Wait(oneshot::Receiver<Bytes>),
@@ -304,7 +288,6 @@ impl Drop for LoadGuard<'_> {
     }
 }
 
-/// A block load in progress, with the readers that wait for it.
 struct PendingLoad {
     ticket: u64,
     waiters: Vec<oneshot::Sender<Bytes>>,

@@ -37,7 +37,6 @@ const FRAMES_KEY: u64 = 1 << 63;
 /// read.
 const SHORT_FRAME_BYTES: u64 = 512;
 
-/// Whether frames that are read go into the block cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CacheFill {
     Yes,
@@ -164,8 +163,8 @@ impl CachedFile {
         }
     }
 
-    /// Reads the frames from disk. With `CacheFill::Yes`, concurrent readers share one read, and the frames are cached even
-    /// if that evicts other blocks.
+    /// Reads the frames from disk. With `CacheFill::Yes`, concurrent readers share one read, and the frames are cached
+    /// even if that evicts other blocks.
     async fn frames_from_disk(
         &self,
         starts: &RangeInclusive<u64>,
@@ -200,7 +199,6 @@ impl CachedFile {
         BlockKey { file: self.id, block: FRAMES_KEY | starts.start() }
     }
 
-    /// Returns the parsed frame with this header at `offset`, if it is cached.
     pub(crate) fn parsed_frame(
         &self,
         offset: u64,
@@ -209,7 +207,6 @@ impl CachedFile {
         self.cache.opened.get((self.id, offset), header)
     }
 
-    /// Caches a parsed frame that was read from this file.
     pub(crate) fn cache_parsed(&self, offset: u64, opened: &Arc<ParsedFrame>) {
         self.cache.opened.insert((self.id, offset), opened);
     }
@@ -333,7 +330,6 @@ pub(crate) fn try_read(
     Ok(Some(buffer.freeze()))
 }
 
-/// Returns up to `len` bytes of `bytes`, starting at index `skip`.
 fn slice_clamped(mut bytes: Bytes, skip: usize, len: usize) -> Bytes {
     bytes.advance(skip.min(bytes.len()));
     bytes.truncate(len);
@@ -345,7 +341,6 @@ fn slice_clamped(mut bytes: Bytes, skip: usize, len: usize) -> Bytes {
 struct FramesLoad {
     /// The distance in bytes from the start of the first frame to the start of the last frame.
     before: usize,
-    /// Bytes to read.
     len: usize,
     /// If the last frame is longer than this, only its header is returned.
     max_last_len: usize,
@@ -389,7 +384,6 @@ fn covers_starts(frames: &[u8], starts: &RangeInclusive<u64>) -> bool {
     frames.len() as u64 > starts.end() - starts.start()
 }
 
-/// The blocks that a byte range covers.
 struct BlockSpan {
     first: u64,
     last: u64,

@@ -96,7 +96,6 @@ impl<K: Hash + Eq> ClockMap<K> {
         self.evict_down_to(capacity);
     }
 
-    /// Removes the entries whose keys `keep` rejects.
     pub(super) fn retain(&mut self, keep: impl Fn(&K) -> bool) {
         let bytes = &mut self.bytes;
         self.entries.retain(|key, entry| {

@@ -18,7 +18,6 @@ use crate::segment::view::SegmentView;
 /// Set in `BlockKey::block` if the entry holds a decoded block. The other bits are its offset in the segment.
 const DECODED_KEY: u64 = 1 << 62;
 
-/// One read of consecutive frames.
 pub(super) struct DecodedRead<'a> {
     cache: &'a BlockCache,
     id: FileId,

@@ -17,8 +17,8 @@
 //! - No shard's lock is held across I/O or an await.
 //! - Eviction never invalidates bytes that a reader already holds.
 //!
-//! `cached_file` does not verify checksums: `index` verifies its pages and `read` its frames. The newest frames of a log, the
-//! filters and the stream heads are cached in `index`.
+//! `cached_file` does not verify checksums: `index` verifies its pages and `read` its frames. The newest frames of a
+//! log, the filters and the stream heads are cached in `index`.
 
 pub(crate) mod block_cache;
 pub(crate) mod cached_file;

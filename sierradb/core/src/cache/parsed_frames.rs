@@ -162,18 +162,15 @@ impl ParsedFrame {
         })
     }
 
-    /// Returns the event at zero-based position `nth` in the frame.
     pub(crate) fn event(&self, nth: u16) -> Option<DecodedEvent<'_>> {
         let start = self.starts.get(usize::from(nth))?;
         event_at(&self.frame.body, *start, nth).ok()
     }
 
-    /// Iterates over the frame's events in order.
     fn events(&self) -> impl Iterator<Item = DecodedEvent<'_>> {
         (0..self.frame.header.event_count).filter_map(|nth| self.event(nth))
     }
 
-    /// The event with this id.
     pub(crate) fn event_by_id(&self, event_id: Uuid) -> Option<DecodedEvent<'_>> {
         let hash = |id: &Uuid| event_id_hash(self.hash_seed, id);
         let ids = self
@@ -184,7 +181,6 @@ impl ParsedFrame {
         found.filter(|event| event.event_id == event_id).min_by_key(|event| event.position)
     }
 
-    /// The events of a stream, in order.
     fn stream_events<'a>(&'a self, stream_id: &'a [u8]) -> impl Iterator<Item = DecodedEvent<'a>> {
         let found = self.stream_entries(stream_id).iter();
         let found = found.filter_map(|entry| self.event(event_position(*entry)));
@@ -221,7 +217,6 @@ impl ParsedFrame {
         expected.or_else(all)
     }
 
-    /// Returns the frame's memory use, including its lookup tables.
     pub(super) fn memory_bytes(&self) -> usize {
         let per_event = size_of::<u32>() + 2 * size_of::<u64>();
         self.frame.body.len().saturating_add(self.starts.len() * per_event)
@@ -258,7 +253,6 @@ fn event_position(entry: u64) -> u16 {
     u16::try_from(entry ^ hash_prefix(entry)).expect("the value fits in 16 bits")
 }
 
-/// An LRU cache of parsed frames, for all files that share a block cache.
 #[derive(Debug)]
 pub(crate) struct ParsedFrameCache {
     pub(super) max_bytes: usize,
@@ -312,7 +306,6 @@ impl ParsedFrameCache {
         }
     }
 
-    /// Removes all frames of `file`.
     pub(crate) fn remove_file(&self, file: FileId) {
         let mut kept = self.lock();
         let of_it = kept.frames.range((file, 0)..=(file, u64::MAX)).map(|(place, _)| *place);

@@ -30,7 +30,6 @@ use crate::base::knobs::UNREAD_EXTENSIONS_MAX;
 use crate::base::limits::{STREAM_CACHE_SHARDS, STREAM_ENTRY_VERSIONS};
 use crate::base::stats::StreamCacheStats;
 
-/// Identifies a stream.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StreamName<'a> {
     pub(crate) partition: u16,
@@ -88,7 +87,6 @@ impl Default for StreamCache {
 }
 
 impl StreamCache {
-    /// Creates a cache, taking its entry size and any simulator-injected bugs from `io`.
     pub(crate) fn new(io: &Io) -> Self {
         let bugs = Bugs {
             ignores_partition: mutant_flag!(io, cache_ignores_partition),
@@ -130,7 +128,6 @@ impl StreamCache {
         is_hit.then_some(entry)
     }
 
-    /// Counts a read that had to go to the log.
     pub(crate) fn count_miss(&self) {
         self.misses.fetch_add(1, Ordering::Relaxed);
     }
@@ -153,7 +150,6 @@ impl StreamCache {
         }
     }
 
-    /// Adds this cache's counters to `stats`.
     pub(crate) fn add_stats(&self, stats: &mut StreamCacheStats) {
         stats.misses += self.misses.load(Ordering::Relaxed);
         for shard in self.shards.iter().map(lock) {
@@ -198,12 +194,10 @@ impl StreamCache {
         }
     }
 
-    /// Returns the number, within a stream, of the cache entry that covers `version`.
     fn entry_number(&self, version: u64) -> u64 {
         version / self.entry_versions
     }
 
-    /// The key of the entry that `version` belongs to.
     pub(crate) fn key(&self, name: StreamName<'_>, version: u64) -> Key {
         let hash =
             if self.bugs.ignores_partition.is_on() { xxh3_64(name.stream_id) } else { name.hash };

@@ -12,7 +12,6 @@ use sierradb_io::{
 };
 use tokio::sync::Notify;
 
-/// A file in memory.
 #[derive(Default)]
 pub(crate) struct MemFile {
     bytes: Mutex<Vec<u8>>,

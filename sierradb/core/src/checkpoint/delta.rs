@@ -36,7 +36,6 @@ pub(crate) const FIRST_OFFSET: u64 = 8_192;
 
 const _: () = assert!(FIRST_OFFSET == RING_OFFSET + PAGE_LEN as u64, "the ring is one page");
 
-/// The size of a delta's header.
 pub(crate) const HEADER_LEN: usize = 28;
 
 /// The offset of the header fields that follow the length and the checksum.
@@ -49,13 +48,11 @@ const FRAME_ALIGN: u64 = 8;
 /// count cannot overflow.
 const MAX_FIRST: u64 = u64::MAX >> 2;
 
-/// The position in the log at which a delta ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogPosition {
     /// The segment offset of the last frame that the delta covers. That frame may be of any kind, not only a
     /// transaction.
     pub(crate) last_frame_offset: u64,
-    /// The offset at which the last frame ends.
     pub(crate) end_offset: u64,
     /// The header checksum of the last frame.
     pub(crate) chain: u32,
@@ -125,7 +122,6 @@ impl DeltaBuilder {
         self.events
     }
 
-    /// Returns the encoded size of the pending delta.
     pub(crate) const fn encoded_len(&self) -> usize {
         HEADER_LEN + self.body.len()
     }
@@ -168,7 +164,6 @@ pub(crate) struct Delta<'a> {
     body: &'a [u8],
 }
 
-/// An error from decoding or applying a delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DeltaError {
     #[error("truncated delta: {needed} bytes needed, {available} available")]
@@ -209,7 +204,6 @@ impl<'a> Delta<'a> {
         Ok(Self { first_ordinal, events, end, body })
     }
 
-    /// Encodes the delta's header.
     fn encode_header(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_LEN);
         bytes.put_u32_le(u32::try_from(self.body.len()).expect("a delta is far below 4 GiB"));
@@ -233,7 +227,6 @@ impl<'a> Delta<'a> {
         Self { end: LogPosition { chain, ..self.end }, ..*self }.encode_header()
     }
 
-    /// Bytes from the start of this delta to the next one.
     pub(crate) const fn encoded_len(&self) -> usize {
         HEADER_LEN + self.body.len()
     }

@@ -14,21 +14,18 @@ use crate::checkpoint::marker_ring::{RING_OFFSET, SyncMarker};
 use crate::index::memory::live::LiveIndex;
 use crate::segment::file::{SegmentFile, SegmentHeader};
 
-/// The state that was loaded from a checkpoint file.
 #[derive(Debug)]
 pub(crate) struct LoadedCheckpoint {
     /// The restored in-memory index, which covers the segment's frames up to `end`.
     pub(crate) index: LiveIndex,
     /// The last frame that the index covers; `None` if it covers none.
     pub(crate) end: Option<LogPosition>,
-    /// The file offset at which the next delta is written.
     pub(crate) next_delta_offset: u64,
     /// The newest sync marker, which proves how far the log was durable on this node.
     pub(crate) marker: Option<SyncMarker>,
 }
 
 impl LoadedCheckpoint {
-    /// Returns the state of a segment without a checkpoint.
     fn empty(hash_seed: u64) -> Self {
         let index = LiveIndex::new(hash_seed);
         Self { index, end: None, next_delta_offset: FIRST_OFFSET, marker: None }
@@ -64,7 +61,6 @@ impl LoadedCheckpoint {
     }
 }
 
-/// Reads the checkpoint of a segment; see [`LoadedCheckpoint::from_file`].
 pub(crate) async fn load_checkpoint(
     io: &Io,
     dir: &Path,

@@ -26,20 +26,17 @@ const MINOR: u16 = 0;
 /// The number of leading header bytes that the checksum covers.
 const CHECKED_LEN: usize = 60;
 
-/// The header of a checkpoint file, which identifies the segment that the checkpoint belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CheckpointHeader {
     /// The Raft group number: 0 for the metadata group, `b + 1` for bucket `b`.
     pub(crate) group: u16,
     pub(crate) segment: u64,
-    /// Log index of the segment's first frame.
     pub(crate) first_index: u64,
     /// The seed used for the hashes in this checkpoint. It is stored so that the checkpoint is ignored if a rebuilt
     /// manifest has a different seed.
     pub(crate) hash_seed: u64,
 }
 
-/// An error from decoding a checkpoint header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CheckpointHeaderError {
     #[error("checkpoint header has {available} bytes instead of 4096")]
@@ -55,7 +52,6 @@ pub(crate) enum CheckpointHeaderError {
 }
 
 impl CheckpointHeader {
-    /// Returns the header of the checkpoint that belongs to a segment.
     pub(crate) fn for_segment(segment: &SegmentHeader, hash_seed: u64) -> Self {
         let SegmentHeader { group, number, first_index, .. } = *segment;
         Self { group, segment: number, first_index, hash_seed }

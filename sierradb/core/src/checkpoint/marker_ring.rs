@@ -13,13 +13,10 @@
 
 use bytes::{Buf, BufMut};
 
-/// The size of a slot in bytes.
 pub(crate) const SLOT_LEN: usize = 32;
 
-/// The number of slots in the ring.
 pub(crate) const SLOTS: u32 = 128;
 
-/// The offset of the ring of sync markers in the checkpoint file.
 pub(crate) const RING_OFFSET: u64 = 4_096;
 
 const _: () = assert!(SLOT_LEN * SLOTS as usize == super::PAGE_LEN, "the ring is one page");
@@ -38,12 +35,10 @@ pub(crate) struct SyncMarker {
 }
 
 impl SyncMarker {
-    /// Returns the file offset of this marker's slot.
     pub(crate) fn file_offset(&self) -> u64 {
         RING_OFFSET + u64::from(self.count % SLOTS) * SLOT_LEN as u64
     }
 
-    /// Encodes the marker as a slot.
     pub(crate) fn encode(&self) -> [u8; SLOT_LEN] {
         let mut slot = [0; SLOT_LEN];
         let mut fields = slot.as_mut_slice();

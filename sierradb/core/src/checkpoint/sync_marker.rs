@@ -37,19 +37,15 @@ struct MarkerRing {
     next_count: u32,
 }
 
-/// The position up to which a segment has been synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DurableEnd {
-    /// Index of the last frame.
     pub(crate) index: u64,
-    /// The offset at which the last frame ends.
     pub(crate) end_offset: u64,
     /// The header checksum of the last frame.
     pub(crate) chain: u32,
 }
 
 impl SyncMarkers {
-    /// Creates a marker writer for the log in `dir`.
     pub(crate) fn new(io: Io, dir: PathBuf, hash_seed: u64) -> Self {
         Self { io, dir, hash_seed, ring: None }
     }

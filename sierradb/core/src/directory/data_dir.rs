@@ -7,9 +7,7 @@ use sierradb_io::{DirLock, DiskError, DiskErrorKind, Entry, EntryKind, Fut, Io};
 
 use crate::base::error::OpenError;
 
-/// File name of the lock inside the data directory.
 pub(crate) const LOCK_NAME: &str = "LOCK";
-/// Name of the directory of the buckets.
 pub(crate) const BUCKETS_NAME: &str = "buckets";
 
 /// The marker file that exists while a repair replaces segments of its bucket.
@@ -21,7 +19,6 @@ pub(crate) const REMOVED_NAME: &str = "removed";
 /// The name of a backup's catalog file. Its presence identifies a directory as a backup.
 pub(crate) const CATALOG_NAME: &str = "backup";
 
-/// The directory in which a restore builds its database.
 pub(crate) const STAGING_NAME: &str = "restore.partial";
 
 /// Whether `name` is an entry that file systems, storage appliances or file managers create, such as `lost+found`. A
@@ -55,7 +52,6 @@ pub(crate) async fn require_not_backup(io: &Io, dir: &Path) -> Result<(), OpenEr
     }
 }
 
-/// Returns the path of a bucket's directory within the data directory `dir`.
 pub(crate) fn bucket_dir(dir: &Path, bucket_id: u16) -> PathBuf {
     dir.join(BUCKETS_NAME).join(format!("{bucket_id:05}"))
 }

@@ -28,7 +28,6 @@ use crate::directory::state_file::{LoadedState, STATE_NAME, StateFile};
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 use crate::segment::tolerant_read::OnUnreadable;
 
-/// File name inside the data directory.
 pub(crate) const ENDS_NAME: &str = "ends";
 const FORMAT: &str = "1";
 
@@ -41,13 +40,11 @@ pub(crate) struct SavedEnd {
     pub(crate) events: u64,
 }
 
-/// Where the logs of a directory ended, by bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LogEnds {
     by_bucket: BTreeMap<u16, SavedEnd>,
 }
 
-/// An error from decoding the `ends` file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum LogEndsError {
     #[error(transparent)]

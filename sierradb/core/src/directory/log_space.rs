@@ -119,7 +119,6 @@ impl LogSpace {
         self.stop.set();
     }
 
-    /// Records a write that extended the log to `end_offset`.
     pub(crate) fn record_write(&self, end_offset: u64) {
         let before = self.end_offset.load(Ordering::Acquire);
         self.grown.fetch_add(end_offset.saturating_sub(before), Ordering::Relaxed);
@@ -185,7 +184,6 @@ impl LogSpace {
         if ready >= end_offset { 0 } else { goal.saturating_sub(ready) }
     }
 
-    /// Whether [`Self::preallocate_step`] would allocate space.
     pub(crate) async fn is_step_due(&self) -> bool {
         let spaces = self.spaces.lock().await;
         let end_offset = self.end_offset.load(Ordering::Acquire);

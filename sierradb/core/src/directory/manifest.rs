@@ -1,9 +1,9 @@
 //! The manifest: a small text file with the identity and the fixed settings of a data directory.
 //!
 //! It holds the format version, the database id, the partition and bucket counts, the segment size, the hash seed and
-//! the largest transaction size ever allowed. It is written when the directory is created, in the format of [`text_file`].
-//! Readers ignore unknown keys. They refuse another major version, and accept any minor version if they know every
-//! feature listed in `requires`.
+//! the largest transaction size ever allowed. It is written when the directory is created, in the format of
+//! [`text_file`]. Readers ignore unknown keys. They refuse another major version, and accept any minor version if they
+//! know every feature listed in `requires`.
 //!
 //! Invariants:
 //! - The file is replaced atomically.
@@ -25,7 +25,6 @@ use crate::base::options::DatabaseOptions;
 use crate::base::text_file::{self, TextFileError};
 use crate::segment::file::SegmentHeader;
 
-/// File name inside the data directory.
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 const FORMAT_MAJOR: u32 = 1;
 const FORMAT_MINOR: u32 = 0;
@@ -53,7 +52,6 @@ pub(crate) struct Manifest {
     pub(crate) requires: Features,
 }
 
-/// An error from decoding a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ManifestError {
     #[error(transparent)]
@@ -71,7 +69,6 @@ pub(crate) enum ManifestError {
 }
 
 impl Manifest {
-    /// Creates the manifest of a new directory.
     pub(crate) fn create(io: &Io, options: &DatabaseOptions) -> Self {
         let mut seed = [0u8; 8];
         io.entropy().fill_secret(&mut seed);
@@ -89,7 +86,6 @@ impl Manifest {
         }
     }
 
-    /// Encodes the manifest file.
     pub(crate) fn encode(&self) -> Bytes {
         let requires: String = self.requires.names().flat_map(|name| [" ", name]).collect();
         let body = format!(
@@ -109,7 +105,6 @@ impl Manifest {
         text_file::encode(&body)
     }
 
-    /// Decodes and validates a manifest file.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
         let fields = text_file::decode(bytes)?;
         let format = text_field(&fields, "format")?;
@@ -144,7 +139,6 @@ impl Manifest {
         }
     }
 
-    /// Returns the header of the first segment of a bucket.
     pub(crate) fn first_header(&self, bucket_id: u16) -> SegmentHeader {
         SegmentHeader::first(bucket_id + 1, self.segment_size_bytes, self.partition_count.into())
     }

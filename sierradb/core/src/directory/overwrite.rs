@@ -12,7 +12,6 @@ use crate::segment::patch::FramePatch;
 use crate::segment::tolerant_read::OnUnreadable;
 use crate::segment::view::SegmentView;
 
-/// The reason why frames could not be overwritten.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OverwriteError {
     /// A disk error that left the segment intact. The redaction can be retried.

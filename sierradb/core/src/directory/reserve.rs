@@ -53,7 +53,6 @@ impl Reserve {
         }
     }
 
-    /// Returns the disk space that appends must currently leave free.
     pub(crate) fn bytes(&self) -> u64 {
         let is_raised = self.has_had_room.load(Ordering::Relaxed)
             && self.has_plain_segment.load(Ordering::Relaxed);

@@ -25,9 +25,7 @@ use uuid::Uuid;
 use crate::base::membership::Membership;
 use crate::segment::tolerant_read::{OnUnreadable, TolerantReader};
 
-/// File name inside a bucket's directory.
 pub(crate) const STATE_NAME: &str = "state";
-/// Bytes of one slot.
 pub(crate) const SLOT_LEN: usize = 4096;
 const SLOT_LEN_U64: u64 = 4096;
 const CRC_AT: usize = SLOT_LEN - 4;
@@ -67,7 +65,6 @@ pub(crate) struct PersistentState {
     pub(crate) members_before: Option<Membership>,
 }
 
-/// An error from decoding a state slot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SlotError {
     #[error("slot of {len} bytes is shorter than 4096")]
@@ -102,7 +99,6 @@ impl PersistentState {
         }
     }
 
-    /// Whether this replica is the only member, with no other voters or learners.
     pub(crate) fn is_sole_member(&self) -> bool {
         let mut all = self.members_before.iter().chain([&self.members]);
         self.flags & FLAG_QUARANTINED == 0 && all.all(|it| it.replicas().eq([self.replica_id]))
@@ -133,7 +129,6 @@ impl PersistentState {
         }
     }
 
-    /// Encodes the state as a slot of 4,096 bytes.
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(SLOT_LEN);
         out.put_slice(MAGIC);
@@ -173,7 +168,6 @@ impl PersistentState {
         out.freeze()
     }
 
-    /// Decodes a state slot and verifies its checksum.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, SlotError> {
         let short = SlotError::Short { len: bytes.len() };
         let (mut body, mut crc) =
@@ -233,7 +227,6 @@ impl PersistentState {
     }
 }
 
-/// The open state file.
 pub(crate) struct StateFile {
     file: Arc<dyn File>,
     path: PathBuf,
@@ -336,7 +329,6 @@ impl StateFile {
         self.save(|_| {}).await
     }
 
-    /// Returns the state in the newest slot.
     pub(crate) fn current(&self) -> &PersistentState {
         &self.current
     }

@@ -9,14 +9,10 @@ use crate::base::knobs::DIGEST_READ_BYTES;
 use crate::index::file::footer::Footer;
 use crate::index::file::page::{HEADER_LEN, PageId};
 
-/// The old and new checksums of a rewritten segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SegmentChecksums {
-    /// The checksums of the segment's last frame.
     pub(super) last: CrcChange,
-    /// The digest of the original segment.
     pub(super) old_digest: u128,
-    /// The digest of the rewritten segment.
     pub(super) new_digest: u128,
 }
 

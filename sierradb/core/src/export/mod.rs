@@ -6,8 +6,8 @@
 //! `checkpoint` and `index` update the checksums that those files refer to.
 //!
 //! Frames are rewritten even without a filler in two cases. If `users` finds that the log may contain user account
-//! records, their payloads are replaced, because they contain password hashes. If `erased_events` finds erased events, their
-//! content is replaced. In both cases, bytes outside intact frames are overwritten too.
+//! records, their payloads are replaced, because they contain password hashes. If `erased_events` finds erased events,
+//! their content is replaced. In both cases, bytes outside intact frames are overwritten too.
 //!
 //! Segments are exported as readers see them: compacted segments are expanded, and an interrupted redaction is
 //! completed, so its journal is left out.

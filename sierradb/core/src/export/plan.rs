@@ -19,7 +19,6 @@ use crate::index::lookup::corruption_file::CORRUPTION_FILE_NAME;
 use crate::index::removed::file::REMOVALS_NAME;
 use crate::segment::file::SegmentFile;
 
-/// A file, or part of a file, to export.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ExportJob {
     /// Path inside the data directory, with `/`.

@@ -88,7 +88,6 @@ pub struct Export {
     digest: u128,
 }
 
-/// The source of the current part's bytes.
 enum PartSource {
     Nothing,
     /// The file's bytes up to `end`, followed by `rest`.

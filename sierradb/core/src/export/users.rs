@@ -69,7 +69,6 @@ impl SharedUsers {
     }
 }
 
-/// Returns true if an event with this partition key and stream id is an internal log record that stores user accounts.
 pub(super) fn is_user_note(partition_key: Uuid, stream_id: &[u8]) -> bool {
     partition_key == note::key_of(BUCKET_ID) && stream_id == NoteStream::Users.id().as_bytes()
 }

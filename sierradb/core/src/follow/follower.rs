@@ -10,7 +10,6 @@ use crate::base::event::{EventRecord, ReadRange};
 use crate::follow::{Source, Sources, Subject};
 use crate::store::database::Database;
 
-/// The maximum number of events that a `Follower` reads in one batch.
 const BATCH_EVENTS: usize = 256;
 
 /// A subscription to a stream or to all partitions. It delivers stored events, then each new one as soon as it is

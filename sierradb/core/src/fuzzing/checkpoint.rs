@@ -8,7 +8,6 @@ use crate::checkpoint::header::CheckpointHeader;
 use crate::index::memory::live::LiveIndex;
 use crate::index::memory::streams::StreamRef;
 
-/// The header used for every fuzzed checkpoint file.
 const HEADER: CheckpointHeader =
     CheckpointHeader { group: 1, segment: 1, first_index: 2, hash_seed: 0x5eed };
 

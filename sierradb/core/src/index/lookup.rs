@@ -5,8 +5,8 @@
 //! that their filters do not rule out. Indexes store hashes, so a hit is only a candidate until a check word or the
 //! frame itself confirms it.
 //!
-//! Frames are verified when they are read. A corrupt frame is recorded in [`corruption_list`] and fails the read. A corrupt
-//! index page is recorded in [`repairs`], and the index is rebuilt from its segment.
+//! Frames are verified when they are read. A corrupt frame is recorded in [`corruption_list`] and fails the read. A
+//! corrupt index page is recorded in [`repairs`], and the index is rebuilt from its segment.
 //!
 //! Invariants:
 //! - One lock guards the segment list and the in-memory indexes, and writers raise the watermark under it. A reader
@@ -64,7 +64,6 @@ use crate::cache::streams::StreamCache;
 use crate::segment::frame::{self, FRAME_HEADER_LEN, FrameError};
 use crate::segment::reader::{ReadFailure, read_frame};
 
-/// The segments of one bucket, with their indexes and caches.
 #[derive(Debug)]
 pub(crate) struct SegmentSet {
     bucket_id: u16,
@@ -115,7 +114,6 @@ pub(crate) struct Bugs {
 }
 
 impl Bugs {
-    /// Returns the injected bugs that the simulator has enabled in `io`.
     fn from_io(io: &Io) -> Self {
         Self {
             frame: frame::Bugs::of(io),
@@ -142,7 +140,6 @@ pub(crate) struct StreamEnd<'a> {
 }
 
 impl SegmentSet {
-    /// Creates the segment set for bucket `bucket_id` in a database with `bucket_count` buckets.
     pub(crate) fn new(
         bucket_id: u16,
         bucket_count: u16,
@@ -191,7 +188,6 @@ impl SegmentSet {
         self.segments.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the segments for writing, as a commit, roll or seal does.
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Segments> {
         self.segments.write().unwrap_or_else(PoisonError::into_inner)
     }
@@ -648,7 +644,6 @@ impl SegmentSet {
     }
 }
 
-/// Result of a search for an event id.
 #[derive(Debug)]
 pub(crate) struct EventLookup {
     pub(crate) frame: Option<VerifiedFrame>,
@@ -663,7 +658,6 @@ pub(crate) struct EventLookup {
 /// Selects the partitions in which to find an event id. The same id can occur once in each partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PartitionScope {
-    /// Only this partition.
     Only(u16),
     /// This partition if it has the event, otherwise the lowest one that does.
     Preferably(u16),
@@ -694,7 +688,6 @@ impl EventLookup {
     }
 }
 
-/// Returns the upper 32 bits of an id hash, which is the part that in-memory indexes store.
 pub(crate) fn live_hash(hash: u64) -> u32 {
     u32::try_from(hash >> 32).expect("the value fits in 32 bits")
 }

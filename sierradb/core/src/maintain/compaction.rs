@@ -102,7 +102,6 @@ struct GainEstimate {
     too_little_bytes: Option<u64>,
 }
 
-/// The result of an attempt to compact a segment.
 enum CompactOutcome {
     Done,
     Preempted,
@@ -207,7 +206,6 @@ impl CompactionState {
     }
 }
 
-/// The compaction of one segment.
 struct CompactionJob<'a> {
     open: &'a OpenBucket,
     segment: &'a SealedSegment,

@@ -74,7 +74,6 @@ pub(super) async fn compression_percent(segment: &SealedSegment) -> Result<u64, 
 
 struct GainSampler<'a> {
     bucket: &'a Bucket,
-    /// Whether the segment is compressed already.
     is_compacted: bool,
 }
 

@@ -13,7 +13,6 @@ use crate::bucket::state::Bucket;
 use crate::directory::log_space::LogSpace;
 use crate::directory::reserve::Reserve;
 
-/// The task that monitors free space and preallocates log space.
 pub(crate) struct SpaceMonitor {
     io: Io,
     buckets: Arc<OpenBuckets>,

@@ -42,7 +42,6 @@ pub(super) async fn run_loader(indexes: &IndexManager) {
     }
 }
 
-/// Returns the memory that all filters of `bucket` need.
 fn needed_bytes(bucket: &Bucket) -> u64 {
     let sealed = bucket.segment_set.read().sealed.clone();
     sealed
@@ -67,7 +66,7 @@ fn fair_share(mut wanted: Vec<u64>, max_bytes: u64) -> u64 {
     share
 }
 
-/// Selects the bucket's highest-priority filters that fit into `room` bytes. Unloads all other filters, then loads the
+/// Selects the bucket's highest-priority filters that fit into `max_bytes`. Unloads all other filters, then loads the
 /// selected ones.
 async fn fit_to_budget(bucket: &Bucket, max_bytes: u64, retries: &mut Retries, now: Mono) {
     let (segment_set, mut room) = (&bucket.segment_set, max_bytes);

@@ -111,7 +111,6 @@ impl IndexManager {
         stats
     }
 
-    /// Redistributes the memory budgets after a bucket was opened or closed.
     pub(crate) fn on_buckets_changed(&self) {
         self.distribute_memory();
         self.changed.notify_waiters();
@@ -169,12 +168,10 @@ impl IndexManager {
         self.merge_retries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns each bucket's share of a budget.
     fn bucket_share(&self, bytes: u64) -> u64 {
         bytes / self.buckets.len().max(1) as u64
     }
 
-    /// Waits until `changed` is notified, or until the time `retry` if one is given.
     pub(super) async fn wait_for_change(&self, changed: Notified<'_>, retry: Option<Mono>) {
         let Some(retry) = retry else { return changed.await };
         tokio::select! {

@@ -25,8 +25,8 @@ use crate::index::file::page_reader::IndexError;
 use crate::index::file::run::{MergeError, MergeOutput, Run, Span, merge};
 use crate::index::lookup::sources::{IndexFile, IndexSource, SealedSegments};
 
-/// How many times `retire_runs` checks, `RETIRE_PAUSE` apart, whether a replaced merged index still has readers. If it gives
-/// up, the last reader frees the index.
+/// How many times `retire_runs` checks, `RETIRE_PAUSE` apart, whether a replaced merged index still has readers. If it
+/// gives up, the last reader frees the index.
 const RETIRE_CHECKS: u32 = 100;
 const RETIRE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -106,7 +106,6 @@ pub(super) async fn run_merges(indexes: &IndexManager, stop: &Shutdown) {
     }
 }
 
-/// The context for merging the indexes of one bucket.
 pub(super) struct Merger<'a> {
     pub(super) indexes: &'a IndexManager,
     pub(super) bucket: &'a Bucket,
@@ -115,7 +114,6 @@ pub(super) struct Merger<'a> {
 }
 
 impl Merger<'_> {
-    /// Builds the bucket's next merged index file, if one is due.
     async fn merge_next(&self) {
         let Self { indexes, bucket, dir, .. } = *self;
         let (sealed, now) = (bucket.segment_set.read().sealed.clone(), bucket.io.clock().now());

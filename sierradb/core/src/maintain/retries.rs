@@ -28,7 +28,6 @@ impl Retries {
         *failures == 1
     }
 
-    /// Returns the earliest retry time after `then`.
     pub(super) fn next_after(&self, then: Mono) -> Option<Mono> {
         self.0.values().map(|(_, not_before)| *not_before).filter(|at| *at > then).min()
     }

@@ -78,7 +78,6 @@ enum ScrubRequest {
     Begun,
 }
 
-/// The scrub's position, as a bucket id and a segment number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
     bucket: u16,
@@ -147,7 +146,6 @@ impl Scrub {
         }
     }
 
-    /// Reads segment after segment until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
         let mut noted_at = self.io.clock().now();
         // Keep the first pause short, or a process that restarts often would never scrub anything.
@@ -231,7 +229,6 @@ impl Scrub {
         }
     }
 
-    /// Returns the position at which the scrub continues after the given segment.
     fn position_after(&self, ScrubTarget { bucket, file, .. }: &ScrubTarget) -> Position {
         let newest = last_segment(bucket);
         let mut state = self.state();

@@ -26,7 +26,6 @@ use crate::bucket::seal::{SealError, oldest_rolled, rebuild_index, record_corrup
 use crate::cache::block_cache::BlockCache;
 use crate::index::lookup::repairs::RebuildOutcome;
 
-/// The maintenance task.
 pub(crate) struct Maintenance {
     io: Io,
     notes: Arc<LogStatusFiles>,
@@ -39,14 +38,12 @@ pub(crate) struct Maintenance {
     has_sealed: bool,
 }
 
-/// An open bucket and its maintenance state.
 struct TrackedBucket {
     open: Arc<OpenBucket>,
     sealing: SealStatus,
     growth: GrowthMeter,
 }
 
-/// Tracks the growth rate of a log.
 #[derive(Default)]
 struct GrowthMeter {
     /// The start time of the current measurement, and the log's end at that time.
@@ -56,7 +53,6 @@ struct GrowthMeter {
 /// Where a log ends: segment and offset.
 type LogEnd = (u64, u64);
 
-/// Whether sealing is succeeding or failing in a bucket.
 enum SealStatus {
     Healthy,
     /// Sealing the oldest rolled segment has failed `attempts` times, and is retried at `not_before`.
@@ -143,7 +139,6 @@ impl Maintenance {
         }
     }
 
-    /// Rebuilds the index files that were found to be corrupt.
     async fn rebuild_indexes(&self) {
         for OpenBucket { bucket, dir, .. } in self.open_buckets() {
             while let Some(segment) = bucket.segment_set.repairs.next() {

@@ -60,7 +60,6 @@ pub(super) fn record_failure(
     }
 }
 
-/// Builds the secondary index files of one bucket.
 struct Builder<'a> {
     merger: Merger<'a>,
     files: &'a SecondaryFiles,

@@ -1,8 +1,8 @@
 //! Uses the secondary index to find the sequences of a partition that may match a search (the candidates).
 //!
-//! Each value in a filter becomes a [`QueryCursor`]: an index query that caches its last result. A sequence is a candidate if
-//! it matches the probe for the partition key and all probes of at least one filter alternative. A search must query
-//! sequences in ascending order.
+//! Each value in a filter becomes a [`QueryCursor`]: an index query that caches its last result. A sequence is a
+//! candidate if it matches the probe for the partition key and all probes of at least one filter alternative. A search
+//! must query sequences in ascending order.
 
 use std::ops::Range;
 
@@ -19,7 +19,6 @@ use crate::index::lookup::SegmentSet;
 use crate::index::secondary::rows::{CHUNK_ROWS, PrefixQuery, RowQuery};
 use crate::index::secondary::terms::{category_of, class_hash, may_be_default_key};
 
-/// The work budget of a search, and how much of it is spent.
 pub(super) struct WorkBudget {
     limit: u64,
     done: u64,

@@ -39,8 +39,8 @@ pub(crate) fn extend_stream_cache(segment_set: &SegmentSet, frame: &Frame, start
     }
 }
 
-/// Like [`extend_stream_cache`], for a frame committed on a replica. `body` is copied only if one of its events is the next
-/// version of a cached stream.
+/// Like [`extend_stream_cache`], for a frame committed on a replica. `body` is copied only if one of its events is the
+/// next version of a cached stream.
 pub(crate) fn extend_replica_cache(
     segment_set: &SegmentSet,
     header: FrameHeader,

@@ -114,7 +114,6 @@ pub(crate) async fn sequence_frame(
     Ok(places.and_then(|Locations { file, frames }| Some((file, frames.first()?.offset))))
 }
 
-/// Returns the version or sequence of `wanted` that a scan in `direction` reads first.
 pub(super) fn first_position(wanted: &RangeInclusive<u64>, direction: Direction) -> u64 {
     match direction {
         Direction::Forward => *wanted.start(),
@@ -201,7 +200,6 @@ fn sealed_locations(segment: &SealedSegment, start: u64, offsets: &[u64]) -> Loc
     Locations { file: Arc::clone(&segment.file), frames }
 }
 
-/// Reverses the ascending event locations in `places` if the scan runs backward.
 fn in_scan_order(mut places: Locations, direction: Direction) -> Locations {
     if direction == Direction::Backward {
         places.frames.reverse();

@@ -8,9 +8,9 @@
 //! 3. `read_ahead` prefetches those frames, and combines neighbouring ones into one read.
 //! 4. `select_events` finds the requested events within each frame.
 //!
-//! `from_cache` is the fast path for a stream whose events are all in the stream cache, and `extend_cache` adds newly committed
-//! events to that cache. `filtered_scan` reads only the sequences that `candidates` and `stream_cursor` cannot rule out.
-//! `frame_span` uses the indexes to determine which events a corrupt frame contains.
+//! `from_cache` is the fast path for a stream whose events are all in the stream cache, and `extend_cache` adds newly
+//! committed events to that cache. `filtered_scan` reads only the sequences that `candidates` and `stream_cursor`
+//! cannot rule out. `frame_span` uses the indexes to determine which events a corrupt frame contains.
 //!
 //! # Invariants
 //! - The end of the range is fixed when the scan starts, and never exceeds what is committed at that time.

@@ -17,7 +17,6 @@ use crate::cache::cached_file::CacheFill;
 use crate::index::lookup::{DataFile, EventLocation, Locations};
 use crate::segment::frame::unverified_frame_len;
 
-/// The size of a CPU cache line in bytes.
 const CACHE_LINE: usize = 64;
 
 /// The most bytes prefetched per frame. The hardware prefetcher handles the rest, which is contiguous.
@@ -40,7 +39,6 @@ const MIN_READ_COST: usize = 1 << 10;
 /// The same for a read that may decode a block. It limits how long read-ahead occupies its thread.
 const MIN_DECODED_BYTES: usize = 8 << 10;
 
-/// The remaining read-ahead budget of a stream scan.
 pub(super) struct ReadAheadBudget {
     bytes: usize,
     /// The number of background disk reads that may still be started.

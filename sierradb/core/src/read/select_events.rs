@@ -14,7 +14,6 @@ use crate::index::lookup::identify_stream::StreamQuery;
 use crate::segment::event_codec::{DecodedEvent, EventError, EventFlags, decode_events};
 use crate::segment::frame::Frame;
 
-/// The stream or partition that a scan reads.
 #[derive(Clone, Copy)]
 pub(crate) enum ScanSource<'a> {
     Stream(&'a StreamQuery<'a>),
@@ -34,7 +33,6 @@ impl ScanSource<'_> {
 
 /// The reason why none of a frame's events can be returned.
 pub(crate) enum SelectError {
-    /// The frame is corrupt.
     Malformed(EventError),
     /// The frame has a mandatory extension that this version does not understand.
     Unreadable(ExtensionError),

@@ -30,7 +30,6 @@ impl ScanWindow {
         self.last - self.first + 1
     }
 
-    /// Returns the version or sequence that a scan in `direction` reads first.
     pub(super) fn first_position(self, direction: Direction) -> u64 {
         match direction {
             Direction::Forward => self.first,
@@ -99,12 +98,10 @@ impl<'a> ScanSink<'a> {
         }
     }
 
-    /// Returns how many more events the scan may return.
     pub(super) fn remaining_events(&self) -> usize {
         self.range.max_events.saturating_sub(self.events)
     }
 
-    /// Yields to other tasks if at least `SCAN_TURN_BYTES` were processed since the last yield.
     pub(super) async fn maybe_yield(&mut self) {
         if self.turn_bytes >= SCAN_TURN_BYTES.get() {
             self.turn_bytes = 0;

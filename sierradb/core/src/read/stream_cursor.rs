@@ -22,8 +22,8 @@ pub(super) struct StreamCursor<'a> {
     ahead: VecDeque<u64>,
     /// The stream version at which the next lookup continues.
     next_version: u64,
-    /// The value that `next_step` returns once `ahead` is empty and cannot be refilled: `Skip` if the stream has ended, or
-    /// `Read` if the stream is unreadable.
+    /// The value that `next_step` returns once `ahead` is empty and cannot be refilled: `Skip` if the stream has ended,
+    /// or `Read` if the stream is unreadable.
     rest: Option<ScanStep>,
 }
 

@@ -12,7 +12,6 @@ use crate::index::removed::RemovedEvents;
 pub(crate) enum ReadMode {
     /// Only events that are not trimmed.
     Visible,
-    /// Both visible and trimmed events.
     WithTrimmed,
     /// All events exactly as stored in the log, bypassing the stream cache. The results may include erased content, so
     /// they are never sent to a client.

@@ -20,11 +20,9 @@ use crate::segment::tolerant_read::OnUnreadable;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Diagnosis {
     pub(crate) state: PersistentState,
-    /// The first corruption in the log, if any.
     pub(crate) corruption: Option<CorruptLocation>,
     /// The log index of the last valid frame before the corruption, or 1 if there is no valid frame.
     pub(crate) last_index: u64,
-    /// The next sequence of each partition.
     pub(crate) next_sequences: Vec<(u16, u64)>,
 }
 

@@ -23,7 +23,6 @@ use crate::segment::reader::{ReadHeaderError, read_segment_header};
 use crate::segment::tolerant_read::OnUnreadable;
 use crate::segment::view::SegmentView;
 
-/// A segment file.
 pub(crate) struct FoundSegment {
     pub(crate) number: u64,
     pub(crate) file: Arc<dyn File>,
@@ -36,7 +35,6 @@ pub(crate) struct FoundSegment {
     pub(crate) has_index: bool,
 }
 
-/// The purpose for which segments are opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OpenPurpose {
     /// Recovery, which needs write access and may read sealed segments from the page cache.
@@ -114,7 +112,7 @@ pub(crate) async fn find_segments(
     Ok(found)
 }
 
-/// Reads the header of a segment. With `Unreadable::Corrupt`, an I/O error is retried a few times and then reported as
+/// Reads the header of a segment. With `OnUnreadable::Corrupt`, an I/O error is retried a few times and then reported as
 /// a corrupt header instead of failing recovery.
 async fn read_header(
     io: &Io,

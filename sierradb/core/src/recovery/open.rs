@@ -80,7 +80,6 @@ impl RecoverySettings {
         Self { members, ends: LogEnds::default(), ..self.clone() }
     }
 
-    /// Returns the settings for inspecting a directory offline.
     pub(crate) fn for_inspection(dir: &Path, manifest: Manifest, ends: LogEnds) -> Self {
         let cache = CacheOptions { capacity_bytes: DEFAULT_CACHE_BYTES, ..CacheOptions::default() };
         Self {
@@ -97,7 +96,6 @@ impl RecoverySettings {
     }
 }
 
-/// A bucket ready to run.
 pub(crate) struct RecoveredBucket {
     pub(crate) segment_set: Arc<SegmentSet>,
     pub(crate) removals: Removals,
@@ -467,7 +465,6 @@ impl Replay<'_> {
         partitions.map(PartitionId::get)
     }
 
-    /// Returns the next sequence of each partition in the bucket.
     pub(super) fn next_sequences(&self) -> Vec<u64> {
         let next_sequence = |partition| {
             let live = self.live.iter().rev();

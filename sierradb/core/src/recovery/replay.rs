@@ -2,9 +2,9 @@
 //!
 //! A sealed segment is accepted on the strength of its index file, without reading its frames. For an unsealed segment,
 //! the replay loads the checkpoint, then verifies and indexes each later frame up to the first position that holds no
-//! valid frame. A [tail scan](super::tail_scan) and a [verdict](super::classify_end) decide whether that position is the
-//! clean end of the segment, a torn write, or corruption. Along the way, the replay collects the evidence of how far
-//! the log was durable: the state file, index footers, checkpoints and sync markers.
+//! valid frame. A [tail scan](super::tail_scan) and a [verdict](super::classify_end) decide whether that position is
+//! the clean end of the segment, a torn write, or corruption. Along the way, the replay collects the evidence of how
+//! far the log was durable: the state file, index footers, checkpoints and sync markers.
 //!
 //! Invariants:
 //! - Segment numbers are consecutive, and each header continues the log index and checksum chain of the segment before
@@ -50,7 +50,6 @@ use crate::segment::reader::{BadFrameCause, FrameReader, ScanError, read_frame};
 use crate::segment::tolerant_read::OnUnreadable;
 use crate::segment::view::SegmentView;
 
-/// The state of recovery while it replays the segments of one bucket.
 pub(super) struct Replay<'a> {
     pub(super) io: &'a Io,
     pub(super) settings: &'a RecoverySettings,
@@ -72,8 +71,8 @@ pub(super) struct Replay<'a> {
     end: Option<LogEnd>,
     /// The frames of the last replayed segment that may not have reached the disk.
     unproven: Option<UnsyncedFrames>,
-    /// The event indexes loaded from checkpoints whose frames are missing or corrupt. Only `ReplayMode::ReadOnly` collects
-    /// them.
+    /// The event indexes loaded from checkpoints whose frames are missing or corrupt. Only `ReplayMode::ReadOnly`
+    /// collects them.
     pub(super) unused: Vec<LiveIndex>,
     pub(super) mode: ReplayMode,
     pub(super) unreadable: OnUnreadable,
@@ -83,11 +82,9 @@ pub(super) struct Replay<'a> {
     pub(super) spans: Vec<TermSegment>,
 }
 
-/// Whether the replay may modify files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplayMode {
     Repair,
-    /// Nothing is written.
     ReadOnly,
 }
 

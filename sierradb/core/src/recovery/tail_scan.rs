@@ -1,6 +1,6 @@
 //! Scans a segment file from the first position that holds no valid frame to the end of the file.
 //!
-//! [`scan_tail`] collects the facts from which the [verdict](super::classify_end) tells a clean end, a torn write and
+//! [`scan_tail`] collects the facts from which the [verdict](super::verdict) tells a clean end, a torn write and
 //! corruption apart: what is at the bad position, where the non-zero bytes end, and which valid frames follow. It
 //! searches in steps of 8 bytes for frames that can belong to this log. Such a frame has a valid header, and an index
 //! above the missing one by no more than the number of frames that fit in between.
@@ -22,7 +22,6 @@ use crate::segment::mask;
 use crate::segment::scan_buffer::ScanBuffer;
 use crate::segment::tolerant_read::OnUnreadable;
 
-/// The length of the shortest possible frame: a header, an empty body and the padding.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
 
 /// The step size in bytes of the search for valid frames: `FRAME_ALIGN` as a `usize`.
@@ -68,9 +67,7 @@ impl ZeroSectors {
 /// Valid frames that follow each other without a gap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameRun {
-    /// The file offset of the first of the consecutive frames.
     pub(crate) offset: u64,
-    /// The header of the first of the consecutive frames.
     pub(crate) first: FrameHeader,
     /// The state of the log after the last of the consecutive frames.
     pub(crate) end: LogEnd,

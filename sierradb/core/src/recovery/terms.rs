@@ -19,7 +19,6 @@ use crate::segment::tolerant_read::OnUnreadable;
 /// The log index just before the first entry of every log.
 pub(crate) const BASE_INDEX: u64 = 1;
 
-/// A segment to search for term changes.
 pub(crate) struct TermSegment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
@@ -33,8 +32,8 @@ pub(crate) struct UnreadableHeader {
     pub(crate) bad: BadFrame,
 }
 
-/// Returns (first log index, term) for each Raft term in a log that ends at `last_index`, or `UnreadableHeader` if a corrupt
-/// frame prevents that.
+/// Returns (first log index, term) for each Raft term in a log that ends at `last_index`, or `UnreadableHeader` if a
+/// corrupt frame prevents that.
 ///
 /// # Errors
 /// Fails on a disk error.

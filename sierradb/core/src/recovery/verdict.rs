@@ -41,13 +41,11 @@ pub(crate) struct TailEvidence {
 /// The allowance for the transaction header and padding, which the transaction size limit does not count.
 const BODY_SLACK: u64 = 4096;
 
-/// Returns the maximum frame length that the manifest's transaction size limit allows.
 pub(crate) fn max_frame_len(manifest: &Manifest) -> u64 {
     let limit = manifest.max_transaction_bytes.saturating_add(BODY_SLACK);
     frame_len(u32::try_from(limit).unwrap_or(u32::MAX))
 }
 
-/// The contents of the segment files after the one being classified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LaterSegments {
     /// There are no later files, or they contain only zeros.
@@ -62,19 +60,9 @@ pub(crate) enum LaterSegments {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResumePoint {
     /// Valid frames resume later in the same segment file.
-    Frame {
-        /// The file offset of the first valid frame.
-        offset: u64,
-        /// The log index of the first valid frame.
-        index: u64,
-    },
+    Frame { offset: u64, index: u64 },
     /// Valid frames resume at the start of a later segment.
-    Segment {
-        /// Segment number.
-        number: u64,
-        /// The log index of the segment's first frame.
-        first_index: u64,
-    },
+    Segment { number: u64, first_index: u64 },
 }
 
 /// The classification of a position without a valid frame.
@@ -93,7 +81,6 @@ pub(crate) enum TailVerdict {
     CorruptTail,
 }
 
-/// Classifies a position without a valid frame.
 pub(crate) fn classify_tail(scene: &TailEvidence) -> TailVerdict {
     let found = &scene.tail_scan;
     if let LaterSegments::Segment(header) = &scene.later

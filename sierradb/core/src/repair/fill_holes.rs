@@ -62,7 +62,6 @@ pub struct HoleLoss {
     pub refused_frames: u64,
 }
 
-/// The analysis of a corrupt bucket.
 struct HoleAnalysis<'a> {
     dir: PathBuf,
     before: &'a IntactPrefix,
@@ -283,9 +282,9 @@ impl<'a> HoleAnalysis<'a> {
         Ok(case)
     }
 
-    /// Moves all placeholders for lost events in front of the intact segments at the end of the log, because [`RemainingFrames`]
-    /// copies those segments without inserting anything. Clears `intact` if a placeholder must come after one of their
-    /// frames.
+    /// Moves all placeholders for lost events in front of the intact segments at the end of the log, because
+    /// [`RemainingFrames`] copies those segments without inserting anything. Clears `intact` if a placeholder must come
+    /// after one of their frames.
     fn close_gaps_before_intact(&mut self) {
         let gaps = &mut self.ledger.gaps;
         self.intact =
@@ -452,7 +451,6 @@ struct LogScanner {
     segments: std::vec::IntoIter<u64>,
     next_number: u64,
     segment_size_bytes: u64,
-    /// The number of the current segment.
     number: u64,
     open: Option<FragmentScanner>,
     log: LogState,
@@ -489,7 +487,6 @@ impl LogScanner {
         }
     }
 
-    /// Rejects the last returned frame as not belonging to this log.
     fn reject_last(&mut self) {
         self.lost_bytes = self.lost_before;
         self.open.iter_mut().for_each(FragmentScanner::reject_last);

@@ -15,7 +15,6 @@ use crate::segment::reader::read_segment_header;
 use crate::segment::scan_buffer::ScanBuffer;
 use crate::segment::tolerant_read::OnUnreadable;
 
-/// The length of a frame with an empty body, including its header and padding.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
 
 /// Scans a corrupt segment file for frames, trying every 8-byte boundary.
@@ -80,7 +79,6 @@ impl FragmentScanner {
         self.offset
     }
 
-    /// Returns the known state of the log after the last frame.
     pub(super) fn log_state(&self) -> &LogState {
         &self.log
     }

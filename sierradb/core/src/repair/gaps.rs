@@ -59,7 +59,6 @@ impl LostRun {
         Self { stream_id, partition_key, first_version: 0, count, next_sequence: None, note: None }
     }
 
-    /// Removes the first `count` events, and returns them.
     pub(super) fn split_off_first(&mut self, count: u64) -> Self {
         let first = Self { count, ..self.clone() };
         (self.first_version, self.count) = (self.first_version + count, self.count - count);
@@ -84,7 +83,6 @@ pub(super) struct LossTracker<'a> {
     pub(super) first_time_ns: Option<u64>,
     /// The append time of the last kept event.
     pub(super) last_time_ns: u64,
-    /// The number of lost events found so far.
     lost_events: u64,
     /// Whether a lost note whose stream is unknown may have been an erasure or a trim.
     pub(super) may_lack_removal: bool,
@@ -96,8 +94,8 @@ struct StreamState {
     next_version: u64,
     /// The stream's partition key, or `None` if it has no events yet.
     partition_key: Option<Uuid>,
-    /// The length of `LossTracker::gaps` at the stream's last event. Its later lost events can only be in gaps from this
-    /// index on.
+    /// The length of `LossTracker::gaps` at the stream's last event. Its later lost events can only be in gaps from
+    /// this index on.
     gaps: usize,
 }
 
@@ -505,7 +503,6 @@ impl<'a> LossTracker<'a> {
     }
 }
 
-/// Returns the partition sequence of the stream's first event in `frame`.
 fn first_sequence_of(frame: &Frame, stream_id: &[u8]) -> Option<u64> {
     let event = decode_events(frame).ok()?.1.flatten().find(|it| it.stream_id == stream_id)?;
     Some(frame.header.first_sequence + u64::from(event.position))

@@ -59,7 +59,6 @@ pub async fn find_holes(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, Re
     find_locked(io, dir, bucket_id).await
 }
 
-/// Like `find_holes`, for a caller that already holds the directory lock.
 pub(super) async fn find_locked(io: &Io, dir: &Path, bucket_id: u16) -> Result<Holes, RepairError> {
     let diagnosis = tail::diagnose(io, dir, bucket_id).await?;
     let mut search = HoleSearch {
@@ -97,12 +96,9 @@ pub(super) async fn find_locked(io: &Io, dir: &Path, bucket_id: u16) -> Result<H
     Ok(search.found)
 }
 
-/// The state of a scan for the unreadable ranges of a log.
 struct HoleSearch {
     found: Holes,
-    /// The next expected sequence of each partition.
     next_sequences: BTreeMap<u16, u64>,
-    /// Log index that the next frame must have.
     next_index: u64,
 }
 
@@ -188,7 +184,6 @@ impl HoleSearch {
     }
 }
 
-/// Describes why a header is invalid or unexpected at this position.
 fn describe_bad_header(header: Result<FrameHeader, FrameError>) -> String {
     match header {
         Ok(header) => format!("unexpected frame with index {}", header.index),

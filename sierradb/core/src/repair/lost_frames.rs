@@ -22,7 +22,7 @@ pub(super) struct LostFrameScan {
 }
 
 impl LostFrameScan {
-    /// Starts an empty survey of a log that is intact up to `last_index`.
+    /// Starts a scan of a log that is intact up to `last_index`.
     pub(super) fn new(last_index: u64) -> Self {
         Self { next_index: last_index.saturating_add(1), ..Self::default() }
     }

@@ -24,7 +24,6 @@ use crate::segment::file::SegmentFile;
 use crate::segment::reader::read_segment_header;
 use crate::segment::tolerant_read::OnUnreadable;
 
-/// The file name under which the corrupt manifest is kept.
 const CORRUPT_MANIFEST_NAME: &str = "manifest.damaged";
 
 /// The contents of a rebuilt manifest. Its database id is new.

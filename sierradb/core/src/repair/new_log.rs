@@ -32,7 +32,6 @@ pub const LOST_STREAM_PREFIX: &str = "sierradb.lost.";
 /// The file name suffix of a new segment until it replaces the old one.
 pub(super) const NEW_SUFFIX: &str = ".new";
 
-/// Returns the temporary file name of a new segment.
 pub(super) fn new_name(segment: u64) -> String {
     format!("{segment:010}{NEW_SUFFIX}")
 }
@@ -108,7 +107,6 @@ impl<'a> NewLog<'a> {
         Ok(Self { io, dir, active, file, pending, append_time_ns: 0, waste, to_compact })
     }
 
-    /// Returns the number of the segment being written.
     pub(super) fn segment_number(&self) -> u64 {
         self.active.header().number
     }

@@ -1,8 +1,8 @@
 //! Copies the intact segments after the last corruption into the new log, in steps of at most one segment.
 //!
 //! Copying changes only a frame's position in the log and in the checksum chain. That needs no knowledge of the
-//! corruption, so an interrupted copy can resume from a [`RemainingFrames`], and each old segment can be deleted once its frames
-//! are in the new log.
+//! corruption, so an interrupted copy can resume from a [`RemainingFrames`], and each old segment can be deleted once
+//! its frames are in the new log.
 
 use std::path::Path;
 

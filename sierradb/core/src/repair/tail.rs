@@ -109,7 +109,6 @@ impl LostPartition {
     }
 }
 
-/// The analysis of a corrupt bucket.
 struct TailAnalysis {
     loss: TailLoss,
     dir: PathBuf,

@@ -122,7 +122,6 @@ impl ReplicaEntry {
         Self { index, term, frame }
     }
 
-    /// Returns the entry for a frame that was read from disk.
     pub(crate) fn from_stored(frame: &Frame) -> Self {
         let FrameHeader { index, term, kind, .. } = frame.header;
         match kind {
@@ -200,7 +199,6 @@ pub(super) fn stored_len(frame_len: usize) -> u64 {
 /// this buffer, without contending with other threads for reference counts.
 #[derive(Debug, Default)]
 pub(super) struct PackedEntries {
-    /// The index of the first entry.
     pub(super) first: u64,
     /// The term and frame length of each entry. The length is 0 if the frame is not encoded yet.
     pub(super) places: Vec<(u64, usize)>,

@@ -19,7 +19,6 @@ use crate::bucket::open_buckets::OpenBucket;
 use crate::bucket::state::Bucket;
 use crate::segment::file::ActiveSegment;
 
-/// Index of the first entry of any log.
 const FIRST_INDEX: u64 = 2;
 
 /// A write request from consensus. Its parts become durable in this order: the vote, the truncation, the entries.
@@ -85,7 +84,6 @@ pub(super) struct ReplicaLogState {
     start: Option<LogStart>,
 }
 
-/// The file position of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntryPosition {
     pub(crate) index: u64,

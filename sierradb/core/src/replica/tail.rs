@@ -45,7 +45,6 @@ pub(crate) enum RunBytes {
 }
 
 impl TailRun {
-    /// Creates a `TailRun` from a single frame that was read from disk.
     pub(crate) fn from_frame(frame: Frame, segment: Arc<TailSegment>, term_before: u64) -> Self {
         let Frame { header, offset, body } = frame;
         let frames = vec![TailFrame { header, offset, term_before }];
@@ -67,7 +66,6 @@ impl TailRun {
         }
     }
 
-    /// Returns each entry in `self.frames` with its body.
     pub(crate) fn bodies(&self) -> impl Iterator<Item = (&TailFrame, Cow<'_, [u8]>)> {
         self.frames.iter().map(|it| (it, self.body(it)))
     }
@@ -81,7 +79,6 @@ impl TailRun {
         Some((first.offset, bytes.slice(place(first.offset)..place(last.end_offset()))))
     }
 
-    /// Returns these entries as decoded frames.
     pub(crate) fn to_frames(&self) -> impl Iterator<Item = Frame> {
         self.frames.iter().map(|it| {
             let body = Bytes::copy_from_slice(&self.body(it));
@@ -97,12 +94,10 @@ impl TailRun {
 }
 
 impl TailFrame {
-    /// Returns the file offset just past the end of this frame.
     pub(crate) fn end_offset(&self) -> u64 {
         self.offset + self.header.frame_len()
     }
 
-    /// Returns the end of the log before this entry.
     pub(crate) fn previous_end(&self) -> LogEnd {
         LogEnd {
             next_index: self.header.index,
@@ -122,7 +117,6 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    /// Creates an empty tail after entry `committed`.
     pub(crate) fn new(committed: u64) -> Self {
         Self { committed, runs: VecDeque::new() }
     }
@@ -132,12 +126,10 @@ impl Tail {
         self.committed
     }
 
-    /// Records that the entries up to `index` are committed.
     pub(crate) fn commit(&mut self, index: u64) {
         self.committed = self.committed.max(index);
     }
 
-    /// Appends entries that directly follow the last entry of the tail.
     pub(crate) fn push(&mut self, run: TailRun) {
         let Some(first) = run.frames.first().map(|first| first.header.index) else { return };
         let is_next = self.runs.back().is_none_or(|last| last.last_index() + 1 == first);
@@ -145,7 +137,6 @@ impl Tail {
         self.runs.push_back(run);
     }
 
-    /// Removes and returns the committed entries.
     pub(crate) fn take_committed(&mut self) -> Vec<TailRun> {
         let rest = self.split_off(self.committed + 1);
         std::mem::replace(&mut self.runs, rest).into()

@@ -22,7 +22,6 @@ use crate::segment::frame;
 use crate::segment::reader::{ReadHeaderError, read_segment_header};
 use crate::segment::tolerant_read::PAGE_BYTES;
 
-/// Writes the log of a replica.
 pub(crate) struct ReplicaWriter {
     shared: Arc<SharedLog>,
     io: Io,
@@ -33,7 +32,6 @@ pub(crate) struct ReplicaWriter {
 
 /// The frames that are written to disk together, with one sync.
 struct Batch {
-    /// The file offset of the batch's first frame.
     offset: u64,
     bytes: u64,
     count: u64,
@@ -296,7 +294,6 @@ impl ReplicaWriter {
         Ok(())
     }
 
-    /// Begins the next segment.
     async fn roll(&mut self) -> Result<(), WriteFailure> {
         let file = self.writer.roll().await?;
         self.segment = Arc::new(TailSegment { header: *self.writer.log.active.header(), file });

@@ -26,10 +26,8 @@ use crate::base::limits::{
     MAX_EVENT_NAME_LEN, MAX_EVENTS_PER_TRANSACTION, MAX_EXTENSIONS_LEN, MAX_STREAM_ID_LEN,
 };
 
-/// The size in bytes of the transaction header, which precedes the first event.
 pub(crate) const TRANSACTION_HEADER_LEN: usize = 24;
 
-/// The size in bytes of an event's fixed header, which precedes its variable-length fields.
 pub(crate) const EVENT_HEADER_LEN: usize = 46;
 
 /// The offset of the length fields in an event header. The event's flags follow them.
@@ -45,7 +43,6 @@ const _: () = assert!(MAX_EVENTS_PER_TRANSACTION == u16::MAX as usize);
 pub(crate) struct EventFlags(u16);
 
 impl EventFlags {
-    /// No flag is set.
     pub(crate) const NONE: Self = Self(0);
     /// The client gave no timestamp, so the event's timestamp is the append time.
     pub(crate) const TIMESTAMP_ASSIGNED: Self = Self(1);
@@ -63,19 +60,16 @@ impl EventFlags {
         self.0
     }
 
-    /// Returns the union of both sets of flags.
     #[must_use]
     pub(crate) const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Returns these flags without `SALTED`.
     #[must_use]
     pub(super) const fn without_salt(self) -> Self {
         Self(self.0 & !Self::SALTED.0)
     }
 
-    /// Returns whether every flag in `other` is set.
     pub(crate) const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
@@ -101,14 +95,12 @@ pub(crate) struct NewEventRef<'a> {
 }
 
 impl NewEventRef<'_> {
-    /// Returns the encoded size of the event in bytes.
     pub(crate) fn encoded_len(&self) -> usize {
         let parts = [self.stream_id, self.name, self.extensions, self.metadata, self.payload];
         parts.iter().fold(EVENT_HEADER_LEN, |sum, part| sum.saturating_add(part.len()))
     }
 }
 
-/// Returns the size of the body that [`encode_transaction`] produces for `events`.
 pub(crate) fn encoded_len(events: &[NewEventRef<'_>]) -> usize {
     let events = events.iter().map(NewEventRef::encoded_len);
     events.fold(TRANSACTION_HEADER_LEN, usize::saturating_add)
@@ -198,7 +190,6 @@ pub(crate) struct DecodedEvent<'a> {
 }
 
 impl DecodedEvent<'_> {
-    /// Returns the encoded size of the event in bytes.
     pub(crate) fn encoded_len(&self) -> u32 {
         let parts = [self.stream_id, self.name, self.extensions, self.metadata, self.payload];
         let len = parts.iter().fold(EVENT_HEADER_LEN, |sum, part| sum.saturating_add(part.len()));
@@ -328,7 +319,6 @@ pub(crate) fn decode_events(
     Ok((partition_key, events))
 }
 
-/// Returns the offset of the first event in a transaction body.
 pub(crate) fn first_event_offset() -> u32 {
     u32::try_from(TRANSACTION_HEADER_LEN).expect("the header has 24 bytes")
 }
@@ -367,7 +357,6 @@ pub(crate) fn append_time_of_body(body: &[u8]) -> Option<u64> {
     body.get(size_of::<Uuid>()..)?.try_get_u64_le().ok()
 }
 
-/// Whether the body of a transaction has a salt.
 pub(crate) fn is_salted(body: &[u8]) -> bool {
     event_at(body, first_event_offset(), 0).is_ok_and(|first| first.salt.is_some())
 }
@@ -380,7 +369,6 @@ pub(crate) struct TransactionView<'a> {
     /// The append time on the leader's wall clock, in nanoseconds since the Unix epoch. It never decreases within a
     /// bucket.
     pub(crate) append_time_ns: u64,
-    /// The header of the transaction's frame.
     pub(crate) header: FrameHeader,
     body: &'a Bytes,
 }
@@ -442,19 +430,15 @@ impl EventView {
 /// already invalid when it was written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EventError {
-    /// The frame is not a transaction.
     #[error("frame holds a {kind:?} entry, expected a transaction")]
     Kind { kind: FrameKind },
-    /// The body is shorter than a transaction header.
     #[error("transaction header needs {TRANSACTION_HEADER_LEN} bytes, {available} available")]
     Header { available: usize },
     /// A field extends beyond the end of the body.
     #[error("event {position} needs {needed} more bytes, {available} available")]
     Short { position: u16, needed: usize, available: usize },
-    /// An event has an empty stream id.
     #[error("stored event {position} of the frame is corrupt: its stream id is empty")]
     StreamId { position: u16 },
-    /// There are extra bytes after the last event.
     #[error("{trailing} unexpected bytes after the last event")]
     Trailing { trailing: usize },
     /// The event's extensions are malformed or not understood, so it cannot be returned.

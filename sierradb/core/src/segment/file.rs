@@ -25,13 +25,11 @@ use crate::base::limits::MAX_SEGMENT_NUMBER;
 /// The size of a segment header in bytes. The first frame follows it.
 pub(crate) const SEGMENT_HEADER_LEN: usize = 4096;
 
-/// File offset of the first frame.
 pub(crate) const FIRST_FRAME_OFFSET: u64 = 4096;
 
 /// The number of bytes that the segment header's fields use. The rest of the header is zero.
 pub(crate) const SEGMENT_FIELDS_LEN: usize = 64;
 
-/// First bytes of every segment file.
 pub(super) const SEGMENT_MAGIC: [u8; 8] = *b"SIERRSEG";
 
 const MAJOR: u16 = 1;
@@ -43,12 +41,10 @@ pub(crate) const FIRST_LOG_INDEX: u64 = 2;
 /// Term of the entry before the first frame of a log.
 pub(crate) const BASE_TERM: u64 = 1;
 
-/// The number of digits in the segment number of a file name.
 const NUMBER_DIGITS: usize = 10;
 
 const _: () = assert!(SEGMENT_HEADER_LEN as u64 == FIRST_FRAME_OFFSET);
 
-/// The kinds of file that belong to a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SegmentFile {
     /// `.seg`: the frames.
@@ -90,14 +86,12 @@ impl SegmentFile {
     }
 }
 
-/// Header of a segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     /// The log's Raft group: the bucket id plus 1, or 0 for the metadata group.
     pub(crate) group: u16,
     /// Segment number, from 1.
     pub(crate) number: u64,
-    /// Log index of the first frame.
     pub(crate) first_index: u64,
     /// The term of the entry before the first frame.
     pub(crate) prev_term: u64,
@@ -110,7 +104,6 @@ pub(crate) struct SegmentHeader {
 }
 
 impl SegmentHeader {
-    /// Returns the header of a log's first segment.
     pub(crate) fn first(group: u16, segment_size_bytes: u64, partition_count: u32) -> Self {
         Self {
             group,
@@ -189,16 +182,13 @@ impl SegmentHeader {
     }
 }
 
-/// The reason why a segment header is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SegmentHeaderError {
-    /// The file ends inside the header.
     #[error("segment header needs {SEGMENT_HEADER_LEN} bytes, {available} available")]
     Short { available: usize },
     /// The file does not start with the segment magic. `found` is all zeros if the header was never written.
     #[error("wrong segment magic {found:02x?}, expected {SEGMENT_MAGIC:02x?}")]
     Magic { found: [u8; 8] },
-    /// The header does not match its checksum.
     #[error("segment header checksum mismatch (stored {stored:08x}, actual {actual:08x})")]
     Checksum { stored: u32, actual: u32 },
     /// The format version is unsupported, so a newer release wrote the segment.
@@ -209,7 +199,6 @@ pub(crate) enum SegmentHeaderError {
     /// The header length is unsupported, so a newer release wrote the segment.
     #[error("segment header of {found} bytes, expected {SEGMENT_HEADER_LEN}")]
     Length { found: u32 },
-    /// The padding after the fields is not all zeros.
     #[error("byte {offset} of the segment header is not zero")]
     Rest { offset: usize },
 }
@@ -217,13 +206,10 @@ pub(crate) enum SegmentHeaderError {
 /// The state at the end of a log, which is needed to encode the next frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogEnd {
-    /// Index of the next entry.
     pub(crate) next_index: u64,
-    /// Term of the last entry.
     pub(crate) last_term: u64,
     /// Header CRC of the last frame.
     pub(crate) chain: u32,
-    /// File offset after the last frame.
     pub(crate) end_offset: u64,
 }
 
@@ -235,7 +221,6 @@ pub(crate) struct ActiveSegment {
 }
 
 impl ActiveSegment {
-    /// Creates the state of an empty segment.
     pub(crate) fn new(header: SegmentHeader) -> Self {
         let end = LogEnd {
             next_index: header.first_index,
@@ -246,7 +231,6 @@ impl ActiveSegment {
         Self { header, end }
     }
 
-    /// Creates the state of a segment that already has frames up to `end`.
     pub(crate) fn resume(header: SegmentHeader, end: LogEnd) -> Self {
         Self { header, end }
     }
@@ -255,7 +239,6 @@ impl ActiveSegment {
         &self.header
     }
 
-    /// Returns the end of the log, where the next frame will be written.
     pub(crate) fn end(&self) -> LogEnd {
         self.end
     }
@@ -340,7 +323,6 @@ pub(crate) struct RolledSegment {
 }
 
 impl RolledSegment {
-    /// Returns the header of the next segment.
     pub(crate) fn next_header(&self) -> SegmentHeader {
         SegmentHeader {
             number: self.header.number + 1,
@@ -355,13 +337,10 @@ impl RolledSegment {
 /// Why a valid frame does not continue the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// The frame does not have the next index.
     #[error("log index {found}, expected {expected}")]
     Index { expected: u64, found: u64 },
-    /// The frame is chained to a different predecessor.
     #[error("broken checksum chain: the frame follows {found:08x}, expected {expected:08x}")]
     Chain { expected: u32, found: u32 },
-    /// The frame's term is lower than its predecessor's.
     #[error("term {found} is lower than the previous term {last}")]
     Term { last: u64, found: u64 },
     /// The frame is at the wrong offset, or crosses the segment size limit.

@@ -28,19 +28,16 @@ use sierradb_io::{Io, MutantFlag, mutant_flag};
 
 use super::mask;
 
-/// The size of a frame header in bytes.
 pub(crate) const FRAME_HEADER_LEN: usize = 64;
 
 /// The offset at which the checksummed part of the header starts, after the magic and the checksum.
 const CHECKED_FROM: usize = 8;
 
-/// The alignment of frames in a segment file, in bytes.
 pub(crate) const FRAME_ALIGN: u64 = 8;
 
 /// The sector size. A device writes each aligned sector atomically.
 pub(crate) const SECTOR: u64 = 512;
 
-/// First bytes of every frame.
 pub(crate) const FRAME_MAGIC: [u8; 4] = *b"SFR1";
 
 /// The only frame version so far.
@@ -77,7 +74,6 @@ pub(crate) fn kind_of(frame: &[u8]) -> Option<FrameKind> {
     FrameKind::from_code(*frame.get(KIND_AT)?).ok()
 }
 
-/// Returns the padding that follows a body of `body_len` bytes.
 pub(crate) fn pad_for(body_len: usize) -> &'static [u8] {
     // The header length is a multiple of 8, so the padding depends only on the body.
     PADS.get(7 - body_len % 8).copied().unwrap_or_default()
@@ -91,7 +87,6 @@ fn check_body(body: &[u8], stored: u32) -> Result<(), FrameError> {
 /// The position of an entry in the log, which each node derives for itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FramePosition {
-    /// Log index.
     pub(crate) index: u64,
     /// Term, from 1.
     pub(crate) term: u64,
@@ -141,8 +136,8 @@ pub(crate) fn append(entry: &LogEntry, place: FramePosition, out: &mut Vec<u8>) 
     }
 }
 
-/// Appends an unfinished frame to `out`: a zeroed header, the body that `put_body` writes, and padding. Call [`finalize`]
-/// to fill in the header.
+/// Appends an unfinished frame to `out`: a zeroed header, the body that `put_body` writes, and padding. Call
+/// [`finalize`] to fill in the header.
 pub(crate) fn begin(out: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[0; FRAME_HEADER_LEN]);
     let start = out.len();
@@ -267,7 +262,6 @@ pub(crate) struct FrameHeader {
     pub(crate) first_sequence: u64,
     /// The leader's commit index when it created the entry.
     pub(crate) commit_hint: u64,
-    /// Log index.
     pub(crate) index: u64,
     /// Term, from 1.
     pub(crate) term: u64,
@@ -277,7 +271,6 @@ pub(crate) struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Returns the size of the whole frame in bytes.
     pub(crate) fn frame_len(&self) -> u64 {
         frame_len(self.body_len)
     }
@@ -293,7 +286,6 @@ impl FrameHeader {
         }
     }
 
-    /// Returns the partition sequence that follows the frame's last event.
     pub(crate) fn next_sequence(&self) -> u64 {
         self.first_sequence.saturating_add(u64::from(self.event_count))
     }
@@ -369,7 +361,6 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// Returns the file offset just past the end of this frame.
     pub(crate) fn end_offset(&self) -> u64 {
         self.offset + self.header.frame_len()
     }
@@ -484,7 +475,6 @@ pub(crate) struct Bugs {
 }
 
 impl Bugs {
-    /// Returns the bugs that are enabled in `io`.
     pub(crate) fn of(io: &Io) -> Self {
         Self {
             no_header_crc: mutant_flag!(io, no_header_crc),
@@ -541,16 +531,13 @@ impl FrameKind {
     }
 }
 
-/// The reason why a frame or a log entry is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
-    /// The input ends before the end of the frame.
     #[error("truncated frame: {needed} bytes needed, {available} available")]
     Short { needed: u64, available: usize },
     /// The bytes do not start with the frame magic. `found` is all zeros if nothing was ever written there.
     #[error("wrong frame magic {found:02x?}, expected {FRAME_MAGIC:02x?}")]
     Magic { found: [u8; 4] },
-    /// The header does not match its checksum.
     #[error("frame header checksum mismatch (stored {stored:08x}, actual {actual:08x})")]
     HeaderChecksum { stored: u32, actual: u32 },
     /// The frame version is unknown, so a newer release wrote the frame.
@@ -562,19 +549,15 @@ pub(crate) enum FrameError {
     /// The compression codec is unknown, so a newer release wrote the frame.
     #[error("unknown codec {codec} with {raw_len} bytes before compression")]
     Codec { codec: u8, raw_len: u32 },
-    /// The mask number is out of range.
     #[error("invalid frame mask {found}, expected 0..=7 or 255")]
     Mask { found: u8 },
-    /// The frame has term 0, but terms start at 1.
     #[error("log entry {index} has the invalid term 0")]
     Term { index: u64 },
     /// A transaction has no events, or another kind of entry has events, a partition or a sequence.
     #[error("{kind:?} with {event_count} events, partition {partition}, sequence {first_sequence}")]
     Events { kind: FrameKind, partition: u16, event_count: u16, first_sequence: u64 },
-    /// The body does not match its checksum.
     #[error("frame body checksum mismatch (stored {stored:08x}, actual {actual:08x})")]
     BodyChecksum { stored: u32, actual: u32 },
-    /// The padding after the body is corrupt.
     #[error("wrong frame padding {found:02x?}, expected {expected:02x?}")]
     Pad { expected: &'static [u8], found: Bytes },
 }
@@ -603,7 +586,6 @@ pub(crate) struct EntryFields {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogEntry {
     pub(crate) fields: EntryFields,
-    /// CRC-32C of `body`.
     pub(crate) body_crc: u32,
     /// The content, whose format depends on the kind.
     pub(crate) body: Bytes,
@@ -680,12 +662,10 @@ impl LogEntry {
         Self { fields, body_crc: crc32c::crc32c(&body), body }
     }
 
-    /// Length of the body in bytes.
     pub(crate) fn body_len(&self) -> u32 {
         u32::try_from(self.body.len()).expect("constructors refuse bodies of 4 GiB")
     }
 
-    /// Returns the size of the entry's frame in bytes.
     pub(crate) fn frame_len(&self) -> u64 {
         frame_len(self.body_len())
     }

@@ -7,15 +7,14 @@
 //! every slice is used, and the header records its number. The choice depends on the frame's file offset, which
 //! determines the sector boundaries.
 //!
-//! Each slice needs [`MIN_NONZERO_BYTES`] non-zero bytes, including padding. Then one corrupt byte cannot make a slice all zeros,
-//! so bit rot is not mistaken for a torn write.
+//! Each slice needs [`MIN_NONZERO_BYTES`] non-zero bytes, including padding. Then one corrupt byte cannot make a slice
+//! all zeros, so bit rot is not mistaken for a torn write.
 //!
 //! If none of the patterns works, the body is stored unmasked and marked [`UNMASKABLE`]. Recovery never treats such a
 //! body as torn.
 
 use super::frame::{FRAME_HEADER_LEN, SECTOR, pad_for};
 
-/// The mask value of a body that needs no masking.
 pub(crate) const NO_MASK: u8 = 0;
 
 /// The mask value used when every XOR pattern would leave a sector of the body (nearly) all zeros. The body is stored

@@ -101,7 +101,6 @@ impl SegmentSpace {
         Self { file, limit_bytes, ready, reserved_from, stop: StopFlag::default() }
     }
 
-    /// Makes preallocation stop once `stop` is raised.
     pub(crate) fn with_stop(self, stop: StopFlag) -> Self {
         Self { stop, ..self }
     }
@@ -115,7 +114,6 @@ impl SegmentSpace {
         self.ready.clone()
     }
 
-    /// Returns whether a log that ends at `end_offset` needs more preallocated space.
     pub(crate) fn needs_space(&self, end_offset: u64) -> bool {
         let ready = self.ready.get();
         ready < self.limit_bytes && ready.saturating_sub(end_offset) < SPACE_AHEAD_BYTES.get()

@@ -18,13 +18,11 @@ use super::frame::{self, FRAME_HEADER_LEN, Frame, FrameError, FrameHeader};
 use super::scan_buffer::ScanBuffer;
 use super::tolerant_read::{OnUnreadable, TolerantReader};
 
-/// The length of a frame with an empty body, including its header and padding.
 const MIN_FRAME_LEN: u64 = frame::frame_len(0);
 
 /// The size of the first read for a single frame. Most frames fit into it.
 const SINGLE_READ_LEN: usize = 4096;
 
-/// Walks over the frames of one segment file.
 #[derive(Debug)]
 pub(crate) struct FrameReader {
     window: ScanBuffer,
@@ -45,13 +43,11 @@ impl FrameReader {
         Ok(Self { window: ScanBuffer::open(file).await?, segment, bugs: frame::Bugs::default() })
     }
 
-    /// Sets how unreadable pages are handled.
     #[must_use]
     pub(crate) fn on_unreadable(self, unreadable: OnUnreadable) -> Self {
         Self { window: self.window.on_unreadable(unreadable), ..self }
     }
 
-    /// Enables deliberate decoder bugs.
     #[must_use]
     pub(crate) fn with_bugs(self, bugs: frame::Bugs) -> Self {
         Self { bugs, ..self }
@@ -231,10 +227,8 @@ pub(crate) async fn read_segment_header(file: &dyn File) -> Result<SegmentHeader
     Ok(SegmentHeader::decode(&bytes)?)
 }
 
-/// The reason why a scan of frames stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ScanError {
-    /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The scan reached bytes that are not a valid next frame of this log.
@@ -264,10 +258,8 @@ impl BadFrame {
     }
 }
 
-/// The reason why there is no valid frame at a position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadFrameCause {
-    /// The bytes are not a valid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The frame is valid, but does not continue this log.
@@ -278,13 +270,11 @@ pub(crate) enum BadFrameCause {
     Unread(DiskError),
 }
 
-/// Why a single frame could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadFrameError {
     /// The disk failed, or the frame is on an unreadable page.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The bytes at `offset` are not a valid frame.
     #[error("no valid frame at offset {offset}")]
     Frame {
         offset: u64,
@@ -302,13 +292,10 @@ impl ReadFrameError {
     }
 }
 
-/// Why a segment header could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadHeaderError {
-    /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// No valid header.
     #[error(transparent)]
     Header(#[from] SegmentHeaderError),
 }

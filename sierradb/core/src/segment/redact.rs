@@ -27,7 +27,6 @@ pub(crate) const FILLER: u8 = b'X';
 /// fewer content bytes cannot be redacted.
 pub(crate) const FIX_LEN: usize = 4;
 
-/// A frame after a redaction.
 #[derive(Debug)]
 pub(crate) struct RedactedFrame {
     pub(crate) frame: Frame,

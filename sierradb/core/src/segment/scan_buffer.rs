@@ -33,7 +33,6 @@ impl ScanBuffer {
         Ok(Self { file, len, start: 0, bytes: Bytes::new(), next_read, seam: 0, tolerant: None })
     }
 
-    /// Sets how unreadable pages are handled.
     #[must_use]
     pub(crate) fn on_unreadable(self, unreadable: OnUnreadable) -> Self {
         let goes_around = unreadable == OnUnreadable::Corrupt;
@@ -50,7 +49,6 @@ impl ScanBuffer {
         Self { tolerant: self.tolerant.map(|_| first()), ..self }
     }
 
-    /// Length of the file.
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
@@ -116,17 +114,15 @@ impl ScanBuffer {
         self.tolerant.as_ref()
     }
 
-    /// Returns the buffered bytes from `offset` on.
     pub(crate) fn buffered(&self, offset: u64) -> &[u8] {
         self.buffer_index(offset).and_then(|skip| self.bytes.get(skip..)).unwrap_or_default()
     }
 
-    /// Like `loaded`, but returns reference-counted bytes that the caller can keep.
+    /// Like `buffered`, but returns reference-counted bytes that the caller can keep.
     pub(crate) fn buffered_bytes(&self, offset: u64) -> Bytes {
         self.buffer_index(offset).map(|skip| self.bytes.slice(skip..)).unwrap_or_default()
     }
 
-    /// Converts a file offset to an index into the buffer.
     fn buffer_index(&self, offset: u64) -> Option<usize> {
         let skip = usize::try_from(offset.checked_sub(self.start)?).ok()?;
         (skip <= self.bytes.len()).then_some(skip)

@@ -32,7 +32,6 @@ impl TestSegment {
         Self { segment, bytes: header.encode().to_vec(), term: header.prev_term }
     }
 
-    /// Appends an entry with `body` and returns its frame.
     pub(crate) fn push(&mut self, body: &[u8], commit_hint: u64) -> Frame {
         let body = Bytes::copy_from_slice(body);
         self.push_entry(&LogEntry::without_events(FrameKind::Control, commit_hint, body))
@@ -55,7 +54,6 @@ impl TestSegment {
     }
 }
 
-/// Returns an in-memory file that contains `bytes`.
 pub(crate) fn file(bytes: Vec<u8>) -> Arc<dyn File> {
     Arc::new(MemFile::new(bytes))
 }

@@ -17,7 +17,6 @@ pub(crate) const UNREADABLE: u8 = 0xdb;
 /// The page size. A page is either entirely readable or entirely unreadable.
 pub(crate) const PAGE_BYTES: u64 = 4 << 10;
 
-/// How a scan handles an unreadable part of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnUnreadable {
     /// The scan fails with the disk error. A retry may succeed.

@@ -44,7 +44,6 @@ impl SegmentView {
         Arc::new(Self { state: RwLock::new(Arc::new(state)) })
     }
 
-    /// Returns the file if it is compacted.
     pub(crate) fn compacted(&self) -> Option<Arc<CompactedFile>> {
         self.state.read().unwrap_or_else(PoisonError::into_inner).compacted.clone()
     }

@@ -346,7 +346,6 @@ impl Database {
         Ok(Watch::new(self.store.feed.clone(), partition))
     }
 
-    /// Waits until the database is closed.
     pub(crate) async fn wait_closed(&self) {
         self.store.wait_closed().await;
     }

@@ -34,7 +34,6 @@ pub(super) struct BucketLauncher {
     pub(super) stop: Shutdown,
 }
 
-/// The tasks of one bucket.
 #[derive(Debug)]
 pub(super) struct BucketTasks {
     pub(super) helper: Arc<Task>,

@@ -30,7 +30,6 @@ use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
 use crate::segment::reader::{FrameReader, ScanError};
 use crate::segment::tolerant_read::OnUnreadable;
 
-/// The number of bytes between progress reports.
 const PROGRESS_STEP: u64 = 16 << 20;
 
 /// A range of consecutive valid frames. It is read again if the check needs several passes over the log.
@@ -51,7 +50,6 @@ enum SegmentOutcome {
     Last(LogEnding),
 }
 
-/// The state of the verification of one bucket.
 pub(super) struct BucketCheck<'a> {
     io: &'a Io,
     dir: PathBuf,
@@ -116,7 +114,6 @@ impl<'a> BucketCheck<'a> {
         Self { noted, ..self }
     }
 
-    /// Runs all checks, and returns the reports for the bucket and its partitions.
     pub(super) async fn run(
         mut self,
         on_progress: OnProgress<'_>,

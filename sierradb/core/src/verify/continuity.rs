@@ -67,7 +67,6 @@ impl ContinuityCheck {
         self.pass
     }
 
-    /// Returns a report for each partition in which events were found.
     pub(super) fn into_partitions(self) -> impl Iterator<Item = PartitionReport> {
         self.partitions.into_values()
     }

@@ -115,7 +115,6 @@ async fn compare_pages(stored: &dyn File, expected: &[Bytes]) -> Result<Option<u
     Ok(None)
 }
 
-/// Formats an error and its chain of sources on one line.
 pub(super) fn format_error_chain(error: impl std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))

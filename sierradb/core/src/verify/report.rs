@@ -273,7 +273,6 @@ impl Findings {
     }
 }
 
-/// The location of a finding within a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FindingLocation {
     segment: Option<u64>,

@@ -48,8 +48,7 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Opens the segments in `span` with their index files. Returns `None` if a segment is missing or its index cannot be
-/// opened.
+/// Returns `None` if a segment is missing or its index cannot be opened.
 pub(super) async fn open_inputs(
     io: &Io,
     dir: &Path,

@@ -28,7 +28,6 @@ async fn append(db: &Database, n: u64) -> Result<u64, AppendError> {
     Ok(result.first_partition_sequence)
 }
 
-/// Asserts that the bucket reports corruption to both writers and readers.
 async fn assert_damaged(db: &Database) {
     assert!(matches!(append(db, 999).await, Err(AppendError::ReadOnly { .. })));
     assert!(matches!(db.partition_sequence(PARTITION), Err(ReadError::Damaged { .. })));
@@ -39,7 +38,6 @@ fn file(name: &str) -> PathBuf {
     Path::new(DIR).join("buckets/00000").join(name)
 }
 
-/// Returns the current contents of all segment files.
 fn segments(host: &SimHost) -> Vec<(PathBuf, Vec<u8>)> {
     let is_segment = |path: &PathBuf| path.extension().is_some_and(|it| it == "seg");
     let paths = host.files().into_iter().map(|(path, _)| path).filter(is_segment);

@@ -63,8 +63,8 @@ impl Admission {
     }
 
     /// Rolls back and rejects the planned entries that will not be written, because the disk is full or appends were
-    /// stopped. New appends are rejected too, until [`Admission::set_space_health`] reports free space. The bucket's state
-    /// becomes `health`, unless the bucket is already read-only or closing.
+    /// stopped. New appends are rejected too, until [`Admission::set_space_health`] reports free space. The bucket's
+    /// state becomes `health`, unless the bucket is already read-only or closing.
     pub(crate) fn reject_unwritten(
         &mut self,
         start: PlanStart,

@@ -33,7 +33,6 @@ impl Admission {
         self.leading = Leadership::Leader(term);
     }
 
-    /// Returns the log index of the last entry that was planned.
     pub(crate) fn last_planned(&self) -> u64 {
         self.planner.last_index()
     }

@@ -23,7 +23,6 @@ fn event(id: u128, stream: &str) -> NewEvent {
     new_event(id, stream, vec![])
 }
 
-/// Submits an append of event `id`.
 fn submit(admission: &mut Admission, id: u128, expected: ExpectedVersion) -> PendingAppend {
     let event = NewEvent { stream_version: expected, ..event(id, "s") };
     let transaction = Transaction::new(key(1), key(1), vec![event]).unwrap();
@@ -118,7 +117,6 @@ fn a_closing_bucket_still_rejects_appends_after_its_disk_fills_and_is_freed() {
     assert!(matches!(late.now_or_never(), Some(Err(AppendError::Closing))));
 }
 
-/// Commits the entries up to `index`, which the writer must have taken.
 fn commit(admission: &mut Admission, index: u64) {
     let mut applied = Vec::new();
     assert!(admission.begin_write(index));

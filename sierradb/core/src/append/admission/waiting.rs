@@ -33,7 +33,6 @@ pub(super) struct WaitingAppend {
 }
 
 impl WaitingAppend {
-    /// Whether the append needs a disk read that has not been started.
     fn has_unstarted_read(&self) -> bool {
         self.need.is_some() && !self.is_read
     }
@@ -88,7 +87,6 @@ impl WaitingAppend {
 }
 
 impl Admission {
-    /// Whether a new append to `partition` must queue behind waiting appends.
     pub(super) fn must_queue(&self, partition: PartitionId) -> bool {
         let mut waiting = self.waiting.iter();
         waiting.any(|waiting| waiting.is_for_room || waiting.job.partition == partition)

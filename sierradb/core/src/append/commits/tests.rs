@@ -97,7 +97,6 @@ fn an_entry_times_out_even_if_it_was_never_polled() {
     }
 }
 
-/// A waker that unparks a thread.
 struct Unpark(std::thread::Thread);
 
 impl Wake for Unpark {

@@ -45,7 +45,6 @@ pub(crate) struct Bugs {
 }
 
 impl Bugs {
-    /// Returns the bugs that are switched on in `io`.
     pub(crate) fn from_io(io: &Io) -> Self {
         Self {
             ignores_tags_in_flight: mutant_flag!(io, tags_in_flight_unseen),

@@ -12,7 +12,6 @@ pub(super) struct AssignedVersions<'a> {
 }
 
 struct StreamVersion {
-    /// The hash of the stream.
     hash: u64,
     /// The position in the transaction of the stream's latest event.
     position: usize,
@@ -32,7 +31,6 @@ impl<'a> AssignedVersions<'a> {
         self.streams.find(hash, is_same).map(|written| written.next_version)
     }
 
-    /// Records `next_version` for the stream of event `position`.
     pub(super) fn set(&mut self, position: usize, hash: u64, next_version: u64) {
         let events = self.events;
         let is_same = |written: &StreamVersion| is_same_stream(events, written, position, hash);
@@ -44,7 +42,6 @@ impl<'a> AssignedVersions<'a> {
     }
 }
 
-/// Whether event `position` belongs to the same stream as `written`.
 fn is_same_stream(
     events: &[EventDraft],
     written: &StreamVersion,

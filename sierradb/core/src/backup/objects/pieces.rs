@@ -14,7 +14,6 @@ use std::ops::Range;
 use crate::backup::catalog::{join_numbers, parse_field, parse_numbers};
 use crate::segment::file::FIRST_FRAME_OFFSET;
 
-/// The folder with the objects of all buckets.
 pub(super) const BUCKETS: &str = "buckets/";
 
 /// A bucket id and a segment number.
@@ -25,7 +24,6 @@ pub(in crate::backup) type SegmentId = (u16, u64);
 pub(super) struct Piece {
     pub(super) epoch: u64,
     pub(super) id: u64,
-    /// The length of the frames.
     pub(super) len: u64,
     pub(super) stored_len: u64,
     pub(super) checksum: u32,

@@ -126,7 +126,6 @@ impl ObjectMirror {
 /// Writes consecutive frames of one log. The mirror gets their pieces only with [`Self::sync`].
 pub(in crate::backup) struct PieceWriter {
     mirror: Arc<ObjectMirror>,
-    /// The header of the current segment.
     header: SegmentHeader,
     /// The frames of the next piece.
     frames: Vec<u8>,
@@ -148,7 +147,6 @@ impl PieceWriter {
         Self { segments, ..Self::create(mirror, header) }
     }
 
-    /// Ends the current segment, and begins the one with this header.
     pub(in crate::backup) async fn roll(
         &mut self,
         header: SegmentHeader,
@@ -205,7 +203,6 @@ impl PieceWriter {
         Ok(())
     }
 
-    /// Waits until at most `count` uploads are in flight.
     async fn wait_for_uploads(&mut self, count: usize) -> Result<(), BackupError> {
         while self.uploads.len() > count
             && let Some((segment, upload)) = self.uploads.pop_front()

@@ -79,7 +79,6 @@ impl SplitWriter<'_, '_> {
         }
     }
 
-    /// Ends each new log with the state of the consumer groups in its partitions.
     pub(super) async fn write_progress(&mut self) -> Result<(), BackupError> {
         let shape = SplitShape {
             partitions: (self.moment.partition_count / self.old_count).into(),

@@ -59,7 +59,6 @@ impl Entry {
         Some(Self(bytes.into()))
     }
 
-    /// Returns the range of versions in the entry.
     pub(crate) fn versions(&self) -> Range<u64> {
         decode_versions(&self.0)
     }
@@ -100,13 +99,11 @@ impl Entry {
         })
     }
 
-    /// The encoded events before `version`.
     pub(super) fn encoded_before(&self, version: u64) -> &[u8] {
         let all = self.split_header().1;
         all.split_at(all.len() - self.encoded_from(version).len()).0
     }
 
-    /// The encoded events from `version` on.
     pub(crate) fn encoded_from(&self, version: u64) -> &[u8] {
         let (held, mut rest) = (self.versions(), self.split_header().1);
         if version >= held.end {
@@ -129,7 +126,6 @@ impl Entry {
     }
 }
 
-/// Decodes the range of stream versions from the header of an encoded entry.
 pub(super) fn decode_versions(mut bytes: &[u8]) -> Range<u64> {
     let first = bytes.get_u64_le();
     first..first + u64::from(bytes.get_u16_le())

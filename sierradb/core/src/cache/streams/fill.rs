@@ -31,7 +31,6 @@ impl<'a> FillBuffer<'a> {
         Self { cache, name, partition_key, bytes, starts, first: 0, last: 0, full: None }
     }
 
-    /// Whether this buffer collects the events of `stream_id`.
     pub(crate) fn is_for_stream(&self, stream_id: &[u8]) -> bool {
         self.name.stream_id == stream_id
     }

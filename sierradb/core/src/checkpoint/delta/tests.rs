@@ -72,7 +72,6 @@ fn load_index(file: &[u8]) -> Result<LiveIndex, DeltaError> {
     index.finish()
 }
 
-/// Builds an index from a single delta.
 fn applied(delta: Delta<'_>) -> Result<LiveIndex, DeltaError> {
     let mut recall = IndexLoader::new(SEED);
     delta.apply(&mut recall)?;

@@ -29,7 +29,6 @@ pub(crate) const LOG_EVERY: u64 = 64;
 /// remain for the id hash.
 pub(crate) const MAX_OFFSET_BITS: u8 = 32;
 
-/// Collects the frames and events of a segment, and builds its index file.
 pub(crate) struct IndexBuilder {
     options: BuildOptions,
     offset_bits: u8,
@@ -73,7 +72,6 @@ struct LogEntry {
 }
 
 impl IndexBuilder {
-    /// Creates an empty builder.
     pub(crate) fn new(options: BuildOptions) -> Self {
         let units = options.segment_size.div_ceil(8).max(1);
         let bits = units.checked_next_power_of_two().map_or(64, u64::trailing_zeros);
@@ -106,7 +104,6 @@ impl IndexBuilder {
         self.record_error(outcome);
     }
 
-    /// Adds the next event of the current frame.
     pub(crate) fn add_event(&mut self, event: EventInfo<'_>) {
         let outcome = self.try_add_event(event);
         self.record_error(outcome);
@@ -450,15 +447,12 @@ impl IndexBuilder {
     }
 }
 
-/// The parameters of an index build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BuildOptions {
     pub(crate) format: Format,
     /// Seed of the database's hashes, from the manifest.
     pub(crate) hash_seed: u64,
-    /// Number of the segment.
     pub(crate) segment_number: u64,
-    /// The log index of the segment's first frame.
     pub(crate) first_index: u64,
     /// The segment's size limit in bytes, which determines how many bits an offset needs.
     pub(crate) segment_size: u64,
@@ -469,11 +463,8 @@ pub(crate) struct BuildOptions {
 /// The fields of a frame that the index needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameInfo {
-    /// The frame's offset in the segment.
     pub(crate) offset: u64,
-    /// The frame's log index.
     pub(crate) index: u64,
-    /// The frame's term.
     pub(crate) term: u64,
     /// The frame's partition. Ignored for frames without events.
     pub(crate) partition: u16,
@@ -481,7 +472,6 @@ pub(crate) struct FrameInfo {
     pub(crate) first_sequence: u64,
     /// The append time of the events. Ignored for frames without events.
     pub(crate) append_time_ns: u64,
-    /// The checksum of the frame's header.
     pub(crate) header_crc: u32,
 }
 
@@ -489,7 +479,6 @@ pub(crate) struct FrameInfo {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EventInfo<'a> {
     pub(crate) event_id: &'a Uuid,
-    /// The partition key of the event's transaction.
     pub(crate) partition_key: &'a Uuid,
     pub(crate) stream_id: &'a [u8],
     pub(crate) stream_version: u64,
@@ -510,9 +499,7 @@ pub(crate) struct LostEventInfo<'a> {
 /// The properties of a segment that are known once all its frames have been read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentEnd {
-    /// Length of the segment.
     pub(crate) used_len: u64,
-    /// Log index of the last frame.
     pub(crate) last_index: u64,
     /// Header checksum of the last frame.
     pub(crate) end_chain: u32,

@@ -26,7 +26,6 @@ pub(crate) struct StreamCollector {
     waiting: Vec<StreamEvent>,
 }
 
-/// A stream in this segment.
 pub(crate) struct StreamSummary {
     pub(crate) hash: u64,
     /// An independent second hash of the partition and stream id. Together with `hash`, it identifies the stream by 128
@@ -76,7 +75,6 @@ impl StreamEvent {
 }
 
 impl StreamCollector {
-    /// Creates an empty table with capacity for `expected_events` events.
     pub(crate) fn new(expected_events: usize) -> Self {
         Self {
             // Allocate for the worst case of one stream per event. Unused capacity costs no physical memory, whereas
@@ -159,7 +157,6 @@ impl StreamCollector {
         Ok(number)
     }
 
-    /// The stream with this number.
     pub(crate) fn get(&self, number: u32) -> Option<&StreamSummary> {
         stream_at(&self.facts, number)
     }

@@ -12,7 +12,6 @@ pub(crate) const CHECK_WORD_AT: Range<usize> = 28..32;
 /// The index entry for a stream's events in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamEntry {
-    /// The version of the stream's first event in this segment.
     pub(crate) first_version: u64,
     /// The number of the stream's events in this segment.
     pub(crate) count: u32,
@@ -26,14 +25,12 @@ pub(crate) struct StreamEntry {
 }
 
 impl StreamEntry {
-    /// Returns the stream's versions in this segment.
     pub(crate) fn versions(&self) -> Range<u64> {
         self.first_version..self.first_version.saturating_add(u64::from(self.count))
     }
 }
 
 impl PartitionEntry {
-    /// Returns the partition's sequences in this segment.
     pub(crate) fn sequences(&self) -> Range<u64> {
         self.first_sequence..self.first_sequence.saturating_add(u64::from(self.count))
     }
@@ -45,7 +42,6 @@ pub(crate) struct PartitionEntry {
     pub(crate) partition: u16,
     /// The number of the partition's events in this segment.
     pub(crate) count: u32,
-    /// The sequence of the partition's first event in this segment.
     pub(crate) first_sequence: u64,
     /// The position of the partition's offset list in the partition postings section.
     pub(crate) postings: u32,
@@ -56,11 +52,9 @@ pub(crate) struct PartitionEntry {
 /// An entry of the log section, which locates a frame by its log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogPosition {
-    /// The frame's log index.
     pub(crate) index: u64,
     /// The frame's Raft term. All frames up to the next entry of the log section have the same term.
     pub(crate) term: u64,
-    /// The frame's byte offset in the segment.
     pub(crate) offset: u64,
 }
 

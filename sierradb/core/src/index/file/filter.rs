@@ -9,7 +9,6 @@ use xorf::BinaryFuse8;
 
 use super::page::take;
 
-/// Bytes of a stored [`FilterShape`].
 pub(crate) const SHAPE_LEN: usize = 20;
 
 /// A binary fuse filter loaded into memory. It consists of one or more sub-filters (`parts`), which divide the hash

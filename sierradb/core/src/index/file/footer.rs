@@ -19,7 +19,6 @@ use super::filter::FilterShape;
 use super::id_times::IdTimeRanges;
 use super::page::{Extent, PAGE_LEN, PageError, PageId, Section, entries, take};
 
-/// First bytes of the footer.
 const MAGIC: [u8; 8] = *b"SIERRIDX";
 /// The major version, raised for changes that older releases cannot read.
 const MAJOR: u16 = 2;
@@ -43,11 +42,8 @@ pub(crate) struct Footer {
     pub(crate) format: Format,
     /// The number of low bits of an event entry that store the frame offset, in 8-byte units.
     pub(crate) offset_bits: u8,
-    /// Number of the segment.
     pub(crate) segment_number: u64,
-    /// Seed of all hashes in the file.
     pub(crate) hash_seed: u64,
-    /// Log index of the first frame.
     pub(crate) first_index: u64,
     /// Log index of the last frame; `first_index - 1` if there is none.
     pub(crate) last_index: u64,
@@ -59,13 +55,10 @@ pub(crate) struct Footer {
     pub(crate) max_append_ns: u64,
     /// Length of the sealed segment in bytes.
     pub(crate) used_len: u64,
-    /// Events in the segment.
     pub(crate) events: u64,
-    /// Frames in the segment.
     pub(crate) frames: u64,
     /// Header checksum of the last frame.
     pub(crate) end_chain: u32,
-    /// Pages of this file.
     pub(crate) pages: u32,
     /// xxh3-128 of the segment file.
     pub(crate) segment_digest: u128,
@@ -213,7 +206,6 @@ impl Footer {
     }
 }
 
-/// Why a file has no usable footer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FooterError {
     #[error(transparent)]

@@ -28,7 +28,6 @@ impl IdTimeRanges {
         }
     }
 
-    /// Extends the intervals to also cover those of `other`.
     pub(crate) fn merge(&mut self, other: &Self) {
         other.0.iter().for_each(|interval| self.add_interval(*interval));
     }

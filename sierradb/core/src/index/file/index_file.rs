@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{Disk, DiskError, DiskErrorKind, File, Io, OpenOptions};
 
-/// Name of an index file.
 pub(crate) fn file_name(segment_number: u64) -> String {
     format!("{segment_number:010}.idx")
 }
@@ -43,14 +42,12 @@ async fn write_to_disk(
 /// An index file that is being written as `<name>.tmp`.
 pub(crate) struct TempIndexFile {
     pub(crate) file: Arc<dyn File>,
-    /// The number of bytes written so far.
     pub(crate) len: u64,
     dir: PathBuf,
     name: String,
 }
 
 impl TempIndexFile {
-    /// The file name suffix of an incomplete index file.
     pub(crate) const SUFFIX: &str = ".tmp";
 
     pub(crate) async fn create(disk: &dyn Disk, dir: &Path, name: &str) -> Result<Self, DiskError> {

@@ -27,7 +27,6 @@ pub(crate) fn pack_entry(hash: u64, offset_units: u32, offset_bits: u8) -> u64 {
     hash >> offset_bits << offset_bits | u64::from(offset_units)
 }
 
-/// The first 32 bits of a hash or entry.
 pub(crate) fn hash_prefix(hash: u64) -> u32 {
     let [.., a, b, c, d] = hash.to_le_bytes();
     u32::from_le_bytes([a, b, c, d])

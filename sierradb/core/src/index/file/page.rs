@@ -17,9 +17,7 @@ use super::filter::SHAPE_LEN;
 use crate::index::secondary::postings::POSTING_LEN;
 use crate::index::secondary::rows::CHUNK_LEN;
 
-/// Length of a page.
 pub(crate) const PAGE_LEN: usize = 4096;
-/// The size of the page header.
 pub(crate) const HEADER_LEN: usize = 8;
 /// The space for entries in a page.
 pub(crate) const BODY_LEN: usize = PAGE_LEN - HEADER_LEN;
@@ -31,7 +29,6 @@ const CHUNK_PAGES: usize = 256;
 const _: () = assert!(BODY_LEN.is_multiple_of(8));
 const _: () = assert!(BODY_LEN <= 65_535);
 
-/// The section of an index file that a page belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Section {
     /// Maps the hashes of event ids and idempotency keys to frame offsets.
@@ -140,7 +137,6 @@ impl Section {
         }
     }
 
-    /// Length of an entry in bytes.
     pub(crate) const fn entry_len(self) -> usize {
         match self {
             Self::Events => 8,
@@ -188,7 +184,6 @@ impl std::fmt::Display for Section {
     }
 }
 
-/// The reason why a page is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PageError {
     #[error("truncated page: only {available} of {PAGE_LEN} bytes")]
@@ -205,7 +200,6 @@ pub(crate) enum PageError {
     Content { what: &'static str },
 }
 
-/// Splits `N` bytes off the front.
 pub(crate) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (head, tail) = bytes.split_first_chunk::<N>()?;
     *bytes = tail;
@@ -232,7 +226,6 @@ impl PageId {
         crc32c::crc32c_append(crc32c::crc32c(&place), rest)
     }
 
-    /// Computes and stores the checksum of `page`.
     pub(crate) fn write_checksum(self, page: &mut [u8]) {
         if let Some((crc, rest)) = page.split_first_chunk_mut::<4>() {
             *crc = self.checksum(rest).to_le_bytes();
@@ -283,9 +276,7 @@ pub(crate) fn entries(bytes: &[u8], section: Section) -> Result<&[u8], PageError
 /// Where a section lies in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Extent {
-    /// The number of the section's first page.
     pub(crate) first_page: u32,
-    /// The number of pages in the section.
     pub(crate) pages: u32,
     /// The number of entries in the section. For a section that stores raw bytes, this is its length in bytes.
     pub(crate) entries: u64,
@@ -329,7 +320,6 @@ pub(crate) struct PageWriter {
 }
 
 impl PageWriter {
-    /// Creates a writer for an empty file.
     pub(crate) fn new(segment_number: u64) -> Self {
         Self {
             segment_number,
@@ -349,12 +339,10 @@ impl PageWriter {
         self.extent = Extent { first_page: self.next_page, pages: 0, entries: 0 };
     }
 
-    /// Whether `count` more entries fit into the open page.
     pub(crate) fn has_room(&self, count: usize) -> bool {
         count.saturating_mul(self.section.entry_len()) <= BODY_LEN - self.body.len()
     }
 
-    /// Whether the next entry is the first of a page.
     pub(crate) fn at_page_start(&self) -> bool {
         self.body.is_empty()
     }
@@ -419,7 +407,6 @@ impl PageWriter {
         self.extent
     }
 
-    /// Number of the page that comes next.
     pub(crate) fn next_page(&self) -> u32 {
         self.next_page
     }
@@ -430,7 +417,6 @@ impl PageWriter {
         self.take_finished()
     }
 
-    /// Removes and returns the pages that were finished since the last call.
     pub(crate) fn take_finished(&mut self) -> Vec<Bytes> {
         if !self.chunk.is_empty() {
             self.done.push(self.chunk.split().freeze());

@@ -81,7 +81,6 @@ pub(super) struct Bugs {
 }
 
 impl Bugs {
-    /// Returns the injected bugs that the simulator has enabled in `io`.
     pub(super) fn from_io(io: &Io) -> Self {
         Self {
             trusts: mutant_flag!(io, no_index_crc),
@@ -108,7 +107,6 @@ impl PageReader {
         self.file.as_ref()
     }
 
-    /// How many pages the file has.
     pub(crate) fn page_count(&self) -> u32 {
         self.count
     }
@@ -202,7 +200,6 @@ impl fmt::Debug for PageReader {
     }
 }
 
-/// Reads a section from its beginning to its end.
 pub(crate) struct SectionReader {
     segment_number: u64,
     section: Section,
@@ -218,7 +215,6 @@ impl SectionReader {
         Self { segment_number, section, left, step: READ_PAGES, bugs: Bugs::default() }
     }
 
-    /// Limits each read to at most `pages` pages.
     pub(crate) fn with_read_limit(self, pages: usize) -> Self {
         Self { step: pages.clamp(1, READ_PAGES), ..self }
     }

@@ -12,10 +12,8 @@
 
 /// Events per entry of the skip table.
 pub(crate) const SKIP_EVERY: u32 = 128;
-/// Length of an entry of the skip table.
 pub(crate) const SKIP_LEN: u32 = 8;
 
-/// Returns the number of skip table entries in a list of `count` offsets.
 pub(crate) const fn skip_entries(count: u32) -> u32 {
     count.saturating_sub(1) / SKIP_EVERY
 }
@@ -70,7 +68,6 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
-    /// Creates a decoder whose first delta is relative to `offset`.
     pub(crate) const fn starting_at(offset: u32) -> Self {
         Self { offset, partial: 0, shift: 0 }
     }

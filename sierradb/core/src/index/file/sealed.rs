@@ -30,22 +30,17 @@ use crate::index::lookup::new_streams::NewStreamCount;
 /// The maximum number of offsets that one call returns.
 pub(crate) const MAX_OFFSETS: u32 = 65_536;
 
-/// The properties of a segment that its index file must match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ExpectedSegment {
-    /// Number of the segment.
     pub(crate) segment_number: u64,
     /// The database's hash seed. An index built with another seed would miss existing events.
     pub(crate) hash_seed: u64,
-    /// The segment's length in bytes.
     pub(crate) used_len: u64,
-    /// The log index of the segment's last frame.
     pub(crate) last_index: u64,
     /// The header checksum of the segment's last frame.
     pub(crate) end_chain: u32,
 }
 
-/// The open index file of a sealed segment.
 #[derive(Debug)]
 pub(crate) struct SealedIndex {
     pub(crate) pages: PageReader,
@@ -219,7 +214,6 @@ impl SealedIndex {
         Ok(found)
     }
 
-    /// Returns the entry of a partition, if it has events in this segment.
     pub(crate) fn partition(&self, partition: u16) -> Option<PartitionEntry> {
         let at = self.partitions.binary_search_by_key(&partition, |entry| entry.partition).ok()?;
         self.partitions.get(at).copied()

@@ -84,7 +84,6 @@ impl SortedPages<'_> {
     }
 }
 
-/// The key that an entry begins with.
 pub(crate) fn entry_key(entry: &[u8]) -> u64 {
     entry.first_chunk().map_or(0, |key| u64::from_le_bytes(*key))
 }

@@ -12,7 +12,6 @@ use crate::cache::cached_file::read;
 /// the partition table.
 const TAIL_LEN: u64 = 64 << 10;
 
-/// The last pages of an index file.
 pub(crate) struct TailPages {
     bytes: Bytes,
     first_page: u32,

@@ -12,7 +12,6 @@ use crate::base::limits::{MAX_CAUSE_CHARS, MAX_DAMAGES_NOTED, MAX_SMALL_FILE_BYT
 use crate::base::stats::DamagedPlace;
 use crate::base::text_file;
 
-/// File name inside a bucket's directory.
 pub(crate) const CORRUPTION_FILE_NAME: &str = "damage.list";
 const FORMAT: &str = "1";
 

@@ -13,7 +13,6 @@ use tokio::sync::Notify;
 use crate::base::limits::MAX_DAMAGES_NOTED;
 use crate::base::stats::DamagedPlace;
 
-/// The corrupt locations of one bucket, by segment and offset.
 #[derive(Debug, Default)]
 pub(crate) struct CorruptionList {
     noted: Mutex<ListState>,
@@ -24,7 +23,6 @@ pub(crate) struct CorruptionList {
 #[derive(Debug, Default)]
 struct ListState {
     places: BTreeMap<(u64, u64), String>,
-    /// The segments that are queued for repair.
     to_repair: BTreeSet<u64>,
     /// Whether a task repairs this bucket from other replicas.
     has_repairer: bool,
@@ -83,7 +81,6 @@ impl CorruptionList {
         self.came.notify_waiters();
     }
 
-    /// Registers the task to notify whenever the list needs saving.
     pub(crate) fn register_saver(&self, keeper: Arc<Notify>) {
         self.lock().saver = Some(keeper);
     }
@@ -133,7 +130,6 @@ impl CorruptionList {
         self.lock().has_repairer = true;
     }
 
-    /// Whether corruption in this bucket is repaired from other replicas.
     pub(crate) fn has_repairer(&self) -> bool {
         self.lock().has_repairer
     }

@@ -11,7 +11,6 @@ use crate::cache::block_cache::BlockCache;
 use crate::cache::cached_file::CachedFile;
 use crate::segment::view::SegmentView;
 
-/// A segment's data file.
 pub(crate) struct DataFile {
     pub(crate) number: u64,
     /// The file behind the block cache, for reading events.

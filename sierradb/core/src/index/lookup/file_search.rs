@@ -45,7 +45,6 @@ pub(crate) struct FileSearch<'a> {
     asked: u32,
 }
 
-/// The next index to search.
 enum NextIndex<'a> {
     Segment(&'a SealedSegment),
     Run(&'a Run, &'a [Arc<SealedSegment>]),

@@ -31,10 +31,8 @@ const WAYS: usize = 8;
 /// evicted from full sets.
 const GROW_AT: usize = 4;
 
-/// The current version and the partition key of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamHead {
-    /// The version after the stream's last event.
     pub(crate) next_version: u64,
     /// The partition key that all events of the stream share.
     pub(crate) partition_key: Uuid,
@@ -137,7 +135,6 @@ impl HeadCache {
         shard.put(hash, check, next_version);
     }
 
-    /// Returns the number of cached heads.
     pub(crate) fn len(&self) -> usize {
         self.shards.iter().map(|shard| lock(shard).entries).sum()
     }

@@ -16,7 +16,6 @@ use crate::base::hash::{check_word, second_hash, stream_hash};
 use crate::base::limits::IDENTITY_PROBES;
 use crate::index::file::entries::StreamEntry;
 
-/// A stream to look up, with its precomputed hashes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StreamQuery<'a> {
     pub(crate) partition: u16,

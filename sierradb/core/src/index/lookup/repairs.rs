@@ -11,10 +11,8 @@ use tokio::sync::Notify;
 
 use crate::base::limits::INDEX_REBUILD_ATTEMPTS;
 
-/// How a rebuild ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RebuildOutcome {
-    /// The segment has a valid index again.
     Rebuilt,
     /// The rebuild hit a disk error, and a retry may succeed.
     Failed,
@@ -60,12 +58,10 @@ impl IndexRepairs {
         state.wanted.contains(&segment) || (was_tried && !state.hopeless.contains(&segment))
     }
 
-    /// Whether a rebuild of this segment's index is due.
     pub(crate) fn is_requested(&self, segment: u64) -> bool {
         self.state().wanted.contains(&segment)
     }
 
-    /// The next index to rebuild.
     pub(crate) fn next(&self) -> Option<u64> {
         self.state().wanted.first().copied()
     }
@@ -112,7 +108,6 @@ impl IndexRepairs {
         self.changed.notify_waiters();
     }
 
-    /// Waits until no rebuild of this segment's index is pending.
     pub(crate) async fn wait_for_rebuild(&self, segment: u64) {
         loop {
             let changed = self.changed.notified();

@@ -50,7 +50,6 @@ pub(crate) struct SealedSegment {
 /// Sealed segments, oldest first.
 pub(crate) type SealedList = Arc<SealedSegments>;
 
-/// All segments of a bucket.
 #[derive(Debug)]
 pub(crate) struct Segments {
     /// The unsealed segments, oldest first. The last one receives appends.
@@ -68,7 +67,6 @@ pub(crate) type CorruptLocation = crate::base::stats::DamagedPlace;
 /// The location of a stream in the index of an unsealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamLocation {
-    /// Number of the segment.
     pub(crate) segment: u64,
     /// The stream's number in the segment's in-memory index.
     pub(crate) stream: StreamRef,
@@ -77,7 +75,6 @@ pub(crate) struct StreamLocation {
 /// The head of a stream that was found in an unsealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FoundStream {
-    /// The version after the stream's last event.
     pub(crate) next_version: u64,
     pub(crate) key: StreamKey,
     pub(crate) place: StreamLocation,
@@ -90,10 +87,8 @@ pub(crate) struct Locations {
     pub(crate) frames: SmallVec<[EventLocation; 1]>,
 }
 
-/// The location of one event to read: the offset of its frame, and its version or sequence.
 #[derive(Debug)]
 pub(crate) struct EventLocation {
-    /// Where the frame starts.
     pub(crate) offset: u64,
     /// The version or sequence wanted.
     pub(crate) position: u64,

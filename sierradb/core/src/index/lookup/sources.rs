@@ -201,7 +201,6 @@ impl IndexSource {
         }
     }
 
-    /// Whether the loaded filter proves that this index file has no stream with this hash.
     pub(crate) fn lacks_stream(&self, hash: u64) -> bool {
         self.stream_filter.as_ref().is_some_and(|filter| filter.excludes(hash))
     }
@@ -259,7 +258,6 @@ impl IndexFile {
         }
     }
 
-    /// Returns the format of the index's stream entries.
     pub(crate) fn format(&self) -> Format {
         match self {
             Self::Segment(segment) => segment.index.footer().format,

@@ -4,7 +4,6 @@
 //! Here only the first block grows by doubling, so that small arrays stay small. Later blocks are allocated at full
 //! size. The last block is stored separately, which saves an indirection on each push.
 
-/// A growable array that stores its values in blocks of `N`.
 #[derive(Debug)]
 pub(crate) struct BlockVec<T, const N: usize> {
     full: Vec<Vec<T>>,
@@ -19,7 +18,6 @@ impl<T: Copy, const N: usize> BlockVec<T, N> {
         Self { full: Vec::new(), tail: Vec::new(), len: 0 }
     }
 
-    /// How many values there are.
     pub(crate) const fn len(&self) -> u32 {
         self.len
     }
@@ -60,7 +58,6 @@ impl<T: Copy, const N: usize> BlockVec<T, N> {
         block.get_mut(position % N)
     }
 
-    /// Bytes allocated.
     pub(crate) fn memory_bytes(&self) -> usize {
         let full: usize = self.full.iter().map(Vec::capacity).sum();
         (full + self.tail.capacity()) * size_of::<T>() + self.full.capacity() * size_of::<Vec<T>>()

@@ -21,16 +21,13 @@ use super::block_vec::BlockVec;
 use super::ordinal_table::OrdinalTable;
 use super::streams::{NewStream, StreamRef, StreamSpan, StreamTable};
 
-/// Frames start at multiples of this many bytes.
 const FRAME_ALIGN: u64 = 8;
 
 /// The fields of a committed frame that the index needs, apart from its events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LiveFrame {
-    /// Where the frame starts in the segment file.
     pub(crate) offset: u64,
     pub(crate) partition: u16,
-    /// The partition sequence of the frame's first event.
     pub(crate) first_sequence: u64,
     /// The transaction's partition key. The index stores it for each stream that first appears in this frame.
     pub(crate) partition_key: Uuid,
@@ -47,7 +44,6 @@ pub(crate) struct LiveEvent<'a> {
     pub(crate) key_hash: Option<u32>,
 }
 
-/// The stream of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LiveStream<'a> {
     /// A stream that was already looked up in this index.
@@ -103,7 +99,6 @@ pub(crate) struct EventOffset {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PartitionSpan {
     pub(crate) first_sequence: u64,
-    /// The sequence after the partition's last event in the segment.
     pub(crate) next_sequence: u64,
 }
 
@@ -256,7 +251,6 @@ impl LiveIndex {
         self.last_offset = Some(row_frame);
     }
 
-    /// The frame that was pushed last.
     pub(crate) const fn last_frame(&self) -> &LastFrame {
         &self.last
     }
@@ -272,7 +266,6 @@ impl LiveIndex {
         offsets
     }
 
-    /// The sequences of `partition` in this segment; `None` if it has none.
     pub(crate) fn partition_span(&self, partition: u16) -> Option<PartitionSpan> {
         self.partitions.get(&partition).map(|events| PartitionSpan {
             first_sequence: events.first_sequence,
@@ -305,8 +298,7 @@ impl LiveIndex {
         out.extend(places);
     }
 
-    /// Looks up a stream by id, and returns its handle, version range and partition key. Returns `None` if it has no
-    /// event in this segment.
+    /// Returns `None` if the stream has no event in this segment.
     #[cfg(any(test, feature = "fuzzing", feature = "recompute"))]
     pub(crate) fn stream(&self, partition: u16, stream_id: &[u8]) -> Option<StreamSpan> {
         self.streams.find(partition, stream_id).and_then(|stream| self.streams.span(stream))
@@ -330,12 +322,10 @@ impl LiveIndex {
         self.streams.find_hashed(partition, stream_id, hash)
     }
 
-    /// Returns the seed used to hash stream ids.
     pub(crate) const fn hash_seed(&self) -> u64 {
         self.streams.hash_seed()
     }
 
-    /// Returns the version range and partition key of the stream with this handle.
     #[cfg(test)]
     pub(crate) fn stream_span(&self, stream: StreamRef) -> Option<StreamSpan> {
         self.streams.span(stream)
@@ -346,12 +336,10 @@ impl LiveIndex {
         self.streams.name(stream)
     }
 
-    /// Version of a stream's first event in this segment.
     pub(crate) fn first_version(&self, stream: StreamRef) -> Option<u64> {
         self.streams.versions(stream).map(|versions| versions.start)
     }
 
-    /// The partition key of a stream, if it is not the stream's default one.
     pub(crate) fn explicit_key(&self, stream: StreamRef) -> Option<Uuid> {
         self.streams.explicit_key(stream)
     }
@@ -396,7 +384,6 @@ impl LiveIndex {
         self.rows.len()
     }
 
-    /// Returns the number of streams that have an event in the segment.
     pub(crate) const fn stream_count(&self) -> u32 {
         self.streams.len()
     }

@@ -90,7 +90,6 @@ impl OrdinalTable {
         found
     }
 
-    /// Bytes allocated.
     pub(crate) fn memory_bytes(&self) -> usize {
         let slots: usize = self.blocks.iter().map(|block| block.slots.len()).sum();
         slots * size_of::<u32>() + self.blocks.capacity() * size_of::<Block>()

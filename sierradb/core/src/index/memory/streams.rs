@@ -30,9 +30,7 @@ pub(crate) struct StreamRef(pub(crate) u32);
 /// The version range and partition key of a stream in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamSpan {
-    /// The handle for further lookups in the same index.
     pub(crate) stream: StreamRef,
-    /// The version of the stream's first event in this segment.
     pub(crate) first_version: u64,
     /// The version after the stream's last event in this segment.
     pub(crate) next_version: u64,
@@ -251,7 +249,6 @@ impl StreamTable {
         Some((entry.partition, id))
     }
 
-    /// The partition key, if it is not the stream's default one.
     pub(crate) fn explicit_key(&self, stream: StreamRef) -> Option<Uuid> {
         self.entry_key(&self.entries.get(stream.0)?)
     }
@@ -264,7 +261,6 @@ impl StreamTable {
         Uuid::from_slice(id_and_key.get(usize::from(entry.id_len)..)?).ok()
     }
 
-    /// Returns the stream's versions in this segment.
     pub(crate) fn versions(&self, stream: StreamRef) -> Option<Range<u64>> {
         let entry = self.entries.get(stream.0)?;
         Some(entry.first_version..entry.first_version + u64::from(entry.count))
@@ -317,7 +313,6 @@ impl StreamTable {
     }
 }
 
-/// Returns the upper 32 bits of a stream hash, which are stored in `Entry::hash`.
 fn upper_half(hash: u64) -> u32 {
     u32::try_from(hash >> 32).expect("the value fits in 32 bits")
 }

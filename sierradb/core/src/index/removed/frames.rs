@@ -21,7 +21,6 @@ pub(crate) fn has_notes(frame: &Frame, partition_count: u32) -> bool {
     frame.header.kind.has_events() && u32::from(frame.header.partition) >= partition_count
 }
 
-/// Whether `frame` has the note that enables `feature`.
 pub(crate) fn enables_feature(frame: &Frame, partition_count: u32, feature: Feature) -> bool {
     has_notes(frame, partition_count)
         && events(frame).any(|note| {
@@ -31,7 +30,6 @@ pub(crate) fn enables_feature(frame: &Frame, partition_count: u32, feature: Feat
         })
 }
 
-/// Whether `frame` has a redacted event.
 pub(crate) fn has_redacted(frame: &Frame) -> bool {
     events(frame).any(|event| event.flags.contains(EventFlags::REDACTED))
 }
@@ -49,7 +47,6 @@ fn removal_notes(frame: &Frame, partition_count: u32) -> impl Iterator<Item = De
     notes.filter(|note| note.stream_id == NoteStream::Removals.id().as_bytes())
 }
 
-/// Decodes the erasure and trim records in `frame`.
 pub(crate) fn removals(frame: &Frame, partition_count: u32) -> impl Iterator<Item = Removal> {
     removal_notes(frame, partition_count)
         .filter_map(|note| Removal::decode(note.name, note.payload))
@@ -102,7 +99,6 @@ impl RemovalState {
         self.notes = self.notes.max(end);
     }
 
-    /// Collects the sequences that `of` returns for each partition.
     pub(crate) fn collect_events(&self, of: impl Fn(&RemovedEvents) -> RoaringTreemap) -> EventSet {
         let sets = self.partitions.iter().map(|(partition, removed)| (*partition, of(removed)));
         EventSet(sets.filter(|(_, set)| !set.is_empty()).collect())
@@ -114,7 +110,6 @@ impl RemovalState {
         self.partitions.get(&partition).map_or(EventFlags::NONE, |it| it.final_flags(sequence))
     }
 
-    /// Whether the frame with this header contains a permanently trimmed event.
     pub(crate) fn has_final_trim(&self, header: &FrameHeader) -> bool {
         let sequences = header.first_sequence..header.next_sequence();
         self.partitions.get(&header.partition).is_some_and(|it| it.count_final_trims(sequences) > 0)
@@ -133,7 +128,6 @@ impl EventSet {
         redact(frame, flags_of).ok().flatten()
     }
 
-    /// Returns how many of the set's events are in `partition` and within `sequences`.
     pub(crate) fn count_in(&self, partition: u16, sequences: std::ops::Range<u64>) -> u64 {
         self.0.get(&partition).map_or(0, |set| set.range_cardinality(sequences))
     }

@@ -37,7 +37,6 @@ impl EventSet {
         self.0.values().map(RoaringTreemap::len).sum()
     }
 
-    /// The partition and the sequence of each event, ascending.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u16, u64)> {
         self.0.iter().flat_map(|(partition, set)| std::iter::repeat(*partition).zip(set))
     }
@@ -100,7 +99,6 @@ pub(crate) struct RemovedEvents {
 }
 
 impl RemovedEvents {
-    /// Returns `EventFlags::REDACTED` if the event at `sequence` is erased, and no flags otherwise.
     pub(crate) fn erasure_flags(&self, sequence: u64) -> EventFlags {
         if self.erased.contains(sequence) { EventFlags::REDACTED } else { EventFlags::NONE }
     }
@@ -120,7 +118,6 @@ impl RemovedEvents {
         }
     }
 
-    /// Returns the number of permanently trimmed events among `sequences`.
     pub(crate) fn count_final_trims(&self, sequences: Range<u64>) -> u64 {
         self.trimmed.range_cardinality(sequences.clone())
             - self.undoable.range_cardinality(sequences)

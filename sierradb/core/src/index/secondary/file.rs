@@ -19,7 +19,6 @@ use crate::index::file::page::{PAGE_LEN, Section};
 use crate::index::file::page_reader::{IndexError, PageReader};
 use crate::index::file::run::Span;
 
-/// Returns the name of the secondary index file that covers the segments in `span`.
 pub(crate) fn file_name(Span { first, last }: Span) -> String {
     if first == last { format!("{first:010}.sdx") } else { format!("{first:010}-{last:010}.sdx") }
 }
@@ -34,7 +33,6 @@ pub(crate) fn parse_file_name(name: &str) -> Option<Span> {
     (file_name(span) == name).then_some(span)
 }
 
-/// An open secondary index file.
 #[derive(Debug)]
 pub(crate) struct SecondaryFile {
     pub(crate) span: Span,

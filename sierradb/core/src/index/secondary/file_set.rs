@@ -25,7 +25,6 @@ use crate::index::file::run::Span;
 use crate::index::lookup::SealedSegment;
 use crate::index::lookup::sources::SealedSegments;
 
-/// The secondary index files of one bucket.
 #[derive(Debug)]
 pub(crate) struct SecondaryFiles {
     pub(super) io: Io,
@@ -122,8 +121,7 @@ impl SecondaryFiles {
         due
     }
 
-    /// Returns the secondary index file for `span`, opening it if needed. Returns `None` if it is missing or cannot be
-    /// opened.
+    /// Opens the file for `span` if needed. Returns `None` if it is missing or cannot be opened.
     pub(crate) async fn get(
         &self,
         sealed: &SealedSegments,
@@ -232,7 +230,6 @@ impl SecondaryFiles {
         state.is_listed = true;
     }
 
-    /// Records that the file for `span` was written or removed.
     pub(crate) fn set_exists(&self, span: Span, exists: bool) {
         let closed = {
             let mut state = self.state();

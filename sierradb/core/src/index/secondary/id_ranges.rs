@@ -23,7 +23,6 @@ impl IdKey {
         Self::padded(stream_id, 0)
     }
 
-    /// Returns the highest key of any id that begins with `prefix`.
     pub(crate) fn last_with_prefix(prefix: &[u8]) -> Self {
         Self::padded(prefix, u8::MAX)
     }

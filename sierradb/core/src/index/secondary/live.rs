@@ -13,15 +13,14 @@ pub(crate) struct LiveSecondary {
     /// The in-memory index. Checkpoints do not include it, so after startup it is `None` until a background task has
     /// restored it.
     index: Option<Arc<MemoryIndex>>,
-    /// Transactions that were committed while the index was being restored or saved, queued until `resume_updates` indexes
-    /// them. The segment size bounds the queue's length.
+    /// Transactions that were committed while the index was being restored or saved, queued until `resume_updates`
+    /// indexes them. The segment size bounds the queue's length.
     deferred: Option<Vec<(u16, u64, IndexTerms)>>,
     /// The length of the segment when the index was last saved, or `None` if nothing is known about the file yet.
     saved_len: Option<u64>,
 }
 
 impl LiveSecondary {
-    /// The index of a segment without frames.
     pub(crate) fn empty() -> Self {
         Self { index: Some(Arc::default()), ..Self::missing() }
     }
@@ -60,8 +59,8 @@ impl LiveSecondary {
         true
     }
 
-    /// Queues index updates until [`Self::resume_updates`], so that the index can be rebuilt or saved without holding the
-    /// segment lock.
+    /// Queues index updates until [`Self::resume_updates`], so that the index can be rebuilt or saved without holding
+    /// the segment lock.
     pub(crate) fn defer_updates(&mut self) {
         self.deferred.get_or_insert_default();
     }

@@ -9,7 +9,6 @@ use super::rows::{CHUNK_LEN, CHUNK_ROWS, Chunk, Dictionaries, RowQuery, locate_c
 use super::terms::IndexTerms;
 use crate::index::file::page::Section;
 
-/// The approximate memory use of one entry in `MemoryIndex::postings`.
 const POSTING_MEMORY_BYTES: usize = 24;
 
 /// The in-memory secondary index of one segment: each event's name and category codes, and the sequences at which each
@@ -28,7 +27,6 @@ pub(super) struct PartitionRows {
 }
 
 impl MemoryIndex {
-    /// Adds the next transaction of a partition.
     pub(crate) fn push(&mut self, partition: u16, first_sequence: u64, terms: &IndexTerms) {
         let rows = self.partitions.entry(partition).or_default();
         if rows.sequences.end != first_sequence {
@@ -94,7 +92,6 @@ impl MemoryIndex {
         Some(sequences)
     }
 
-    /// Returns the sequences of a partition that the index covers.
     pub(crate) fn sequences(&self, partition: u16) -> Range<u64> {
         self.partitions.get(&partition).map_or(0..0, |rows| rows.sequences.clone())
     }

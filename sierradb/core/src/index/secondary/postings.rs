@@ -6,9 +6,7 @@
 
 use std::ops::Range;
 
-/// The encoded size of a posting in bytes.
 pub(crate) const POSTING_LEN: usize = KEY_LEN + 1;
-/// The encoded size of a [`PostingKey`] in bytes.
 pub(crate) const KEY_LEN: usize = 12;
 /// The bits of a sequence that are stored.
 pub(super) const SEQUENCE_MASK: u64 = (1 << 48) - 1;
@@ -25,7 +23,6 @@ impl PostingKey {
         Self((bits >> 64) as u32, (bits >> 32) as u32, bits as u32)
     }
 
-    /// Decodes a posting key from the start of `bytes`.
     pub(crate) fn decode(bytes: &[u8]) -> Self {
         let mut words = bytes.as_chunks().0.iter().copied().map(u32::from_be_bytes);
         let mut word = || words.next().unwrap_or(0);

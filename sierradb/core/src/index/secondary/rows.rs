@@ -11,7 +11,6 @@ use crate::base::hash::TermKind;
 
 /// The number of rows (one per event) in a chunk, chosen so that eight chunks fill a page.
 pub(crate) const CHUNK_ROWS: usize = 284;
-/// The size of a chunk in bytes.
 pub(crate) const CHUNK_LEN: usize = CHUNK_ROWS * ROW_BITS / 8 + size_of::<u64>();
 const ROW_BITS: usize = 14;
 const NAME_BITS: u32 = 8;

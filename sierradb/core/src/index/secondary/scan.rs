@@ -12,7 +12,6 @@ use crate::segment::file::{ActiveSegment, LogEnd};
 use crate::segment::frame::FrameHeader;
 use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
 
-/// The reason why a segment could not be indexed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScanFailure {
     #[error(transparent)]

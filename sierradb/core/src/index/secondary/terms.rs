@@ -48,7 +48,6 @@ pub(crate) struct IndexTerms {
     pub(crate) key: Option<u64>,
 }
 
-/// The fields of an event that are indexed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IndexedFields<'a> {
     pub(crate) stream_id: &'a [u8],
@@ -66,7 +65,6 @@ impl<'a> From<&DecodedEvent<'a>> for IndexedFields<'a> {
 }
 
 impl IndexTerms {
-    /// Computes the secondary index values for a transaction that was read from the log.
     pub(crate) fn from_stored(
         seed: u64,
         partition: u16,

@@ -67,7 +67,6 @@ impl Writer {
     }
 }
 
-/// Encodes the in-memory `index` of one segment as the pages of an `.sdx` file.
 pub(crate) fn encode_pages(index: &MemoryIndex, span: Span, identity: SourceHash) -> Vec<Bytes> {
     let mut writer = Writer::new(span);
     for (key, count) in &index.postings {
@@ -83,7 +82,6 @@ pub(crate) fn encode_pages(index: &MemoryIndex, span: Span, identity: SourceHash
     writer.finish(identity, index.partitions.values().flat_map(|rows| &rows.chunks))
 }
 
-/// The postings of one input of a merge.
 struct MergeInput<'a> {
     file: &'a SecondaryFile,
     reader: SectionReader,

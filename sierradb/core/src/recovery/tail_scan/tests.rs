@@ -8,7 +8,6 @@ fn scan_image(image: Vec<u8>, expected: LogEnd) -> TailScan {
     poll_once(scan_tail(file(image), expected, OnUnreadable::Corrupt)).unwrap()
 }
 
-/// Returns a log with five 1000-byte frames, and its end before each frame and after the last.
 fn five_frames() -> (TestSegment, Vec<LogEnd>) {
     let mut log = TestSegment::first(1 << 20);
     let mut ends = vec![log.segment.end()];

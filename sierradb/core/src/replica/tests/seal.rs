@@ -45,8 +45,8 @@ fn segment_index_is_complete_after_an_entry_is_repaired_during_sealing() {
     });
 }
 
-/// Applies `corruption` to the first entry of a term. Checks that the seal detects it, and that the `expected` entries are
-/// repaired.
+/// Applies `corruption` to the first entry of a term. Checks that the seal detects it, and that the `expected` entries
+/// are repaired.
 fn sealed_after(expected: &[u64], corruption: fn(&SimHost, String, u64)) {
     simulated(async |host| {
         let io = host.boot();

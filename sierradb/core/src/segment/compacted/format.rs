@@ -35,8 +35,7 @@ pub(crate) const HEADER_LEN: usize = 36 + SEGMENT_FIELDS_LEN;
 /// The fastest zstd level, for estimates and for the large blocks of a backup in object storage.
 pub(crate) const ZSTD_LEVEL: i32 = 1;
 
-/// Returns the compressor for the blocks of a segment. Shorter matches mostly hit random ids, where they cost more than
-/// they save.
+/// Shorter matches mostly hit random ids, where they cost more than they save.
 pub(super) fn compressor() -> std::io::Result<Compressor<'static>> {
     let mut zstd = Compressor::new(3)?;
     zstd.set_parameter(zstd::zstd_safe::CParameter::MinMatch(6))?;
@@ -46,7 +45,6 @@ pub(super) fn compressor() -> std::io::Result<Compressor<'static>> {
 /// Idle decompressors, at most one per thread. On virtual machines, creating one takes longer than decoding a block.
 static DECOMPRESSORS: Mutex<Vec<Decompressor<'static>>> = Mutex::new(Vec::new());
 
-/// The header of a compacted segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CompactedHeader {
     pub(crate) block_count: u32,
@@ -63,7 +61,6 @@ pub(crate) struct Block {
     pub(crate) stored: Range<u64>,
 }
 
-/// Returns the length of a byte range.
 pub(crate) fn range_len(range: &Range<u64>) -> usize {
     usize::try_from(range.end - range.start).unwrap_or(usize::MAX)
 }
@@ -112,7 +109,6 @@ impl CompactedHeader {
         ]
     }
 
-    /// Returns the file ranges of the two copies of the block table.
     pub(crate) fn table_ranges(&self) -> [Range<u64>; 2] {
         let len = 12 + 8 * u64::from(self.block_count);
         [self.table_offset, (self.table_offset + len).next_multiple_of(PAGE_BYTES)]

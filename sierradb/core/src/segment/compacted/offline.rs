@@ -11,7 +11,6 @@ use crate::base::limits::COMPACTION_SHARE_PERCENT;
 use crate::segment::event_codec::{EventFlags, decode_events};
 use crate::segment::frame::Frame;
 
-/// A summary of the removed events of a segment.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RemovedContent {
     filler_bytes: u64,

@@ -68,12 +68,10 @@ impl CompactedFile {
         Ok(true)
     }
 
-    /// Returns the length of the segment before compaction.
     pub(crate) fn original_len(&self) -> u64 {
         self.pages.last().map_or(FIRST_FRAME_OFFSET, |last| last.extent.original.end)
     }
 
-    /// Returns the length of the compacted file on disk.
     pub(crate) fn stored_len(&self) -> u64 {
         self.head.file_len()
     }

@@ -127,7 +127,6 @@ impl<'a> ReplacementFile<'a> {
         self.dir.join(SegmentFile::Log.name(self.number))
     }
 
-    /// Returns the length of the finished file on disk.
     pub(super) fn stored_len(&self) -> u64 {
         self.compacted.as_ref().map_or(self.written, |it| it.stored_len())
     }

@@ -10,7 +10,6 @@ fn entry(body: &[u8]) -> LogEntry {
     LogEntry::transaction(5, 2, 41, 6, Bytes::copy_from_slice(body))
 }
 
-/// Encodes the frame of `entry` into a new buffer.
 fn encode(entry: &LogEntry, place: FramePosition) -> Vec<u8> {
     let mut out = Vec::new();
     append(entry, place, &mut out);

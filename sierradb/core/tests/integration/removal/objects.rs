@@ -20,7 +20,6 @@ use super::pruning::{ONLY_NEWEST, run, trim_all};
 use super::simulated;
 use super::world::World;
 
-/// An object store in memory.
 #[derive(Debug, Clone, Default)]
 struct Memory {
     objects: Arc<Mutex<BTreeMap<String, Bytes>>>,

@@ -13,7 +13,6 @@ use crate::support::{new_event, verify_dir};
 
 const PARTITIONS: u16 = 4;
 
-/// A deterministic random number generator.
 struct Dice(u64);
 
 impl Dice {

@@ -24,7 +24,6 @@ pub(crate) fn no_reserve_options() -> DatabaseOptions {
     DatabaseOptions { min_free_bytes: 0, ..small_options() }
 }
 
-/// Boots `host` and opens the database in `DIR`.
 pub(crate) async fn boot_and_open(host: &SimHost, options: DatabaseOptions) -> (Io, Database) {
     let io = host.boot();
     let db = Database::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
@@ -36,7 +35,6 @@ pub(crate) fn segment(number: u64) -> PathBuf {
     Path::new(DIR).join(format!("buckets/00000/{number:010}.seg"))
 }
 
-/// Verifies the database in `dir` with the default options.
 pub(crate) async fn verify_dir(io: &Io, dir: &str) -> VerifyReport {
     verify(io, Path::new(dir), VerifyOptions::default(), &mut |_| {}).await.unwrap()
 }

@@ -21,7 +21,6 @@ use crate::index::lookup::segments::SealedSegment;
 /// Magic and major version.
 const HEAD: [u8; 10] = *b"SIERRRUN\x01\0";
 
-/// The decoded footer of a run (merged index file).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RunFooter {
     pub(super) offset_bits: u8,

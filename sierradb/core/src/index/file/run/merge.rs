@@ -30,16 +30,13 @@ const FILTER_PART_ENTRIES: u64 = 131_072;
 /// The total read-ahead budget of all inputs.
 const READ_AHEAD_BYTES: usize = 4 << 20;
 
-/// The destination to which a merge writes the pages of the new index file.
 pub(crate) trait MergeOutput {
-    /// Appends the next pages.
     fn put(&mut self, pages: Bytes) -> impl Future<Output = Result<(), MergeError>> + Send;
 
     /// Returns a file from which the pages written so far can be read back.
     fn file(&self) -> &dyn File;
 }
 
-/// The reason why a merge failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MergeError {
     #[error("the index of segments {span} cannot be read")]

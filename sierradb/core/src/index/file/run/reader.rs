@@ -83,9 +83,9 @@ impl Run {
         !self.has_failed.swap(true, Ordering::Relaxed)
     }
 
-    /// Handles a read `error` by marking this merged index as unusable with [`mark_failed`](Self::mark_failed). Disk errors may be
-    /// transient, so they do this only after `RUN_READ_ATTEMPTS` occurrences. Returns whether this call marked the
-    /// index.
+    /// Handles a read `error` by marking this merged index as unusable with [`mark_failed`](Self::mark_failed). Disk
+    /// errors may be transient, so they do this only after `RUN_READ_ATTEMPTS` occurrences. Returns whether this call
+    /// marked the index.
     pub(crate) fn record_error(&self, error: &IndexError) -> bool {
         let may_pass = matches!(error, IndexError::Disk(_))
             && self.disk_errors.fetch_add(1, Ordering::Relaxed) < RUN_READ_ATTEMPTS - 1;

@@ -12,7 +12,6 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// The span of one segment.
     pub(crate) fn single(number: u64) -> Self {
         Self { first: number, last: number }
     }
