@@ -128,11 +128,8 @@ impl Store {
             let opened = {
                 let (io, dir, options) = (io.clone(), dir.to_owned(), options.clone());
                 let world = io.clone();
-                on_own_thread(
-                    &world,
-                    async move { lock_and_recover(io, dir, options, holding).await },
-                )
-                .await?
+                let recovery = async move { lock_and_recover(io, dir, options, holding).await };
+                on_own_thread(&world, recovery).await?
             };
             let store = Arc::new(Self::start(io, &options, opened));
             if let Err(error) = store.recover_features().await {
@@ -149,11 +146,9 @@ impl Store {
             (*recovery).clone();
         let (stop, maintain_wake) = (Shutdown::new(), Arc::new(Notify::new()));
         let buckets = Arc::<OpenBuckets>::default();
-        let reserve = Arc::new(Reserve::new(
-            dir.clone(),
-            options.min_free_bytes,
-            settings.segment_size_bytes,
-        ));
+        let min_free_bytes = options.min_free_bytes;
+        let reserve =
+            Arc::new(Reserve::new(dir.clone(), min_free_bytes, settings.segment_size_bytes));
         let launcher = BucketLauncher {
             io: io.clone(),
             settings: settings.clone(),
@@ -176,13 +171,9 @@ impl Store {
             writers.extend(writer);
         }
         let notes = Arc::new(LogStatusFiles::new(&io, &dir, ends));
-        let indexes = IndexManager::new(
-            io.clone(),
-            buckets.clone(),
-            recovery.sources_changed.clone(),
-            cache.clone(),
-            options.min_free_bytes,
-        );
+        let changed = recovery.sources_changed.clone();
+        let indexes =
+            IndexManager::new(io.clone(), buckets.clone(), changed, cache.clone(), min_free_bytes);
         let maintenance = Maintenance::new(
             io.clone(),
             notes.clone(),
@@ -191,13 +182,8 @@ impl Store {
             maintain_wake,
         );
         let scrub = Scrub::new(io.clone(), dir.clone(), buckets.clone());
-        let space = SpaceMonitor::new(
-            io.clone(),
-            buckets.clone(),
-            recovery.space_wanted.clone(),
-            dir,
-            reserve.clone(),
-        );
+        let wanted = recovery.space_wanted.clone();
+        let space = SpaceMonitor::new(io.clone(), buckets.clone(), wanted, dir, reserve.clone());
         let mut helpers = Vec::new();
         let dedicated = |role, body| io.spawner().dedicated(TaskName { role, key: 0 }, body);
         helpers.push(dedicated("maintain", holding_lock(&lock, maintenance.run(stop.clone()))));
@@ -336,11 +322,9 @@ impl Store {
         let note_streams = self.known_note_streams(bucket);
         let segments = bucket.segment_set.read();
         let count = |len: usize| u64::try_from(len).unwrap_or(u64::MAX);
-        let live_bytes: usize = segments
-            .live
-            .iter()
-            .map(|it| it.index.memory_bytes() + it.secondary.memory_bytes())
-            .sum();
+        let unsealed = segments.live.iter();
+        let live_bytes: usize =
+            unsealed.map(|it| it.index.memory_bytes() + it.secondary.memory_bytes()).sum();
         let sealed = segments.sealed.iter();
         let live = segments.live.iter();
         let streams =

@@ -287,12 +287,8 @@ impl Admission {
         index: u64,
     ) -> Result<AppendReply, BeingIndexed> {
         let Some(planned) = self.in_flight_entry(index) else { return Err(BeingIndexed) };
-        let same = idempotency::compare_in_flight(
-            transaction,
-            &planned.to_log_entry(),
-            index,
-            self.planner.bugs.identity,
-        );
+        let (entry, bugs) = (planned.to_log_entry(), self.planner.bugs.identity);
+        let same = idempotency::compare_in_flight(transaction, &entry, index, bugs);
         if let Ok(RetryMatch::Same(result)) = same
             && !self.bugs.is_forgetful.is_on()
         {

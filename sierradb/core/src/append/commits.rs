@@ -66,12 +66,8 @@ pub(crate) enum CommitFailure {
 
 impl CommitTracker {
     pub(crate) fn new(bucket_id: u16, timeout: Duration, committed_index: u64) -> Self {
-        Self {
-            bucket_id,
-            timeout,
-            committed_index: AtomicU64::new(committed_index),
-            state: Mutex::default(),
-        }
+        let committed_index = AtomicU64::new(committed_index);
+        Self { bucket_id, timeout, committed_index, state: Mutex::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, TrackerState> {

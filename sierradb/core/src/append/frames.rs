@@ -104,12 +104,8 @@ impl PendingFrames {
         frame::begin(&mut piece.bytes, put_body);
         assert_eq!(piece.bytes.len() - start, needed, "a body is as long as was announced");
         piece.frames += 1;
-        self.slots.push(FrameMeta {
-            index: planned.index,
-            fields: planned.fields,
-            body_len: planned.body_len,
-            known_in: planned.indexed_segment(),
-        });
+        let PlannedEntry { index, fields, body_len, .. } = *planned;
+        self.slots.push(FrameMeta { index, fields, body_len, known_in: planned.indexed_segment() });
         self.bytes += len;
     }
 
@@ -354,11 +350,8 @@ impl Batch {
     pub(crate) fn take_from(frames: &mut PendingFrames, place: BatchPosition) -> Self {
         let fitting = frames.count_fitting(&place.before);
         // Usually all frames fit.
-        let behind = if fitting < frames.len() {
-            frames.split_off(fitting)
-        } else {
-            PendingFrames::default()
-        };
+        let overflows = fitting < frames.len();
+        let behind = if overflows { frames.split_off(fitting) } else { PendingFrames::default() };
         Self { frames: std::mem::replace(frames, behind), place, filling: Bytes::new() }
     }
 
@@ -397,14 +390,10 @@ impl Batch {
         let FinalizedFrames { after, offsets, pieces, names } = self.frames.finalize(before, term);
         let end = after.end();
         assert_eq!(end.end_offset, end_offset, "frames longer than announced");
-        let mut written = WrittenFrames {
-            first_index: before.end().next_index,
-            offsets,
-            end_offset,
-            chain: end.chain,
-            stretches: Vec::with_capacity(pieces.len()),
-            names,
-        };
+        let first_index = before.end().next_index;
+        let stretches = Vec::with_capacity(pieces.len());
+        let mut written =
+            WrittenFrames { first_index, offsets, end_offset, chain: end.chain, stretches, names };
         let mut buffers = Vec::with_capacity(pieces.len() + 2);
         if !has_header {
             buffers.push(before.header().encode());

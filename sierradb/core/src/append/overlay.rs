@@ -105,13 +105,8 @@ impl Overlay {
     pub(crate) fn new(hash_seed: u64) -> Self {
         let ids = sierradb_io::map(hash_seed);
         let (kept_heads, max_streams) = (KEPT_HEADS, KEPT_HEADS);
-        Self {
-            streams: HashTable::new(),
-            kept_heads,
-            max_streams,
-            ids,
-            tags: sierradb_io::map(hash_seed),
-        }
+        let tags = sierradb_io::map(hash_seed);
+        Self { streams: HashTable::new(), kept_heads, max_streams, ids, tags }
     }
 
     /// Sets how many heads of committed entries are kept.
@@ -247,13 +242,8 @@ mod tests {
     #[test]
     fn the_overlay_distinguishes_inline_and_heap_stream_ids_that_differ_only_in_length() {
         let mut overlay = Overlay::new(1);
-        let lens = [
-            1,
-            InlineStreamId::SHORT_LEN - 1,
-            InlineStreamId::SHORT_LEN,
-            InlineStreamId::SHORT_LEN + 1,
-            255,
-        ];
+        let short = InlineStreamId::SHORT_LEN;
+        let lens = [1, short - 1, short, short + 1, 255];
         let streams = lens.map(|len| StreamId::new(&*"x".repeat(len)).unwrap());
         for (index, stream) in (1..).zip(&streams) {
             assert_eq!(index_of(&overlay, stream, 7), None);

@@ -68,13 +68,8 @@ impl PlannedEntry {
 
     /// Appends the entry's encoded body to `out`. `drafts` must be its events.
     pub(crate) fn put_body(&self, drafts: &[EventDraft], out: &mut Vec<u8>) {
-        put_transaction(
-            out,
-            self.partition_key,
-            self.append_time_ns,
-            self.salt,
-            self.event_refs(drafts),
-        );
+        let events = self.event_refs(drafts);
+        put_transaction(out, self.partition_key, self.append_time_ns, self.salt, events);
     }
 
     fn event_refs<'a>(&'a self, drafts: &'a [EventDraft]) -> impl Iterator<Item = NewEventRef<'a>> {

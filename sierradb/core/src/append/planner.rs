@@ -322,11 +322,8 @@ impl Planner {
                 }
                 Some(None) => {}
                 Some(Some(frame)) => {
-                    return Err(self.duplicate_outcome(
-                        attempt.transaction,
-                        draft.event_id,
-                        &frame,
-                    ));
+                    let event_id = draft.event_id;
+                    return Err(self.duplicate_outcome(attempt.transaction, event_id, &frame));
                 }
             }
         }
@@ -532,16 +529,9 @@ impl StreamState {
 
     fn in_flight(overlaid: OverlaidHead, committed_next: u64, hash: u64) -> Self {
         let OverlaidHead { head, index, place } = overlaid;
-        Self {
-            standing: StreamVersions {
-                committed_next,
-                next: head.next_version,
-                in_flight: Some(index),
-            },
-            key: Some(StreamKey::Chosen(head.partition_key)),
-            hash,
-            place,
-        }
+        let next = head.next_version;
+        let standing = StreamVersions { committed_next, next, in_flight: Some(index) };
+        Self { standing, key: Some(StreamKey::Chosen(head.partition_key)), hash, place }
     }
 }
 

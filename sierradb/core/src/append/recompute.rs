@@ -9,10 +9,8 @@ impl Admission {
         let Self { planner, in_flight, .. } = self;
         let bytes: u64 = in_flight.iter().map(PlannedEntry::frame_len).sum();
         assert_eq!(self.in_flight_bytes, bytes, "recomputed size of the entries in flight");
-        assert!(
-            self.queued_count() <= in_flight.len(),
-            "recomputed outbox: a frame is not in flight"
-        );
+        let queued = self.queued_count();
+        assert!(queued <= in_flight.len(), "recomputed outbox: a frame is not in flight");
         if self.leading == Leadership::NotLeader || self.health().is_read_only() {
             return;
         }
@@ -21,10 +19,8 @@ impl Admission {
                 self.is_idle() || self.waiting_count() > 0,
                 "recomputed admission: an entry or a reply is left"
             );
-            assert!(
-                planner.overlay.is_idle(planner.last_index()),
-                "recomputed overlay: an entry is left"
-            );
+            let is_idle = planner.overlay.is_idle(planner.last_index());
+            assert!(is_idle, "recomputed overlay: an entry is left");
             assert_eq!(
                 planner.next_sequences, committed,
                 "recomputed sequences of an idle planner"

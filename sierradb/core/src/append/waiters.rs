@@ -42,11 +42,9 @@ impl ReplySlot {
             return Poll::Ready(answer);
         }
         if content.is_abandoned {
-            return Poll::Ready(Err(AppendError::OutcomeUnknown {
-                bucket_id,
-                waited: Duration::ZERO,
-                cause: "the database was stopped".to_owned(),
-            }));
+            let cause = "the database was stopped".to_owned();
+            let error = AppendError::OutcomeUnknown { bucket_id, waited: Duration::ZERO, cause };
+            return Poll::Ready(Err(error));
         }
         // A slot that is polled again after completion stays pending forever.
         match &mut content.waker {

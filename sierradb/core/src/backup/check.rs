@@ -124,10 +124,9 @@ async fn verify_mirror(
             for frame in has_trims.then(|| frame::decode_all(bytes)).into_iter().flatten() {
                 trims.add(log, &frame);
                 while ends.get(next).is_some_and(|end| *end <= trims.events) {
-                    trimmed_later
-                        .get_mut(next)
-                        .into_iter()
-                        .for_each(|it| *it += trims.trimmed_later());
+                    if let Some(count) = trimmed_later.get_mut(next) {
+                        *count += trims.trimmed_later();
+                    }
                     next += 1;
                 }
             }

@@ -76,10 +76,8 @@ pub(super) struct Requirements {
 impl Requirements {
     pub(super) fn add(&mut self, frame: &Frame, partition_count: u32) {
         let removals = needed_features(frame, partition_count);
-        self.merge(Self {
-            is_format_2: removals.allow_removals() || has_notes(frame, partition_count),
-            removals,
-        });
+        let is_format_2 = removals.allow_removals() || has_notes(frame, partition_count);
+        self.merge(Self { is_format_2, removals });
     }
 
     pub(super) fn merge(&mut self, other: Self) {

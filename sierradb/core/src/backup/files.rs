@@ -252,10 +252,9 @@ impl<'a> LogFiles<'a> {
         mut visit: impl FnMut(&Frame) + Send,
     ) -> Result<ActiveSegment, BackupError> {
         let place = |offset| LogPlace { segment: number, offset, ..self.end.position() };
-        let start = self
-            .segment_start(number)
-            .await?
-            .ok_or_else(|| place(0).no_frame_error("the segment header is corrupt"))?;
+        let start = self.segment_start(number).await?;
+        let start =
+            start.ok_or_else(|| place(0).no_frame_error("the segment header is corrupt"))?;
         let mut offset = start.end().end_offset;
         let on_read = &mut |bytes: &Bytes, _| {
             frame::decode_all(bytes)
@@ -276,10 +275,8 @@ impl<'a> LogFiles<'a> {
     /// of the source database.
     pub(super) fn attribute_error(&self, mirror: &Path, error: BackupError) -> BackupError {
         let BackupError::NoFrame { place, cause } = error else { return error };
-        BackupError::Damaged {
-            dir: mirror.to_owned(),
-            cause: self.corruption_at(place.segment, place.offset, &cause).to_string(),
-        }
+        let cause = self.corruption_at(place.segment, place.offset, &cause).to_string();
+        BackupError::Damaged { dir: mirror.to_owned(), cause }
     }
 
     /// Verifies the segment that begins at `start`, and stops at the first corrupt frame. `on_read` receives the bytes
@@ -294,10 +291,8 @@ impl<'a> LogFiles<'a> {
         let mut verified =
             SegmentCheck { end: start, events: 0, goal, frame_fault: None, header_fault: None };
         let Some(file) = self.open(number).await? else {
-            return Ok(SegmentCheck {
-                frame_fault: Some(self.corruption_at(number, 0, MISSING)),
-                ..verified
-            });
+            let frame_fault = Some(self.corruption_at(number, 0, MISSING));
+            return Ok(SegmentCheck { frame_fault, ..verified });
         };
         if read_header(file.as_ref()).await? != Some(*start.header()) {
             verified.header_fault =
@@ -306,11 +301,8 @@ impl<'a> LogFiles<'a> {
         if let Some(compacted) = file.compacted()
             && !compacted.has_intact_copies().await?
         {
-            verified.header_fault = Some(self.corruption_at(
-                number,
-                0,
-                "one copy of the head or block table is corrupt",
-            ));
+            let cause = "one copy of the head or block table is corrupt";
+            verified.header_fault = Some(self.corruption_at(number, 0, cause));
         }
         let mut reader = LogReader { log: self, open: Some((number, file)) };
         let cause = loop {
@@ -338,11 +330,8 @@ impl<'a> LogFiles<'a> {
     }
 
     pub(super) fn corruption_at(&self, number: u64, offset: u64, cause: &str) -> Corruption {
-        self.object_corruption(number).unwrap_or_else(|| Corruption {
-            path: self.path(number),
-            offset,
-            cause: cause.to_owned(),
-        })
+        let in_file = || Corruption { path: self.path(number), offset, cause: cause.to_owned() };
+        self.object_corruption(number).unwrap_or_else(in_file)
     }
 
     fn object_corruption(&self, number: u64) -> Option<Corruption> {
@@ -406,10 +395,8 @@ pub(super) fn advance_past_frames(
         let header = frame::decode_header(bytes.get(len..).unwrap_or_default());
         let followed = header.map_err(|cause| cause.to_string()).and_then(|header| {
             let offset = segment.end().end_offset;
-            segment
-                .advance_checked(&header, offset)
-                .map(|()| header)
-                .map_err(|cause| cause.to_string())
+            let advanced = segment.advance_checked(&header, offset);
+            advanced.map(|()| header).map_err(|cause| cause.to_string())
         });
         match followed {
             Ok(header) => {

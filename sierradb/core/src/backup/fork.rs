@@ -29,10 +29,8 @@ impl Fork {
         let fork = read.ok().and_then(|bytes| {
             let fields =
                 text_file::decode(&bytes).ok().filter(|it| it.get("format") == Some(&"1"))?;
-            Some(Self {
-                parent: parse_field(&fields, "parent")?,
-                next_sequences: parse_numbers(&fields, "next")?,
-            })
+            let parent = parse_field(&fields, "parent")?;
+            Some(Self { parent, next_sequences: parse_numbers(&fields, "next")? })
         });
         if fork.is_none() {
             tracing::warn!(
@@ -69,10 +67,7 @@ impl Fork {
     }
 
     fn to_text(&self) -> String {
-        format!(
-            "format = 1\nparent = {}\nnext = {}\n",
-            self.parent,
-            join_numbers(&self.next_sequences)
-        )
+        let next = join_numbers(&self.next_sequences);
+        format!("format = 1\nparent = {}\nnext = {next}\n", self.parent)
     }
 }

@@ -23,10 +23,8 @@ pub async fn check_catalog(io: &Io, dir: &Path, bytes: &[u8]) -> bool {
     check_pieces(text);
     let Some(catalog) = load(io, dir, text_file::encode(text)).await else { return false };
     for moment in catalog.snapshots() {
-        assert!(
-            moment.sizes().validate().is_ok() && catalog.is_same_database(&moment),
-            "{moment:?}"
-        );
+        assert!(moment.sizes().validate().is_ok(), "{moment:?}");
+        assert!(catalog.is_same_database(&moment), "{moment:?}");
         assert_eq!(moment.events.len(), catalog.logs.len());
     }
     let mut file = store(io, dir, &catalog).await;
@@ -77,11 +75,8 @@ fn with_next_snapshot(catalog: &Catalog) -> Catalog {
     if let Some(newest) = catalog.snapshots().next_back() {
         next.add_snapshot(&Moment { time_ms: 0, ..newest.clone() });
         assert_eq!(next.snapshots().next_back(), Some(newest), "time does not go back");
-        assert_eq!(
-            next.snapshots().next(),
-            catalog.snapshots().next(),
-            "the oldest snapshot stays"
-        );
+        let oldest = catalog.snapshots().next();
+        assert_eq!(next.snapshots().next(), oldest, "the oldest snapshot stays");
         assert_eq!(next.logs, catalog.log_ends());
     }
     next

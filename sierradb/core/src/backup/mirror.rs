@@ -43,12 +43,8 @@ impl<'a> Mirror<'a> {
         log: CopyEnd,
     ) -> Result<Tombstones, BackupError> {
         let bucket_id = log.position().bucket_id;
-        let log = LogFiles::new(
-            self.io,
-            self.dir,
-            self.objects.clone(),
-            self.catalog.resume_point(bucket_id).unwrap_or(log),
-        );
+        let end = self.catalog.resume_point(bucket_id).unwrap_or(log);
+        let log = LogFiles::new(self.io, self.dir, self.objects.clone(), end);
         match self.catalog.first_unapplied(bucket_id) {
             Some(first) if !mutant!(self.io, restore_ignores_tombstones) => {
                 Tombstones::collect_readable(&log, first).await
@@ -70,11 +66,8 @@ impl<'a> Mirror<'a> {
 
     /// Returns each bucket's log files, up to the newest snapshot.
     pub(super) fn logs(&self) -> Vec<LogFiles<'a>> {
-        self.catalog
-            .logs
-            .iter()
-            .map(|end| LogFiles::new(self.io, self.dir, self.objects.clone(), *end))
-            .collect()
+        let files = |end: &CopyEnd| LogFiles::new(self.io, self.dir, self.objects.clone(), *end);
+        self.catalog.logs.iter().map(files).collect()
     }
 }
 

@@ -59,16 +59,8 @@ impl<'a> Location<'a> {
             Self::Objects { url, objects } => {
                 let (io, objects, (state, uploading)) =
                     (io.clone(), Arc::clone(objects), Default::default());
-                (
-                    url,
-                    Some(Arc::new(ObjectMirror {
-                        io,
-                        url: url.to_owned(),
-                        objects,
-                        state,
-                        uploading,
-                    })),
-                )
+                let mirror = ObjectMirror { io, url: url.to_owned(), objects, state, uploading };
+                (url, Some(Arc::new(mirror)))
             }
         }
     }
@@ -126,16 +118,11 @@ impl ObjectMirror {
     /// Lists the marks of a bucket, and the segments whose pieces all exist with the right lengths.
     pub(super) async fn list(&self, bucket_id: u16) -> Result<SegmentListing, DiskError> {
         let (folder, mut listing) = (bucket_folder(bucket_id), SegmentListing::default());
-        let found = self
-            .objects
-            .list(&folder, usize::MAX)
-            .await
-            .map_err(|it| self.record_failure(DiskOp::List, it.into()))?;
+        let found = self.objects.list(&folder, usize::MAX).await;
+        let found = found.map_err(|it| self.record_failure(DiskOp::List, it.into()))?;
         let found: BTreeMap<_, _> = found.into_iter().collect();
-        found
-            .keys()
-            .filter_map(|key| key.strip_prefix(&folder))
-            .for_each(|name| listing.add_mark(name));
+        let names = found.keys().filter_map(|key| key.strip_prefix(&folder));
+        names.for_each(|name| listing.add_mark(name));
         for (segment, pieces) in
             self.state().pieces.segments.range((bucket_id, 0)..=(bucket_id, u64::MAX))
         {
@@ -198,13 +185,8 @@ impl ObjectMirror {
     /// Keeps `cause` for [`resolve_error`], and returns an error that no reader mistakes for corruption.
     fn record_failure(&self, op: DiskOp, cause: BackupError) -> DiskError {
         self.state().failure = Some(cause);
-        DiskError {
-            op,
-            path: self.url.clone(),
-            offset: None,
-            kind: DiskErrorKind::Other,
-            errno: None,
-        }
+        let path = self.url.clone();
+        DiskError { op, path, offset: None, kind: DiskErrorKind::Other, errno: None }
     }
 
     fn random_u64(&self) -> u64 {

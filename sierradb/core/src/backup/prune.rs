@@ -33,10 +33,8 @@ impl<O: Origin> BackupRun<'_, O> {
             return Ok(());
         }
         // Release 0.5.0 cannot read compacted segments, and refuses format 2.
-        if self
-            .catalog
-            .require_features(Requirements { is_format_2: true, ..Requirements::default() })
-        {
+        let format_2 = Requirements { is_format_2: true, ..Requirements::default() };
+        if self.catalog.require_features(format_2) {
             self.save_with_spare().await?;
         }
         if self.io.disk().space(self.dir).await?.free_bytes
@@ -126,20 +124,15 @@ impl<O: Origin> BackupRun<'_, O> {
         let listed = self.catalog.logs.get(usize::from(log.bucket_id()));
         for number in 1..listed.map_or(0, CopyEnd::last_segment) {
             let bytes = state.max_event_bytes(number, &expired);
-            if log
-                .compacted_len(number)
-                .await?
-                .is_none_or(|len| 100 * bytes >= PRUNE_SHARE_PERCENT * len)
-            {
+            let compacted_len = log.compacted_len(number).await?;
+            if compacted_len.is_none_or(|len| 100 * bytes >= PRUNE_SHARE_PERCENT * len) {
                 due.push(number);
             }
         }
         let size = log.end.segment.header().segment_size_bytes;
         for (done, &number) in (0..).zip(&due) {
-            (self.on_report)(Report::Pruning {
-                bytes: done * size,
-                total_bytes: due.len() as u64 * size,
-            });
+            let total_bytes = due.len() as u64 * size;
+            (self.on_report)(Report::Pruning { bytes: done * size, total_bytes });
             self.with_repair(log, number, || prune_segment(log, number, &state.trims.state))
                 .await?;
             self.io.mark(site!("backup.segment_pruned"));

@@ -50,12 +50,8 @@ struct SegmentSummary {
 impl PruningState {
     /// Returns the state of the empty prefix of the log that begins with `header`.
     pub(crate) fn new(database: Uuid, header: SegmentHeader) -> Self {
-        Self {
-            database,
-            end: ActiveSegment::new(header),
-            segments: BTreeMap::new(),
-            trims: TrimReplay::default(),
-        }
+        let end = ActiveSegment::new(header);
+        Self { database, end, segments: BTreeMap::new(), trims: TrimReplay::default() }
     }
 
     /// Returns the saved state of `log` if it covers at most `events` events, and otherwise the empty state.
@@ -120,15 +116,9 @@ impl PruningState {
         let LogPlace { bucket_id, segment, offset, index } = place;
         envelope::encode(MAGIC, |out| {
             out.extend(self.database.as_bytes());
-            let numbers = [
-                bucket_id.into(),
-                segment,
-                offset,
-                index,
-                last_term,
-                chain.into(),
-                self.trims.events,
-            ];
+            let events = self.trims.events;
+            let numbers =
+                [bucket_id.into(), segment, offset, index, last_term, chain.into(), events];
             numbers.into_iter().for_each(|number| varint::put(out, number));
             for number in 1..=segment {
                 let summary = self.segments.get(&number).cloned().unwrap_or_default();
@@ -170,11 +160,7 @@ impl PruningState {
         }
         let compacted = EventSet::decode(rest)?;
         let trims = TrimReplay { state: RemovalState::decode(rest)?, compacted, events };
-        (bucket_id == u64::from(self.position().bucket_id)).then_some(Self {
-            database: self.database,
-            end,
-            segments,
-            trims,
-        })
+        let is_same_log = bucket_id == u64::from(self.position().bucket_id);
+        is_same_log.then_some(Self { database: self.database, end, segments, trims })
     }
 }

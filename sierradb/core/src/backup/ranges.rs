@@ -27,10 +27,8 @@ pub(crate) struct SequenceRanges(pub(super) BTreeMap<u16, Range<u64>>);
 impl SequenceRanges {
     pub(super) fn add(&mut self, header: &FrameHeader) {
         if header.kind.has_events() {
-            let range = self
-                .0
-                .entry(header.partition)
-                .or_insert(header.first_sequence..header.first_sequence);
+            let first = header.first_sequence;
+            let range = self.0.entry(header.partition).or_insert(first..first);
             range.end = range.end.max(header.next_sequence());
         }
     }
@@ -60,10 +58,8 @@ impl SequenceRanges {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, ExpectedEnd)> {
         let rest = &mut envelope::decode(MAGIC, bytes)?;
-        let end = ExpectedEnd {
-            next_index: varint::take(rest)?,
-            chain: varint::take(rest)?.try_into().ok()?,
-        };
+        let next_index = varint::take(rest)?;
+        let end = ExpectedEnd { next_index, chain: varint::take(rest)?.try_into().ok()? };
         let mut ranges = Self::default();
         while !rest.is_empty() {
             ranges.decode_partition(rest)?;

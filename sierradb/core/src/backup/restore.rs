@@ -317,10 +317,8 @@ async fn read_removals(
         if mirror.catalog.needs.removals.union(unapplied.needs.removals).contains(Feature::Trim) {
             let start = CopyEnd::empty(moment, log.end.position().bucket_id);
             let on_read = &mut |place| {
-                on_report(Report::Verifying {
-                    bytes: done_bytes + bytes_before(place),
-                    total_bytes,
-                });
+                let bytes = done_bytes + bytes_before(place);
+                on_report(Report::Verifying { bytes, total_bytes });
             };
             trims = Some(match TrimReplay::read(log, start, events, on_read).await {
                 Err(BackupError::NoFrame { .. }) if options.accept_holes => {
@@ -479,10 +477,8 @@ fn count_events(database: &Database) -> Result<Vec<u64>, BackupError> {
 
 fn fork_record(database: &Database, moment: &Moment) -> Fork {
     let next = |partition| database.store.feed.watermark(PartitionId::new(partition));
-    Fork {
-        parent: moment.database,
-        next_sequences: (0..moment.partition_count).map(next).collect(),
-    }
+    let next_sequences = (0..moment.partition_count).map(next).collect();
+    Fork { parent: moment.database, next_sequences }
 }
 
 /// Writes a restored bucket's `state` file: the log is committed up to the end of `last`, and has a single replica that

@@ -103,11 +103,8 @@ impl RedactionBatch<'_> {
         if std::mem::take(&mut self.events) == 0 {
             return Ok(());
         }
-        apply_journal(
-            self.log,
-            Journal { segment: self.number, frames: std::mem::take(&mut self.frames) },
-        )
-        .await
+        let frames = std::mem::take(&mut self.frames);
+        apply_journal(self.log, Journal { segment: self.number, frames }).await
     }
 }
 
@@ -174,10 +171,8 @@ pub(super) async fn prune_segment(
         };
         return objects.rewrite((log.bucket_id(), number), &|_| true, &prune).await;
     }
-    let (name, source) = (
-        SegmentFile::Log.name(number),
-        log.open(number).await?.ok_or_else(|| place.no_frame_error(MISSING))?,
-    );
+    let name = SegmentFile::Log.name(number);
+    let source = log.open(number).await?.ok_or_else(|| place.no_frame_error(MISSING))?;
     let outcome = compact_within(log.io, &log.dir, &name, number, source, u64::MAX, flags_of).await;
     outcome.map_err(|error| match error {
         CompactError::Header(_) | CompactError::Frames(_) => place.no_frame_error(error),

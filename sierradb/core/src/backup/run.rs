@@ -290,10 +290,8 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         // Each piece repeats the header of its segment, which the catalog does not have.
         let open = || async {
             objects.truncate(log).await?;
-            files
-                .segment_start(end.segment)
-                .await?
-                .ok_or_else(|| end.no_frame_error("the segment header is corrupt"))
+            let start = files.segment_start(end.segment).await?;
+            start.ok_or_else(|| end.no_frame_error("the segment header is corrupt"))
         };
         let start = self.with_repair(&files, end.segment, open).await?;
         let sink = SegmentSink::Pieces(PieceWriter::resume(&objects, *start.header()));

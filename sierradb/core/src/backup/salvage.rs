@@ -147,12 +147,8 @@ pub(super) async fn redact(
     if erased.is_empty() {
         return Ok(());
     }
-    let log = LogFiles::new(
-        io,
-        dir,
-        None,
-        CopyEnd { segment: end, last_frame_offset: FIRST_FRAME_OFFSET, events: 0 },
-    );
+    let copy_end = CopyEnd { segment: end, last_frame_offset: FIRST_FRAME_OFFSET, events: 0 };
+    let log = LogFiles::new(io, dir, None, copy_end);
     finish_overwrite(io, &log.dir).await?;
     purge::delete_files(io, &log.dir, |_| true).await?;
     for number in 1..=log.end.last_segment() {
@@ -233,12 +229,7 @@ async fn visit_frames(
                 (step.breaks, step.events) = (step.breaks + 1, 0);
             }
             offset += header.frame_len();
-            let end = LogEnd {
-                next_index: header.index.saturating_add(1),
-                last_term: header.term,
-                chain: header.header_crc,
-                end_offset: offset,
-            };
+            let end = LogEnd::after_frame(&header, offset);
             let segment = SegmentHeader { number, ..*step.segment.header() };
             step.segment = ActiveSegment::resume(segment, end);
             step.events += u64::from(header.event_count);

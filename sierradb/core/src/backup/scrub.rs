@@ -62,12 +62,8 @@ impl<O: Origin> BackupRun<'_, O> {
                 let has_right_length = has_right_length
                     || (len.is_some() && mutant!(self.io, mirror_lengths_not_compared));
                 if !has_right_length || listing.marked.contains(&number) {
-                    jobs.push(VerifyJob {
-                        log,
-                        number,
-                        len: *len.unwrap_or(&0),
-                        is_in_turn: false,
-                    });
+                    let len = *len.unwrap_or(&0);
+                    jobs.push(VerifyJob { log, number, len, is_in_turn: false });
                 }
             }
         }
@@ -211,11 +207,8 @@ impl<O: Origin> BackupRun<'_, O> {
         }
         files.mark_corrupt(number).await?;
         let temporary = files.path(number).with_extension("tmp");
-        let mut guide = if fault.cause == TOO_SHORT {
-            PreferredSource::Origin
-        } else {
-            PreferredSource::Mirror
-        };
+        let is_short = fault.cause == TOO_SHORT;
+        let mut guide = if is_short { PreferredSource::Origin } else { PreferredSource::Mirror };
         let written = loop {
             let mut sink = match &files.objects {
                 Some(objects) => SegmentSink::Pieces(PieceWriter::create(objects, *start.header())),

@@ -133,10 +133,8 @@ impl<'a, 'b> SplitWriter<'a, 'b> {
         for bucket_id in
             (source.end.position().bucket_id..split.bucket_count).step_by(old_count.into())
         {
-            parts.push(
-                SplitLog::open(io, dir, CopyEnd::empty(moment, bucket_id), removed, compresses)
-                    .await?,
-            );
+            let start = CopyEnd::empty(moment, bucket_id);
+            parts.push(SplitLog::open(io, dir, start, removed, compresses).await?);
         }
         Ok(Self { io, moment, split, source, old_count, parts, removed, time_ns: 0 })
     }

@@ -123,15 +123,11 @@ fn backup_and_restore_never_overwrite_unrelated_data() {
     run(2, |host| async move {
         let (io, database, _) = backed_up_database(&host).await;
         let other = Database::open_with(io.clone(), Path::new("/other"), options()).await.unwrap();
-        assert!(matches!(
-            run_into(&io, &other, "/mirror").await,
-            Err(BackupError::OtherDatabase { .. })
-        ));
+        let outcome = run_into(&io, &other, "/mirror").await;
+        assert!(matches!(outcome, Err(BackupError::OtherDatabase { .. })));
         other.close().await;
-        assert!(matches!(
-            run_into(&io, &database, "/other").await,
-            Err(BackupError::NotEmpty { .. })
-        ));
+        let outcome = run_into(&io, &database, "/other").await;
+        assert!(matches!(outcome, Err(BackupError::NotEmpty { .. })));
         for dir in ["/other", "/mirror"] {
             assert!(matches!(restored(&io, dir, None).await, Err(BackupError::NotEmpty { .. })));
         }
@@ -139,10 +135,8 @@ fn backup_and_restore_never_overwrite_unrelated_data() {
         assert!(matches!(opened, Err(OpenError::Backup { .. })), "{opened:?}");
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
         host.put_file("/mirror/manifest", b"as an older version would mend it");
-        assert!(matches!(
-            run_into(&io, &database, "/mirror").await,
-            Err(BackupError::NotEmpty { .. })
-        ));
+        let outcome = run_into(&io, &database, "/mirror").await;
+        assert!(matches!(outcome, Err(BackupError::NotEmpty { .. })));
     });
 }
 
@@ -156,11 +150,8 @@ fn backup_corruption_is_detected_and_the_partial_restore_does_not_open() {
         assert!(matches!(restored(&io, "/new", None).await, Err(BackupError::Damaged { .. })));
         let opened = Database::open_with(io.clone(), Path::new("/new"), options()).await;
         assert!(matches!(opened, Err(OpenError::Restoring { .. })), "{opened:?}");
-        assert_eq!(
-            restored(&io, "/new", Some(first.time_ms)).await.unwrap(),
-            8,
-            "before the damage"
-        );
+        let events = restored(&io, "/new", Some(first.time_ms)).await.unwrap();
+        assert_eq!(events, 8, "before the damage");
     });
 }
 
@@ -176,10 +167,8 @@ fn an_incremental_backup_fails_if_the_source_log_has_diverged() {
         let copy = Database::open_with(io.clone(), Path::new("/copy"), options()).await.unwrap();
         for numbers in [100..101, 101..120] {
             append(&copy, numbers).await;
-            assert!(matches!(
-                run_into(&io, &copy, "/mirror").await,
-                Err(BackupError::Diverged { .. })
-            ));
+            let outcome = run_into(&io, &copy, "/mirror").await;
+            assert!(matches!(outcome, Err(BackupError::Diverged { .. })));
         }
     });
 }

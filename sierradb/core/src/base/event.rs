@@ -325,12 +325,7 @@ pub struct ReadRange {
 impl ReadRange {
     /// Reads forward from `start`, up to `max_events` events and 16 MiB.
     pub fn from(start: u64, max_events: usize) -> Self {
-        Self {
-            start,
-            end: u64::MAX,
-            direction: Direction::Forward,
-            max_events,
-            max_bytes: crate::base::limits::DEFAULT_REPLY_MAX_BYTES,
-        }
+        let max_bytes = crate::base::limits::DEFAULT_REPLY_MAX_BYTES;
+        Self { start, end: u64::MAX, direction: Direction::Forward, max_events, max_bytes }
     }
 }

@@ -88,10 +88,8 @@ impl Feature {
 
     /// Returns the feature that records `rule`. The default rule has none.
     pub fn of_key_rule(rule: KeyRule) -> Option<Self> {
-        Self::KNOWN
-            .iter()
-            .copied()
-            .find(|it| it.is_key_rule() && Features::from(*it).key_rule() == rule)
+        let mut known = Self::KNOWN.iter().copied();
+        known.find(|it| it.is_key_rule() && Features::from(*it).key_rule() == rule)
     }
 
     /// Whether the feature records a key rule, and is therefore fixed when a database is created.

@@ -44,11 +44,8 @@ struct PartitionState {
 
 impl Feed {
     pub(crate) fn new(partition_count: u16) -> Self {
-        Self {
-            partitions: (0..partition_count).map(|_| PartitionState::default()).collect(),
-            visible_count: partition_count,
-            ..Self::default()
-        }
+        let partitions = (0..partition_count).map(|_| PartitionState::default()).collect();
+        Self { partitions, visible_count: partition_count, ..Self::default() }
     }
 
     /// Creates a feed for `partition_count` partitions, plus one hidden partition per bucket for internal log records.

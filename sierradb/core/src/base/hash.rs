@@ -100,10 +100,8 @@ mod tests {
     #[test]
     fn lookup_hashes_match_the_pinned_values() {
         let id = Uuid::from_u128(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
-        assert_eq!(
-            event_id_hash(7, &id),
-            xxh3_64_with_seed(&[&[1], id.as_bytes().as_slice()].concat(), 7)
-        );
+        let id_input = [&[1], id.as_bytes().as_slice()].concat();
+        assert_eq!(event_id_hash(7, &id), xxh3_64_with_seed(&id_input, 7));
         let pinned = [
             event_id_hash(7, &id),
             idempotency_hash(7, 300, b"key"),

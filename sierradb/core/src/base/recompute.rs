@@ -31,11 +31,7 @@ impl LoggedEvent {
     /// # Panics
     /// Panics if the probe returns another type.
     pub fn read_all(probe: &dyn Probe, site: Site, bucket_id: u16) -> Option<Vec<Self>> {
-        Some(
-            *probe
-                .log(site, bucket_id)?
-                .downcast()
-                .expect("the simulator returns a list of events"),
-        )
+        let log = probe.log(site, bucket_id)?;
+        Some(*log.downcast().expect("the simulator returns a list of events"))
     }
 }

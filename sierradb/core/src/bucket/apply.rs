@@ -313,10 +313,8 @@ impl LiveSegment {
                     indexed.push(IndexedFields::from(&event));
                 }
                 let frame = LiveFrame { offset, partition, first_sequence, partition_key };
-                taken = Some((
-                    frame,
-                    IndexTerms::from_stored(hash_seed, partition, partition_key, &indexed),
-                ));
+                let terms = IndexTerms::from_stored(hash_seed, partition, partition_key, &indexed);
+                taken = Some((frame, terms));
             }
             let end_offset = offset + header.frame_len();
             let chain = header.header_crc;

@@ -244,11 +244,8 @@ impl LogWriter {
             self.bucket.io.mark(site!("replica.waits_for_space"));
             SPACE_CHECK_INTERVAL
         } else {
-            return Err(if is_full {
-                WriteFailure::NoSpace(error)
-            } else {
-                WriteFailure::Disk(error)
-            });
+            let failure = if is_full { WriteFailure::NoSpace } else { WriteFailure::Disk };
+            return Err(failure(error));
         };
         if !std::mem::replace(&mut self.is_waiting, true) {
             tracing::warn!(bucket = self.bucket.id, %error, "log writes are paused and resume automatically; free disk space or raise the open file limit (ulimit -n)");
@@ -280,12 +277,8 @@ impl LogWriter {
         self.log.has_header = false;
         self.log.space.set_end(FIRST_FRAME_OFFSET);
         let path = self.log.dir.join(SegmentFile::Log.name(header.number));
-        Ok(DataFile::new(
-            header.number,
-            SegmentView::new(self.bucket.io.disk().closable(raw, &path)),
-            self.log.cache.clone(),
-            FIRST_FRAME_OFFSET,
-        ))
+        let view = SegmentView::new(self.bucket.io.disk().closable(raw, &path));
+        Ok(DataFile::new(header.number, view, self.log.cache.clone(), FIRST_FRAME_OFFSET))
     }
 
     pub(crate) fn has_unmarked_sync(&self) -> bool {

@@ -91,11 +91,8 @@ impl Bucket {
         for last in heads.into_values() {
             let Ok(id) = StreamId::from_bytes(last.stream_id.clone()) else { continue };
             // Sealing updates the cache before it moves its segment to the sealed ones.
-            if segments
-                .live
-                .iter()
-                .any(|it| it.is_rolled && it.index.stream(last.partition, id.as_bytes()).is_some())
-            {
+            let mut rolled = segments.live.iter().filter(|it| it.is_rolled);
+            if rolled.any(|it| it.index.stream(last.partition, id.as_bytes()).is_some()) {
                 continue;
             }
             let wanted = set.stream_query(last.partition, &id, Uuid::from_u128(last.partition_key));
@@ -116,21 +113,14 @@ fn recompute_live(index: &LiveIndex, events: &[LoggedEvent]) {
     let counts =
         [index.len(), index.stream_count(), index.new_stream_count()].map(|it| it as usize);
     let new_streams = events.iter().filter(|it| it.version == 0).count();
-    assert_eq!(
-        counts,
-        [events.len(), heads.len(), new_streams],
-        "recomputed counts of a live index"
-    );
+    let expected = [events.len(), heads.len(), new_streams];
+    assert_eq!(counts, expected, "recomputed counts of a live index");
     for ((partition, id), last) in heads {
         let key =
             Some(Uuid::from_u128(last.partition_key)).filter(|it| *it != default_partition_key(id));
         let head = index.stream(partition, id).map(|it| (it.next_version, it.chosen_key));
-        assert_eq!(
-            head,
-            Some((last.version + 1, key)),
-            "recomputed live head of {:?}",
-            last.stream_id
-        );
+        let expected = Some((last.version + 1, key));
+        assert_eq!(head, expected, "recomputed live head of {:?}", last.stream_id);
     }
     for event in events {
         let (id, offset, mut found) = (Uuid::from_u128(event.id), event.frame_offset, Vec::new());

@@ -93,11 +93,8 @@ impl Bucket {
             segments.sealed.clone()
         };
         let wanted = self.segment_set.stream_query(hidden, stream_id, note::key_of(self.id));
-        Ok(self
-            .segment_set
-            .sealed_head(&sealed, &wanted)
-            .await?
-            .map_or(0, |head| head.next_version))
+        let head = self.segment_set.sealed_head(&sealed, &wanted).await?;
+        Ok(head.map_or(0, |head| head.next_version))
     }
 
     async fn load_notes(&self, hidden: PartitionId) -> Result<(), ReadError> {
@@ -108,21 +105,13 @@ impl Bucket {
             if next >= end {
                 return Ok(());
             }
-            let range = ReadRange {
-                end: end - 1,
-                max_bytes: SCAN_TURN_BYTES.get(),
-                ..ReadRange::from(next, SCAN_CHUNK_EVENTS.get())
-            };
+            let chunk = ReadRange::from(next, SCAN_CHUNK_EVENTS.get());
+            let range = ReadRange { end: end - 1, max_bytes: SCAN_TURN_BYTES.get(), ..chunk };
             let mut notes: Vec<EventRecord> = Vec::new();
-            let visited = visit_stream(
-                &self.segment_set,
-                hidden,
-                &stream_id,
-                range,
-                &Visibility::STORED,
-                &mut notes,
-            )
-            .await?;
+            let stored = &Visibility::STORED;
+            let visited =
+                visit_stream(&self.segment_set, hidden, &stream_id, range, stored, &mut notes)
+                    .await?;
             notes.iter().for_each(|note| self.removals.apply(note, self.io.clock().now()));
             if visited.has_more {
                 yield_now().await;
@@ -153,10 +142,8 @@ impl Bucket {
     /// Returns `frame` without erased or permanently trimmed content. The result is compared with an incoming append to
     /// decide whether that append is a retry.
     pub(super) async fn redact_for_comparison(&self, frame: &Frame) -> Result<Frame, ReadError> {
-        let removed = self
-            .visibility(PartitionId::new(frame.header.partition), ReadMode::Stored)
-            .await?
-            .removed;
+        let partition = PartitionId::new(frame.header.partition);
+        let removed = self.visibility(partition, ReadMode::Stored).await?.removed;
         let redacted = removed
             .and_then(|it| redact(frame, |sequence| it.final_flags(sequence)).ok().flatten());
         Ok(redacted.map_or_else(|| frame.clone(), |it| it.frame))

@@ -72,10 +72,8 @@ impl Writer {
                 Err(WriteFailure::Reserved) => {
                     let reserve = &self.bucket.reserve;
                     let (free_bytes, needed_bytes) = (reserve.free_bytes(), reserve.resume_bytes());
-                    self.bucket.reject_unwritten(
-                        self.rollback_point(),
-                        Health::Full { free_bytes, needed_bytes },
-                    );
+                    let health = Health::Full { free_bytes, needed_bytes };
+                    self.bucket.reject_unwritten(self.rollback_point(), health);
                 }
                 Err(WriteFailure::Stopped { cause } | WriteFailure::Closed { cause }) => {
                     self.bucket.reject_unwritten(self.rollback_point(), Health::ReadOnly { cause });
@@ -207,11 +205,8 @@ impl Writer {
 
     /// Returns the position at which planning resumes after the unwritten entries are rolled back.
     fn rollback_point(&self) -> PlanStart {
-        PlanStart {
-            last_index: self.writer.last_index(),
-            next_sequences: self.bucket.next_sequences(),
-            last_append_time_ns: 0,
-        }
+        let next_sequences = self.bucket.next_sequences();
+        PlanStart { last_index: self.writer.last_index(), next_sequences, last_append_time_ns: 0 }
     }
 }
 

@@ -151,15 +151,9 @@ impl ParsedFrame {
                 unreadable = extension::check_readable(event.extensions).err();
             }
         }
-        Ok(Self {
-            partition_key,
-            starts: starts.into_boxed_slice(),
-            unreadable,
-            hash_seed,
-            streams: OnceLock::new(),
-            ids: OnceLock::new(),
-            frame,
-        })
+        let starts = starts.into_boxed_slice();
+        let (streams, ids) = (OnceLock::new(), OnceLock::new());
+        Ok(Self { partition_key, starts, unreadable, hash_seed, streams, ids, frame })
     }
 
     pub(crate) fn event(&self, nth: u16) -> Option<DecodedEvent<'_>> {

@@ -71,13 +71,9 @@ pub(crate) struct DeltaBuilder {
 impl DeltaBuilder {
     /// Creates a builder for the frames that are added to `index` from now on.
     pub(crate) fn new(index: &LiveIndex) -> Self {
-        Self {
-            first_ordinal: index.len(),
-            events: 0,
-            known_streams: index.stream_count(),
-            last_frame: 0,
-            body: Vec::new(),
-        }
+        let first_ordinal = index.len();
+        let known_streams = index.stream_count();
+        Self { first_ordinal, events: 0, known_streams, last_frame: 0, body: Vec::new() }
     }
 
     /// Adds the frame that was just pushed to `index`.
@@ -250,10 +246,8 @@ impl<'a> Delta<'a> {
         }
         let read = reader.index.len() - self.first_ordinal;
         reader.require(read == self.events, "wrong event count")?;
-        reader.require(
-            self.end.last_frame_offset < self.end.end_offset,
-            "end offset before the last frame",
-        )
+        let is_ordered = self.end.last_frame_offset < self.end.end_offset;
+        reader.require(is_ordered, "end offset before the last frame")
     }
 }
 
@@ -345,10 +339,8 @@ impl<'a> DeltaReader<'a, '_> {
                 (DeltaStream::New(new), Some(new.partition))
             }
         };
-        self.require(
-            partition.is_none_or(|_| *partition == in_partition),
-            "a frame in two partitions",
-        )?;
+        let is_same_partition = partition.is_none_or(|_| *partition == in_partition);
+        self.require(is_same_partition, "a frame in two partitions")?;
         *partition = in_partition;
         Ok(stream)
     }

@@ -322,10 +322,8 @@ mod tests {
         ends.raise(0, SavedEnd { place: (2, 10_000), events: 500 });
         assert_eq!(ends, sample());
         ends.raise(0, SavedEnd { place: (3, 9_100), events: 121 });
-        assert_eq!(
-            ends.end_beyond(0, (3, 9_000)).unwrap().to_string(),
-            "byte 9100 of segment 3, with 121 events"
-        );
+        let beyond = ends.end_beyond(0, (3, 9_000)).unwrap();
+        assert_eq!(beyond.to_string(), "byte 9100 of segment 3, with 121 events");
         assert_eq!(ends.end_beyond(0, (3, 9_100)), None);
         assert_eq!(ends.end_beyond(1, (1, 0)), None);
     }

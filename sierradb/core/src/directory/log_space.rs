@@ -435,15 +435,9 @@ mod tests {
             host.make_dir(&dir);
             let space = SegmentSpace::create(&io, &dir, 1, SEGMENT_SIZE_BYTES).await.unwrap();
             let wanted = Arc::new(Notify::new());
-            let log_space = LogSpace::new(
-                io.clone(),
-                dir.clone(),
-                SEGMENT_SIZE_BYTES,
-                Preallocate::Zero,
-                1,
-                space,
-                wanted,
-            );
+            let mode = Preallocate::Zero;
+            let log_space =
+                LogSpace::new(io.clone(), dir.clone(), SEGMENT_SIZE_BYTES, mode, 1, space, wanted);
             log_space.set_end(SEGMENT_SIZE_BYTES);
             log_space.stop();
             log_space.preallocate_step().await.unwrap();
@@ -474,15 +468,8 @@ mod tests {
         let dir = PathBuf::from("/log");
         let space = SegmentSpace::create(io, &dir, number, segment_size_bytes).await.unwrap();
         let wanted = Arc::new(Notify::new());
-        LogSpace::new(
-            io.clone(),
-            dir,
-            segment_size_bytes,
-            Preallocate::Reserve,
-            number,
-            space,
-            wanted,
-        )
+        let mode = Preallocate::Reserve;
+        LogSpace::new(io.clone(), dir, segment_size_bytes, mode, number, space, wanted)
     }
 
     /// Runs idle preallocation to completion, and returns the preallocated bytes after `end_offset`.
@@ -529,15 +516,9 @@ mod tests {
             let io = Io::os();
             let space = SegmentSpace::create(&io, &dir, 1, segment_size_bytes).await.unwrap();
             let mark = space.allocated_end();
-            let log_space = LogSpace::new(
-                io,
-                dir,
-                segment_size_bytes,
-                Preallocate::Zero,
-                1,
-                space,
-                Arc::new(Notify::new()),
-            );
+            let wanted = Arc::new(Notify::new());
+            let log_space =
+                LogSpace::new(io, dir, segment_size_bytes, Preallocate::Zero, 1, space, wanted);
             log_space.spaces.lock().await.growth.since.at = Mono(u64::MAX); // disable the rate measurement
             for (end, steps) in [(0, &[2, 4, 6, 8][..]), (1, &[10]), (24, &[26, 28, 30, 32])] {
                 log_space.set_end(end * MIB);

@@ -310,20 +310,16 @@ mod tests {
     fn manifest_with_an_unsupported_major_version_is_rejected() {
         let text = "format = 2.0\nrequires =\n";
         let bytes = format!("{text}crc32c = {:08x}\n", crc32c::crc32c(text.as_bytes()));
-        assert_eq!(
-            Manifest::decode(bytes.as_bytes()),
-            Err(ManifestError::Format { needs: "2.0".to_owned() })
-        );
+        let needs = "2.0".to_owned();
+        assert_eq!(Manifest::decode(bytes.as_bytes()), Err(ManifestError::Format { needs }));
     }
 
     #[test]
     fn manifest_requiring_an_unknown_feature_is_rejected_with_the_feature_name() {
         let text = "format = 1.3\nrequires = shredding\n";
         let bytes = format!("{text}crc32c = {:08x}\n", crc32c::crc32c(text.as_bytes()));
-        assert_eq!(
-            Manifest::decode(bytes.as_bytes()),
-            Err(ManifestError::Format { needs: "1.3 with 'shredding'".to_owned() })
-        );
+        let needs = "1.3 with 'shredding'".to_owned();
+        assert_eq!(Manifest::decode(bytes.as_bytes()), Err(ManifestError::Format { needs }));
     }
 
     #[test]

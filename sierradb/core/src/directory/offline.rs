@@ -61,10 +61,8 @@ async fn open_with(
     let file = io.disk().open(path, options).await?;
     // Assume segment 1 if the file name has no segment number. A wrong number is harmless, because the redaction
     // journal's patches are applied only where they produce a valid frame.
-    let number = path
-        .file_name()
-        .and_then(|name| SegmentFile::parse(name.to_str()?))
-        .map_or(1, |(_, number)| number);
+    let parsed = path.file_name().and_then(|name| SegmentFile::parse(name.to_str()?));
+    let number = parsed.map_or(1, |(_, number)| number);
     open_view(io, path.parent().unwrap_or(path), number, file, unreadable).await
 }
 

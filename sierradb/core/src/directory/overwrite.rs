@@ -97,18 +97,11 @@ pub(crate) async fn finish_interrupted(
     // cache.
     io.disk().sync_dir(dir).await?;
     if let Some(journal) = Journal::load(io, dir, unreadable).await? {
-        match io
-            .disk()
-            .open(&dir.join(SegmentFile::Log.name(journal.segment)), OpenOptions::WRITE)
-            .await
-        {
+        let segment_path = dir.join(SegmentFile::Log.name(journal.segment));
+        match io.disk().open(&segment_path, OpenOptions::WRITE).await {
             Ok(file) => {
-                write_patches(
-                    io,
-                    file.as_ref(),
-                    &journal.valid_patches(file.as_ref(), unreadable).await?,
-                )
-                .await?
+                let patches = journal.valid_patches(file.as_ref(), unreadable).await?;
+                write_patches(io, file.as_ref(), &patches).await?
             }
             Err(error) if error.kind == DiskErrorKind::NotFound => {}
             Err(error) => return Err(error),

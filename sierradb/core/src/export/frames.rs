@@ -194,12 +194,9 @@ impl Rewriter {
     }
 
     fn frame_position(&self, header: &FrameHeader) -> FramePosition {
-        FramePosition {
-            index: header.index,
-            term: header.term,
-            prev_crc: self.map_prev_crc(header.prev_crc),
-            offset: self.base + self.offset,
-        }
+        let prev_crc = self.map_prev_crc(header.prev_crc);
+        let offset = self.base + self.offset;
+        FramePosition { index: header.index, term: header.term, prev_crc, offset }
     }
 
     fn rewrite_intact(&mut self, frame: &Frame) -> u32 {
@@ -314,10 +311,8 @@ impl ReplacedContent {
     /// determine which events are visible.
     fn for_note(note: &DecodedEvent<'_>, filler: &Filler) -> Option<Self> {
         let mut parts = Self::for_event(note, filler)?;
-        if [NoteStream::Removals, NoteStream::Retention]
-            .iter()
-            .any(|it| it.id().as_bytes() == note.stream_id)
-        {
+        let streams = [NoteStream::Removals, NoteStream::Retention];
+        if streams.iter().any(|it| it.id().as_bytes() == note.stream_id) {
             parts.payload = note.payload.to_vec();
         }
         Some(parts)

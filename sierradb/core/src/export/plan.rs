@@ -61,11 +61,8 @@ pub(super) async fn list_jobs(
     // Export the `ends` file before the logs. Logs may grow during the export, and the recorded ends must not lie
     // beyond the exported logs.
     let is_taken = |name: &&str| name.starts_with(MANIFEST_NAME) || *name == ENDS_NAME;
-    jobs.extend(
-        file_names(&top)
-            .filter(is_taken)
-            .map(|name| ExportJob { file: name.to_owned(), take: ExportMode::Whole }),
-    );
+    let names = file_names(&top).filter(is_taken);
+    jobs.extend(names.map(|name| ExportJob { file: name.to_owned(), take: ExportMode::Whole }));
     let buckets = list_dir(io, &dir.join(BUCKETS_NAME), &mut unread).await;
     for bucket in buckets.iter().filter(|entry| entry.kind == EntryKind::Dir) {
         let place = dir.join(BUCKETS_NAME).join(&bucket.name);
@@ -138,10 +135,8 @@ fn add_bucket_jobs(
 fn add_copy_jobs(path: &str, copies: &[Entry], jobs: &mut VecDeque<ExportJob>) {
     for name in file_names(copies) {
         if let Some(offset) = offset_of_copy(name) {
-            jobs.push_back(ExportJob {
-                file: format!("{path}/{name}"),
-                take: ExportMode::CorruptCopy { offset },
-            });
+            let file = format!("{path}/{name}");
+            jobs.push_back(ExportJob { file, take: ExportMode::CorruptCopy { offset } });
         }
     }
 }

@@ -68,9 +68,6 @@ fn count_events(index: &LiveIndex) -> RecalledEvents {
         }
     }
     let count = |len: usize| u64::try_from(len).unwrap_or(u64::MAX);
-    RecalledEvents {
-        all: u64::from(index.len()),
-        by_stream: count(by_stream),
-        by_partition: count(by_partition),
-    }
+    let all = u64::from(index.len());
+    RecalledEvents { all, by_stream: count(by_stream), by_partition: count(by_partition) }
 }

@@ -50,13 +50,8 @@ fn check_header(content: &[u8]) -> Option<()> {
 }
 
 fn check_table(content: &[u8]) -> Option<()> {
-    let stored_lens = content
-        .as_chunks()
-        .0
-        .iter()
-        .skip(1)
-        .step_by(2)
-        .map(|it| u64::from(u32::from_le_bytes(*it)));
+    let words = content.as_chunks().0.iter();
+    let stored_lens = words.skip(1).step_by(2).map(|it| u64::from(u32::from_le_bytes(*it)));
     let (head, table) = (sample_header(stored_lens.sum()), with_envelope(TABLE_MAGIC, content));
     let blocks = head.decode_table(&table)?;
     assert_eq!(encode_table(&blocks), table);
@@ -70,10 +65,8 @@ fn check_block(data: &[u8], original_len: usize) -> Option<()> {
     let frames = block.decode(&stored)?;
     assert_eq!(frames.len(), original_len);
     assert_eq!(block.decode(&compress_frames(frames.clone())), Some(frames));
-    assert_eq!(
-        Block::new_after(Some(&block), original_len as u64, stored.len() as u64).decode(&stored),
-        None
-    );
+    let moved = Block::new_after(Some(&block), original_len as u64, stored.len() as u64);
+    assert_eq!(moved.decode(&stored), None);
     Some(())
 }
 

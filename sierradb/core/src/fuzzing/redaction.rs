@@ -73,11 +73,8 @@ fn redact_and_check(frame: &Frame, erased: u8, trimmed: u8) -> Frame {
 
 fn build_frame(event_count: u16, body: Bytes) -> Frame {
     let place = ActiveSegment::new(SegmentHeader::first(1, 1 << 20, 2)).next_position(1);
-    let header = frame::append(
-        &LogEntry::transaction(1, event_count, 0, 0, body.clone()),
-        place,
-        &mut Vec::new(),
-    );
+    let entry = LogEntry::transaction(1, event_count, 0, 0, body.clone());
+    let header = frame::append(&entry, place, &mut Vec::new());
     Frame { header, offset: place.offset, body }
 }
 

@@ -23,16 +23,9 @@ const NOTE_NAMES: [&str; 4] = ["erased", "trimmed", "restored", "elapsed"];
 /// Panics if a decoded value changes in a round trip, or gives inconsistent results when used.
 pub fn check_removal_formats(bytes: &[u8]) -> usize {
     let notes = NOTE_NAMES.map(|name| check_note(name, bytes));
-    notes
-        .into_iter()
-        .chain([
-            check_journal(bytes),
-            check_state(bytes),
-            check_ranges(bytes),
-            check_pruning(bytes),
-        ])
-        .flatten()
-        .count()
+    let files =
+        [check_journal(bytes), check_state(bytes), check_ranges(bytes), check_pruning(bytes)];
+    notes.into_iter().chain(files).flatten().count()
 }
 
 fn check_note(name: &str, payload: &[u8]) -> Option<()> {
@@ -51,10 +44,8 @@ fn check_journal(content: &[u8]) -> Option<()> {
         // Patching a buffer in chunks must give the same bytes as patching it at once.
         let (mut whole, mut parts) = ([0; 512], [0; 512]);
         frame.apply(&mut whole, frame.place.start);
-        parts
-            .chunks_mut(37)
-            .zip((frame.place.start..).step_by(37))
-            .for_each(|(part, offset)| frame.apply(part, offset));
+        let offsets = (frame.place.start..).step_by(37);
+        parts.chunks_mut(37).zip(offsets).for_each(|(part, offset)| frame.apply(part, offset));
         assert_eq!(whole, parts);
     }
     Some(())

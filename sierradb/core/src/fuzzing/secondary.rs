@@ -38,10 +38,9 @@ pub async fn ask_secondary(io: &Io, dir: &Path, mut file: Vec<u8>) -> Option<usi
     for next in SEQUENCES {
         let query =
             RowQuery { names: vec![0], prefixes: vec![PrefixQuery::new(0, b"\0")], since_ns: 0 };
-        for found in [file.find_by_term(0, 0, next).await, file.find_by_rows(0, &query, next).await]
-            .into_iter()
-            .flatten()
-        {
+        let results =
+            [file.find_by_term(0, 0, next).await, file.find_by_rows(0, &query, next).await];
+        for found in results.into_iter().flatten() {
             assert!(next <= found.start && next < found.end, "{found:?} from {next}");
             succeeded += 1;
         }
@@ -65,15 +64,8 @@ mod tests {
         for sequence in 0..3_100 {
             let classes =
                 [EventClass { name: u32::from(sequence % 9 == 0), ..EventClass::default() }].into();
-            index.push(
-                0,
-                sequence,
-                &IndexTerms {
-                    classes,
-                    tags: vec![((sequence % 7) << 20, 0)],
-                    ..IndexTerms::default()
-                },
-            );
+            let tags = vec![((sequence % 7) << 20, 0)];
+            index.push(0, sequence, &IndexTerms { classes, tags, ..IndexTerms::default() });
         }
         let real = encode_pages(&index, Span::single(1), SourceHash::from_segments(&[])).concat();
         run(1, |host| async move {

@@ -262,12 +262,8 @@ impl SegmentSet {
 
     /// Returns the error for an operation that needs the corrupt part of the log.
     pub(crate) fn corruption_error(&self, corruption: &CorruptLocation) -> ReadError {
-        ReadError::Damaged {
-            bucket_id: self.bucket_id,
-            segment: corruption.segment,
-            offset: corruption.offset,
-            cause: corruption.cause.clone(),
-        }
+        let CorruptLocation { segment, offset, cause } = corruption.clone();
+        ReadError::Damaged { bucket_id: self.bucket_id, segment, offset, cause }
     }
 
     /// Returns a stream's next version and partition key, or `None` if the stream has no events.
@@ -365,11 +361,8 @@ impl SegmentSet {
         let hash = event_id_hash(self.hash_seed, &event_id);
         let (candidates, sealed, corruption) = {
             let segments = self.read();
-            (
-                segments.candidate_frames(live_hash(hash)),
-                segments.sealed.clone(),
-                segments.corruption.clone(),
-            )
+            let candidates = segments.candidate_frames(live_hash(hash));
+            (candidates, segments.sealed.clone(), segments.corruption.clone())
         };
         let mut found =
             EventLookup { frame: None, places: Vec::new(), seen: Vec::new(), corruption };

@@ -129,13 +129,9 @@ impl Sample {
     }
 
     pub(super) fn expected_segment(&self) -> ExpectedSegment {
-        ExpectedSegment {
-            segment_number: SEGMENT,
-            hash_seed: SEED,
-            used_len: self.end.used_len,
-            last_index: self.end.last_index,
-            end_chain: self.end.end_chain,
-        }
+        let SegmentEnd { used_len, last_index, end_chain, .. } = self.end;
+        let (segment_number, hash_seed) = (SEGMENT, SEED);
+        ExpectedSegment { segment_number, hash_seed, used_len, last_index, end_chain }
     }
 
     /// Returns every hash of the events section, with the frame offsets that it must map to.

@@ -62,10 +62,8 @@ pub(crate) async fn run_compaction(
         for open in buckets.iter().filter(|open| !open.bucket.is_read_only()) {
             let survey = surveys.entry(open.bucket.id).or_default();
             if !survey.bucket.ptr_eq(&Arc::downgrade(&open.bucket)) {
-                *survey = CompactionState {
-                    bucket: Arc::downgrade(&open.bucket),
-                    ..CompactionState::default()
-                };
+                let bucket = Arc::downgrade(&open.bucket);
+                *survey = CompactionState { bucket, ..CompactionState::default() };
             }
             has_worked |= survey.compact_next(&open, old_until_ns).await;
         }
@@ -118,14 +116,9 @@ impl CompactionState {
         if mutant!(bucket.io, undoable_compacted) {
             removed.values_mut().for_each(|it| Arc::make_mut(it).undoable.clear());
         }
-        let jobs = || {
-            sealed.iter().map(|segment| CompactionJob {
-                open,
-                segment,
-                removed: &removed,
-                old_until_ns,
-            })
-        };
+        let removed = &removed;
+        let jobs =
+            || sealed.iter().map(|segment| CompactionJob { open, segment, removed, old_until_ns });
         for job in jobs().skip(self.next).take_while(|_| !open.stop.is_cancelled()) {
             self.next += 1;
             let (number, span) = (job.segment.file.number, Span::single(job.segment.file.number));
@@ -236,10 +229,8 @@ impl CompactionJob<'_> {
     }
 
     fn final_trim_count(&self) -> u64 {
-        self.removed
-            .iter()
-            .map(|(partition, it)| it.count_final_trims(self.sequences(*partition)))
-            .sum()
+        let partitions = self.removed.iter();
+        partitions.map(|(partition, it)| it.count_final_trims(self.sequences(*partition))).sum()
     }
 
     /// Returns the number of the segment's events, counting only partitions that have erased or trimmed events.

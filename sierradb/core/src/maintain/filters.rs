@@ -44,11 +44,8 @@ pub(super) async fn run_loader(indexes: &IndexManager) {
 
 fn needed_bytes(bucket: &Bucket) -> u64 {
     let sealed = bucket.segment_set.read().sealed.clone();
-    sealed
-        .sources()
-        .iter()
-        .flat_map(|it| KeyKind::ALL.map(|keys| it.index.filter_bytes(keys)))
-        .sum()
+    let sources = sealed.sources().iter();
+    sources.flat_map(|it| KeyKind::ALL.map(|keys| it.index.filter_bytes(keys))).sum()
 }
 
 /// Returns the limit per bucket with which buckets that need `wanted` bytes share `max_bytes`. If their sum fits, the

@@ -61,10 +61,8 @@ pub(crate) async fn run_redaction(
         for open in buckets.iter().filter(|open| !open.bucket.is_read_only()) {
             let schedule = schedules.entry(open.bucket.id).or_default();
             if !schedule.bucket.ptr_eq(&Arc::downgrade(&open.bucket)) {
-                *schedule = RedactionSchedule {
-                    bucket: Arc::downgrade(&open.bucket),
-                    ..RedactionSchedule::default()
-                };
+                let bucket = Arc::downgrade(&open.bucket);
+                *schedule = RedactionSchedule { bucket, ..RedactionSchedule::default() };
             }
             has_worked |= !is_closing && schedule.redact_batch(&open).await;
             schedule.save_bitmaps(&open, is_closing).await;
@@ -104,11 +102,8 @@ impl RedactionSchedule {
         let mut round = RedactionRound { open, batch, done, failure: None, bytes: 0 };
         let outcome = round.run(self.skipped).await;
         let failed = usize::try_from(round.batch.len() - round.done.len()).unwrap_or(0);
-        self.skipped = if round.batch.len() == REDACTION_BATCH_EVENTS.get() as u64 {
-            self.skipped + failed
-        } else {
-            0
-        };
+        let was_full = round.batch.len() == REDACTION_BATCH_EVENTS.get() as u64;
+        self.skipped = if was_full { self.skipped + failed } else { 0 };
         if let Err(error) = outcome {
             bucket.io.mark(site!("redaction.failed"));
             let pause = self
@@ -217,11 +212,8 @@ impl RedactionRound<'_> {
         let state = bucket.removals.state();
         // Redact nothing until all applied removal log records are known to be committed (below the watermark). A
         // restarted replica can load such records before it learns again that they are committed.
-        if bucket
-            .removals
-            .hidden
-            .is_some_and(|hidden| bucket.feed.watermark(hidden) >= state.next_sequence)
-        {
+        let hidden = bucket.removals.hidden;
+        if hidden.is_some_and(|hidden| bucket.feed.watermark(hidden) >= state.next_sequence) {
             let events = state.unredacted.iter().skip(skipped).take(REDACTION_BATCH_EVENTS.get());
             events.for_each(|(partition, sequence)| self.batch.insert(partition, sequence));
         }
@@ -233,11 +225,9 @@ impl RedactionRound<'_> {
         for (partition, sequence) in self.batch.iter().collect::<Vec<_>>() {
             match sequence_frame(&bucket.segment_set, partition, sequence).await {
                 Ok(Some((file, offset))) => {
-                    _ = segments
-                        .entry(file.number)
-                        .or_insert((file, BTreeSet::new()))
-                        .1
-                        .insert(offset)
+                    let (_, offsets) =
+                        segments.entry(file.number).or_insert((file, BTreeSet::new()));
+                    offsets.insert(offset);
                 }
                 Ok(None) => {
                     _ = self.failure.get_or_insert_with(|| "an erased event is in no index".into())
@@ -291,19 +281,14 @@ impl RedactionRound<'_> {
                 if bucket.reserve.measure_free(io).await?
                     < bucket.reserve.rewrite_floor_bytes() + len
                 {
-                    return Err(format!(
-                        "not enough free disk space to rewrite segment {}",
-                        file.number
-                    )
-                    .into());
+                    let number = file.number;
+                    let cause = format!("not enough free disk space to rewrite segment {number}");
+                    return Err(cause.into());
                 }
                 self.bytes += len;
             }
-            let purge = if targets.tags.is_empty() {
-                None
-            } else {
-                segment_set.purge_tags(file.number).await?
-            };
+            let has_tags = !targets.tags.is_empty();
+            let purge = if has_tags { segment_set.purge_tags(file.number).await? } else { None };
             self.write(&file, journal).await?;
             if let Some(mut purge) = purge {
                 if mutant!(io, erased_tag_stays_indexed) {

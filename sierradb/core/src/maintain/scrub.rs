@@ -137,13 +137,8 @@ impl Scrub {
             segments_read +=
                 next.first_segment_in(bucket.id).map_or(last, |first| last.min(first - 1));
         }
-        ScrubStats {
-            segments,
-            segments_read,
-            is_hurried: request != ScrubRequest::No,
-            passes,
-            read_bytes,
-        }
+        let is_hurried = request != ScrubRequest::No;
+        ScrubStats { segments, segments_read, is_hurried, passes, read_bytes }
     }
 
     pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
@@ -166,11 +161,8 @@ impl Scrub {
                 self.save_position().await;
                 noted_at = now;
             }
-            if stop
-                .run_until_cancelled(self.wait_until_due(begun, MAX_SCRUB_INTERVAL))
-                .await
-                .is_none()
-            {
+            let due = self.wait_until_due(begun, MAX_SCRUB_INTERVAL);
+            if stop.run_until_cancelled(due).await.is_none() {
                 return;
             }
         }
@@ -248,21 +240,13 @@ impl Scrub {
             let older = segments.sealed.partition_point(|it| it.file.number < first);
             if let Some(sealed) = segments.sealed.get(older) {
                 let (file, end_offset) = (sealed.file.clone(), sealed.index.footer().used_len);
-                return Some(ScrubTarget {
-                    bucket,
-                    file,
-                    end_offset,
-                    sealed: Some(sealed.clone()),
-                });
+                let sealed = Some(sealed.clone());
+                return Some(ScrubTarget { bucket, file, end_offset, sealed });
             }
             let live =
                 segments.live.iter().find(|it| it.file.number >= first && it.end.is_some())?;
-            Some(ScrubTarget {
-                bucket,
-                file: live.file.clone(),
-                end_offset: live.used_len,
-                sealed: None,
-            })
+            let file = live.file.clone();
+            Some(ScrubTarget { bucket, file, end_offset: live.used_len, sealed: None })
         })
     }
 

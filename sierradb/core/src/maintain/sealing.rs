@@ -79,11 +79,8 @@ impl Maintenance {
         for open in self.open.iter() {
             while before.next_if(|kept| kept.open.bucket.id < open.bucket.id).is_some() {}
             let kept = before.next_if(|kept| Arc::ptr_eq(&kept.open, &open));
-            let new = || TrackedBucket {
-                open,
-                sealing: SealStatus::Healthy,
-                growth: GrowthMeter::default(),
-            };
+            let (sealing, growth) = (SealStatus::Healthy, GrowthMeter::default());
+            let new = || TrackedBucket { open, sealing, growth };
             self.buckets.push(kept.unwrap_or_else(new));
         }
     }

@@ -83,14 +83,11 @@ impl Builder<'_> {
             else {
                 return false;
             };
-            (
-                span,
-                if span.count() == 1 {
-                    self.rebuild(&sealed, span).await
-                } else {
-                    self.merge(&sealed, span).await
-                },
-            )
+            let built = match span.count() {
+                1 => self.rebuild(&sealed, span).await,
+                _ => self.merge(&sealed, span).await,
+            };
+            (span, built)
         } else if may_try(&all) {
             (all, self.list_files(sealed.last_number()).await)
         } else {
@@ -182,13 +179,8 @@ impl Builder<'_> {
     /// Deletes merged secondary index files that are superseded by a wider one, or whose segment range is not valid for
     /// this log.
     async fn remove_unused(&self, last_sealed: u64) {
-        for span in self
-            .files
-            .stored_spans()
-            .unwrap_or_default()
-            .into_iter()
-            .filter(|span| span.count() > 1)
-        {
+        let stored = self.files.stored_spans().unwrap_or_default();
+        for span in stored.into_iter().filter(|span| span.count() > 1) {
             let mut around = self.files.spans_covering(span.first.max(1), last_sealed);
             if around.find(|it| self.files.is_usable(*it) || *it == span) != Some(span)
                 && self.remove(&file_name(span)).await

@@ -129,15 +129,8 @@ async fn read_range(
         let part = ReadRange::from(found.matches.next, SCAN_CHUNK_EVENTS.get());
         let part = ReadRange { end: end - 1, max_bytes: SCAN_TURN_BYTES.get(), ..part };
         let source = ScanSource::Partition { partition: partition.get(), is_scattered };
-        let visited = scan(
-            segment_set,
-            source,
-            segment_set.end_of_partition(partition),
-            part,
-            visibility,
-            found,
-        )
-        .await?;
+        let partition_end = segment_set.end_of_partition(partition);
+        let visited = scan(segment_set, source, partition_end, part, visibility, found).await?;
         if !visited.has_more && !found.is_full {
             found.matches.next = end; // the last events may be trimmed
         }

@@ -187,11 +187,6 @@ fn prefetch_body(bytes: &Bytes) -> usize {
 
 /// Prefetches the first `len` bytes into the CPU cache. The caller must pass the result to `black_box`.
 pub(super) fn prefetch_bytes(bytes: &[u8], len: usize) -> usize {
-    bytes
-        .get(..len)
-        .unwrap_or(bytes)
-        .iter()
-        .step_by(CACHE_LINE)
-        .map(|byte| usize::from(*byte))
-        .sum()
+    let prefix = bytes.get(..len).unwrap_or(bytes);
+    prefix.iter().step_by(CACHE_LINE).map(|byte| usize::from(*byte)).sum()
 }

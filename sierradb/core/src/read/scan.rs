@@ -35,15 +35,8 @@ pub(crate) async fn visit_stream(
     let needs_all = range.start == 0 && range.direction == Direction::Forward;
     let StreamEnd { stream, next_version, corruption } =
         segment_set.end_of_stream(partition.get(), stream_id, needs_all).await?;
-    scan(
-        segment_set,
-        ScanSource::Stream(&stream),
-        (next_version, corruption),
-        range,
-        visibility,
-        visitor,
-    )
-    .await
+    let source = ScanSource::Stream(&stream);
+    scan(segment_set, source, (next_version, corruption), range, visibility, visitor).await
 }
 
 /// Visits the events of a partition by sequence. If it fails, no event was visited.
@@ -197,13 +190,8 @@ async fn read_chunk(
                 && !out.is_full
             {
                 let Some(mut event) = picked.get(next.position) else {
-                    return Err(wrong_frame_error(
-                        segment_set,
-                        source,
-                        file,
-                        offset,
-                        next.position,
-                    ));
+                    let position = next.position;
+                    return Err(wrong_frame_error(segment_set, source, file, offset, position));
                 };
                 if segment_set.bugs.shows_salt.is_on() {
                     let salt = event.body.windows(SALT_LEN).find(|it| it.starts_with(&SALT_HEADER));

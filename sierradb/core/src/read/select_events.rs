@@ -186,11 +186,8 @@ pub(super) fn event_ref<'a>(
         return stored;
     }
     let is_compacted = event.flags.contains(EventFlags::COMPACTED);
-    stored.without_content(if is_compacted {
-        extension::COMPACTED_MARKER
-    } else {
-        extension::ERASED_MARKER
-    })
+    let marker = if is_compacted { extension::COMPACTED_MARKER } else { extension::ERASED_MARKER };
+    stored.without_content(marker)
 }
 
 /// Returns the event `event_id` from `frame`, unless it is absent or hidden. Parses only that event's extensions and

@@ -86,16 +86,8 @@ impl<'a> ScanSink<'a> {
     ) -> Self {
         let expected = usize::try_from(window.len()).unwrap_or(usize::MAX);
         visitor.expect(expected.min(range.max_events).min(SCAN_CHUNK_EVENTS.get()));
-        Self {
-            range,
-            visibility,
-            visitor,
-            events: 0,
-            last: None,
-            bytes: 0,
-            turn_bytes: 0,
-            is_full: range.max_events == 0,
-        }
+        let is_full = range.max_events == 0;
+        Self { range, visibility, visitor, events: 0, last: None, bytes: 0, turn_bytes: 0, is_full }
     }
 
     pub(super) fn remaining_events(&self) -> usize {
@@ -140,10 +132,8 @@ impl<'a> ScanSink<'a> {
     pub(super) fn push_cached(&mut self, entry: &Entry, window: ScanWindow) {
         // Each event's position depends on the previous event, so decoding alone would miss the CPU cache once per event.
         if window.len() > 1 {
-            std::hint::black_box(prefetch_bytes(
-                entry.encoded_from(window.first),
-                PREFETCH_ENTRY_BYTES,
-            ));
+            let encoded = entry.encoded_from(window.first);
+            std::hint::black_box(prefetch_bytes(encoded, PREFETCH_ENTRY_BYTES));
         }
         let events = entry.events(window.first..window.last + 1);
         match self.range.direction {

@@ -65,18 +65,14 @@ async fn is_trimmed_through(
         (event.event_name != PLACEHOLDER_NAME.as_bytes())
             .then(|| removed.is_trimmed_through(event.partition_sequence))
     };
-    let name = StreamName {
-        partition: stream.partition,
-        stream_id: stream.id.as_bytes(),
-        hash: stream.hash,
-    };
+    let stream_id = stream.id.as_bytes();
+    let name = StreamName { partition: stream.partition, stream_id, hash: stream.hash };
     if let Some(entry) = segment_set.streams.get(name, version) {
         return entry.events(version..version + 1).next().and_then(judge);
     }
-    let places = locate::stream_frames(segment_set, stream, version..=version, Direction::Forward)
-        .await
-        .ok()?
-        .pop()?;
+    let located =
+        locate::stream_frames(segment_set, stream, version..=version, Direction::Forward).await;
+    let places = located.ok()?.pop()?;
     let Ok(frame) = segment_set.single_frame(&places.file, places.frames.first()?.offset).await
     else {
         // The frame is corrupt, but the indexes still give its sequences. If all of them are trimmed, so is `version`.

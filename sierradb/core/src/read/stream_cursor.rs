@@ -46,14 +46,8 @@ impl<'a> StreamCursor<'a> {
         partition: PartitionId,
         stream_id: &'a StreamId,
     ) -> Self {
-        Self {
-            segment_set,
-            partition,
-            stream_id,
-            ahead: VecDeque::new(),
-            next_version: 0,
-            rest: None,
-        }
+        let ahead = VecDeque::new();
+        Self { segment_set, partition, stream_id, ahead, next_version: 0, rest: None }
     }
 
     /// Returns `Read` if the event at sequence `position` may belong to the stream, and otherwise `Skip` up to the
@@ -108,14 +102,10 @@ impl<'a> StreamCursor<'a> {
         work: &mut WorkBudget,
     ) -> Result<Vec<(u64, u64)>, ReadError> {
         let mut numbers = PositionCollector(Vec::new());
-        let visit = visit_stream(
-            self.segment_set,
-            self.partition,
-            self.stream_id,
-            range,
-            &Visibility::POSITIONS,
-            &mut numbers,
-        );
+        let Self { segment_set, partition, stream_id, .. } = *self;
+        let visibility = &Visibility::POSITIONS;
+        let visit =
+            visit_stream(segment_set, partition, stream_id, range, visibility, &mut numbers);
         Box::pin(visit).await?;
         work.spend(numbers.0.len() as u64).await;
         Ok(numbers.0)

@@ -37,12 +37,8 @@ pub(crate) async fn diagnose(
 ) -> Result<Diagnosis, OpenError> {
     let (state, walk) = replay_read_only(io, bucket_id, settings).await?;
     let next_sequences = walk.partitions().zip(walk.next_sequences()).collect();
-    Ok(Diagnosis {
-        state,
-        corruption: walk.corruption,
-        last_index: walk.last_index,
-        next_sequences,
-    })
+    let last_index = walk.last_index;
+    Ok(Diagnosis { state, corruption: walk.corruption, last_index, next_sequences })
 }
 
 /// The state of the log before a corrupt segment, with everything needed to rewrite that segment.
@@ -104,13 +100,9 @@ pub(crate) async fn find_intact_prefix(
         let (recent, corruption) = (RecentFrames::default(), None);
         let segments =
             Segments { live, sealed: Arc::new(SealedSegments::new(sealed)), recent, corruption };
-        SegmentSet::new(
-            bucket_id,
-            settings.manifest.bucket_count,
-            settings.manifest.hash_seed,
-            settings.feed.clone(),
-            segments,
-        )
+        let manifest = &settings.manifest;
+        let feed = settings.feed.clone();
+        SegmentSet::new(bucket_id, manifest.bucket_count, manifest.hash_seed, feed, segments)
     };
     let sealed = shelf_of(Vec::new(), walk.sealed.clone());
     walk.sealed.retain(|sealed| sealed.file.number < corruption.segment);

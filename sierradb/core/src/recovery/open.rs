@@ -427,13 +427,9 @@ impl Replay<'_> {
             recent: RecentFrames::default(),
             corruption: self.corruption.take(),
         };
-        let mut segment_set = SegmentSet::new(
-            bucket_id,
-            manifest.bucket_count,
-            manifest.hash_seed,
-            settings.feed.clone(),
-            segments,
-        );
+        let feed = settings.feed.clone();
+        let mut segment_set =
+            SegmentSet::new(bucket_id, manifest.bucket_count, manifest.hash_seed, feed, segments);
         segment_set.apply_knobs(io);
         segment_set.sources_changed = Arc::clone(&settings.sources_changed);
         let (cache, changed) = (settings.cache.clone(), settings.sources_changed.clone());
@@ -449,14 +445,8 @@ impl Replay<'_> {
             term,
             hash_seed: manifest.hash_seed,
         };
-        Ok(RecoveredBucket {
-            segment_set: Arc::new(segment_set),
-            removals,
-            start,
-            health,
-            log,
-            replica,
-        })
+        let segment_set = Arc::new(segment_set);
+        Ok(RecoveredBucket { segment_set, removals, start, health, log, replica })
     }
 
     pub(super) fn partitions(&self) -> impl Iterator<Item = u16> {

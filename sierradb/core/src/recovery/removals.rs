@@ -20,11 +20,8 @@ impl Replay<'_> {
             .and_then(|_| note::partition_of(self.bucket_id, manifest.partition_count));
         // Delete the secondary indexes of the corrupt segment and all later segments. The replica fetches those
         // segments again, and the old indexes could retain tags that are erased in the fetched copies.
-        if let Some(corruption) = self
-            .corruption
-            .as_ref()
-            .filter(|_| self.tail.is_some() && manifest.requires.allow_removals())
-        {
+        let is_replica_with_removals = self.tail.is_some() && manifest.requires.allow_removals();
+        if let Some(corruption) = self.corruption.as_ref().filter(|_| is_replica_with_removals) {
             purge::delete_files(io, &self.dir, |span| span.last >= corruption.segment).await?;
         }
         let state = match hidden.filter(|_| has_file) {
@@ -41,10 +38,8 @@ impl Replay<'_> {
         // safe because the saved state reflects only committed removal records, so tail entries with the same sequences
         // are those records.
         let tail = self.tail.iter().flat_map(|tail| tail.runs()).flat_map(|run| &run.frames);
-        let in_tail = tail
-            .filter(|it| it.header.partition == hidden)
-            .map(|it| it.header.next_sequence())
-            .max();
+        let tail_notes = tail.filter(|it| it.header.partition == hidden);
+        let in_tail = tail_notes.map(|it| it.header.next_sequence()).max();
         let end = in_tail.or_else(|| self.next_sequences().pop()).unwrap_or(0);
         // On a single node with a corrupt log, keep the saved state even if the log records that it was built from are
         // unreadable. The log cannot change until it is repaired, and removed events must stay hidden.

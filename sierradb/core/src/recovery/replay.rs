@@ -2,7 +2,7 @@
 //!
 //! A sealed segment is accepted on the strength of its index file, without reading its frames. For an unsealed segment,
 //! the replay loads the checkpoint, then verifies and indexes each later frame up to the first position that holds no
-//! valid frame. A [tail scan](super::tail_scan) and a [verdict](super::classify_end) decide whether that position is
+//! valid frame. A [tail scan](super::tail_scan) and a [verdict](super::verdict) decide whether that position is
 //! the clean end of the segment, a torn write, or corruption. Along the way, the replay collects the evidence of how
 //! far the log was durable: the state file, index footers, checkpoints and sync markers.
 //!
@@ -492,15 +492,9 @@ impl Replay<'_> {
     /// the checkpoint proves durable.
     pub(super) async fn load_durable_index(&mut self, number: u64, first_index: u64) {
         let manifest = &self.settings.manifest;
-        let (recalled, durable_index) = load_orphan_checkpoint(
-            self.io,
-            &self.dir,
-            self.bucket_id,
-            manifest,
-            number,
-            first_index,
-        )
-        .await;
+        let (io, bucket_id) = (self.io, self.bucket_id);
+        let (recalled, durable_index) =
+            load_orphan_checkpoint(io, &self.dir, bucket_id, manifest, number, first_index).await;
         self.durable_index = self.durable_index.max(durable_index);
         if self.mode == ReplayMode::ReadOnly && recalled.end.is_some() {
             self.unused.push(recalled.index);

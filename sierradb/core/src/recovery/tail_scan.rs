@@ -98,12 +98,7 @@ impl FrameRun {
 }
 
 fn end_after(frame: &Frame) -> LogEnd {
-    LogEnd {
-        next_index: frame.header.index.saturating_add(1),
-        last_term: frame.header.term,
-        chain: frame.header.header_crc,
-        end_offset: frame.end_offset(),
-    }
+    LogEnd::after_frame(&frame.header, frame.end_offset())
 }
 
 /// The result of scanning a segment file from the first position without a valid frame (the bad position) to its end.

@@ -114,11 +114,8 @@ pub(crate) fn classify_tail(scene: &TailEvidence) -> TailVerdict {
 fn was_durable(scene: &TailEvidence) -> bool {
     let found = &scene.tail_scan;
     let missing = found.expected.next_index;
-    let batch_end = found
-        .expected
-        .end_offset
-        .saturating_add(MAX_BATCH_BYTES)
-        .saturating_add(scene.max_frame_len);
+    let end_offset = found.expected.end_offset;
+    let batch_end = end_offset.saturating_add(MAX_BATCH_BYTES).saturating_add(scene.max_frame_len);
     let is_beyond_batch = found.nonzero_end > batch_end
         || found.last_index >= missing.saturating_add(MAX_BATCH_FRAMES);
     let is_in_later_file = scene.later != LaterSegments::Nothing;

@@ -301,11 +301,8 @@ impl<'a> LossTracker<'a> {
             (stream.id().to_bytes(), note::key_of(self.segment_set.bucket_id()));
         let seen = self.stream_state(partition, &stream_id).await?;
         let (known, room) = (seen.next_version, self.unassigned_count(partition, seen.gaps));
-        let run = VersionRange {
-            stream_id,
-            first_version: known,
-            next_version: known.saturating_add(most(known).min(room)),
-        };
+        let next_version = known.saturating_add(most(known).min(room));
+        let run = VersionRange { stream_id, first_version: known, next_version };
         self.add_lost_versions(LossHint { partition, partition_key, run }, seen);
         Ok(known)
     }
@@ -462,15 +459,9 @@ impl<'a> LossTracker<'a> {
             self.lost_events += count;
             let (runs, unknown) = (Vec::new(), count);
             let after_index = self.last_indexes.get(&partition).copied().unwrap_or(0);
-            self.gaps.push(Gap {
-                at_index,
-                after_index,
-                partition,
-                first_sequence,
-                count,
-                runs,
-                unknown,
-            });
+            let gap =
+                Gap { at_index, after_index, partition, first_sequence, count, runs, unknown };
+            self.gaps.push(gap);
         }
     }
 
@@ -534,7 +525,6 @@ mod tests {
     use super::*;
     use crate::base::feed::Feed;
     use crate::index::lookup::Segments;
-    use crate::index::memory::recent_frames::RecentFrames;
     use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
     use crate::segment::frame::LogEntry;
     use crate::segment::testing::{TestSegment, poll_once};
@@ -563,12 +553,7 @@ mod tests {
     #[test]
     fn repeated_versions_are_rejected_and_skipped_versions_count_as_lost() {
         let feed = Arc::new(Feed::new(1));
-        let segments = Segments {
-            live: Vec::new(),
-            sealed: Arc::default(),
-            recent: RecentFrames::default(),
-            corruption: None,
-        };
+        let segments = Segments::default();
         let segment_set = SegmentSet::new(0, 1, 7, feed, segments);
         let mut ledger = LossTracker::new(&segment_set, 1, &[(0, 0)]);
         let mut log = TestSegment::first(1 << 20);

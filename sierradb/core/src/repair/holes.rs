@@ -2,7 +2,7 @@
 //!
 //! Startup reads a bounded part of the log, and trusts index files and checkpoints for the rest. So it misses bit rot
 //! there, which reads run into later. This module checks every byte. The events in a hole are lost unless there is a
-//! copy elsewhere, but the hole can be [filled](super::fill_gap) with placeholders.
+//! copy elsewhere, but the hole can be [filled](super::fill_holes) with placeholders.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -82,13 +82,8 @@ pub(super) async fn find_locked(io: &Io, dir: &Path, bucket_id: u16) -> Result<H
         let next = segments.get(nth + 1).map(|(_, _, first_index)| first_index - 1);
         let last_index = next.unwrap_or(diagnosis.last_index).min(diagnosis.last_index);
         search.next_index = *first_index;
-        search
-            .scan_segment(
-                *number,
-                ScanBuffer::open(file.clone()).await?.on_unreadable(OnUnreadable::Corrupt),
-                last_index,
-            )
-            .await?;
+        let window = ScanBuffer::open(file.clone()).await?.on_unreadable(OnUnreadable::Corrupt);
+        search.scan_segment(*number, window, last_index).await?;
     }
     for (partition_id, next) in diagnosis.next_sequences {
         search.record_sequences(partition_id, next, next);
@@ -157,11 +152,8 @@ impl HoleSearch {
         self.next_index = header.index + 1;
         match header.kind {
             FrameKind::Transaction => {
-                self.record_sequences(
-                    header.partition,
-                    header.first_sequence,
-                    header.next_sequence(),
-                );
+                let next = header.next_sequence();
+                self.record_sequences(header.partition, header.first_sequence, next);
             }
             FrameKind::NoOp | FrameKind::Membership | FrameKind::Control => {}
         }

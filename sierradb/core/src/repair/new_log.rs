@@ -64,16 +64,9 @@ impl<'a> NewLog<'a> {
     ) -> Result<Self, DiskError> {
         let file = create_file(io, dir, &segment).await?;
         let pending = segment.header().encode().to_vec();
-        Ok(Self {
-            io,
-            dir,
-            active: segment,
-            file,
-            pending,
-            append_time_ns,
-            waste: RemovedContent::default(),
-            to_compact: Vec::new(),
-        })
+        let waste = RemovedContent::default();
+        let to_compact = Vec::new();
+        Ok(Self { io, dir, active: segment, file, pending, append_time_ns, waste, to_compact })
     }
 
     /// Continues the new segment `number` after its first `len` bytes. No placeholders may be appended afterwards.

@@ -66,14 +66,8 @@ impl<'a> RemovalReplay<'a> {
     /// Creates the initial states. `saved` is the content of the file `removals`, or empty if that file is unusable.
     pub(super) fn new(manifest: &'a Manifest, saved: RemovalState) -> Self {
         let (blanked, plain) = Default::default();
-        Self {
-            manifest,
-            saved_notes: saved.notes,
-            unharmed: saved.clone(),
-            goal: saved,
-            blanked,
-            plain,
-        }
+        let saved_notes = saved.notes;
+        Self { manifest, saved_notes, unharmed: saved.clone(), goal: saved, blanked, plain }
     }
 
     /// Returns the four removal states, each with the stream version below which it treats lost log records as no-ops.

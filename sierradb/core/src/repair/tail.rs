@@ -96,10 +96,9 @@ impl LostPartition {
         let at = list.partition_point(|it| it.partition_id < partition_id);
         if list.get(at).is_none_or(|it| it.partition_id != partition_id) {
             let (events, readable_events) = (0, 0);
-            list.insert(
-                at,
-                Self { partition_id, first_sequence, last_sequence, events, readable_events },
-            );
+            let lost =
+                Self { partition_id, first_sequence, last_sequence, events, readable_events };
+            list.insert(at, lost);
         }
         let lost = list.get_mut(at).expect("the entry was found or inserted");
         lost.first_sequence = lost.first_sequence.min(first_sequence);

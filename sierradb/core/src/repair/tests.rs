@@ -82,10 +82,8 @@ fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
     let loss = os::wait(async move {
         let loss = find_tail_loss(&io, &at, 0).await.unwrap();
         accept_tail_loss(&io, &at, &loss).await.unwrap();
-        assert!(matches!(
-            find_tail_loss(&io, &at, 0).await,
-            Err(RepairError::LogSound { bucket_id: 0 })
-        ));
+        let outcome = find_tail_loss(&io, &at, 0).await;
+        assert!(matches!(outcome, Err(RepairError::LogSound { bucket_id: 0 })));
         loss
     });
     let mut left = 0;

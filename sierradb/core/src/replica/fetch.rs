@@ -104,10 +104,8 @@ impl ReplicaLog {
             end_offset: offset,
         };
         let segment = ActiveSegment::resume(header, before);
-        let mut reader = FrameReader::open(file.raw.clone(), segment)
-            .await
-            .map_err(disk)?
-            .on_unreadable(OnUnreadable::Corrupt);
+        let reader = FrameReader::open(file.raw.clone(), segment).await.map_err(disk)?;
+        let mut reader = reader.on_unreadable(OnUnreadable::Corrupt);
         let (mut found, mut bytes) = (Vec::new(), 0);
         loop {
             let frame = match reader.next().await {

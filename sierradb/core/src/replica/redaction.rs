@@ -26,11 +26,8 @@ impl ReplicaLog {
         let frame = bucket.without_erased(&frame).unwrap_or(frame);
         if mutant!(bucket.io, mask_chosen_again) && frame.header.kind.has_events() {
             let (FrameHeader { index, term, prev_crc, .. }, mut bytes) = (frame.header, Vec::new());
-            frame::append(
-                &frame.entry(),
-                FramePosition { index, term, prev_crc, offset: frame.offset },
-                &mut bytes,
-            );
+            let position = FramePosition { index, term, prev_crc, offset: frame.offset };
+            frame::append(&frame.entry(), position, &mut bytes);
             return ReplicaEntry::from_checked_frame((index, term), bytes.into());
         }
         ReplicaEntry::from_stored(&frame)

@@ -220,11 +220,8 @@ impl Mender {
             frames = shared.bucket.stored_without_erased(frames);
         }
         let has_filler = frame::decode_all(&frames).any(|frame| filler_len(&frame) > 0);
-        let _pause = if has_filler {
-            shared.bucket.segment_set.purge_tags(self.file.number).await?
-        } else {
-            None
-        };
+        let segments = &shared.bucket.segment_set;
+        let _pause = if has_filler { segments.purge_tags(self.file.number).await? } else { None };
         let mut bytes = vec![frames];
         bytes.extend(zeros(usize::try_from(pad).unwrap_or(0)));
         file.write_all_at(bytes, start).await?;

@@ -167,12 +167,8 @@ fn replacing_uncommitted_entries_across_segments_survives_a_restart() {
         log.commit(4);
         log.follow();
         let instead = ReplicaEntry::no_op(6, 3);
-        let order = Order {
-            ticket: 2,
-            cut_from: Some(6),
-            entries: vec![instead.clone()],
-            ..Order::default()
-        };
+        let tail = vec![instead.clone()];
+        let order = Order { ticket: 2, cut_from: Some(6), entries: tail, ..Order::default() };
         store(&log, order).await;
         assert_eq!(visible(&database).await, [1, 2, 3]);
         host.kill();
@@ -230,10 +226,8 @@ fn leader_is_woken_only_when_the_requested_number_of_new_entries_is_queued() {
         let io = host.boot();
         let (database, log) = open(&io, 1).await;
         log.lead(2);
-        let (begin, begun) = (
-            |number| drop(database.begin_append_in(2, event(number, 10), now(&io))),
-            io.clock().now(),
-        );
+        let begin = |number| drop(database.begin_append_in(2, event(number, 10), now(&io)));
+        let begun = io.clock().now();
         let append = async {
             for number in 1..=3 {
                 io.sleep(Duration::from_secs(1)).await;

@@ -121,11 +121,8 @@ impl ReplicaWriter {
         for (order, packed) in orders {
             if order.clears_damage {
                 if !mutant!(self.io, repair_not_noted) {
-                    self.writer
-                        .log
-                        .slots
-                        .save_both_slots(|state| state.flags |= FLAG_REPAIRING)
-                        .await?;
+                    let slots = &mut self.writer.log.slots;
+                    slots.save_both_slots(|state| state.flags |= FLAG_REPAIRING).await?;
                 }
                 self.clear_corruption().await?;
             }
@@ -182,11 +179,8 @@ impl ReplicaWriter {
         }
         let (mut batch, mut completed) = (self.new_batch(), None);
         for (ticket, PackedEntries { first, places, frames }) in entries {
-            let mut run = VerbatimRun {
-                bytes: Bytes::from(frames),
-                len: 0,
-                frames: Vec::with_capacity(places.len()),
-            };
+            let bytes = Bytes::from(frames);
+            let mut run = VerbatimRun { bytes, len: 0, frames: Vec::with_capacity(places.len()) };
             for ((term, len), index) in places.into_iter().zip(first..) {
                 let stored_len = stored_len(len);
                 let is_rolled = !self.writer.log.active.fits(stored_len);
@@ -272,10 +266,8 @@ impl ReplicaWriter {
             return Ok(());
         }
         let active = self.writer.log.active;
-        let rest = self
-            .writer
-            .allocate_space(active.end().end_offset, active.end().next_index - 1)
-            .await?;
+        let end = active.end();
+        let rest = self.writer.allocate_space(end.end_offset, end.next_index - 1).await?;
         self.writer.check_not_poisoned()?;
         let header = (!self.writer.log.has_header).then(|| active.header().encode());
         let at = if header.is_some() { 0 } else { offset };

@@ -116,6 +116,12 @@ impl SegmentHeader {
         }
     }
 
+    /// Returns the end of the log before this segment's first frame, located at `end_offset`.
+    pub(crate) fn preceding_end(&self, end_offset: u64) -> LogEnd {
+        let Self { first_index, prev_term, chain, .. } = *self;
+        LogEnd { next_index: first_index, last_term: prev_term, chain, end_offset }
+    }
+
     /// Encodes the header, including its zero padding.
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(SEGMENT_HEADER_LEN);
@@ -213,6 +219,13 @@ pub(crate) struct LogEnd {
     pub(crate) end_offset: u64,
 }
 
+impl LogEnd {
+    pub(crate) fn after_frame(header: &FrameHeader, end_offset: u64) -> Self {
+        let next_index = header.index.saturating_add(1);
+        Self { next_index, last_term: header.term, chain: header.header_crc, end_offset }
+    }
+}
+
 /// A segment that frames are appended to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ActiveSegment {
@@ -222,12 +235,7 @@ pub(crate) struct ActiveSegment {
 
 impl ActiveSegment {
     pub(crate) fn new(header: SegmentHeader) -> Self {
-        let end = LogEnd {
-            next_index: header.first_index,
-            last_term: header.prev_term,
-            chain: header.chain,
-            end_offset: FIRST_FRAME_OFFSET,
-        };
+        let end = header.preceding_end(FIRST_FRAME_OFFSET);
         Self { header, end }
     }
 
@@ -254,12 +262,8 @@ impl ActiveSegment {
     /// Panics if `term` is lower than the last entry's term.
     pub(crate) fn next_position(&self, term: u64) -> FramePosition {
         assert!(term >= self.end.last_term, "term {term} after {}", self.end.last_term);
-        FramePosition {
-            index: self.end.next_index,
-            term,
-            prev_crc: self.end.chain,
-            offset: self.end.end_offset,
-        }
+        let LogEnd { next_index, chain, end_offset, .. } = self.end;
+        FramePosition { index: next_index, term, prev_crc: chain, offset: end_offset }
     }
 
     /// Advances the end of the log past a new frame, which was encoded for the position that [`Self::next_position`] returned.
@@ -295,12 +299,9 @@ impl ActiveSegment {
     }
 
     fn advance(&mut self, term: u64, header_crc: u32, frame_len: u64) {
-        self.end = LogEnd {
-            next_index: self.end.next_index + 1,
-            last_term: term,
-            chain: header_crc,
-            end_offset: self.end.end_offset + frame_len,
-        };
+        let next_index = self.end.next_index + 1;
+        let end_offset = self.end.end_offset + frame_len;
+        self.end = LogEnd { next_index, last_term: term, chain: header_crc, end_offset };
         self.assert_invariants();
     }
 
@@ -324,13 +325,9 @@ pub(crate) struct RolledSegment {
 
 impl RolledSegment {
     pub(crate) fn next_header(&self) -> SegmentHeader {
-        SegmentHeader {
-            number: self.header.number + 1,
-            first_index: self.end.next_index,
-            prev_term: self.end.last_term,
-            chain: self.end.chain,
-            ..self.header
-        }
+        let LogEnd { next_index: first_index, last_term: prev_term, chain, .. } = self.end;
+        let number = self.header.number + 1;
+        SegmentHeader { number, first_index, prev_term, chain, ..self.header }
     }
 }
 

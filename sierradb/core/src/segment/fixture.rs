@@ -51,10 +51,8 @@ fn segment_encoding_matches_the_format_1_0_fixture() {
 #[test]
 fn format_1_0_fixture_decodes_to_the_expected_frames_and_events() {
     let disk = file(FILE.to_vec());
-    assert_eq!(
-        poll_once(read_segment_header(disk.as_ref())).as_ref(),
-        Ok(written().segment.header())
-    );
+    let stored_header = poll_once(read_segment_header(disk.as_ref()));
+    assert_eq!(stored_header.as_ref(), Ok(written().segment.header()));
     let start = TestSegment::first(64 << 10).segment;
     let mut reader = poll_once(FrameReader::open(disk, start)).unwrap();
     let frames: Vec<Frame> = std::iter::from_fn(|| poll_once(reader.next()).unwrap()).collect();

@@ -277,13 +277,8 @@ impl FrameHeader {
 
     /// Returns the header fields that the leader chose, which do not depend on the frame's position.
     pub(crate) fn fields(&self) -> EntryFields {
-        EntryFields {
-            kind: self.kind,
-            partition: self.partition,
-            event_count: self.event_count,
-            first_sequence: self.first_sequence,
-            commit_hint: self.commit_hint,
-        }
+        let Self { kind, partition, event_count, first_sequence, commit_hint, .. } = *self;
+        EntryFields { kind, partition, event_count, first_sequence, commit_hint }
     }
 
     pub(crate) fn next_sequence(&self) -> u64 {
@@ -636,10 +631,8 @@ impl LogEntry {
         commit_hint: u64,
         body: Bytes,
     ) -> Self {
-        Self::new(
-            EntryFields::transaction(partition, event_count, first_sequence, commit_hint),
-            body,
-        )
+        let fields = EntryFields::transaction(partition, event_count, first_sequence, commit_hint);
+        Self::new(fields, body)
     }
 
     /// Creates an entry without events, such as a no-op or a membership change.

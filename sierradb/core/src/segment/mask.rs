@@ -144,10 +144,8 @@ mod tests {
                 let body = vec![0; len];
                 let (mask, mut stored) = masked(&body, offset);
                 stored.extend(pad_for(len));
-                assert!(
-                    !has_zero_slice(&stored, offset),
-                    "offset {offset}, {len} bytes, mask {mask}"
-                );
+                let looks_torn = has_zero_slice(&stored, offset);
+                assert!(!looks_torn, "offset {offset}, {len} bytes, mask {mask}");
             }
         }
     }

@@ -319,10 +319,8 @@ mod tests {
                 space.file().write_all_at(noise(), 0).await.unwrap();
                 space.preallocate_step(Preallocate::Zero, haste).await.unwrap();
                 assert_eq!(space.allocated_end().get(), step.end);
-                assert_eq!(
-                    zeros_in(&space).await,
-                    (to_usize(step.start), to_usize(step.end - step.start))
-                );
+                let expected = (to_usize(step.start), to_usize(step.end - step.start));
+                assert_eq!(zeros_in(&space).await, expected);
             }
         });
     }
@@ -340,10 +338,8 @@ mod tests {
             made.unwrap();
             let (bytes, _) = space.file().read_at(BytesMut::zeroed(to_usize(2 * MIB)), 0).await;
             let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
-            assert_eq!(
-                (zeros, space.allocated_end().get()),
-                (to_usize(SPACE_PIECE_BYTES.get()), 0)
-            );
+            let piece_len = to_usize(SPACE_PIECE_BYTES.get());
+            assert_eq!((zeros, space.allocated_end().get()), (piece_len, 0));
         });
     }
 }

@@ -179,11 +179,8 @@ impl FrameReader {
         let (offset, index) = (end.end_offset, end.next_index);
         let unread =
             self.window.unreadable_pages().and_then(|it| it.error_in(offset, len)).cloned();
-        ScanError::Bad(BadFrame {
-            offset,
-            index,
-            cause: unread.map_or(cause, BadFrameCause::Unread),
-        })
+        let cause = unread.map_or(cause, BadFrameCause::Unread);
+        ScanError::Bad(BadFrame { offset, index, cause })
     }
 }
 

@@ -99,11 +99,8 @@ pub(crate) fn redact(
             is_changed |= flags != event.flags;
             had_tags |= extension::tags(event.extensions).next().is_some();
             let salt = event.salt.map(|_| [0; FIX_LEN]);
-            patches.extend(event_patches(
-                &DecodedEvent { flags, salt, ..event },
-                start,
-                content_len,
-            ));
+            let redacted = DecodedEvent { flags, salt, ..event };
+            patches.extend(event_patches(&redacted, start, content_len));
         }
     }
     let Some(fix_at) = fix_at.filter(|_| is_changed) else { return Ok(None) };
@@ -143,21 +140,16 @@ fn event_patches(
     let kept_at = start + EVENT_HEADER_LEN + event.stream_id.len() + event.name.len();
     let filler =
         Patch { start: kept_at + kept.len(), len: content_len, pattern: smallvec![FILLER] };
-    let patches = [
-        Patch::literal(start + EVENT_LENGTHS_AT, &lengths),
-        Patch::literal(kept_at, &kept),
-        filler,
-    ];
+    let lengths = Patch::literal(start + EVENT_LENGTHS_AT, &lengths);
+    let patches = [lengths, Patch::literal(kept_at, &kept), filler];
     patches.into_iter().filter(|patch| patch.len > 0)
 }
 
 /// Returns the total number of filler bytes in the redacted events of `frame`.
 pub(crate) fn filler_len(frame: &Frame) -> u64 {
     let events = decode_events(frame).into_iter().flat_map(|(_, events)| events.flatten());
-    events
-        .filter(|event| event.flags.contains(EventFlags::REDACTED))
-        .map(|event| event.payload.len() as u64)
-        .sum()
+    let redacted = events.filter(|event| event.flags.contains(EventFlags::REDACTED));
+    redacted.map(|event| event.payload.len() as u64).sum()
 }
 
 #[cfg(test)]

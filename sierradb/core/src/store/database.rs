@@ -239,16 +239,8 @@ impl Database {
         let bucket = self.bucket_or_error(partition)?;
         let (visibility, mut attempts) = (bucket.visibility(partition, self.showing).await?, 0);
         loop {
-            match scan::visit_stream(
-                &bucket.segment_set,
-                partition,
-                stream_id,
-                range,
-                &visibility,
-                visitor,
-            )
-            .await
-            {
+            let set = &bucket.segment_set;
+            match scan::visit_stream(set, partition, stream_id, range, &visibility, visitor).await {
                 Err(error) if bucket.wait_for_index_repair(&error, &mut attempts).await => {}
                 outcome => return outcome,
             }
@@ -550,22 +542,14 @@ impl Database {
         let Some(visibility) = bucket.try_visibility(partition, self.showing) else {
             return Immediate::Unknown;
         };
-        from_cache::try_visit_stream(
-            &bucket.segment_set,
-            partition,
-            stream_id,
-            range,
-            &visibility,
-            visitor,
-        )
+        let segment_set = &bucket.segment_set;
+        from_cache::try_visit_stream(segment_set, partition, stream_id, range, &visibility, visitor)
     }
 
     /// Returns the number of events that a stream has on this node, if that is known without reading the disk.
     pub fn known_stream_len(&self, partition: PartitionId, stream_id: &StreamId) -> Option<u64> {
-        self.bucket_or_error(partition)
-            .ok()?
-            .segment_set
-            .known_stream_len(partition.get(), stream_id)
+        let bucket = self.bucket_or_error(partition).ok()?;
+        bucket.segment_set.known_stream_len(partition.get(), stream_id)
     }
 
     /// Returns default options with the partition count, bucket count and size limits of the database in `dir`, or

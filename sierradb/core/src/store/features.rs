@@ -80,10 +80,8 @@ async fn is_unused(io: &Io, dir: &Path) -> Result<bool, OpenError> {
     {
         return Ok(false);
     }
-    Ok(list_dir(io, &dir.join(BUCKETS_NAME))
-        .await?
-        .iter()
-        .all(|entry| is_system_entry(&entry.name)))
+    let buckets = list_dir(io, &dir.join(BUCKETS_NAME)).await?;
+    Ok(buckets.iter().all(|entry| is_system_entry(&entry.name)))
 }
 
 impl Database {

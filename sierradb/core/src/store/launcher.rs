@@ -81,15 +81,9 @@ impl BucketLauncher {
             self.buckets.insert(open);
             return (running, Some(Writer::new(bucket, log, self.active.clone())));
         };
-        let replica = ReplicaLog::new(
-            Arc::clone(&open),
-            tail,
-            log.active,
-            marks,
-            start,
-            members,
-            last_append_time_ns,
-        );
+        let files = Arc::clone(&open);
+        let end = log.active;
+        let replica = ReplicaLog::new(files, tail, end, marks, start, members, last_append_time_ns);
         replica.follow();
         self.buckets.insert(open);
         self.maintain_wake.notify_one();

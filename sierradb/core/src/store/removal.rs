@@ -62,13 +62,8 @@ impl Database {
         metadata: Bytes,
         expected: ExpectedVersion,
     ) -> Transaction {
-        note::with_metadata(
-            &self.store.io,
-            (bucket_id, NoteStream::Removals),
-            removal.encode(),
-            metadata,
-            expected,
-        )
+        let stream = (bucket_id, NoteStream::Removals);
+        note::with_metadata(&self.store.io, stream, removal.encode(), metadata, expected)
     }
 
     /// Returns a bucket's erase and trim status, after applying all removal log records that are committed on this
@@ -186,12 +181,8 @@ impl Database {
         before: u64,
         max: usize,
     ) -> Result<Vec<u64>, ReadError> {
-        let removed = self
-            .bucket_with_removals(partition)
-            .await?
-            .removals
-            .for_partition(partition.get())
-            .unwrap_or_default();
+        let bucket = self.bucket_with_removals(partition).await?;
+        let removed = bucket.removals.for_partition(partition.get()).unwrap_or_default();
         let mut sequences = removed.undoable.iter();
         sequences.advance_back_to(before);
         Ok(sequences.rev().filter(|sequence| *sequence < before).take(max).collect())
@@ -239,12 +230,8 @@ impl Database {
             .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
         // Append with an expected version, so that an old and a new leader cannot both record the same elapsed time.
         let expected = state.status().expected();
-        self.removal_note(
-            bucket.id,
-            &Removal::Elapsed { elapsed_ms, grace_ms },
-            Bytes::new(),
-            expected,
-        )
+        let elapsed = Removal::Elapsed { elapsed_ms, grace_ms };
+        self.removal_note(bucket.id, &elapsed, Bytes::new(), expected)
     }
 
     /// Waits until the content erased by the first `notes` removal records in the bucket's log is gone from all of the
@@ -313,16 +300,10 @@ impl Database {
         &self,
         partition: PartitionId,
     ) -> Result<(Self, OutlineCollector), ReadError> {
-        let removed = self
-            .bucket_with_removals(partition)
-            .await?
-            .removals
-            .for_partition(partition.get())
-            .unwrap_or_default();
-        Ok((
-            Self { showing: ReadMode::Stored, ..self.clone() },
-            OutlineCollector { removed, found: Vec::new() },
-        ))
+        let bucket = self.bucket_with_removals(partition).await?;
+        let removed = bucket.removals.for_partition(partition.get()).unwrap_or_default();
+        let collector = OutlineCollector { removed, found: Vec::new() };
+        Ok((Self { showing: ReadMode::Stored, ..self.clone() }, collector))
     }
 }
 

@@ -39,12 +39,8 @@ impl Store {
             finish_removal(&io, &dir).await?;
             notes.remove_end(bucket_id).await?;
             let fresh = PersistentState::standalone(bucket_id + 1, settings.manifest.incarnation);
-            replace_state(
-                &io,
-                &dir,
-                PersistentState { replica_id: id, members, flags: 0, ..fresh },
-            )
-            .await?;
+            let state = PersistentState { replica_id: id, members, flags: 0, ..fresh };
+            replace_state(&io, &dir, state).await?;
             let recovered = recovery::open::recover(&io, bucket_id, &settings).await;
             drop(held);
             recovered

@@ -167,11 +167,9 @@ impl<'a> BucketCheck<'a> {
         first_number: u64,
         on_progress: OnProgress<'_>,
     ) -> Result<(), DiskError> {
-        let first = SegmentHeader::first(
-            self.report.bucket_id + 1,
-            self.manifest.segment_size_bytes,
-            u32::from(self.manifest.partition_count),
-        );
+        let Manifest { segment_size_bytes, partition_count, .. } = *self.manifest;
+        let group = self.report.bucket_id + 1;
+        let first = SegmentHeader::first(group, segment_size_bytes, u32::from(partition_count));
         let mut expected = (first_number == first.number).then_some(first);
         let mut next_number = first_number;
         let mut left = found;
@@ -247,15 +245,10 @@ impl<'a> BucketCheck<'a> {
             before.unwrap_or(LogEnd { next_index: 0, last_term: 0, chain: 0, end_offset: 0 });
         let start = LogEnd { end_offset: 0, ..before };
         if let Some(expected) = expected {
-            let (_, durable_index) = load_orphan_checkpoint(
-                self.io,
-                &self.dir,
-                self.report.bucket_id,
-                self.manifest,
-                segment.number,
-                expected.first_index,
-            )
-            .await;
+            let (io, manifest, bucket_id) = (self.io, self.manifest, self.report.bucket_id);
+            let (number, index) = (segment.number, expected.first_index);
+            let (_, durable_index) =
+                load_orphan_checkpoint(io, &self.dir, bucket_id, manifest, number, index).await;
             self.durable_index = self.durable_index.max(durable_index);
         }
         let (verdict, tail_scan) = self.classify_end(segment, start, later).await?;
@@ -319,13 +312,9 @@ impl<'a> BucketCheck<'a> {
             return Ok(SegmentOutcome::Next(end));
         }
         if !segment.has_index || next.is_none() {
-            let recalled = checkpoint::file::load_checkpoint(
-                self.io,
-                &self.dir,
-                &header,
-                self.manifest.hash_seed,
-            )
-            .await;
+            let seed = self.manifest.hash_seed;
+            let recalled =
+                checkpoint::file::load_checkpoint(self.io, &self.dir, &header, seed).await;
             let marked = recalled.marker.map_or(0, |marker| marker.index);
             self.checkpointed = recalled.end.map_or(0, |end| end.end_offset);
             self.durable_index = self.durable_index.max(marked);
@@ -354,12 +343,7 @@ impl<'a> BucketCheck<'a> {
         segment: &FoundSegment,
         next: &SegmentHeader,
     ) -> Result<Option<LogEnd>, DiskError> {
-        let end = LogEnd {
-            next_index: next.first_index,
-            last_term: next.prev_term,
-            chain: next.chain,
-            end_offset: segment.len,
-        };
+        let end = next.preceding_end(segment.len);
         let place = FindingLocation::segment(segment.number);
         let opened =
             indexes::open(self.io, &self.dir, segment.number, self.manifest.hash_seed, end).await;
@@ -397,17 +381,9 @@ impl<'a> BucketCheck<'a> {
             self.findings.add_repairable(place, Problem::Length { expected, found });
         }
         let file = segment.file.clone();
-        match indexes::compare(
-            self.io,
-            &self.dir,
-            self.manifest.hash_seed,
-            file,
-            header,
-            end,
-            self.is_redacted,
-        )
-        .await
-        {
+        let seed = self.manifest.hash_seed;
+        let dir = &self.dir;
+        match indexes::compare(self.io, dir, seed, file, header, end, self.is_redacted).await {
             Ok(None) => {}
             Ok(Some(page)) => self.findings.add_repairable(place, Problem::IndexContent { page }),
             Err(cause) => self.findings.add_repairable(place, Problem::Index { cause }),

@@ -221,10 +221,8 @@ impl ContinuityCheck {
                 && (*partition_id, *id) == *second
             {
                 let (partition_id, event_id) = (*partition_id, Uuid::from_bytes(*id));
-                findings.add_corruption(
-                    FindingLocation::BUCKET,
-                    Problem::RepeatedId { partition_id, event_id },
-                );
+                let problem = Problem::RepeatedId { partition_id, event_id };
+                findings.add_corruption(FindingLocation::BUCKET, problem);
             }
         }
         self.keys.sort_unstable();

@@ -75,10 +75,8 @@ pub(super) async fn compare(
     let used_len = Some(end.end_offset);
     let request =
         seal::SealRequest { dir, file, header, hash_seed, used_len, next: None, memory: None };
-    let mut expected = seal::encode_index(&request, index.footer().format)
-        .await
-        .map_err(format_error_chain)?
-        .pages;
+    let encoded = seal::encode_index(&request, index.footer().format).await;
+    let mut expected = encoded.map_err(format_error_chain)?.pages;
     if is_redacted {
         set_digest(&mut expected, index.footer().segment_digest)
             .ok_or("the rebuilt index has no footer")?;

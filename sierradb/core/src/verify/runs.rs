@@ -62,10 +62,8 @@ pub(super) async fn open_inputs(
         let path = dir.join(SegmentFile::Index.name(number));
         let index = SealedIndex::open(io, &path, None, cache.clone()).await.ok()?;
 
-        segments.push(Arc::new(SealedSegment {
-            file: DataFile::new(number, SegmentView::new(raw), cache.clone(), 0),
-            index,
-        }));
+        let file = DataFile::new(number, SegmentView::new(raw), cache.clone(), 0);
+        segments.push(Arc::new(SealedSegment { file, index }));
     }
     Some(SealedSegments::new(segments))
 }

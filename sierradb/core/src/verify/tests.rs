@@ -114,11 +114,8 @@ fn bit_rot_in_an_index_is_repairable() {
         assert!(host.flip_bit(file_of(SegmentFile::Index, 1), 5000, 0));
         let report = check(&io, VerifyDepth::Full).await;
         assert_eq!(report.soundness, Soundness::Repairable);
-        assert!(
-            matches!(report.findings[0].problem, Problem::Index { .. }),
-            "{:?}",
-            problems(&report)
-        );
+        let problem = &report.findings[0].problem;
+        assert!(matches!(problem, Problem::Index { .. }), "{:?}", problems(&report));
         assert_eq!(report.buckets[0].ending, LogEnding::Clean);
     });
 }
@@ -208,11 +205,8 @@ fn torn_last_frame_is_repairable_but_a_flipped_bit_in_it_is_data_loss() {
         let at = segment.end().end_offset;
         assert!(host.overwrite(&path, at, &whole[..64]));
         let report = check(&io, VerifyDepth::Full).await;
-        assert!(
-            matches!(report.findings[0].problem, Problem::TornEnd { .. }),
-            "{:?}",
-            problems(&report)
-        );
+        let problem = &report.findings[0].problem;
+        assert!(matches!(problem, Problem::TornEnd { .. }), "{:?}", problems(&report));
         assert_eq!(report.findings[0].offset, Some(at));
         assert_eq!(report.soundness, Soundness::Repairable);
         assert_eq!(report.buckets[0].ending, LogEnding::Torn);
@@ -288,11 +282,8 @@ fn zeroed_last_segment_is_detected_if_any_file_records_it_as_durable() {
                 Err(_) => true,
             };
             let expected = if kept.is_some() { LogEnding::Damaged } else { LogEnding::Clean };
-            assert_eq!(
-                (report.buckets[0].ending, is_refused),
-                (expected, kept.is_some()),
-                "{kept:?}"
-            );
+            let ending = report.buckets[0].ending;
+            assert_eq!((ending, is_refused), (expected, kept.is_some()), "{kept:?}");
         });
     }
 }

@@ -10,20 +10,14 @@ use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
 
 use crate::support::transaction::events;
-use crate::support::{boot_and_open, one_event};
+use crate::support::{boot_and_open, one_event, small_options};
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 const KEY: Uuid = Uuid::from_u128(1);
 
 fn options() -> DatabaseOptions {
-    DatabaseOptions {
-        partition_count: 2,
-        bucket_count: 1,
-        segment_size_bytes: 64 << 10,
-        cache_capacity_bytes: 0,
-        append_timeout: TIMEOUT,
-        ..DatabaseOptions::default()
-    }
+    let options = DatabaseOptions { partition_count: 2, ..small_options() };
+    DatabaseOptions { cache_capacity_bytes: 0, append_timeout: TIMEOUT, ..options }
 }
 
 /// Runs `body` on a database without a block cache, whose disk takes 2 ms per read. The partition of [`KEY`] contains

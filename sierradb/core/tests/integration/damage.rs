@@ -401,11 +401,8 @@ fn forward(events: &[EventRecord], read: Read<'_>, tally: &mut Tally) -> Check {
 fn backward(events: &[EventRecord], read: Read<'_>, tally: &mut Tally) -> Check {
     let mut end = events.len();
     while end > 0 {
-        let range = ReadRange {
-            end: end as u64 - 1,
-            direction: Direction::Backward,
-            ..ReadRange::from(0, 300)
-        };
+        let direction = Direction::Backward;
+        let range = ReadRange { end: end as u64 - 1, direction, ..ReadRange::from(0, 300) };
         let batch = match read(range) {
             Ok(batch) => batch,
             Err(error) => {

@@ -58,10 +58,8 @@ fn an_appended_event_is_loaded_with_a_generated_id_and_timestamp() {
 
     let [stored] = wait(db.load_stream(&user())).unwrap().try_into().unwrap();
     assert_eq!((stored.event_id, stored.stream_version), (result.events[0].event_id, 0));
-    assert_eq!(
-        [stored.event_name, stored.payload, stored.metadata],
-        ["Registered", "alice", "trace"]
-    );
+    let fields = [stored.event_name, stored.payload, stored.metadata];
+    assert_eq!(fields, ["Registered", "alice", "trace"]);
     assert!(stored.timestamp_ns >= before_ns);
 }
 

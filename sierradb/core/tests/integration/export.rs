@@ -100,13 +100,8 @@ async fn events(database: &Database) -> Vec<(Uuid, u64, Bytes, usize, Bytes)> {
     for partition in 0..4 {
         let batch = database.read_partition(PartitionId::new(partition), range).await.unwrap();
         all.extend(batch.events.into_iter().map(|event| {
-            (
-                event.event_id,
-                event.partition_sequence,
-                event.stream_id,
-                event.payload.len(),
-                event.payload,
-            )
+            let len = event.payload.len();
+            (event.event_id, event.partition_sequence, event.stream_id, len, event.payload)
         }));
     }
     all

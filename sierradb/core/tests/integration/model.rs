@@ -60,13 +60,9 @@ impl Model {
             let version = u64::try_from(stream.1.len()).unwrap();
             stream.1.push(sequence);
             self.ids.entry(event.event_id).or_default().insert(partition, sequence);
-            log.push(Stored {
-                id: event.event_id,
-                stream: event.stream_id.clone(),
-                version,
-                sequence,
-                payload: event.payload.clone(),
-            });
+            let stream = event.stream_id.clone();
+            let payload = event.payload.clone();
+            log.push(Stored { id: event.event_id, stream, version, sequence, payload });
         }
     }
 }

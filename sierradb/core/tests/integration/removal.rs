@@ -83,10 +83,8 @@ fn reads_match_a_model_after_random_erasures_trims_and_restarts() {
             world.db.set_salting(seed % 2 == 0);
             world.fill(40).await;
             for _ in 0..25 {
-                let (id, drawn) = (
-                    stream(world.prng.below(STREAMS)),
-                    world.prng.below(world.events.len() as u64),
-                );
+                let id = stream(world.prng.below(STREAMS));
+                let drawn = world.prng.below(world.events.len() as u64);
                 match world.prng.below(8) {
                     0 | 1 => {
                         world
@@ -171,13 +169,8 @@ fn trims_are_compacted_only_after_the_grace_period_even_if_the_clock_jumps() {
         assert!(world.host.durable_image(file("0000000001.seg")).unwrap().len() < 13_000);
         world.remove(Removal::Restore, |_| true).await;
         world.check_all().await;
-        let all = world
-            .db
-            .with_trimmed()
-            .read_partition(PARTITION, ReadRange::from(0, 1000))
-            .await
-            .unwrap()
-            .events;
+        let range = ReadRange::from(0, 1000);
+        let all = world.db.with_trimmed().read_partition(PARTITION, range).await.unwrap().events;
         assert_eq!((all.len(), all[0].is_erased()), (world.events.len(), true));
     });
 }
@@ -196,15 +189,10 @@ fn compacted_segment_is_readable_after_erasing_events_deleting_its_index_and_cor
         world.close_and_verify().await;
 
         let head = world.host.durable_image(file("0000000001.seg")).unwrap();
-        assert!(world.host.flip_bit(
-            file("0000000001.seg"),
-            u64::from_le_bytes(head[16..24].try_into().unwrap()),
-            1
-        ));
-        assert!(
-            world.host.remove_file(file("0000000001.idx"))
-                && world.host.remove_file(file("0000000002.idx"))
-        );
+        let table_offset = u64::from_le_bytes(head[16..24].try_into().unwrap());
+        assert!(world.host.flip_bit(file("0000000001.seg"), table_offset, 1));
+        assert!(world.host.remove_file(file("0000000001.idx")));
+        assert!(world.host.remove_file(file("0000000002.idx")));
         assert!(world.host.flip_bit(file("0000000001.seg"), 0, 1));
         world.restart().await;
         world.fill(5).await;
@@ -242,10 +230,8 @@ fn only_unsalted_content_of_one_to_three_bytes_is_too_short_to_redact() {
         world.check_all().await;
         let outlines =
             world.db.outline_stream(PARTITION, &stream(0), ReadRange::from(0, 10)).await.unwrap();
-        assert_eq!(
-            outlines.iter().map(|it| it.content_bytes).collect::<Vec<_>>(),
-            [0, 1, 2, 3, 0, 0, 0, 0, 0, 0]
-        );
+        let sizes = outlines.iter().map(|it| it.content_bytes).collect::<Vec<_>>();
+        assert_eq!(sizes, [0, 1, 2, 3, 0, 0, 0, 0, 0, 0]);
         assert!(
             outlines.iter().all(|it| it.has_tombstone && it.is_too_short == (it.content_bytes > 0))
         );

@@ -206,10 +206,8 @@ fn bucket_becomes_read_only_if_a_segment_cannot_be_sealed() {
         assert!(cause.starts_with("segment 1 cannot be sealed: the segment header"), "{cause}");
         let stats = db.stats();
         assert!(stats.buckets[0].refusing.is_some());
-        assert_eq!(
-            (stats.buckets[0].damaged[0].segment, stats.buckets[0].damaged[0].offset),
-            (1, 0)
-        );
+        let corrupt = &stats.buckets[0].damaged[0];
+        assert_eq!((corrupt.segment, corrupt.offset), (1, 0));
         io.sleep(Duration::from_secs(100)).await;
         assert_eq!(host.mark_hits("segment.seal_hopeless"), 1, "not tried for ever");
         assert_eq!(scan(&db, n).await, ((0..n).collect(), vec![]));

@@ -18,6 +18,8 @@ use sierradb_io::{DiskOp, Io};
 use sierradb_protocol::id::uuid_v7_with_partition_hash_from;
 use uuid::Uuid;
 
+use crate::support::no_reserve_options;
+
 const KEY: Uuid = Uuid::from_u128(1);
 const PARTITION: PartitionId = PartitionId::new(0);
 const RUN: &str = "/data/buckets/00000/0000000001-0000000016.idx";
@@ -26,14 +28,7 @@ const STREAMS: u64 = 10;
 const EVENTS: u64 = 70;
 
 async fn open(host: &SimHost) -> (Io, Database) {
-    let options = DatabaseOptions {
-        partition_count: 1,
-        bucket_count: 1,
-        segment_size_bytes: 64 << 10,
-        cache_capacity_bytes: 0,
-        min_free_bytes: 0,
-        ..DatabaseOptions::default()
-    };
+    let options = DatabaseOptions { cache_capacity_bytes: 0, ..no_reserve_options() };
     let io = host.boot();
     let db = Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap();
     settle(&io).await;
@@ -204,12 +199,8 @@ fn stalled_or_failed_index_merge_does_not_block_requests_and_completes_later() {
     for (op, fault) in faults {
         run(6, |host| async move {
             let (io, db) = open(&host).await;
-            host.inject(Fault::On {
-                op,
-                target: Target::Path(format!("{RUN}.tmp").into()),
-                after: 0,
-                fault,
-            });
+            let target = Target::Path(format!("{RUN}.tmp").into());
+            host.inject(Fault::On { op, target, after: 0, fault });
             append(&io, &db, 0..100).await;
             assert_whole(&db, 100).await;
             assert!(host.sim_time() < long);
@@ -243,12 +234,8 @@ fn transient_error_does_not_discard_a_merged_index() {
         append(&io, &db, 0..EVENTS).await;
         db.close().await;
         for op in [DiskOp::Open, DiskOp::Read] {
-            host.inject(Fault::On {
-                op,
-                target: Target::Path(RUN.into()),
-                after: 0,
-                fault: OpFault::Eio,
-            });
+            let target = Target::Path(RUN.into());
+            host.inject(Fault::On { op, target, after: 0, fault: OpFault::Eio });
         }
         let (io, db) = open(&host).await;
         assert_whole(&db, EVENTS).await;

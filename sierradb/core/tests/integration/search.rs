@@ -121,10 +121,8 @@ impl Store {
             let key = self.draws.pick(&key).unwrap().clone();
             let start = self.skewed(all.len() as u64 + 2);
             let max_events = *self.draws.pick(&[7, 100, 10_000]).unwrap();
-            let range = ReadRange {
-                end: all.len() as u64 - self.skewed(200),
-                ..ReadRange::from(start, max_events)
-            };
+            let end = all.len() as u64 - self.skewed(200);
+            let range = ReadRange { end, ..ReadRange::from(start, max_events) };
             let is_wanted = |event: &&EventRecord| {
                 (range.start..=range.end).contains(&event.partition_sequence)
                     && key.as_ref().is_none_or(|key| key.uuid() == event.partition_key)
@@ -205,10 +203,8 @@ fn search_results_match_a_full_scan_with_and_without_the_secondary_index() {
         let mut store = Store::open(&host, 2).await;
         store.check_searches(10).await;
         store.settle().await;
-        assert!(
-            files.iter().map(|path| host.durable_image(path)).eq(images),
-            "a scan builds the same files"
-        );
+        let rebuilt = files.iter().map(|path| host.durable_image(path));
+        assert!(rebuilt.eq(images), "a scan builds the same files");
         store.fill(20, 0).await;
         store.check_searches(30).await;
     });
@@ -231,10 +227,8 @@ fn conditions_take_earlier_in_flight_appends_into_account() {
                     from: *from,
                 };
                 let checked: Vec<_> = conditions.iter().map(absent).collect();
-                writes.push((
-                    store.transaction(1_000).with_conditions(&checked).unwrap(),
-                    conditions,
-                ));
+                let transaction = store.transaction(1_000).with_conditions(&checked).unwrap();
+                writes.push((transaction, conditions));
             }
             let appends = writes.iter().map(|(it, _)| store.db.append_events(it.clone()));
             let results = futures_util::future::join_all(appends).await;
@@ -349,15 +343,11 @@ fn search_for_a_rare_name_tag_or_key_does_not_scan_the_log() {
         assert!((17..32).contains(&sealed), "{sealed}");
         let by_key = Search::new(Filter::default()).with_key(key("users"));
         for search in [Search::new(Selector::new().tag("ada")), by_key] {
-            assert!(
-                store.reads(&search).await <= sealed - 16 + 4,
-                "one page per file, and the event"
-            );
+            let reads = store.reads(&search).await;
+            assert!(reads <= sealed - 16 + 4, "one page per file, and the event");
         }
-        assert!(
-            store.reads(&Search::new(Selector::new().name("Rare"))).await <= 4,
-            "other segments lack the name"
-        );
+        let rare = Search::new(Selector::new().name("Rare"));
+        assert!(store.reads(&rare).await <= 4, "other segments lack the name");
     });
 }
 
@@ -446,10 +436,8 @@ fn secondary_index_file_built_from_another_segment_is_ignored() {
         host.put_file(&path, &stale);
         assert_eq!(problems(&host).await, []);
         let store = Store::open(&host, 3).await;
-        assert!(matches!(
-            store.db.append_events(claim(2, "ada")).await,
-            Err(AppendError::ConditionFailed { .. })
-        ));
+        let refused = store.db.append_events(claim(2, "ada")).await;
+        assert!(matches!(refused, Err(AppendError::ConditionFailed { .. })));
         assert_eq!(host.mark_hits("secondary.stale"), 1);
     });
 }

@@ -215,12 +215,8 @@ fn bucket_that_outruns_preallocation_does_not_block_other_buckets() {
         let (db, keys) = open_two(&io, 256 << 20).await;
         // Stall the next background preallocation step in the active segment.
         let fault = OpFault::Stall(Duration::from_secs(3));
-        host.inject(Fault::On {
-            op: DiskOp::Allocate,
-            target: Target::Path(segment(1)),
-            after: 0,
-            fault,
-        });
+        let target = Target::Path(segment(1));
+        host.inject(Fault::On { op: DiskOp::Allocate, target, after: 0, fault });
         for number in 1..=24 {
             drop(db.begin_append(one_event(keys[0], number, 1 << 20)));
             io.sleep(Duration::from_millis(10)).await;

@@ -26,10 +26,8 @@ pub(crate) struct SpacePolicy {
 impl Admission {
     /// Returns the error with which `transaction` must be rejected now, or `None` if it can be admitted.
     pub(super) fn rejection_for(&self, transaction: &Transaction) -> Option<AppendError> {
-        let refusal = self
-            .health
-            .append_error(self.bucket_id)
-            .or_else(|| self.space.quorum_refusal.clone())?;
+        let health_error = self.health.append_error(self.bucket_id);
+        let refusal = health_error.or_else(|| self.space.quorum_refusal.clone())?;
         let is_full = matches!(refusal, AppendError::DiskFull { .. });
         let is_admitted =
             is_full && self.space.may_use_reserve(transaction) && !self.bugs.refuses_notes.is_on();

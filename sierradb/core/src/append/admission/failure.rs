@@ -81,11 +81,8 @@ impl Admission {
         let Some(refusal) = self.health.append_error(self.bucket_id) else { return };
         let last_index = start.last_index;
         assert_eq!(self.planner.committed_index(), last_index, "all that is written is answered");
-        self.commits.fail_after(
-            last_index,
-            CommitFailure::Refused(refusal.clone()),
-            &mut answers.wakers,
-        );
+        let failure = CommitFailure::Refused(refusal.clone());
+        self.commits.fail_after(last_index, failure, &mut answers.wakers);
         self.commits =
             Arc::new(CommitTracker::new(self.bucket_id, self.limits.timeout, last_index));
         self.in_flight.clear();

@@ -68,21 +68,15 @@ impl Admission {
         self.leading = Leadership::NotLeader;
         let bucket_id = self.bucket_id;
         let refusal = AppendError::NotLeader { bucket_id };
-        let unknown = AppendError::OutcomeUnknown {
-            bucket_id,
-            waited: Duration::ZERO,
-            cause: "this node no longer leads the bucket".to_owned(),
-        };
+        let cause = "this node no longer leads the bucket".to_owned();
+        let unknown = AppendError::OutcomeUnknown { bucket_id, waited: Duration::ZERO, cause };
         if self.bugs.denies_defeat.is_on() {
             let last = self.in_flight.back().map_or(0, |last| last.index);
             self.commits.commit(last, &mut answers.wakers);
         }
         let after = self.planner.committed_index();
-        self.commits.fail_after(
-            after,
-            CommitFailure::Refused(unknown.clone()),
-            &mut answers.wakers,
-        );
+        let failure = CommitFailure::Refused(unknown.clone());
+        self.commits.fail_after(after, failure, &mut answers.wakers);
         self.commits = Arc::new(CommitTracker::new(self.bucket_id, self.limits.timeout, after));
         self.in_flight.clear();
         self.in_flight_bytes = 0;

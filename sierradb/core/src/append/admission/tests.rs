@@ -152,11 +152,8 @@ fn a_retry_of_a_just_committed_entry_waits_until_the_entry_is_indexed() {
     let retry = submit(&mut admission, 11, ExpectedVersion::Any);
     let view = FakeView::default();
     with_replies(|answers| {
-        assert_eq!(
-            admission.replan_waiting(&view, 0, answers),
-            Wakeups::default(),
-            "nothing to read"
-        )
+        let wakeups = admission.replan_waiting(&view, 0, answers);
+        assert_eq!(wakeups, Wakeups::default(), "nothing to read");
     });
     assert_eq!((admission.waiting_count(), admission.take_lookups(2).len()), (1, 0));
     with_replies(|answers| admission.release_applied(&applied, PLACE.segment, answers));

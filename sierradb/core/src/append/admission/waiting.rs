@@ -150,11 +150,8 @@ impl Admission {
                 kept.push_back(waiting);
                 break;
             }
-            looks += usize::from(waiting.refresh_lookup(
-                &self.planner,
-                view,
-                looks < LOOKS_AT_ONCE.get(),
-            ));
+            let may_refresh = looks < LOOKS_AT_ONCE.get();
+            looks += usize::from(waiting.refresh_lookup(&self.planner, view, may_refresh));
             let partition = waiting.job.partition;
             if !blocked.contains(&partition) && !waiting.awaits_read() {
                 match self.try_replan(waiting, view, now_ns, answers) {

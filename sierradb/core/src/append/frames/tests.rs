@@ -114,10 +114,8 @@ fn retained_buffers_match_the_written_bytes_at_their_offsets() {
                 let frame = decode(bytes.slice(at(*offset)..), *offset).unwrap();
                 let payload = decode_events(&frame).unwrap().1.next().unwrap().unwrap().payload;
                 assert_eq!(payload, vec![byte; usize::try_from(*len).unwrap()], "{lens:?}");
-                let is_kept = batch
-                    .written
-                    .stretches
-                    .iter()
+                let mut buffers = batch.written.stretches.iter();
+                let is_kept = buffers
                     .any(|(start, kept)| (*start..*start + kept.len() as u64).contains(offset));
                 assert_eq!(is_kept, *len < long, "{lens:?}");
             }
@@ -166,10 +164,8 @@ fn a_batch_contains_the_frames_that_fit_the_segment_and_reports_its_exact_size()
                 // The remaining frames go into the next segment.
                 let next = ActiveSegment::new(made.after.roll().next_header());
                 let place = BatchPosition { before: next, has_header: false, term: 1 };
-                assert_eq!(
-                    Batch::take_from(&mut frames, place).finalize().written.first_index,
-                    last + 1
-                );
+                let next_batch = Batch::take_from(&mut frames, place).finalize();
+                assert_eq!(next_batch.written.first_index, last + 1);
             }
         }
     }

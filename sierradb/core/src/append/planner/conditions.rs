@@ -77,10 +77,8 @@ impl Planner {
                 Condition::Absent { selector, from } => {
                     let partition_id = attempt.partition.get();
                     if *from > self.next_sequence(attempt.partition) {
-                        return Err(PlanOutcome::Reply(Err(AppendError::BeyondEnd {
-                            partition_id,
-                            from: *from,
-                        })));
+                        let error = AppendError::BeyondEnd { partition_id, from: *from };
+                        return Err(PlanOutcome::Reply(Err(error)));
                     }
                     let start = self.check_committed(attempt, nth, selector, *from)?;
                     must_wait |= self.may_match_in_flight(attempt, selector, start);
@@ -153,9 +151,7 @@ impl Planner {
     }
 
     fn tag_hashes(&self, partition: u16, selector: &Selector) -> impl Iterator<Item = u64> {
-        selector
-            .tags
-            .iter()
-            .map(move |tag| term_hash(self.hash_seed, TermKind::Tag, partition, tag))
+        let seed = self.hash_seed;
+        selector.tags.iter().map(move |tag| term_hash(seed, TermKind::Tag, partition, tag))
     }
 }

@@ -102,11 +102,8 @@ fn a_conflict_with_an_in_flight_entry_is_reported_only_after_that_entry_commits(
 #[test]
 fn a_cluster_leader_reports_no_version_while_the_stream_has_an_entry_in_flight() {
     let mut bench = PlannerFixture::new(3);
-    bench.planner.restart(PlanStart {
-        last_index: 1,
-        next_sequences: vec![3],
-        last_append_time_ns: 0,
-    });
+    let log_end = PlanStart { last_index: 1, next_sequences: vec![3], last_append_time_ns: 0 };
+    bench.planner.restart(log_end);
     let in_flight = bench.planned(ExpectedVersion::Any).index;
     let verdict = bench.plan(key(1), &[ExpectedVersion::Empty]);
     let Err(PlanOutcome::Held { index, error: AppendError::WrongVersion { current, .. } }) =
@@ -153,11 +150,8 @@ fn a_planned_entry_reports_a_segment_only_if_that_segment_indexes_all_its_stream
     assert_eq!(planned.indexed_segment(), None);
     let mut bench = PlannerFixture::new(0);
     for _ in 0..2 {
-        assert_eq!(
-            bench.planned(ExpectedVersion::Any).indexed_segment(),
-            None,
-            "no index has it yet"
-        );
+        let planned = bench.planned(ExpectedVersion::Any);
+        assert_eq!(planned.indexed_segment(), None, "no index has it yet");
     }
 }
 

@@ -45,10 +45,8 @@ impl ObjectMirror {
         if let Some(format) =
             fields.as_ref().ok().and_then(|it| it.get("format")).filter(|it| **it != FORMAT)
         {
-            return Err(BackupError::Format {
-                dir: self.url.clone(),
-                format: (*format).to_owned(),
-            });
+            let format = (*format).to_owned();
+            return Err(BackupError::Format { dir: self.url.clone(), format });
         }
         let read = fields.and_then(|it| {
             Catalog::parse(&it).zip(Pieces::parse(&it)).ok_or_else(|| INVALID.to_owned())
@@ -132,10 +130,8 @@ impl ObjectMirror {
             (state.is_writing, state.pieces.epoch) = (true, state.pieces.epoch + 1);
             let last =
                 |bucket_id: u16| ends.get(usize::from(bucket_id)).map(|it| it.last_segment());
-            state
-                .pieces
-                .segments
-                .retain(|(bucket_id, number), _| Some(*number) <= last(*bucket_id));
+            let segments = &mut state.pieces.segments;
+            segments.retain(|(bucket_id, number), _| Some(*number) <= last(*bucket_id));
         }
         self.store_and_sweep(catalog).await
     }
@@ -149,10 +145,8 @@ impl ObjectMirror {
         if mutant!(self.io, catalog_put_unconditional) {
             tag = self.fetch_catalog(CATALOG_NAME).await?.tag;
         }
-        let tag = self
-            .replace_catalog(CATALOG_NAME, tag, catalog)
-            .await?
-            .ok_or_else(|| self.superseded_error())?;
+        let tag = self.replace_catalog(CATALOG_NAME, tag, catalog).await?;
+        let tag = tag.ok_or_else(|| self.superseded_error())?;
         self.state().tag = Some(tag);
         Ok(())
     }
@@ -216,11 +210,8 @@ impl ObjectMirror {
         catalog: &Catalog,
     ) -> Result<Option<String>, BackupError> {
         let pieces = self.state().pieces.to_text();
-        let bytes = text_file::encode(&format!(
-            "{}write = {}\n{pieces}",
-            catalog.to_text_as(FORMAT),
-            self.random_u64()
-        ));
+        let (text, write) = (catalog.to_text_as(FORMAT), self.random_u64());
+        let bytes = text_file::encode(&format!("{text}write = {write}\n{pieces}"));
         let mut sent = tag.clone();
         let expected = tag.as_deref().map(unquote_etag);
         loop {

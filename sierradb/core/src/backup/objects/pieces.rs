@@ -44,10 +44,8 @@ impl Piece {
 
 impl Pieces {
     pub(super) fn keys(&self) -> BTreeSet<String> {
-        self.segments
-            .iter()
-            .flat_map(|(segment, all)| all.iter().map(|it| it.key(*segment)))
-            .collect()
+        let segments = self.segments.iter();
+        segments.flat_map(|(segment, all)| all.iter().map(|it| it.key(*segment))).collect()
     }
 
     pub(in crate::backup) fn to_text(&self) -> String {
@@ -69,13 +67,8 @@ impl Pieces {
                 (name.split_once('.')?, parse_numbers(fields, key)?);
             let (rows, []) = numbers.as_chunks() else { return None };
             let piece = |&[epoch, id, len, stored_len, checksum]: &[u64; 5]| {
-                (len > 0).then_some(Piece {
-                    epoch,
-                    id,
-                    len,
-                    stored_len,
-                    checksum: checksum.try_into().ok()?,
-                })
+                let checksum = checksum.try_into().ok()?;
+                (len > 0).then_some(Piece { epoch, id, len, stored_len, checksum })
             };
             let pieces: Vec<_> = rows.iter().map(piece).collect::<Option<_>>()?;
             (segment_end(&pieces) <= size).then_some(())?;

@@ -65,10 +65,8 @@ impl ObjectMirror {
         let is_intact =
             (object.len() as u64, crc32c::crc32c(&object)) == (piece.stored_len, piece.checksum);
         let (header, frames) = unpack(&object, range_len(&(0..piece.len)));
-        let (unpacked, mut state) = (
-            Arc::new(UnpackedPiece { piece, header, frames: frames.into(), is_intact }),
-            self.state(),
-        );
+        let unpacked = Arc::new(UnpackedPiece { piece, header, frames: frames.into(), is_intact });
+        let mut state = self.state();
         if !is_intact {
             let fault = Corruption { path: self.url.join(key), offset: 0, cause: cause.to_owned() };
             state.faults.entry(segment).or_insert(fault);

@@ -76,16 +76,10 @@ impl ObjectMirror {
         for (place, mut piece) in with_offsets(self.pieces_of(segment)) {
             if is_affected(place.clone()) {
                 let old = self.load_piece(segment, piece).await?;
-                let start = LogPlace {
-                    bucket_id: segment.0,
-                    segment: segment.1,
-                    offset: place.start,
-                    index: 0,
-                };
-                let header = old
-                    .header
-                    .filter(|_| old.is_intact)
-                    .ok_or_else(|| start.no_frame_error("the object is corrupt"))?;
+                let offset = place.start;
+                let start = LogPlace { bucket_id: segment.0, segment: segment.1, offset, index: 0 };
+                let header = old.header.filter(|_| old.is_intact);
+                let header = header.ok_or_else(|| start.no_frame_error("the object is corrupt"))?;
                 let frames = change(place.start, &old.frames);
                 if frames.is_empty() {
                     break;
@@ -109,10 +103,8 @@ impl ObjectMirror {
         log: CopyEnd,
     ) -> Result<(), BackupError> {
         let LogPlace { bucket_id, segment, offset: end, .. } = log.position();
-        self.state()
-            .pieces
-            .segments
-            .retain(|id, _| id.0 != bucket_id || id.1 <= log.last_segment());
+        let last_segment = log.last_segment();
+        self.state().pieces.segments.retain(|id, _| id.0 != bucket_id || id.1 <= last_segment);
         if !log.has_frames() {
             return Ok(());
         }

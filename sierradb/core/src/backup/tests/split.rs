@@ -73,15 +73,8 @@ async fn split(
     options: RestoreOptions,
 ) -> Result<Restored, BackupError> {
     let split = Split { bucket_count, groups: &mut NoGroups };
-    restore_split(
-        io,
-        crate::backup::Location::Directory(Path::new("/mirror")),
-        Path::new(dir),
-        options,
-        Some(split),
-        &mut |_| {},
-    )
-    .await
+    let mirror = crate::backup::Location::Directory(Path::new("/mirror"));
+    restore_split(io, mirror, Path::new(dir), options, Some(split), &mut |_| {}).await
 }
 
 async fn refusal(io: &Io, bucket_count: u16, options: RestoreOptions) -> String {

@@ -9,10 +9,8 @@ use super::*;
 const BLOCK: u64 = 4096;
 
 fn cache(blocks: u64) -> BlockCache {
-    BlockCache::new(CacheOptions {
-        capacity_bytes: blocks * (BLOCK + ENTRY_OVERHEAD),
-        block_bytes: 4096,
-    })
+    let capacity_bytes = blocks * (BLOCK + ENTRY_OVERHEAD);
+    BlockCache::new(CacheOptions { capacity_bytes, block_bytes: 4096 })
 }
 
 fn block(tag: u8) -> Bytes {

@@ -112,11 +112,8 @@ fn paging_through_a_large_transaction_reads_it_from_disk_only_once() {
     for (stream, count) in [(&b"third"[..], EVENTS / 3), (b"others", EVENTS - EVENTS / 3)] {
         let mut left = count;
         while left > 0 {
-            let range = ReadRange {
-                end: left - 1,
-                direction: Direction::Backward,
-                ..ReadRange::from(0, 100)
-            };
+            let direction = Direction::Backward;
+            let range = ReadRange { end: left - 1, direction, ..ReadRange::from(0, 100) };
             for event in page(&segment_set, Some(stream), range) {
                 left -= 1;
                 assert_eq!((event.stream_version, &*event.stream_id), (left, stream));
@@ -136,13 +133,9 @@ fn a_long_read_yields_to_other_tasks() {
     let (segment_set, _) = segment_set(EVENTS);
     let mut found: Vec<EventRecord> = Vec::new();
     let visibility = Visibility::POSITIONS;
-    let mut read = Box::pin(visit_partition(
-        &segment_set,
-        PartitionId::new(0),
-        ReadRange::from(0, usize::MAX),
-        &visibility,
-        &mut found,
-    ));
+    let all = ReadRange::from(0, usize::MAX);
+    let mut read =
+        Box::pin(visit_partition(&segment_set, PartitionId::new(0), all, &visibility, &mut found));
     let mut turns = 1;
     while read.as_mut().now_or_never().is_none() {
         turns += 1;
@@ -150,10 +143,8 @@ fn a_long_read_yields_to_other_tasks() {
     drop(read);
     let bytes: usize = found.iter().map(EventRecord::data_len).sum();
     assert_eq!(found.len(), usize::try_from(EVENTS).unwrap());
-    assert!(
-        turns > bytes / crate::base::knobs::SCAN_TURN_BYTES.get() / 2,
-        "{turns} turns for {bytes} bytes"
-    );
+    let turn_bytes = crate::base::knobs::SCAN_TURN_BYTES.get();
+    assert!(turns > bytes / turn_bytes / 2, "{turns} turns for {bytes} bytes");
 }
 
 #[test]
@@ -162,10 +153,8 @@ fn the_least_recently_used_frame_is_evicted() {
     let start = usize::try_from(FIRST_FRAME_OFFSET).unwrap();
     let frame = decode(Bytes::from(bytes).slice(start..), FIRST_FRAME_OFFSET).unwrap();
     let opened = Arc::new(ParsedFrame::new(frame, SEED).unwrap());
-    let (frames, fitting) = (
-        ParsedFrameCache::for_block_cache(u64::MAX),
-        OPENED_FRAMES_BYTES.get() / opened.memory_bytes(),
-    );
+    let frames = ParsedFrameCache::for_block_cache(u64::MAX);
+    let fitting = OPENED_FRAMES_BYTES.get() / opened.memory_bytes();
     let cache = BlockCache::new(CacheOptions::default());
     let (file, other) = (cache.next_file_id(), cache.next_file_id());
     let is_open = |file, nth| frames.get((file, nth), &opened.frame.header).is_some();

@@ -56,10 +56,8 @@ fn adjacent_reads_merge_into_one_cache_entry_per_64_versions() {
     fill(&cache, (5..12).map(|it| event(it, 9)));
     let held = |version| cache.get(NAME, version).map(|entry| entry.versions());
     assert_eq!([4, 5, 63, 64, 70].map(held), [None, Some(5..64), Some(5..64), Some(64..70), None]);
-    assert_eq!(
-        [0, 63, 64, 70, 71].map(|it| cache.should_extend(NAME.hash, it)),
-        [false, false, true, true, false]
-    );
+    let extends = [0, 63, 64, 70, 71].map(|it| cache.should_extend(NAME.hash, it));
+    assert_eq!(extends, [false, false, true, true, false]);
 }
 
 #[test]

@@ -23,12 +23,8 @@ fn build_deltas(frames: &[RandomFrame], per_delta: usize) -> (LiveIndex, Vec<Byt
             events.iter().map(|(_, stream)| vec![b'a' + stream; 1 + *stream as usize]).collect();
         let span = index.partition_span(*partition);
         let key = if *chosen { Uuid::from_u128(5) } else { default_partition_key(&names[0]) };
-        let frame = LiveFrame {
-            offset,
-            partition: *partition,
-            first_sequence: span.map_or(1 << 40, |span| span.next_sequence),
-            partition_key: key,
-        };
+        let first_sequence = span.map_or(1 << 40, |span| span.next_sequence);
+        let frame = LiveFrame { offset, partition: *partition, first_sequence, partition_key: key };
         let mut versions = std::collections::BTreeMap::new();
         let live: Vec<LiveEvent<'_>> = events
             .iter()
@@ -46,11 +42,8 @@ fn build_deltas(frames: &[RandomFrame], per_delta: usize) -> (LiveIndex, Vec<Byt
         index.push_frame(frame, live);
         builder.push_frame(&index, frame);
         if (nth + 1).is_multiple_of(per_delta) || nth + 1 == frames.len() {
-            let end = LogPosition {
-                last_frame_offset: offset,
-                end_offset: offset + 8,
-                chain: u32::try_from(nth).unwrap(),
-            };
+            let chain = u32::try_from(nth).unwrap();
+            let end = LogPosition { last_frame_offset: offset, end_offset: offset + 8, chain };
             let (events, len) = (builder.len(), builder.encoded_len());
             let delta = builder.finish(end);
             assert_eq!((delta.len(), builder.len()), (len, 0));

@@ -217,12 +217,10 @@ impl IndexBuilder {
         }
         let place = self.partition_places.get_mut(at).ok_or(too_many)?;
         if *place == 0 {
-            self.partitions.push(PartitionSummary {
-                partition: frame.partition,
-                first_sequence: frame.first_sequence,
-                first_offset: self.last_offset,
-                count: 0,
-            });
+            let FrameInfo { partition, first_sequence, .. } = frame;
+            let first_offset = self.last_offset;
+            let summary = PartitionSummary { partition, first_sequence, first_offset, count: 0 };
+            self.partitions.push(summary);
             *place = u32::try_from(self.partitions.len()).map_err(|_| too_many)?;
         }
         u16::try_from(*place - 1).map_err(|_| too_many)

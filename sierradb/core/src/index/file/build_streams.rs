@@ -115,10 +115,8 @@ impl StreamCollector {
 
     /// Prefetches the table slot and the stream for `hash` into the CPU cache.
     fn prefetch(&self, hash: u64) -> u32 {
-        self.by_hash
-            .first_candidate(hash)
-            .and_then(|number| self.get(number))
-            .map_or(0, |found| found.count)
+        let candidate = self.by_hash.first_candidate(hash);
+        candidate.and_then(|number| self.get(number)).map_or(0, |found| found.count)
     }
 
     /// Adds the event to its stream; returns the stream's number.

@@ -45,11 +45,8 @@ impl SealedIndex {
                 entries += u64::try_from(body.len() / section.entry_len()).unwrap_or(0);
             }
             if entries != extent.entries {
-                return Err(IndexError::invalid_content(
-                    section,
-                    extent.first_page,
-                    "entry count differs from the footer",
-                ));
+                let what = "entry count differs from the footer";
+                return Err(IndexError::invalid_content(section, extent.first_page, what));
             }
         }
         self.pages.entries_uncached(Section::Footer, self.pages.page_count() - 1).await.map(drop)
@@ -105,11 +102,8 @@ impl SealedIndex {
         if events == self.footer.events {
             return Ok(());
         }
-        Err(IndexError::invalid_content(
-            Section::Streams,
-            extent.first_page,
-            "stream event counts do not add up to the total",
-        ))
+        let what = "stream event counts do not add up to the total";
+        Err(IndexError::invalid_content(Section::Streams, extent.first_page, what))
     }
 
     async fn check_partitions(&self) -> Result<(), IndexError> {
@@ -138,11 +132,8 @@ impl SealedIndex {
             for offset in &offsets {
                 if last.is_some_and(|last| *offset < last) {
                     let page = self.footer.extent(list.section).first_page;
-                    return Err(IndexError::invalid_content(
-                        list.section,
-                        page,
-                        "unsorted offsets",
-                    ));
+                    let what = "unsorted offsets";
+                    return Err(IndexError::invalid_content(list.section, page, what));
                 }
                 last = Some(*offset);
             }
@@ -158,11 +149,8 @@ impl SealedIndex {
                 (self.offsets(list, nth, 1).await?, self.offsets(list, nth - 1, 2).await?);
             if jumped.first() != walked.last() {
                 let page = self.footer.extent(list.section).first_page;
-                return Err(IndexError::invalid_content(
-                    list.section,
-                    page,
-                    "a skip entry points to the wrong position",
-                ));
+                let what = "a skip entry points to the wrong position";
+                return Err(IndexError::invalid_content(list.section, page, what));
             }
             nth = nth.saturating_add(super::postings::SKIP_EVERY);
         }

@@ -472,10 +472,8 @@ mod tests {
         let page = one_page(Section::Log, &[1; 24]);
         assert!(PageId { page: 1, ..PLACE }.verify(&page).is_err());
         assert!(PageId { segment_number: 8, ..PLACE }.verify(&page).is_err());
-        assert_eq!(
-            entries(&page, Section::Partitions),
-            Err(PageError::OtherSection { expected: 8, found: 5 })
-        );
+        let other_section = PageError::OtherSection { expected: 8, found: 5 };
+        assert_eq!(entries(&page, Section::Partitions), Err(other_section));
     }
 
     #[test]

@@ -243,11 +243,8 @@ impl SectionReader {
             let place = PageId { segment_number: self.segment_number, page };
             let verified = if self.bugs.trusts.is_on() { Ok(()) } else { place.verify(bytes) };
             let found = verified.and_then(|()| entries(bytes, section));
-            out.extend_from_slice(found.map_err(|fault| IndexError::Corrupt {
-                section,
-                page,
-                fault,
-            })?);
+            let found = found.map_err(|fault| IndexError::Corrupt { section, page, fault })?;
+            out.extend_from_slice(found);
         }
         Ok(true)
     }

@@ -124,15 +124,8 @@ impl SealedIndex {
         let stream_fences = take(Section::Streams)?;
         let log_fences = take(Section::Log)?;
         let pages = PageReader::new(file, cache, footer.segment_number, footer.pages);
-        Ok(Self {
-            pages,
-            footer,
-            event_fences,
-            stream_fences,
-            log_fences,
-            partitions,
-            new_streams: NewStreamCount::default(),
-        })
+        let new_streams = NewStreamCount::default();
+        Ok(Self { pages, footer, event_fences, stream_fences, log_fences, partitions, new_streams })
     }
 
     pub(crate) fn footer(&self) -> &Footer {
@@ -157,11 +150,8 @@ impl SealedIndex {
         let extent = self.footer.extent(keys.filter_section());
         let fingerprints = self.pages.read_section(keys.filter_section(), extent).await?;
         let what = "fingerprint count differs from the footer";
-        Filter::new([shape], fingerprints, 0).ok_or(IndexError::invalid_content(
-            keys.filter_section(),
-            extent.first_page,
-            what,
-        ))
+        let invalid = IndexError::invalid_content(keys.filter_section(), extent.first_page, what);
+        Filter::new([shape], fingerprints, 0).ok_or(invalid)
     }
 
     pub(crate) fn sorted_pages(&self, keys: KeyKind) -> SortedPages<'_> {
@@ -349,11 +339,8 @@ impl SealedIndex {
             let body = self.list_page(list.section, page).await?;
             let more = body.get(skip..).unwrap_or_default();
             if more.is_empty() {
-                return Err(IndexError::invalid_content(
-                    list.section,
-                    page,
-                    "skip table out of bounds",
-                ));
+                let what = "skip table out of bounds";
+                return Err(IndexError::invalid_content(list.section, page, what));
             }
             bytes.extend(more.iter().take(8 - bytes.len()));
         }

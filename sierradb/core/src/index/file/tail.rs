@@ -42,11 +42,8 @@ impl TailPages {
         if page >= self.first_page {
             return Ok(self);
         }
-        Ok(Self {
-            bytes: Self::read_pages(file, page, self.pages).await?,
-            first_page: page,
-            pages: self.pages,
-        })
+        let bytes = Self::read_pages(file, page, self.pages).await?;
+        Ok(Self { bytes, first_page: page, pages: self.pages })
     }
 
     async fn read_pages(file: &dyn File, first: u32, end: u32) -> Result<Bytes, DiskError> {

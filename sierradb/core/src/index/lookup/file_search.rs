@@ -52,13 +52,8 @@ enum NextIndex<'a> {
 
 impl<'a> FileSearch<'a> {
     pub(crate) fn new(segment_set: &'a SegmentSet, sealed: &'a SealedSegments) -> Self {
-        Self {
-            segment_set,
-            sealed,
-            sources: sealed.sources().iter(),
-            segments: [].iter(),
-            asked: 0,
-        }
+        let sources = sealed.sources().iter();
+        Self { segment_set, sealed, sources, segments: [].iter(), asked: 0 }
     }
 
     /// Returns the entries for a stream hash in the next index, or `None` after the oldest one.
@@ -136,10 +131,8 @@ impl<'a> FileSearch<'a> {
                 let keys = event_key_range(hash, run.offset_bits());
                 let found = run.sorted_pages(KeyKind::Events).find(keys.clone(), |bytes| {
                     let segment = entry_segment(segments, bytes)?;
-                    frames.push((
-                        segment,
-                        segment.index.to_byte_offset(entry_key(bytes) ^ keys.start())?,
-                    ));
+                    let offset = segment.index.to_byte_offset(entry_key(bytes) ^ keys.start())?;
+                    frames.push((segment, offset));
                     Ok(())
                 });
                 if let Err(error) = found.await {

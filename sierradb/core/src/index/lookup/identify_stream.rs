@@ -38,14 +38,8 @@ impl SegmentSet {
     ) -> StreamQuery<'a> {
         let hash = stream_hash(self.hash_seed(), partition, id.as_bytes());
         let second_hash = second_hash(self.hash_seed(), partition, id.as_bytes());
-        StreamQuery {
-            partition,
-            id,
-            key,
-            hash,
-            second_hash,
-            check: check_word(second_hash, Some(&key)),
-        }
+        let check = check_word(second_hash, Some(&key));
+        StreamQuery { partition, id, key, hash, second_hash, check }
     }
 
     /// Returns true if the confirmation hash in `entry` proves that it belongs to the stream and partition key of

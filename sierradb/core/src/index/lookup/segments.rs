@@ -50,7 +50,7 @@ pub(crate) struct SealedSegment {
 /// Sealed segments, oldest first.
 pub(crate) type SealedList = Arc<SealedSegments>;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Segments {
     /// The unsealed segments, oldest first. The last one receives appends.
     pub(crate) live: Vec<LiveSegment>,
@@ -178,11 +178,8 @@ impl Segments {
         wanted: &RangeInclusive<u64>,
     ) -> impl Iterator<Item = Locations> {
         self.live.iter().filter_map(|segment| {
-            let span = segment.index.stream_by_hash(
-                stream.partition,
-                stream.id.as_bytes(),
-                stream.hash,
-            )?;
+            let id = stream.id.as_bytes();
+            let span = segment.index.stream_by_hash(stream.partition, id, stream.hash)?;
             let anchor = span.first_version.max(*wanted.start()).min(*wanted.end());
             let (from, count) = overlap(span.first_version..span.next_version, anchor, wanted)?;
             let mut found = Vec::with_capacity(count);

@@ -396,11 +396,8 @@ impl LiveIndex {
     /// Returns the allocated bytes, excluding allocator overhead.
     pub(crate) fn memory_bytes(&self) -> usize {
         let per_partition = size_of::<PartitionEvents>() + size_of::<u16>();
-        let partitions: usize = self
-            .partitions
-            .values()
-            .map(|events| events.ordinals.memory_bytes() + per_partition)
-            .sum();
+        let sizes = self.partitions.values().map(|events| events.ordinals.memory_bytes());
+        let partitions: usize = sizes.map(|bytes| bytes + per_partition).sum();
         let rows = self.rows.memory_bytes() + self.ids.memory_bytes();
         rows + partitions + self.streams.memory_bytes() + size_of::<Self>()
     }

@@ -41,11 +41,8 @@ impl RecentFrames {
             self.followed_bytes.saturating_sub(bytes.len())
         };
         self.stretches.push_back(FrameChunk { segment, offset, bytes });
-        let most = if self.followed_bytes > 0 {
-            RECENT_FRAMES_BYTES.get()
-        } else {
-            UNREAD_FRAMES_BYTES.get()
-        };
+        let is_followed = self.followed_bytes > 0;
+        let most = if is_followed { RECENT_FRAMES_BYTES.get() } else { UNREAD_FRAMES_BYTES.get() };
         let mut left = None;
         while self.bytes > most
             && let Some(oldest) = self.stretches.pop_front()
@@ -114,10 +111,8 @@ mod tests {
     #[test]
     fn few_frames_are_kept_while_there_are_no_readers() {
         let mut recent = RecentFrames::default();
-        let (len, fitting) = (
-            UNREAD_FRAMES_BYTES.get() / 4,
-            RECENT_FRAMES_BYTES.get() / UNREAD_FRAMES_BYTES.get() * 4,
-        );
+        let len = UNREAD_FRAMES_BYTES.get() / 4;
+        let fitting = RECENT_FRAMES_BYTES.get() / UNREAD_FRAMES_BYTES.get() * 4;
         let kept = |recent: &RecentFrames| recent.stretches.len();
         let end = push_many(&mut recent, 0, len, 9).len() as u64 * len as u64;
         assert_eq!(kept(&recent), 4);

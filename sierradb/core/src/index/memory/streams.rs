@@ -116,12 +116,8 @@ impl StreamTable {
 
     fn find_entry(&self, partition: u16, id: &[u8], hash: u64) -> Option<(StreamRef, &Entry)> {
         let hash = upper_half(hash);
-        self.find_in_chain(
-            self.chains.get(chain_index(hash, self.chains.len())?)?,
-            partition,
-            id,
-            hash,
-        )
+        let head = self.chains.get(chain_index(hash, self.chains.len())?)?;
+        self.find_in_chain(head, partition, id, hash)
     }
 
     /// Searches a hash chain for a stream, starting at the entry with index `next - 1`.
@@ -234,12 +230,9 @@ impl StreamTable {
     }
 
     fn entry_span(&self, stream: StreamRef, entry: &Entry) -> StreamSpan {
-        StreamSpan {
-            stream,
-            first_version: entry.first_version,
-            next_version: entry.first_version + u64::from(entry.count),
-            chosen_key: self.entry_key(entry),
-        }
+        let first_version = entry.first_version;
+        let next_version = first_version + u64::from(entry.count);
+        StreamSpan { stream, first_version, next_version, chosen_key: self.entry_key(entry) }
     }
 
     /// Returns the partition and id of a stream.

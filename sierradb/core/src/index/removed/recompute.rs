@@ -12,11 +12,8 @@ impl RemovalState {
         let (mut replayed, stream) = (Self::default(), NoteStream::Removals.id());
         let notes = log.iter().filter(|it| it.is_note && it.stream_id == stream.as_bytes());
         for note in notes.take_while(|it| it.version < self.notes) {
-            replayed.apply(
-                Removal::decode(&note.name, &note.payload).as_ref(),
-                note.sequence,
-                Bugs::default(),
-            );
+            let removal = Removal::decode(&note.name, &note.payload);
+            replayed.apply(removal.as_ref(), note.sequence, Bugs::default());
         }
         // After a restart, the saved state may include records that the replica does not yet know to be committed.
         if replayed.notes == self.notes {

@@ -19,10 +19,8 @@ impl EventSet {
     }
 
     pub(crate) fn add(&mut self, targets: &Targets) {
-        targets
-            .sequences
-            .iter()
-            .for_each(|sequence| self.insert(targets.partition.get(), *sequence));
+        let partition = targets.partition.get();
+        targets.sequences.iter().for_each(|sequence| self.insert(partition, *sequence));
     }
 
     pub(crate) fn contains(&self, partition: u16, sequence: u64) -> bool {
@@ -53,10 +51,9 @@ impl EventSet {
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
-        other
-            .0
-            .into_iter()
-            .for_each(|(partition, set)| *self.0.entry(partition).or_default() |= set);
+        for (partition, set) in other.0 {
+            *self.0.entry(partition).or_default() |= set;
+        }
     }
 
     /// Returns the events whose sequences lie in the range of their partition.

@@ -126,10 +126,8 @@ impl RemovalState {
     /// Returns true if it is time to write another `elapsed` log record, which advances the trim grace period. The
     /// `elapsed` argument is the time since the previous such record.
     pub(crate) fn is_grace_note_due(&self, elapsed: Duration, grace: Duration) -> bool {
-        let left = self
-            .batches
-            .front()
-            .map(|(age_ms, _)| grace.saturating_sub(Duration::from_millis(*age_ms)));
+        let oldest = self.batches.front();
+        let left = oldest.map(|(age_ms, _)| grace.saturating_sub(Duration::from_millis(*age_ms)));
         // A crash loses the grace period's progress since the last `elapsed` record. So while any trim can still be
         // undone, write such a record at least every `grace / GRACE_STEPS`.
         let step = grace / GRACE_STEPS;

@@ -92,13 +92,8 @@ impl SecondaryFooter {
         let end = [postings, rows, directory].into_iter().try_fold(0, |end, extent| {
             extent.first_page.checked_add(extent.pages).filter(|_| extent.first_page == end)
         });
-        (is_known && end == Some(page)).then_some(Self {
-            version,
-            identity,
-            postings,
-            rows,
-            directory,
-        })
+        let is_valid = is_known && end == Some(page);
+        is_valid.then_some(Self { version, identity, postings, rows, directory })
     }
 }
 

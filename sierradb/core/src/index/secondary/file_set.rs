@@ -138,12 +138,8 @@ impl SecondaryFiles {
                 return None;
             }
         }
-        let file = Arc::new(
-            Box::pin(self.open(sealed, span))
-                .await?
-                .inspect_err(|it| self.mark_failed(span, it))
-                .ok()?,
-        );
+        let opened = Box::pin(self.open(sealed, span)).await?;
+        let file = Arc::new(opened.inspect_err(|it| self.mark_failed(span, it)).ok()?);
         let mut state = self.state();
         let oldest = state.open.iter().min_by_key(|(_, (_, used))| *used).map(|(span, _)| *span);
         let is_full = state.open.len() as u64 >= self.max_open;
@@ -163,10 +159,8 @@ impl SecondaryFiles {
         span: Span,
     ) -> Option<Result<SecondaryFile, IndexError>> {
         let identity = SourceHash::from_segments(sealed.segments_in(span)?);
-        Some(
-            SecondaryFile::open(self.io.disk(), &self.dir, span, identity, Arc::clone(&self.cache))
-                .await,
-        )
+        let cache = Arc::clone(&self.cache);
+        Some(SecondaryFile::open(self.io.disk(), &self.dir, span, identity, cache).await)
     }
 
     /// Keeps a deleted index file open, so that the new index of `segment` can be derived from it. Does nothing if

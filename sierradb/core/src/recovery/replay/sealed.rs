@@ -30,12 +30,7 @@ impl Replay<'_> {
         let Some(next) = next.filter(|next| next.first_index > header.first_index) else {
             return Ok(None); // the last segment is never sealed
         };
-        let end = LogEnd {
-            next_index: next.first_index,
-            last_term: next.prev_term,
-            chain: next.chain,
-            end_offset: candidate.len,
-        };
+        let end = next.preceding_end(candidate.len);
         let is_behind_live = self.mode == ReplayMode::Repair && !self.live.is_empty();
         if is_behind_live && !mutant!(self.io, unread_index_passed) {
             return Ok(None); // a sealed segment must not follow an unsealed one
@@ -138,11 +133,8 @@ impl Replay<'_> {
         if !is_before || mutant!(self.io, unread_index_passed) {
             return false;
         }
-        self.record_corruption(
-            candidate.number,
-            end.end_offset,
-            "the segment's index cannot be rebuilt",
-        );
+        let cause = "the segment's index cannot be rebuilt";
+        self.record_corruption(candidate.number, end.end_offset, cause);
         true
     }
 

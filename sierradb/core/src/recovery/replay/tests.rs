@@ -82,15 +82,8 @@ fn checkpoint_append_time_comes_from_the_newest_readable_event() {
     let events = events.map(|entry| log.push_entry(&entry));
     let last = log.push(b"no event", 1);
     let raw = file(log.bytes.clone());
-    let mut live = LiveSegment::empty(
-        DataFile::new(
-            1,
-            SegmentView::new(raw),
-            Arc::new(BlockCache::new(CacheOptions::default())),
-            0,
-        ),
-        7,
-    );
+    let cache = Arc::new(BlockCache::new(CacheOptions::default()));
+    let mut live = LiveSegment::empty(DataFile::new(1, SegmentView::new(raw), cache, 0), 7);
     for frame in events.iter().chain([&last]) {
         live.index_frame(frame).unwrap();
     }

@@ -107,19 +107,13 @@ fn segment_end_is_clean_only_if_the_next_segment_follows_without_a_gap() {
 #[test]
 fn segment_before_an_unreadable_segment_may_end_in_zeros_but_not_in_a_partial_frame() {
     let later = LaterSegments::Unreadable;
-    assert_eq!(
-        classify_tail(&TailEvidence { later, ..evidence(TailKind::Zeros) }),
-        TailVerdict::CleanEnd
-    );
-    assert_eq!(
-        classify_tail(&TailEvidence { later, ..durable(TailKind::Zeros) }),
-        TailVerdict::CleanEnd
-    );
+    let verdict = classify_tail(&TailEvidence { later, ..evidence(TailKind::Zeros) });
+    assert_eq!(verdict, TailVerdict::CleanEnd);
+    let verdict = classify_tail(&TailEvidence { later, ..durable(TailKind::Zeros) });
+    assert_eq!(verdict, TailVerdict::CleanEnd);
     for nature in TORN {
-        assert_eq!(
-            classify_tail(&TailEvidence { later, ..evidence(nature) }),
-            TailVerdict::CorruptTail
-        );
+        let verdict = classify_tail(&TailEvidence { later, ..evidence(nature) });
+        assert_eq!(verdict, TailVerdict::CorruptTail);
     }
     // An empty file before a non-empty one is not a clean end, because segments are started in order.
     let mut empty = TailEvidence { later, ..evidence(TailKind::Zeros) };
@@ -239,15 +233,8 @@ fn start_up(crash: &Crash, durable_index: u64) -> (LogEnd, TailVerdict) {
     let end = reader.segment().end();
     let tail_scan = poll_once(scan_tail(disk, end, OnUnreadable::Fail)).unwrap();
     let max_frame_len = frame::frame_len(3000);
-    (
-        end,
-        classify_tail(&TailEvidence {
-            tail_scan,
-            durable_index,
-            max_frame_len,
-            later: LaterSegments::Nothing,
-        }),
-    )
+    let later = LaterSegments::Nothing;
+    (end, classify_tail(&TailEvidence { tail_scan, durable_index, max_frame_len, later }))
 }
 
 // The nightly run sets `PROPTEST_CASES` to check 20,000 images per test.

@@ -92,10 +92,8 @@ fn add_replica_reuses_the_existing_log_unless_the_replica_was_removed() {
         assert!(database.partition_sequence(partition).is_err());
         assert!(host.files().iter().all(|(path, _)| !path.starts_with("/data/buckets")));
         let log = database.add_replica(0, id + (1 << 32), with_learner(9)).await.unwrap();
-        assert_eq!(
-            log.take_start().map(|it| (it.last, it.standing)),
-            Some(((1, 1), Standing::Sound))
-        );
+        let start = log.take_start().map(|it| (it.last, it.standing));
+        assert_eq!(start, Some(((1, 1), Standing::Sound)));
         assert!(!database.is_level(partition), "followers know that there is more");
         assert_eq!(members_after_crash(&host).await, with_learner(9));
     });

@@ -19,15 +19,8 @@ async fn store_and_erase(
     let note =
         database.removal_note(0, &Removal::Erase(targets), Bytes::new(), ExpectedVersion::Any);
     drop(database.begin_append_in(2, note, now(io)));
-    store(
-        log,
-        Order {
-            ticket: 1,
-            entries: [entries.clone(), log.take_planned(2)].concat(),
-            ..Order::default()
-        },
-    )
-    .await;
+    let all = [entries.clone(), log.take_planned(2)].concat();
+    store(log, Order { ticket: 1, entries: all, ..Order::default() }).await;
     log.commit(22);
     io.sleep(Duration::from_secs(5)).await;
     entries
@@ -57,10 +50,8 @@ fn repair_from_an_unredacted_copy_does_not_restore_erased_content() {
             }
             assert!(log.entry_at(1, 4096).await.unwrap() == redacted[0]);
             io.sleep(Duration::from_secs(5)).await;
-            assert!(
-                host.durable_image(&path).unwrap() == whole,
-                "it is compacted again if it was before"
-            );
+            let image = host.durable_image(&path).unwrap();
+            assert!(image == whole, "it is compacted again if it was before");
         });
     }
 }
@@ -71,10 +62,9 @@ fn replica_treats_redacted_events_as_erased_before_it_receives_the_erase_record(
         let io = host.boot();
         let leader = open(&io, 1).await;
         store_and_erase(&io, &leader, 7).await;
+        let copy = Path::new("/copy");
         let (learner, logs) =
-            Database::open_replicas(io.clone(), Path::new("/copy"), options(), members(2))
-                .await
-                .unwrap();
+            Database::open_replicas(io.clone(), copy, options(), members(2)).await.unwrap();
         learner.require_features(Feature::Redaction.into()).await.unwrap();
         for index in 2..12 {
             let entries = leader.1.fetch(index, index + 1, 1).await.unwrap();
@@ -82,11 +72,8 @@ fn replica_treats_redacted_events_as_erased_before_it_receives_the_erase_record(
             logs[0].commit(index);
         }
         io.sleep(Duration::from_secs(5)).await;
-        let events = learner
-            .read_partition(PartitionId::new(0), ReadRange::from(6, 2))
-            .await
-            .unwrap()
-            .events;
+        let range = ReadRange::from(6, 2);
+        let events = learner.read_partition(PartitionId::new(0), range).await.unwrap().events;
         assert_eq!(
             events.iter().map(|it| (it.is_erased(), it.payload.len())).collect::<Vec<_>>(),
             [(true, 0), (false, 9_000)]

@@ -101,12 +101,8 @@ impl CompactedHeader {
         let ([first, second], table, head) =
             (self.table_ranges(), encode_table(blocks), self.encode());
         let last = second.end..self.file_len();
-        [
-            (first, table.clone()),
-            (second, table),
-            (last, head.clone()),
-            (0..HEADER_LEN as u64, head),
-        ]
+        let front = 0..HEADER_LEN as u64;
+        [(first, table.clone()), (second, table), (last, head.clone()), (front, head)]
     }
 
     pub(crate) fn table_ranges(&self) -> [Range<u64>; 2] {

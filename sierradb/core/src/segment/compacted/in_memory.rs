@@ -35,10 +35,8 @@ pub(crate) fn pack(segment: SegmentHeader, mut frames: &[u8]) -> Result<Vec<u8>,
         file.extend_from_slice(&stored);
         blocks.push(block);
     }
-    let block_count = u32::try_from(blocks.len())
-        .ok()
-        .filter(|_| frames.is_empty())
-        .ok_or(CompactError::Unverified)?;
+    let block_count = u32::try_from(blocks.len()).ok().filter(|_| frames.is_empty());
+    let block_count = block_count.ok_or(CompactError::Unverified)?;
     let head =
         CompactedHeader { block_count, table_offset: file.len() as u64, filler_bytes: 0, segment };
     file.resize(range_len(&(0..head.file_len())), 0);
@@ -62,12 +60,8 @@ pub(crate) fn unpack(file: &[u8], len: usize) -> (Option<SegmentHeader>, Vec<u8>
         if end > len {
             break;
         }
-        frames.append(
-            &mut file
-                .get(to_usize_range(&block.stored))
-                .and_then(|it| block.decode(it))
-                .unwrap_or_default(),
-        );
+        let stored = file.get(to_usize_range(&block.stored));
+        frames.append(&mut stored.and_then(|it| block.decode(it)).unwrap_or_default());
         frames.resize(end, UNREADABLE);
     }
     frames.resize(len, UNREADABLE);

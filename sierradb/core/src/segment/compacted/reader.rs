@@ -94,10 +94,8 @@ impl CompactedFile {
     /// block, which fails its checksum.
     pub(crate) async fn blocks(&self, wanted: &Range<u64>) -> Result<Vec<Block>, DiskError> {
         let Some(place) = self.table_range(wanted) else { return Ok(Vec::new()) };
-        match read_range(self.file.as_ref(), &place)
-            .await
-            .map(|rows| self.decode_rows(&rows, wanted))
-        {
+        let rows = read_range(self.file.as_ref(), &place).await;
+        match rows.map(|rows| self.decode_rows(&rows, wanted)) {
             Ok(Some(blocks)) => Ok(blocks),
             Err(error) if error.lacks_handles() => Err(error),
             Ok(None) | Err(_) => self.blocks_from_either_table(wanted).await,

@@ -77,11 +77,8 @@ impl<'a> ReplacementFile<'a> {
     }
 
     async fn push(&mut self, original_len: usize, stored: &[u8]) -> Result<(), DiskError> {
-        self.blocks.push(Block::new_after(
-            self.blocks.last(),
-            original_len as u64,
-            stored.len() as u64,
-        ));
+        let block = Block::new_after(self.blocks.last(), original_len as u64, stored.len() as u64);
+        self.blocks.push(block);
         self.buffer.extend_from_slice(stored);
         if self.buffer.len() as u64 >= COMPACTION_STEP_BYTES.get() {
             self.flush().await
@@ -279,11 +276,8 @@ pub(crate) async fn rewrite<'a>(
     let (mut draft, mut zstd) = (ReplacementFile::create(io, dir, number).await?, compressor()?);
     let mut checksums = Vec::new();
     for block in &old.all_blocks().await? {
-        let mut stored = Vec::from(
-            old.read_stored(block)
-                .await
-                .map_err(|source| CompactError::Block { offset: block.original.start, source })?,
-        );
+        let unreadable = |source| CompactError::Block { offset: block.original.start, source };
+        let mut stored = Vec::from(old.read_stored(block).await.map_err(unreadable)?);
         if let patches @ [_, ..] = overlapping(patches, block.original.clone()) {
             let mut frames = block.decode(&stored).ok_or(CompactError::Unverified)?;
             patches.iter().for_each(|patch| patch.apply(&mut frames, block.original.start));

@@ -106,16 +106,9 @@ fn next_segment_header_continues_the_log_index_term_and_checksum_chain() {
     let last = append(&mut segment, &entry(2), 5);
     let rolled = segment.roll();
     let next = rolled.next_header();
-    assert_eq!(
-        next,
-        SegmentHeader {
-            number: 8,
-            first_index: 1002,
-            prev_term: 5,
-            chain: last.header.header_crc,
-            ..header()
-        }
-    );
+    let chain = last.header.header_crc;
+    let expected = SegmentHeader { number: 8, first_index: 1002, prev_term: 5, chain, ..header() };
+    assert_eq!(next, expected);
     assert_eq!(ActiveSegment::resume(*segment.header(), segment.end()), segment);
 }
 
@@ -126,35 +119,25 @@ fn segment_rejects_frames_that_do_not_continue_its_log() {
     let second = append(&mut writer, &entry(1), 2);
     let mut reader = ActiveSegment::new(SegmentHeader::first(1, 8192, 32));
     let before = reader;
-    assert_eq!(
-        reader.advance_checked(&second.header, second.offset),
-        Err(LinkError::Index { expected: 2, found: 3 })
-    );
+    let outcome = reader.advance_checked(&second.header, second.offset);
+    assert_eq!(outcome, Err(LinkError::Index { expected: 2, found: 3 }));
     reader.advance_checked(&first.header, first.offset).unwrap();
-    assert!(matches!(
-        reader.advance_checked(&first.header, first.offset),
-        Err(LinkError::Index { expected: 3, found: 2 })
-    ));
+    let outcome = reader.advance_checked(&first.header, first.offset);
+    assert!(matches!(outcome, Err(LinkError::Index { expected: 3, found: 2 })));
     reader.advance_checked(&second.header, second.offset).unwrap();
     assert_eq!(reader, writer);
 
     let chained = SegmentHeader { chain: 1, ..*before.header() };
     let expected = LinkError::Chain { expected: 1, found: 0 };
-    assert_eq!(
-        ActiveSegment::new(chained).advance_checked(&first.header, first.offset),
-        Err(expected)
-    );
+    let outcome = ActiveSegment::new(chained).advance_checked(&first.header, first.offset);
+    assert_eq!(outcome, Err(expected));
     let later = SegmentHeader { prev_term: 9, ..*before.header() };
     let expected = LinkError::Term { last: 9, found: 2 };
-    assert_eq!(
-        ActiveSegment::new(later).advance_checked(&first.header, first.offset),
-        Err(expected)
-    );
+    let outcome = ActiveSegment::new(later).advance_checked(&first.header, first.offset);
+    assert_eq!(outcome, Err(expected));
     let small = SegmentHeader { segment_size_bytes: 4100, ..*before.header() };
-    assert!(matches!(
-        ActiveSegment::new(small).advance_checked(&first.header, first.offset),
-        Err(LinkError::Place { .. })
-    ));
+    let outcome = ActiveSegment::new(small).advance_checked(&first.header, first.offset);
+    assert!(matches!(outcome, Err(LinkError::Place { .. })));
 }
 
 #[test]

@@ -122,11 +122,8 @@ fn truncated_frame_reports_the_needed_length() {
     let bytes = Bytes::from(encode(&entry(&[7; 100]), place(8)));
     for len in 0..bytes.len() {
         let needed = if len < 64 { 64 } else { 168 };
-        assert_eq!(
-            decode(bytes.slice(..len), 8),
-            Err(FrameError::Short { needed, available: len }),
-            "{len} bytes"
-        );
+        let short = FrameError::Short { needed, available: len };
+        assert_eq!(decode(bytes.slice(..len), 8), Err(short), "{len} bytes");
     }
 }
 

@@ -174,10 +174,8 @@ fn disk_failure_is_reported_as_a_disk_error_not_as_corruption() {
     let mut reader = poll_once(FrameReader::open(Arc::clone(&broken), segment)).unwrap();
     assert!(matches!(poll_once(reader.next()), Err(ScanError::Disk(_))));
     assert!(matches!(poll_once(read_frame(broken.as_ref(), 4096)), Err(ReadFrameError::Disk(_))));
-    assert!(matches!(
-        poll_once(read_segment_header(broken.as_ref())),
-        Err(ReadHeaderError::Disk(_))
-    ));
+    let header = poll_once(read_segment_header(broken.as_ref()));
+    assert!(matches!(header, Err(ReadHeaderError::Disk(_))));
 }
 
 #[test]

@@ -29,11 +29,8 @@ fn entry(salt: Option<[u8; 4]>, payloads: &[Vec<u8>]) -> LogEntry {
 }
 
 fn erase(frame: &Frame, sequences: &[u64]) -> Option<RedactedFrame> {
-    redact(
-        frame,
-        |it| if sequences.contains(&it) { EventFlags::REDACTED } else { EventFlags::NONE },
-    )
-    .unwrap()
+    let flags = |it| if sequences.contains(&it) { EventFlags::REDACTED } else { EventFlags::NONE };
+    redact(frame, flags).unwrap()
 }
 
 #[test]

@@ -19,11 +19,8 @@ pub(super) async fn append_text(world: &mut World, count: u64) {
 pub(super) fn compacted(world: &World, dir: &str) -> Vec<bool> {
     let image =
         |number: u64| world.host.current_image(format!("{dir}/buckets/00000/{number:010}.seg"));
-    let mut all: Vec<_> = (1..)
-        .map_while(image)
-        .filter(|it| it.starts_with(b"SIERR"))
-        .map(|it| it.starts_with(b"SIERRCMP"))
-        .collect();
+    let images = (1..).map_while(image).filter(|it| it.starts_with(b"SIERR"));
+    let mut all: Vec<_> = images.map(|it| it.starts_with(b"SIERRCMP")).collect();
     all.pop();
     all
 }
@@ -59,11 +56,8 @@ fn a_repair_compresses_its_segments_only_with_the_feature_flag() {
                 append_text(&mut world, 80).await;
                 world.close_and_verify().await;
                 for number in corrupt {
-                    assert!((0..8).all(|bit| world.host.flip_bit(
-                        file(&format!("{number:010}.seg")),
-                        6_000,
-                        bit
-                    )));
+                    let name = format!("{number:010}.seg");
+                    assert!((0..8).all(|bit| world.host.flip_bit(file(&name), 6_000, bit)));
                 }
                 if has_flag {
                     leave_free(&world, 3 * world.db.segment_size_bytes()).await;

@@ -247,18 +247,12 @@ fn backup_and_restore_apply_erasures_that_an_older_release_left_unapplied_in_the
     for (has_next_run, has_hole) in [(false, false), (true, false), (false, true)] {
         simulated(2, async |mut world| {
             let before = erase_after_backup(&mut world).await;
-            interrupt_backup(
-                &mut world,
-                CrashPoint::Mark("backup.segment_redacted", 1),
-                CrashKind::Kill,
-            )
-            .await;
+            let point = CrashPoint::Mark("backup.segment_redacted", 1);
+            interrupt_backup(&mut world, point, CrashKind::Kill).await;
             let text = catalog(&world).replace("format = 2", "format = 1");
             let (old, _) = text.split_once("lengths.0").unwrap();
-            world.host.put_file(
-                CATALOG,
-                format!("{old}crc32c = {:08x}\n", crc32c::crc32c(old.as_bytes())).as_bytes(),
-            );
+            let text = format!("{old}crc32c = {:08x}\n", crc32c::crc32c(old.as_bytes()));
+            world.host.put_file(CATALOG, text.as_bytes());
             if has_next_run {
                 back_up(&world).await;
                 assert!(catalog(&world).starts_with("format = 2\n"));
@@ -289,12 +283,8 @@ fn backup_refetches_a_corrupt_segment_that_contains_erased_events() {
 fn restore_that_skips_corruption_still_applies_pending_erasures() {
     simulated(4, async |mut world| {
         let before = erase_after_backup(&mut world).await;
-        interrupt_backup(
-            &mut world,
-            CrashPoint::Mark("backup.segment_redacted", 1),
-            CrashKind::Kill,
-        )
-        .await;
+        let point = CrashPoint::Mark("backup.segment_redacted", 1);
+        interrupt_backup(&mut world, point, CrashKind::Kill).await;
         world.host.flip_bit(FIRST, 4120, 0);
         let restored = restore(&mut world, before, true).await;
         assert_eq!((restored.holes.len(), restored.may_miss_erasures), (1, false));
@@ -371,12 +361,8 @@ fn backup_resumes_after_a_crash_right_after_compacting_a_segment() {
         back_up(&world).await;
         trim_most(&mut world).await;
         world.idle().await;
-        interrupt_backup(
-            &mut world,
-            CrashPoint::Mark("backup.segment_compacted", 1),
-            CrashKind::Power,
-        )
-        .await;
+        let point = CrashPoint::Mark("backup.segment_compacted", 1);
+        interrupt_backup(&mut world, point, CrashKind::Power).await;
         assert!(is_compacted(&world) && catalog(&world).starts_with("format = 2\n"));
         check_mirror(&world).await;
         let newest = back_up(&world).await;

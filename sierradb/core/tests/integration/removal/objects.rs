@@ -218,13 +218,8 @@ fn frames_of_an_interrupted_run_are_dropped_if_the_database_has_lost_them() {
         store.back_up(&world, None).await;
         let saved = world.copy_files();
         append_text(&mut world, 80).await;
-        assert!(
-            world
-                .io
-                .timeout(Duration::from_millis(1_500), store.back_up_slowly(&world))
-                .await
-                .is_none()
-        );
+        let limit = Duration::from_millis(1_500);
+        assert!(world.io.timeout(limit, store.back_up_slowly(&world)).await.is_none());
         world.roll_back(&saved).await;
         append_text(&mut world, 3).await;
         assert_eq!(repairs(&store.back_up(&world, None).await), 0);

@@ -117,12 +117,8 @@ fn redacted_export_keeps_events_trimmed_but_omits_the_stated_reason_for_a_trim()
     simulated(2, async |mut world| {
         trim_most(&mut world).await;
         let nothing = Removal::Trim(Targets { partition: PARTITION, sequences: Vec::new() });
-        let note = world.db.removal_note(
-            0,
-            &nothing,
-            Bytes::from("<secret reason>"),
-            ExpectedVersion::Any,
-        );
+        let reason = Bytes::from("<secret reason>");
+        let note = world.db.removal_note(0, &nothing, reason, ExpectedVersion::Any);
         world.db.append_events(note).await.unwrap();
         let status = world.db.removal_status(0).await.unwrap();
         world.close_and_verify().await;
@@ -142,10 +138,8 @@ fn corrupt_removals_file_and_compacted_header_copy_are_reported_as_repairable() 
         let stored_len = world.host.current_image(segment(1)).unwrap().len() as u64;
         world.host.flip_bit(segment(1), stored_len - 1, 0);
         world.host.flip_bit(file("removals"), 9, 0);
-        assert_eq!(
-            repairable(&world).await,
-            [Problem::RemovalFile { file: "removals" }, Problem::BlockTable]
-        );
+        let expected = [Problem::RemovalFile { file: "removals" }, Problem::BlockTable];
+        assert_eq!(repairable(&world).await, expected);
         let items = dump(&world, 1).await;
         assert_eq!(items[1], DumpItem::Compacted { stored_len });
         assert!(items.contains(&DumpItem::Redacted { is_trimmed: true }));
@@ -196,11 +190,9 @@ fn corrupt_compacted_block_can_be_repaired_with_placeholders_or_by_truncation() 
                 world.host.remove_file(file("0000000002.idx"));
                 let loss = find_tail_loss(&world.io, Path::new(DIR), 0).await.unwrap();
                 accept_tail_loss(&world.io, Path::new(DIR), &loss).await.unwrap();
-                next = dump(&world, 1)
-                    .await
-                    .iter()
-                    .filter(|it| matches!(it, DumpItem::Event { .. }))
-                    .count() as u64;
+                let items = dump(&world, 1).await;
+                next =
+                    items.iter().filter(|it| matches!(it, DumpItem::Event { .. })).count() as u64;
             } else {
                 fill_holes(&world).await;
             }

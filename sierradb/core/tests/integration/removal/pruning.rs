@@ -93,12 +93,8 @@ fn pruning_reports_its_work_and_the_next_run_repeats_none_of_it() {
             }
             // A run that reads the log again would save its state.
             let target = Target::Suffix("pruning.tmp".to_owned());
-            world.host.inject(Fault::On {
-                op: DiskOp::Open,
-                target,
-                after: 0,
-                fault: OpFault::Eio,
-            });
+            let fault = OpFault::Eio;
+            world.host.inject(Fault::On { op: DiskOp::Open, target, after: 0, fault });
             let reports = back_up(&world, HOUR).await;
             assert!(
                 !reports.iter().any(|it| matches!(
@@ -131,18 +127,10 @@ fn segments_are_compressed_during_the_copy_after_both_catalogs_have_format_2() {
         back_up(&world, None).await;
         append_text(&mut world, 60).await;
         interrupt(&mut world, 1_500).await;
-        assert!(
-            world
-                .host
-                .current_image("/mirror/buckets/00000/0000000001.seg")
-                .unwrap()
-                .starts_with(b"SIERRCMP")
-        );
-        let catalogs = world
-            .host
-            .files()
-            .into_iter()
-            .filter(|(path, _)| path.parent() == Some(Path::new(MIRROR)));
+        let image = world.host.current_image("/mirror/buckets/00000/0000000001.seg").unwrap();
+        assert!(image.starts_with(b"SIERRCMP"));
+        let files = world.host.files().into_iter();
+        let catalogs = files.filter(|(path, _)| path.parent() == Some(Path::new(MIRROR)));
         let is_format_2 =
             |path| world.host.current_image(path).unwrap().starts_with(b"format = 2\n");
         assert_eq!(catalogs.filter(|(path, _)| is_format_2(path.clone())).count(), 2);
@@ -155,13 +143,9 @@ fn a_restore_fails_if_its_snapshot_is_pruned_meanwhile() {
         trim_after_backup(&mut world).await;
         let started = Notify::new();
         let on_report = &mut |_| started.notify_one();
-        let restore = pin!(restore_with(
-            &world.io,
-            Path::new(MIRROR),
-            Path::new("/new"),
-            RestoreOptions::default(),
-            on_report
-        ));
+        let options = RestoreOptions::default();
+        let restore =
+            pin!(restore_with(&world.io, Path::new(MIRROR), Path::new("/new"), options, on_report));
         let Either::Right((_, restore)) = select(restore, Box::pin(started.notified())).await
         else {
             panic!("no progress")
@@ -180,24 +164,14 @@ fn a_discarded_resume_point_leaves_no_flag_for_compression() {
         enable_compression(&world).await;
         append_text(&mut world, 80).await;
         interrupt(&mut world, 1_500).await;
-        assert!(
-            String::from_utf8(world.host.current_image("/mirror/backup").unwrap())
-                .unwrap()
-                .contains("compression = 1")
-        );
+        let catalog = world.host.current_image("/mirror/backup").unwrap();
+        assert!(String::from_utf8(catalog).unwrap().contains("compression = 1"));
 
         world.roll_back(&saved).await;
         append_text(&mut world, 2).await;
         back_up(&world, None).await;
-        restore_with(
-            &world.io,
-            Path::new(MIRROR),
-            Path::new("/new"),
-            RestoreOptions::default(),
-            &mut |_| {},
-        )
-        .await
-        .unwrap();
+        let (from, to) = (Path::new(MIRROR), Path::new("/new"));
+        restore_with(&world.io, from, to, RestoreOptions::default(), &mut |_| {}).await.unwrap();
         let manifest =
             String::from_utf8(world.host.current_image("/new/manifest").unwrap()).unwrap();
         assert!(!manifest.contains(Feature::Compression.name()), "{manifest}");
@@ -247,15 +221,8 @@ fn a_snapshot_stays_until_it_is_older_than_the_limit() {
         let (mut origin, mut options) =
             (ChangedOrigin { db: world.db.clone(), snapshot }, BackupOptions::default());
         options.keep = Some(Duration::from_secs(1));
-        back_up_to(
-            &world.io,
-            &mut origin,
-            Location::Directory(Path::new(MIRROR)),
-            options,
-            &mut |_| {},
-        )
-        .await
-        .unwrap();
+        let mirror = Location::Directory(Path::new(MIRROR));
+        back_up_to(&world.io, &mut origin, mirror, options, &mut |_| {}).await.unwrap();
         assert_eq!(snapshots(&world).await, 2);
     });
 }
@@ -267,11 +234,8 @@ fn a_restore_reports_the_bytes_that_it_has_searched_for_trims() {
         trim_all(&mut world).await;
         back_up(&world, None).await;
         let (mut reports, options) = (Vec::new(), RestoreOptions::default());
-        restore_with(&world.io, Path::new(MIRROR), Path::new("/new"), options, &mut |it| {
-            reports.push(it)
-        })
-        .await
-        .unwrap();
+        let (from, to) = (Path::new(MIRROR), Path::new("/new"));
+        restore_with(&world.io, from, to, options, &mut |it| reports.push(it)).await.unwrap();
         let len = size_of(&world, "/mirror/buckets/00000/0000000001.seg");
         let last = reports.iter().rfind(|it| matches!(it, Report::Verifying { .. }));
         assert_eq!(last, Some(&Report::Verifying { bytes: len, total_bytes: len }));

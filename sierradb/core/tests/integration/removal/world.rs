@@ -89,10 +89,8 @@ impl World {
                     self.prng.fill(&mut noise);
                 }
                 let payload = [word(sequence).as_bytes(), &noise].concat();
-                NewEvent {
-                    metadata: word(sequence).into(),
-                    ..event(sequence, self.prng.below(STREAMS), &payload)
-                }
+                let metadata = word(sequence).into();
+                NewEvent { metadata, ..event(sequence, self.prng.below(STREAMS), &payload) }
             });
             let mut transaction =
                 Transaction::new(Uuid::nil(), PARTITION, events.collect::<Vec<_>>()).unwrap();
@@ -135,10 +133,8 @@ impl World {
             if matches!(removal, Removal::Erase(_)) { Feature::Redaction } else { Feature::Trim };
         self.db.require_features(feature.into()).await.unwrap();
         self.db.record_feature(feature).await.unwrap();
-        self.db
-            .append_events(self.db.removal_note(0, &removal, Bytes::new(), ExpectedVersion::Any))
-            .await
-            .unwrap();
+        let note = self.db.removal_note(0, &removal, Bytes::new(), ExpectedVersion::Any);
+        self.db.append_events(note).await.unwrap();
     }
 
     /// Waits until the grace period of every trim has expired, appending the log records that track elapsed time as a
@@ -169,10 +165,8 @@ impl World {
         let mut found = Vec::new();
         for bytes in images {
             let text = String::from_utf8_lossy(&bytes);
-            let words = text
-                .split("<secret ")
-                .skip(1)
-                .filter_map(|rest| rest.split_once('>')?.0.parse::<u64>().ok());
+            let markers = text.split("<secret ").skip(1);
+            let words = markers.filter_map(|rest| rest.split_once('>')?.0.parse::<u64>().ok());
             // In compressed data, parts of two `<secret N>` markers can join into a marker for an event that does not
             // exist.
             let is_plain = !bytes.starts_with(b"SIERRCMP");
@@ -186,10 +180,8 @@ impl World {
         self.check_reads().await;
         assert!(self.is_redacted().await);
         for sequence in self.words_on_disk() {
-            assert!(
-                !self.events[usize::try_from(sequence).unwrap()].is_erased,
-                "event {sequence} is on disk"
-            );
+            let is_erased = self.events[usize::try_from(sequence).unwrap()].is_erased;
+            assert!(!is_erased, "event {sequence} is on disk");
         }
         self.check_reads().await;
         assert_eq!(self.db.damaged_places(), []);
@@ -209,10 +201,8 @@ impl World {
             let stream = (number < STREAMS).then(|| stream(number));
             let len = if stream.is_some() { count / STREAMS } else { count };
             let direction = *self.prng.pick(&[Direction::Forward, Direction::Backward]).unwrap();
-            let page = ReadRange::from(
-                self.prng.below(len),
-                *self.prng.pick(&[0, 1, 2, 5, 1000]).unwrap(),
-            );
+            let start = self.prng.below(len);
+            let page = ReadRange::from(start, *self.prng.pick(&[0, 1, 2, 5, 1000]).unwrap());
             let end = page.start + self.prng.below(len);
             self.check_scan(stream.as_ref(), ReadRange { end, direction, ..page }).await;
         }
@@ -268,19 +258,15 @@ impl World {
 }
 
 pub(super) fn event(id: u64, stream_number: u64, payload: &[u8]) -> NewEvent {
-    NewEvent {
-        event_name: "Moved".to_owned(),
-        ..new_event(id.into(), stream(stream_number).as_str(), payload.to_vec())
-    }
+    let event = new_event(id.into(), stream(stream_number).as_str(), payload.to_vec());
+    NewEvent { event_name: "Moved".to_owned(), ..event }
 }
 
 fn assert_same<'a>(found: &[EventRecord], expected: impl Iterator<Item = &'a Expected> + Clone) {
     let positions: Vec<_> =
         found.iter().map(|it| (it.partition_sequence, it.is_erased())).collect();
-    assert_eq!(
-        positions,
-        expected.clone().map(|it| (it.record.partition_sequence, it.is_erased)).collect::<Vec<_>>()
-    );
+    let wanted = expected.clone().map(|it| (it.record.partition_sequence, it.is_erased));
+    assert_eq!(positions, wanted.collect::<Vec<_>>());
     for (found, expected) in found.iter().zip(expected) {
         let mut record = expected.record.clone();
         if expected.is_erased {

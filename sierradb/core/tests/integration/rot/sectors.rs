@@ -149,10 +149,8 @@ fn log_whose_only_page_of_frames_is_unreadable_can_be_truncated() {
         close(&host, db).await;
         spoil(&host, 4_096);
         let (_, db) = open(&host).await;
-        assert!(matches!(
-            db.append_events(transaction(2)).await,
-            Err(AppendError::ReadOnly { .. })
-        ));
+        let refused = db.append_events(transaction(2)).await;
+        assert!(matches!(refused, Err(AppendError::ReadOnly { .. })));
         db.close().await;
         let io = host.boot();
         let loss = find_tail_loss(&io, Path::new(DIR), 0).await.unwrap();

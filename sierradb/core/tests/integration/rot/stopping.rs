@@ -92,12 +92,8 @@ fn append_being_synced_when_a_seal_fails_is_acknowledged() {
         // Segment 2's first sync is for preallocation. Stall its second sync, so that its first batch is in flight when
         // the seal fails.
         let fault = OpFault::Stall(Duration::from_secs(1));
-        host.inject(Fault::On {
-            op: DiskOp::Sync,
-            target: Target::Path(segment(2)),
-            after: 1,
-            fault,
-        });
+        let target = Target::Path(segment(2));
+        host.inject(Fault::On { op: DiskOp::Sync, target, after: 1, fault });
         let mut stored = 30;
         let refusal = loop {
             match io.timeout(Duration::from_secs(5), db.append_events(transaction(stored))).await {

@@ -208,10 +208,8 @@ fn new_appends_queue_behind_appends_waiting_for_capacity() {
 fn a_condition_that_needs_no_further_search_does_not_hold_back_the_others() {
     let need = |conditions: &[usize], start| {
         let search = ConditionSearch { selector: Selector::new(), key: None, start };
-        LookupRequest {
-            searches: conditions.iter().map(|nth| (*nth, search.clone())).collect(),
-            ..LookupRequest::default()
-        }
+        let searches = conditions.iter().map(|nth| (*nth, search.clone())).collect();
+        LookupRequest { searches, ..LookupRequest::default() }
     };
     let mut admission = admission(10);
     let _append = submit(&mut admission, &view(), 1, 0);

@@ -22,10 +22,8 @@ fn the_format_1_index_encoding_is_stable() {
 fn index_builder_rejects_frames_with_a_wrong_offset_log_index_or_sequence() {
     assert!(matches!(build_error(|s| s.frames[3].0.offset = 4097), BuildError::FrameOffset { .. }));
     assert!(matches!(build_error(|s| s.frames[3].0.offset = 4096), BuildError::FrameOffset { .. }));
-    assert!(matches!(
-        build_error(|s| s.frames[39].0.offset = 1 << 28),
-        BuildError::FrameOffset { .. }
-    ));
+    let too_far = build_error(|s| s.frames[39].0.offset = 1 << 28);
+    assert!(matches!(too_far, BuildError::FrameOffset { .. }));
     assert!(matches!(build_error(|s| s.frames[3].0.index += 1), BuildError::FrameIndex { .. }));
     assert!(matches!(build_error(|s| drop(s.frames.remove(0))), BuildError::FrameIndex { .. }));
     let late = |s: &mut Sample| {

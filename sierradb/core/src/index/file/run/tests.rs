@@ -19,7 +19,6 @@ use crate::index::file::page_reader::IndexError;
 use crate::index::lookup::file_search::FileSearch;
 use crate::index::lookup::sources::{IndexFile, IndexSource, SealedSegments};
 use crate::index::lookup::{DataFile, SealedSegment, SegmentSet, Segments};
-use crate::index::memory::recent_frames::RecentFrames;
 use crate::index::testing::{SEED, Sample, Shape, cache, open, poll_once};
 use crate::segment::view::SegmentView;
 
@@ -88,12 +87,7 @@ fn run_step<T>(step: impl Future<Output = T>) -> T {
 type LookupResults = (BTreeMap<u64, Vec<(u64, StreamEntry)>>, BTreeMap<u64, Vec<(u64, u64)>>);
 
 fn look_up_all(samples: &[Sample], sealed: &SealedSegments, step: usize) -> LookupResults {
-    let none = Segments {
-        live: vec![],
-        sealed: Arc::default(),
-        recent: RecentFrames::default(),
-        corruption: None,
-    };
+    let none = Segments::default();
     let set = SegmentSet::new(0, 1, SEED, Arc::new(Feed::new(1)), none);
     let (mut streams, mut ids) = LookupResults::default();
     for (frame, events) in samples.iter().flat_map(|sample| &sample.frames).step_by(step) {
@@ -199,10 +193,8 @@ fn footer_with_too_many_offset_bits_or_a_section_outside_the_file_is_rejected() 
         let mut page = bytes[last * PAGE_LEN..].to_vec();
         page[at] = 33;
         place.write_checksum(&mut page);
-        assert_eq!(
-            RunFooter::decode(&page, place),
-            Err(FooterError::Content { what: "invalid sizes" })
-        );
+        let invalid = FooterError::Content { what: "invalid sizes" };
+        assert_eq!(RunFooter::decode(&page, place), Err(invalid));
     }
 }
 
@@ -220,10 +212,8 @@ fn merged_index_is_rejected_if_its_source_index_files_differ() {
 
 #[test]
 fn merged_index_encoding_matches_the_pinned_hash() {
-    assert_eq!(
-        xxhash_rust::xxh3::xxh3_64(&merged(&segments(1, 4, SMALL).1, ALL)),
-        885_434_079_275_430_223
-    );
+    let bytes = merged(&segments(1, 4, SMALL).1, ALL);
+    assert_eq!(xxhash_rust::xxh3::xxh3_64(&bytes), 885_434_079_275_430_223);
 }
 
 #[test]

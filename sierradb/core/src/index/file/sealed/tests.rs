@@ -284,10 +284,8 @@ fn lookup_finds_all_entries_of_a_repeated_event_id_across_several_pages() {
 #[test]
 fn streams_whose_hashes_share_a_prefix_are_found_whichever_was_written_first() {
     let ids = ["stream-7303", "stream-55360"].map(str::as_bytes);
-    assert_eq!(
-        hash_prefix(stream_hash(SEED, 0, ids[0])),
-        hash_prefix(stream_hash(SEED, 0, ids[1]))
-    );
+    let prefixes = ids.map(|id| hash_prefix(stream_hash(SEED, 0, id)));
+    assert_eq!(prefixes[0], prefixes[1]);
     for renamed in [b"stream-0", b"stream-1"] {
         let mut sample = Sample::new(4, Shape { partitions: 1, streams: 2, ..SMALL });
         for event in sample.frames.iter_mut().flat_map(|(_, events)| events) {

@@ -36,10 +36,8 @@ impl Model {
         let mut rows = Vec::new();
         for (stream, has_key) in events {
             let id = format!("stream-{stream}");
-            let (_, versions) = self
-                .versions
-                .entry((*partition, id.clone()))
-                .or_insert_with(|| (frame.partition_key, Vec::new()));
+            let entry = self.versions.entry((*partition, id.clone()));
+            let (_, versions) = entry.or_insert_with(|| (frame.partition_key, Vec::new()));
             let version = first_version(*partition, *stream) + versions.len() as u64;
             versions.push(offset);
             sequences.push(offset);
@@ -81,10 +79,8 @@ impl Model {
             let span = index.stream(*partition, id.as_bytes()).unwrap();
             let first =
                 first_version(*partition, id.strip_prefix("stream-").unwrap().parse().unwrap());
-            assert_eq!(
-                (span.first_version, span.next_version),
-                (first, first + offsets.len() as u64)
-            );
+            let next = first + offsets.len() as u64;
+            assert_eq!((span.first_version, span.next_version), (first, next));
             let chosen = Some(*key).filter(|key| *key != default_partition_key(id.as_bytes()));
             assert_eq!((span.chosen_key, index.stream_span(span.stream)), (chosen, Some(span)));
             assert_eq!(index.stream_name(span.stream), Some((*partition, id.as_bytes())));
@@ -157,12 +153,8 @@ fn a_live_index_of_many_blocks_matches_a_reference_model() {
 fn live_index_does_not_store_a_default_partition_key() {
     let event =
         LiveEvent { id_hash: 1, stream: LiveStream::Named(b"s"), version: 3, key_hash: None };
-    let frame = LiveFrame {
-        offset: 4_096,
-        partition: 1,
-        first_sequence: 0,
-        partition_key: default_partition_key(b"s"),
-    };
+    let partition_key = default_partition_key(b"s");
+    let frame = LiveFrame { offset: 4_096, partition: 1, first_sequence: 0, partition_key };
     let mut index = LiveIndex::new(0);
     index.push_frame(frame, [event]);
     assert_eq!(index.stream(1, b"s").unwrap().chosen_key, None);
@@ -175,12 +167,9 @@ fn push_at(offset: u64, first_sequence: u64) {
         version,
         key_hash: None,
     };
-    let frame = |offset, first_sequence| LiveFrame {
-        offset,
-        partition: 1,
-        first_sequence,
-        partition_key: Uuid::nil(),
-    };
+    let partition_key = Uuid::nil();
+    let frame =
+        |offset, first_sequence| LiveFrame { offset, partition: 1, first_sequence, partition_key };
     let mut index = LiveIndex::new(0);
     index.push_frame(frame(4_096, 0), [event(0)]);
     index.push_frame(frame(offset, first_sequence), [event(1)]);
@@ -226,12 +215,8 @@ fn usual_load(has_chosen_keys: bool) -> LiveIndex {
         sequences[usize::from(partition)] += 1;
         let version: &mut u64 = &mut versions[usize::try_from(stream).unwrap()];
         let id_hash = u32::try_from(prng.below(1 << 32)).unwrap();
-        let event = LiveEvent {
-            id_hash,
-            stream: LiveStream::Named(id.as_bytes()),
-            version: *version,
-            key_hash: None,
-        };
+        let stream = LiveStream::Named(id.as_bytes());
+        let event = LiveEvent { id_hash, stream, version: *version, key_hash: None };
         *version += 1;
         index.push_frame(frame, [event]);
     }
