@@ -11,7 +11,6 @@ use sierradb_net::PushSender;
 
 use crate::base::mutex::lock;
 
-/// All connections, by id.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     last_id: AtomicU64,
@@ -40,7 +39,6 @@ pub(crate) struct Client {
     pushes: PushSender,
 }
 
-/// The remote and local addresses of a connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SocketAddrs {
     /// The client's address.
@@ -65,7 +63,6 @@ pub(crate) struct ClientAttributes {
     pub(crate) long_lived_users: BTreeSet<String>,
     /// Whether the connection has ever subscribed or waited for events in a blocking read.
     pub(crate) has_followed: bool,
-    /// The RESP version in use.
     pub(crate) resp: u64,
 }
 
@@ -101,7 +98,6 @@ pub(crate) struct ClientSelector {
 }
 
 impl Clients {
-    /// Registers a new connection.
     pub(crate) fn register(&self, ends: SocketAddrs, pushes: PushSender, now: Mono) -> Arc<Client> {
         let SocketAddrs { addr, laddr } = ends;
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
@@ -121,12 +117,10 @@ impl Clients {
         client
     }
 
-    /// Unregisters a connection.
     pub(crate) fn unregister(&self, id: u64) {
         lock(&self.by_id).remove(&id);
     }
 
-    /// Closes all connections.
     pub(crate) fn kill_all(&self) {
         self.all().iter().for_each(|client| client.kill.cancel());
     }
@@ -139,12 +133,10 @@ impl Clients {
         followers.for_each(|client| client.kill.cancel());
     }
 
-    /// Returns the number of connections with at least one subscription.
     pub(crate) fn subscribed_count(&self) -> usize {
         self.all().iter().filter(|client| client.subscription_count() > 0).count()
     }
 
-    /// Returns the total number of subscriptions across all connections.
     pub(crate) fn subscription_count(&self) -> u64 {
         self.all().iter().map(|client| client.subscription_count()).sum()
     }
@@ -160,12 +152,10 @@ impl Clients {
 }
 
 impl Client {
-    /// Runs `with` on the connection's attributes, such as its name and user, under their lock.
     pub(crate) fn with_attributes<T>(&self, with: impl FnOnce(&mut ClientAttributes) -> T) -> T {
         with(&mut lock(&self.attributes))
     }
 
-    /// Records the time of the connection's latest request.
     pub(crate) fn record_activity(&self, now: Mono) {
         self.gauges.last_active_ns.store(now.0, Ordering::Relaxed);
     }
@@ -175,7 +165,6 @@ impl Client {
         *lock(&self.gauges.last_command) = command;
     }
 
-    /// Records the buffered bytes of unprocessed requests and of unsent replies.
     pub(crate) fn set_buffered_bytes(&self, query_bytes: usize, reply_bytes: usize) {
         self.gauges.query_bytes.store(to_u64(query_bytes), Ordering::Relaxed);
         self.gauges.reply_bytes.store(to_u64(reply_bytes), Ordering::Relaxed);
@@ -187,30 +176,25 @@ impl Client {
         self.gauges.queued.store(queued, Ordering::Relaxed);
     }
 
-    /// Returns whether the connection is between `MULTI` and `EXEC`.
     pub(crate) fn is_in_transaction(&self) -> bool {
         self.gauges.queued.load(Ordering::Relaxed) > 0
     }
 
-    /// Records the total bytes written to the socket.
     pub(crate) fn set_sent_bytes(&self, bytes: u64) {
         self.gauges.sent_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Returns the total bytes written to the socket.
     pub(crate) fn sent_bytes(&self) -> u64 {
         self.gauges.sent_bytes.load(Ordering::Relaxed)
     }
 
-    /// Records the total bytes read from the socket, and whether the connection has an upload slot (a permit to receive
-    /// a large request).
+    /// `is_uploading` says that the connection has an upload slot, a permit to receive a large request.
     pub(crate) fn set_received_bytes(&self, bytes: u64, is_uploading: bool) {
         self.gauges.received_bytes.store(bytes, Ordering::Relaxed);
         self.gauges.is_uploading.store(is_uploading, Ordering::Relaxed);
     }
 
-    /// Returns the total bytes read from the socket, or `None` if the connection has no upload slot (a permit to
-    /// receive a large request).
+    /// Returns the total bytes read from the socket, or `None` if the connection has no upload slot.
     pub(crate) fn uploaded_bytes(&self) -> Option<u64> {
         let gauges = &self.gauges;
         let is_uploading = gauges.is_uploading.load(Ordering::Relaxed);
@@ -223,7 +207,6 @@ impl Client {
         usize::try_from(replies).unwrap_or(usize::MAX).saturating_add(self.pushes.waiting_bytes())
     }
 
-    /// Records the connection's subscription counts.
     pub(crate) fn set_subscriptions(&self, counts: SubscriptionCounts) {
         let counts = [counts.events, counts.channels, counts.patterns];
         for (gauge, count) in self.gauges.subscriptions.iter().zip(counts) {
@@ -231,7 +214,6 @@ impl Client {
         }
     }
 
-    /// Returns the connection's total number of subscriptions.
     pub(crate) fn subscription_count(&self) -> u64 {
         self.gauges.subscriptions.iter().map(|gauge| gauge.load(Ordering::Relaxed)).sum()
     }
@@ -300,7 +282,6 @@ fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// A connection's subscription counts, by the command that created the subscriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct SubscriptionCounts {
     /// Subscriptions created by `ESUB` and `EPSUB`.
@@ -312,12 +293,10 @@ pub(crate) struct SubscriptionCounts {
 }
 
 impl SubscriptionCounts {
-    /// Returns the number of channel and pattern subscriptions.
     pub(crate) fn pub_sub(self) -> usize {
         self.channels + self.patterns
     }
 
-    /// Returns the total number of event, channel and pattern subscriptions.
     pub(crate) fn total(self) -> usize {
         self.events + self.pub_sub()
     }

@@ -5,7 +5,6 @@ use sierradb::{AppendError, Feature, InvalidTransaction, ReadError};
 use sierradb_cluster::EnableError;
 use sierradb_protocol::{PartitionId, Refusal};
 
-/// Returns the error reply for a rejected or failed append.
 pub(crate) fn append_refusal(error: AppendError) -> Refusal {
     match error {
         AppendError::WrongVersion { current, expected, partition_key, stream_id } => {
@@ -56,7 +55,6 @@ pub(crate) fn append_refusal(error: AppendError) -> Refusal {
     }
 }
 
-/// Returns the error reply for an invalid transaction.
 pub(crate) fn transaction_refusal(error: InvalidTransaction) -> Refusal {
     match error {
         InvalidTransaction::RepeatedId { event_id } => Refusal::RepeatedEvent { event_id },
@@ -68,7 +66,6 @@ pub(crate) fn transaction_refusal(error: InvalidTransaction) -> Refusal {
     }
 }
 
-/// Returns the error reply for a failed read.
 pub(crate) fn read_refusal(error: ReadError) -> Refusal {
     match error {
         ReadError::NoSuchPartition { .. } | ReadError::Closed => {
@@ -84,7 +81,6 @@ pub(crate) fn read_refusal(error: ReadError) -> Refusal {
     }
 }
 
-/// The reply to a request whose `feature` could not be enabled.
 pub(crate) fn enable_refusal(feature: Feature, error: EnableError) -> Refusal {
     let feature = feature.name();
     match error {

@@ -30,10 +30,7 @@ impl Default for FilterBudget {
 }
 
 impl FilterBudget {
-    /// Builds the search for a request's filter, and reserves memory if the filter is large.
-    ///
-    /// # Errors
-    /// Fails with [`Refusal::FiltersInUse`] if the filter would exceed the node's memory budget for large filters.
+    /// Builds the search for `filter`. Fails with [`Refusal::FiltersInUse`] if a large filter exceeds the budget.
     pub(crate) fn reserve(&self, filter: &Filter) -> Result<BudgetedSearch, Refusal> {
         let size_bytes = filter_bytes(filter);
         let acquire = || {
@@ -64,7 +61,6 @@ impl Deref for BudgetedSearch {
     }
 }
 
-/// Estimates the memory that a search for `filter` takes.
 pub(crate) fn filter_bytes(filter: &Filter) -> usize {
     let lists = filter.alternatives.iter().flat_map(|it| [&it.names, &it.prefixes, &it.tags]);
     lists.flatten().map(|value| value.len() + FILTER_VALUE_OVERHEAD_BYTES).sum()

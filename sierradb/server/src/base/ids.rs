@@ -12,7 +12,6 @@ pub(crate) struct IdGenerator {
 }
 
 impl IdGenerator {
-    /// Creates the generator for the connection with the given number.
     pub(crate) fn new(io: &Io, connection: u64) -> Self {
         Self {
             events: io.entropy().stream("server.event_id", connection),

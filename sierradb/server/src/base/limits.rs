@@ -347,7 +347,6 @@ pub(crate) const STREAM_KEY_PROBES: u64 = 16;
 /// When a destructive command is logged, the request text is truncated to this length.
 pub(crate) const AUDIT_REQUEST_MAX_BYTES: usize = 1_024;
 
-/// Maximum retention rules per database.
 pub(crate) const RETENTION_RULES_MAX: usize = 256;
 
 /// Upper limit for the number of retention rules multiplied by the number of partitions. A database with many
@@ -358,7 +357,6 @@ pub(crate) const RETENTION_CURSORS_MAX: usize = 1 << 18;
 /// `TRYAGAIN`.
 pub(crate) const RULE_CHANGE_ATTEMPTS: usize = 8;
 
-/// How often the retention rules are applied.
 pub(crate) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The timeout for fetching retention rules, consumer group positions or clock readings from other nodes. If a required

@@ -96,7 +96,6 @@ fn parse_filter(filter: &str) -> Result<EnvFilter, ConfigError> {
     Ok(EnvFilter::new(filter))
 }
 
-/// The formatter for log lines.
 #[derive(Debug, Clone, Copy)]
 struct LineFormatter {
     times: TimestampMode,

@@ -37,7 +37,6 @@ pub(crate) fn has_wildcard(value: &[u8]) -> bool {
     value.contains(&b'*')
 }
 
-/// Returns a warning if the timestamp of `option` was probably given in seconds.
 pub(crate) fn seconds_warning(option: &str, time_ms: Option<u64>) -> Option<String> {
     let time =
         time_ms.filter(|it| sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS.contains(it))?;

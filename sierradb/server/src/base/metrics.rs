@@ -10,10 +10,8 @@ use sierradb_protocol::command::table::{COMMANDS, position};
 
 use crate::base::limits::LATENCY_BUCKETS;
 
-/// Counters of the whole server.
 #[derive(Debug)]
 pub(crate) struct Metrics {
-    /// When the server started.
     pub(crate) started: Mono,
     pub(crate) commands: Counter,
     /// Requests for one partition whose bucket this node did not lead.
@@ -29,7 +27,6 @@ pub(crate) struct Metrics {
     /// The number of connections closed because they stalled while sending a long request, and other clients were
     /// waiting to send theirs.
     pub(crate) closed_uploads: Counter,
-    /// The number of requests currently blocked waiting for events.
     blocked: AtomicU64,
     errors: [Counter; ErrorCode::ALL.len()],
     /// Per-command statistics, in the order of [`COMMANDS`].
@@ -37,7 +34,6 @@ pub(crate) struct Metrics {
     rate: RequestRate,
 }
 
-/// An atomic counter shared between threads.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -69,7 +65,6 @@ impl Drop for BlockedGuard<'_> {
     }
 }
 
-/// Counters of one command.
 #[derive(Debug)]
 pub(crate) struct CommandStats {
     /// The command name in upper case.
@@ -83,10 +78,8 @@ pub(crate) struct CommandStats {
     latency: [Counter; LATENCY_BUCKETS],
 }
 
-/// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestStatus {
-    /// The request succeeded.
     Succeeded,
     /// The request ran and failed with this code.
     Failed(ErrorCode),
@@ -94,12 +87,10 @@ pub(crate) enum RequestStatus {
     Rejected(ErrorCode),
 }
 
-/// The details of a finished request that the metrics record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequestOutcome {
     /// The command, or `None` if the request named no known command.
     pub(crate) command: Option<&'static Spec>,
-    /// The time at which the request started.
     pub(crate) started: Mono,
     pub(crate) status: RequestStatus,
 }
@@ -127,7 +118,6 @@ pub(crate) struct OutcomeBatch {
 }
 
 impl OutcomeBatch {
-    /// Creates a tally for requests that end at `now`.
     pub(crate) fn new(now: Mono) -> Self {
         Self { now, alike: None, requests: 0 }
     }
@@ -141,7 +131,6 @@ impl OutcomeBatch {
         self.requests += 1;
     }
 
-    /// Flushes the current batch to `metrics`.
     pub(crate) fn flush(&mut self, metrics: &Metrics) {
         if let Some(outcome) = self.alike.take() {
             metrics.record(outcome, self.now, std::mem::take(&mut self.requests));
@@ -158,7 +147,6 @@ struct RequestRate {
 }
 
 impl Metrics {
-    /// Creates metrics with all counters at zero.
     pub(crate) fn new(started: Mono) -> Self {
         Self {
             started,
@@ -184,12 +172,10 @@ impl Metrics {
         BlockedGuard(&self.blocked)
     }
 
-    /// Returns the number of requests currently blocked waiting for events.
     pub(crate) fn blocked_count(&self) -> u64 {
         self.blocked.load(Ordering::Relaxed)
     }
 
-    /// Resets all counters to zero.
     pub(crate) fn reset(&self) {
         let totals = [
             &self.commands,
@@ -250,8 +236,7 @@ impl Metrics {
         self.rate.last.load(Ordering::Relaxed)
     }
 
-    /// Updates the request rate that [`Self::request_rate`] returns. The server calls this every second, so the rate does
-    /// not depend on how often clients query it.
+    /// The server calls this every second, so that the rate does not depend on how often clients query it.
     pub(crate) fn sample_rate(&self, now: Mono) {
         let (millis, total) = (now.0 / 1_000_000, self.commands.get());
         let elapsed = millis.saturating_sub(self.rate.sampled_ms.swap(millis, Ordering::Relaxed));
@@ -261,7 +246,6 @@ impl Metrics {
 }
 
 impl CommandStats {
-    /// Creates empty statistics for the command `name`.
     pub(crate) fn new(name: &'static str) -> Self {
         Self {
             name,
@@ -273,7 +257,6 @@ impl CommandStats {
         }
     }
 
-    /// Records one successful request.
     pub(crate) fn record_success(&self, took: Duration) {
         self.record(took, RequestStatus::Succeeded, 1);
     }

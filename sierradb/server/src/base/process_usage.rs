@@ -10,7 +10,6 @@ use sierradb_io::{Io, OpenOptions};
 use crate::base::config::Config;
 use crate::base::start_error::StartError;
 
-/// Memory and processor time used.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ProcessUsage {
     /// Memory that is not backed by files.
@@ -32,7 +31,6 @@ const NON_SEGMENT_FILES: u64 = 40;
 /// The unit of processor times in /proc, the same on all architectures of Linux that we support.
 const MILLIS_PER_TICK: u64 = 10;
 
-/// Reads the current usage from `/proc`.
 pub(crate) async fn read_usage(io: &Io) -> ProcessUsage {
     let status = read_text(io, "/proc/self/status").await;
     let stat = read_text(io, "/proc/self/stat").await;

@@ -9,12 +9,10 @@ use sierradb_protocol::parse_number;
 use crate::base::limits::TRIM_GRACE_MAX_MS;
 use crate::base::log_filter;
 
-/// The current values of the settings that can change at run time.
 #[derive(Debug)]
 pub(crate) struct RuntimeSettings {
     /// The slow log threshold in microseconds. A negative value disables the log, and 0 logs every request.
     slower_than_us: AtomicI64,
-    /// Maximum entries in the slow log.
     slowlog_len: AtomicU64,
     /// The threshold for latency spikes in milliseconds. 0 disables them.
     latency_threshold_ms: AtomicU64,
@@ -31,7 +29,6 @@ const NAMES: [&str; 5] = [
     "trim.grace_ms",
 ];
 
-/// Why a setting cannot be changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ConfigSetError {
     #[error("Unknown option or number of arguments for CONFIG SET - '{0}'")]
@@ -51,7 +48,6 @@ pub(crate) enum SettingChange {
 }
 
 impl RuntimeSettings {
-    /// Creates the default settings, with the log filter `log` and the given grace period.
     pub(crate) fn new(log: &str, trim_grace: Duration) -> Self {
         Self {
             slower_than_us: AtomicI64::new(10_000),
@@ -69,7 +65,6 @@ impl RuntimeSettings {
         Duration::from_millis(self.trim_grace_ms.load(Ordering::Relaxed))
     }
 
-    /// Whether a request of this duration belongs in the slow log.
     pub(crate) fn is_slow(&self, took_ns: u64) -> bool {
         let limit = self.slower_than_us.load(Ordering::Relaxed);
         u64::try_from(limit).is_ok_and(|limit| took_ns >= limit.saturating_mul(1_000))
@@ -80,13 +75,11 @@ impl RuntimeSettings {
         self.is_slow(took_ns) || self.is_spike(took_ns)
     }
 
-    /// Whether a request of this duration is a latency spike.
     pub(crate) fn is_spike(&self, took_ns: u64) -> bool {
         let limit = self.latency_threshold_ms.load(Ordering::Relaxed);
         limit > 0 && took_ns >= limit.saturating_mul(1_000_000)
     }
 
-    /// Returns the maximum number of entries in the slow log.
     pub(crate) fn slowlog_len(&self) -> usize {
         usize::try_from(self.slowlog_len.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
     }

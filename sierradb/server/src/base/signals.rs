@@ -17,7 +17,6 @@ const CPU_LIMIT: SignalKind = SignalKind::from_raw(24);
 /// SIGXFSZ on Linux and macOS.
 const FILE_TOO_LARGE: SignalKind = SignalKind::from_raw(25);
 
-/// The signals that the server handles.
 const HANDLED_SIGNALS: &[HandledSignal] = &[
     HandledSignal { name: "SIGTERM", kind: SignalKind::terminate(), action: SignalAction::Stop },
     HandledSignal { name: "SIGINT", kind: SignalKind::interrupt(), action: SignalAction::Stop },

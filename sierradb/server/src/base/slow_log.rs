@@ -12,7 +12,6 @@ use crate::base::mutex::lock;
 /// Maximum latency spikes in the history, which has at most one per second.
 const MAX_SPIKES: usize = 160;
 
-/// An entry of the slow log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SlowRequest {
     /// The sequential id of the entry.
@@ -23,16 +22,13 @@ pub(crate) struct SlowRequest {
     pub(crate) command: &'static str,
     /// The stream that the request accessed, or empty if there was none.
     pub(crate) stream_id: Vec<u8>,
-    /// The error code, if the request failed.
     pub(crate) error: Option<ErrorCode>,
-    /// The client's address.
     pub(crate) addr: SocketAddr,
     /// The client's connection name.
     pub(crate) name: String,
 }
 
 impl SlowRequest {
-    /// Creates a blank entry for the caller to fill in.
     fn blank(addr: SocketAddr) -> Self {
         let (stream_id, name) = (Vec::new(), String::new());
         Self { id: 0, at_ns: 0, micros: 0, command: "", stream_id, error: None, addr, name }
@@ -47,7 +43,6 @@ pub(crate) struct LatencySpike {
     pub(crate) millis: u64,
 }
 
-/// The slow log and the history of latency spikes.
 #[derive(Debug, Default)]
 pub(crate) struct SlowLog {
     inner: Mutex<SlowLogState>,
@@ -63,7 +58,6 @@ struct SlowLogState {
     worst_millis: u64,
 }
 
-/// The command, stream and error code of a request, for its slow log entry.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestSummary<'a> {
     pub(crate) command: &'static str,

@@ -105,7 +105,6 @@ impl From<sierradb_cluster::StartError> for StartError {
     }
 }
 
-/// Resolves `host:port` to the address to listen on.
 pub(crate) async fn resolve_address(io: &Io, address: &str) -> Result<SocketAddr, StartError> {
     let invalid = || StartError::Config { text: format!("invalid address: {address}") };
     let (host, port) = split_address(address).ok_or_else(invalid)?;

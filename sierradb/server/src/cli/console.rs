@@ -118,7 +118,6 @@ pub(super) fn run_console(args: &ConsoleArgs) -> Result<(), Box<dyn std::error::
     Ok(())
 }
 
-/// Opens TLS connections to the server at `host` and `port`.
 fn tls_dialer(io: &Io, connector: TlsConnector, host: &str, port: u16) -> Dial {
     let shared = Arc::new((io.clone(), connector, host.to_owned()));
     Arc::new(move || {

@@ -7,7 +7,6 @@ use clap::{CommandFactory, Parser};
 
 use crate::cli::flags::Flags;
 
-/// The default client port.
 const DEFAULT_PORT: &str = "9090";
 
 /// Parses the command line. The first of `words` is the program name.
@@ -71,7 +70,6 @@ fn client_subcommand(words: &[OsString]) -> Option<String> {
     asks.then(|| tool.get_name().to_owned())
 }
 
-/// Adds the default port to an address that has none.
 fn with_default_port(address: String) -> String {
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     if has_port { address } else { format!("{address}:{DEFAULT_PORT}") }

@@ -12,24 +12,20 @@ pub(super) const EXIT_OK: u8 = 0;
 pub(super) const EXIT_REPORT_ONLY: u8 = 1;
 /// Exit code: stored data is corrupt.
 pub(super) const EXIT_CORRUPT: u8 = 2;
-/// Exit code: the command failed.
 pub(super) const EXIT_FAILED: u8 = 3;
 /// Exit code: `cluster can-stop` could not run its check. Scripts repeat that command while it exits with [`EXIT_FAILED`].
 pub(super) const EXIT_UNCHECKED: u8 = 4;
 
-/// Prints an error to stderr and returns [`EXIT_FAILED`].
 pub(super) fn fail(error: impl Display) -> std::io::Result<u8> {
     writeln!(std::io::stderr(), "error: {error}").map(|()| EXIT_FAILED)
 }
 
-/// Returns whether `lost` is a hidden partition of internal records (notes). Hidden partitions have ids from
-/// `partition_count` upwards.
+/// The hidden partitions of internal records (notes) have ids from `partition_count` upwards.
 pub(super) fn is_notes_partition(lost: &LostPartition, partition_count: u16) -> bool {
     lost.partition_id >= partition_count
 }
 
-/// Returns the message that reports lost internal log records. The message omits the id of the hidden partition that
-/// stored them.
+/// The message omits the id of the hidden partition.
 pub(super) fn describe_lost_notes(lost: &LostPartition) -> String {
     format!(
         "{} internal records of the server are affected; such records hold changes of users, consumer groups and retention \

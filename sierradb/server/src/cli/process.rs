@@ -53,7 +53,6 @@ const EXIT_BAD_CONFIG: u8 = 78;
 #[cfg(target_os = "linux")]
 const HUGE_PAGES_MIN_BYTES: u64 = 1 << 30;
 
-/// Why the server did not run.
 struct ServeError {
     text: String,
     is_of_settings: bool,

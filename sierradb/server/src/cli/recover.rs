@@ -13,7 +13,6 @@ use sierradb_io::Io;
 use crate::cli::flags::RecoverArgs;
 use crate::cli::output::{EXIT_OK, EXIT_REPORT_ONLY, fail};
 
-/// The interval between progress lines while `recover` verifies or copies data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether to exit or recover after the report has been printed.

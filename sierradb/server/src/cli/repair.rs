@@ -47,7 +47,6 @@ pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
     }
 }
 
-/// The reason why a repair stopped early.
 enum CliRepairError {
     Output(std::io::Error),
     Repair(RepairError),
@@ -142,7 +141,6 @@ async fn repair_log(
     Ok(EXIT_OK)
 }
 
-/// Prints a summary of what `--accept-hole` would do.
 async fn show_hole_preview(io: &Io, dir: &Path, bucket: u16, visible: u16) -> std::io::Result<()> {
     let (effects, mut out) = (find_hole_effects(io, dir, bucket).await, std::io::stdout());
     let (HoleLoss { segment, kept_events, partitions, .. }, removals) = match effects {
@@ -167,7 +165,6 @@ fn warn_remaining_hole(hole: Option<&Hole>) -> std::io::Result<()> {
     )
 }
 
-/// Prints which events a repair with `--accept-hole` keeps, and which data is lost.
 fn show_hole_loss(loss: &HoleLoss, partition_count: u16) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     let HoleLoss { bucket_id, segment, offset, cause, kept_events, .. } = loss;

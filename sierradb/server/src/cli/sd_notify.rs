@@ -10,7 +10,6 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The socket of the service manager, if one has started this process.
 pub(super) fn manager_socket() -> Option<OsString> {
     std::env::var_os("NOTIFY_SOCKET")
 }

@@ -12,7 +12,6 @@ use sierradb_io::{Io, Listener};
 use crate::base::mutex::lock;
 use crate::base::start_error::StartError;
 
-/// The client port of a server that is starting.
 pub(crate) struct ClientPort {
     io: Io,
     address: SocketAddr,

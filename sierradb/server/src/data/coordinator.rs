@@ -43,7 +43,6 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for TrailingField<T> {
 /// The target of a request: the id of another node, or `None` for this node.
 pub(crate) type Destination = Option<NodeId>;
 
-/// How a service retries its requests.
 #[derive(Clone, Copy)]
 pub(crate) struct RetryPolicy {
     pub(crate) pause: Duration,
@@ -52,7 +51,6 @@ pub(crate) struct RetryPolicy {
     pub(crate) tries_at_shutdown: bool,
 }
 
-/// The reason why one attempt to run a request on a bucket's leader failed.
 pub(crate) enum AttemptError {
     /// The node does not lead the bucket, or has not replied. The attempt may have taken effect.
     NoLeader,
@@ -126,7 +124,6 @@ impl Coordinator {
         leaders.map(|(leader, _)| self.destination(leader)).collect()
     }
 
-    /// Returns the other nodes that are connected.
     pub(crate) fn peers(&self) -> Vec<NodeId> {
         self.database.node().map(|node| node.connected_peers()).unwrap_or_default()
     }

@@ -11,7 +11,6 @@ use super::node_key;
 use crate::base::compute;
 use crate::base::users_error::UsersError;
 
-/// The name and explanatory text of a marker file.
 pub(crate) struct MarkerFile {
     name: &'static str,
     text: &'static str,
@@ -55,11 +54,7 @@ impl MarkerFile {
     }
 }
 
-/// Creates the `users.new` marker file if no server has used the data directory yet. Call this before the node key is
-/// created, because an existing key shows that the directory has been used.
-///
-/// # Errors
-/// Fails on a disk error.
+/// Call this before the node key is created, because an existing key shows that a server has used the directory.
 pub(crate) async fn mark_if_new(
     io: &Io,
     dir: &Path,
@@ -80,11 +75,7 @@ pub(crate) async fn mark_if_new(
     Ok(compute::on_own_thread(io, "users", mark).await.unwrap_or(Ok(()))?)
 }
 
-/// Returns whether the marker file from [`mark_if_new`] exists, which means that the database is new and does not store
-/// its users in the log yet.
-///
-/// # Errors
-/// Fails on a disk error.
+/// Whether the marker from [`mark_if_new`] exists, so that the database does not store its users in the log yet.
 pub(crate) async fn is_new_database(io: &Io, dir: &Path) -> Result<bool, UsersError> {
     Ok(USERS_NEW.exists(io, dir).await?)
 }

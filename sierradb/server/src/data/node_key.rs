@@ -19,7 +19,6 @@ const PEER_ID_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 
 const BASE58: &[u8; 58] = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
 
-/// An error while loading or creating the node key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum IdentityError {
     #[error(transparent)]
@@ -30,11 +29,7 @@ pub(crate) enum IdentityError {
     Zeros { file: &'static str },
 }
 
-/// Returns the secret node key stored in the existing directory `dir`. The first call generates the key and makes it
-/// durable.
-///
-/// # Errors
-/// Fails with [`IdentityError`] on a disk error or a corrupt key file.
+/// `dir` must exist. A new key is durable on return, and a corrupt key file is an error.
 pub(crate) async fn load_or_create(io: &Io, dir: &Path) -> Result<[u8; SECRET_LEN], IdentityError> {
     match read(io, dir).await? {
         Some(secret) => Ok(secret),
@@ -42,18 +37,10 @@ pub(crate) async fn load_or_create(io: &Io, dir: &Path) -> Result<[u8; SECRET_LE
     }
 }
 
-/// Whether a server has created a key in `dir`.
-///
-/// # Errors
-/// Fails if the directory cannot be listed.
 pub(crate) async fn exists(io: &Io, dir: &Path) -> Result<bool, DiskError> {
     Ok(io.disk().list(dir).await?.iter().any(|entry| entry.name == FILE))
 }
 
-/// Returns the peer id derived from the secret key of `dir`.
-///
-/// # Errors
-/// Fails with [`IdentityError`] on a disk error or a corrupt key file.
 pub(crate) async fn peer_id(io: &Io, dir: &Path) -> Result<String, IdentityError> {
     derive_peer_id(load_or_create(io, dir).await?)
 }

@@ -26,7 +26,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of requests that `request_all` pipelines at once.
 const PIPELINE_DEPTH: usize = 1_000;
 
-/// An error from connecting to a server or sending it a request.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum RespError {
     #[error("failed to connect to {address}: {cause}")]
@@ -48,13 +47,11 @@ pub(crate) enum RespError {
 }
 
 impl RespError {
-    /// Returns whether the request timed out. A subcommand should not retry such a request, because it has already
-    /// waited for [`REPLY_TIMEOUT`].
+    /// A subcommand should not retry after a timeout, because it has already waited for [`REPLY_TIMEOUT`].
     pub(crate) fn is_timeout(&self) -> bool {
         matches!(self, Self::Silent { .. })
     }
 
-    /// Returns whether the error is transient, so that a retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Broken { .. } | Self::Silent { .. } => true,
@@ -66,7 +63,6 @@ impl RespError {
     }
 }
 
-/// A client connection to a server.
 pub(crate) struct RespClient {
     io: Io,
     pub(super) stream: Box<dyn Stream>,
@@ -151,7 +147,7 @@ impl RespClient {
         Ok(peer)
     }
 
-    /// Buffers a request, which the next call to `answer` sends.
+    /// Buffers a request, which the next call to `next_reply` sends.
     pub(crate) fn queue(&mut self, command: &Command) {
         self.queue_words(command.to_args());
     }
@@ -180,7 +176,6 @@ impl RespClient {
         }
     }
 
-    /// Sends one request, and returns its reply.
     pub(crate) async fn request(&mut self, command: &Command) -> Result<Value, RespError> {
         self.queue(command);
         self.next_reply().await

@@ -56,7 +56,6 @@ impl From<Node> for Store {
 }
 
 impl Store {
-    /// Returns this node's local database.
     pub(crate) fn local(&self) -> &Database {
         &self.database
     }
@@ -143,7 +142,6 @@ impl Store {
         self.node.as_ref().map(|node| node.stuck_buckets(node.id())).unwrap_or_default()
     }
 
-    /// Begins an append.
     pub(crate) fn begin_append(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
         let Some(node) = &self.node else {
             return self.database.begin_append_at(transaction, arrival);
@@ -226,7 +224,6 @@ impl Store {
         }
     }
 
-    /// Reads a stream or a partition.
     pub(crate) async fn visit(
         &self,
         partition: PartitionId,
@@ -359,13 +356,11 @@ impl Store {
         })
     }
 
-    /// Returns whether any events may have been trimmed, in which case reads can find gaps in stream versions and
-    /// partition sequences.
+    /// If true, reads can find gaps in stream versions and partition sequences.
     pub(crate) fn may_have_trims(&self) -> bool {
         self.has_feature(Feature::Trim)
     }
 
-    /// Whether events may have been erased or trimmed.
     pub(crate) fn may_have_removals(&self) -> bool {
         self.may_have_trims() || self.has_feature(Feature::Redaction)
     }

@@ -112,7 +112,6 @@ struct OutageDetector {
     looks: u32,
 }
 
-/// The start or end of an outage, to be logged.
 #[derive(Debug, PartialEq, Eq)]
 enum OutageEvent {
     Begun,
@@ -132,13 +131,11 @@ impl OutageDetector {
     }
 }
 
-/// Extracts the errno from the message of a disk error.
 fn parse_errno(cause: Option<&String>) -> Option<i32> {
     let (_, behind) = cause?.rsplit_once("(os error ")?;
     behind.split(')').next()?.parse().ok()
 }
 
-/// A reading of the monotonic clock and the wall clock.
 struct ClockSample {
     now: Mono,
     wall_ms: u64,

@@ -13,7 +13,6 @@ use super::plan::ReadContext;
 use crate::base::limits::{SPAN_GROWTH, SPAN_SPARE_EVENTS};
 use crate::data::positions::position_of;
 
-/// The state of a backward read in one partition.
 pub(super) struct BackwardSearch<'a> {
     reader: &'a ReadContext,
     search: &'a Search,
@@ -51,7 +50,6 @@ impl<'a> BackwardSearch<'a> {
         }
     }
 
-    /// Returns the position of the next match, if it is known.
     pub(super) fn peek_position(&self) -> Option<Position> {
         self.matches.last().map(|it| it.0)
     }
@@ -61,7 +59,7 @@ impl<'a> BackwardSearch<'a> {
         self.peek_position().map_or(self.searched, |it| it.sequence + 1)
     }
 
-    /// Searches one span for about `wanted` matches. There must be no head, and `next` must not be 0.
+    /// Searches one span for about `wanted` matches. There must be no head, and `resume_sequence` must not be 0.
     pub(super) async fn search_next_span(
         &mut self,
         wanted: usize,
@@ -108,12 +106,11 @@ impl<'a> BackwardSearch<'a> {
         Ok(found.events.pop())
     }
 
-    /// Moves past the head.
     pub(super) fn advance(&mut self) {
         self.matches.pop();
     }
 
-    /// Returns the number of trimmed events between `next` and the start of the read.
+    /// Returns the number of trimmed events between `resume_sequence` and the start of the read.
     pub(super) async fn count_trimmed(&self) -> Result<u64, ReadError> {
         if self.trimmed == 0 {
             return Ok(0);

@@ -25,7 +25,6 @@ pub(crate) struct SourceBatch {
     pub(crate) trimmed: u64,
 }
 
-/// Returns the most events to read from `source` at a time.
 pub(crate) fn max_batch_events(database: &Store, source: &Source) -> usize {
     match database.is_remote(source.partition) {
         true => REMOTE_BATCH_EVENTS.get(),

@@ -34,7 +34,6 @@ pub(super) async fn sources_at_cursor(
     Ok(Sources::new(all.collect()).beginning_with(cursor.turn.into()))
 }
 
-/// Returns one read source per partition, each starting at the partition's end.
 pub(super) async fn sources_at_ends(reader: &ReadContext) -> Result<Sources, Refusal> {
     let store = &reader.database;
     let lookups = (0..store.partition_count()).map(PartitionId::new).map(|partition| async move {

@@ -26,13 +26,11 @@ use crate::base::limits::ORDERED_RETRY_PAUSE;
 use crate::data::transaction_search::search_transactions;
 use crate::read::batch::{search_partition, wait_with_timeout};
 
-/// An ordered read in progress.
 pub(super) struct OrderedRead<'a> {
     pub(super) reader: &'a ReadContext,
     pub(super) plan: &'a ReadPlan,
 }
 
-/// The result of one read of a partition.
 struct PartitionBatch {
     events: Vec<TimedEvent>,
     /// The sequence at which to continue.

@@ -35,7 +35,6 @@ impl Page {
         self.items
     }
 
-    /// Bytes written so far.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -52,7 +51,6 @@ impl Page {
         }
     }
 
-    /// Encodes `events` at the end of the page.
     pub(super) fn add(&mut self, events: &[EventRecord]) {
         let mut encoder = Encoder::new(&mut self.bytes, self.dialect);
         events.iter().for_each(|event| view(event).write(None, &mut encoder));

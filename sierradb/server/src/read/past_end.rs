@@ -37,8 +37,7 @@ pub(crate) fn source_name(source: &Source) -> Bytes {
     }
 }
 
-/// Returns the streams or partitions in `sources` whose requested position is beyond their end. A source is omitted if
-/// looking up its end fails.
+/// A source is omitted if looking up its end fails.
 pub(crate) async fn find<'a>(
     database: &Store,
     sources: impl Iterator<Item = &'a Source>,

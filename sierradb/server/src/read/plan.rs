@@ -16,7 +16,6 @@ use crate::base::limits::SEARCH_TIME_MS;
 use crate::base::metrics::Metrics;
 use crate::data::store::Store;
 
-/// The server state that read commands need.
 #[derive(Clone)]
 pub(crate) struct ReadContext {
     pub(crate) io: Io,

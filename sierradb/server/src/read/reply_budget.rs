@@ -62,7 +62,6 @@ impl ReplyBudget {
         ((own_bytes + lease.as_ref().map_or(0, OutputLease::bytes)).min(max_bytes), lease)
     }
 
-    /// Whether the budget refused memory for this reply.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.is_short
     }

@@ -28,7 +28,6 @@ const EVENT_OVERHEAD_BYTES: usize = 256;
 /// The initial value of `ScanEncoder::seen`: an empty range whose bounds are both replaced when the first event is visited.
 const NOTHING_SEEN: Range<u64> = Range { start: u64::MAX, end: 0 };
 
-/// The stream or partition to scan.
 pub(crate) enum Source {
     Stream(PartitionId, StreamId),
     Partition(PartitionId),

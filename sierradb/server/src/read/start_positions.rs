@@ -44,7 +44,6 @@ pub(crate) async fn resolve_partitions(
     resolve(database, starts).await
 }
 
-/// Resolves a read by partition key to its only source: the partition that `key` belongs to.
 pub(crate) async fn resolve_key(
     database: &Store,
     key: Uuid,

@@ -40,7 +40,6 @@ struct StreamLister<'a> {
 }
 
 impl<'a> StreamLister<'a> {
-    /// Creates a listing of at most `max` streams whose ids begin with `prefix`.
     fn new(prefix: Bytes, max: usize, page: &'a mut Page) -> Self {
         let (encoder, found) = page.writer();
         Self {

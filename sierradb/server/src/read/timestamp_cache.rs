@@ -13,7 +13,6 @@ use sierradb_protocol::PartitionId;
 
 use crate::base::knobs::{TIME_RUN_EVENTS, TIME_RUNS_KEPT};
 
-/// The stream or partition in which a timestamp is searched for.
 pub(crate) type SeekTarget = (PartitionId, Subject);
 
 /// The position at which a timestamp search starts, and the maximum timestamp of all earlier events, in milliseconds.
@@ -23,7 +22,6 @@ pub(crate) struct SeekStart {
     pub(crate) latest_ms: u64,
 }
 
-/// The timestamp cache for all searched streams and partitions.
 #[derive(Debug)]
 pub(crate) struct TimestampCache(Mutex<CacheState>);
 

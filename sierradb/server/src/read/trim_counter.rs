@@ -12,7 +12,6 @@ use sierradb_protocol::PartitionId;
 
 use crate::data::store::Store;
 
-/// Counts the trimmed events that one ordered merge has skipped.
 #[derive(Default)]
 pub(super) struct TrimCounter {
     /// The number of trimmed events before the merge's current positions.

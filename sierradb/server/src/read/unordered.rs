@@ -85,7 +85,6 @@ pub(crate) async fn run(
     Ok(pull.page.finish(PageHead::Read { next: &next, ahead: &ahead, has_more }))
 }
 
-/// An unordered read in progress.
 struct UnorderedRead<'a> {
     reader: &'a Arc<ReadContext>,
     plan: &'a ReadPlan,

@@ -31,7 +31,6 @@ use crate::services::users::denials::DenialLog;
 use crate::services::users::login_throttle::LoginThrottle;
 use crate::services::users::{UserService, Users};
 
-/// The server state that all connections and background tasks share.
 pub(crate) struct Shared {
     pub(crate) io: Io,
     pub(crate) config: Config,
@@ -41,33 +40,26 @@ pub(crate) struct Shared {
     /// The counts of open, accepted and rejected connections.
     pub(crate) counts: Arc<ClientCounts>,
     pub(crate) metrics: Arc<Metrics>,
-    /// The slow log and the latency spikes.
     pub(crate) slow_log: SlowLog,
-    /// The users and their permissions.
     pub(crate) users: Arc<Users>,
     /// The denied requests that `ACL LOG` shows.
     pub(crate) denials: DenialLog,
-    /// The throttle for failed logins.
     pub(crate) logins: LoginThrottle,
     /// The settings that `CONFIG SET` can change.
     pub(crate) settings: Arc<RuntimeSettings>,
-    /// The registry of pub/sub subscriptions.
     pub(crate) pubsub: PubSubRegistry,
     pub(crate) groups: Arc<GroupService>,
     pub(crate) removals: Arc<RemovalService>,
     pub(crate) user_service: Arc<UserService>,
     /// The connection that ran the most recent scan.
     pub(crate) last_scan: LastScan,
-    /// The timestamp cache of `ESEEK` and `EPSEEK`.
     pub(crate) timestamps: TimestampCache,
-    /// The memory budget for in-flight appends.
     pub(crate) budget: AppendBudget,
     /// The permits that limit how many large requests are received concurrently.
     pub(crate) uploads: UploadSlots,
     pub(crate) stream_lists: StreamListBudget,
     /// The memory budget for the large filters of subscriptions and reads.
     pub(crate) filters: FilterBudget,
-    /// The rate limiter for log warnings about likely client mistakes.
     pub(crate) usage_warnings: UsageWarnings,
     /// The memory budget for unsent output.
     pub(crate) output: OutputBudget,
@@ -75,7 +67,6 @@ pub(crate) struct Shared {
     pub(crate) turns: ReadScheduler,
     /// The positions of subscriptions, for lag metrics.
     pub(crate) positions: LagRegistry,
-    /// The TLS state, if TLS is enabled for clients.
     pub(crate) tls: Option<Arc<Tls>>,
     /// The recorder of requests and events for debug bundles.
     pub(crate) debug: DebugLogs,

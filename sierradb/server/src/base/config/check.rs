@@ -225,7 +225,6 @@ impl Config {
         ))
     }
 
-    /// Returns whether remote clients must present a certificate.
     pub(crate) fn requires_client_cert(&self) -> bool {
         let wants = |tls: &TlsConfig| {
             tls.files.authorities.is_some() && tls.plain != PlaintextPolicy::Anybody
@@ -397,7 +396,6 @@ fn build_config(mut loaded: LoadedSettings, machine: &MachineInfo) -> Result<Con
     })
 }
 
-/// Validates the cluster secrets and the join password.
 fn check_secrets(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
     let is_short = |secret: &String| secret.len() < CLUSTER_SECRET_MIN_BYTES;
     if settings.text("cluster.secret").as_ref().is_some_and(is_short) {
@@ -736,7 +734,6 @@ impl Settings {
         self.map.entry(name).or_insert(Setting { value, origin: Origin::Default });
     }
 
-    /// Returns whether the setting was given explicitly.
     fn is_explicit(&self, name: &str) -> bool {
         self.map.get(name).is_some_and(|setting| setting.origin != Origin::Default)
     }

@@ -94,7 +94,6 @@ pub(crate) fn parse_path(text: &str) -> Result<String, Infallible> {
     Ok(expand_tilde(text, home_dir().as_deref()))
 }
 
-/// Returns `text` with a leading `~` replaced by the home directory.
 pub(crate) fn expand_tilde(text: &str, home: Option<&Path>) -> String {
     match (text.strip_prefix('~'), home) {
         (Some(""), Some(home)) => home.display().to_string(),

@@ -6,7 +6,6 @@ use crate::base::config::{FileFormat, keys};
 
 const COMPRESSION_HINT: &str = "segments are compressed only if segment.compress_after_ms is set, for example to 86400000 (one day)";
 
-/// Appends `hint` to `message`, if there is one.
 pub(crate) fn with_hint(message: String, hint: Option<String>) -> String {
     match hint {
         Some(hint) => format!("{message}; {hint}"),
@@ -92,13 +91,11 @@ pub(super) fn syntax_hint(format: FileFormat, text: &str, number: usize) -> Opti
     Some(hint.to_owned())
 }
 
-/// Says what to do about an obsolete key.
 pub(super) fn obsolete_key_hint(name: &str) -> String {
     let remedy = "it is obsolete, so remove it".to_owned();
     with_hint(remedy, (name == "segment.compression").then(|| COMPRESSION_HINT.to_owned()))
 }
 
-/// Suggests a replacement for an unknown key.
 pub(super) fn unknown_key_hint(name: &str) -> Option<String> {
     if let Some(hint) = lookalike_char_hint(name) {
         return Some(hint);

@@ -140,7 +140,6 @@ pub fn load(sources: &Sources) -> Result<LoadedSettings, ConfigError> {
     Ok(loaded)
 }
 
-/// Returns advice on how to mark the configuration file `name` as intentionally empty.
 pub(super) fn empty_file_hint(name: &str) -> &'static str {
     match FileFormat::from_name(name) {
         Ok(FileFormat::Json) => "write {} into the file",

@@ -65,10 +65,7 @@ pub struct Setting {
     pub origin: Origin,
 }
 
-/// Parses a value from the environment, a flag or a default.
-///
-/// # Errors
-/// Fails if the value is invalid, with a message that says what was expected.
+/// Parses a value from the environment, a flag or a default. The error says what was expected.
 pub(crate) fn parse_text(key: &Key, text: &str) -> Result<Value, String> {
     match key.kind {
         ValueKind::Text | ValueKind::Secret => require_non_blank(text),
@@ -91,10 +88,7 @@ pub(crate) fn parse_text(key: &Key, text: &str) -> Result<Value, String> {
     }
 }
 
-/// Parses a value from a configuration file.
-///
-/// # Errors
-/// Fails if the value is invalid, with a message that says what was expected.
+/// Parses a value from a configuration file. The error says what was expected.
 pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, String> {
     use serde_json::Value as Json;
     match (key.kind, value) {
@@ -123,7 +117,6 @@ pub(crate) fn parse_json(key: &Key, value: &serde_json::Value) -> Result<Value, 
     }
 }
 
-/// Describes the values that `key` accepts.
 fn describe_expected(key: &Key) -> String {
     let kind = match key.kind {
         ValueKind::Text | ValueKind::Secret => "a string in quotes",
@@ -141,7 +134,6 @@ fn describe_expected(key: &Key) -> String {
     format!("expected {kind}")
 }
 
-/// Returns the message for a `text` that does not have the type of `key`.
 fn wrong_type_message(key: &Key, text: &str) -> String {
     // Files for `docker run --env-file` pass quotes on as part of the value.
     let quotes = || text.starts_with(['"', '\'']).then(|| "remove the quotes".to_owned());

@@ -26,7 +26,6 @@ enum Sensitivity {
     Secret,
 }
 
-/// An argument in the form in which it is recorded.
 enum LoggedArgument<'a> {
     Text(&'a str),
     HashOf(&'a [u8]),

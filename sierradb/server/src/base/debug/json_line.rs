@@ -47,7 +47,6 @@ impl JsonLine {
         self.text.reserve(bytes);
     }
 
-    /// Writes a UUID field, or null for `None`.
     pub(crate) fn id(&mut self, name: &str, id: Option<Uuid>) {
         match id {
             Some(id) => self.put_field(name, format_args!("\"{id}\"")),

@@ -12,13 +12,11 @@ use crate::base::debug::ring::{DIR_NAME, RingLog};
 
 use crate::base::limits::EVENT_RING_BYTES;
 
-/// The file name prefix of the debug log that records state changes.
 pub(crate) const EVENTS_LOG_NAME: &str = "events";
 
 /// A server's debug logs: its state changes and, optionally, its requests.
 pub(crate) struct DebugLogs {
     events: RingLog,
-    /// The request log, if it is enabled.
     pub(crate) ops: Option<Arc<OpLog>>,
     pub(crate) purge: OpLogPurger,
 }
@@ -35,7 +33,6 @@ impl DebugLogs {
         Self { events: ring(EVENTS_LOG_NAME, EVENT_RING_BYTES), ops, purge }
     }
 
-    /// Waits until the files of the debug logs are open.
     pub(crate) async fn wait_until_open(&self, io: &Io) {
         self.events.wait_until_open(io).await;
         if let Some(ops) = &self.ops {
@@ -61,7 +58,6 @@ impl DebugLogs {
     }
 }
 
-/// Microseconds since 1970.
 fn now_us(io: &Io) -> u64 {
     io.clock().wall_ns() / 1000
 }

@@ -7,13 +7,11 @@ use sierradb_io::{DiskError, Io, Mono};
 use super::json_line::JsonLine;
 use super::ring::RingLog;
 
-/// The prefix of the request log's file names.
 pub(crate) const OPS_LOG_NAME: &str = "ops";
 
 /// The format version of a bundle's request log. After an upgrade, the log can begin with lines of version 1.
 pub(crate) const OPS_FORMAT: u64 = 2;
 
-/// The request log, shared by all connections.
 pub(crate) struct OpLog {
     ring: RingLog,
     /// Wall time minus monotonic time at startup, in microseconds. A request's timestamp is this offset plus its
@@ -38,7 +36,6 @@ impl OpLog {
         &self.ring
     }
 
-    /// Records a request of the connection `client`.
     pub(crate) fn write(&self, client: u64, started: Mono, mut line: JsonLine) {
         line.number("t_us", self.epoch_us + started.0 / 1000);
         line.number("conn", client);

@@ -58,8 +58,7 @@ impl OpLogPurger {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Returns whether request log files may exist on disk. After returning false once, it keeps returning false until
-    /// the server restarts.
+    /// Whether request log files may exist. Once false, it stays false until the server restarts.
     pub(crate) async fn has_log(&self) -> bool {
         self.lock_and_load().await.is_none_or(|state| state.has_files)
     }

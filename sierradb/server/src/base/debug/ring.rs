@@ -181,8 +181,7 @@ struct RingFiles {
 }
 
 impl RingFiles {
-    /// Appends `text` to the ring's current `file`. If the text does not fit, first switches `file` to the ring's other
-    /// file.
+    /// If `text` does not fit, first switches `file` to the ring's other file.
     async fn append(&mut self, file: &mut Arc<dyn File>, text: Bytes) -> Result<(), DiskError> {
         let len = to_u64(text.len());
         if len == 0 {
@@ -236,15 +235,13 @@ impl RingFiles {
     }
 }
 
-/// An upper bound on the length of a file's header line.
 const HEADER_MAX_BYTES: usize = 64;
 
 fn file_path(dir: &Path, name: &str, half: u64) -> PathBuf {
     dir.join(format!("{name}.{half}.jsonl"))
 }
 
-/// Returns whether the debug log `name` may have a file in the directory `dir`. Any error other than `NotFound` is
-/// treated as an existing file.
+/// Any error other than `NotFound` counts as an existing file.
 pub(super) async fn may_exist(io: &Io, dir: &Path, name: &str) -> bool {
     for half in [0, 1] {
         let opened = io.disk().open(&file_path(dir, name, half), OpenOptions::READ).await;
@@ -266,13 +263,11 @@ pub(super) async fn remove(io: &Io, dir: &Path, name: &str) -> Result<(), DiskEr
     }
 }
 
-/// Parses the generation number from the header line in `head`.
 fn parse_generation(head: &[u8]) -> Option<u64> {
     let line = head.split(|byte| *byte == b'\n').next()?;
     serde_json::from_slice::<Json>(line).ok()?.get("half")?.as_u64()
 }
 
-/// The contents of a ring, as read from disk.
 pub(crate) struct RingContents {
     /// The contents of the two files, older first.
     halves: Vec<Vec<u8>>,

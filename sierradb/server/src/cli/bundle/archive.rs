@@ -15,7 +15,6 @@ use crate::base::limits::BUNDLE_WRITE_BYTES;
 /// The tar block size in bytes. Each file in the archive starts at a multiple of this size.
 const BLOCK_BYTES: u64 = 512;
 
-/// Why an archive could not be written.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ArchiveError {
     #[error(transparent)]
@@ -40,7 +39,6 @@ pub(super) struct Archive {
     created_s: u64,
 }
 
-/// The archive member that is being written.
 struct Member {
     name: String,
     len: u64,

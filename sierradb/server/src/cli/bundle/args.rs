@@ -58,7 +58,6 @@ pub enum Redaction {
     None,
 }
 
-/// The name of a value, as it is written on the command line.
 pub(super) fn value_name(value: &impl ValueEnum) -> Option<String> {
     value.to_possible_value().map(|value| value.get_name().to_owned())
 }

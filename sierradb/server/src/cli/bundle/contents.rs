@@ -11,7 +11,6 @@ use super::archive::{Archive, ArchiveError};
 /// Version of the layout of a bundle.
 pub(super) const FORMAT: u64 = 1;
 
-/// A bundle that is being written.
 pub(super) struct BundleContents {
     archive: Archive,
     parts: Vec<Json>,
@@ -58,7 +57,6 @@ impl BundleContents {
         self.record_omission(what, &causes.join(": "));
     }
 
-    /// Records that `what` was left out of the bundle because of `cause`.
     pub(super) fn record_omission(&mut self, what: &str, cause: &str) {
         self.add_listing_line(&format!("left out {what}: {cause}"));
         self.unread.push(json!({ "what": what, "cause": cause }));

@@ -11,7 +11,6 @@ use crate::base::process_usage::unescape_mount_path;
 /// Buffer size for reading system files such as `/proc/mounts`, which are always smaller.
 const TEXT_BYTES: usize = 64 << 10;
 
-/// Describes the build and the machine for `bundle.json`.
 pub(super) async fn describe(io: &Io, dir: &Path, cores: u64) -> Json {
     let release = read_text(io, "/etc/os-release").await;
     let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));

@@ -212,7 +212,6 @@ impl Bundle<'_> {
         ))
     }
 
-    /// Returns the `run_id` of the last start recorded in the data directory.
     async fn last_run_id(&self) -> Option<String> {
         let events = ring::read(self.io, &self.dir, EVENTS_LOG_NAME).await.ok()?;
         let is_start = |line: &Json| line.get("event").is_some_and(|event| event == "start");

@@ -14,7 +14,6 @@ use crate::data::resp_client::{RespClient, RespError};
 pub(super) struct ServerState {
     /// All sections of INFO.
     pub(super) info: String,
-    /// The server's settings, by name.
     pub(super) config: BTreeMap<String, String>,
 }
 

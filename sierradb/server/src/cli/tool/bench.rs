@@ -62,7 +62,6 @@ async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Dura
     Ok(io.clock().now().since(start))
 }
 
-/// The workload of one connection.
 struct Workload<'a> {
     io: &'a Io,
     args: &'a BenchArgs,
@@ -140,7 +139,6 @@ fn print_results(
     Ok(())
 }
 
-/// Formats microseconds as milliseconds.
 fn format_millis(micros: u64) -> String {
     format!("{}.{:02} ms", micros / 1_000, micros % 1_000 / 10)
 }

@@ -42,10 +42,8 @@ use crate::serve::pubsub::json;
 
 pub(super) use printer::FAILURE_FIELD;
 
-/// The number of events requested per page.
 const PAGE_EVENTS: u64 = 500;
 
-/// A stream or partition to dump.
 #[derive(Clone)]
 enum Source {
     /// A stream, with its partition key if that is not the default for its id.
@@ -59,7 +57,6 @@ struct BoundedSource {
     last: u64,
 }
 
-/// The events of one reply.
 struct Page {
     events: Vec<TaggedEvent>,
     /// The version or sequence at which the next page starts, or `None` at the end of the stream or partition.
@@ -68,7 +65,6 @@ struct Page {
     trimmed: u64,
 }
 
-/// The reason why a dump failed.
 #[derive(Debug, thiserror::Error)]
 enum DumpError {
     #[error(transparent)]

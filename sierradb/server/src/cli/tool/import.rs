@@ -96,7 +96,6 @@ that, which checks it first. If it is corrupt, import an intact copy into an emp
 const EMPTY_INPUT_HINT: &str = "\
 warning: the input has no events. If you expected some, check the program that wrote it.";
 
-/// Why the import ended early.
 #[derive(Debug, thiserror::Error)]
 enum ImportError {
     #[error(transparent)]
@@ -111,7 +110,6 @@ enum ImportError {
     NoEnd,
 }
 
-/// The results of an import, for its final summary.
 #[derive(Default)]
 struct ImportReport {
     /// The counts of stored events. `None` until the file is open and the server has replied.

@@ -46,7 +46,6 @@ pub(super) struct AppendLocation {
     pub(super) is_renumbered: bool,
 }
 
-/// Whether the event of a line is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EventPresence {
     Missing,
@@ -54,7 +53,6 @@ pub(super) enum EventPresence {
     Trimmed,
 }
 
-/// The reason why an attempt did not complete an append.
 #[derive(Debug)]
 pub(super) enum AppendFailure {
     /// The append was not sent, or got no reply.
@@ -257,7 +255,6 @@ impl VersionPolicy {
     }
 }
 
-/// The partition key and the id of the stream of `line`.
 pub(super) fn stream_key(line: &EventLine) -> (Uuid, StreamId) {
     (line.partition_key, line.event.stream_id.clone())
 }

@@ -30,7 +30,6 @@ use crate::cli::tool::import_policy::{
 };
 use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 
-/// Why a batch was not stored.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
     #[error("line {line}: {cause}")]
@@ -252,7 +251,6 @@ impl<'a> ImportWriter<'a> {
         Ok(())
     }
 
-    /// Adds a stored append to the statistics.
     fn record_stored(&mut self, append: &Append, placed: AppendLocation) {
         let AppendLocation { partition, first_sequence, is_renumbered } = placed;
         let end = self.ends.get(&partition).copied().flatten();
@@ -354,8 +352,7 @@ impl<'a> ImportWriter<'a> {
         }
     }
 
-    /// Removes the already stored events from an append, and returns the rest. `stored` has the `EGET` reply for each
-    /// line.
+    /// `stored` has the `EGET` reply for each line.
     fn without_stored_events(
         &mut self,
         (append, trouble): (Append, AppendFailure),
@@ -437,7 +434,6 @@ async fn fetch_version_ranges(
     Ok(extents)
 }
 
-/// Fetches the next version of each stream in `appends`.
 pub(super) async fn fetch_next_versions(
     peer: &mut RespClient,
     appends: &[Append],
@@ -483,8 +479,7 @@ impl SendWindow {
             && self.bytes <= IMPORT_WINDOW_BYTES / 2
     }
 
-    /// Returns whether sending `append` stays within the limits on appends in flight. If nothing is in flight, an
-    /// append of any size is allowed.
+    /// If nothing is in flight, an append of any size is allowed.
     fn has_room_for(&self, append: &Append) -> bool {
         self.appends == 0
             || self.appends < IMPORT_WINDOW

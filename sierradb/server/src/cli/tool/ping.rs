@@ -13,10 +13,8 @@ use crate::cli::tool::PingArgs;
 use crate::cli::tool::stdio::{Stdio, ToolOutput, fail};
 use crate::data::resp_client::{RespClient, RespError};
 
-/// The maximum number of bytes read from an HTTP response.
 const HTTP_REPLY_BYTES: u64 = 16 << 10;
 
-/// The result of the check.
 #[derive(Debug, PartialEq, Eq)]
 enum Health {
     Good,

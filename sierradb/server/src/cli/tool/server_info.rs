@@ -27,7 +27,6 @@ impl ServerInfo {
         Ok(text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')))
     }
 
-    /// The value of a numeric field, if it is known.
     pub(super) fn number(&self, name: &str) -> Option<usize> {
         self.field(name).ok()??.parse().ok()
     }

@@ -33,7 +33,6 @@ pub trait ToolOutput: Sync {
     }
 }
 
-/// The stdout and stderr of the process.
 pub(super) struct Stdio;
 
 impl ToolOutput for Stdio {
@@ -50,7 +49,6 @@ impl ToolOutput for Stdio {
     }
 }
 
-/// Prints an error and returns [`EXIT_FAILED`].
 pub(super) fn fail(console: &dyn ToolOutput, error: impl Display) -> std::io::Result<u8> {
     writeln!(console.stderr(), "error: {error}").map(|()| EXIT_FAILED)
 }

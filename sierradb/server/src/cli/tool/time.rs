@@ -121,10 +121,7 @@ fn expand_compact_date(digits: &str) -> Option<String> {
     Some(if digits.len() > 8 { time } else { date })
 }
 
-/// Checks that `number` is a plausible timestamp in milliseconds, and returns it.
-///
-/// # Errors
-/// Fails if it is too large, or looks like seconds; then the message suggests the value in milliseconds.
+/// Returns `number`, unless it looks like seconds or is too large for a timestamp in milliseconds.
 pub(super) fn reject_seconds(number: u64) -> Result<u64, String> {
     if LIKELY_SECONDS.contains(&number) {
         return Err(format!(

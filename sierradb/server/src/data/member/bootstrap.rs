@@ -21,10 +21,8 @@ use crate::base::start_error::StartError;
 use crate::data::client_port::ClientPort;
 use crate::data::member::join::{ClusterPreview, ContactNode, JoinError};
 
-/// The pause between attempts to join.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How often a waiting server logs the reason for its wait.
 const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Determines whether a server whose data directory is not yet a member joins a cluster, replaces a member, or starts

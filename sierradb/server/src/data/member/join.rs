@@ -34,7 +34,6 @@ pub(crate) struct ClusterPreview {
     pub(crate) may_lack_member: bool,
 }
 
-/// Why a node has not joined.
 pub(crate) struct JoinError {
     pub(crate) cause: String,
     /// Whether another attempt may succeed without a change of settings.

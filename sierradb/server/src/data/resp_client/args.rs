@@ -6,7 +6,6 @@ use clap::Args;
 
 use crate::base::config::parse_path;
 
-/// The address of a server with default settings.
 const DEFAULT_SERVER: &str = "127.0.0.1:9090";
 
 /// How to reach a server and log in.
@@ -42,7 +41,6 @@ pub struct ServerArgs {
 }
 
 impl ServerArgs {
-    /// Returns the server's client address.
     pub(crate) fn address(&self) -> &str {
         self.server.as_deref().unwrap_or(DEFAULT_SERVER)
     }

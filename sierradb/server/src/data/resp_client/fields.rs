@@ -2,7 +2,6 @@
 
 use sierradb_protocol::Value;
 
-/// Returns the field `name` of a map reply.
 pub(crate) fn field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
     let Value::Map(entries) = value else { return None };
     let is_it = |key: &Value| matches!(key, Value::Simple(key) if key == name);

@@ -11,7 +11,6 @@ use prometheus_client::registry::Registry;
 
 use super::metric_table::{Kind, METRICS, Snapshot, Value};
 
-/// A text format for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
     /// The classic Prometheus text format, version 0.0.4, which all scrapers support.

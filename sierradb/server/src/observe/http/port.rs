@@ -64,7 +64,6 @@ impl HttpPort {
         Ok(Self(site))
     }
 
-    /// Attaches the server whose metrics and readiness the port reports.
     pub(crate) fn attach_server(&self, shared: &Arc<Shared>) {
         *self.0.server() = Arc::downgrade(shared);
     }

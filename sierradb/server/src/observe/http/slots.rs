@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sierradb_io::Shutdown;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The pool of connection slots, which limits the concurrent connections of an HTTP listener.
 pub(super) struct ConnectionSlots {
     free: Arc<Semaphore>,
     /// The open connections, keyed by their sequential connection number, so the oldest comes first.

@@ -20,16 +20,13 @@ use crate::base::config::split_address;
 use crate::base::slow_log::SlowRequest;
 use crate::serve::shared::Shared;
 
-/// The interval between polls of the slow log.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum spans per export. The newest are kept.
 const MAX_SPANS: usize = 1_024;
 
-/// The timeout of one export to the collector.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The OTLP value of `SPAN_KIND_SERVER`.
 const SPAN_KIND_SERVER: u8 = 2;
 
 /// The OTLP span status codes: `STATUS_CODE_UNSET` for a successful request, and `STATUS_CODE_ERROR` for a failed

@@ -15,7 +15,6 @@ use crate::serve::shared::Shared;
 /// not limited, so distant clients lose no throughput.
 const UNSENT_PUSH_BYTES: u32 = 128 << 10;
 
-/// Accepts connections until the server stops.
 pub(crate) async fn accept_loop(shared: Arc<Shared>, acceptor: Acceptor) {
     shared.debug.wait_until_open(&shared.io).await;
     loop {

@@ -26,7 +26,6 @@ use crate::serve::memory::uploads::Upload;
 use crate::serve::session::Session;
 use crate::serve::shared::Shared;
 
-/// Serves one connection until it closes.
 pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: Connection) {
     let mut task = ConnectionTask {
         session: Session::new(Arc::clone(&shared), Arc::clone(&client)),
@@ -63,7 +62,6 @@ impl Drop for ConnectionTask {
     }
 }
 
-/// The way in which a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CloseReason {
     /// The client is gone, was killed or timed out, so the socket can be dropped at once.

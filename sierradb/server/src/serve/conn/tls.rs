@@ -18,10 +18,8 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 const REFUSAL: &[u8] =
     b"-ERR this server accepts only TLS; use rediss://, redis-cli --tls, sierradb --cacert or cluster.join_ca_file\r\n";
 
-/// The minimum interval between log messages about refused connections.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The TLS state of the client port.
 pub(crate) struct Tls {
     io: Io,
     config: TlsConfig,
@@ -39,7 +37,6 @@ struct AcceptorState {
     warned: Option<String>,
 }
 
-/// The reason why changed TLS files could not be loaded.
 #[derive(Debug, thiserror::Error)]
 enum ReloadError {
     #[error(transparent)]
@@ -65,7 +62,6 @@ impl Tls {
         Ok(tls)
     }
 
-    /// Returns the validity period of the loaded certificate.
     pub(crate) fn validity(&self) -> Validity {
         lock(&self.state).acceptor.validity()
     }

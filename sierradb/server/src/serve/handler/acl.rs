@@ -16,7 +16,6 @@ use crate::services::users::{
 /// The placeholder that `ACL LOG` shows for a stream that the caller may not read.
 const REDACTED: &str = "(redacted)";
 
-/// Runs an ACL subcommand.
 pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
     let shared = caller.shared;
     Work::Done(match command {

@@ -17,7 +17,6 @@ use crate::serve::shared::Shared;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// The partition key of an append.
 #[derive(Debug, Clone)]
 pub(crate) enum AppendKey {
     /// A key that the client supplied, or that the key rule derived from part of the stream id.
@@ -27,7 +26,6 @@ pub(crate) enum AppendKey {
 }
 
 impl AppendKey {
-    /// Returns the default partition key of the stream `name` under the key rule `rule`.
     pub(crate) fn for_stream(rule: KeyRule, name: &StreamId) -> Self {
         match rule.text(name.as_bytes()) {
             text if text.len() == name.as_bytes().len() => Self::Default(DefaultKey::of(name)),
@@ -53,7 +51,6 @@ impl AppendKey {
     }
 }
 
-/// Queues an `EAPPEND` on its partition.
 pub(crate) fn eappend(
     caller: &mut Caller<'_>,
     key: &AppendKey,
@@ -81,7 +78,6 @@ pub(crate) fn eappend(
     }
 }
 
-/// Queues an EMAPPEND to its partition.
 pub(crate) fn emappend(caller: &mut Caller<'_>, partition: PartitionId, command: EMAppend) -> Work {
     let key = AppendKey::Chosen(command.partition_key);
     if large_append::is_large(&command.events) {
@@ -100,7 +96,6 @@ pub(crate) fn emappend(caller: &mut Caller<'_>, partition: PartitionId, command:
     }
 }
 
-/// Queues a transaction to its partition.
 pub(crate) fn queue(
     caller: &mut Caller<'_>,
     partition: PartitionId,
@@ -162,7 +157,6 @@ impl DraftBuilder {
         self.arrival
     }
 
-    /// Whether the server generates the id of `event`.
     pub(crate) fn assigns_id(self, event: &AppendEvent) -> bool {
         event.event_id.is_none() || self.forgets_ids.is_on()
     }
@@ -244,7 +238,6 @@ impl DraftBuilder {
     }
 }
 
-/// Converts a client's event to the store's `EventDraft`.
 fn to_draft(event: AppendEvent, event_id: Uuid, id_origin: IdOrigin) -> EventDraft {
     EventDraft {
         event_id,

@@ -173,7 +173,6 @@ fn confirmation_frame(word: &str, form: &PushFormat, name: Option<Bytes>, count:
     Value::Push(vec![Value::Bulk(word.into()), name.map_or(Value::Null, Value::Bulk), count])
 }
 
-/// Runs a `PUBSUB` subcommand.
 pub(crate) fn pubsub(caller: &Caller<'_>, query: &PubSub) -> Reply {
     let bridge = &caller.shared.pubsub;
     let number = |count: usize| Value::Integer(i64::try_from(count).unwrap_or(i64::MAX));

@@ -12,7 +12,6 @@ use crate::serve::handler::Caller;
 use crate::serve::session::Reply;
 use crate::serve::session::state::ReplyMode;
 
-/// Runs a CLIENT subcommand.
 pub(crate) fn run(caller: &mut Caller<'_>, command: ClientCommand) -> Reply {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     match command {

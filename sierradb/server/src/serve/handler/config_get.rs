@@ -9,7 +9,6 @@ use crate::serve::handler::Caller;
 use crate::serve::session::Reply;
 use crate::serve::shared::Shared;
 
-/// Returns the settings whose names match any of `patterns`.
 pub(crate) fn get(caller: &Caller<'_>, patterns: &[Bytes]) -> Reply {
     let known = all_settings(caller.shared);
     let wanted = known
@@ -20,7 +19,6 @@ pub(crate) fn get(caller: &Caller<'_>, patterns: &[Bytes]) -> Reply {
     Reply::Tree(Value::Map(entries.collect()))
 }
 
-/// Returns whether `name` is one of the settings that `CONFIG GET` reports.
 pub(crate) fn is_known_setting(shared: &Shared, name: &str) -> bool {
     all_settings(shared).contains_key(name)
 }

@@ -16,7 +16,6 @@ use crate::services::users::{User, find_category, permissions};
 /// The name of the only `LATENCY` event that the server records.
 const LATENCY_EVENT: &str = "command";
 
-/// Runs a `SLOWLOG` subcommand.
 pub(crate) fn slowlog(caller: &Caller<'_>, query: SlowLog) -> Reply {
     let slow = &caller.shared.slow_log;
     match query {
@@ -50,7 +49,6 @@ fn slowlog_entry(caller: &Caller<'_>, request: SlowRequest) -> Value {
     ])
 }
 
-/// Runs a `LATENCY` subcommand.
 pub(crate) fn latency(caller: &Caller<'_>, query: &Latency) -> Reply {
     let slow = &caller.shared.slow_log;
     let is_command = |event: &Bytes| event.eq_ignore_ascii_case(LATENCY_EVENT.as_bytes());
@@ -97,7 +95,6 @@ fn latency_histogram(caller: &Caller<'_>, commands: &[Bytes]) -> Reply {
     Reply::Tree(Value::Map(entries.collect()))
 }
 
-/// Runs `MEMORY STATS`.
 pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
     let shared = Arc::clone(caller.shared);
     let future = Box::pin(async move {
@@ -193,7 +190,6 @@ fn set_log_filter(caller: &Caller<'_>, filter: &str) -> Result<(), ConfigSetErro
     }
 }
 
-/// Runs `CONFIG RESETSTAT`.
 pub(crate) fn reset_stats(caller: &Caller<'_>) -> Reply {
     caller.shared.metrics.reset();
     Reply::OK

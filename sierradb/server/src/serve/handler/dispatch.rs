@@ -58,7 +58,6 @@ impl Target {
     }
 }
 
-/// Returns the data that `command` accesses, with its partition key and partition where it has them.
 pub(crate) fn resolve_target(shared: &Shared, command: &AnyCommand) -> Target {
     let database = &shared.database;
     let append = |key: AppendKey| {
@@ -85,7 +84,6 @@ pub(crate) fn resolve_target(shared: &Shared, command: &AnyCommand) -> Target {
     }
 }
 
-/// Starts `command` with its previously computed `target`.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) -> Work {
     let refused = |refusal: Refusal| Work::Done(refusal.into());
@@ -239,7 +237,6 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
     }
 }
 
-/// Calls the handler of a single-partition command with the partition of `target`.
 fn with_partition(
     caller: &mut Caller<'_>,
     target: &Target,

@@ -18,7 +18,6 @@ use crate::serve::handler::budgeted_read::{BudgetedRead, run_within_budget};
 use crate::serve::session::{Reply, Work};
 use crate::services::users;
 
-/// Runs an EBACKUP subcommand.
 pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
     let mut store = caller.shared.database.clone();
     let future: sierradb_io::Fut<'static, Reply> = match command {
@@ -46,7 +45,6 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
     Work::Read { future, partition: None }
 }
 
-/// An `EBACKUP READ` request, which reads log frames from `place`.
 struct BackupRead {
     store: Store,
     place: LogPlace,

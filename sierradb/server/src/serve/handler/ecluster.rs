@@ -21,14 +21,12 @@ use crate::serve::handler::Caller;
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
 
-/// A snapshot of this node's view of the cluster.
 struct ClusterSnapshot<'a> {
     shared: &'a Shared,
     nodes: Vec<NodeView>,
     buckets: Vec<BucketView>,
 }
 
-/// Runs an `ECLUSTER` subcommand.
 pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
     let shared = caller.shared;
     let cluster = ClusterSnapshot::new(shared);
@@ -101,7 +99,6 @@ fn transfer_leadership(shared: &Shared, bucket: u16, node: u16) -> Work {
     Work::Read { future, partition: None }
 }
 
-/// Runs a subcommand that changes the cluster's membership table.
 fn change_membership(shared: &Shared, query: ECluster) -> Work {
     let Some(member) = shared.database.node().cloned() else {
         let rule = "this is a single-node server; restart it with --allow-join and --cluster-address to let other nodes join";

@@ -29,7 +29,6 @@ use crate::services::users::{Access, User};
 /// The approximate memory that one event takes while the reply is built.
 const EVENT_BYTES: usize = 256;
 
-/// Starts an `EWRITTEN`.
 pub(super) fn run(caller: &Caller<'_>, command: &EWritten) -> Result<Work, Refusal> {
     let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
     let user = caller.state.user.clone().ok_or(Refusal::NotLoggedIn)?;
@@ -48,7 +47,6 @@ pub(super) fn run(caller: &Caller<'_>, command: &EWritten) -> Result<Work, Refus
     })
 }
 
-/// A pending `EWRITTEN` request.
 struct WriteLookup {
     shared: Arc<Shared>,
     user: Arc<User>,

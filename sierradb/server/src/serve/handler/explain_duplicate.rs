@@ -74,7 +74,6 @@ impl SubmittedEvents {
     }
 }
 
-/// Returns the names of the fields that differ between the sent and the stored event.
 fn differing_fields(
     stored: &EventRecord,
     sent: &WriteEvent,

@@ -46,7 +46,6 @@ const SECTIONS: [&str; 18] = [
     "Index",
 ];
 
-/// Runs `INFO` for the requested sections.
 pub(crate) fn info(caller: &Caller<'_>, sections: &[Bytes]) -> Work {
     let asked = InfoSelection::of(sections);
     let (shared, now) = (Arc::clone(caller.shared), caller.now);

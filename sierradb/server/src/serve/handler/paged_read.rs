@@ -93,8 +93,7 @@ pub(super) fn estreams(caller: &Caller<'_>, command: EStreams) -> Work {
     start_read(caller, ReadRequest::Streams(command, caller.state.dialect))
 }
 
-/// Builds the search for the filter of a read or subscription. Fails if the server's memory budget for filters is
-/// exhausted.
+/// Fails if the server's memory budget for filters is exhausted.
 pub(super) fn reserve_search(
     caller: &Caller<'_>,
     filter: &Filter,

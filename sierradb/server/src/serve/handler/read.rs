@@ -27,7 +27,6 @@ use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
 
-/// Starts an `EGET`.
 pub(crate) fn eget(caller: &Caller<'_>, command: EGet, with_position: bool) -> Work {
     let read = EventLookup {
         shared: Arc::clone(caller.shared),
@@ -42,7 +41,6 @@ pub(crate) fn eget(caller: &Caller<'_>, command: EGet, with_position: bool) -> W
     Work::Read { future, partition: None }
 }
 
-/// A pending `EGET` request.
 struct EventLookup {
     shared: Arc<Shared>,
     reader: Arc<ReadContext>,
@@ -165,7 +163,6 @@ pub(crate) fn escan(
     }
 }
 
-/// Starts an `EPSCAN`.
 pub(crate) fn epscan(caller: &Caller<'_>, partition: PartitionId, command: EPScan) -> Work {
     let range = to_read_range(caller, command.range, command.is_reversed, command.count());
     start_scan(caller, Source::Partition(partition), range, command.count(), None)

@@ -27,14 +27,12 @@ use crate::services::users::{Access, User};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// Starts an `ESEEK`.
 pub(crate) fn seek_stream(caller: &Caller<'_>, partition: PartitionId, command: ESeek) -> Work {
     super::usage_warnings::check_time(caller, "TIME", Some(command.timestamp_ms));
     let searched = (partition, Subject::Stream(command.stream_id.detached()));
     seek(caller, searched, command.timestamp_ms, None)
 }
 
-/// Starts an `EPSEEK`.
 pub(crate) fn seek_partition(caller: &Caller<'_>, partition: PartitionId, command: EPSeek) -> Work {
     super::usage_warnings::check_time(caller, "TIME", Some(command.timestamp_ms));
     let Some(user) = &caller.state.user else { return Work::Done(Refusal::NotLoggedIn.into()) };

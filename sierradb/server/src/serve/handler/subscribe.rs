@@ -17,7 +17,6 @@ use crate::serve::subscription::window::Window;
 /// mistake but is not listed, because sierradb-client 0.3.1 identifies itself as redis-rs and expects `message`.
 const EVENT_LIBRARIES: [&str; 2] = ["node-redis", "ioredis"];
 
-/// Chooses the push type of a subscription from the request and the client's library.
 fn choose_push_kind(caller: &Caller<'_>, asked: PushKind) -> PushKind {
     let is_one = |name: &str| EVENT_LIBRARIES.iter().any(|library| name.starts_with(library));
     match asked {
@@ -109,7 +108,6 @@ pub(crate) fn acknowledge(caller: &Caller<'_>, command: EAck) -> Reply {
     }
 }
 
-/// Runs `EUNSUB`.
 pub(crate) fn unsubscribe(caller: &mut Caller<'_>, command: EUnsub) -> Reply {
     match caller.subscriptions.end(command.subscription_id) {
         Ok(()) => Reply::OK,

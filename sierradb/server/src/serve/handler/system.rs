@@ -26,14 +26,12 @@ pub(crate) fn ping(caller: &mut Caller<'_>, message: Option<Bytes>) -> Reply {
     message.map_or(Reply::Word("PONG"), Reply::bulk)
 }
 
-/// Runs `TIME`, which returns the Unix time as seconds and microseconds.
 pub(crate) fn time(caller: &Caller<'_>) -> Reply {
     let micros = caller.shared.io.clock().wall_ns() / 1_000;
     let part = |number: u64| Value::Bulk(number.to_string().into());
     Reply::Tree(Value::Array(vec![part(micros / 1_000_000), part(micros % 1_000_000)]))
 }
 
-/// Runs `AUTH`.
 pub(crate) fn auth(caller: &mut Caller<'_>, auth: &Auth) -> Work {
     match log_in(caller, "AUTH", auth) {
         Ok(()) => Work::Done(Reply::OK),
@@ -172,7 +170,6 @@ pub(crate) fn read_write(caller: &mut Caller<'_>) -> Reply {
     Reply::OK
 }
 
-/// Runs `QUIT`, which closes the connection after the reply.
 pub(crate) fn quit(caller: &mut Caller<'_>) -> Reply {
     caller.asks_close = true;
     Reply::OK

@@ -11,7 +11,6 @@ use crate::serve::session::multi::{Multi, QueuedKind};
 use crate::serve::session::state::SessionState;
 use crate::serve::session::{ExecEntry, Reply, ReplyFormat, Work};
 
-/// Runs `MULTI`, which starts queuing commands.
 pub(crate) fn begin(caller: &mut Caller<'_>) -> Reply {
     if caller.state.multi.is_some() {
         return Refusal::NestedMulti.into();
@@ -20,7 +19,6 @@ pub(crate) fn begin(caller: &mut Caller<'_>) -> Reply {
     Reply::OK
 }
 
-/// Runs `DISCARD`, which drops the queued commands.
 pub(crate) fn discard(caller: &mut Caller<'_>) -> Reply {
     match caller.state.multi.take() {
         Some(_) => Reply::OK,

@@ -26,8 +26,7 @@ pub(crate) struct UsageWarnings {
 struct WarningThrottle(Mutex<Option<Mono>>);
 
 impl WarningThrottle {
-    /// Returns whether enough time has passed to log this warning again. If so, records `now` as the time of the last
-    /// warning.
+    /// If it returns true, it records `now` as the time of the last warning.
     fn should_log(&self, now: Mono) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_due = last.is_none_or(|last| now.since(last) >= MISTAKE_WARNING_INTERVAL);
@@ -62,7 +61,6 @@ pub(super) fn check_new_filter(group: &GroupName, old: &Filter, new: &Filter) {
     }
 }
 
-/// Logs a warning if the timestamp of `option` was probably given in seconds.
 pub(super) fn check_time(caller: &Caller<'_>, option: &str, time_ms: Option<u64>) {
     if let Some(problem) = messages::seconds_warning(option, time_ms)
         && caller.shared.usage_warnings.seconds.should_log(caller.now)

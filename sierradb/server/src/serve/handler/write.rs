@@ -20,7 +20,6 @@ use crate::serve::session::{ReplyFormat, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::User;
 
-/// Returns the data that an `EWRITE` accesses.
 pub(super) fn resolve_target(shared: &Shared, command: &EWrite) -> Result<Target, Refusal> {
     let rule = shared.database.key_rule();
     let key = resolve_key(rule, command)?;
@@ -94,7 +93,6 @@ pub(super) fn run(
     }
 }
 
-/// An `EWRITE` request whose partition key has been resolved.
 struct WriteRequest {
     key: AppendKey,
     drafting: DraftBuilder,

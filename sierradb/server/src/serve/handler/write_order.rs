@@ -14,7 +14,6 @@ use crate::data::positions::position_at;
 use crate::serve::session::Reply;
 use crate::serve::shared::Shared;
 
-/// Builds the reply to a write with `WITHPOSITION`.
 pub(crate) struct PositionReply {
     shared: Arc<Shared>,
     streams: Box<[StreamId]>,

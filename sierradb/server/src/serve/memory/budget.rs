@@ -17,7 +17,6 @@ use crate::base::limits::{APPENDS_LEAST_BYTES, MAX_APPEND_BYTES_IN_FLIGHT, QUEUE
 /// Appends in flight may take this fraction of `memory.limit_bytes`, up to `MAX_APPEND_BYTES_IN_FLIGHT`.
 const MEMORY_DIVISOR: u64 = 4;
 
-/// The node-wide memory budget for in-flight appends.
 #[derive(Debug)]
 pub(crate) struct AppendBudget {
     max_bytes: usize,

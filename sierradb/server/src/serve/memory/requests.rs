@@ -24,7 +24,6 @@ const MEMORY_PER_NAME_BYTES: usize = 512 << 10;
 
 const PAYLOAD_COMMANDS: [&str; 5] = ["EAPPEND", "ECHO", "EMAPPEND", "EWRITE", "PING"];
 
-/// Returns the refusal for a request that exceeds a limit.
 #[inline]
 pub(crate) fn refuse_oversized(
     request: &Request<'_>,

@@ -81,7 +81,6 @@ impl UploadSlots {
         }
     }
 
-    /// Returns whether any connection is waiting for an upload slot to receive a request.
     pub(crate) fn has_waiters(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
@@ -97,7 +96,6 @@ pub(crate) struct Upload {
 }
 
 impl Upload {
-    /// Returns whether the connection currently has an upload slot.
     pub(crate) fn has_slot(&self) -> bool {
         self.place.is_some()
     }
@@ -174,7 +172,6 @@ impl UploadSlots {
     }
 }
 
-/// A guard that counts a connection as waiting for a slot.
 struct WaiterGuard(Arc<AtomicUsize>);
 
 impl WaiterGuard {

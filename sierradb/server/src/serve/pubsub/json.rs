@@ -61,7 +61,6 @@ pub(crate) fn encoded_len(bytes: &[u8]) -> usize {
     bytes.iter().map(len).sum()
 }
 
-/// Encodes the error that ends a subscription.
 pub(crate) fn encode_error(why: &str) -> String {
     let mut line = JsonLine::new();
     line.text("error", why);

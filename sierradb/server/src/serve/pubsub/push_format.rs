@@ -15,7 +15,6 @@ use crate::serve::pubsub::json;
 /// The approximate size of the field names and ids in a pub/sub message.
 const MESSAGE_BYTES: usize = 512;
 
-/// The format in which a subscription delivers events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PushFormat {
     /// Frames of ESUB and EPSUB.
@@ -37,8 +36,7 @@ impl PushFormat {
         }
     }
 
-    /// Returns the RESP dialect for this subscription's frames on a connection that uses `dialect`. Pub/sub treats
-    /// `Resp2Unasked` as plain RESP2.
+    /// Pub/sub treats `Resp2Unasked` as plain RESP2.
     pub(crate) fn dialect(&self, dialect: Dialect) -> Dialect {
         match self {
             Self::Channel { .. } | Self::Pattern { .. } => pubsub_dialect(dialect),
@@ -46,8 +44,7 @@ impl PushFormat {
         }
     }
 
-    /// Returns whether the subscription delivers `event`. This is false only for a pattern that matches none of the
-    /// event's channels.
+    /// False only for a pattern that matches none of the event's channels.
     pub(crate) fn matches(&self, event: &EventFields<'_>) -> bool {
         match self {
             Self::Push(_) | Self::Channel { .. } => true,
@@ -115,7 +112,6 @@ impl PushFormat {
     }
 }
 
-/// Returns the RESP dialect for pub/sub messages on a connection that uses `dialect`.
 pub(crate) fn pubsub_dialect(dialect: Dialect) -> Dialect {
     match dialect {
         Dialect::Resp2 | Dialect::Resp2Unasked => Dialect::Resp2,

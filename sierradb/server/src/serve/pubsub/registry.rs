@@ -11,7 +11,6 @@ use uuid::Uuid;
 use crate::serve::pubsub::PushFormat;
 use crate::serve::subscription::handle::Subscription;
 
-/// The registry of this node's pub/sub subscriptions, keyed by subscription id.
 #[derive(Debug, Default)]
 pub(crate) struct PubSubRegistry {
     subscriptions: Mutex<BTreeMap<Uuid, Arc<Subscription>>>,

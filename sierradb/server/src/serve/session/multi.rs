@@ -19,20 +19,17 @@ use crate::base::clients::Client;
 use crate::base::limits::QUEUED_COMMAND_BYTES;
 use crate::serve::shared::Shared;
 
-/// The open `MULTI` transaction of one connection.
 pub(crate) struct Multi {
     /// The partition key that all queued appends must share, or `None` until the first append is queued.
     pub(crate) key: Option<Uuid>,
     /// The events of all queued appends, in order.
     pub(crate) events: Vec<AppendEvent>,
-    /// The queued commands, in order.
     pub(crate) queued: Vec<QueuedCommand>,
     /// The error that `EXEC` will return, if any.
     fault: Option<Refusal>,
     place: QueueGuard,
 }
 
-/// A command queued for `EXEC`.
 pub(crate) struct QueuedCommand {
     pub(crate) command: &'static Spec,
     pub(crate) kind: QueuedKind,
@@ -58,7 +55,6 @@ struct QueueGuard {
 }
 
 impl Multi {
-    /// Creates an empty transaction.
     pub(crate) fn new(shared: &Arc<Shared>, client: &Arc<Client>) -> Self {
         client.set_queued(Some(0));
         let (shared, client) = (Arc::clone(shared), Arc::clone(client));
@@ -86,7 +82,6 @@ impl Multi {
         self.place.release();
     }
 
-    /// Takes the error that aborted the transaction, if any.
     pub(crate) fn take_error(&mut self) -> Option<Refusal> {
         self.fault.take()
     }
@@ -96,7 +91,6 @@ impl Multi {
         self.key.map(|key| self.place.shared.database.partition_of_key(key))
     }
 
-    /// Whether all queued commands are appends.
     pub(crate) fn has_appends_only(&self) -> bool {
         !self.queued.iter().any(|queued| matches!(queued.kind, QueuedKind::Other(_)))
     }

@@ -36,7 +36,6 @@ use crate::serve::subscription::registry::Subscriptions;
 use crate::serve::subscription::task::run_subscription;
 use crate::services::users::permissions;
 
-/// The session of one connection.
 pub(crate) struct Session {
     shared: Arc<Shared>,
     client: Arc<Client>,
@@ -66,7 +65,6 @@ pub(crate) struct Session {
 
 struct OffloadedRequest {
     command: Fut<'static, Result<AnyCommand, ParseError>>,
-    /// The command name.
     name: Bytes,
     received: Mono,
 }
@@ -77,7 +75,6 @@ struct WaitingRequest {
 }
 
 impl Session {
-    /// Creates the session of a new connection.
     pub(crate) fn new(shared: Arc<Shared>, client: Arc<Client>) -> Self {
         let state = SessionState::new(&shared);
         client.with_attributes(|named| {
@@ -106,14 +103,13 @@ impl Session {
         self.subscriptions.end_all();
     }
 
-    /// Returns whether all subscriptions have sent their last frame. If not, `context` is woken when the next
-    /// subscription ends.
+    /// If this returns false, `context` is woken when the next subscription ends.
     pub(crate) fn subscriptions_ended(&mut self, context: &Context<'_>) -> bool {
         self.subscriptions.push_context().register_end_waker(context); // register first, to avoid a lost wake-up
         self.subscriptions.count() == 0
     }
 
-    /// Whether a further request may be given to [`Session::request`].
+    /// Whether a further request may be given to [`Session::accept_request`].
     pub(crate) fn can_accept(&self) -> bool {
         let is_open = !self.is_closing && !self.is_alone && self.offloaded.is_none();
         is_open && self.waiting.is_none() && self.replies.can_start(DataAccess::Nothing)
@@ -124,7 +120,6 @@ impl Session {
         self.is_closing
     }
 
-    /// Whether every accepted request has been answered.
     pub(crate) fn is_idle(&self) -> bool {
         self.offloaded.is_none() && self.waiting.is_none() && self.replies.is_empty()
     }
@@ -134,13 +129,11 @@ impl Session {
         self.replies.reset_poll_budget();
     }
 
-    /// Returns whether the connection task has reached its limit on bytes read in one poll. If so, the task must wake
-    /// itself and yield.
+    /// Whether the task has reached its limit on bytes read in one poll. It must then wake itself.
     pub(crate) fn must_yield(&self) -> bool {
         self.replies.must_yield()
     }
 
-    /// Returns the total size of the in-flight appends.
     pub(crate) fn append_bytes(&self) -> usize {
         self.replies.append_bytes()
     }
@@ -179,7 +172,7 @@ impl Session {
         self.offloaded = Some(OffloadedRequest { command: Box::pin(command), name, received: now });
     }
 
-    /// Resumes the request in `unread` once another thread has parsed it or hashed its password. Returns whether it was
+    /// Resumes the request in `offloaded` once another thread has parsed it or hashed its password. Returns whether it was
     /// resumed.
     fn poll_offloaded(&mut self, context: &mut Context<'_>) -> bool {
         let Some(unread) = &mut self.offloaded else { return false };
@@ -234,7 +227,6 @@ impl Session {
         }
     }
 
-    /// Queues a command for `EXEC`.
     fn queue_for_exec(&mut self, command: AnyCommand, now: Mono) {
         let spec = command.spec();
         let line = self.request_log.is_some().then(|| {
@@ -624,7 +616,6 @@ impl Session {
     }
 }
 
-/// Returns the error code and message for an `EXEC` whose transaction is discarded because of `cause`.
 fn exec_aborted(cause: String) -> (ErrorCode, String) {
     let refusal = Refusal::DiscardedFor { cause };
     (refusal.code(), refusal.to_string())

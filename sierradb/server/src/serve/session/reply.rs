@@ -20,7 +20,6 @@ use crate::serve::handler::budgeted_read::{LeasedReply, PostponedRead};
 use crate::serve::pubsub::PushFormat;
 use crate::serve::subscription::window::Window;
 
-/// The reply to a request.
 #[derive(Debug)]
 pub(crate) enum Reply {
     /// A simple string such as `OK`.
@@ -64,7 +63,6 @@ pub(crate) enum Reply {
     Help(&'static str),
 }
 
-/// The format of the reply to a successful append.
 #[derive(Debug)]
 pub(crate) enum ReplyFormat {
     /// The reply format of `EAPPEND`.
@@ -81,14 +79,12 @@ pub(crate) enum ReplyFormat {
     Ready(Box<Reply>),
 }
 
-/// One command of a transaction.
 #[derive(Debug)]
 pub(crate) struct ExecEntry {
     pub(crate) command: &'static Spec,
     pub(crate) answer: ReplyFormat,
 }
 
-/// A subscription that is about to begin.
 #[derive(Debug)]
 pub(crate) struct PendingSubscription {
     pub(crate) id: Uuid,
@@ -102,7 +98,6 @@ pub(crate) struct PendingSubscription {
 }
 
 impl Reply {
-    /// The reply `+OK`.
     pub(crate) const OK: Self = Self::Word("OK");
 
     /// Pre-encodes the reply to a large `EMAPPEND`. `streams` are its stream ids, in order.
@@ -133,7 +128,6 @@ impl Reply {
         Self::AppendedLong(Box::new((result, bytes)))
     }
 
-    /// Creates a bulk string reply.
     pub(crate) fn bulk(bytes: impl Into<Bytes>) -> Self {
         Self::Tree(Value::Bulk(bytes.into()))
     }
@@ -143,7 +137,6 @@ impl Reply {
         Self::Tree(Value::Integer(i64::try_from(number).unwrap_or(i64::MAX)))
     }
 
-    /// Returns the outcome of the request, for metrics.
     pub(crate) fn status(&self) -> RequestStatus {
         match self {
             Self::Failed(code, _) => RequestStatus::Failed(*code),
@@ -265,7 +258,6 @@ fn emappend_reply(result: &AppendResult, at: usize, streams: &[StreamId]) -> Mul
     }
 }
 
-/// Builds the reply to a successful `EWRITE`.
 fn ewrite_reply(result: &AppendResult, streams: &[StreamId]) -> Written {
     Written::new(emappend_reply(result, 0, streams), result.duplicate)
 }

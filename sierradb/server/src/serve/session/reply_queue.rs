@@ -37,16 +37,12 @@ use crate::base::limits::IMMEDIATE_REPLY_SPEEDUP;
 use crate::serve::handler::SubmittedEvents;
 use crate::serve::session::{Reply, ReplyFormat};
 
-/// The data that a request reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DataAccess {
     /// Does not conflict with other requests.
     Nothing,
-    /// Writes this partition.
     Write(PartitionId),
-    /// Reads this partition.
     Read(PartitionId),
-    /// Reads any partition.
     ReadAny,
     /// Must wait for all earlier requests to finish.
     Everything,
@@ -54,40 +50,31 @@ pub(crate) enum DataAccess {
 
 /// The work that produces a reply.
 pub(crate) enum Work {
-    /// A reply that is already complete.
     Done(Reply),
     /// An append that was queued.
     Append {
-        /// The pending result of the append.
         pending: PendingAppend,
-        /// The target partition.
         partition: PartitionId,
         /// The append's size, calculated in the same way as for the transaction size limit.
         size_bytes: usize,
-        /// The format of the reply.
         format: ReplyFormat,
         /// The events with client-supplied ids, kept to explain a duplicate-id error.
         submitted: Option<Box<SubmittedEvents>>,
     },
     /// An append that is validated on another thread, and so is queued some time after the request starts.
     LargeAppend {
-        /// The future that produces the reply.
         future: Fut<'static, Reply>,
-        /// The target partition.
         partition: PartitionId,
         /// The append's size, calculated in the same way as for the transaction size limit.
         size_bytes: usize,
     },
-    /// An in-flight read.
     Read {
-        /// The future that produces the reply.
         future: Fut<'static, Reply>,
         /// The partition that is read, or `None` if it may be any.
         partition: Option<PartitionId>,
     },
     /// Exclusive work whose effect later requests must see, such as creating a subscription or changing users.
     Alone {
-        /// The future that produces the reply.
         future: Fut<'static, Reply>,
     },
 }
@@ -97,9 +84,7 @@ pub(crate) enum Work {
 pub(crate) struct RequestInfo {
     /// The command, or `None` if the request named no known command.
     pub(crate) command: Option<&'static Spec>,
-    /// The time at which the request started.
     pub(crate) started: Mono,
-    /// The RESP dialect of the reply.
     pub(crate) dialect: Dialect,
     /// Whether `CLIENT REPLY` suppresses the reply.
     pub(crate) is_muted: bool,
@@ -125,7 +110,6 @@ pub(crate) struct ReplyQueue {
     /// The numbers of the slots that have a future to poll.
     pub(super) reads: Vec<u64>,
     pub(super) appends: usize,
-    /// The total size of the in-flight appends.
     append_bytes: usize,
     /// The bytes of event data in replies that are finished but still queued behind earlier replies.
     pub(super) held_bytes: usize,
@@ -134,12 +118,10 @@ pub(crate) struct ReplyQueue {
 }
 
 impl ReplyQueue {
-    /// Whether no request is awaiting its reply.
     pub(crate) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
-    /// Returns the slot number that the next request will get in the reply queue.
     pub(crate) fn next_slot_number(&self) -> u64 {
         self.first + u64::try_from(self.slots.len()).unwrap_or(u64::MAX)
     }
@@ -149,13 +131,11 @@ impl ReplyQueue {
         number < self.first
     }
 
-    /// Returns the total size of the in-flight appends.
     pub(crate) fn append_bytes(&self) -> usize {
         self.append_bytes
     }
 
-    /// Returns whether a request with the given data access can start now, without exceeding a limit or conflicting
-    /// with requests in flight.
+    /// Whether the request stays within the limits and conflicts with no request in flight.
     pub(crate) fn can_start(&self, touches: DataAccess) -> bool {
         if self.slots.len() >= MAX_REQUESTS_IN_FLIGHT.get()
             || self.held_bytes >= MAX_HELD_REPLY_BYTES.get()
@@ -185,7 +165,6 @@ impl ReplyQueue {
         self.slots.iter().map(|slot| &slot.work)
     }
 
-    /// Adds a request to the end of the queue.
     pub(crate) fn push(&mut self, info: RequestInfo, work: Work) {
         let number = self.next_slot_number();
         match &work {
@@ -321,7 +300,6 @@ impl ReplyQueue {
     }
 }
 
-/// Converts the result of an append to its reply.
 pub(crate) fn reply_to_append(
     result: Result<AppendResult, AppendError>,
     answer: ReplyFormat,

@@ -55,7 +55,6 @@ impl Drop for RequestLogger {
     }
 }
 
-/// Starts the log line for `command`, with its partition and arguments.
 pub(crate) fn request_line(command: &AnyCommand, target: &Target, rule: KeyRule) -> JsonLine {
     let mut line = JsonLine::new();
     line.text("cmd", command.spec().name);

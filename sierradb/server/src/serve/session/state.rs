@@ -10,10 +10,8 @@ use crate::serve::shared::Shared;
 use crate::serve::subscription::registry::Subscriptions;
 use crate::services::users::User;
 
-/// Whether replies are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplyMode {
-    /// All replies are sent.
     On,
     /// No replies are sent until `CLIENT REPLY ON`.
     Off,
@@ -21,7 +19,6 @@ pub(crate) enum ReplyMode {
     SkipNext,
 }
 
-/// The protocol state of one connection.
 pub(crate) struct SessionState {
     /// The RESP dialect of replies and push frames.
     pub(crate) dialect: Dialect,
@@ -30,16 +27,13 @@ pub(crate) struct SessionState {
     /// The [generation](crate::services::users::Users::generation) of the user table just before `user` was looked up.
     /// If the table's generation differs, `user` may be outdated.
     pub(crate) generation: u64,
-    /// Whether replies are sent.
     pub(crate) replies: ReplyMode,
-    /// The open `MULTI` transaction, if any.
     pub(crate) multi: Option<Box<Multi>>,
     /// The reader for this connection after `READONLY` in a cluster.
     pub(crate) local_reader: Option<Arc<ReadContext>>,
 }
 
 impl SessionState {
-    /// Creates the state of a new connection.
     pub(crate) fn new(shared: &Shared) -> Self {
         let is_resp3 = shared.config.network.default_resp3;
         Self {

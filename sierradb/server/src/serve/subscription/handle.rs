@@ -19,7 +19,6 @@ use crate::serve::subscription::window::Window;
 /// The state that all subscriptions of one connection share.
 #[derive(Debug)]
 pub(crate) struct PushContext {
-    /// The RESP dialect of push frames.
     dialect: Mutex<Dialect>,
     /// Limits how many subscriptions hold a batch of events in memory at once.
     pub(crate) readers: Semaphore,
@@ -29,11 +28,9 @@ pub(crate) struct PushContext {
     pub(crate) kill: Shutdown,
 }
 
-/// The state of one subscription, shared by its connection and its task.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     pub(crate) id: Uuid,
-    /// The format in which events are delivered.
     pub(crate) form: PushFormat,
     pub(crate) push_context: Arc<PushContext>,
     /// Queues frames on the connection.
@@ -60,12 +57,10 @@ impl PushContext {
         }
     }
 
-    /// Returns the RESP dialect of push frames.
     pub(crate) fn dialect(&self) -> Dialect {
         *lock(&self.dialect)
     }
 
-    /// Registers the task of `context` to be woken when a subscription ends.
     pub(crate) fn register_end_waker(&self, context: &Context<'_>) {
         self.closing.register(context.waker());
     }
@@ -97,7 +92,6 @@ impl Subscription {
         }
     }
 
-    /// Whether the subscription has ended.
     pub(crate) fn has_ended(&self) -> bool {
         self.is_over.load(Ordering::Acquire)
     }
@@ -118,7 +112,6 @@ impl Subscription {
         lock(&self.window).allocate_cursor()
     }
 
-    /// Records that the frame with this cursor is queued.
     pub(crate) fn mark_queued(&self, cursor: u64) {
         self.queued.store(cursor + 1, Ordering::Release);
     }

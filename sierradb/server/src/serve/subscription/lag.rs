@@ -62,7 +62,6 @@ struct SentBatch {
     oldest_timestamp_ns: u64,
 }
 
-/// How far one subscription is behind.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Lag {
     pub(crate) subscription: Uuid,

@@ -26,7 +26,6 @@ impl Subscriptions {
         Self { by_id: BTreeMap::new(), push_context: Arc::new(PushContext::new(dialect, kill)) }
     }
 
-    /// Returns the state that the subscriptions share.
     pub(crate) fn push_context(&self) -> &Arc<PushContext> {
         &self.push_context
     }
@@ -37,12 +36,10 @@ impl Subscriptions {
         self.by_id.len()
     }
 
-    /// Whether any subscription is still active.
     pub(crate) fn has_open(&self) -> bool {
         self.by_id.values().any(|subscription| !subscription.has_ended())
     }
 
-    /// Counts the active event, channel and pattern subscriptions.
     pub(crate) fn counts_by_kind(&mut self) -> SubscriptionCounts {
         let mut counts = SubscriptionCounts::default();
         if self.count() > 0 {
@@ -57,12 +54,10 @@ impl Subscriptions {
         counts
     }
 
-    /// Registers a subscription.
     pub(crate) fn register(&mut self, subscription: Arc<Subscription>) {
         self.by_id.insert(subscription.id, subscription);
     }
 
-    /// Applies an `EACK` to the subscription `id`.
     pub(crate) fn acknowledge(&self, id: Uuid, cursor: u64) -> Result<(), Refusal> {
         let subscription = self.by_id.get(&id).filter(|subscription| !subscription.has_ended());
         let subscription = subscription.ok_or(Refusal::NoSuchSubscription)?;
@@ -77,7 +72,6 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Returns whether this connection already subscribes to the channel or pattern in `form`.
     pub(crate) fn is_subscribed(&self, form: &PushFormat) -> bool {
         self.find(form).is_some()
     }
@@ -89,7 +83,6 @@ impl Subscriptions {
         alike.filter_map(|subscription| subscription.form.channel().cloned()).collect()
     }
 
-    /// Ends the subscription to a channel or glob, if there is one.
     pub(crate) fn end_channel(&mut self, form: &PushFormat) {
         let found = self.find(form).map(|subscription| subscription.id);
         if let Some(subscription) = found.and_then(|id| self.by_id.remove(&id)) {

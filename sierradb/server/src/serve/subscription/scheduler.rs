@@ -9,7 +9,6 @@ use tokio::task::yield_now;
 
 use crate::base::knobs::SUBSCRIPTION_READS_PER_ROUND;
 
-/// The node-wide scheduler of subscription reads.
 #[derive(Debug)]
 pub(crate) struct ReadScheduler {
     /// Permits for the subscription reads that may still start before other tasks get to run.

@@ -108,13 +108,10 @@ async fn end_channel(shared: &Shared, subscription: &Subscription, ended: EndRea
     subscription.mark_ended();
 }
 
-/// The reason why a subscription ended.
 enum EndReason {
     /// The connection no longer accepts the subscription's frames.
     Unread,
-    /// The server ended the subscription for this reason.
     ByServer(Refusal),
-    /// A read failed with this error.
     Failed(Refusal),
 }
 

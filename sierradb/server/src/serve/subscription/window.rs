@@ -6,7 +6,6 @@
 
 use sierradb_protocol::Refusal;
 
-/// The flow-control window of one subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Window {
     limit: Option<u64>,

@@ -154,8 +154,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Creates a lease that starts at `now`. For a redelivery, `repeats` is the previous lease, whose `first_began` is
-    /// kept.
+    /// For a redelivery, `repeats` is the previous lease, whose `first_began` is kept.
     pub(super) fn new(
         number: u64,
         consumer: &str,
@@ -269,7 +268,6 @@ impl Cursor {
         }
     }
 
-    /// If the current lease has expired, removes it and records a failed delivery.
     pub(super) fn expire_lease(&mut self, now: Mono) {
         if let Some(expired) = self.lease.take_if(|it| it.deadline() <= now) {
             self.record_timeout(&expired.batch);
@@ -283,12 +281,10 @@ impl Cursor {
         }
     }
 
-    /// Records a failed delivery of `batch`.
     pub(super) fn record_failure(&mut self, batch: &Batch) {
         self.position_mut(batch.parked_stream()).record_failure(batch);
     }
 
-    /// Returns whether `REVISIT` has caused `batch`.
     pub(super) fn is_revisit(&self, batch: &Batch) -> bool {
         batch.parked_stream().and_then(|it| self.parks.get(it)).is_some_and(|it| it.is_revisited)
     }

@@ -24,10 +24,8 @@ use crate::base::errors;
 pub(super) const CREATED: &str = "created";
 pub(super) const UPDATED: &str = "updated";
 pub(super) const DELETED: &str = "deleted";
-/// The maximum number of internal records (notes) to fetch from the log in one read.
 pub(super) const NOTES_PER_READ: usize = 1_000;
 
-/// The definition of a consumer group.
 pub(crate) struct Definition {
     /// The group's id, which is the event id of the log record that created the group. That record's `version` cannot
     /// serve as the id, because versions can be reused after `sierradb recover`.
@@ -142,7 +140,6 @@ impl Definition {
         *self.settings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the arguments with the current settings.
     pub(super) fn current_args(&self) -> GroupCreate {
         self.settings().apply_to(self.create.clone())
     }
@@ -151,7 +148,6 @@ impl Definition {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the arguments that first created the group.
     pub(super) fn original_args(&self) -> &GroupCreate {
         self.original.as_ref().unwrap_or(&self.create)
     }
@@ -176,8 +172,7 @@ impl Definition {
         usize::try_from(lane).unwrap_or(0)
     }
 
-    /// Returns the group's start sequence in a partition. The result is clamped to any restore point, because a restore
-    /// or `recover` may have truncated the log.
+    /// The result is clamped to any restore point, because a restore or `recover` may have truncated the log.
     pub(super) fn start_sequence(&self, service: &GroupService, partition: PartitionId) -> u64 {
         let of = |sequences: &[u64]| sequences.get(usize::from(partition.get())).copied();
         let fork =
@@ -242,7 +237,6 @@ impl DefinitionCache {
         }
     }
 
-    /// Fails if `group` was deleted or replaced.
     pub(super) fn check_exists(&self, group: &Definition) -> Result<(), Refusal> {
         let missing = || Refusal::NoSuchGroup { group: group.create.group.clone() };
         self.by_id.get(&group.id).map(drop).ok_or_else(missing)

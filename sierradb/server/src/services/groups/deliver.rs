@@ -45,7 +45,6 @@ struct BatchPlan<'a> {
     repeats: Option<Lease>,
 }
 
-/// The events that `BatchPlan::read_events` has read for a batch.
 #[derive(Default)]
 struct PlannedEvents {
     events: Vec<EventRecord>,
@@ -57,7 +56,6 @@ struct PlannedEvents {
     delayed_ns: Option<u64>,
 }
 
-/// The result of `BatchPlan::lease`.
 enum LeaseOutcome {
     /// The events are leased under this delivery number.
     Done(u64),

@@ -21,7 +21,6 @@ use crate::base::metrics::Metrics;
 use crate::data::coordinator::{Coordinator, Leadership};
 use crate::data::store::Store;
 
-/// The consumer group service: the groups' definitions and state, and handles to the server components that it uses.
 pub(crate) struct GroupService {
     pub(super) io: Io,
     pub(super) database: Store,
@@ -90,7 +89,6 @@ impl GroupService {
         Some(Arc::clone(slot.get_or_insert_with(|| Arc::new(new()))))
     }
 
-    /// Returns the state of every bucket that this node believes it leads.
     pub(super) fn led_buckets(&self) -> Vec<Arc<LedBucket>> {
         (0..self.database.bucket_count()).filter_map(|it| self.led_bucket(it)).collect()
     }

@@ -75,7 +75,6 @@ impl GroupService {
         Ok(existed)
     }
 
-    /// Changes the settings of `group`.
     pub(crate) async fn update(
         &self,
         group: &Definition,

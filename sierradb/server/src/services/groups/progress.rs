@@ -45,7 +45,6 @@ struct ProgressNote<I> {
     items: Vec<I>,
 }
 
-/// The progress of all groups in one bucket.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub(super) groups: BTreeMap<Uuid, GroupState>,
@@ -99,7 +98,6 @@ impl Replay {
         Self { progress, parks: BTreeMap::new(), lost: 0 }
     }
 
-    /// Returns the stream version of the next progress record to apply.
     pub(super) fn next_version(&self) -> u64 {
         self.progress.len
     }

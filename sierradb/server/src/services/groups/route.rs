@@ -362,7 +362,6 @@ async fn send_request(
         .ok_or(GroupError::NotLeader)?
 }
 
-/// Answers the encoded request of another node.
 pub(crate) async fn handle_request(
     service: &GroupService,
     request: &[u8],

@@ -75,7 +75,6 @@ pub(super) async fn run(
     outcome
 }
 
-/// Returns a consumer group's progress in each partition of one bucket.
 pub(super) fn partition_rows(
     service: &GroupService,
     lead: &LedBucket,

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 use sierradb_protocol::command::{GroupCreate, GroupUpdate};
 
-/// The field names are stored in the notes `with_update`.
+/// The field names are stored in the notes `updated`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Settings {
     pub(super) lease_ms: u64,
@@ -31,7 +31,6 @@ impl Settings {
         }
     }
 
-    /// Returns `create` with these settings.
     pub(super) fn apply_to(self, mut create: GroupCreate) -> GroupCreate {
         (create.lease_ms, create.tries) = (self.lease_ms, self.tries);
         (create.delay_ms, create.revisit_ms) = (self.delay_ms, self.revisit_ms);

@@ -18,7 +18,6 @@ use crate::data::positions::{BEFORE_ALL, check_position, find_final_boundary};
 const CLOCK_SKEW_MS: u64 = 60_000;
 
 impl GroupService {
-    /// Returns the first sequence of a new group in each partition.
     pub(super) async fn resolve_starts(&self, create: &GroupCreate) -> Result<Vec<u64>, Refusal> {
         match create.start {
             Some(GroupStart::Time(ms)) => Box::pin(self.starts_at_time(ms, &create.filter)).await,

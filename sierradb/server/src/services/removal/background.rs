@@ -79,7 +79,6 @@ async fn retention_loop(service: &RemovalService, bucket_id: u16) {
     }
 }
 
-/// Decides when the retention rules are next applied to a bucket.
 struct RetentionSchedule<'a> {
     service: &'a RemovalService,
     bucket_id: u16,

@@ -226,7 +226,6 @@ async fn erase_stream(
     Ok(tally)
 }
 
-/// Runs [`Step::Locate`].
 pub(super) async fn locate_step(
     leader: Leader<'_>,
     all_ids: &[Uuid],
@@ -269,7 +268,6 @@ async fn outline_event(
     found.pop().filter(|it| it.event_id == event_id).ok_or(StepError::Retry)
 }
 
-/// Runs [`Step::EraseEvents`].
 pub(super) async fn erase_events_step(
     leader: Leader<'_>,
     events: &[LocatedEvent],
@@ -291,7 +289,6 @@ pub(super) async fn erase_events_step(
     commit_tombstones(turn, found, audit).await
 }
 
-/// Runs [`Step::EraseStream`].
 pub(super) async fn erase_stream_step(
     leader: Leader<'_>,
     stream: &StreamRef,

@@ -90,7 +90,6 @@ impl RuleCursors {
         &mut cursors.iter_mut().find(|(it, _)| it == rule).expect("the cursor was added above").1
     }
 
-    /// Drops the cursors whose rule is not in `rules`.
     pub(super) fn retain(&mut self, rules: &[Rule]) {
         self.0.values_mut().for_each(|cursors| cursors.retain(|(it, _)| rules.contains(it)));
     }
@@ -150,7 +149,6 @@ pub(super) struct ExpiredBatch {
     shared: BTreeMap<u64, Vec<Bytes>>,
 }
 
-/// The outcome of adding a stream's older expired events to the current batch of trims (`ExpiredBatch`).
 #[derive(PartialEq, Eq)]
 enum AddOlderOutcome {
     /// All older expired events were added.
@@ -190,11 +188,9 @@ pub(super) struct ExpiryScan<'a> {
     pub(super) capacity: usize,
     /// The append time of the last event that was read, which indicates the scan's position in the log.
     pub(super) reached_ns: u64,
-    /// The number of events that were read so far.
     pub(super) read_events: usize,
 }
 
-/// The result of reading a page of events for a retention scan.
 enum Page {
     Read(Matches),
     /// The first visible event has this sequence, and cannot be read.
@@ -508,8 +504,7 @@ impl<'a> ExpiryScan<'a> {
         is_added
     }
 
-    /// Returns the oldest version of the event's stream that the `COUNT` limit keeps. `known` caches the results for
-    /// the current page.
+    /// Applies the `COUNT` limit to the event's stream. `known` caches the results for the current page.
     async fn first_kept_version(
         &self,
         known: &mut BTreeMap<Bytes, u64>,
@@ -527,7 +522,6 @@ impl<'a> ExpiryScan<'a> {
         Ok(version)
     }
 
-    /// Returns the initial state for a dry run of this retention rule.
     pub(super) fn begin_dry_run(&self) -> DryRun {
         let is_measuring = self.rule.bytes.is_some();
         DryRun { now_ns: self.now_ns, end: self.end, is_measuring, ..DryRun::default() }

@@ -27,7 +27,6 @@ type PeerGraces = BTreeMap<NodeId, Option<Duration>>;
 #[derive(Default)]
 pub(super) struct PeerGraceCache(tokio::sync::Mutex<Option<(Mono, PeerGraces)>>);
 
-/// Returns this node's grace period to another node that asks for it.
 pub(crate) fn local_grace_reply(service: &RemovalService) -> TrailingField<Duration> {
     TrailingField(Some(service.tuning.trim_grace()))
 }

@@ -30,8 +30,6 @@ use crate::data::coordinator::{Coordinator, Leadership};
 use crate::data::store::Store;
 use crate::services::groups::GroupService;
 
-/// The removal service: the state of erasure, trimming and retention, and handles to the server components that it
-/// uses.
 pub(crate) struct RemovalService {
     pub(super) io: Io,
     pub(super) database: Store,
@@ -147,7 +145,6 @@ impl<'a> Leader<'a> {
         self.progress().iter().map(|(rule, it)| (rule.clone(), it.held_by.clone())).collect()
     }
 
-    /// Logs a rate-limited warning that retention has skipped an unreadable event.
     pub(super) fn report_unreadable(
         self,
         partition: PartitionId,

@@ -139,7 +139,6 @@ pub(super) struct TagQuery {
     pub(super) from: BucketPosition,
 }
 
-/// The result of a [`TagQuery`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct TagHits {
     pub(super) hits: Vec<TagHit>,
@@ -168,7 +167,7 @@ pub(super) struct EventSummary {
 }
 
 impl EventSummary {
-    /// Copies the fields, so that the label does not keep the event's frame in memory.
+    /// Copies the fields, so that the summary does not keep the event's frame in memory.
     pub(super) fn from_event(event: &EventRecord) -> Self {
         Self {
             event_id: event.event_id,
@@ -231,7 +230,6 @@ impl From<ReadError> for StepError {
     }
 }
 
-/// Returns the internal error for an `Outcome` variant that does not match the request.
 pub(super) fn unexpected_reply() -> Refusal {
     errors::internal("a leader has answered another step of a removal")
 }

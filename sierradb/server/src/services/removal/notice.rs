@@ -30,7 +30,6 @@ use crate::base::limits::ERASURE_NOTICE_IDS;
 /// The size of one event id in an erasure notice's JSON payload, including its quotes and a comma.
 const ID_BYTES: u64 = 39;
 
-/// Returns the maximum number of event ids in one erasure notice.
 pub(super) fn max_ids(service: &RemovalService) -> usize {
     let fitting = service.database.local().max_transaction_bytes() / 2 / ID_BYTES;
     usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, ERASURE_NOTICE_IDS)

@@ -11,7 +11,6 @@ use super::leader::Leader;
 use super::throttle::Throttle;
 use crate::base::limits::{REMOVAL_WARNING_INTERVAL, REMOVAL_WARNINGS_MAX};
 
-/// The progress of one retention rule in one bucket.
 #[derive(Default)]
 pub(super) struct RuleProgress {
     /// The consumer groups that prevented trimming in the rule's last pass.
@@ -29,7 +28,6 @@ pub(crate) struct RuleLag {
     pub(crate) held_by: BTreeSet<String>,
 }
 
-/// Returns the lag of each retention rule, keyed by its stream prefix.
 pub(crate) fn rule_lags(service: &RemovalService) -> BTreeMap<String, RuleLag> {
     let (mut lags, now_ns) = (BTreeMap::<_, RuleLag>::new(), service.io.clock().wall_ns());
     for leader in
@@ -63,8 +61,7 @@ pub(super) enum WarningTopic {
 pub(super) struct WarningThrottle(Mutex<BTreeMap<WarningTopic, Mono>>);
 
 impl WarningThrottle {
-    /// Returns whether to log a warning about `topic` now. Each topic is logged at most once per
-    /// `REMOVAL_WARNING_INTERVAL`.
+    /// Each topic is logged at most once per `REMOVAL_WARNING_INTERVAL`.
     pub(super) fn should_log(&self, service: &RemovalService, topic: WarningTopic) -> bool {
         let now = service.io.clock().now();
         let is_recent = |at: &Mono| now < *at + REMOVAL_WARNING_INTERVAL;

@@ -104,7 +104,6 @@ struct RetentionPass<'a> {
     passed: u64,
 }
 
-/// Returns the total number of events ever appended to the leader's bucket.
 fn total_appended(leader: Leader<'_>) -> u64 {
     let watch = leader.database().watch_all();
     leader.service.database.partitions_of(leader.bucket_id).map(|it| watch.watermark(it)).sum()
@@ -291,7 +290,6 @@ async fn dry_run_bucket(
     Ok(done)
 }
 
-/// Runs [`Step::DryRun`].
 pub(super) async fn dry_run_step(
     leader: Leader<'_>,
     partition: PartitionId,

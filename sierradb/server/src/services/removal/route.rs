@@ -77,7 +77,6 @@ async fn describe_stream(leader: Leader<'_>, stream: &StreamRef) -> Result<Outco
     }
 }
 
-/// Runs a step on the leader of a bucket.
 pub(super) async fn run_step(
     service: &RemovalService,
     bucket_id: u16,
@@ -90,7 +89,6 @@ pub(super) async fn run_step(
     service.coordinator.on_leader(bucket_id, RETRY, attempt).await
 }
 
-/// Decides whether a fault in a bucket is worth a retry.
 pub(super) fn classify_error(
     service: &RemovalService,
     bucket_id: u16,
@@ -131,7 +129,6 @@ async fn send(
     }
 }
 
-/// Answers the encoded request of another node.
 pub(crate) async fn handle_request(
     service: &RemovalService,
     request: &[u8],

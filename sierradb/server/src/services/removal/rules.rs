@@ -158,7 +158,6 @@ async fn hide_groups(
     Ok(())
 }
 
-/// Runs `ERETAIN SET`.
 pub(crate) async fn set(
     service: &RemovalService,
     user: &User,
@@ -171,7 +170,6 @@ pub(crate) async fn set(
     if existed { wait_for_trims(service).await } else { Ok(()) }
 }
 
-/// Runs `ERETAIN DELETE`.
 pub(crate) async fn delete(
     service: &RemovalService,
     user: &User,

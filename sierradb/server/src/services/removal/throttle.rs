@@ -22,12 +22,11 @@ impl Default for Throttle {
 impl Throttle {
     pub(super) const FULL_SPEED: Self = Self(0);
 
-    /// Returns how long to pause after working for the duration `work`.
     pub(super) fn pause_duration(self, work: Duration) -> Duration {
         work * self.0
     }
 
-    /// Returns the next pace, given that retention advanced by `passed` sequences while clients added `appended`
+    /// Returns the next throttle, given that retention advanced by `passed` sequences while clients added `appended`
     /// events. Pauses shrink if retention is not catching up fast enough.
     pub(super) fn adjust(self, passed: u64, appended: u64) -> Self {
         if passed < appended.saturating_mul(RETENTION_HEADROOM) {

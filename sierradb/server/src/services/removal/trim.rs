@@ -137,7 +137,6 @@ fn progress_outcome(position: u64, is_done: bool) -> Outcome {
     Outcome::Reached { position, is_done, restored: TrailingField(None) }
 }
 
-/// Runs [`Step::Trim`].
 pub(super) async fn trim_step(
     leader: Leader<'_>,
     stream: &StreamRef,
@@ -158,7 +157,6 @@ pub(super) async fn trim_step(
     Ok(progress_outcome(oldest.next_version, oldest.next_version >= before))
 }
 
-/// Runs [`Step::RestoreStream`].
 pub(super) async fn restore_step(
     leader: Leader<'_>,
     stream: &StreamRef,
@@ -173,7 +171,6 @@ pub(super) async fn restore_step(
     Ok(progress_outcome(newest.first_version, !newest.has_more))
 }
 
-/// Runs [`Step::RestorePrefix`].
 pub(super) async fn restore_prefix_step(
     leader: Leader<'_>,
     prefix: &str,

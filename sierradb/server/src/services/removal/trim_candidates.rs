@@ -14,12 +14,10 @@ use super::leader::Leader;
 use super::message::StepError;
 use crate::base::limits::REMOVAL_STEP_TIME;
 
-/// Returns whether a read failed because of corruption or a disk error.
 pub(super) fn is_unreadable(error: &ReadError) -> bool {
     matches!(error, ReadError::Damaged { .. } | ReadError::Disk { .. })
 }
 
-/// An event identified only by its stream and sequence.
 pub(super) struct EventKey {
     pub(super) stream_id: Bytes,
     pub(super) sequence: u64,
@@ -46,7 +44,6 @@ impl TrimBatch {
         events.chain(self.unreadable.iter().map(|it| it.sequence))
     }
 
-    /// Adds the events of `more` that are before the sequence `end`.
     pub(super) fn extend_before(&mut self, more: Self, end: u64) {
         self.events.extend(more.events.into_iter().filter(|it| it.partition_sequence < end));
         self.unreadable.extend(more.unreadable.into_iter().filter(|it| it.sequence < end));
@@ -85,8 +82,7 @@ pub(super) struct StreamReader<'a> {
 }
 
 impl StreamReader<'_> {
-    /// Returns the version of the stream's first untrimmed event, or the last version plus one if all events are
-    /// trimmed.
+    /// The first untrimmed version, or the last version plus one if all events are trimmed.
     pub(super) async fn first_version(self) -> Result<u64, StepError> {
         let Self { leader, partition, id } = self;
         let end =

@@ -37,8 +37,7 @@ pub(crate) async fn reload_users(service: &Arc<UserService>) -> Result<(), Chang
     apply_change(service, AclChange::Reload, None).await.map(drop)
 }
 
-/// Applies an ACL change, and returns the number of users that it removed. `by` is the connection that requested it, if
-/// any.
+/// Returns the number of removed users. `by` is the connection that requested the change.
 pub(crate) fn apply_change(
     service: &Arc<UserService>,
     change: AclChange,
@@ -122,7 +121,6 @@ impl ChangeEffects {
     }
 }
 
-/// Returns the names of the users that were added, changed or removed between `before` and `after`.
 fn changed_names<'a>(before: &'a UserTable, after: &'a UserTable) -> Vec<&'a String> {
     let changed = after
         .iter()

@@ -40,7 +40,6 @@ pub(crate) struct Denial {
     pub(crate) times_ms: (u64, u64),
 }
 
-/// The command or stream to which access was denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DeniedObject {
     Command(String),

@@ -25,10 +25,8 @@ const COPIED_COMMENT: &str = "# The next user was copied from another node. A us
 /// The bytes of the users file's size limit that are reserved for the comment line with its log position (`VersionStamp`).
 const STAMP_BYTES: usize = 256;
 
-/// Users by name.
 pub(super) type UserTable = BTreeMap<String, Arc<User>>;
 
-/// The lines of a users file.
 #[derive(Clone, Default)]
 pub(super) struct AclDocument {
     lines: Vec<Line>,
@@ -177,7 +175,6 @@ impl AclDocument {
         self.put_line(Line::from_user(user));
     }
 
-    /// Like `put_user`, but marks the user as copied from another node.
     pub(super) fn put_copied_user(&mut self, user: User) {
         self.put_line(Line { is_copied: true, ..Line::from_user(user) });
     }

@@ -15,7 +15,6 @@ use crate::base::limits::{
 };
 use crate::base::users_error::UsersError;
 
-/// Reads a users file as UTF-8 text.
 pub(super) async fn read(io: &Io, path: &Path) -> Result<String, UsersError> {
     let file = io.disk().open(path, OpenOptions::READ).await?;
     let len = usize::try_from(file.len().await?).ok().filter(|len| *len <= MAX_USERS_FILE_BYTES);
@@ -25,7 +24,6 @@ pub(super) async fn read(io: &Io, path: &Path) -> Result<String, UsersError> {
     text.map(str::to_owned).ok_or_else(|| UsersError::NotText { path: path.to_owned() })
 }
 
-/// Like `read`, but returns `None` if the file does not exist.
 pub(super) async fn read_if_present(io: &Io, path: &Path) -> Result<Option<String>, UsersError> {
     match read(io, path).await {
         Err(UsersError::Disk(error)) if error.kind == DiskErrorKind::NotFound => Ok(None),

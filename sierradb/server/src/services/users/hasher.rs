@@ -177,7 +177,6 @@ mod tests {
 
     const HASH: &str = "#$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$aGFzaGhhc2hoYXNoaGFzaA";
 
-    /// A test fixture with a password hashing queue and the client connections whose logins wait in it.
     #[derive(Default)]
     struct Fixture {
         queue: Queue,

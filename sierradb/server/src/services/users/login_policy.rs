@@ -16,7 +16,6 @@ use crate::data::member::join::allows_anonymous;
 use crate::data::store::Store;
 use crate::services::users::{Users, sync_task};
 
-/// The polling interval while a new node waits for its peers.
 const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a new node waits for the remaining peers' login policies if one peer is known to allow anonymous access.
@@ -25,7 +24,6 @@ const PEER_POLICY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer of an older release is assumed to require a login if its client port is unreachable for this long.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a running server checks its users for changes.
 const USERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The login policy that this server publishes to other nodes.

@@ -14,7 +14,6 @@ use crate::base::limits::{
 };
 use crate::base::metrics::Counter;
 
-/// The server-wide state for throttling failed logins.
 #[derive(Debug, Default)]
 pub(crate) struct LoginThrottle {
     /// Failed logins since startup.
@@ -29,7 +28,6 @@ struct RecentFailures {
     last: Option<Mono>,
     /// Failures that have not been logged yet.
     unlogged: u64,
-    /// The time of the last log message.
     logged_at: Option<Mono>,
 }
 

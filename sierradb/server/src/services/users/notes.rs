@@ -47,7 +47,6 @@ pub(super) struct Snapshot {
     start: u64,
 }
 
-/// The result of reading the shared users from the log.
 pub(super) enum StoredUsers {
     /// The `users` stream has no complete snapshot of the users. The value is the stream's number of records.
     Nothing(u64),
@@ -56,7 +55,6 @@ pub(super) enum StoredUsers {
     Corrupt,
 }
 
-/// A handle for reading and writing the internal log records (notes) that store the shared users.
 #[derive(Clone, Copy)]
 pub(super) struct UserNotes<'a> {
     pub(super) io: &'a Io,
@@ -64,7 +62,6 @@ pub(super) struct UserNotes<'a> {
 }
 
 impl UserNotes<'_> {
-    /// Returns the newest committed record of the internal `users` stream, if any.
     pub(super) async fn newest(self) -> Result<Option<EventRecord>, Refusal> {
         self.newest_until(u64::MAX).await
     }
@@ -90,7 +87,6 @@ impl UserNotes<'_> {
         }
     }
 
-    /// Reads the latest committed version of the shared users from the log.
     pub(super) async fn read(self) -> Result<StoredUsers, Refusal> {
         match self.try_read().await {
             Err(Refusal::Read { cause }) => {
@@ -196,8 +192,7 @@ impl UserNotes<'_> {
         Ok(Position { version: event.stream_version + 1, id: event.event_id, epoch })
     }
 
-    /// Returns the maximum bytes of ACL text per log record. The limit leaves ample room for the transaction's
-    /// overhead.
+    /// The limit on a note's ACL text leaves ample room for the transaction's overhead.
     fn max_note_bytes(self) -> usize {
         let half = usize::try_from(self.store.local().max_transaction_bytes() / 2);
         half.map_or(USERS_NOTE_MAX_BYTES, |half| half.min(USERS_NOTE_MAX_BYTES))

@@ -16,7 +16,6 @@ use crate::base::mutex::lock;
 
 type Digest = [u8; 32];
 
-/// One password of a user.
 #[derive(Clone)]
 pub(super) struct Password {
     /// The stored hash, or `None` for `auth.password`, which is never stored.
@@ -41,7 +40,6 @@ impl PasswordDigest {
 }
 
 impl Password {
-    /// Creates the password for the setting `auth.password`.
     pub(super) fn from_setting(text: &str) -> Self {
         Self {
             hash: None,

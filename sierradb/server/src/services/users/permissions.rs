@@ -11,13 +11,8 @@ use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
 
 use super::user::{Access, User, literal_prefix};
 
-/// The prefix of stream channel names.
 const STREAM_CHANNEL: &[u8] = b"es:stream:";
 
-/// Checks that `user` may run `command`.
-///
-/// # Errors
-/// Fails with a refusal that names the missing permission.
 pub(crate) fn check(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Refusal> {
     if user.is_unlimited() {
         return Ok(());

@@ -68,7 +68,6 @@ impl Users {
         self.generation.load(Ordering::SeqCst)
     }
 
-    /// Returns all users, keyed by name.
     pub(crate) fn all(&self) -> Arc<UserTable> {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -151,7 +150,6 @@ impl Users {
         Some(Arc::clone(&self.hasher).verify(self.sources.io.clone(), login))
     }
 
-    /// Checks the credentials, and returns the authenticated user.
     pub(crate) fn log_in(&self, auth: &Auth) -> Result<Arc<User>, Refusal> {
         if auth.user.is_none() && self.anonymous_user().is_some() {
             return Err(Refusal::NoPasswordConfigured);
@@ -207,7 +205,6 @@ impl Users {
         .await
     }
 
-    /// Computes the result of `change` without writing or applying it.
     pub(super) async fn plan_change(
         self: Arc<Self>,
         change: AclChange,

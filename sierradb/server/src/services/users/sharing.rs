@@ -31,7 +31,6 @@ use crate::base::users_error::{ChangeError, UsersError};
 use crate::data::marker_files::{self, has_events};
 use crate::data::store::Store;
 
-/// A node's state for synchronising its users with the log.
 pub(super) struct UserSyncState {
     /// Held while comparing the shared users in the log with the users file, or while changing either.
     turn: Mutex<()>,
@@ -110,7 +109,6 @@ pub(super) enum SyncStatus {
     Stranded,
 }
 
-/// The reason why an attempt to change or synchronise the shared users failed.
 enum SyncError {
     /// Another node has changed the users meanwhile.
     Outdated,
@@ -130,7 +128,6 @@ fn to_sync_error(error: AppendError) -> SyncError {
     }
 }
 
-/// A handle for synchronising one node's users with the log.
 #[derive(Clone, Copy)]
 pub(super) struct UserSync<'a> {
     pub(super) users: &'a Arc<Users>,
@@ -326,8 +323,7 @@ impl<'a> UserSync<'a> {
         Ok(SyncStatus::Current(shared))
     }
 
-    /// Writes the initial shared users of a new database. `count` is the number of records already in the `users`
-    /// stream.
+    /// `count` is the number of records already in the `users` stream.
     async fn publish_initial(
         self,
         known: &AclDocument,
@@ -443,15 +439,13 @@ impl<'a> UserSync<'a> {
         self.store.node().is_none_or(|node| node.is_founder() && node.peer_auth().is_empty())
     }
 
-    /// Discards the log position recorded in the users file. A file in a new data directory may have been copied from
-    /// another database.
+    /// A users file in a new data directory may have been copied from another database.
     pub(super) async fn clear_stamp(self) {
         self.users.stored.lock().await.stamp = None;
         *self.state().position() = None;
     }
 
-    /// Sets whether the database is new. Clearing the flag also removes the `users.new` marker file; a failure to
-    /// remove it is harmless.
+    /// Clearing the flag also removes the `users.new` marker file. A failure to remove it is harmless.
     pub(super) async fn set_new_database(self, is_new: bool) {
         if self.state().is_new.swap(is_new, Ordering::SeqCst) && !is_new {
             let sources = Arc::clone(&self.users.sources);

@@ -79,7 +79,6 @@ pub(super) struct ChangeOutcome {
     pub(super) unsaved: Option<UsersError>,
 }
 
-/// A change of this node's users.
 pub(super) enum UsersUpdate {
     /// A change to the local users file that does not involve the shared users in the log.
     Local(AclChange),
@@ -148,8 +147,7 @@ impl UserSources {
         Arc::new(all)
     }
 
-    /// Records in the data directory whether a login is required. A failure is only logged, because the users are in
-    /// effect regardless.
+    /// A failure is only logged, because the users are in effect regardless.
     pub(super) async fn update_login_marker(&self, stored: &AclDocument) {
         if let Err(error) =
             marker_files::USERS_REQUIRED.set(&self.io, &self.dir, self.is_restricted(stored)).await
@@ -158,8 +156,7 @@ impl UserSources {
         }
     }
 
-    /// Copies the permissions of the users file to its lock file, in case they have changed since the lock file was
-    /// created.
+    /// The permissions of the users file may have changed since its lock file was created.
     pub(super) async fn sync_lock_permissions(&self) {
         if let Ok(path) = file::follow_links(&self.io, &self.path).await {
             file::sync_lock_permissions(&self.io, &path).await;
@@ -196,7 +193,6 @@ impl UserSources {
         Ok(changed)
     }
 
-    /// Computes the result of `change` without writing the users file.
     pub(super) async fn plan_change(
         &self,
         known: &AclDocument,
@@ -220,7 +216,6 @@ impl UserSources {
         Ok(ChangeOutcome::new(stored, 0))
     }
 
-    /// Returns the result of applying `edit` to `old`, the current content of the users file at `path`.
     fn apply_edit(
         &self,
         known: &AclDocument,
@@ -302,8 +297,7 @@ impl UserSources {
         }
     }
 
-    /// Returns the built-in `default` user. If `auth.password` is set, the user lacks `nopass`, so that it is never
-    /// stored as passwordless.
+    /// If `auth.password` is set, the user lacks `nopass`, so that it is never stored as passwordless.
     fn builtin_default_user(&self) -> User {
         let open = if self.password.is_some() { "resetpass" } else { "nopass" };
         let mut user = User::new(DEFAULT_USER.as_bytes()).expect("DEFAULT_USER is a valid name");

@@ -27,7 +27,6 @@ pub(super) struct VersionStamp {
 }
 
 impl VersionStamp {
-    /// Parses a stamp comment. Returns `None` for any other line.
     pub(super) fn parse(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.strip_prefix(PREFIX)?.split_whitespace().collect();
         let ["version", version, "note", id, "epoch", epoch, "digest", digest] = words[..] else {

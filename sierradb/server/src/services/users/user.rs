@@ -27,7 +27,6 @@ const EMPTY_CATEGORIES: [&str; 10] = [
     "string",
 ];
 
-/// The kind of access to a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,
@@ -353,7 +352,6 @@ impl User {
         self.passwords.iter().filter_map(Password::hash)
     }
 
-    /// Returns the stream rules, separated by spaces.
     pub(crate) fn stream_rules(&self) -> String {
         self.streams.iter().map(StreamRule::text).collect::<Vec<_>>().join(" ")
     }
@@ -398,7 +396,6 @@ impl User {
 }
 
 impl StreamRule {
-    /// Parses a stream rule. Returns `None` for any other kind of rule.
     fn parse(rule: &[u8]) -> Result<Option<Self>, RuleError> {
         let (glob, only) = match rule {
             [b'~', glob @ ..] => (glob, None),
@@ -462,7 +459,6 @@ fn apply_command_rule(
     Ok(())
 }
 
-/// Returns the literal prefix of a glob, before its first special character.
 pub(super) fn literal_prefix(glob: &[u8]) -> &[u8] {
     glob.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }

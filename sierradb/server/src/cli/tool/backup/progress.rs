@@ -13,7 +13,6 @@ use crate::cli::tool::ToolOutput;
 const FIRST_LINE_AFTER: Duration = Duration::from_secs(1);
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The progress display on stderr.
 pub(super) struct ProgressDisplay<'a> {
     io: &'a Io,
     console: &'a dyn ToolOutput,
@@ -23,7 +22,6 @@ pub(super) struct ProgressDisplay<'a> {
     next_line_at: Mono,
 }
 
-/// The progress of one stage of a backup or restore, such as copying or verifying.
 struct StageProgress {
     stage: &'static str,
     bytes: u64,

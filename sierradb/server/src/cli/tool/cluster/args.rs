@@ -81,7 +81,6 @@ impl ClusterAction {
         if matches!(self, Self::CanStop(_)) { EXIT_UNCHECKED } else { EXIT_FAILED }
     }
 
-    /// The server to connect to.
     pub(crate) fn server_args(&mut self) -> &mut ServerArgs {
         match self {
             Self::Status(it) | Self::Pause(it) | Self::Resume(it) => it,

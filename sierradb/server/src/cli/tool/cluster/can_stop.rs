@@ -77,8 +77,7 @@ fn check_nodes(view: &ClusterView, nodes: &[u64], subject: String) -> Result<Str
     unknown.map_or(Ok(subject), Err)
 }
 
-/// Returns a message that explains why `bucket` would lose its majority if the nodes stopped. `missing` lists the
-/// bucket's other voters that are down or lagging.
+/// `missing` lists the bucket's other voters that are down or lagging.
 fn explain_quorum_loss(view: &ClusterView, bucket: &Bucket, missing: &[u64]) -> String {
     let (behind, down): (Vec<u64>, Vec<u64>) = missing.iter().partition(|node| view.is_up(**node));
     let cause = match bucket.voters.len() {

@@ -6,7 +6,6 @@ use super::moves::ReplicaMove;
 use super::view::{Bucket, ClusterView, Member};
 use crate::base::messages;
 
-/// The cluster state that a subcommand waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
     /// Every node that should hold replicas is up and caught up, and no replicas are being moved.
@@ -91,9 +90,6 @@ impl Goal {
         ToolError::Unfinished { cause: Box::new(cause), effect, next }
     }
 
-    /// Returns the remaining obstacles to this goal.
-    ///
-    /// # Errors
     /// Fails if waiting cannot reach the goal.
     pub(super) fn obstacles(self, view: &ClusterView) -> Result<Obstacles<'_>, ToolError> {
         self.check_node(view)?;

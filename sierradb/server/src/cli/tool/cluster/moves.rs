@@ -48,7 +48,6 @@ impl ReplicaMove {
         self.step != "learning"
     }
 
-    /// Whether the bucket's replicas are being changed right now.
     pub(super) fn is_running(&self) -> bool {
         !["learning", "waiting", "paused", "blocked"].contains(&self.step.as_str())
     }

@@ -130,7 +130,6 @@ async fn change_node(
         .map_err(|cause| goal.wrap_wait_error(cause, &flags))
 }
 
-/// The outcome of a command that changes the cluster.
 enum ChangeOutcome {
     Made,
     /// The server rejected the command, but the cluster is already in the requested state.

@@ -10,7 +10,6 @@ use crate::base::messages;
 use crate::data::resp_client::fields::{boolean, field, items, number, numbers, text};
 use crate::data::resp_client::{RespClient, RespError};
 
-/// A snapshot of the cluster's state.
 #[derive(Debug, Default)]
 pub(super) struct ClusterView {
     /// The connection flags to include in suggested commands.
@@ -63,7 +62,6 @@ pub(super) struct Bucket {
     pub(super) learners: Vec<u64>,
 }
 
-/// A voting replica.
 #[derive(Debug)]
 pub(super) struct Voter {
     pub(super) node: u64,
@@ -182,7 +180,6 @@ impl ClusterView {
         warnings
     }
 
-    /// Returns a warning for each running node whose replicas have stopped storing entries.
     pub(super) fn stuck_warnings(&self) -> Vec<String> {
         let describe = |node: &Member| {
             format!(

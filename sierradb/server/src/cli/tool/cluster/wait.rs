@@ -17,7 +17,6 @@ use super::view::ClusterView;
 use crate::cli::tool::ToolOutput;
 use crate::data::resp_client::RespClient;
 
-/// The interval between polls of the cluster's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The number of consecutive polls that must show the goal as reached. One poll is not enough, because bucket leaders

@@ -12,7 +12,6 @@ use crate::base::debug::json_line::JsonLine;
 use crate::cli::tool::server_info::ServerInfo;
 use crate::data::resp_client::RespClient;
 
-/// The number of streams requested per page.
 const PAGE_STREAMS: u64 = 1_000;
 
 /// Calls `emit` with one JSON line per trimmed stream, and returns a checksum of all lines.

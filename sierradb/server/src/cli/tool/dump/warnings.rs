@@ -34,7 +34,6 @@ pub(super) fn wildcard_warnings(filter: &DumpFilter) -> Vec<String> {
     warnings
 }
 
-/// Returns the warning for a dump that skipped trimmed events.
 pub(super) fn trimmed_warning(filter: &DumpFilter) -> String {
     let has_whole_streams = filter.name.is_empty()
         && filter.tag.is_empty()

@@ -151,7 +151,6 @@ fn parse_position(text: &str) -> Result<Position, &'static str> {
 }
 
 impl GroupAction {
-    /// The server to connect to.
     pub(crate) fn server_args(&mut self) -> &mut ServerArgs {
         match self {
             Self::List(it) => it,

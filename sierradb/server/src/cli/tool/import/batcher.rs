@@ -24,7 +24,6 @@ const PLACEHOLDERS_PER_APPEND: usize = 1_000;
 const OPTION_WORDS: [&str; 6] =
     ["EVENT_ID", "PARTITION_KEY", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA"];
 
-/// Options for converting input lines to appends.
 #[derive(Debug)]
 pub(super) struct BatchOptions {
     /// The source name, which is hashed into the ids of events without an `event_id`.
@@ -37,7 +36,6 @@ pub(super) struct BatchOptions {
     pub(super) is_dry_run: bool,
 }
 
-/// An error in reading or parsing the input.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cli::tool) enum InputError {
     #[error("line {line}: {cause}")]
@@ -62,7 +60,6 @@ pub(in crate::cli::tool) struct Batch {
     pub(in crate::cli::tool) appends: Vec<Append>,
     /// The number of input bytes read up to the end of this batch.
     pub(in crate::cli::tool) position: u64,
-    /// Whether this is the last batch of the input.
     pub(in crate::cli::tool) is_last: bool,
     /// Whether any event in the batch has a generated id.
     pub(in crate::cli::tool) has_made_ids: bool,
@@ -232,8 +229,7 @@ impl Batcher {
         Ok(Some(line))
     }
 
-    /// Adds one placeholder event for each trimmed stream version below `before`. Returns false if the receiver of the
-    /// batches was dropped.
+    /// Adds one for each version below `before`. Returns false if the receiver was dropped.
     async fn add_placeholders(&mut self, line: &EventLine, before: u64) -> bool {
         self.end_transaction();
         let size_bytes = line.size_bytes();
@@ -304,7 +300,6 @@ impl Batcher {
 }
 
 impl Append {
-    /// Creates an append from `lines`.
     pub(in crate::cli::tool) fn new(lines: Vec<EventLine>) -> Self {
         Self { bytes: lines.iter().map(EventLine::size_bytes).sum(), lines }
     }
@@ -314,7 +309,6 @@ impl Append {
         self.lines.first().map_or(0, |line| line.number)
     }
 
-    /// Returns the append's partition in a database with `partition_count` partitions.
     pub(in crate::cli::tool) fn partition(&self, partition_count: u16) -> Option<PartitionId> {
         let first = self.lines.first()?;
         Some(PartitionId::of_key(first.partition_key, partition_count))
@@ -350,7 +344,6 @@ impl Append {
         self.lines.first().is_some_and(|line| line.is_ordered)
     }
 
-    /// Returns whether the append consists of placeholders for trimmed events.
     pub(in crate::cli::tool) fn has_placeholders(&self) -> bool {
         self.lines.first().is_some_and(EventLine::is_placeholder)
     }

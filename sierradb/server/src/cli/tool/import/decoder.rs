@@ -17,7 +17,6 @@ const MAGIC_BYTES: usize = 6;
 /// The largest window of `zstd --long`, as a power of two. By default, the decoder refuses windows above 128 MiB.
 const ZSTD_WINDOW_LOG_MAX: u32 = if usize::BITS < 64 { 30 } else { 31 };
 
-/// Unsupported file formats, with their magic numbers.
 const UNSUPPORTED_FORMATS: [(&str, &[u8]); 4] = [
     ("a zip archive", b"PK\x03\x04"),
     ("compressed with bzip2", b"BZh"),
@@ -25,7 +24,6 @@ const UNSUPPORTED_FORMATS: [(&str, &[u8]); 4] = [
     ("compressed with lz4", b"\x04\x22\x4D\x18"),
 ];
 
-/// A streaming decoder from possibly compressed bytes to UTF-8 text.
 pub(super) struct InputDecoder {
     /// Buffers the first bytes until there are enough to detect the format.
     head: Vec<u8>,
@@ -75,12 +73,10 @@ impl InputDecoder {
         if is_end { self.finish(text) } else { Ok(()) }
     }
 
-    /// Returns whether the input is known to be compressed.
     pub(super) fn is_compressed(&self) -> bool {
         matches!(self.compression, Compression::Gzip(_) | Compression::Zstd { .. })
     }
 
-    /// Returns whether the input is known to need no conversion.
     pub(super) fn is_plain_utf8(&self) -> bool {
         !self.is_compressed() && matches!(self.encoding, Encoding::Utf8)
     }

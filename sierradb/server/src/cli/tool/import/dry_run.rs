@@ -39,7 +39,6 @@ pub(super) struct DryRun {
     pub(super) errors: u64,
 }
 
-/// The first line that has an event id.
 struct FirstOccurrence {
     line: u64,
     content_hash: u64,

@@ -40,7 +40,6 @@ impl<'a> Fields<'a> {
         self.0.iter().find(|(it, _)| *it == name).map(|(_, value)| value.get())
     }
 
-    /// Returns the names of the fields that are present.
     pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
         self.0.iter().map(|(name, _)| *name)
     }

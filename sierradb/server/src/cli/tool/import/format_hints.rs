@@ -62,7 +62,6 @@ const CLOUD_EVENTS_HINT: &str = "\
 this is a CloudEvent, whose attributes have other names; convert the file with jq -c '[.] | flatten[] | {stream_id: (.subject // \
 .source), event_name: .type, timestamp: .time, payload: .data, payload_base64: .data_base64, metadata: del(.data, .data_base64)}'";
 
-/// The fix to suggest for an unknown field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FieldFix {
     Rename(&'static str),
@@ -70,7 +69,6 @@ enum FieldFix {
     Move,
 }
 
-/// The error for one unknown field.
 pub(super) fn explain_unknown_field(name: &str) -> String {
     describe_fix(name, suggest_fix(name))
 }
@@ -151,7 +149,6 @@ pub(super) fn explain_bad_token(text: &str, error: &serde_json::Error) -> Option
     Some(format!("{found} is not valid JSON ({place} of the object); {remedy}"))
 }
 
-/// Explains why `text` cannot be decoded as base64.
 pub(super) fn explain_bad_base64(text: &str) -> String {
     match text.chars().find(|it| !it.is_ascii_alphanumeric() && !"+/=\r\n".contains(*it)) {
         Some('-' | '_') => {

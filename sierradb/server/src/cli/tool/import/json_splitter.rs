@@ -10,7 +10,6 @@ use crate::cli::tool::import::format_hints;
 /// The number of characters of invalid input that an error quotes.
 const QUOTED_CHARACTERS: usize = 40;
 
-/// An incremental splitter of text into JSON objects.
 pub(super) struct JsonSplitter {
     /// The unconsumed text. It starts with the incomplete object, if there is one.
     pub(super) text: BytesMut,
@@ -24,7 +23,6 @@ pub(super) struct JsonSplitter {
     skips_line: bool,
 }
 
-/// An object whose end was not seen yet.
 #[derive(Default)]
 struct PartialObject {
     line: u64,
@@ -46,7 +44,6 @@ pub(super) struct RawObject {
     pub(super) text: BytesMut,
 }
 
-/// An error in the input, with its line number.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LineError {
     pub(super) line: u64,

@@ -9,7 +9,6 @@ use crate::cli::tool::server_info::ServerInfo;
 /// and `}:` follow the prefix.
 const PYTHON_STREAMS: [&str; 4] = ["events:{", "snapshots:{", "tracking:{", "dcb:{"];
 
-/// How an import chooses partition keys.
 #[derive(Debug, Clone)]
 pub(in crate::cli::tool) struct KeyPolicy {
     /// The server's key rule, or the reason why it is unknown.
@@ -26,7 +25,6 @@ impl KeyPolicy {
         Self { rule: server.field("key_rule").and_then(parse_key_rule), converts }
     }
 
-    /// Returns the default partition key of `stream` under the server's key rule.
     pub(super) fn default_key(&self, stream: &StreamId) -> Result<Uuid, String> {
         match &self.rule {
             Err(cause) if depends_on_rule(stream) => Err(format!(

@@ -35,7 +35,6 @@ pub(in crate::cli::tool) enum LineKind {
     Trimmed { before: u64 },
 }
 
-/// One event to be appended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cli::tool) struct EventLine {
     /// The line number in the input.
@@ -137,7 +136,6 @@ impl EventLine {
         Self { version: Some(version), event, ..self.clone() }
     }
 
-    /// Returns whether this is a placeholder for a trimmed event.
     pub(in crate::cli::tool) fn is_placeholder(&self) -> bool {
         matches!(self.kind, LineKind::Trimmed { .. })
     }
@@ -155,8 +153,7 @@ impl EventLine {
         key.is_some_and(|key| parse_uuid(key.as_bytes()) == Some(self.partition_key))
     }
 
-    /// Returns whether the event is named `sierradb.erased`, like the notification events that the server appends after
-    /// an `EERASE`.
+    /// Whether the event is named `sierradb.erased`.
     pub(super) fn has_notice_name(&self) -> bool {
         self.event.event_name.as_str() == NOTICE_NAME
     }
@@ -171,7 +168,6 @@ impl EventLine {
             .map_or(Vec::new(), |it: ErasureNotice| it.event_ids)
     }
 
-    /// The size of the event with its tags.
     pub(super) fn size_bytes(&self) -> usize {
         self.event.size_bytes() + self.tags.iter().map(Bytes::len).sum::<usize>()
     }

@@ -11,7 +11,6 @@ use uuid::Uuid;
 
 use crate::data::resp_client::RespError;
 
-/// Event ids by partition key.
 type EventIdsByKey = BTreeMap<Uuid, BTreeSet<Uuid>>;
 
 /// The results of looking up the events that the input reports as erased.

@@ -26,13 +26,11 @@ use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 /// The `REASON` that an import passes to `EERASE`.
 const REASON: &str = "sierradb import";
 
-/// Prints a line to the user.
 type PrintFn<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// The reply to a request, or a permanent error.
 type Reply = Result<Value, RespError>;
 
-/// Why an import could not trim or erase.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RemovalError {
     #[error(
@@ -46,7 +44,6 @@ pub(super) enum RemovalError {
     Erase(RespError),
 }
 
-/// Stored events that have to be trimmed or erased.
 #[derive(Debug, Default)]
 pub(in crate::cli::tool) struct PendingRemovals {
     /// The version to pass to `ETRIM BEFORE`, by partition key and stream id. It is one above the stream's last stored
@@ -93,7 +90,6 @@ impl PendingRemovals {
 }
 
 impl SkippedErasures {
-    /// Returns the warning to print at the end of the import.
     pub(super) fn warning(&self) -> String {
         format!(
             "warning: erased events are stored as ordinary empty events ({}): {}. To erase them, run the same import with \
@@ -150,7 +146,6 @@ impl<'a> Remover<'a> {
         Ok(())
     }
 
-    /// Sends the pending trims, then the pending erasures.
     pub(super) async fn remove(
         &mut self,
         PendingRemovals { trims, erasures }: PendingRemovals,

@@ -13,7 +13,6 @@ use crate::cli::tool::import::InputError;
 /// `ESPIPE`, the errno of a positioned read from a pipe.
 const ILLEGAL_SEEK: i32 = 29;
 
-/// The input of an import: a file or stdin.
 pub(in crate::cli::tool) struct Source {
     pub(super) name: String,
     from: SourceKind,
@@ -29,10 +28,6 @@ enum SourceKind {
 }
 
 impl Source {
-    /// Opens the file `name`, or stdin for `-`.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be opened or read.
     pub(in crate::cli::tool) async fn open(io: &Io, name: &str) -> Result<Self, InputError> {
         if name == "-" {
             return Ok(Self {

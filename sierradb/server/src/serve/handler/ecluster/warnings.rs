@@ -7,7 +7,6 @@ use sierradb_io::NodeId;
 
 use crate::base::messages::format_id_list;
 
-/// Returns the warnings for the cluster as `member` sees it.
 pub(super) fn collect(member: &Node, nodes: &[NodeView], buckets: &[BucketView]) -> Vec<String> {
     let (charter, zone) =
         (member.cluster_spec(), |it: &NodeView| Some((it.node, member.zone_of(it.node)?)));

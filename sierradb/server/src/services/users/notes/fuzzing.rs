@@ -9,7 +9,7 @@ use sierradb_io::Io;
 use super::{AclLines, CHANGED, PART, REPLACED, Snapshot, StoredUsers, UserNotes};
 use crate::data::store::Store;
 
-/// Creates a database in `dir`, appends the `(event name, payload)` pairs in `input` to its internal `read_users` stream,
+/// Creates a database in `dir`, appends the `(event name, payload)` pairs in `input` to its internal `users` stream,
 /// and reads the users back.
 ///
 /// # Panics

@@ -134,7 +134,6 @@ impl UserSources {
     }
 }
 
-/// Whether the file `found` has users that would be lost if `stored` replaced it.
 fn would_lose_users(found: &AclDocument, known: &AclDocument, stored: &AclDocument) -> bool {
     let is_older_copy = known.stamp.is_some() && found.is_exact_copy();
     let (lines, shared) = (found.uncopied_lines(), stored.uncopied_lines());

@@ -119,7 +119,6 @@ pub(super) fn summarize_reply(headers: &HeaderMap, body: &[u8]) -> String {
     }
 }
 
-/// Returns the text of the first XML element with this name.
 pub(super) fn xml_element<'a>(body: &'a [u8], name: &str) -> Option<&'a str> {
     Some(str::from_utf8(body).ok()?.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
 }
