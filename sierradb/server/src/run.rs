@@ -174,19 +174,14 @@ impl Server {
             stopping: stopping.clone(),
             timeout: config.database.append_timeout,
         };
+        let max_request_bytes = config.network.max_request_bytes;
         let reply_max_bytes = config.network.reply_max_bytes;
-        let groups = Arc::new(GroupService::new(
-            coordinator.clone(),
-            fork.clone(),
-            metrics.clone(),
-            reply_max_bytes,
-        ));
-        let removals = RemovalService::new(
-            coordinator.clone(),
-            settings.clone(),
-            groups.clone(),
-            debug.purge.clone(),
-        );
+        let groups =
+            GroupService::new(coordinator.clone(), fork.clone(), metrics.clone(), reply_max_bytes);
+        let groups = Arc::new(groups);
+        let purge = debug.purge.clone();
+        let removals =
+            RemovalService::new(coordinator.clone(), settings.clone(), groups.clone(), purge);
         let user_service =
             UserService { users: users.clone(), clients: clients.clone(), coordinator };
         let reader = ReadContext {
@@ -216,11 +211,7 @@ impl Server {
             removals: Arc::new(removals),
             user_service: Arc::new(user_service),
             budget: AppendBudget::new(&io, &config),
-            uploads: UploadSlots::new(
-                &io,
-                config.network.max_request_bytes,
-                config.memory_limit_bytes,
-            ),
+            uploads: UploadSlots::new(&io, max_request_bytes, config.memory_limit_bytes),
             stream_lists: StreamListBudget::new(config.memory_limit_bytes),
             filters: Default::default(),
             usage_warnings: Default::default(),
@@ -260,12 +251,8 @@ impl Server {
             node.set_coordinator(Arc::<Shared>::downgrade(&shared));
             let owner = Arc::clone(&shared);
             let body = async move {
-                let follow = users::login_policy::publish_policy_loop(
-                    &owner.io,
-                    &owner.config,
-                    &owner.users,
-                    &node,
-                );
+                let Shared { io, config, users, .. } = &*owner;
+                let follow = users::login_policy::publish_policy_loop(io, config, users, &node);
                 owner.stopping.run_until_cancelled(follow).await.unwrap_or_default();
             };
             shared.io.spawner().spawn(TaskName { role: "access", key: 0 }, Box::pin(body));

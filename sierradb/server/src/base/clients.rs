@@ -265,13 +265,11 @@ impl ClientSelector {
         let same = |wanted: &Option<String>, addr: SocketAddr| {
             wanted.as_ref().is_none_or(|wanted| *wanted == addr.to_string())
         };
+        let is_user = |user: &String| client.with_attributes(|it| it.user == *user);
         !self.nobody
             && self.except != Some(client.id)
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
-            && self
-                .user
-                .as_ref()
-                .is_none_or(|user| client.with_attributes(|named| named.user == *user))
+            && self.user.as_ref().is_none_or(is_user)
             && same(&self.addr, client.addr)
             && same(&self.laddr, client.laddr)
             && self.is_pubsub.is_none_or(|wanted| wanted == (client.subscription_count() > 0))

@@ -1,13 +1,14 @@
 //! Settings that CONFIG SET changes immediately, until the next restart.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use sierradb_protocol::parse_number;
 
 use crate::base::limits::TRIM_GRACE_MAX_MS;
 use crate::base::log_filter;
+use crate::base::mutex::lock;
 
 #[derive(Debug)]
 pub(crate) struct RuntimeSettings {
@@ -49,14 +50,13 @@ pub(crate) enum SettingChange {
 
 impl RuntimeSettings {
     pub(crate) fn new(log: &str, trim_grace: Duration) -> Self {
+        let trim_grace_ms = u64::try_from(trim_grace.as_millis()).unwrap_or(u64::MAX);
         Self {
             slower_than_us: AtomicI64::new(10_000),
             slowlog_len: AtomicU64::new(128),
             latency_threshold_ms: AtomicU64::new(0),
             log: Mutex::new(log.to_owned()),
-            trim_grace_ms: AtomicU64::new(
-                u64::try_from(trim_grace.as_millis()).unwrap_or(u64::MAX),
-            ),
+            trim_grace_ms: AtomicU64::new(trim_grace_ms),
         }
     }
 
@@ -90,7 +90,7 @@ impl RuntimeSettings {
             self.slower_than_us.load(Ordering::Relaxed).to_string(),
             self.slowlog_len.load(Ordering::Relaxed).to_string(),
             self.latency_threshold_ms.load(Ordering::Relaxed).to_string(),
-            self.log.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            lock(&self.log).clone(),
             self.trim_grace_ms.load(Ordering::Relaxed).to_string(),
         ];
         let mut named = NAMES.map(|name| (name, String::new()));
@@ -107,9 +107,7 @@ impl RuntimeSettings {
             SettingChange::LatencyThreshold(limit) => {
                 self.latency_threshold_ms.store(limit, Ordering::Relaxed);
             }
-            SettingChange::Log(filter) => {
-                *self.log.lock().unwrap_or_else(PoisonError::into_inner) = filter;
-            }
+            SettingChange::Log(filter) => *lock(&self.log) = filter,
             SettingChange::TrimGrace(grace_ms) => {
                 self.trim_grace_ms.store(grace_ms, Ordering::Relaxed)
             }

@@ -11,6 +11,8 @@ use sierradb_io::Shutdown;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 
+use self::SignalAction::{Ignore, Reload, Stop};
+
 /// SIGXCPU on Linux and macOS.
 const CPU_LIMIT: SignalKind = SignalKind::from_raw(24);
 
@@ -18,25 +20,17 @@ const CPU_LIMIT: SignalKind = SignalKind::from_raw(24);
 const FILE_TOO_LARGE: SignalKind = SignalKind::from_raw(25);
 
 const HANDLED_SIGNALS: &[HandledSignal] = &[
-    HandledSignal { name: "SIGTERM", kind: SignalKind::terminate(), action: SignalAction::Stop },
-    HandledSignal { name: "SIGINT", kind: SignalKind::interrupt(), action: SignalAction::Stop },
-    HandledSignal { name: "SIGQUIT", kind: SignalKind::quit(), action: SignalAction::Stop },
-    HandledSignal { name: "SIGXCPU", kind: CPU_LIMIT, action: SignalAction::Stop },
+    HandledSignal { name: "SIGTERM", kind: SignalKind::terminate(), action: Stop },
+    HandledSignal { name: "SIGINT", kind: SignalKind::interrupt(), action: Stop },
+    HandledSignal { name: "SIGQUIT", kind: SignalKind::quit(), action: Stop },
+    HandledSignal { name: "SIGXCPU", kind: CPU_LIMIT, action: Stop },
     #[cfg(target_os = "linux")]
-    HandledSignal { name: "SIGPWR", kind: SignalKind::from_raw(30), action: SignalAction::Stop },
-    HandledSignal { name: "SIGHUP", kind: SignalKind::hangup(), action: SignalAction::Reload },
-    HandledSignal {
-        name: "SIGUSR1",
-        kind: SignalKind::user_defined1(),
-        action: SignalAction::Ignore,
-    },
-    HandledSignal {
-        name: "SIGUSR2",
-        kind: SignalKind::user_defined2(),
-        action: SignalAction::Ignore,
-    },
-    HandledSignal { name: "SIGALRM", kind: SignalKind::alarm(), action: SignalAction::Ignore },
-    HandledSignal { name: "SIGIO", kind: SignalKind::io(), action: SignalAction::Ignore },
+    HandledSignal { name: "SIGPWR", kind: SignalKind::from_raw(30), action: Stop },
+    HandledSignal { name: "SIGHUP", kind: SignalKind::hangup(), action: Reload },
+    HandledSignal { name: "SIGUSR1", kind: SignalKind::user_defined1(), action: Ignore },
+    HandledSignal { name: "SIGUSR2", kind: SignalKind::user_defined2(), action: Ignore },
+    HandledSignal { name: "SIGALRM", kind: SignalKind::alarm(), action: Ignore },
+    HandledSignal { name: "SIGIO", kind: SignalKind::io(), action: Ignore },
 ];
 
 #[derive(Clone, Copy)]

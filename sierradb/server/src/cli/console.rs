@@ -12,7 +12,7 @@
 )]
 
 use std::io::Write;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -147,21 +147,15 @@ impl ConsoleListener {
     /// Starts a thread that serves the console until the process ends. `server` is the database's client address.
     pub(super) fn start(self, mut server: SocketAddr) {
         match &mut server {
-            SocketAddr::V4(it) if it.ip().is_unspecified() => {
-                it.set_ip(std::net::Ipv4Addr::LOCALHOST)
-            }
-            SocketAddr::V6(it) if it.ip().is_unspecified() => {
-                it.set_ip(std::net::Ipv6Addr::LOCALHOST)
-            }
+            SocketAddr::V4(it) if it.ip().is_unspecified() => it.set_ip(Ipv4Addr::LOCALHOST),
+            SocketAddr::V6(it) if it.ip().is_unspecified() => it.set_ip(Ipv6Addr::LOCALHOST),
             _ => {}
         }
         let console = Console::new(self.options(&server.to_string()))
             .expect("only a public URL can be invalid");
         let url = self.url();
-        match std::thread::Builder::new()
-            .name(THREAD_NAME.to_owned())
-            .spawn(move || self.serve(&console, None))
-        {
+        let thread = std::thread::Builder::new().name(THREAD_NAME.to_owned());
+        match thread.spawn(move || self.serve(&console, None)) {
             Ok(_) => tracing::info!(target: "sierradb", "the console is at {url}"),
             Err(error) => {
                 tracing::error!(target: "sierradb", "failed to start the console: {error}")

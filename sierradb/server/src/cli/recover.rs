@@ -129,30 +129,21 @@ fn progress_printer(io: &Io, step: &'static str) -> impl FnMut(RecoveryProgress)
         let now = io.clock().now();
         if now >= due {
             due = now + PROGRESS_INTERVAL;
+            let line = describe_progress(progress, now.since(begun));
             // Ignore a failed write, so that a closed terminal does not abort the recovery.
-            writeln!(
-                std::io::stderr(),
-                "{step}: {}",
-                describe_progress(progress, now.since(begun))
-            )
-            .unwrap_or_default();
+            writeln!(std::io::stderr(), "{step}: {line}").unwrap_or_default();
         }
     }
 }
 
-fn describe_progress(
-    RecoveryProgress { done_bytes, total_bytes }: RecoveryProgress,
-    took: Duration,
-) -> String {
+fn describe_progress(progress: RecoveryProgress, took: Duration) -> String {
+    let RecoveryProgress { done_bytes, total_bytes } = progress;
     let percent = done_bytes.saturating_mul(100) / total_bytes.max(1);
     let left_ms = took.as_millis() * u128::from(total_bytes.saturating_sub(done_bytes))
         / u128::from(done_bytes.max(1));
     let left = HumanDuration(Duration::from_millis(u64::try_from(left_ms).unwrap_or(u64::MAX)));
-    format!(
-        "{} of {} ({percent} %), about {left} left",
-        HumanBytes(done_bytes),
-        HumanBytes(total_bytes)
-    )
+    let (done, total) = (HumanBytes(done_bytes), HumanBytes(total_bytes));
+    format!("{done} of {total} ({percent} %), about {left} left")
 }
 
 fn describe_bucket(

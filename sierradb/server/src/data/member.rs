@@ -203,18 +203,14 @@ async fn load_identity(
     let (world, dir) = (io.clone(), dir.to_owned());
     let body = async move {
         let read = async {
-            Ok((
-                node_key::load_or_create(&world, &dir).await?,
-                node_key::peer_id(&world, &dir).await?,
-            ))
+            let secret = node_key::load_or_create(&world, &dir).await?;
+            Ok((secret, node_key::peer_id(&world, &dir).await?))
         };
         let read: Result<_, IdentityError> = read.await;
         // Keep the directory locked until now, even if startup was cancelled.
         drop(database);
-        let failed = |error: IdentityError| StartError::Identity {
-            dir: dir.clone(),
-            cause: error.to_string(),
-        };
+        let failed =
+            |it: IdentityError| StartError::Identity { dir: dir.clone(), cause: it.to_string() };
         drop(sender.send(read.map_err(failed))); // fails only if startup was cancelled
     };
     io.spawner().dedicated(TaskName { role: "start", key: 0 }, Box::pin(body));

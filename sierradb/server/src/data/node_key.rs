@@ -93,10 +93,8 @@ fn base58(bytes: &[u8]) -> String {
     }
     let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
     let digits = std::iter::repeat_n(0, zeros).chain(digits.into_iter().rev());
-    digits
-        .filter_map(|digit| BASE58.get(usize::from(digit)))
-        .map(|byte| char::from(*byte))
-        .collect()
+    let letters = digits.filter_map(|digit| BASE58.get(usize::from(digit)));
+    letters.map(|byte| char::from(*byte)).collect()
 }
 
 #[cfg(test)]

@@ -15,11 +15,8 @@ pub(crate) const BEFORE_ALL: Position =
 
 /// Returns the position of an event that was read with its append time.
 pub(crate) fn position_of((time_ns, event): &TimedEvent) -> Position {
-    Position {
-        time_ns: *time_ns,
-        partition: event.partition_id,
-        sequence: event.partition_sequence,
-    }
+    let (partition, sequence) = (event.partition_id, event.partition_sequence);
+    Position { time_ns: *time_ns, partition, sequence }
 }
 
 /// Returns the position of a committed event. It is `None` only if the event is trimmed and this node cannot read it

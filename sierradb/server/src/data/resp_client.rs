@@ -222,10 +222,8 @@ impl RespClient {
                 // A TLS error can still occur here, because the server's rejection of the client certificate arrives
                 // only after the client has finished its handshake.
                 Err(error) if is_tls_error(&error) => {
-                    return Err(RespError::Tls {
-                        address: self.address.clone(),
-                        cause: error.to_string(),
-                    });
+                    let address = self.address.clone();
+                    return Err(RespError::Tls { address, cause: error.to_string() });
                 }
                 Err(error) => return Err(self.connection_error(&error.to_string())),
             }
@@ -266,10 +264,8 @@ fn frame_to_value(frame: BytesFrame) -> Option<Value> {
         BytesFrame::Array { data, .. } => Value::Array(values(data)?),
         BytesFrame::Push { data, .. } => Value::Push(values(data)?),
         BytesFrame::Map { data, .. } => {
-            let entries = data
-                .into_iter()
-                .map(|(key, entry)| Some((frame_to_value(key)?, frame_to_value(entry)?)));
-            Value::Map(entries.collect::<Option<_>>()?)
+            let entry = |(key, value)| Some((frame_to_value(key)?, frame_to_value(value)?));
+            Value::Map(data.into_iter().map(entry).collect::<Option<_>>()?)
         }
         _ => return None,
     })

@@ -41,11 +41,8 @@ pub(crate) struct Store {
 
 impl From<Database> for Store {
     fn from(database: Database) -> Self {
-        Self {
-            database,
-            node: None,
-            large_whole_reads: Arc::new(Semaphore::new(LARGE_WHOLE_READS)),
-        }
+        let large_whole_reads = Arc::new(Semaphore::new(LARGE_WHOLE_READS));
+        Self { database, node: None, large_whole_reads }
     }
 }
 
@@ -58,6 +55,11 @@ impl From<Node> for Store {
 impl Store {
     pub(crate) fn local(&self) -> &Database {
         &self.database
+    }
+
+    /// The end of a partition's committed events, as far as this node knows.
+    pub(crate) fn watermark(&self, partition: PartitionId) -> u64 {
+        self.database.watch_all().watermark(partition)
     }
 
     pub(crate) fn bucket_count(&self) -> u16 {
@@ -378,18 +380,15 @@ impl Store {
     pub(crate) async fn may_have_more(&self, source: &Source) -> bool {
         let Source { partition, next, .. } = *source;
         let Subject::Stream(stream_id) = &source.subject else {
-            return self.local().watch_all().watermark(partition) > next;
+            return self.watermark(partition) > next;
         };
         if let Some(node) = &self.node
             && !(node.may_serve_locally(partition).await && self.is_caught_up(partition))
         {
             return true;
         }
-        !self
-            .database
-            .stream_version(partition, stream_id)
-            .await
-            .is_ok_and(|last| last < Some(next))
+        let version = self.database.stream_version(partition, stream_id).await;
+        !version.is_ok_and(|last| last < Some(next))
     }
 
     /// Reads a stream for a subscriber, including at least the events that the subscriber was notified of. Uses the

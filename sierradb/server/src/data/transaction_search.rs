@@ -53,7 +53,7 @@ async fn try_search<'a>(
     let is_other = |event: &EventRecord| event.transaction_id != last_id;
     let kept = loop {
         // A watermark is always the end of a transaction.
-        if found.next == store.local().watch_all().watermark(partition) {
+        if found.next == store.watermark(partition) {
             break found.events.len();
         }
         let held_bytes = || found.events.iter().map(EventRecord::data_len).sum::<usize>();

@@ -72,10 +72,9 @@ impl LastSample {
         for (bucket, stats) in held.into_iter().zip(&stats.buckets) {
             if self.refusing.get(&bucket) != stats.refusing.as_ref() {
                 let errno = parse_errno(stats.refusing.as_ref());
-                tell(
-                    "bucket",
-                    json!({ "bucket": bucket, "refusing": stats.refusing, "errno": errno }),
-                );
+                let fields =
+                    json!({ "bucket": bucket, "refusing": stats.refusing, "errno": errno });
+                tell("bucket", fields);
                 match &stats.refusing {
                     Some(cause) => drop(self.refusing.insert(bucket, cause.clone())),
                     None => drop(self.refusing.remove(&bucket)),

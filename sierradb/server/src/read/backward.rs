@@ -40,10 +40,8 @@ pub(super) async fn read_page(
     } else {
         OrderedRead { reader, plan }.initial_horizon(&sources).await?;
     }
-    let mut tails: Vec<_> = sources
-        .iter()
-        .map(|it| BackwardSearch::new(reader, search, it.partition, it.next))
-        .collect();
+    let tails = sources.iter().map(|it| BackwardSearch::new(reader, search, it.partition, it.next));
+    let mut tails: Vec<_> = tails.collect();
     let mut page = Page::new(plan.dialect);
     let filled = fill_page(reader, plan, &mut tails, &mut page, meter).await;
     // Return the events before an error, which the next request meets again.
@@ -57,11 +55,8 @@ pub(super) async fn read_page(
     let has_more = next.iter().any(|it| *it > 0);
     if let ReadStart::Key { .. } = plan.start {
         let next: Vec<_> = sources.iter().map(past_end::source_name).zip(next).collect();
-        return Ok(page.finish(PageHead::Read {
-            next: &next,
-            ahead: &ahead,
-            has_more: Some(has_more),
-        }));
+        let head = PageHead::Read { next: &next, ahead: &ahead, has_more: Some(has_more) };
+        return Ok(page.finish(head));
     }
     let cursor = &Cursor::sealed(0, next, reader.database.database_id());
     Ok(page.finish(PageHead::All { cursor, has_more }))
@@ -78,7 +73,7 @@ async fn sync_partition_end(
     if store.may_have_removals() {
         store.sync_removals(partition.get() % store.bucket_count()).await?;
     }
-    let known = store.local().watch_all().watermark(partition);
+    let known = store.watermark(partition);
     match from {
         Some(from) if from <= known => Ok(known),
         Some(_) => store.linearizable().verified_end(partition).await,

@@ -115,11 +115,8 @@ impl<'a> BackwardSearch<'a> {
         if self.trimmed == 0 {
             return Ok(0);
         }
-        let left = self.reader.database.count_trimmed(
-            self.partition,
-            self.search,
-            self.searched..self.resume_sequence(),
-        );
+        let sequences = self.searched..self.resume_sequence();
+        let left = self.reader.database.count_trimmed(self.partition, self.search, sequences);
         Ok(self.trimmed.saturating_sub(left.await?))
     }
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use sierradb::{
-    Direction, EventBatch, EventRecord, Matches, ReadError, ReadRange, Search, Source, Sources,
-    Subject, WatchAll,
+    EventBatch, EventRecord, Matches, ReadError, ReadRange, Search, Source, Sources, Subject,
+    WatchAll,
 };
 use sierradb_cluster::BucketWatch;
 use sierradb_io::mutant;
@@ -109,7 +109,7 @@ pub(crate) async fn search_partition(
 ) -> Result<Matches, ReadError> {
     let mut matches = reader.database.search(partition, search, range).await?;
     if matches.has_more && mutant!(reader.io, filter_next_jumps) {
-        matches.next = matches.next.max(reader.database.local().watch_all().watermark(partition));
+        matches.next = matches.next.max(reader.database.watermark(partition));
     }
     matches.next = matches.next.max(range.start);
     Ok(matches)
@@ -122,13 +122,7 @@ pub(crate) async fn read_unfiltered(
     max_events: usize,
     max_bytes: usize,
 ) -> Result<EventBatch, ReadError> {
-    let range = ReadRange {
-        start: source.next,
-        end: u64::MAX,
-        direction: Direction::Forward,
-        max_events,
-        max_bytes,
-    };
+    let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
     match &source.subject {
         Subject::Stream(stream) => database.read_stream(source.partition, stream, range).await,
         Subject::Partition => database.read_partition(source.partition, range).await,

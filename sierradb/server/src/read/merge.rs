@@ -70,13 +70,8 @@ impl Merge {
         let unread = (0..=u16::MAX).zip(&partitions).filter(|(_, it)| it.next < it.end);
         let unread: Vec<u16> = unread.map(|(id, _)| id).collect();
         let share_bytes = (max_bytes / unread.len().max(1)).max(1);
-        Self {
-            horizon_ns: horizon.time_ns,
-            partitions,
-            heads: BinaryHeap::new(),
-            unread,
-            share_bytes,
-        }
+        let heads = BinaryHeap::new();
+        Self { horizon_ns: horizon.time_ns, partitions, heads, unread, share_bytes }
     }
 
     /// Returns the next event in merged order, the partition reads that are required first, or `Step::End`. `wanted` is

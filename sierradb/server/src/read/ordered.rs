@@ -67,10 +67,8 @@ impl OrderedRead<'_> {
             if page.item_count() == 0 {
                 filled.map_err(errors::read_refusal)?;
             }
-            page.trimmed += self
-                .count_trimmed(&sources, &next, page.item_count(), passed)
-                .await
-                .map_err(errors::read_refusal)?;
+            let trimmed = self.count_trimmed(&sources, &next, page.item_count(), passed).await;
+            page.trimmed += trimmed.map_err(errors::read_refusal)?;
             if page.item_count() > 0
                 || !self
                     .advance_and_wait(&mut sources, &next, has_more)

@@ -59,7 +59,7 @@ async fn check_source(
     // to be asked.
     let here = match &source.subject {
         Subject::Stream(id) => next_position(database.local().stream_version(partition, id).await),
-        Subject::Partition => Ok(database.local().watch_all().watermark(partition)),
+        Subject::Partition => Ok(database.watermark(partition)),
     };
     let end = match (here, database.node()) {
         (Ok(end), _) if end >= next => return Ok(None),

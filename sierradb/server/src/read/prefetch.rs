@@ -133,7 +133,7 @@ impl<'a> Prefetcher<'a> {
         let Prefetch { watermark, claim, .. } = self.pending.swap_remove(at);
         let ReadContext { io, database, .. } = &**self.reader;
         // The caller assumes that a complete batch reaches the current watermark.
-        let is_overtaken = database.local().watch_all().watermark(source.partition) > watermark;
+        let is_overtaken = database.watermark(source.partition) > watermark;
         let (taker, taken) = oneshot::channel();
         claim.send(taker).ok()?;
         let outcome = taken.await.ok()?;

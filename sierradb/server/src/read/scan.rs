@@ -78,7 +78,7 @@ impl Scan {
             // Corruption hides the partition's true end. Use the local watermark, so that the events before the
             // corruption can still be read.
             Err(ReadError::Damaged { .. }) if subject == Subject::Partition => {
-                Ok(self.database.local().watch_all().watermark(partition))
+                Ok(self.database.watermark(partition))
             }
             end => end,
         }
@@ -208,18 +208,9 @@ impl<'a> ScanEncoder<'a> {
         is_stream: bool,
         meter: &'a mut ReplyBudget,
     ) -> Self {
-        let encoder = Encoder::new(bytes, dialect);
-        let mut writer = Self {
-            encoder,
-            fields,
-            expected: 0,
-            meter,
-            left_out: 0,
-            is_stream,
-            seen: NOTHING_SEEN,
-        };
-        writer.encoder.reserve_header(HEAD_ROOM);
-        writer
+        let mut encoder = Encoder::new(bytes, dialect);
+        encoder.reserve_header(HEAD_ROOM);
+        Self { encoder, fields, expected: 0, meter, left_out: 0, is_stream, seen: NOTHING_SEEN }
     }
 
     /// Completes the reply by putting the head directly before the events.

@@ -68,10 +68,9 @@ impl<'a> StreamLister<'a> {
         let (store, range) =
             (&reader.database, ReadRange::from(self.next, LIST_BATCH_EVENTS.get()));
         let Some(search) = search else {
-            return Ok(store
-                .visit_with_trimmed(partition, &Subject::Partition, range, self)
-                .await?
-                .has_more);
+            let visited =
+                store.visit_with_trimmed(partition, &Subject::Partition, range, self).await?;
+            return Ok(visited.has_more);
         };
         let range = ReadRange { max_bytes: SUBSCRIPTION_BATCH_BYTES.get(), ..range };
         let Matches { events, next, has_more, scanned_bytes, .. } =
@@ -123,11 +122,8 @@ pub(crate) async fn list_streams(
     let mut next: Vec<u64> = sources.iter().map(|source| source.next).collect();
     let prefix = command.prefix.clone().filter(|_| !mutant!(reader.io, prefix_ignored));
     // A prefix that no filter accepts, such as half a UTF-8 character, cannot be sent to other nodes as a search.
-    let selector = prefix
-        .as_deref()
-        .and_then(|it| str::from_utf8(it).ok())
-        .map(|it| Selector::new().prefix(it))
-        .filter(|it| it.check().is_ok());
+    let text = prefix.as_deref().and_then(|it| str::from_utf8(it).ok());
+    let selector = text.map(|it| Selector::new().prefix(it)).filter(|it| it.check().is_ok());
     let search = selector.map(|it| Search::new(Filter::from(it).without_payload()));
     let mut listing = StreamLister::new(prefix.unwrap_or_default(), count, &mut page);
     listing.passes_over = mutant_flag!(reader.io, listed_stream_lost);

@@ -48,10 +48,8 @@ impl TimestampCache {
         let before = earlier.checked_sub(1).and_then(|last| latest.get(last)).copied();
         known.latest.insert(searched.clone(), latest);
         let runs = u64::try_from(earlier).unwrap_or(u64::MAX);
-        SeekStart {
-            next: runs.saturating_mul(TIME_RUN_EVENTS.get()),
-            latest_ms: before.unwrap_or(0),
-        }
+        let next = runs.saturating_mul(TIME_RUN_EVENTS.get());
+        SeekStart { next, latest_ms: before.unwrap_or(0) }
     }
 
     /// Caches `latest_ms` as the maximum timestamp of all events before position `next`, which must be the first

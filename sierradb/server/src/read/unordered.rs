@@ -72,8 +72,7 @@ pub(crate) async fn run(
     let (has_more, ahead) = pull.fill_page(&mut sources).await?;
     if has_cursor {
         let skips = has_more && mutant!(io, page_passes_one);
-        let goes_on =
-            |it: &Source| it.is_behind(database.local().watch_all().watermark(it.partition));
+        let goes_on = |it: &Source| it.is_behind(database.watermark(it.partition));
         let next = sources.iter().map(|it| it.next + u64::from(skips && goes_on(it))).collect();
         let turn = u16::try_from(sources.turn()).unwrap_or(0);
         let cursor = &Cursor::sealed(turn, next, database.database_id());
@@ -171,10 +170,8 @@ impl UnorderedRead<'_> {
         while events_left > 0 && bytes_left > 0 {
             prefetcher.start(sources, events_left);
             let Some(source) = sources.next_behind(&end_of) else { return };
-            let (end, events) = (
-                end_of(source.partition),
-                events_left.min(max_batch_events(&reader.database, source)),
-            );
+            let end = end_of(source.partition);
+            let events = events_left.min(max_batch_events(&reader.database, source));
             // A batch is metered only after it has been read, so it grows with the memory that the reply has leased.
             let max_bytes =
                 bytes_left.min(meter.allowed_bytes().max(SUBSCRIPTION_BATCH_BYTES.get()));
@@ -198,11 +195,8 @@ impl UnorderedRead<'_> {
             if page.item_count() > 0 && (bytes > bytes_left || batch.events.len() > events_left) {
                 return sources.repeat_turn();
             }
-            source.advance(
-                batch.next,
-                batch.has_more && (search.is_none() || batch.next < end),
-                end,
-            );
+            let has_more = batch.has_more && (search.is_none() || batch.next < end);
+            source.advance(batch.next, has_more, end);
             page.trimmed += batch.trimmed;
             events_left = events_left.saturating_sub(batch.events.len());
             bytes_left = bytes_left.saturating_sub(bytes);
@@ -267,10 +261,8 @@ async fn refresh_watermarks(reader: &ReadContext, sources: &mut Sources) {
     let (ends, removals) = join(join_all(partitions.into_iter().map(learn)), removals).await;
     for (bucket_id, learned) in buckets.into_iter().zip(removals) {
         if let Err(error) = learned {
-            sources
-                .iter_mut()
-                .filter(|it| bucket_of(it.partition) == bucket_id)
-                .for_each(Source::cut);
+            let affected = sources.iter_mut().filter(|it| bucket_of(it.partition) == bucket_id);
+            affected.for_each(Source::cut);
             sources.note_error(error);
         }
     }

@@ -324,9 +324,7 @@ fn build_config(mut loaded: LoadedSettings, machine: &MachineInfo) -> Result<Con
         (Some(dir), _) => PathBuf::from(expand_tilde(&dir, machine.home.as_deref())),
         (None, Some(dir)) => dir.clone(),
         (None, None) => {
-            return config_error(
-                "dir is not set and there is no home directory; pass --dir".to_owned(),
-            );
+            return config_error("dir is not set and there is no home directory; pass --dir");
         }
     };
     settings.set_default("dir", Value::Text(dir.display().to_string()));
@@ -439,8 +437,7 @@ fn check_nodes(
     let has_index = settings.text("node.index").is_some();
     if count > 1 && !has_index && join.is_none() {
         return config_error(
-            "node.index is required when node.count > 1 (use --node-index or set it in the config file)"
-                .to_owned(),
+            "node.index is required when node.count > 1 (use --node-index or set it in the config file)",
         );
     }
     // Default the index to 0 only if the node is not joining. The cluster assigns an index to a joining node, and would
@@ -457,10 +454,8 @@ fn check_nodes(
     let zone = settings.text("node.zone").map(Zone::try_from).transpose();
     let zone = zone.map_err(|error| ConfigError(format!("node.zone: {error}")))?;
     let seeds = settings.list("cluster.seeds");
-    settings.set_default(
-        "network.mdns",
-        Value::Switch(count > 1 && seeds.is_empty() && join.is_none()),
-    );
+    let uses_mdns = count > 1 && seeds.is_empty() && join.is_none();
+    settings.set_default("network.mdns", Value::Switch(uses_mdns));
     if let Some(seed) = seeds.iter().find(|seed| host_and_port(seed).is_none()) {
         return config_error(format!(
             "invalid seed address: {seed}; expected /ip4/<ip>/tcp/<port>"
@@ -481,10 +476,10 @@ fn check_nodes(
     })?;
     let name = settings.text("cluster.name").unwrap_or_default();
     if name.is_empty() || name.len() > 255 {
-        return config_error("cluster.name must be 1 to 255 bytes long".to_owned());
+        return config_error("cluster.name must be 1 to 255 bytes long");
     }
     if count > 1 && !settings.boolean("network.cluster_enabled") {
-        return config_error("network.cluster_enabled = false requires node.count = 1".to_owned());
+        return config_error("network.cluster_enabled = false requires node.count = 1");
     }
     let may_grow = count == 1 && listen.port() != 0 && settings.boolean("network.cluster_enabled");
     if let Some(join) = join.as_ref().filter(|it| !is_client_address(it)) {
@@ -494,14 +489,11 @@ fn check_nodes(
     }
     let is_first = count == 1 && settings.boolean("cluster.allow_join");
     if is_first || join.is_some() {
-        check_reachable(
-            if is_first { "cluster.allow_join" } else { "cluster.join" },
-            listen,
-            settings,
-        )?;
+        let key = if is_first { "cluster.allow_join" } else { "cluster.join" };
+        check_reachable(key, listen, settings)?;
     }
     if count == 1 && !may_grow && !seeds.is_empty() {
-        return config_error("cluster.seeds requires node.count above 1".to_owned());
+        return config_error("cluster.seeds requires node.count above 1");
     }
     // The upper bound for the replication factor.
     let nodes = if is_first || join.is_some() { u64::from(u16::MAX) } else { count };
@@ -674,7 +666,7 @@ fn check_tls(settings: &Settings, machine: &MachineInfo) -> Result<Option<TlsCon
         return Ok(None);
     }
     if files.certificate.is_none() || files.key.is_none() {
-        return config_error("TLS requires both tls.certificate_file and tls.key_file".to_owned());
+        return config_error("TLS requires both tls.certificate_file and tls.key_file");
     }
     Ok(Some(TlsConfig { files, plain }))
 }
@@ -715,8 +707,8 @@ fn database_options(settings: &Settings) -> Result<sierradb::DatabaseOptions, Co
     })
 }
 
-fn config_error<T>(text: String) -> Result<T, ConfigError> {
-    Err(ConfigError(text))
+fn config_error<T>(text: impl Into<String>) -> Result<T, ConfigError> {
+    Err(ConfigError(text.into()))
 }
 
 fn to_usize(number: u64) -> usize {

@@ -113,10 +113,8 @@ pub fn load(sources: &Sources) -> Result<LoadedSettings, ConfigError> {
     loaded.node_entries = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
     let environment = load_environment(&sources.environment, &mut loaded.warnings)?;
     let flags = load_flags(&sources.flags)?;
-    let own_index = [&flags, &environment, &loaded.settings]
-        .into_iter()
-        .find_map(|layer| layer.get("node.index"))
-        .map(|setting| setting.value.clone());
+    let layers = [&flags, &environment, &loaded.settings];
+    let own_index = layers.into_iter().find_map(|it| Some(it.get("node.index")?.value.clone()));
     // If the file has only one `[[nodes]]` entry, that entry applies to this node even if `node.index` is not set.
     let own_index = own_index.or((nodes.len() == 1).then_some(Value::Number(0)));
     if let Some(Value::Number(index)) = own_index
@@ -226,10 +224,8 @@ fn obsolete_key_warning(name: &str) -> String {
 }
 
 fn unknown_key_error(name: &str, place: &str) -> ConfigError {
-    ConfigError(with_hint(
-        format!("unknown key '{name}' in {place}"),
-        hints::unknown_key_hint(name),
-    ))
+    let message = format!("unknown key '{name}' in {place}");
+    ConfigError(with_hint(message, hints::unknown_key_hint(name)))
 }
 
 fn invalid_value_error(key: &Key, why: &str, place: &str) -> ConfigError {

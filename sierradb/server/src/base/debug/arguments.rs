@@ -66,10 +66,8 @@ fn redact_arguments<'a>(
             // The name of a key is not in the data, and it is often also a tag, so only its UUID is recorded.
             WordLabel::Value(argument) if argument.token == Some("KEY") => {
                 arguments.pop();
-                arguments.extend([
-                    LoggedArgument::Text("PARTITION_KEY"),
-                    LoggedArgument::Key(rule.key_of(word)),
-                ]);
+                arguments.push(LoggedArgument::Text("PARTITION_KEY"));
+                arguments.push(LoggedArgument::Key(rule.key_of(word)));
                 continue;
             }
             WordLabel::Value(argument) => sensitivity(argument, previous, word),

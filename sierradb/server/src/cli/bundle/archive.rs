@@ -101,10 +101,8 @@ impl Archive {
     /// Finishes the archive, syncs it to disk, and returns its length in bytes.
     pub(super) async fn finish(mut self) -> Result<u64, ArchiveError> {
         self.write_compressed(&[0; 1024]).await?; // two empty blocks
-        let rest = self
-            .encoder
-            .finish()
-            .map_err(|source| compress_error("the end of the archive", source))?;
+        let rest = self.encoder.finish();
+        let rest = rest.map_err(|source| compress_error("the end of the archive", source))?;
         let len = self.offset + u64::try_from(rest.len()).unwrap_or(u64::MAX);
         self.file.write_all_at(vec![rest.into()], self.offset).await?;
         self.file.sync_data().await?;

@@ -38,13 +38,8 @@ impl BundleContents {
         content: &[u8],
     ) -> Result<(), ArchiveError> {
         let len = u64::try_from(content.len()).unwrap_or(u64::MAX);
-        let part = ExportedPart {
-            file: file.to_owned(),
-            offset: 0,
-            len,
-            file_len: len,
-            is_complete: true,
-        };
+        let file = file.to_owned();
+        let part = ExportedPart { file, offset: 0, len, file_len: len, is_complete: true };
         let hash = self.archive.add(&member_path(&part), content).await?;
         self.record_part(&part, hash);
         Ok(())

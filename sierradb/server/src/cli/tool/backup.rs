@@ -183,11 +183,10 @@ pub async fn run_restore_on(
     drop(meter);
     match restored {
         Ok(restored) => print_restore_summary(console, args, &restored).map(|()| 0),
-        Err(error @ BackupError::TooEarly { first_ms }) => report_error(
-            console,
-            &error,
-            &format!("The oldest snapshot was taken at {}.", format_time(first_ms)),
-        ),
+        Err(error @ BackupError::TooEarly { first_ms }) => {
+            let advice = format!("The oldest snapshot was taken at {}.", format_time(first_ms));
+            report_error(console, &error, &advice)
+        }
         // Suggest `--until` and `--accept-hole` only if copying has begun. Both options require a readable backup
         // catalog, and the start of copying proves that it is readable.
         Err(error @ BackupError::Damaged { .. }) if has_begun && !args.accept_hole => {

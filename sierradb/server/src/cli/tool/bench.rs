@@ -50,10 +50,8 @@ async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Dura
             let rate = HumanCount(calls - before);
             before = calls;
             bar.set_position(second);
-            bar.set_message(format!(
-                "{rate} appends/s, p99 {}",
-                format_millis(stats.percentile(990))
-            ));
+            let p99 = format_millis(stats.percentile(990));
+            bar.set_message(format!("{rate} appends/s, p99 {p99}"));
         }
         bar.finish_and_clear();
         Ok(())
@@ -128,13 +126,8 @@ fn print_results(
         let count = sum - before;
         before = sum;
         let width = usize::try_from(count * BAR_WIDTH / calls.max(1)).unwrap_or(0);
-        writeln!(
-            out,
-            "  up to {:>9}  {:<50} {}",
-            format_millis(top),
-            "█".repeat(width),
-            HumanCount(count)
-        )?;
+        let (top, bar) = (format_millis(top), "█".repeat(width));
+        writeln!(out, "  up to {top:>9}  {bar:<50} {}", HumanCount(count))?;
     }
     Ok(())
 }

@@ -331,15 +331,15 @@ impl Dumper<'_> {
         range: RangeInclusive<u64>,
     ) -> Result<Page, DumpError> {
         let question = source.scan_command(range, false, PAGE_EVENTS);
-        let is_damage = |error: &RespError| {
+        let is_corrupt = |error: &RespError| {
             matches!(error, RespError::Refused { code: ErrorCode::ReadErr, .. })
         };
         let reply = match self.peer.request(&question).await {
             // Retry once, in case the disk error was transient.
-            Err(error) if is_damage(&error) => self.peer.request(&question).await,
+            Err(error) if is_corrupt(&error) => self.peer.request(&question).await,
             reply => reply,
         };
-        let reply = reply.map_err(|error| match is_damage(&error) {
+        let reply = reply.map_err(|error| match is_corrupt(&error) {
             true => DumpError::Corrupt(error),
             false => error.into(),
         })?;

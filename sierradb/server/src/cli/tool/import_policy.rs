@@ -184,18 +184,18 @@ impl VersionPolicy {
         Ok(AppendLocation { partition, first_sequence, is_renumbered })
     }
 
-    /// Determines whether the event of `line` is stored. `stored` is the `EGET` reply for its id, and `trouble` is the
+    /// Determines whether the event of `line` is stored. `stored` is the `EGET` reply for its id, and `failure` is the
     /// failure of its append.
     pub(super) fn check_presence(
         self,
         (line, stored): (&EventLine, &Value),
-        trouble: &AppendFailure,
+        failure: &AppendFailure,
         extents: &VersionRanges,
     ) -> Result<EventPresence, AppendFailure> {
         let Ok(event) = TaggedEvent::read(stored) else {
             let first_visible = extents.get(&stream_key(line)).map_or(0, |extent| extent.start);
             let is_trimmed = self.required_version(line).unwrap_or(0) < first_visible
-                && (line.is_placeholder() || trouble.is_duplicate_of(line));
+                && (line.is_placeholder() || failure.is_duplicate_of(line));
             return Ok(if is_trimmed { EventPresence::Trimmed } else { EventPresence::Missing });
         };
         if let Some(field) = differing_field(line, &event) {
@@ -220,8 +220,8 @@ impl VersionPolicy {
     }
 
     /// Decides how to handle a failed append, given that all earlier appends are stored.
-    pub(super) fn decide_retry(self, append: &Append, trouble: &AppendFailure) -> RetryDecision {
-        let error = match trouble {
+    pub(super) fn decide_retry(self, append: &Append, failure: &AppendFailure) -> RetryDecision {
+        let error = match failure {
             AppendFailure::Other { line, cause } => {
                 return RetryDecision::Never { line: *line, cause: cause.clone() };
             }

@@ -117,19 +117,19 @@ impl<'a> ImportWriter<'a> {
         let mut progressed_at = self.io.clock().now();
         while !appends.is_empty() {
             let before = self.stored;
-            let troubles = self.try_write(&appends).await;
-            let left = appends.into_iter().zip(troubles);
-            let mut left: Vec<_> = left.filter_map(|(it, trouble)| Some((it, trouble?))).collect();
+            let failures = self.try_write(&appends).await;
+            let left = appends.into_iter().zip(failures);
+            let mut left: Vec<_> = left.filter_map(|(it, failure)| Some((it, failure?))).collect();
             self.drop_stored_events(&mut left).await;
             idle_rounds = if self.stored == before { idle_rounds + 1 } else { 0 };
             if idle_rounds == 0 {
                 progressed_at = self.io.clock().now();
             }
-            let Some((first, trouble)) = left.first() else { return Ok(()) };
+            let Some((first, failure)) = left.first() else { return Ok(()) };
             let overtaken =
                 self.ordered_lines.as_ref().is_some_and(|it| first.line_number() < *it.end());
             self.changes.is_reordered |= overtaken;
-            let error = match self.versions.decide_retry(first, trouble) {
+            let error = match self.versions.decide_retry(first, failure) {
                 // The version mismatch may only mean that the file is not sorted by stream version. Sort the batch's
                 // remaining appends by version, and retry them.
                 RetryDecision::Misplaced { .. }
@@ -169,23 +169,23 @@ impl<'a> ImportWriter<'a> {
 
     /// Makes one attempt to store `appends`. Returns the failure of each append, or `None` if it is stored.
     async fn try_write(&mut self, appends: &[Append]) -> Vec<Option<AppendFailure>> {
-        let mut troubles: Vec<_> = appends.iter().map(|_| Some(AppendFailure::Open)).collect();
-        if let Err(error) = self.send_appends(appends, &mut troubles).await {
+        let mut failures: Vec<_> = appends.iter().map(|_| Some(AppendFailure::Open)).collect();
+        if let Err(error) = self.send_appends(appends, &mut failures).await {
             // Unanswered appends may or may not have been stored. Retry them on a new connection; event ids prevent
             // duplicates.
             self.peer = None;
-            for trouble in troubles.iter_mut().filter(|it| matches!(it, Some(AppendFailure::Open)))
+            for failure in failures.iter_mut().filter(|it| matches!(it, Some(AppendFailure::Open)))
             {
-                *trouble = Some(AppendFailure::Refused(error.clone()));
+                *failure = Some(AppendFailure::Refused(error.clone()));
             }
         }
-        troubles
+        failures
     }
 
     async fn send_appends(
         &mut self,
         appends: &[Append],
-        troubles: &mut [Option<AppendFailure>],
+        failures: &mut [Option<AppendFailure>],
     ) -> Result<(), RespError> {
         let mut peer = match self.peer.take() {
             Some(peer) => peer,
@@ -194,7 +194,7 @@ impl<'a> ImportWriter<'a> {
         self.fetch_partition_ends(&mut peer, appends).await?;
         let mut streams = fetch_next_versions(&mut peer, appends).await?;
         let (mut waiting, mut load) = (VecDeque::new(), SendWindow::default());
-        let mut unsent = appends.iter().zip(troubles).peekable();
+        let mut unsent = appends.iter().zip(failures).peekable();
         // The partitions in which an append was postponed to the next attempt. Later appends to such a partition are
         // postponed too, so that partition sequences follow the order of the file.
         let mut held_up = BTreeSet::new();
@@ -205,7 +205,7 @@ impl<'a> ImportWriter<'a> {
         loop {
             // Refill the pipeline only once it is half empty, so that requests are written in batches.
             if load.is_half_empty() {
-                while let Some((append, trouble)) = unsent.next_if(|(append, _)| {
+                while let Some((append, failure)) = unsent.next_if(|(append, _)| {
                     let keeps_order = || {
                         let is_free = waiting.is_empty()
                             || writing == append.partition(partitions)
@@ -224,22 +224,22 @@ impl<'a> ImportWriter<'a> {
                     if let Some(command) = versions.build_command(append, &mut streams) {
                         peer.queue_any(&command);
                         load.add(append);
-                        waiting.push_back((append, trouble));
+                        waiting.push_back((append, failure));
                     } else {
                         held_up.insert(partition);
                     }
                 }
             }
-            let Some((append, trouble)) = waiting.pop_front() else { break };
+            let Some((append, failure)) = waiting.pop_front() else { break };
             load.remove(append);
             let answer = match peer.next_reply().await {
                 Err(error) if !matches!(error, RespError::Refused { .. }) => return Err(error),
                 answer => answer,
             };
-            *trouble = match versions.check_reply(append, answer) {
-                Err(trouble) => {
-                    has_refusal |= !(self.expects_duplicates && trouble.is_duplicate_id());
-                    Some(trouble)
+            *failure = match versions.check_reply(append, answer) {
+                Err(failure) => {
+                    has_refusal |= !(self.expects_duplicates && failure.is_duplicate_id());
+                    Some(failure)
                 }
                 Ok(placed) => {
                     self.record_stored(append, placed);
@@ -267,10 +267,7 @@ impl<'a> ImportWriter<'a> {
             self.changes.has_moved |=
                 line.position.is_some_and(|old| old != (partition.get(), sequence));
             self.removals.add(line);
-            self.count_line(
-                line,
-                |stored| if is_new { &mut stored.new } else { &mut stored.before },
-            );
+            self.count_line(line, |it| if is_new { &mut it.new } else { &mut it.before });
         }
         if is_old {
             self.check_existing_order(append);
@@ -313,10 +310,8 @@ impl<'a> ImportWriter<'a> {
         if unknown.is_empty() {
             return Ok(());
         }
-        let questions: Vec<_> = unknown
-            .iter()
-            .map(|partition| Command::EPSeq(EPSeq { partition: (*partition).into() }))
-            .collect();
+        let request = |id: &PartitionId| Command::EPSeq(EPSeq { partition: (*id).into() });
+        let questions: Vec<_> = unknown.iter().map(request).collect();
         let answers = peer.request_all(&questions).await?;
         let ends = answers.iter().map(|answer| read_position(answer).ok().flatten());
         self.ends.extend(unknown.into_iter().zip(ends));
@@ -328,7 +323,7 @@ impl<'a> ImportWriter<'a> {
     /// This is needed because the server does not always recognize such an append as a retry: the file may be a dump of
     /// this same database, or truncating or sorting the file may have split a transaction.
     async fn drop_stored_events(&mut self, left: &mut Vec<(Append, AppendFailure)>) {
-        let is_asked = |(append, trouble): &(Append, AppendFailure)| trouble.may_be_stored(append);
+        let is_asked = |(append, failure): &(Append, AppendFailure)| failure.may_be_stored(append);
         let asked = left.iter().filter(|it| is_asked(it));
         let lines: Vec<_> = asked.flat_map(|(append, _)| &append.lines).collect();
         let Some(mut peer) = self.peer.take_if(|_| !lines.is_empty()) else { return };
@@ -337,7 +332,7 @@ impl<'a> ImportWriter<'a> {
             Err(error) => {
                 let asked = left.iter_mut().filter(|it| is_asked(it));
                 return asked
-                    .for_each(|(_, trouble)| *trouble = AppendFailure::Refused(error.clone()));
+                    .for_each(|(_, failure)| *failure = AppendFailure::Refused(error.clone()));
             }
         };
         self.peer = Some(peer);
@@ -355,18 +350,18 @@ impl<'a> ImportWriter<'a> {
     /// `stored` has the `EGET` reply for each line.
     fn without_stored_events(
         &mut self,
-        (append, trouble): (Append, AppendFailure),
+        (append, failure): (Append, AppendFailure),
         stored: &[Value],
         extents: &VersionRanges,
     ) -> Vec<(Append, AppendFailure)> {
         let found = append.lines.iter().zip(stored);
-        let found = found.map(|it| self.versions.check_presence(it, &trouble, extents));
+        let found = found.map(|it| self.versions.check_presence(it, &failure, extents));
         let found = match found.collect::<Result<Vec<_>, _>>() {
             Ok(found) if found.iter().any(|it| *it != EventPresence::Missing) => found,
-            Ok(_) => return vec![(append, trouble)],
+            Ok(_) => return vec![(append, failure)],
             Err(other) => return vec![(append, other)],
         };
-        self.expects_duplicates |= trouble.is_duplicate_id();
+        self.expects_duplicates |= failure.is_duplicate_id();
         self.check_existing_order(&append);
         // `EGET` does not find a trimmed event, so only a duplicate id error shows that it is stored, and that error
         // names just one event per append. So if one event is trimmed, retry each remaining event in its own append.
@@ -416,10 +411,8 @@ async fn fetch_version_ranges(
     let mut extents = VersionRanges::new();
     for some in Vec::from_iter(streams).chunks(IMPORT_WINDOW) {
         for (key, id) in some {
-            peer.queue(&Command::ESInfo(ESInfo {
-                stream_id: id.clone(),
-                partition_key: Some(*key),
-            }));
+            let info = ESInfo { stream_id: id.clone(), partition_key: Some(*key) };
+            peer.queue(&Command::ESInfo(info));
         }
         for stream in some {
             let reply = match peer.next_reply().await {

@@ -137,10 +137,8 @@ impl<'a> Bootstrapper<'a> {
         let is_for_member =
             |call: &ForeignDial| matches!(call, ForeignDial::ForMember { node: Some(_), .. });
         loop {
-            let call = self
-                .io
-                .timeout(self.port.discovery_timeout(), links.wait_foreign_dial(is_for_member))
-                .await;
+            let wait = self.port.discovery_timeout();
+            let call = self.io.timeout(wait, links.wait_foreign_dial(is_for_member)).await;
             let reason = match (call, links.foreign_seeds().pop()) {
                 (Some(ForeignDial::ForMember { from, .. }), _) => format!(
                     "WRONG_CLUSTER: the node at {from} expects a member of its cluster at this address, but {} holds another database, so this server serves no clients. To replace that member, restart on an empty directory. To abandon that cluster, stop all of its nodes and restart this server",
@@ -330,11 +328,8 @@ impl<'a> Bootstrapper<'a> {
                 }
                 ForeignDial::Unidentified => welcome.is_from_release_0_5(),
             };
-            match self
-                .io
-                .timeout(self.port.discovery_timeout(), links.wait_foreign_dial(is_wanted))
-                .await
-            {
+            let wait = self.port.discovery_timeout();
+            match self.io.timeout(wait, links.wait_foreign_dial(is_wanted)).await {
                 Some(ForeignDial::ForMember { node, .. }) => return Ok(node.and_then(index_of)),
                 Some(ForeignDial::Unidentified) => {
                     let cause = "a node is down and the cluster expects it at this address, so this server may be that node with an empty data directory. The contacted node runs an older version and cannot identify it; pass --node-index with the index of the node that `sierradb cluster status` shows as down";

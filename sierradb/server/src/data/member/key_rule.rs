@@ -30,10 +30,8 @@ pub(crate) async fn adopt_single_rule(io: &Io, config: &mut Config) -> Result<()
     if stored != KeyRule::Single {
         // Otherwise, the error would name a partition count that the user has never set.
         if config.key_rule == KeyRule::Single && partitions > 1 && config.cluster.is_none() {
-            return Err(StartError::KeyRule {
-                configured: config.key_rule.name(),
-                stored: stored.name(),
-            });
+            let configured = config.key_rule.name();
+            return Err(StartError::KeyRule { configured, stored: stored.name() });
         }
         return Ok(());
     }

@@ -300,24 +300,19 @@ impl Snapshot {
         let store = &server.database;
         let (nodes, buckets) =
             store.node().map(|it| (it.nodes(), it.buckets())).unwrap_or_default();
-        let (stats, index, scrub) =
-            (store.local().stats(), store.local().index_stats(), store.local().scrub_stats());
-        let (streams, removals) =
-            (store.local().stream_cache_stats(), store.local().removal_stats());
-        let rules = report::rule_lags(&server.removals);
         Self {
+            stats: store.local().stats(),
+            index: store.local().index_stats(),
+            scrub: store.local().scrub_stats(),
+            streams: store.local().stream_cache_stats(),
+            removals: store.local().removal_stats(),
+            rules: report::rule_lags(&server.removals),
             server,
             usage,
-            stats,
-            index,
-            streams,
-            scrub,
-            removals,
             nodes,
             buckets,
             lags,
             groups,
-            rules,
         }
     }
 
@@ -338,17 +333,13 @@ fn latency_sample(stats: &CommandStats) -> (Vec<String>, Value) {
 
 fn consumer_sample(lag: &Lag, value: impl Into<Value>) -> (Vec<String>, Value) {
     let Lag { subscription, client_id, client_address, .. } = lag;
-    (
-        vec![subscription.to_string(), client_id.to_string(), client_address.to_string()],
-        value.into(),
-    )
+    let labels = vec![subscription.to_string(), client_id.to_string(), client_address.to_string()];
+    (labels, value.into())
 }
 
 fn held_by_samples((prefix, rule): (&String, &RuleLag)) -> Samples {
-    rule.held_by
-        .iter()
-        .map(|group| (vec![prefix.clone(), group.clone()], Value::Number(1)))
-        .collect()
+    let sample = |group: &String| (vec![prefix.clone(), group.clone()], Value::Number(1));
+    rule.held_by.iter().map(sample).collect()
 }
 
 fn replication_lags(bucket: &BucketView) -> Samples {

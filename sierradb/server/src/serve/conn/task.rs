@@ -215,10 +215,8 @@ impl ConnectionTask {
             (self.upload, self.is_uploaded) = (Upload::default(), false);
         }
         // Reading replies counts as progress, and waiting for the disk is not the client's fault.
-        self.client.set_received_bytes(
-            self.received + self.sent,
-            self.is_uploaded && self.append_bytes == 0,
-        );
+        let is_uploading = self.is_uploaded && self.append_bytes == 0;
+        self.client.set_received_bytes(self.received + self.sent, is_uploading);
     }
 
     /// Returns whether there is memory for the incoming request. If not, `context` is woken once there is.
@@ -324,11 +322,8 @@ impl ConnectionTask {
     }
 
     fn sync_decoder_access(&mut self) {
-        let access = if self.session.is_authenticated() {
-            AuthState::Granted
-        } else {
-            AuthState::BeforeAuth
-        };
+        let is_authenticated = self.session.is_authenticated();
+        let access = if is_authenticated { AuthState::Granted } else { AuthState::BeforeAuth };
         self.connection.decoder().set_auth_state(access);
     }
 

@@ -49,10 +49,7 @@ impl Tls {
     pub(crate) async fn load(io: &Io, config: &TlsConfig) -> Result<Self, TlsError> {
         let pems = config.files.read(io).await?;
         let acceptor = Arc::new(TlsAcceptor::new(&pems)?);
-        acceptor
-            .warnings()
-            .iter()
-            .for_each(|warning| tracing::warn!(target: "sierradb", "{warning}"));
+        acceptor.warnings().iter().for_each(|it| tracing::warn!(target: "sierradb", "{it}"));
         let state = Mutex::new(AcceptorState { pems, acceptor, next_told: Mono(0), warned: None });
         let tls =
             Self { io: io.clone(), config: config.clone(), state, refused: Counter::default() };
@@ -121,10 +118,8 @@ impl Tls {
         let failure = failure.map(|cause| {
             format!("failed to reload the TLS files; keeping the previous ones: {cause}")
         });
-        let warning = [failure, self.validity_warning()]
-            .into_iter()
-            .flatten()
-            .reduce(|a, b| format!("{a}. Also, {b}"));
+        let warnings = [failure, self.validity_warning()].into_iter().flatten();
+        let warning = warnings.reduce(|a, b| format!("{a}. Also, {b}"));
         let is_well = warning.is_none();
         self.warn_once(warning);
         is_well
@@ -143,10 +138,7 @@ impl Tls {
         {
             return Err(ReloadError::Invalid(fault));
         }
-        acceptor
-            .warnings()
-            .iter()
-            .for_each(|warning| tracing::warn!(target: "sierradb", "{warning}"));
+        acceptor.warnings().iter().for_each(|it| tracing::warn!(target: "sierradb", "{it}"));
         let mut state = lock(&self.state);
         (state.pems, state.acceptor) = (pems, acceptor);
         drop(state);
@@ -164,10 +156,8 @@ impl Tls {
 
     fn validity_problem(&self, validity: Validity) -> Option<String> {
         let fault = validity.invalid_reason(self.io.clock().wall_ns() / 1_000_000_000)?;
-        Some(format!(
-            "a certificate in {} {fault}",
-            self.config.files.certificate.as_ref()?.display()
-        ))
+        let path = self.config.files.certificate.as_ref()?.display();
+        Some(format!("a certificate in {path} {fault}"))
     }
 
     fn warn_once(&self, warning: Option<String>) {

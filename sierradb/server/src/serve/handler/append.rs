@@ -9,13 +9,12 @@ use uuid::Uuid;
 
 use crate::base::config::Config;
 use crate::base::errors;
+use crate::base::event_view::NANOS_PER_MILLI;
 use crate::base::ids::IdGenerator;
 use crate::serve::handler::explain_duplicate::SubmittedEvents;
 use crate::serve::handler::{Caller, large_append};
 use crate::serve::session::{ReplyFormat, Work};
 use crate::serve::shared::Shared;
-
-const NANOS_PER_MILLI: u64 = 1_000_000;
 
 #[derive(Debug, Clone)]
 pub(crate) enum AppendKey {
@@ -58,20 +57,11 @@ pub(crate) fn eappend(
     command: EAppend,
 ) -> Work {
     if large_append::is_large(std::slice::from_ref(&command.event)) {
-        return large_append::append(
-            caller,
-            key.clone(),
-            partition,
-            vec![command.event],
-            Some(ReplyFormat::One),
-        );
+        let (events, format) = (vec![command.event], Some(ReplyFormat::One));
+        return large_append::append(caller, key.clone(), partition, events, format);
     }
-    let given = SubmittedEvents::from_append(
-        caller.shared,
-        caller.state.user.as_ref(),
-        key.partition_key(),
-        std::slice::from_ref(&command.event),
-    );
+    let (user, events) = (caller.state.user.as_ref(), std::slice::from_ref(&command.event));
+    let given = SubmittedEvents::from_append(caller.shared, user, key.partition_key(), events);
     match build_transaction(caller, key, std::iter::once(command.event)) {
         Ok(transaction) => queue(caller, partition, transaction, ReplyFormat::One, given),
         Err(refusal) => Work::Done(refusal.into()),
@@ -84,12 +74,8 @@ pub(crate) fn emappend(caller: &mut Caller<'_>, partition: PartitionId, command:
         return large_append::append(caller, key, partition, command.events, None);
     }
     let streams = command.events.iter().map(|event| event.stream_id.detached()).collect();
-    let given = SubmittedEvents::from_append(
-        caller.shared,
-        caller.state.user.as_ref(),
-        command.partition_key,
-        &command.events,
-    );
+    let (shared, user) = (caller.shared, caller.state.user.as_ref());
+    let given = SubmittedEvents::from_append(shared, user, command.partition_key, &command.events);
     match build_transaction(caller, &key, command.events.into_iter()) {
         Ok(transaction) => queue(caller, partition, transaction, ReplyFormat::Many(streams), given),
         Err(refusal) => Work::Done(refusal.into()),
@@ -227,11 +213,8 @@ impl DraftBuilder {
             }
             let expected = id::default_partition_key(text);
             if expected != got {
-                return Err(Refusal::ForeignKey {
-                    stream_id: Quoted::new(stream_id),
-                    expected,
-                    got,
-                });
+                let stream_id = Quoted::new(stream_id);
+                return Err(Refusal::ForeignKey { stream_id, expected, got });
             }
         }
         Ok(())

@@ -66,14 +66,7 @@ fn subscribe_all(caller: &mut Caller<'_>, channels: Vec<(PushFormat, Channel)>) 
             if let Err(refusal) = refuse_past_end(&database, &form, &sources).await {
                 return refusal.into();
             }
-            prepared.push(PendingSubscription {
-                id,
-                sources,
-                search: None,
-                window,
-                form,
-                memory: None,
-            });
+            prepared.push(PendingSubscription::new(id, sources, window, form));
         }
         Reply::Joined(frames, prepared)
     });
@@ -89,12 +82,8 @@ async fn resolve_channel(io: &Io, database: &Store, channel: Channel) -> Result<
             let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
             let partition_key = has_key_option(&channel.name, &stream_id).then_some(key);
             let sources = vec![StreamSource { stream_id, partition_key }];
-            return start_positions::resolve_streams(
-                io,
-                database,
-                &ESub { sources, from, window, push },
-            )
-            .await;
+            let command = ESub { sources, from, window, push };
+            return start_positions::resolve_streams(io, database, &command).await;
         }
         Topic::Partition(partition) => PartitionSet::Some(vec![PartitionItem::One(partition)]),
         Topic::All => PartitionSet::All,
@@ -154,12 +143,8 @@ fn unsubscribe_names(
         frames.push(confirmation_frame("unsubscribe", &any, Some(name), count));
     }
     if frames.is_empty() {
-        frames.push(confirmation_frame(
-            "unsubscribe",
-            &any,
-            None,
-            caller.subscriptions.counts_by_kind().pub_sub(),
-        ));
+        let count = caller.subscriptions.counts_by_kind().pub_sub();
+        frames.push(confirmation_frame("unsubscribe", &any, None, count));
     }
     Reply::Joined(frames, Vec::new())
 }

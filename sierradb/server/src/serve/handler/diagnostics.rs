@@ -130,10 +130,9 @@ pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
 pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Reply {
     let is_fixed = |name: &str| config_get::is_known_setting(caller.shared, name);
     let text = |word: &Bytes| String::from_utf8_lossy(word).into_owned();
-    let changes: Result<Vec<_>, _> = settings
-        .iter()
-        .map(|(name, value)| SettingChange::parse(&text(name), &text(value), is_fixed))
-        .collect();
+    let parse =
+        |(name, value): &(Bytes, Bytes)| SettingChange::parse(&text(name), &text(value), is_fixed);
+    let changes: Result<Vec<_>, _> = settings.iter().map(parse).collect();
     let grace_ms = changes.iter().flatten().rev().find_map(|change| match change {
         SettingChange::TrimGrace(grace_ms) => Some(*grace_ms),
         _ => None,
@@ -176,10 +175,8 @@ pub(crate) fn config_set(caller: &Caller<'_>, settings: &[(Bytes, Bytes)]) -> Re
 /// irreversible.
 fn authorize_grace_change(user: Option<&User>) -> Result<(), Refusal> {
     let user = user.ok_or(Refusal::NotLoggedIn)?;
-    find_category("admin")
-        .into_iter()
-        .flatten()
-        .try_for_each(|it| permissions::check_command(user, it))
+    let mut commands = find_category("admin").into_iter().flatten();
+    commands.try_for_each(|it| permissions::check_command(user, it))
 }
 
 fn set_log_filter(caller: &Caller<'_>, filter: &str) -> Result<(), ConfigSetError> {

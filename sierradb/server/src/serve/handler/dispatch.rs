@@ -194,10 +194,8 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Memory(Memory::Stats) => diagnostics::memory_stats(caller),
         Command::ESub(command) => {
             usage_warnings::check_streams(caller, "ESUB", &command);
-            caller
-                .shared
-                .stream_lists
-                .reserve(command.sources.len(), subscribe::esub(caller, command))
+            let streams = command.sources.len();
+            caller.shared.stream_lists.reserve(streams, subscribe::esub(caller, command))
         }
         Command::EPSub(command) => subscribe::epsub(caller, command, None),
         Command::ECluster(query) => ecluster::run(caller, query),

@@ -35,10 +35,9 @@ pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
         ECluster::Nodes => Reply::Tree(cluster.nodes()),
         ECluster::Leaders => Reply::Tree(cluster.leaders()),
         ECluster::Partitions(None) => {
-            let buckets = cluster
-                .buckets
-                .iter()
-                .map(|it| describe_bucket(&shared.database, it, &BTreeMap::new()));
+            let describe =
+                |it: &BucketView| describe_bucket(&shared.database, it, &BTreeMap::new());
+            let buckets = cluster.buckets.iter().map(describe);
             Reply::Tree(Value::Array(buckets.collect()))
         }
         ECluster::Partitions(Some(selected)) => match cluster.find_partition(selected) {
@@ -120,12 +119,10 @@ async fn apply_member_change(member: &Node, query: ECluster) -> Result<Reply, Ta
                 Some(node) => member.admit_replacement(to_node_id(node), incarnation)?,
                 None => member.admit_node(incarnation).await?,
             };
+            let address = member.listen_address().map(multiaddr).unwrap_or_default();
             return Ok(Reply::Tree(map([
                 ("node_id", node_index(welcome.node())),
-                (
-                    "cluster_address",
-                    simple_string(&member.listen_address().map(multiaddr).unwrap_or_default()),
-                ),
+                ("cluster_address", simple_string(&address)),
                 ("ticket", Value::Bulk(welcome.encode().into())),
             ])));
         }

@@ -41,10 +41,8 @@ pub(super) fn run(caller: &Caller<'_>, command: &EWritten) -> Result<Work, Refus
     let partition = Some(shared.database.partition_of_key(key));
     let with_position = command.with_position;
     let lookup = WriteLookup { shared, user, key, first_id, with_position, dialect };
-    Ok(Work::Read {
-        future: Box::pin(run_within_budget(caller.shared.output.clone(), lookup)),
-        partition,
-    })
+    let future = Box::pin(run_within_budget(caller.shared.output.clone(), lookup));
+    Ok(Work::Read { future, partition })
 }
 
 struct WriteLookup {
@@ -118,10 +116,8 @@ async fn find_write(
         }
         let range =
             ReadRange { max_bytes: WRITTEN_PAGE_BYTES, ..ReadRange::from(next, 2 * events.len()) };
-        let visited = database
-            .visit_partition(partition, range, &mut page)
-            .await
-            .map_err(errors::read_refusal)?;
+        let visited = database.visit_partition(partition, range, &mut page).await;
+        let visited = visited.map_err(errors::read_refusal)?;
         for event in page.drain(..) {
             if !is_part(&event, next) {
                 break 'pages;
@@ -135,10 +131,9 @@ async fn find_write(
     }
     if database.may_have_trims() {
         let range = ReadRange { end: next, ..ReadRange::from(next, 1) };
-        database
-            .visit_with_trimmed(partition, &Subject::Partition, range, &mut page)
-            .await
-            .map_err(errors::read_refusal)?;
+        let read =
+            database.visit_with_trimmed(partition, &Subject::Partition, range, &mut page).await;
+        read.map_err(errors::read_refusal)?;
         if page.iter().any(|event| is_part(event, next)) {
             return Ok(None);
         }

@@ -10,12 +10,11 @@ use sierradb_protocol::command::{AppendEvent, WriteEvent};
 use sierradb_protocol::{FirstEvent, PartitionId, Quoted, Refusal};
 use uuid::Uuid;
 
+use crate::base::event_view::NANOS_PER_MILLI;
 use crate::base::limits::EXPLAIN_TIMEOUT;
 use crate::serve::session::Reply;
 use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
-
-const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The events of an append with client-supplied ids, kept until the reply in order to explain a duplicate id.
 pub(crate) struct SubmittedEvents {

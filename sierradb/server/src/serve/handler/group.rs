@@ -80,14 +80,8 @@ impl GroupRequest {
                 let mut group = Box::pin(definitions.find(service, name)).await?;
                 for _ in 0..GROUP_CHANGE_ATTEMPTS {
                     self.authorize(&group)?;
-                    match self
-                        .execute_routed(GroupRouter {
-                            service,
-                            group: &group,
-                            dialect: self.dialect,
-                        })
-                        .await
-                    {
+                    let route = GroupRouter { service, group: &group, dialect: self.dialect };
+                    match self.execute_routed(route).await {
                         // `SEEK` may have replaced the group, and workers exit if they get `NOTFOUND`.
                         Err(Refusal::NoSuchGroup { .. }) => {}
                         reply => return reply,
@@ -124,11 +118,8 @@ impl GroupRequest {
             EGroup::Seek(seek) => {
                 Box::pin(route.service.seek(route, seek)).await?;
                 if let Some(filter) = &seek.filter {
-                    usage_warnings::check_new_filter(
-                        &seek.group,
-                        &route.group.create.filter,
-                        filter,
-                    );
+                    let old_filter = &route.group.create.filter;
+                    usage_warnings::check_new_filter(&seek.group, old_filter, filter);
                 }
                 Ok(Reply::OK)
             }

@@ -157,10 +157,8 @@ impl InfoReport<'_> {
         text.line("features", self.shared.database.local().features());
         text.line("key_rule", self.shared.database.key_rule().name());
         text.line("users_version", self.shared.users.version());
-        text.line(
-            "order_clock_ahead_ms",
-            self.shared.database.local().order_clock_ahead().as_millis(),
-        );
+        let clock_ahead = self.shared.database.local().order_clock_ahead();
+        text.line("order_clock_ahead_ms", clock_ahead.as_millis());
         if let Some(tls) = &self.shared.tls {
             text.line("tls_certificate_expiry", tls.validity().not_after_secs);
         }
@@ -227,10 +225,8 @@ impl InfoReport<'_> {
         text.line("client_output_buffer_limit_disconnections", metrics.closed_slow.get());
         text.line("total_error_replies", errors);
         text.line("total_forwarded_requests", metrics.forwarded.get());
-        text.line(
-            "total_dropped_replies",
-            self.shared.database.node().map_or(0, |it| it.dropped_replies()),
-        );
+        let dropped = self.shared.database.node().map_or(0, |it| it.dropped_replies());
+        text.line("total_dropped_replies", dropped);
     }
 
     fn write_replication(&self, text: &mut InfoText) {

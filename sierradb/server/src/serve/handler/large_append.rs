@@ -121,16 +121,12 @@ impl QueuedAppend {
         }
         match (result, format) {
             (Ok(result), ReplyFormat::Many(streams)) => {
-                offload_blocking(&shared.io, move || {
-                    Reply::encode_emappend(result, &streams, dialect)
-                })
-                .await
+                let encode = move || Reply::encode_emappend(result, &streams, dialect);
+                offload_blocking(&shared.io, encode).await
             }
             (Ok(result), ReplyFormat::Written(streams)) => {
-                offload_blocking(&shared.io, move || {
-                    Reply::encode_ewrite(result, &streams, dialect)
-                })
-                .await
+                let encode = move || Reply::encode_ewrite(result, &streams, dialect);
+                offload_blocking(&shared.io, encode).await
             }
             (Ok(result), ReplyFormat::Positioned(write)) => {
                 let position = write.find_position(&result).await;

@@ -38,54 +38,28 @@ pub(super) fn eread_filtered(caller: &Caller<'_>, command: EReadFiltered) -> Res
     };
     let (plan, search) = (basic_plan(caller, count, command.bytes, from), Some(search));
     let EReadFiltered { block_ms, is_whole, is_reversed, .. } = command;
-    Ok(start_read(
-        caller,
-        ReadRequest::Events(ReadPlan { search, block_ms, is_whole, is_reversed, ..plan }),
-    ))
+    let plan = ReadPlan { search, block_ms, is_whole, is_reversed, ..plan };
+    Ok(start_read(caller, ReadRequest::Events(plan)))
 }
 
 pub(super) fn eall(caller: &Caller<'_>, all: EAll, is_ordered: bool) -> Work {
-    let plan = basic_plan(
-        caller,
-        all.count(),
-        None,
-        ReadStart::Cursor { cursor: all.cursor, start: None, is_ordered },
-    );
+    let count = all.count();
+    let start = ReadStart::Cursor { cursor: all.cursor, start: None, is_ordered };
+    let plan = basic_plan(caller, count, None, start);
     start_read(caller, ReadRequest::Events(plan))
 }
 
 pub(super) fn eall_filtered(caller: &Caller<'_>, command: EAllFiltered) -> Result<Work, Refusal> {
-    let EAllFiltered {
-        all,
-        filter,
-        bytes,
-        block_ms,
-        is_ordered,
-        with_position,
-        is_whole,
-        is_reversed,
-        ..
-    } = command;
+    let EAllFiltered { is_ordered, with_position, is_whole, is_reversed, .. } = command;
+    let EAllFiltered { all, filter, bytes, block_ms, .. } = command;
     let search = (!is_ordered || is_whole || is_reversed || !filter.is_empty())
         .then(|| reserve_search(caller, &filter))
         .transpose()?;
-    let plan = basic_plan(
-        caller,
-        all.count(),
-        bytes,
-        ReadStart::Cursor { cursor: all.cursor, start: command.start, is_ordered },
-    );
-    Ok(start_read(
-        caller,
-        ReadRequest::Events(ReadPlan {
-            search,
-            block_ms,
-            with_position,
-            is_whole,
-            is_reversed,
-            ..plan
-        }),
-    ))
+    let count = all.count();
+    let start = ReadStart::Cursor { cursor: all.cursor, start: command.start, is_ordered };
+    let plan = basic_plan(caller, count, bytes, start);
+    let plan = ReadPlan { search, block_ms, with_position, is_whole, is_reversed, ..plan };
+    Ok(start_read(caller, ReadRequest::Events(plan)))
 }
 
 pub(super) fn estreams(caller: &Caller<'_>, command: EStreams) -> Work {
@@ -130,10 +104,8 @@ fn start_read(caller: &Caller<'_>, request: ReadRequest) -> Work {
         ReadRequest::Events(_) | ReadRequest::Streams(..) => caller.reader(),
     };
     let read = PendingRead { reader: Arc::clone(reader), request };
-    Work::Read {
-        future: Box::pin(run_within_budget(caller.shared.output.clone(), read)),
-        partition: None,
-    }
+    let future = Box::pin(run_within_budget(caller.shared.output.clone(), read));
+    Work::Read { future, partition: None }
 }
 
 enum ReadRequest {

@@ -147,15 +147,8 @@ pub(crate) fn escan(
     let range = to_read_range(caller, command.range, command.is_reversed, command.count());
     let dialect = caller.state.dialect;
     let mut meter = ReplyBudget::new(caller.shared.output.clone(), None);
-    match scan_from_cache(
-        &caller.shared.reader,
-        partition,
-        &command.stream_id,
-        range,
-        fields,
-        dialect,
-        &mut meter,
-    ) {
+    let (reader, stream_id) = (&caller.shared.reader, &command.stream_id);
+    match scan_from_cache(reader, partition, stream_id, range, fields, dialect, &mut meter) {
         Ok(bytes) => Work::Done(attach_leases(meter, Reply::Encoded(bytes))),
         Err(most) => {
             start_scan(caller, Source::Stream(partition, command.stream_id), range, most, fields)

@@ -17,6 +17,7 @@ use sierradb_protocol::{PartitionId, Refusal, Value};
 
 use crate::base::compute::offload;
 use crate::base::errors;
+use crate::base::event_view::NANOS_PER_MILLI;
 use crate::base::knobs::{FIRST_TIMES_READ, TIME_RUN_EVENTS};
 use crate::data::store::Store;
 use crate::read::timestamp_cache::{SeekStart, SeekTarget};
@@ -24,8 +25,6 @@ use crate::serve::handler::Caller;
 use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
-
-const NANOS_PER_MILLI: u64 = 1_000_000;
 
 pub(crate) fn seek_stream(caller: &Caller<'_>, partition: PartitionId, command: ESeek) -> Work {
     super::usage_warnings::check_time(caller, "TIME", Some(command.timestamp_ms));
@@ -70,15 +69,9 @@ async fn find_by_time(
     let next = next + u64::from(mutant!(shared.io, seek_passes_one));
     let by_version = matches!(searched.1, Subject::Stream(_));
     let is_limited = reader.is_some();
-    let mut look = SeekVisitor {
-        by_version,
-        reader,
-        time_ms,
-        next,
-        latest_ms,
-        with_trimmed: true,
-        found: None,
-    };
+    let (with_trimmed, found) = (true, None);
+    let mut look =
+        SeekVisitor { by_version, reader, time_ms, next, latest_ms, with_trimmed, found };
     // Start with a small batch, because the matching event is often close to the start position and each event may cost
     // a disk read.
     let mut count = FIRST_TIMES_READ.get();

@@ -8,11 +8,10 @@ use sierradb_protocol::{PartitionId, StreamId, Value};
 
 use super::diagnostics::number;
 use crate::base::errors;
+use crate::base::event_view::NANOS_PER_MILLI;
 use crate::data::store::Store;
 use crate::serve::handler::Caller;
 use crate::serve::session::{Reply, Work};
-
-const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Runs `ESINFO`, which describes a stream from its first and last events.
 pub(crate) fn describe_stream(

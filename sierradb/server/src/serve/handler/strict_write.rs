@@ -67,10 +67,8 @@ impl KeyConflictCheck {
 
     /// Fails if one of the streams exists under its default key, unless the write is already stored.
     pub(super) async fn run(&self, shared: &Shared) -> Result<(), Refusal> {
-        let found = shared
-            .io
-            .timeout(shared.config.database.append_timeout, self.find_conflict(shared))
-            .await;
+        let timeout = shared.config.database.append_timeout;
+        let found = shared.io.timeout(timeout, self.find_conflict(shared)).await;
         match found.ok_or(Refusal::SlowLookup)?.map_err(errors::read_refusal)? {
             Some(id) => Err(Refusal::SecondStream { stream_id: Quoted::new(id.as_bytes()) }),
             None => Ok(()),
@@ -97,11 +95,8 @@ impl KeyConflictCheck {
     /// retry or as a duplicate, and stores nothing.
     async fn is_stored(&self, database: &Store) -> Result<bool, ReadError> {
         let Some(event_id) = self.first_id else { return Ok(false) };
-        Ok(database
-            .locate_events(event_id)
-            .await?
-            .iter()
-            .any(|it| it.partition_id == self.partition))
+        let places = database.locate_events(event_id).await?;
+        Ok(places.iter().any(|it| it.partition_id == self.partition))
     }
 }
 

@@ -42,14 +42,9 @@ pub(crate) fn esub(caller: &mut Caller<'_>, command: ESub) -> Work {
     let window = Window::new(limit.map(|limit| u64::from(limit.get())));
     let future = Box::pin(async move {
         match start_positions::resolve_streams(&io, &database, &command).await {
-            Ok(sources) => Reply::Subscribed(Box::new(PendingSubscription {
-                id,
-                sources,
-                search: None,
-                window,
-                form,
-                memory: None,
-            })),
+            Ok(sources) => {
+                Reply::Subscribed(Box::new(PendingSubscription::new(id, sources, window, form)))
+            }
             Err(refusal) => refusal.into(),
         }
     });
@@ -71,14 +66,10 @@ pub(crate) fn epsub(
     let window = Window::new(command.window.map(|limit| u64::from(limit.get())));
     let future = Box::pin(async move {
         match start_positions::resolve_partitions(&database, &command).await {
-            Ok(sources) => Reply::Subscribed(Box::new(PendingSubscription {
-                id,
-                sources,
-                search,
-                window,
-                form,
-                memory: None,
-            })),
+            Ok(sources) => {
+                let unfiltered = PendingSubscription::new(id, sources, window, form);
+                Reply::Subscribed(Box::new(PendingSubscription { search, ..unfiltered }))
+            }
             Err(refusal) => refusal.into(),
         }
     });

@@ -69,13 +69,8 @@ pub(crate) fn execute(
     let events = std::mem::take(&mut multi.events);
     if is_large(&events) {
         let key = AppendKey::Chosen(key);
-        return large_append::append(
-            caller,
-            key,
-            partition,
-            events,
-            Some(ReplyFormat::Parts(parts)),
-        );
+        let format = Some(ReplyFormat::Parts(parts));
+        return large_append::append(caller, key, partition, events, format);
     }
     let given =
         SubmittedEvents::from_append(caller.shared, caller.state.user.as_ref(), key, &events);

@@ -65,12 +65,7 @@ pub(super) fn check_time(caller: &Caller<'_>, option: &str, time_ms: Option<u64>
     if let Some(problem) = messages::seconds_warning(option, time_ms)
         && caller.shared.usage_warnings.seconds.should_log(caller.now)
     {
-        tracing::warn!(
-            target: "sierradb_server::handler::mistakes",
-            client = caller.client.id,
-            user = user_name(caller),
-            "{problem}"
-        );
+        warn(caller, &problem);
     }
 }
 
@@ -101,13 +96,7 @@ pub(super) fn check_wildcards<'a>(
     if let Some((option, _)) = values.find(|(_, value)| messages::has_wildcard(value))
         && caller.shared.usage_warnings.wildcard.should_log(caller.now)
     {
-        tracing::warn!(
-            target: "sierradb_server::handler::mistakes",
-            client = caller.client.id,
-            user = user_name(caller),
-            "{}",
-            messages::wildcard_warning(option)
-        );
+        warn(caller, &messages::wildcard_warning(option));
     }
 }
 
@@ -117,12 +106,8 @@ pub(super) fn check_emappend(caller: &Caller<'_>, command: &EMAppend) {
     if command.events.iter().skip(1).any(|event| event.stream_id.as_bytes() == b"TAG")
         && caller.shared.usage_warnings.tag_as_stream.should_log(caller.now)
     {
-        tracing::warn!(
-            target: "sierradb_server::handler::mistakes",
-            client = caller.client.id,
-            user = user_name(caller),
-            "EMAPPEND has no option TAG, so it takes that word for the id of another stream; to store tags, use EWRITE"
-        );
+        let problem = "EMAPPEND has no option TAG, so it takes that word for the id of another stream; to store tags, use EWRITE";
+        warn(caller, problem);
     }
 }
 
@@ -133,12 +118,10 @@ pub(super) fn check_streams(caller: &Caller<'_>, command: &str, streams: &ESub) 
     if let Some(option) = ids.find(|id| ["NAME", "PREFIX", "TAG", "SINCE"].contains(id))
         && caller.shared.usage_warnings.filter_as_stream.should_log(caller.now)
     {
-        tracing::warn!(
-            target: "sierradb_server::handler::mistakes",
-            client = caller.client.id,
-            user = user_name(caller),
+        let problem = format!(
             "{command} has no option {option}, so it takes that word for the id of another stream; filters need EREAD KEY, EREAD PARTITIONS, EALL or EPSUB"
         );
+        warn(caller, &problem);
     }
 }
 
@@ -148,6 +131,7 @@ fn selector_values(selector: &Selector) -> impl Iterator<Item = (&'static str, &
     lists.into_iter().flat_map(|(option, values)| values.iter().map(move |value| (option, value)))
 }
 
-fn user_name<'a>(caller: &'a Caller<'_>) -> Option<&'a str> {
-    caller.state.user.as_ref().map(|user| user.name.as_str())
+fn warn(caller: &Caller<'_>, problem: &str) {
+    let user = caller.state.user.as_ref().map(|user| user.name.as_str());
+    tracing::warn!(target: "sierradb_server::handler::mistakes", client = caller.client.id, user, "{problem}");
 }

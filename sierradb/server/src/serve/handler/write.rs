@@ -111,11 +111,10 @@ impl WriteRequest {
         let transaction = self.build_transaction(shared.database.key_rule(), next_id)?;
         let streams = written_streams(&self.command).map(StreamId::detached).collect();
         let format = match self.command.with_position {
-            true => ReplyFormat::Positioned(Box::new(PositionReply::new(
-                shared,
-                &self.command,
-                streams,
-            ))),
+            true => {
+                let reply = PositionReply::new(shared, &self.command, streams);
+                ReplyFormat::Positioned(Box::new(reply))
+            }
             false => ReplyFormat::Written(streams),
         };
         let submitted = SubmittedEvents::from_write(shared, user, key, self.command.events);

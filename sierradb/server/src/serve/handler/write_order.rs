@@ -34,11 +34,8 @@ impl PositionReply {
     pub(crate) fn known_position(&self, result: &AppendResult) -> Option<Position> {
         let time_ns =
             result.events.get(self.unstamped.filter(|_| !result.duplicate)?)?.timestamp_ns;
-        Some(Position {
-            time_ns,
-            partition: result.partition_id,
-            sequence: result.last_partition_sequence,
-        })
+        let (partition, sequence) = (result.partition_id, result.last_partition_sequence);
+        Some(Position { time_ns, partition, sequence })
     }
 
     /// Returns the position of the last event, and reads it if necessary. A failed read gives `None`, because an error

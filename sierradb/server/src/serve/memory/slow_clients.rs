@@ -23,12 +23,12 @@ pub(crate) struct SlowClients {
 struct StallDetector(BTreeMap<u64, (u64, Mono)>);
 
 impl StallDetector {
-    /// Returns the clients whose byte counter, as read by `bytes`, has not changed for the duration `patience`. Clients
+    /// Returns the clients whose byte counter, as read by `bytes`, has not changed for the duration `timeout`. Clients
     /// for which `bytes` returns `None` are ignored.
     fn stalled_clients(
         &mut self,
         shared: &Shared,
-        patience: Duration,
+        timeout: Duration,
         bytes: impl Fn(&Client) -> Option<u64>,
     ) -> Vec<Arc<Client>> {
         let now = shared.io.clock().now();
@@ -38,7 +38,7 @@ impl StallDetector {
             let known = before.get(&client.id).filter(|(known, _)| *known == bytes);
             let since = known.map_or(now, |(_, since)| *since);
             self.0.insert(client.id, (bytes, since));
-            now.since(since) >= patience
+            now.since(since) >= timeout
         };
         shared.clients.matching(&ClientSelector::default()).into_iter().filter(is_still).collect()
     }

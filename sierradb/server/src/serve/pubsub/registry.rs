@@ -35,10 +35,8 @@ impl PubSubRegistry {
     /// Returns the channels that match `glob` and have a subscriber, not counting pattern subscriptions.
     pub(crate) fn channels(&self, glob: Option<&Bytes>) -> BTreeSet<Bytes> {
         let is_wanted = |name: &Bytes| glob.is_none_or(|glob| glob_matches_exactly(glob, name));
-        self.subscribed_names(|form| matches!(form, PushFormat::Channel { .. }))
-            .into_iter()
-            .filter(is_wanted)
-            .collect()
+        let names = self.subscribed_names(|form| matches!(form, PushFormat::Channel { .. }));
+        names.into_iter().filter(is_wanted).collect()
     }
 
     /// Returns the number of subscriptions to `channel`, not counting pattern subscriptions.

@@ -155,7 +155,7 @@ impl Session {
     pub(crate) fn accept_request(&mut self, request: &Request<'_>, now: Mono) {
         let name = request.words().next().map(Word::as_bytes).unwrap_or_default();
         if let Some(refusal) = refuse_oversized(request, self.shared.config.memory_limit_bytes) {
-            return self.reject((refusal.code(), refusal.to_string()), table::find(name), now);
+            return self.reject(error_reply(&refusal), table::find(name), now);
         }
         let rule = match mutant!(self.shared.io, key_name_bypasses_rule) {
             true => KeyRule::WholeName,
@@ -191,7 +191,7 @@ impl Session {
                     let spec = command.spec();
                     let error = match spec.name == "EXEC" && self.state.multi.is_some() {
                         true => exec_aborted(format!("{} {refusal}", refusal.code())),
-                        false => (refusal.code(), refusal.to_string()),
+                        false => error_reply(&refusal),
                     };
                     self.reject(error, Some(spec), now);
                 }
@@ -241,7 +241,7 @@ impl Session {
                 }
                 self.replies.push(ticket, Work::Done(Reply::Queued));
             }
-            Err(refusal) => self.reject((refusal.code(), refusal.to_string()), Some(spec), now),
+            Err(refusal) => self.reject(error_reply(&refusal), Some(spec), now),
         }
     }
 
@@ -263,7 +263,7 @@ impl Session {
         if self.is_authenticated() || is_open {
             return (error.code(), error.to_string());
         }
-        (Refusal::NotLoggedIn.code(), Refusal::NotLoggedIn.to_string())
+        error_reply(&Refusal::NotLoggedIn)
     }
 
     fn check_allowed(&mut self, command: &AnyCommand) -> Option<Refusal> {
@@ -360,15 +360,8 @@ impl Session {
     }
 
     fn request_info(&mut self, command: Option<&'static Spec>, started: Mono) -> RequestInfo {
-        let is_muted = self.state.take_muted();
-        RequestInfo {
-            command,
-            started,
-            dialect: self.state.dialect,
-            is_muted,
-            may_block: false,
-            stream_id: None,
-        }
+        let (is_muted, dialect) = (self.state.take_muted(), self.state.dialect);
+        RequestInfo { command, started, dialect, is_muted, may_block: false, stream_id: None }
     }
 
     /// Starts the waiting request once it is admitted, or rejects it if its user has lost the permission. Returns
@@ -382,11 +375,7 @@ impl Session {
         let is_outdated = self.shared.users.generation() != self.state.generation
             && !mutant!(self.shared.io, waiting_request_unchecked);
         match is_outdated.then(|| self.check_allowed(&waiting.command)).flatten() {
-            Some(refusal) => self.reject(
-                (refusal.code(), refusal.to_string()),
-                Some(waiting.command.spec()),
-                now,
-            ),
+            Some(refusal) => self.reject(error_reply(&refusal), Some(waiting.command.spec()), now),
             None => self.start_request(waiting.command, waiting.target, now),
         }
         true
@@ -415,10 +404,8 @@ impl Session {
         before.stream_id = profile.stream_id.cloned();
         before.may_block = profile.may_block;
         if let Some(journal) = &mut self.request_log {
-            journal.record_request(
-                request_log::request_line(&command, &target, self.shared.database.key_rule()),
-                now,
-            );
+            let rule = self.shared.database.key_rule();
+            journal.record_request(request_log::request_line(&command, &target, rule), now);
         }
         let sets_replies =
             matches!(command.as_base(), Some(Command::Client(ClientCommand::Reply(_))));
@@ -490,11 +477,8 @@ impl Session {
         let mut subscribed = Vec::new();
         while let Some((ticket, mut reply)) = due {
             let RequestInfo { command, started, dialect, is_muted, may_block, stream_id } = ticket;
-            self.record_metrics(
-                &mut tally,
-                RequestOutcome { command, started, status: reply.status() },
-                &reply,
-            );
+            let outcome = RequestOutcome { command, started, status: reply.status() };
+            self.record_metrics(&mut tally, outcome, &reply);
             if let Some(journal) = &mut self.request_log {
                 journal.record_reply(&reply, dialect, now);
             }
@@ -573,13 +557,10 @@ impl Session {
                 RequestStatus::Succeeded => None,
                 RequestStatus::Failed(code) | RequestStatus::Rejected(code) => Some(code),
             };
-            slow_log.record(
-                &self.client,
-                RequestSummary { command: command.name, stream_id: stream_id.as_ref(), error },
-                io.clock().wall_ns(),
-                took_ns / 1_000,
-                settings.slowlog_len(),
-            );
+            let request =
+                RequestSummary { command: command.name, stream_id: stream_id.as_ref(), error };
+            let at_ns = io.clock().wall_ns();
+            slow_log.record(&self.client, request, at_ns, took_ns / 1_000, settings.slowlog_len());
         }
         if settings.is_spike(took_ns) {
             slow_log.record_spike(io.clock().wall_ns() / 1_000_000_000, took_ns / 1_000_000);
@@ -604,19 +585,16 @@ impl Session {
         self.client.set_subscriptions(counts);
         let count = u64::try_from(counts.total()).unwrap_or(u64::MAX);
         let name = TaskName { role: "subscription", key: self.client.id };
-        let body = run_subscription(
-            Arc::clone(&self.shared),
-            subscription,
-            Arc::clone(&self.client),
-            sources,
-            search,
-            count,
-        );
+        let (shared, client) = (Arc::clone(&self.shared), Arc::clone(&self.client));
+        let body = run_subscription(shared, subscription, client, sources, search, count);
         self.shared.io.spawner().spawn(name, Box::pin(body.map(|()| drop(memory))));
     }
 }
 
 fn exec_aborted(cause: String) -> (ErrorCode, String) {
-    let refusal = Refusal::DiscardedFor { cause };
+    error_reply(&Refusal::DiscardedFor { cause })
+}
+
+fn error_reply(refusal: &Refusal) -> (ErrorCode, String) {
     (refusal.code(), refusal.to_string())
 }

@@ -97,6 +97,12 @@ pub(crate) struct PendingSubscription {
     pub(crate) memory: Option<OwnedSemaphorePermit>,
 }
 
+impl PendingSubscription {
+    pub(crate) fn new(id: Uuid, sources: Sources, window: Window, form: PushFormat) -> Self {
+        Self { id, sources, search: None, window, form, memory: None }
+    }
+}
+
 impl Reply {
     pub(crate) const OK: Self = Self::Word("OK");
 

@@ -67,10 +67,8 @@ impl BatchQuota {
                 // Read only as much as fits in free output memory. A larger batch would get no memory lease, and would
                 // be discarded and read again repeatedly.
                 let half = output.available_bytes() / 2;
-                (
-                    (half / FRAME_BYTES).clamp(1, max_events),
-                    half.min(SUBSCRIPTION_BATCH_BYTES.get()),
-                )
+                let events = (half / FRAME_BYTES).clamp(1, max_events);
+                (events, half.min(SUBSCRIPTION_BATCH_BYTES.get()))
             }
             Self::Usual | Self::Little => (SMALL_BATCH_EVENTS, UNBUDGETED_OUTPUT_BYTES / 4),
             Self::Event(_) | Self::Leased(_) => (1, 1),

@@ -85,14 +85,11 @@ impl<'a> LagTracker<'a> {
         let sources = sources.iter().cloned().collect();
         let progress =
             Mutex::new(Progress { sources, next_cursor: 0, batches: SentBatches::default() });
-        let tracked = Arc::new(TrackedSubscription {
-            subscription: Arc::clone(subscription),
-            client,
-            progress,
-        });
+        let (id, subscription) = (subscription.id, Arc::clone(subscription));
+        let tracked = Arc::new(TrackedSubscription { subscription, client, progress });
         let mut all = lock(&shared.positions.0);
         (all.len() < LAG_SUBSCRIPTIONS).then(|| {
-            all.insert(subscription.id, Arc::clone(&tracked));
+            all.insert(id, Arc::clone(&tracked));
             Self { all: &shared.positions, tracked }
         })
     }
@@ -182,6 +179,7 @@ async fn measure_one(shared: &Shared, tracked: &TrackedSubscription) -> Result<L
     }
     // `confirmed` may exceed `next_cursor` if the client has confirmed part of a batch that is still being queued.
     let confirmed = tracked.subscription.first_unconfirmed();
+    let oldest_ns = batches.oldest_timestamp_ns(confirmed);
     Ok(Lag {
         subscription: tracked.subscription.id,
         client_id: tracked.client.id,
@@ -189,10 +187,7 @@ async fn measure_one(shared: &Shared, tracked: &TrackedSubscription) -> Result<L
         unsent_events,
         unsent_age,
         unconfirmed_events: (unsent_events + next_cursor).saturating_sub(confirmed),
-        unconfirmed_age: batches
-            .oldest_timestamp_ns(confirmed)
-            .map_or(unsent_age, age)
-            .max(unsent_age),
+        unconfirmed_age: oldest_ns.map_or(unsent_age, age).max(unsent_age),
     })
 }
 

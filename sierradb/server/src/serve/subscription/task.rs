@@ -185,12 +185,8 @@ async fn deliver(
         }
         wait_for_room(shared, subscription).await?;
         share = share.wait_for_memory(shared, subscription).await?;
-        let _reader = subscription
-            .push_context
-            .readers
-            .acquire()
-            .await
-            .map_err(|_closed| EndReason::Unread)?;
+        let readers = &subscription.push_context.readers;
+        let _reader = readers.acquire().await.map_err(|_closed| EndReason::Unread)?;
         if matches!(share, BatchQuota::Usual) {
             prefetcher.start(sources, usize::try_from(subscription.credit()).unwrap_or(usize::MAX));
         }
@@ -202,16 +198,15 @@ async fn deliver(
         };
         let limits =
             share.read_limits(&shared.output, max_batch_events(&shared.database, turn.source()));
-        let batch =
-            match read_with_retry(shared, subscription, turn.source(), &mut prefetcher, limits)
-                .await
-            {
-                Ok(batch) => batch,
-                Err(error) => {
-                    turn.failed(error); // deliver the other sources before reporting the error
-                    continue;
-                }
-            };
+        let read =
+            read_with_retry(shared, subscription, turn.source(), &mut prefetcher, limits).await;
+        let batch = match read {
+            Ok(batch) => batch,
+            Err(error) => {
+                turn.failed(error); // deliver the other sources before reporting the error
+                continue;
+            }
+        };
         let lease = match share.lease(shared, subscription, &batch.events) {
             Ok(lease) => lease,
             Err(later) => {
@@ -224,16 +219,10 @@ async fn deliver(
         share = BatchQuota::Usual;
         let first_cursor = subscription.next_cursor();
         if batch.trimmed > 0 && subscription.form == PushFormat::Push(PushKind::Event) {
-            let frame = TrimmedFrame::new(
-                subscription.id,
-                first_cursor,
-                past_end::source_name(turn.source()),
-                batch.trimmed,
-            );
-            subscription
-                .sender
-                .send(encode(subscription, 0, |sink| frame.write_to(sink)), None)
-                .await?;
+            let name = past_end::source_name(turn.source());
+            let frame = TrimmedFrame::new(subscription.id, first_cursor, name, batch.trimmed);
+            let encoded = encode(subscription, 0, |sink| frame.write_to(sink));
+            subscription.sender.send(encoded, None).await?;
         }
         for event in &batch.events {
             if mutant!(shared.io, drop_on_full_window) && subscription.credit() == 1 {
@@ -303,12 +292,8 @@ async fn send_ahead_frame(
         shared.io.timeout(EXPLAIN_TIMEOUT, past_end::find(&shared.database, sources.iter())).await;
     let Some(ahead) = found.filter(|ahead| !ahead.is_empty()) else { return Ok(()) };
     let frame = encode(subscription, 0, |sink| {
-        write_ahead(
-            sink,
-            subscription.id,
-            subscription.next_cursor(),
-            StartPastEnd::reply_entries(&ahead),
-        );
+        let entries = StartPastEnd::reply_entries(&ahead);
+        write_ahead(sink, subscription.id, subscription.next_cursor(), entries);
     });
     subscription.sender.send(frame, None).await
 }

@@ -33,10 +33,7 @@ impl GroupLeader<'_> {
         let is_it =
             |number| number == delivery.number || mutant!(self.service.io, old_delivery_accepted);
         let lease = cursor.lease.as_ref().filter(|it| is_it(it.number));
-        let Delivery { partition, number } = delivery;
-        lease
-            .map(|it| it.batch.clone())
-            .ok_or(Refusal::DeliveryExpired { partition, delivery: number })
+        lease.map(|it| it.batch.clone()).ok_or_else(|| expired_error(delivery))
     }
 
     pub(super) fn acknowledge(
@@ -82,10 +79,9 @@ impl GroupLeader<'_> {
         }
         let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
         let mut found = MatchOrErasedVisitor { search: &self.group.search, event: None };
-        database
-            .visit_with_trimmed(partition, &Subject::Partition, range, &mut found)
-            .await
-            .map_err(errors::read_refusal)?;
+        let read =
+            database.visit_with_trimmed(partition, &Subject::Partition, range, &mut found).await;
+        read.map_err(errors::read_refusal)?;
         Ok(found.event)
     }
 
@@ -155,20 +151,16 @@ impl GroupLeader<'_> {
     ) -> Result<Outcome, GroupError> {
         let Delivery { partition, number } = delivery;
         let only = self.change_lane(delivery, |cursor, _, _| {
-            Ok(self
-                .leased_batch(cursor, delivery)
-                .ok()
-                .and_then(|it| it.first.filter(|_| it.events == 1)))
+            let leased = self.leased_batch(cursor, delivery).ok();
+            Ok(leased.and_then(|it| it.first.filter(|_| it.events == 1)))
         })?;
         let event = match sequence.or(only) {
             Some(sequence) => self.read_delivered_event(partition, sequence).await?,
             None => None,
         };
         let begins_to_wait = self.change_lane(delivery, |cursor, lane, now| {
-            if cursor
-                .ended
-                .is_some_and(|it| it.0 == number && sequence.is_none_or(|own| own == it.1))
-            {
+            let ended = cursor.ended;
+            if ended.is_some_and(|it| it.0 == number && sequence.is_none_or(|own| own == it.1)) {
                 if cursor.position.has_failed_alone
                     && mutant!(self.service.io, repeated_fail_counts)
                 {
@@ -194,13 +186,8 @@ impl GroupLeader<'_> {
                 event.zip(cursor.auto_park_reason(&batch, self.group.settings().tries))
             {
                 let (version, sequence) = (event.stream_version, event.partition_sequence);
-                cursor.park(
-                    &batch,
-                    stream_id_str(event),
-                    version,
-                    sequence,
-                    reason.unwrap_or(own_reason),
-                );
+                let reason = reason.unwrap_or(own_reason);
+                cursor.park(&batch, stream_id_str(event), version, sequence, reason);
                 return Ok(false);
             }
             if cursor.is_revisit(&batch) {
@@ -233,10 +220,7 @@ fn end_if_skipped(
     failed: Option<u64>,
 ) -> Result<(), Refusal> {
     match cursor.lease.take_if(|lease| failed.is_some_and(|it| it < lease.skipped_end)) {
-        Some(_) => Err(Refusal::DeliveryExpired {
-            partition: delivery.partition,
-            delivery: delivery.number,
-        }),
+        Some(_) => Err(expired_error(delivery)),
         None => Ok(()),
     }
 }
@@ -250,11 +234,13 @@ fn not_pending_error(
     sequence: u64,
 ) -> Refusal {
     match batch.retry.is_some() && sequence < cursor.position_mut(batch.parked_stream()).next {
-        true => {
-            Refusal::DeliveryExpired { partition: delivery.partition, delivery: delivery.number }
-        }
+        true => expired_error(delivery),
         false => Refusal::NotInBatch { sequence },
     }
+}
+
+fn expired_error(delivery: Delivery) -> Refusal {
+    Refusal::DeliveryExpired { partition: delivery.partition, delivery: delivery.number }
 }
 
 fn truncate_reason(reason: &[u8]) -> String {

@@ -164,15 +164,8 @@ impl Lease {
         repeats: Option<&Self>,
     ) -> Self {
         let first_began = repeats.map_or(now.0, |it| it.first_began);
-        Self {
-            number,
-            consumer: consumer.to_owned(),
-            batch,
-            duration_ms,
-            skipped_end: 0,
-            began: now.0,
-            first_began,
-        }
+        let consumer = consumer.to_owned();
+        Self { number, consumer, batch, duration_ms, skipped_end: 0, began: now.0, first_began }
     }
 
     pub(super) fn renew(&mut self, now: Mono) {

@@ -5,7 +5,7 @@
 //! group, and once per second.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,7 @@ use super::arguments::ChangedOptions;
 use super::settings::Settings;
 use super::{GroupService, arguments};
 use crate::base::errors;
+use crate::base::mutex::lock;
 
 pub(super) const CREATED: &str = "created";
 pub(super) const UPDATED: &str = "updated";
@@ -50,7 +51,7 @@ pub(crate) struct Definition {
 }
 
 /// The JSON payload of the internal `created` log record, which defines a new consumer group.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct CreatedNote {
     /// The arguments of the `EGROUP CREATE` request. They are stored in command syntax, which every release must parse
     /// anyway.
@@ -86,15 +87,7 @@ impl CreatedNote {
             Some(GroupStart::After(position)) => (None, Some(position.to_string())),
             _ => (None, None),
         };
-        Self {
-            request,
-            from_time,
-            from_after,
-            starts,
-            database_id,
-            original: None,
-            is_paused: false,
-        }
+        Self { request, from_time, from_after, starts, database_id, ..Self::default() }
     }
 
     /// Adds what a `SEEK` keeps of `group`, apart from its arguments.
@@ -106,15 +99,9 @@ impl CreatedNote {
 
 impl Definition {
     fn decode(note: &EventRecord) -> Option<Self> {
-        let CreatedNote {
-            request,
-            from_time,
-            from_after,
-            starts,
-            database_id,
-            original,
-            is_paused,
-        } = serde_json::from_slice(&note.payload).ok()?;
+        let created: CreatedNote = serde_json::from_slice(&note.payload).ok()?;
+        let CreatedNote { request, from_time, from_after, starts, database_id, original, .. } =
+            created;
         let (mut create, original) = (decode_request(request)?, original.and_then(decode_request));
         let after = from_after.and_then(|it| Position::from_word(it.as_bytes()));
         create.start = from_time.map(GroupStart::Time).or(after.map(GroupStart::After));
@@ -126,7 +113,7 @@ impl Definition {
             created_ms: note.timestamp_ns / 1_000_000,
             size_bytes: sizes.sum(),
             search: Search::new(create.filter.clone()),
-            settings: Mutex::new(Settings::new(&create, is_paused)),
+            settings: Mutex::new(Settings::new(&create, created.is_paused)),
             changes: Mutex::default(),
             create,
             original,
@@ -137,7 +124,7 @@ impl Definition {
     }
 
     pub(super) fn settings(&self) -> Settings {
-        *self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.settings)
     }
 
     pub(super) fn current_args(&self) -> GroupCreate {
@@ -145,7 +132,7 @@ impl Definition {
     }
 
     pub(super) fn changes(&self) -> MutexGuard<'_, ChangedOptions> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.changes)
     }
 
     pub(super) fn original_args(&self) -> &GroupCreate {
@@ -222,7 +209,7 @@ impl DefinitionCache {
         {
             let old = group.current_args();
             group.changes().record(&old, &settings.apply_to(old.clone()), partition_count);
-            *group.settings.lock().unwrap_or_else(PoisonError::into_inner) = settings;
+            *lock(&group.settings) = settings;
             group.changed.notify_waiters();
         } else if is_named(DELETED)
             && let Ok(name) = GroupName::new(&note.payload)
@@ -252,7 +239,7 @@ impl DefinitionCache {
 
 impl Definitions {
     pub(super) fn lock_cache(&self) -> MutexGuard<'_, DefinitionCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.cache)
     }
 
     /// Returns all cached groups, sorted by name.
@@ -275,21 +262,16 @@ impl Definitions {
         if !is_enabled() {
             // A node that has just joined learns the feature flags on its first contact with a member. This read forces
             // that contact.
-            service
-                .database
-                .next_sequence(PartitionId::new(0))
-                .await
-                .map_err(errors::read_refusal)?;
+            let end = service.database.next_sequence(PartitionId::new(0)).await;
+            end.map_err(errors::read_refusal)?;
         }
         let mut has_more = is_enabled();
         while has_more {
             let range = ReadRange::from(self.lock_cache().len, NOTES_PER_READ);
             let notes = service.database.read_notes((0, NoteStream::Groups), range).await?;
             let mut known = self.lock_cache();
-            notes
-                .events
-                .iter()
-                .for_each(|note| known.apply(note, service.database.partition_count()));
+            let partition_count = service.database.partition_count();
+            notes.events.iter().for_each(|note| known.apply(note, partition_count));
             has_more = notes.has_more;
         }
         Ok(())

@@ -184,14 +184,9 @@ impl BatchPlan<'_> {
             let range = ReadRange { end: self.end - 1, ..range(next, count) };
             return Ok(self.select_events(match self.is_whole {
                 true => {
-                    Box::pin(search_transactions(
-                        &self.service.io,
-                        database,
-                        self.partition,
-                        search,
-                        range,
-                    ))
-                    .await?
+                    let io = &self.service.io;
+                    Box::pin(search_transactions(io, database, self.partition, search, range))
+                        .await?
                 }
                 false => database.search(self.partition, search, range).await?,
             }));
@@ -203,12 +198,8 @@ impl BatchPlan<'_> {
         let Ok(stream) = StreamId::new(stream.clone()) else {
             return Ok(PlannedEvents { is_complete: true, ..waiting.found });
         };
-        let visited = database.visit_stream(
-            self.partition,
-            &stream,
-            range(version, self.max_events),
-            &mut waiting,
-        );
+        let versions = range(version, self.max_events);
+        let visited = database.visit_stream(self.partition, &stream, versions, &mut waiting);
         let has_more = visited.await?.has_more;
         Ok(PlannedEvents { is_complete: waiting.found.is_complete || !has_more, ..waiting.found })
     }
@@ -232,12 +223,8 @@ impl BatchPlan<'_> {
         end = events.get(len).map_or(end, |it| it.partition_sequence);
         events.truncate(len);
         let delayed_ns = times.get(due).copied();
-        PlannedEvents {
-            events,
-            batch: Batch { end, ..Batch::default() },
-            is_complete: false,
-            delayed_ns,
-        }
+        let batch = Batch { end, ..Batch::default() };
+        PlannedEvents { events, batch, is_complete: false, delayed_ns }
     }
 
     /// Pauses the track after a failed read, so that the group's other tracks and partitions can still be served.
@@ -296,14 +283,8 @@ impl BatchPlan<'_> {
             cursor.park(&found.batch, stream_id_str(first), first.stream_version, sequence, reason);
         } else if is_claimed {
             let (number, batch) = (epoch << 32 | u64::from(counter), found.batch.clone());
-            cursor.lease = Some(Lease::new(
-                number,
-                consumer,
-                batch,
-                now,
-                settings.lease_ms,
-                self.repeats.as_ref(),
-            ));
+            let (lease_ms, repeats) = (settings.lease_ms, self.repeats.as_ref());
+            cursor.lease = Some(Lease::new(number, consumer, batch, now, lease_ms, repeats));
             cursor.record_delivery(&found.batch, found.is_complete);
             self.warn_of_failures(cursor, first);
             group_state.was_active = true;

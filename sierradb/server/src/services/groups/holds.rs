@@ -60,10 +60,8 @@ impl RetentionHolds {
         service: &GroupService,
         prefix: &str,
     ) -> Result<bool, Refusal> {
-        Ok(overlapping_groups(service, prefix)
-            .await?
-            .iter()
-            .all(|it| self.groups.contains_key(&it.id)))
+        let groups = overlapping_groups(service, prefix).await?;
+        Ok(groups.iter().all(|it| self.groups.contains_key(&it.id)))
     }
 
     /// Returns the lowest sequence in `partition` that any consumer group may still need.
@@ -119,10 +117,8 @@ fn compute_hold(
     };
     let mut state = lead.state();
     let cursors = &lead.group_state(&mut state, service, group)?.0.cursors;
-    let floors = cursors
-        .chunks(group.lane_count())
-        .filter_map(|lanes| lanes.iter().map(floor).min())
-        .collect();
+    let partitions = cursors.chunks(group.lane_count());
+    let floors = partitions.filter_map(|lanes| lanes.iter().map(floor).min()).collect();
     // A position that advances only by skipping events is not marked as unsaved right away. Mark it now, so that the
     // positions returned here are durable after the next save.
     if cursors.iter().any(|it| it.skipped > 0) {

@@ -1,7 +1,7 @@
 //! Loads, changes and saves the consumer group state that a bucket's leader keeps during one Raft term.
 
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use sierradb::backup::Fork;
 use sierradb::note::{self, NoteStream};
@@ -18,6 +18,7 @@ use super::state::GroupState;
 use crate::base::errors;
 use crate::base::limits::PROGRESS_SPARE_ITEMS;
 use crate::base::metrics::Metrics;
+use crate::base::mutex::lock;
 use crate::data::coordinator::{Coordinator, Leadership};
 use crate::data::store::Store;
 
@@ -52,10 +53,6 @@ pub(super) struct LedBucketState {
     pub(super) progress: Progress,
     /// Requests are refused until this time, because a leadership transfer is expected.
     pub(super) paused_until: Option<Mono>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl GroupService {
@@ -125,9 +122,7 @@ impl LedBucket {
     /// Returns whether `group` has no state yet, and starts after the end of the local log. Either the followers have
     /// committed events that this node is still writing, or the log has lost events.
     pub(super) fn is_before_start(&self, service: &GroupService, group: &Definition) -> bool {
-        let is_before = |it| {
-            service.database.local().watch_all().watermark(it) < group.start_sequence(service, it)
-        };
+        let is_before = |it| service.database.watermark(it) < group.start_sequence(service, it);
         !self.state().progress.groups.contains_key(&group.id)
             && service.database.partitions_of(self.bucket_id).any(is_before)
     }
@@ -166,10 +161,8 @@ impl LedBucket {
             let leases = group.cursors.iter_mut().filter_map(|it| it.lease.as_mut());
             leases.for_each(|lease| lease.renew(self.since));
         }
-        let waiting = progress
-            .groups
-            .iter()
-            .filter(|(id, it)| it.is_open && !service.definitions.is_deleted(**id, it.version));
+        let open = progress.groups.iter().filter(|(_, it)| it.is_open);
+        let waiting = open.filter(|(id, it)| !service.definitions.is_deleted(**id, it.version));
         if let groups @ 1.. = waiting.count() {
             tracing::info!(
                 target: "sierradb_server::groups::lead",
@@ -237,7 +230,7 @@ impl LedBucket {
             return Err(GroupError::Deleted);
         }
         // A start is after the end only if the log has lost events.
-        let end = |it| service.database.local().watch_all().watermark(it);
+        let end = |it| service.database.watermark(it);
         let group_state = state.progress.groups.entry(group.id).or_insert_with(|| GroupState {
             version: group.version,
             lease_ms: group.settings().lease_ms,
@@ -245,10 +238,8 @@ impl LedBucket {
                 .database
                 .partitions_of(self.bucket_id)
                 .flat_map(|it| {
-                    std::iter::repeat_n(
-                        group.start_sequence(service, it).min(end(it)),
-                        group.lane_count(),
-                    )
+                    let start = group.start_sequence(service, it).min(end(it));
+                    std::iter::repeat_n(start, group.lane_count())
                 })
                 .map(Cursor::at)
                 .collect(),
@@ -296,10 +287,8 @@ impl LedBucket {
         group: &Definition,
     ) -> impl Iterator<Item = PartitionId> {
         let lanes = group.lane_count();
-        service
-            .database
-            .partitions_of(self.bucket_id)
-            .flat_map(move |it| std::iter::repeat_n(it, lanes))
+        let partitions = service.database.partitions_of(self.bucket_id);
+        partitions.flat_map(move |it| std::iter::repeat_n(it, lanes))
     }
 
     /// Appends all unsaved progress to the bucket's log. After an error, the changes remain marked as unsaved, and the
@@ -314,11 +303,8 @@ impl LedBucket {
             if !progress.has_unsaved() {
                 #[cfg(feature = "recompute")]
                 io.recompute(|probe| {
-                    progress.check_against_log(
-                        probe,
-                        self.bucket_id,
-                        site!("recompute.groups_idle"),
-                    )
+                    let site = site!("recompute.groups_idle");
+                    progress.check_against_log(probe, self.bucket_id, site)
                 });
                 return Ok(());
             }
@@ -339,11 +325,8 @@ impl LedBucket {
         self.state().progress.end_save(&save, len);
         #[cfg(feature = "recompute")]
         io.recompute(|probe| {
-            self.state().progress.check_against_log(
-                probe,
-                self.bucket_id,
-                site!("recompute.groups_saved"),
-            )
+            let site = site!("recompute.groups_saved");
+            self.state().progress.check_against_log(probe, self.bucket_id, site)
         });
         Ok(())
     }

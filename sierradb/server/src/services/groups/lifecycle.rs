@@ -135,10 +135,8 @@ impl GroupService {
         // Always allow a group that uses no filter memory, because groups created by release 0.6.0 may already exceed
         // the limit.
         if own_bytes > 0 && size_bytes > GROUP_FILTERS_MAX_BYTES {
-            return Err(Refusal::GroupFiltersTooLarge {
-                size_bytes,
-                limit_bytes: GROUP_FILTERS_MAX_BYTES,
-            });
+            let limit_bytes = GROUP_FILTERS_MAX_BYTES;
+            return Err(Refusal::GroupFiltersTooLarge { size_bytes, limit_bytes });
         }
         Ok(())
     }

@@ -187,11 +187,8 @@ impl Progress {
         for item in &items {
             if bytes > note_bytes {
                 let items = std::mem::take(&mut chunk);
-                payloads.push(serde_json::to_vec(&ProgressNote {
-                    epoch: self.epoch,
-                    base: self.base,
-                    items,
-                })?);
+                let note = ProgressNote { epoch: self.epoch, base: self.base, items };
+                payloads.push(serde_json::to_vec(&note)?);
                 bytes = 0;
             }
             let item = serde_json::value::to_raw_value(item)?;
@@ -199,12 +196,8 @@ impl Progress {
             chunk.push(item);
         }
         payloads.push(serde_json::to_vec(&ProgressNote { epoch: self.epoch, base, items: chunk })?);
-        Ok(PendingSave {
-            payloads,
-            changes: self.changes,
-            base,
-            new_items: moves_base.then_some(items.len() as u64),
-        })
+        let new_items = moves_base.then_some(items.len() as u64);
+        Ok(PendingSave { payloads, changes: self.changes, base, new_items })
     }
 
     /// Marks the changes in `save` as saved, once all of its records are committed. `len` is the new length of the
@@ -228,16 +221,10 @@ impl Progress {
 
     /// Returns the item to save for a key, or `None` if its group was deleted.
     fn item_to_save(&self, (id, park): ItemKey) -> Option<SavedItem> {
-        let GroupState { version, is_open, lease_ms, cursors, .. } = self.groups.get(&id)?;
+        let &GroupState { version, is_open, lease_ms, ref cursors, .. } = self.groups.get(&id)?;
         let Some((nth, stream)) = park else {
             let cursors = cursors.iter().map(|it| it.to_persisted(!is_open)).collect();
-            let saved = GroupState {
-                version: *version,
-                is_open: *is_open,
-                lease_ms: *lease_ms,
-                cursors,
-                ..GroupState::default()
-            };
+            let saved = GroupState { version, is_open, lease_ms, cursors, ..GroupState::default() };
             return Some(SavedItem::Group(id, saved));
         };
         match cursors.get(nth)?.parks.get(&stream) {

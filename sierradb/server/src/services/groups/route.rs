@@ -89,10 +89,8 @@ impl GroupRouter<'_> {
         loop {
             let timeout_ms = ceil_millis(left());
             let group = self.group.create.group.clone();
-            match self
-                .run_in_bucket(bucket_id, &EGroup::Wait { group, partition, sequence, timeout_ms })
-                .await?
-            {
+            let command = EGroup::Wait { group, partition, sequence, timeout_ms };
+            match self.run_in_bucket(bucket_id, &command).await? {
                 Outcome::Number(verdict) => return Ok(verdict == 1),
                 _ if left().is_zero() || self.service.coordinator.stopping.is_cancelled() => {
                     return Ok(false);
@@ -107,9 +105,8 @@ impl GroupRouter<'_> {
         self,
     ) -> Result<Vec<(GroupPartition, Vec<u64>)>, Refusal> {
         let mut partitions = Vec::new();
-        for outcome in
-            self.run_in_all_buckets(&EGroup::Info(self.group.create.group.clone())).await?
-        {
+        let command = EGroup::Info(self.group.create.group.clone());
+        for outcome in self.run_in_all_buckets(&command).await? {
             let Outcome::Partitions(rows, waits, lanes) = outcome else {
                 return Err(unexpected_reply());
             };
@@ -150,9 +147,8 @@ impl GroupRouter<'_> {
 
     pub(crate) async fn parked_streams(self) -> Result<Vec<ParkedStream>, Refusal> {
         let mut streams = Vec::new();
-        for outcome in
-            self.run_in_all_buckets(&EGroup::Parked(self.group.create.group.clone())).await?
-        {
+        let command = EGroup::Parked(self.group.create.group.clone());
+        for outcome in self.run_in_all_buckets(&command).await? {
             let Outcome::Parked(rows) = outcome else { return Err(unexpected_reply()) };
             for ParkedRow { partition, stream, version, sequence, reason, is_retrying } in rows {
                 let partition = PartitionId::new(partition);
@@ -278,10 +274,8 @@ impl GroupRouter<'_> {
     }
 
     async fn run_in_all_buckets(self, command: &EGroup) -> Result<Vec<Outcome>, Refusal> {
-        try_join_all(
-            (0..self.service.database.bucket_count()).map(|it| self.run_in_bucket(it, command)),
-        )
-        .await
+        let buckets = 0..self.service.database.bucket_count();
+        try_join_all(buckets.map(|it| self.run_in_bucket(it, command))).await
     }
 
     async fn run_in_bucket(self, bucket_id: u16, command: &EGroup) -> Result<Outcome, Refusal> {
@@ -355,11 +349,8 @@ async fn send_request(
     peer: NodeId,
     request: &Request,
 ) -> Result<Outcome, GroupError> {
-    service
-        .coordinator
-        .request(peer, coordinator::GROUPS_SERVICE, request)
-        .await?
-        .ok_or(GroupError::NotLeader)?
+    let reply = service.coordinator.request(peer, coordinator::GROUPS_SERVICE, request).await?;
+    reply.ok_or(GroupError::NotLeader)?
 }
 
 pub(crate) async fn handle_request(

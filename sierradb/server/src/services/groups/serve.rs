@@ -47,22 +47,16 @@ pub(super) async fn run(
             Box::pin(here.skip_event(*partition, *sequence)).await
         }
         EGroup::Wait { partition, sequence, timeout_ms, .. } => {
-            Box::pin(here.wait_until_processed(
-                *partition,
-                *sequence,
-                Duration::from_millis(*timeout_ms),
-            ))
-            .await
+            let timeout = Duration::from_millis(*timeout_ms);
+            Box::pin(here.wait_until_processed(*partition, *sequence, timeout)).await
         }
         EGroup::Info(_) => {
             // Confirm first, because followers can serve events that this node is still writing to its disk.
             lead.confirm_leadership(service).await?;
             service.io.timeout(OLDEST_SEARCH_TIME, Box::pin(here.refresh_oldest())).await;
             let rows = partition_rows(service, &lead, group)?;
-            let (waits, lanes) = (
-                TrailingField(Some(here.backoff_rows()?)),
-                TrailingField(Some(here.lanes_rows()?)),
-            );
+            let waits = TrailingField(Some(here.backoff_rows()?));
+            let lanes = TrailingField(Some(here.lanes_rows()?));
             return Ok(Outcome::Partitions(rows, waits, lanes));
         }
         EGroup::Parked(_) => here.parked_streams(),
@@ -93,12 +87,8 @@ pub(super) fn partition_rows(
         }
     };
     lead.with_group(service, group, |it, _| {
-        service
-            .database
-            .partitions_of(lead.bucket_id)
-            .zip(it.cursors.chunks(group.lane_count()))
-            .map(row)
-            .collect()
+        let partitions = service.database.partitions_of(lead.bucket_id);
+        partitions.zip(it.cursors.chunks(group.lane_count())).map(row).collect()
     })
 }
 
@@ -181,10 +171,9 @@ impl GroupLeader<'_> {
             end = version.map_err(errors::read_refusal)?.map_or(0, |it| it + 1);
             let (subject, mut events) =
                 (Subject::Stream(stream_id.clone()), Vec::<EventRecord>::new());
-            database
-                .visit_with_trimmed(*partition, &subject, ReadRange::from(last, 1), &mut events)
-                .await
-                .map_err(errors::read_refusal)?;
+            let range = ReadRange::from(last, 1);
+            let read = database.visit_with_trimmed(*partition, &subject, range, &mut events).await;
+            read.map_err(errors::read_refusal)?;
             skipped = events.pop();
         }
         self.lead.change_lanes(self.service, self.group, *partition, |lanes, _| {
@@ -218,7 +207,7 @@ impl GroupLeader<'_> {
         let mut event: Option<Option<EventRecord>> = None;
         loop {
             let changed = group.changed.notified();
-            let is_stored = sequence < service.database.local().watch_all().watermark(partition);
+            let is_stored = sequence < service.database.watermark(partition);
             let mut needs_event = false;
             let verdict = lead.with_group(service, group, |state, _| {
                 let lanes = &*partition_lanes(service, group, state, partition)
@@ -231,26 +220,18 @@ impl GroupLeader<'_> {
                     event.as_ref().and_then(Option::as_ref).map(stream_id_str).and_then(park_of);
                 let checked =
                     if mutant!(service.io, wait_checks_one_lane) { 1 } else { lanes.len() };
+                let is_passed = lanes.iter().take(checked).all(|it| sequence < it.position.next);
                 match park.filter(|it| it.position.next <= sequence) {
                     Some(park) => (!park.is_retrying).then_some(0),
-                    None => lanes
-                        .iter()
-                        .take(checked)
-                        .all(|it| sequence < it.position.next)
-                        .then_some(1),
+                    None => is_passed.then_some(1),
                 }
             })?;
             if needs_event {
                 // The filter must not apply. Clients wait for the last event of a write, which need not be the one that matches.
-                let (range, mut events) = (
-                    ReadRange { end: sequence, ..ReadRange::from(sequence, 1) },
-                    Vec::<EventRecord>::new(),
-                );
-                service
-                    .database
-                    .visit_partition(partition, range, &mut events)
-                    .await
-                    .map_err(errors::read_refusal)?;
+                let range = ReadRange { end: sequence, ..ReadRange::from(sequence, 1) };
+                let mut events = Vec::<EventRecord>::new();
+                let read = service.database.visit_partition(partition, range, &mut events).await;
+                read.map_err(errors::read_refusal)?;
                 event = Some(events.pop());
                 continue;
             }

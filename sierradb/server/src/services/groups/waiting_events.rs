@@ -79,14 +79,12 @@ impl GroupLeader<'_> {
             let appended_ns =
                 lanes.iter().filter_map(oldest_waiting).map(|it| it.appended_ns).min();
             let failing = lanes.iter().filter(|it| it.position.failures > 0);
+            let worst = failing.max_by_key(|it| it.position.failures);
             LanesRow {
                 positions: lanes.iter().map(|it| it.position.next).collect(),
                 waiting_since_ms: appended_ns
                     .map(|it| self.group.created_ms.max(it / 1_000_000 + delay_ms)),
-                failing: failing
-                    .max_by_key(|it| it.position.failures)
-                    .and_then(oldest_waiting)
-                    .cloned(),
+                failing: worst.and_then(oldest_waiting).cloned(),
             }
         };
         self.lead.with_group(self.service, self.group, |state, _| {
@@ -110,11 +108,8 @@ impl GroupLeader<'_> {
         };
         for _ in 0..GROUP_CHANGE_ATTEMPTS {
             if let Some(is_skipped) = self.try_skip(&event).await? {
-                return self
-                    .lead
-                    .save(self.service)
-                    .await
-                    .map(|()| Outcome::Number(is_skipped.into()));
+                self.lead.save(self.service).await?;
+                return Ok(Outcome::Number(is_skipped.into()));
             }
         }
         Err(Refusal::GroupsContended.into())
@@ -145,10 +140,8 @@ impl GroupLeader<'_> {
             if state_of(cursor) != before {
                 return Ok(None);
             }
-            cursor
-                .skip(stream, event.stream_version, sequence)
-                .then_some(Some(true))
-                .ok_or(not_next)
+            let is_skipped = cursor.skip(stream, event.stream_version, sequence);
+            is_skipped.then_some(Some(true)).ok_or(not_next)
         })
     }
 
@@ -160,10 +153,8 @@ impl GroupLeader<'_> {
         parked: Option<&str>,
         sequences: Range<u64>,
     ) -> Result<(Option<WaitingEvent>, u64), GroupError> {
-        let page = self
-            .service
-            .search_page(lane.partition, &self.group.search, sequences, PAGE_EVENTS)
-            .await?;
+        let search = &self.group.search;
+        let page = self.service.search_page(lane.partition, search, sequences, PAGE_EVENTS).await?;
         self.with_lane(lane, |cursor| {
             let mut events = page.events.iter().zip(&page.append_times_ns);
             let found = events.find(|(it, _)| match parked {

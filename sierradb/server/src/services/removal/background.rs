@@ -21,11 +21,8 @@ use crate::base::limits::REMOVAL_TICK;
 pub(crate) fn start(service: &Arc<RemovalService>) {
     let owner = Arc::clone(service);
     let body = async move {
-        owner
-            .coordinator
-            .stopping
-            .run_until_cancelled(join(run_trim_tasks(&owner), purge_log_loop(&owner)))
-            .await;
+        let stopping = &owner.coordinator.stopping;
+        stopping.run_until_cancelled(join(run_trim_tasks(&owner), purge_log_loop(&owner))).await;
     };
     service.io.spawner().spawn(TaskName { role: "removal", key: 0 }, Box::pin(body));
 }
@@ -93,13 +90,8 @@ struct RetentionSchedule<'a> {
 
 impl<'a> RetentionSchedule<'a> {
     fn new(service: &'a RemovalService, bucket_id: u16) -> Self {
-        Self {
-            service,
-            bucket_id,
-            since: service.io.clock().now(),
-            is_retrying: false,
-            is_lost: false,
-        }
+        let since = service.io.clock().now();
+        Self { service, bucket_id, since, is_retrying: false, is_lost: false }
     }
 
     fn time_left(&self) -> Option<Duration> {

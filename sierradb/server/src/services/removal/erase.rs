@@ -61,10 +61,8 @@ pub(crate) async fn run(
             tracing::info!(target: "sierradb_server::removal::erase", user = user.name, reason, ids = ids.len(), "erasing events by id");
             let erase = |(bucket_id, events)| erase_events(service, bucket_id, events, audit);
             let tallies = join_all(buckets.into_iter().map(erase)).await;
-            (
-                finish_erasure(service, tallies.into_iter().collect::<Result<_, _>>()?).await,
-                Vec::new(),
-            )
+            let totals = tallies.into_iter().collect::<Result<_, _>>()?;
+            (finish_erasure(service, totals).await, Vec::new())
         }
         EraseTarget::Stream(id) => {
             let may_read = user.may_access(Access::Read, id.as_bytes());
@@ -261,10 +259,8 @@ async fn outline_event(
     sequence: u64,
     event_id: Uuid,
 ) -> Result<Outline, StepError> {
-    let mut found = leader
-        .database()
-        .outline_partition(partition, leader.step_range(sequence, sequence))
-        .await?;
+    let range = leader.step_range(sequence, sequence);
+    let mut found = leader.database().outline_partition(partition, range).await?;
     found.pop().filter(|it| it.event_id == event_id).ok_or(StepError::Retry)
 }
 
@@ -277,10 +273,8 @@ pub(super) async fn erase_events_step(
     let (deadline, mut found) = (clock.now() + REMOVAL_STEP_TIME, Vec::new());
     for event in events.iter().take(leader.max_step_events()) {
         let partition = PartitionId::new(event.stream.partition);
-        found.push((
-            partition,
-            outline_event(leader, partition, event.sequence, event.event_id).await?,
-        ));
+        let outline = outline_event(leader, partition, event.sequence, event.event_id).await?;
+        found.push((partition, outline));
         if clock.now() >= deadline {
             break;
         }

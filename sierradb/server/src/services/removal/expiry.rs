@@ -29,10 +29,9 @@ use super::leader::Leader;
 use super::message::{StepError, parse_stream_id};
 use super::rules::Rule;
 use super::trim_candidates::{EventKey, StreamReader, TrimBatch, is_unreadable};
+use crate::base::event_view::NANOS_PER_MILLI;
 use crate::base::knobs::REMOVAL_STEP_BYTES;
 use crate::base::limits::REMOVAL_STEP_TIME;
-
-const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The progress of one retention rule in one partition. The fields count only untrimmed events whose stream id starts
 /// with the rule's prefix.
@@ -347,10 +346,8 @@ impl<'a> ExpiryScan<'a> {
         let (mut streams, mut blocked) = (BTreeSet::new(), BTreeSet::new());
         for (event, time_ns) in page.events.into_iter().zip(page.append_times_ns) {
             cursor.oldest = event.partition_sequence;
-            let (is_expired, aged_ns) = (
-                self.is_expired(&event, time_ns, cursor.bytes),
-                self.expired_at_ns(&event, time_ns),
-            );
+            let is_expired = self.is_expired(&event, time_ns, cursor.bytes);
+            let aged_ns = self.expired_at_ns(&event, time_ns);
             if !is_expired || cursor.oldest >= floor {
                 slice.held = is_expired.then_some((cursor.oldest, aged_ns.unwrap_or(time_ns)));
                 self.stage = ScanStage::Done;
@@ -371,10 +368,8 @@ impl<'a> ExpiryScan<'a> {
                 if streams.len() > 1 && clock.now() >= deadline {
                     return Ok(slice);
                 }
-                match self
-                    .add_older_events(&mut slice, cursor, &event, event.stream_version, floor)
-                    .await?
-                {
+                let version = event.stream_version;
+                match self.add_older_events(&mut slice, cursor, &event, version, floor).await? {
                     AddOlderOutcome::Complete => {}
                     AddOlderOutcome::Blocked => drop(blocked.insert(event.stream_id.clone())),
                     AddOlderOutcome::Partial | AddOlderOutcome::Held(_) => return Ok(slice),
@@ -496,10 +491,8 @@ impl<'a> ExpiryScan<'a> {
             // matter because the whole frame is trimmed.
             let target =
                 |(id, sequence): (&Bytes, u64)| EventKey { stream_id: id.clone(), sequence };
-            slice
-                .expired
-                .unreadable
-                .extend(streams.iter().zip(frame.sequences.clone()).map(target));
+            let keys = streams.iter().zip(frame.sequences.clone()).map(target);
+            slice.expired.unreadable.extend(keys);
         }
         is_added
     }

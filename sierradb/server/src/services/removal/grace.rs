@@ -18,7 +18,7 @@ use super::report::WarningTopic;
 use crate::base::limits::{
     GRACE_CHECKS, GRACE_POLL_INTERVAL, REMOVAL_INTERVAL_MIN, REMOVAL_TICK, RETENTION_LOOKUP_TIMEOUT,
 };
-use crate::data::coordinator::{self, TrailingField};
+use crate::data::coordinator::{GRACE_SERVICE, TrailingField};
 
 /// The `trim.grace_ms` of each peer that replied. It is `None` for peers on release 0.6.0, which do not report it.
 type PeerGraces = BTreeMap<NodeId, Option<Duration>>;
@@ -42,11 +42,8 @@ async fn fetch_peer_graces(service: &RemovalService) -> PeerGraces {
     let mut peers = node.members();
     peers.retain(|it| *it != node.id() && node.peer_supports(*it, Feature::Trim));
     let ask = |peer| async move {
-        let reply = service.coordinator.request::<TrailingField<Duration>>(
-            peer,
-            coordinator::GRACE_SERVICE,
-            &(),
-        );
+        let reply =
+            service.coordinator.request::<TrailingField<Duration>>(peer, GRACE_SERVICE, &());
         let TrailingField(grace) =
             service.io.timeout(RETENTION_LOOKUP_TIMEOUT, reply).await?.ok()??;
         Some((peer, grace))

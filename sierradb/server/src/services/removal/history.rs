@@ -12,10 +12,9 @@ use sierradb_protocol::{ParseError, PartitionId, Quoted, Refusal};
 use super::RemovalService;
 use super::message::EventSummary;
 use crate::base::errors;
+use crate::base::event_view::NANOS_PER_MILLI;
 use crate::base::knobs::{ERASURE_LOOKUPS, REMOVAL_STEP_BYTES};
 use crate::base::limits::ERASURE_LOOKUP_TIME;
-
-const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Runs `EERASURE LIST` on the node that received it.
 pub(crate) async fn run(
@@ -28,10 +27,8 @@ pub(crate) async fn run(
     // All nodes enable redaction before the first erasure, so there is nothing to list while it is disabled.
     page.next = store.has_feature(Feature::Redaction).then_some(cursor);
     'page: while let Some(ErasureCursor { source, position }) = page.next {
-        let range = ReadRange {
-            max_bytes: REMOVAL_STEP_BYTES.get(),
-            ..ReadRange::from(position, ERASE_IDS_MAX)
-        };
+        let max_bytes = REMOVAL_STEP_BYTES.get();
+        let range = ReadRange { max_bytes, ..ReadRange::from(position, ERASE_IDS_MAX) };
         let notes = match store.read_notes((source, NoteStream::Removals), range).await {
             // A single-node server skips an unreadable removal record. A cluster repairs the record from another
             // replica instead.

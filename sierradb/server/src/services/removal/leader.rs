@@ -230,11 +230,8 @@ impl CommitGuard<'_> {
     }
 
     pub(super) fn log_position(&self) -> RemovalPosition {
-        RemovalPosition {
-            bucket_id: self.leader.bucket_id,
-            notes: self.status.notes,
-            erased: self.status.erased,
-        }
+        let RemovalStatus { notes, erased, .. } = self.status;
+        RemovalPosition { bucket_id: self.leader.bucket_id, notes, erased }
     }
 
     /// Commits tombstones for `events`, which must be sorted by partition.

@@ -30,12 +30,12 @@ pub(super) async fn wait_for_redaction(
     marks: &[RemovalPosition],
 ) -> bool {
     // Leave a tenth of the timeout for sending the reply.
-    let (database, patience) = (service.database.local(), ERASURE_WAIT * 9 / 10);
+    let (database, timeout) = (service.database.local(), ERASURE_WAIT * 9 / 10);
     let buckets = join_all(
-        marks.iter().map(|it| database.wait_until_redacted(it.bucket_id, it.notes, patience)),
+        marks.iter().map(|it| database.wait_until_redacted(it.bucket_id, it.notes, timeout)),
     );
     let (buckets, log) =
-        join(buckets, service.io.timeout(patience, purge_request_log(service, marks))).await;
+        join(buckets, service.io.timeout(timeout, purge_request_log(service, marks))).await;
     !buckets.contains(&false) && log == Some(true)
 }
 

@@ -135,12 +135,8 @@ impl<'a> RetentionPass<'a> {
         let (leader, clock) = (self.leader, self.leader.service.io.clock());
         // Reload the consumer groups' positions for each time slice. They can use too much memory for every waiting
         // pass to keep a copy.
-        let holds = Box::pin(RetentionHolds::load(
-            &leader.service.groups,
-            leader.bucket_id,
-            &self.rule.prefix,
-        ))
-        .await?;
+        let (groups, prefix) = (&leader.service.groups, &self.rule.prefix);
+        let holds = Box::pin(RetentionHolds::load(groups, leader.bucket_id, prefix)).await?;
         let pace = if is_disk_low(leader.service) { Throttle::FULL_SPEED } else { pace };
         let deadline = clock.now() + RETENTION_TIME_SLICE;
         while let Some(mut scan) = self.scans.pop_front() {

@@ -47,12 +47,8 @@ pub(super) struct Rule {
 
 impl From<&RetentionRule> for Rule {
     fn from(rule: &RetentionRule) -> Self {
-        Self {
-            prefix: rule.prefix.clone(),
-            age_ms: rule.age_ms,
-            count: rule.count,
-            bytes: rule.bytes,
-        }
+        let RetentionRule { age_ms, count, bytes, .. } = *rule;
+        Self { prefix: rule.prefix.clone(), age_ms, count, bytes }
     }
 }
 
@@ -185,13 +181,8 @@ pub(crate) async fn undo(
     user: &User,
     prefix: &str,
 ) -> Result<(), Refusal> {
-    deactivate_rule(
-        service,
-        user,
-        prefix,
-        Some(Rule { prefix: prefix.to_owned(), ..Rule::default() }),
-    )
-    .await?;
+    let unlimited = Rule { prefix: prefix.to_owned(), ..Rule::default() };
+    deactivate_rule(service, user, prefix, Some(unlimited)).await?;
     let audit = &audit_metadata(&user.name, prefix);
     let buckets =
         (0..service.database.bucket_count()).map(|it| restore_prefix(service, it, prefix, audit));

@@ -139,10 +139,8 @@ pub(super) async fn search_local(
     let (mut hits, mut next) = (Vec::new(), Some(query.from));
     while let Some((number, start)) = next {
         let partition = PartitionId::new(number);
-        let range = ReadRange {
-            max_bytes: REMOVAL_STEP_BYTES.get(),
-            ..ReadRange::from(start, ERASE_IDS_MAX)
-        };
+        let max_bytes = REMOVAL_STEP_BYTES.get();
+        let range = ReadRange { max_bytes, ..ReadRange::from(start, ERASE_IDS_MAX) };
         let rest = match database.search(partition, &search, range).await {
             Ok(found) => {
                 hits.extend(found.events.iter().map(|it| TagHit {

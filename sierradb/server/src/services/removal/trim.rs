@@ -226,11 +226,8 @@ pub(super) async fn restore_prefix_step(
     }
     turn.restore(partition, &events, audit).await?;
     restored.events += events.len() as u64;
-    Ok(Outcome::Reached {
-        position,
-        is_done: sequences.is_empty(),
-        restored: TrailingField(Some(restored)),
-    })
+    let restored = TrailingField(Some(restored));
+    Ok(Outcome::Reached { position, is_done: sequences.is_empty(), restored })
 }
 
 /// Restores the newest trimmed events of `event`'s stream, for the case that the version after `event` is unreadable.

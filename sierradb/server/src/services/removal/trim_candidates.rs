@@ -127,11 +127,8 @@ impl StreamReader<'_> {
         version: u64,
     ) -> Result<Option<(FrameOutline, ReadError)>, ReadError> {
         let Self { leader, partition, id } = self;
-        match leader
-            .database()
-            .outline_stream(partition, id, leader.step_range(version, version))
-            .await
-        {
+        let range = leader.step_range(version, version);
+        match leader.database().outline_stream(partition, id, range).await {
             Ok(_) => Ok(None),
             Err(error) if is_unreadable(&error) => {
                 match Box::pin(leader.database().outline_frame(partition, id, version)).await? {
@@ -184,10 +181,8 @@ impl StreamReader<'_> {
         max_events: usize,
     ) -> Result<TrimCandidates, StepError> {
         let clock = self.leader.service.io.clock();
-        let mut oldest = TrimCandidates {
-            next_version: self.first_version().await?,
-            ..TrimCandidates::default()
-        };
+        let next_version = self.first_version().await?;
+        let mut oldest = TrimCandidates { next_version, ..TrimCandidates::default() };
         let deadline = clock.now() + REMOVAL_STEP_TIME;
         while oldest.next_version < before && !oldest.has_more {
             let Some((frame, error)) = self.frame_if_unreadable(oldest.next_version).await? else {

@@ -113,16 +113,8 @@ impl DenialLog {
             }
             None => {
                 let (id, user) = (std::mem::replace(next_id, *next_id + 1), user.to_owned());
-                Denial {
-                    id,
-                    count: 1,
-                    reason,
-                    context,
-                    object,
-                    user,
-                    client,
-                    times_ms: (now_ms, now_ms),
-                }
+                let times_ms = (now_ms, now_ms);
+                Denial { id, count: 1, reason, context, object, user, client, times_ms }
             }
         };
         entries.truncate(MAX_DENIALS - 1);

@@ -148,10 +148,8 @@ impl AclDocument {
             self.remove(name);
         }
         for (name, line) in new {
-            if old
-                .get(name)
-                .is_none_or(|it| (&it.text, it.is_copied) != (&line.text, line.is_copied))
-            {
+            let earlier = old.get(name);
+            if earlier.is_none_or(|it| (&it.text, it.is_copied) != (&line.text, line.is_copied)) {
                 self.put_line(line.clone());
             }
         }

@@ -76,18 +76,9 @@ fn check_effect(rule: &[u8], before: &User, after: &User) {
         }
         _ => true,
     };
-    assert!(
-        holds,
-        "{} turned `{}` into `{}`",
-        rule.escape_ascii(),
-        before.acl_line(),
-        after.acl_line()
-    );
-    assert!(
-        !after.is_unlimited() || Entry::all().all(|it| after.may_run(it)),
-        "{}",
-        after.acl_line()
-    );
+    let (old, new) = (|| before.acl_line(), || after.acl_line());
+    assert!(holds, "{} turned `{}` into `{}`", rule.escape_ascii(), old(), new());
+    assert!(!after.is_unlimited() || Entry::all().all(|it| after.may_run(it)), "{}", new());
 }
 
 /// Formats all properties of a user as a string, so that two users can be compared.

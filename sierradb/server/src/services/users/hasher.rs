@@ -235,10 +235,8 @@ mod tests {
         scene.push(&ann, 2, "other address");
         (0..30).for_each(|nth| drop(scene.push(&ann, 1, &format!("after {nth}"))));
         scene.push(&ann, 1, "newest");
-        assert_eq!(
-            scene.drain_queue(Mono(0))[..4],
-            ["before 0", "other address", "other user", "newest"]
-        );
+        let hashed = scene.drain_queue(Mono(0));
+        assert_eq!(hashed[..4], ["before 0", "other address", "other user", "newest"]);
     }
 
     #[test]

@@ -69,9 +69,8 @@ pub(crate) async fn check_access(
             stricter = find_stricter_peer(io, node, logins.summary().anonymous).await;
         }
         if let Some((peer, lines)) = stricter {
-            let is_limited = node
-                .auth_summary_of(peer)
-                .is_some_and(|it| it.anonymous == AnonymousAccess::Limited);
+            let summary = node.auth_summary_of(peer);
+            let is_limited = summary.is_some_and(|it| it.anonymous == AnonymousAccess::Limited);
             let wanted =
                 if is_limited { AnonymousAccess::Limited } else { AnonymousAccess::Refused };
             adopt_peer_policy(config, users, peer.0 - 1, wanted, lines).await?;

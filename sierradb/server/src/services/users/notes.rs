@@ -173,11 +173,8 @@ impl UserNotes<'_> {
             return self.append_snapshot(lines, epoch, expected).await;
         }
         let payload = encode_note(epoch, start, text.as_bytes());
-        Ok(Snapshot {
-            position: self.append((CHANGED, payload), expected, epoch).await?,
-            lines,
-            start,
-        })
+        let position = self.append((CHANGED, payload), expected, epoch).await?;
+        Ok(Snapshot { position, lines, start })
     }
 
     async fn append(

@@ -41,10 +41,8 @@ impl PasswordDigest {
 
 impl Password {
     pub(super) fn from_setting(text: &str) -> Self {
-        Self {
-            hash: None,
-            cache: Arc::new(Mutex::new(VerifyCache::Is(PasswordDigest::new(text.as_bytes()).0))),
-        }
+        let PasswordDigest(digest) = PasswordDigest::new(text.as_bytes());
+        Self { hash: None, cache: Arc::new(Mutex::new(VerifyCache::Is(digest))) }
     }
 
     /// Hashes a clear-text password. This is slow.
@@ -76,10 +74,8 @@ impl Password {
         if self.hash == other.hash {
             return Some(true);
         }
-        let (guess, checked) = self
-            .known_digest()
-            .map(|it| (it, other))
-            .or_else(|| Some((other.known_digest()?, self)))?;
+        let own = self.known_digest().map(|it| (it, other));
+        let (guess, checked) = own.or_else(|| Some((other.known_digest()?, self)))?;
         (!checked.needs_hash(&guess)).then(|| checked.matches(&guess))
     }
 

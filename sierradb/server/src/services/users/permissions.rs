@@ -43,10 +43,8 @@ pub(crate) fn check(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
         }),
         Needs::Patterns(globs) => globs.iter().try_for_each(|name| {
             let glob = Pattern::from_word(name.clone()).map(|it| it.glob).unwrap_or_default();
-            check_prefix(
-                user,
-                literal_prefix(&glob).strip_prefix(STREAM_CHANNEL).unwrap_or_default(),
-            )
+            let stream_prefix = literal_prefix(&glob).strip_prefix(STREAM_CHANNEL);
+            check_prefix(user, stream_prefix.unwrap_or_default())
         }),
         Needs::Write(stream_id) => write(stream_id),
         Needs::WriteEach(events) => {
@@ -96,10 +94,8 @@ fn check_selector(io: &Io, user: &User, selector: &Selector) -> Result<(), Refus
 }
 
 fn check_write(io: &Io, user: &User, write: &EWrite) -> Result<(), Refusal> {
-    write
-        .events
-        .iter()
-        .try_for_each(|it| check_stream(user, Access::Write, &it.event.stream_id))?;
+    let mut streams = write.events.iter().map(|it| &it.event.stream_id);
+    streams.try_for_each(|id| check_stream(user, Access::Write, id))?;
     write.conditions.iter().try_for_each(|condition| match condition {
         _ if mutant!(io, check_unjudged) => Ok(()),
         // Write access is enough, because an append with an expected version would reveal the stream's version too.

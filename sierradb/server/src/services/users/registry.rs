@@ -1,7 +1,7 @@
 //! The user table of a server. It authenticates logins and serialises changes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use sierradb_cluster::UsersVersion;
 use sierradb_io::{Io, mutant};
@@ -19,6 +19,7 @@ use crate::base::clients::Client;
 use crate::base::compute::on_own_thread;
 use crate::base::config::{Config, DEFAULT_USER};
 use crate::base::limits::MAX_LOGIN_BYTES;
+use crate::base::mutex::lock;
 use crate::base::users_error::UsersError;
 
 /// The users of a server, from both the settings and the users file.
@@ -69,7 +70,7 @@ impl Users {
     }
 
     pub(crate) fn all(&self) -> Arc<UserTable> {
-        Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&lock(&self.current))
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<Arc<User>> {
@@ -187,7 +188,7 @@ impl Users {
             let changed = users.sources.update(&known, update).await?;
             let (before, after) = (users.all(), users.sources.merged_table(&changed.stored));
             known.clone_from(&changed.stored);
-            *users.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
+            *lock(&users.current) = Arc::clone(&after);
             if !(mutant!(users.sources.io, changed_user_not_announced)
                 && before.len() == after.len())
             {

@@ -218,11 +218,8 @@ impl<'a> UserSync<'a> {
                     if self.local_document().await.stamp.is_some() {
                         self.reconcile().await?;
                     }
-                    self.publish_snapshot(
-                        shared.position.epoch,
-                        expected_version(shared.position.version),
-                    )
-                    .await
+                    let expected = expected_version(shared.position.version);
+                    self.publish_snapshot(shared.position.epoch, expected).await
                 }
                 StoredUsers::Nothing(count) => {
                     self.publish_snapshot(0, expected_version(count)).await
@@ -288,10 +285,8 @@ impl<'a> UserSync<'a> {
                 return Ok(SyncStatus::Local);
             }
             StoredUsers::Corrupt if file_decides => {
-                return self
-                    .publish_snapshot(0, ExpectedVersion::Any)
-                    .await
-                    .map(SyncStatus::Current);
+                let published = self.publish_snapshot(0, ExpectedVersion::Any).await;
+                return published.map(SyncStatus::Current);
             }
             StoredUsers::Nothing(_) | StoredUsers::Corrupt => return Ok(SyncStatus::Stranded),
         };

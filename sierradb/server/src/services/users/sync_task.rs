@@ -2,7 +2,7 @@
 //! before a backup or shutdown.
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use sierradb::Feature;
 use sierradb_cluster::{JoinError, Node, PeerAuth, UsersVersion};
@@ -15,6 +15,7 @@ use super::sharing::UserSync;
 use crate::base::limits::{
     USERS_CHANGE_TIMEOUT, USERS_STARTUP_PAUSE, USERS_STARTUP_WAIT, USERS_TICK,
 };
+use crate::base::mutex::lock;
 use crate::base::start_error::StartError;
 use crate::base::users_error::UsersError;
 use crate::data::marker_files;
@@ -26,8 +27,7 @@ use crate::data::store::Store;
 /// Fails if a server without peers has no users file and cannot read its users from the log, or if the node is excluded
 /// from its cluster while it waits.
 pub(crate) async fn sync_at_startup(users: &Arc<Users>, store: &Store) -> Result<(), StartError> {
-    *users.sources.database.lock().unwrap_or_else(PoisonError::into_inner) =
-        Some(store.local().clone());
+    *lock(&users.sources.database) = Some(store.local().clone());
     let (io, dir) = (&users.sources.io, &users.sources.dir);
     let sharing = UserSync { users, store, effects: &ChangeEffects::default() };
     sharing
@@ -166,11 +166,8 @@ pub(crate) fn start(service: &Arc<UserService>) {
     let body = async move {
         owner.coordinator.stopping.run_until_cancelled(sync_loop(&owner)).await;
     };
-    service
-        .coordinator
-        .io
-        .spawner()
-        .spawn(TaskName { role: "shared-users", key: 0 }, Box::pin(body));
+    let name = TaskName { role: "shared-users", key: 0 };
+    service.coordinator.io.spawner().spawn(name, Box::pin(body));
 }
 
 async fn sync_loop(service: &Arc<UserService>) {
@@ -199,11 +196,8 @@ async fn sync_loop(service: &Arc<UserService>) {
 /// Applies the changes that another node has announced. A failure is retried and logged in the background.
 pub(crate) async fn refresh(service: &Arc<UserService>) {
     let effects = ChangeEffects::new(service, None);
-    service
-        .coordinator
-        .io
-        .timeout(USERS_CHANGE_TIMEOUT, service.user_sync(&effects).catch_up())
-        .await;
+    let io = &service.coordinator.io;
+    io.timeout(USERS_CHANGE_TIMEOUT, service.user_sync(&effects).catch_up()).await;
 }
 
 /// On a single-node server, tries to write the current users to the log, so that backups include them.

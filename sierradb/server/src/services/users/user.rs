@@ -266,11 +266,8 @@ impl User {
 
     /// Returns a copy of the user whose only password is `text`, from `auth.password`.
     pub(super) fn with_password(&self, text: &str) -> Self {
-        Self {
-            passwords: vec![Password::from_setting(text)],
-            takes_any_password: false,
-            ..self.clone()
-        }
+        let passwords = vec![Password::from_setting(text)];
+        Self { passwords, takes_any_password: false, ..self.clone() }
     }
 
     pub(super) fn is_enabled(&self) -> bool {
@@ -360,10 +357,8 @@ impl User {
     pub(crate) fn command_rules(&self) -> String {
         let is_based = self.command_rules.first().is_some_and(|rule| rule.ends_with("@all"));
         let base = (!is_based).then_some("-@all");
-        base.into_iter()
-            .chain(self.command_rules.iter().map(String::as_str))
-            .collect::<Vec<_>>()
-            .join(" ")
+        let rules = self.command_rules.iter().map(String::as_str);
+        base.into_iter().chain(rules).collect::<Vec<_>>().join(" ")
     }
 
     /// Describes the user without its passwords, which are only counted. The order of the rules makes no difference.

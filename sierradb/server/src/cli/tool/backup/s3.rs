@@ -97,11 +97,9 @@ fn is_condition_unmet(error: &StoreError) -> bool {
 /// Asks whether the bucket has ever had versioning. Returns `None` after any failure, because the permission for this
 /// request is optional, and not every provider implements it.
 async fn has_versioning(store: &AmazonS3, http: &PooledClient) -> Option<bool> {
+    let root = Path::default();
     let options = SignedUrlOptions::default().with_query([("versioning", "")]);
-    let url = store
-        .signed_url_opts(Method::GET, &Path::default(), SIGNATURE_LIFETIME, &options)
-        .await
-        .ok()?;
+    let url = store.signed_url_opts(Method::GET, &root, SIGNATURE_LIFETIME, &options).await.ok()?;
     let request = Request::get(url.as_str()).body(HttpRequestBody::empty()).ok()?;
     let body = http.send(request).await.ok()?.into_body().bytes().await.ok()?;
     let is_answer = str::from_utf8(&body).ok()?.contains("<VersioningConfiguration");
@@ -157,12 +155,8 @@ impl Objects for S3 {
         self.request("list", folder, |store, path| {
             Box::pin(async move {
                 let key_of = |path: &Path| path.parts().skip(depth).collect::<Path>().into();
-                store
-                    .list(Some(&path))
-                    .take(limit)
-                    .map_ok(|it| (key_of(&it.location), it.size))
-                    .try_collect()
-                    .await
+                let objects = store.list(Some(&path)).take(limit);
+                objects.map_ok(|it| (key_of(&it.location), it.size)).try_collect().await
             })
         })
     }

@@ -26,11 +26,9 @@ impl<'a> BackupTarget<'a> {
     ) -> Result<Self, BackupError> {
         let Some((scheme, rest)) = split_url(name) else {
             let checked = path_checks::check(io, "the backup's path", name, BACKUP_FILES).await;
-            warn(
-                console,
-                checked
-                    .map_err(|it| invalid_target(&format!("{it}, or use s3://BUCKET/PREFIX")))?,
-            );
+            let invalid =
+                |cause: String| invalid_target(&format!("{cause}, or use s3://BUCKET/PREFIX"));
+            warn(console, checked.map_err(invalid)?);
             return Ok(Self { name, objects: None });
         };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));

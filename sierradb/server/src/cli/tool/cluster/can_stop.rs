@@ -54,12 +54,8 @@ fn check_nodes(view: &ClusterView, nodes: &[u64], subject: String) -> Result<Str
     for bucket in view.buckets.iter().filter(|bucket| nodes.iter().any(|it| bucket.has_voter(*it)))
     {
         let others = |is_it: &dyn Fn(&Voter) -> bool| -> Vec<u64> {
-            bucket
-                .voters
-                .iter()
-                .filter(|it| !nodes.contains(&it.node) && is_it(it))
-                .map(|it| it.node)
-                .collect()
+            let voters = bucket.voters.iter().filter(|it| !nodes.contains(&it.node) && is_it(it));
+            voters.map(|it| it.node).collect()
         };
         let (missing, unchecked) =
             (others(&is_missing), others(&|it| !is_missing(it) && it.is_caught_up.is_none()));

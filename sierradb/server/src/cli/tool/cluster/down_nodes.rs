@@ -33,11 +33,8 @@ pub(super) fn explain_stalled_moves(view: &ClusterView) -> Option<String> {
     });
     // During an outage, removing a node does not help.
     (is_stalled && view.outages().is_empty()).then(|| {
-        format!(
-            "the moves cannot finish while {} down. {}",
-            messages::nodes_with_verb(&down),
-            suggest_commands(view, &down)
-        )
+        let (nodes, remedy) = (messages::nodes_with_verb(&down), suggest_commands(view, &down));
+        format!("the moves cannot finish while {nodes} down. {remedy}")
     })
 }
 

@@ -4,7 +4,7 @@ use super::down_nodes;
 use super::error::ToolError;
 use super::moves::ReplicaMove;
 use super::view::{Bucket, ClusterView, Member};
-use crate::base::messages;
+use crate::base::messages::format_id_list;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
@@ -174,10 +174,9 @@ impl Goal {
             }
             "joining" | "gone" => Some(format!("node {id} has not been assigned its replicas yet")),
             _ if behind.is_empty() => None,
-            _ => Some(format!(
-                "node {id} is not caught up in {}",
-                messages::format_id_list("bucket", &behind)
-            )),
+            _ => {
+                Some(format!("node {id} is not caught up in {}", format_id_list("bucket", &behind)))
+            }
         }
     }
 }

@@ -9,12 +9,8 @@ use super::view::{ClusterView, Member};
 /// Prints the node table, followed by warnings and replica moves.
 pub(super) fn print(view: &ClusterView, out: &mut impl Write) -> std::io::Result<()> {
     // The column of zones appears only if a node has one.
-    let width = view
-        .nodes
-        .iter()
-        .filter_map(Member::running_zone)
-        .map(|it| it.len().max("zone".len()))
-        .max();
+    let zones = view.nodes.iter().filter_map(Member::running_zone);
+    let width = zones.map(|it| it.len().max("zone".len())).max();
     let cell = |text: &str| width.map(|width| format!("{text:<width$}  ")).unwrap_or_default();
     writeln!(out, "node  status   state     holds  leads  {}clients", cell("zone"))?;
     for node in &view.nodes {

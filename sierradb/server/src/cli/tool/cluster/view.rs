@@ -171,11 +171,8 @@ impl ClusterView {
             ));
         }
         if !open.is_empty() && !closed.is_empty() {
-            warnings.push(format!(
-                "clients need a login on {}, but not on {}",
-                messages::format_id_list("node", &closed),
-                messages::format_id_list("node", &open)
-            ));
+            let [closed, open] = [closed, open].map(|ids| messages::format_id_list("node", &ids));
+            warnings.push(format!("clients need a login on {closed}, but not on {open}"));
         }
         warnings
     }

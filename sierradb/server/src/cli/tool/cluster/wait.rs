@@ -52,11 +52,8 @@ pub(super) struct ProgressUpdate {
 
 impl ProgressTracker {
     pub(super) fn observe(&mut self, obstacles: &Obstacles<'_>) -> ProgressUpdate {
-        let keys = obstacles
-            .problems
-            .iter()
-            .cloned()
-            .chain(obstacles.moves.iter().map(|it| it.describe_stage()));
+        let stages = obstacles.moves.iter().map(|it| it.describe_stage());
+        let keys = obstacles.problems.iter().cloned().chain(stages);
         let lines = keys.zip(obstacles.lines());
         let news: Vec<_> =
             lines.filter_map(|(key, line)| self.seen.insert(key).then_some(line)).collect();
@@ -117,10 +114,8 @@ async fn poll_until_reached(
         if is_progress {
             progressed_at = now;
         } else if quiet == 0 && now.since(progressed_at).as_secs() >= args.timeout {
-            return Err(ToolError::NoProgress {
-                seconds: args.timeout,
-                obstacles: obstacles.lines(),
-            });
+            let obstacles = obstacles.lines();
+            return Err(ToolError::NoProgress { seconds: args.timeout, obstacles });
         }
         if bar.is_hidden() && now.since(printed_at) >= PRINT_INTERVAL {
             printed_at = now;

@@ -48,13 +48,8 @@ impl Printer {
             _ if stdout().is_terminal() => OutputKind::Terminal,
             _ => OutputKind::Pipe,
         };
-        Self {
-            target,
-            buffer: Vec::new(),
-            complete_len: 0,
-            transaction: None,
-            is_brace_written: false,
-        }
+        let buffer = Vec::new();
+        Self { target, buffer, complete_len: 0, transaction: None, is_brace_written: false }
     }
 
     /// Adds a JSON object as a line. `transaction` is `None` if the line is not an event.

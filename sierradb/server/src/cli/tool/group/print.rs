@@ -42,21 +42,16 @@ pub(super) fn group_info(group: &GroupInfo, out: &mut impl Write) -> std::io::Re
         ]
     });
     print_table(["partition", "next", "lag", "tries", "parked", "consumer"], rows, out)?;
-    let mut waiting = group
-        .partitions
-        .iter()
-        .filter(|it| it.resumes_in_ms > 0 || it.last_error.is_some())
-        .peekable();
+    let partitions = group.partitions.iter();
+    let mut waiting =
+        partitions.filter(|it| it.resumes_in_ms > 0 || it.last_error.is_some()).peekable();
     if waiting.peek().is_none() {
         return Ok(());
     }
     writeln!(out)?;
     let rows = waiting.map(|it| {
-        [
-            it.partition.to_string(),
-            format!("{} ms", it.resumes_in_ms),
-            it.last_error.clone().unwrap_or_default(),
-        ]
+        let last_error = it.last_error.clone().unwrap_or_default();
+        [it.partition.to_string(), format!("{} ms", it.resumes_in_ms), last_error]
     });
     print_table(["partition", "resumes in", "last error"], rows, out)
 }

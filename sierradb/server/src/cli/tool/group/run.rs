@@ -100,23 +100,17 @@ async fn run_action(io: &Io, mut action: GroupAction) -> Result<(), GroupToolErr
         }
         GroupAction::Seek(args) => run_seek(peer, args).await?,
         GroupAction::Skip(SkipArgs { target, partition, sequence }) => {
-            let skip = EGroup::Skip {
-                group: target.group,
-                partition: PartitionId::new(partition),
-                sequence,
-            };
-            if send_change(peer, skip, GroupToolError::ChangeUnconfirmed).await?
-                == Value::Integer(0)
-            {
+            let id = PartitionId::new(partition);
+            let skip = EGroup::Skip { group: target.group, partition: id, sequence };
+            let skipped = send_change(peer, skip, GroupToolError::ChangeUnconfirmed).await?;
+            if skipped == Value::Integer(0) {
                 return Err(GroupToolError::NotWaiting);
             }
             writeln!(
                 stdout(),
                 "skipped the event at sequence {sequence} of partition {partition}"
             )?;
-            if transaction_continues(peer, PartitionId::new(partition), sequence).await
-                == Some(true)
-            {
+            if transaction_continues(peer, id, sequence).await == Some(true) {
                 writeln!(
                     stderr(),
                     "warning: its transaction continues at sequence {}, and workers get the rest without it. To drop that too, pause the group and skip each event",
@@ -140,12 +134,8 @@ async fn transaction_continues(
     sequence: u64,
 ) -> Option<bool> {
     let range = Range { start: RangeStart::At(sequence), ..Range::ALL };
-    let scan = EPScan {
-        partition: PartitionSelector::Id(partition),
-        range,
-        is_reversed: false,
-        count: Some(2),
-    };
+    let partition = PartitionSelector::Id(partition);
+    let scan = EPScan { partition, range, is_reversed: false, count: Some(2) };
     let events = EventBatch::read(&peer.request(&Command::EPScan(scan)).await.ok()?).ok()?.events;
     Some(events.first()?.transaction_id == events.get(1)?.transaction_id)
 }

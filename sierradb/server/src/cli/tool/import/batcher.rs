@@ -145,10 +145,8 @@ impl Batcher {
                     }
                     // This is an error of the whole input, which removing the line would only hide.
                     Err(LineError { line, cause }) if cause.ends_with(DUMP_AGAIN_HINT) => {
-                        return Err(InputError::File {
-                            file,
-                            cause: format!("line {line}: {cause}"),
-                        });
+                        let cause = format!("line {line}: {cause}");
+                        return Err(InputError::File { file, cause });
                     }
                     Err(LineError { line, cause }) => return Err(InputError::Line { line, cause }),
                 };
@@ -185,10 +183,8 @@ impl Batcher {
     /// Sends the current batch. Returns false if the receiver was dropped.
     async fn send(&mut self) -> bool {
         let Batch { position, is_unverified, .. } = self.batch;
-        let batch = std::mem::replace(
-            &mut self.batch,
-            Batch { position, is_unverified, ..Batch::default() },
-        );
+        let empty = Batch { position, is_unverified, ..Batch::default() };
+        let batch = std::mem::replace(&mut self.batch, empty);
         self.sender.send(Ok(batch)).await.is_ok()
     }
 

@@ -46,11 +46,8 @@ enum Encoding {
 
 impl InputDecoder {
     pub(super) fn new() -> Self {
-        Self {
-            head: Vec::new(),
-            compression: Compression::Unknown,
-            encoding: Encoding::Unknown(Vec::new()),
-        }
+        let encoding = Encoding::Unknown(Vec::new());
+        Self { head: Vec::new(), compression: Compression::Unknown, encoding }
     }
 
     /// Decodes `bytes` and appends the result to `text`. An empty slice marks the end of the input.

@@ -165,11 +165,8 @@ impl DryRun {
         if event.partition_id != partition {
             return Ok(false);
         }
-        match self.versions.check_presence(
-            (line, stored),
-            &AppendFailure::Open,
-            &VersionRanges::new(),
-        ) {
+        let ranges = VersionRanges::new();
+        match self.versions.check_presence((line, stored), &AppendFailure::Open, &ranges) {
             Err(AppendFailure::Other { cause, .. }) => Err(cause),
             _ => Ok(true),
         }
@@ -220,15 +217,8 @@ fn content_hash(line: &EventLine, versions: VersionPolicy) -> u64 {
     let [version, time] = [versions.required_version(line), event.timestamp_ms]
         .map(|it| it.unwrap_or(u64::MAX).to_le_bytes());
     let (stream, name) = (event.stream_id.as_bytes(), event.event_name.as_bytes());
-    let parts: [&[u8]; 7] = [
-        stream,
-        name,
-        line.partition_key.as_bytes(),
-        &version,
-        &time,
-        &event.payload,
-        &event.metadata,
-    ];
+    let key = line.partition_key.as_bytes();
+    let parts: [&[u8]; 7] = [stream, name, key, &version, &time, &event.payload, &event.metadata];
     let parts = parts.into_iter().chain(line.tags.iter().map(|tag| &**tag));
     parts.fold(0, |hash, part| xxh3_64_with_seed(part, hash))
 }

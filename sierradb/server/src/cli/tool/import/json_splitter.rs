@@ -144,10 +144,8 @@ impl JsonSplitter {
         let quoted: String =
             rest.chars().take_while(|it| !it.is_control()).take(QUOTED_CHARACTERS).collect();
         let quoted = quoted.trim_end();
-        let cause = format!(
-            "expected a JSON object, got {quoted}; {}",
-            format_hints::explain_non_object(quoted)
-        );
+        let hint = format_hints::explain_non_object(quoted);
+        let cause = format!("expected a JSON object, got {quoted}; {hint}");
         Some(LineError { line: self.line, cause })
     }
 }

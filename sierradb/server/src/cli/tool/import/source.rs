@@ -30,12 +30,8 @@ enum SourceKind {
 impl Source {
     pub(in crate::cli::tool) async fn open(io: &Io, name: &str) -> Result<Self, InputError> {
         if name == "-" {
-            return Ok(Self {
-                name: "stdin".to_owned(),
-                from: SourceKind::Stdin,
-                position: 0,
-                len: 0,
-            });
+            let name = "stdin".to_owned();
+            return Ok(Self { name, from: SourceKind::Stdin, position: 0, len: 0 });
         }
         let fault = |error: DiskError| match error.errno {
             Some(ILLEGAL_SEEK) => {

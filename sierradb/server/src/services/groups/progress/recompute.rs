@@ -25,11 +25,8 @@ impl Progress {
         let Some(last) = notes(NoteStream::Progress).find(|it| it.version + 1 == self.len) else {
             return;
         };
-        assert_eq!(
-            Some(self.base),
-            decode_base_version(&last.payload),
-            "recomputed base of the groups' progress"
-        );
+        let base = decode_base_version(&last.payload);
+        assert_eq!(Some(self.base), base, "recomputed base of the groups' progress");
         let mut replay = Replay::starting_at(self.base);
         let replayed =
             notes(NoteStream::Progress).filter(|it| (self.base..self.len).contains(&it.version));
@@ -40,23 +37,17 @@ impl Progress {
             let saved = loaded.groups.get(id);
             // A group is first saved before its first delivery.
             let is_saved = saved.map_or(!group.is_open, |saved| {
+                let mut pairs = group.cursors.iter().zip(&saved.cursors);
                 (saved.version, saved.is_open) == (group.version, group.is_open)
                     && group.claimed.is_none_or(|epoch| {
                         saved.is_open && epoch < loaded.epoch && group.lease_ms <= saved.lease_ms
                     })
-                    && group
-                        .cursors
-                        .iter()
-                        .zip(&saved.cursors)
-                        .all(|(it, saved)| is_saved(it, saved, has_removals))
+                    && pairs.all(|(it, saved)| is_saved(it, saved, has_removals))
             });
             assert!(is_saved, "recomputed progress: {group:?} would be loaded as {saved:?}");
             if let Some(saved) = saved.filter(|it| !it.is_open) {
-                let is_complete = group
-                    .cursors
-                    .iter()
-                    .zip(&saved.cursors)
-                    .all(|(it, saved)| are_deliveries_saved(it, saved));
+                let mut pairs = group.cursors.iter().zip(&saved.cursors);
+                let is_complete = pairs.all(|(it, saved)| are_deliveries_saved(it, saved));
                 assert!(is_complete, "recomputed handover: {group:?} would be loaded as {saved:?}");
             }
         }

@@ -30,10 +30,8 @@ pub async fn check_user_notes(io: &Io, dir: &Path, input: &[(&str, &[u8])]) {
         let changed = notes.append_diff(found, &difference).await.expect("nothing else appends");
         assert_eq!(read_users(notes).await.map(|it| it.lines), Some(changed.lines));
     }
-    notes
-        .append_snapshot(AclLines::new(), 1, ExpectedVersion::Any)
-        .await
-        .expect("no disk faults are injected");
+    let emptied = notes.append_snapshot(AclLines::new(), 1, ExpectedVersion::Any).await;
+    emptied.expect("no disk faults are injected");
     assert_eq!(read_users(notes).await.map(|it| it.lines), Some(AclLines::new()));
     store.close().await;
 }

@@ -73,11 +73,8 @@ pub async fn check_users_file(io: &Io, dir: &Path, input: UsersInput<'_>) -> boo
 /// Overwrites the users file with `file`, and reads it as a server does at startup.
 async fn write_and_load(sources: &UserSources, file: &[u8]) -> Result<AclDocument, String> {
     let file = Bytes::copy_from_slice(file);
-    sources
-        .io
-        .replace_file(&sources.dir, FILE_NAME, file)
-        .await
-        .expect("no disk faults are injected");
+    let written = sources.io.replace_file(&sources.dir, FILE_NAME, file).await;
+    written.expect("no disk faults are injected");
     sources.read_at_startup().await.map(|(stored, _)| stored).map_err(|error| error.to_string())
 }
 
@@ -133,10 +130,8 @@ fn contents(document: &AclDocument) -> (Option<String>, Vec<String>) {
 
 /// Whether a client without a login may do everything.
 fn is_open(sources: &UserSources, stored: &AclDocument) -> bool {
-    sources
-        .merged_table(stored)
-        .get(DEFAULT_USER)
-        .is_some_and(|it| it.is_passwordless() && it.is_unlimited())
+    let users = sources.merged_table(stored);
+    users.get(DEFAULT_USER).is_some_and(|it| it.is_passwordless() && it.is_unlimited())
 }
 
 /// Whether a line defines a user with a clear-text password.

@@ -77,14 +77,11 @@ impl PooledClient {
             request.headers_mut().insert(CONTENT_LENGTH, len.into());
         }
         *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        let mut sender = self
-            .io
-            .timeout(STALL_TIMEOUT, self.reuse_or_connect(&uri))
-            .await
-            .ok_or_else(silent)??;
-        let patience = STALL_TIMEOUT + Duration::from_secs(len / SLOWEST_BYTES_PER_SECOND);
+        let sender = self.io.timeout(STALL_TIMEOUT, self.reuse_or_connect(&uri)).await;
+        let mut sender = sender.ok_or_else(silent)??;
+        let timeout = STALL_TIMEOUT + Duration::from_secs(len / SLOWEST_BYTES_PER_SECOND);
         let reply =
-            self.io.timeout(patience, sender.send_request(request)).await.ok_or_else(silent)?;
+            self.io.timeout(timeout, sender.send_request(request)).await.ok_or_else(silent)?;
         let (head, body) = reply.map_err(|it| broken(&it))?.into_parts();
         let (mut body, mut bytes) = (Limited::new(body, MAX_REPLY_BYTES), Vec::new());
         while let Some(frame) =
@@ -144,21 +141,17 @@ impl PooledClient {
         {
             return Ok(sender);
         }
-        let (host, is_plain) = (
-            uri.host().unwrap_or_default().trim_matches(['[', ']']),
-            uri.scheme_str() == Some("http"),
-        );
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let is_plain = uri.scheme_str() == Some("http");
         let port = uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
         let mut stream = self.io.net().connect(host, port).await.map_err(transient_error)?;
         stream.set_nodelay(true);
         if !is_plain {
-            stream =
-                self.tls_connector().await?.connect(host, stream).await.map_err(
-                    |error| match error.kind() {
-                        std::io::ErrorKind::InvalidData => permanent_error(error),
-                        _ => transient_error(error),
-                    },
-                )?;
+            let secured = self.tls_connector().await?.connect(host, stream).await;
+            stream = secured.map_err(|error| match error.kind() {
+                std::io::ErrorKind::InvalidData => permanent_error(error),
+                _ => transient_error(error),
+            })?;
         }
         let (sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(transient_error)?;
@@ -170,11 +163,8 @@ impl PooledClient {
 
     async fn tls_connector(&self) -> Result<TlsConnector, HttpError> {
         let mut failure = String::new();
-        for path in self
-            .ca_bundle
-            .clone()
-            .map_or_else(|| CA_BUNDLES.map(Into::into).to_vec(), |it| vec![it])
-        {
+        let configured = self.ca_bundle.clone();
+        for path in configured.map_or_else(|| CA_BUNDLES.map(Into::into).to_vec(), |it| vec![it]) {
             match (TlsFiles { authorities: Some(path), ..TlsFiles::default() }).read(&self.io).await
             {
                 Ok(pems) => return TlsConnector::new(&pems).map_err(permanent_error),

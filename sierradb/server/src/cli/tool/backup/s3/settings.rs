@@ -56,14 +56,11 @@ pub(super) fn build_client(
     }
     let ca_bundle = variables.get("AWS_CA_BUNDLE").map(Into::into);
     let http = PooledClient::new(io, ca_bundle, hosted.map(|_| bucket.to_owned()));
+    let retry = RetryConfig { backoff: BACKOFF, max_retries: RETRIES, retry_timeout: RETRY_TIME };
     builder
         .with_bucket_name(bucket)
         .with_disable_bulk_delete(true)
-        .with_retry(RetryConfig {
-            backoff: BACKOFF,
-            max_retries: RETRIES,
-            retry_timeout: RETRY_TIME,
-        })
+        .with_retry(retry)
         .with_http_connector(http.clone())
         .build()
         .map(|store| (store, http))
