@@ -67,7 +67,6 @@ fn seeded_script<A>(rng: &mut Prng, timed: Vec<(u64, A)>) -> Script<SeededAction
     timed.into_iter().map(step).collect()
 }
 
-/// Converts a number to an index or a length.
 fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }

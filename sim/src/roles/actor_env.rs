@@ -158,12 +158,10 @@ impl ActorEnv {
         self.spec().settings.extra.contains_key("cluster.replace_after_ms")
     }
 
-    /// Returns whether a machine runs a single-node server.
     pub(super) fn is_standalone(&self, machine: usize) -> bool {
         self.fleet().machine(machine).launch.get() == StartMode::Single
     }
 
-    /// Returns the machines that are members of the cluster.
     pub(super) fn members(&self) -> Vec<usize> {
         self.fleet().with_status(MemberStatus::Member)
     }

@@ -84,7 +84,6 @@ impl DirView {
         self.host.put_file(self.dir.join(name), bytes);
     }
 
-    /// Copies all files into the directory of `other`.
     pub(super) fn copy_to(&self, other: &Self) {
         self.contents().iter().for_each(|(name, bytes)| other.write_file(name, bytes));
     }
@@ -120,17 +119,14 @@ pub(super) fn encode(fields: &TextFields) -> Vec<u8> {
     format!("{body}crc32c = {:08x}\n", crc32c::crc32c(body.as_bytes())).into_bytes()
 }
 
-/// Parses a value that is a list of numbers.
 pub(super) fn parse_numbers(fields: &TextFields, key: &str) -> Option<Vec<u64>> {
     fields.get(key)?.split(' ').map(|number| number.parse().ok()).collect()
 }
 
-/// Formats numbers as a space-separated list. The inverse of [`parse_numbers`].
 pub(super) fn join_numbers(numbers: &[u64]) -> String {
     numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the `len` bytes at `offset`, or `None` if the range is out of bounds.
 pub(super) fn byte_range(bytes: &[u8], offset: u64, len: u64) -> Option<&[u8]> {
     bytes.get(usize::try_from(offset).ok()?..usize::try_from(offset + len).ok()?)
 }

@@ -13,7 +13,6 @@ use crate::workload::wire::{RespConnection, WireError};
 /// The reply timeout of [`Link::request`] while faults are injected.
 const TIMEOUT_MS: u64 = 2_000;
 
-/// The timeout for a reply after the faults have ended.
 const HEALTHY_TIMEOUT_MS: u64 = 10_000;
 
 /// A connection to a server. It is treated as closed once a restore or recovery replaces the database.
@@ -105,13 +104,13 @@ impl Link {
         reply
     }
 
-    /// Splits `line` into [`split_args`], sends them as one request, and waits at most `ms` for the reply.
+    /// Splits `line` with [`split_args`], sends it as one request, and waits at most `ms` for the reply.
     pub async fn request_within(&mut self, line: &str, ms: u64) -> Option<Value> {
         self.send(&[split_args(line)]).await;
         self.reply(ms).await
     }
 
-    /// Calls [`Link::request`] with the [`split_args`] of `line`.
+    /// Calls [`Link::request`] with the words of `line`.
     pub async fn request_line(&mut self, line: &str) -> Option<Value> {
         self.request(split_args(line)).await
     }

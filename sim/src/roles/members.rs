@@ -1,7 +1,7 @@
 //! An operator who adds, drains, removes and replaces nodes, and who makes mistakes.
 //!
 //! The [`operator`] records the node states requested by its acknowledged `ECLUSTER` commands (orders). After the
-//! faults, the cluster must [`settle`] in exactly those states. Unsafe or invalid commands must be rejected, and safe
+//! faults, the cluster must [converge](convergence) on exactly those states. Unsafe or invalid commands must be rejected, and safe
 //! commands accepted. [`losses`] destroys disks and machines, and [`directory_copies`] starts servers on directories that the
 //! cluster must refuse. [`era`] rebuilds the cluster after a restore or a recovery. [`zones`] changes and
 //! cuts off zones.

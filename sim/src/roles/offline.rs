@@ -1,6 +1,6 @@
 //! An operator who verifies, repairs, exports and recovers data directories.
 //!
-//! The operator copies the data directories of one or more servers to another machine (`bench`). The tools must report
+//! The operator copies the data directories of one or more servers to another machine (`test_bench`). The tools must report
 //! no corruption in the intact copies (`node`), and `recover` must turn a cluster's directories into a single server
 //! (`recover`, `recover_mistakes`). The operator then adds events to the copy (`database`) and tests the tools on it in rounds.
 //! Each round corrupts the copy at random places (`corrupt`), and a model that knows the corrupt bytes (`corruption_case`,
@@ -67,7 +67,6 @@ pub(super) const BUGS: &[Mutant] = &[
 /// Directories with more bytes than this are too expensive to copy.
 const MAX_DIRECTORY_BYTES: usize = 3 << 20;
 
-/// The maximum number of outdated directory copies that the operator keeps.
 const MAX_OLDER_COPIES: usize = 5;
 
 /// One step of this role.

@@ -3,7 +3,7 @@
 //! The [`writer`] and the [`reader`] run concurrently, each choosing its own nodes. The first ordered read of a cluster
 //! enables its feature flags, usually during the faults. [`hidden_notes`] then checks that clients cannot see the notes that
 //! the cluster writes, and [`post_fault`] runs the checks that require an idle cluster.
-//! The [`position_writes`] writes with positions, and the [`position_reads`] reads from them.
+//! [`position_writes`] writes with positions, and [`position_reads`] reads from them.
 
 mod hidden_notes;
 mod position_reads;
@@ -107,7 +107,7 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
     vec![script]
 }
 
-/// Draws the steps that use positions, from a random stream of their own.
+/// Generates the steps that use positions, from a random stream of their own.
 fn random_position_steps(spec: &RunSpec, first_read_ms: u64) -> Script<Step> {
     let rng = &mut Prng::new(xxh3_64_with_seed(b"order.positions", spec.seed));
     let faults_ms = spec.settings.faults_ms;

@@ -21,18 +21,15 @@ pub(crate) fn text(value: &Value) -> String {
     }
 }
 
-/// Returns the items of an array.
 pub(crate) fn items(value: &Value) -> &[Value] {
     if let Value::Array(items) = value { items } else { &[] }
 }
 
-/// Returns the value of a key in a RESP3 map.
 pub(crate) fn field<'a>(map: &'a Value, key: &str) -> &'a Value {
     let Value::Map(entries) = map else { return &Value::Null };
     entries.iter().find(|(own, _)| own.text() == Ok(key)).map_or(&Value::Null, |(_, value)| value)
 }
 
-/// Returns the integer value of a key in a RESP3 map.
 pub(crate) fn number(map: &Value, key: &str) -> Option<usize> {
     field(map, key).number().ok()
 }

@@ -47,7 +47,6 @@ pub(super) fn run_isolated<T: Send, F: Future<Output = T>>(
     joined.map_err(|payload| crate::campaign::panic_text(payload.as_ref()))
 }
 
-/// The client port of a scratch server.
 pub(super) const PORT: u16 = 9_090;
 
 /// Loads the configuration of a scratch server, with these further lines of TOML.

@@ -34,7 +34,6 @@ pub(super) const BUGS: &[Mutant] = &[
 /// The time allowed to detect a dead link (3 s), reconnect (1 s), elect a leader (2 s) and append.
 const BOUND_MS: u64 = 8_000;
 
-/// The delay before a failed append is retried.
 const RETRY_MS: u64 = 100;
 
 /// One append, which is attempted until it succeeds.
@@ -140,7 +139,7 @@ fn healthy_majority(env: &ActorEnv, bucket: u16, since_ms: u64) -> CheckResult<V
     Ok(if 2 * healthy.len() > count { healthy } else { Vec::new() })
 }
 
-/// Returns the member machines that host an undamaged voter of `bucket`, and the bucket's total number of voters.
+/// Returns the member machines that host an intact voter of `bucket`, and the bucket's total number of voters.
 fn voters(env: &ActorEnv, bucket: u16) -> CheckResult<(Vec<usize>, usize)> {
     let (fleet, disks) = (env.fleet(), &env.ctx.world.disks);
     let mut machines = fleet.with_status(MemberStatus::Member);

@@ -7,8 +7,8 @@
 //!   reads them back ([`inspect`]). It sends requests as users with restricted permissions ([`restricted_user`]), revokes
 //!   permissions that are in use ([`revoke`]), reads `ACL LOG` ([`denials`]), and starts servers on its own machine
 //!   ([`scratch`]).
-//! - The visitor logs in with correct and wrong passwords ([`logins`]).
-//! - The stranger sends requests without a login to every machine, including machines that are still joining
+//! - A second client logs in with correct and wrong passwords ([`logins`]).
+//! - A third client sends requests without a login to every machine, including machines that are still joining
 //!   ([`anonymous`]).
 //!
 //! In half of the runs, each node has its own users, as after an upgrade. In the others the users are shared: the

@@ -24,7 +24,6 @@ use crate::violation::{CheckResult, require};
 /// How long the operator usually waits for a backup while the servers have faults.
 const TIMEOUT_MS: u64 = 4_000;
 
-/// The state of the model and of the backup directory before a backup starts.
 struct PreBackupState {
     start: FaultBaseline,
     floors: Vec<u64>,

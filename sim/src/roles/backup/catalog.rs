@@ -5,7 +5,6 @@ use crate::roles::files::{DirView, TextFields, decode, parse_numbers};
 pub(super) const MAIN: &str = "backup";
 pub(super) const SPARE: &str = "backup.spare";
 
-/// The number of snapshots that a catalog keeps.
 pub(super) const MAX_SNAPSHOTS: usize = 256;
 
 /// A snapshot in the catalog: its time, and the number of events in each bucket.
@@ -46,7 +45,6 @@ pub(super) struct Catalog {
 pub(super) struct Catalogs {
     /// The catalog that the backup tools must use: the main file if it is valid, otherwise the spare copy.
     pub(super) usable: Option<Catalog>,
-    /// Whether the usable catalog is the spare copy.
     pub(super) is_spare: bool,
     /// The names of the catalog files that exist but are corrupt.
     pub(super) corrupt: Vec<&'static str>,

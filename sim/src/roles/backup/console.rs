@@ -24,7 +24,6 @@ pub(super) struct CapturedReport {
     pub(super) saved_events: u64,
 }
 
-/// The exit code, output and progress reports of one run of a tool.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Output {
     /// The exit code, or `None` if the tool crashed.
@@ -34,7 +33,6 @@ pub(super) struct Output {
     pub(super) reports: Vec<CapturedReport>,
 }
 
-/// A console that captures the output and reports of one tool invocation.
 pub(super) struct OutputCapture {
     io: Io,
     began: Mono,
@@ -93,7 +91,6 @@ impl Output {
         self.code == Some(code) && error.is_some_and(|(_, error)| error.contains(text))
     }
 
-    /// Creates a violation whose message gives `expected` and the tool's actual exit code, stdout and stderr.
     pub(super) fn violation(&self, code: &str, expected: &str) -> Violation {
         let Self { code: exit, out, err, .. } = self;
         let detail =
@@ -114,7 +111,6 @@ impl Output {
         self.reports.iter().any(|it| is_wanted(&it.report))
     }
 
-    /// Returns the progress reports from the copying phase.
     pub(super) fn copy_progress(&self) -> Vec<(&CapturedReport, Progress)> {
         let progress =
             |it: &CapturedReport| if let Report::Copying(it) = it.report { Some(it) } else { None };
@@ -210,7 +206,6 @@ pub(super) fn split_time(text: &str) -> Option<(u64, &str)> {
     Some((parse_time(time).ok()?, rest))
 }
 
-/// Whether `text` is the description of `snapshot`, followed by `suffix`.
 pub(super) fn describes_snapshot(text: &str, snapshot: &Snapshot, suffix: &str) -> bool {
     let rest = format!("{} events{suffix}", HumanCount(snapshot.total_events()));
     split_time(text) == Some((snapshot.time_ms, &rest))

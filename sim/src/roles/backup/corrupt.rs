@@ -40,7 +40,7 @@ pub enum BackupMutation {
 }
 
 impl BackupMutation {
-    /// All kinds of mirror change. Some are listed twice so that they are picked more often.
+    /// Some mutations are listed twice so that they are picked more often.
     pub(super) const ALL: [Self; 14] = [
         Self::Flip,
         Self::Flip,

@@ -39,7 +39,6 @@ pub enum ToolFault {
     NoDirectorySync,
 }
 
-/// The fault and limits for one invocation of a tool.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RunConditions {
     pub(super) tool_fault: ToolFault,
@@ -52,7 +51,6 @@ pub(super) struct RunConditions {
     pub(super) patience_ms: Option<u64>,
 }
 
-/// The result of one run of a tool.
 pub(super) struct ToolRun {
     pub(super) output: Output,
     /// The fault that was actually triggered.
@@ -179,7 +177,6 @@ pub(super) async fn with_io<T>(env: &ActorEnv, body: impl AsyncFnOnce(&Io) -> T)
     result
 }
 
-/// A `Probe` that overrides the `backup.reread_bytes` tuning knob and forwards all other calls to `io`.
 struct KnobOverride {
     io: Io,
     reread_bytes: Option<u64>,

@@ -16,14 +16,12 @@ use crate::workload::context::sleep_ms;
 /// How long the operator waits for a tool that needs a server.
 const TIMEOUT_MS: u64 = 3_000;
 
-/// A reason for which the backup or restore tool must refuse its target directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InvalidTarget {
     /// Another process holds the directory lock.
     Locked,
     /// The directory contains unrelated files.
     Occupied,
-    /// The directory is a server's data directory.
     DataDirectory,
     OtherDatabase,
     OtherSizes,

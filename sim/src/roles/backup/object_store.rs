@@ -20,7 +20,6 @@ use crate::roles::{pick, to_usize};
 /// The error of a request during an outage.
 pub(super) const OUTAGE: &str = "the object store is down";
 
-/// The shared state of the store.
 #[derive(Debug, Default)]
 pub(super) struct StoreState {
     pub(super) objects: BTreeMap<String, Bytes>,
@@ -35,7 +34,6 @@ pub(super) struct StoreState {
     pub(super) seed: u64,
 }
 
-/// A handle to the store.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ObjectStore(Arc<Mutex<StoreState>>);
 

@@ -16,7 +16,6 @@ use crate::roles::{ActorEnv, pick};
 use crate::violation::{CheckResult, require};
 use crate::workload::context::now_ms;
 
-/// The state of the backup operator role.
 pub(super) struct Operator<'a> {
     pub(super) env: &'a ActorEnv,
     /// The directory that backups go to.
@@ -24,10 +23,9 @@ pub(super) struct Operator<'a> {
     /// A known-good copy of each database's logs, keyed by database id.
     references: BTreeMap<String, ReferenceLogs>,
     no_reference: ReferenceLogs,
-    /// For each database id, the number of restores and recoveries (`Stage::era`) that had happened when the servers
+    /// For each database id, the number of restores and recoveries (`RunContext::era`) that had happened when the servers
     /// used that id.
     pub(super) eras: BTreeMap<String, usize>,
-    /// The ids of the restored databases.
     pub(super) restored_ids: BTreeSet<String>,
     /// The number of disk operations in the last complete backup and in the last complete restore.
     pub(super) operations: (u64, u64),
@@ -36,7 +34,6 @@ pub(super) struct Operator<'a> {
     pub(super) archive: Option<(usize, Archive)>,
 }
 
-/// The result of comparing a backup directory with a known-good copy of the logs.
 pub(super) struct BackupHealth {
     pub(super) catalogs: Catalogs,
     /// The corrupt segments up to the newest snapshot.
@@ -61,7 +58,6 @@ impl FaultBaseline {
         Self { era: env.ctx.era(), tick, was_calm: env.is_stable(), at_ms: now_ms() }
     }
 
-    /// Returns whether the servers have had no fault since this `FaultBaseline` was recorded.
     pub(super) fn has_stayed_healthy(&self, env: &ActorEnv) -> bool {
         let since = env.fleet().stable_since_ms();
         self.was_calm
@@ -70,7 +66,6 @@ impl FaultBaseline {
                 .is_some_and(|it| it.max(env.fleet().client_cut_until_ms(env.number)) < self.at_ms)
     }
 
-    /// Returns whether injected server faults can explain `error`, received by a request or a backup.
     pub(super) fn explains_error(&self, env: &ActorEnv, error: &str) -> bool {
         const OUTAGES: [&str; 7] = [
             "failed to connect to",
@@ -91,7 +86,6 @@ impl FaultBaseline {
             || (error.contains("did not stand still") && is_slow)
     }
 
-    /// Returns whether injected server faults can explain a backup's failure.
     pub(super) fn explains_failure(&self, env: &ActorEnv, output: &Output) -> bool {
         let error = output.err.split_once("error: ").map_or("", |(_, error)| error);
         let code = if error.contains("The server cannot supply") { 2 } else { 3 };
@@ -168,7 +162,6 @@ impl<'a> Operator<'a> {
         BackupHealth { catalogs, corrupt, all_corrupt }
     }
 
-    /// Adds the frames that are new in the mirror to the reference copy of the logs.
     pub(super) fn extend_reference(&mut self) -> CheckResult {
         let Some(catalog) = Catalogs::read(&self.mirror).usable else { return Ok(()) };
         let new = || ReferenceLogs::new(self.env.ctx.world.buckets);

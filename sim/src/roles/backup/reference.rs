@@ -16,10 +16,9 @@ use crate::violation::{CheckResult, Violation, require};
 pub(super) const HEADER_LEN: u64 = 4_096;
 pub(super) const FRAME_HEADER_LEN: u64 = 64;
 
-/// One frame of a log.
 pub(super) struct Frame {
     pub(super) at: LogEnd,
-    /// The frame's events. They are internal log records if `is_note` is set.
+    /// Notes if `is_note` is set.
     pub(super) events: Vec<SeenEvent>,
     pub(super) is_note: bool,
     pub(super) append_time_ns: u64,
@@ -32,7 +31,6 @@ pub(super) struct Log {
     segments: BTreeMap<u64, Vec<u8>>,
 }
 
-/// The reference copies of all bucket logs of a database.
 pub(super) struct ReferenceLogs {
     /// The logs, by bucket.
     pub(super) logs: Vec<Log>,
@@ -46,7 +44,6 @@ pub(super) struct CorruptSegment {
     /// The offset of the first bad frame, or 0 if the file is missing. `None` if only the header is corrupt.
     pub(super) offset: Option<u64>,
     pub(super) has_bad_header: bool,
-    /// Whether the file's length differs from the reference copy.
     pub(super) has_wrong_length: bool,
     /// Whether the file is truncated at a frame boundary and otherwise intact. Such a truncation can be detected only
     /// from the next segment's header.
@@ -58,7 +55,6 @@ impl Frame {
         self.at.end - self.at.start
     }
 
-    /// The number of events in the log before this frame.
     pub(super) fn events_before(&self) -> u64 {
         self.at.events - self.events.len() as u64
     }
@@ -74,7 +70,6 @@ impl Log {
         self.frames.last().map_or(0, |frame| frame.at.events)
     }
 
-    /// Returns the reference bytes of segment `number`.
     pub(super) fn segment(&self, number: u64) -> &[u8] {
         self.segments.get(&number).map_or(&[], Vec::as_slice)
     }
@@ -223,7 +218,6 @@ impl ReferenceLogs {
         Ok(())
     }
 
-    /// Returns the reference bytes of a segment file.
     pub(super) fn segment(&self, (bucket, number): (u16, u64)) -> &[u8] {
         self.logs.get(usize::from(bucket)).map_or(&[], |log| log.segment(number))
     }

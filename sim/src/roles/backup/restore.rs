@@ -27,7 +27,6 @@ use crate::violation::{CheckResult, require};
 const STAGING: &str = "restore.partial";
 const ERASURES_HIDDEN: &str = "Corruption in the backup may hide erasures";
 
-/// The arguments and target of one restore, and the state of the backup that it reads.
 pub(super) struct RestoreJob<'a> {
     pub(super) args: &'a RestoreArgs,
     pub(super) target: &'a DirView,
@@ -176,7 +175,6 @@ impl Operator<'_> {
         }
     }
 
-    /// Checks that a partly restored directory cannot be opened as a database.
     async fn require_unopenable(&self, job: &RestoreJob<'_>, has_exited: bool) -> CheckResult {
         let (dir, options) = (&job.target.dir, database_options(job.catalog));
         let opened = machine::with_io(self.env, async |io: &Io| {

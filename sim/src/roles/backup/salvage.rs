@@ -21,7 +21,6 @@ use crate::violation::{CheckResult, require};
 /// A flipped bit is corrected in frames whose body has at most this size.
 const MAX_CORRECTED_BYTES: u64 = 4 << 10;
 
-/// The events that a restored directory has lost.
 pub(super) struct LostEvents {
     /// The next sequence of each partition.
     pub(super) next_sequences: Vec<u64>,
@@ -34,7 +33,6 @@ pub(super) struct LostEvents {
 }
 
 impl LostEvents {
-    /// Returns the `LostEvents` of a restore that lost no events.
     pub(super) fn none(job: &RestoreJob<'_>, reference: &ReferenceLogs) -> Self {
         let mut next_sequences = vec![0; to_usize(job.catalog.number("partition_count"))];
         for seen in reference.events(&job.snapshot.events) {

@@ -16,7 +16,6 @@ use crate::roles::files::DirView;
 use crate::spec::RunSpec;
 use crate::violation::{CheckResult, require};
 
-/// Draws a higher bucket count that the run's partition count allows.
 pub(super) fn random_bucket_count(spec: &RunSpec, rng: &mut Prng) -> Option<u16> {
     let (old, partitions) = (spec.settings.buckets, spec.settings.partitions);
     let is_possible = |new: &u16| new.is_multiple_of(old) && partitions.is_multiple_of(*new);

@@ -60,7 +60,6 @@ impl Append {
         )
     }
 
-    /// Registers the first attempt of a write with tags and conditions.
     pub(super) fn begin_write(
         world: &Oracle,
         key: Uuid,
@@ -92,7 +91,6 @@ impl Append {
         self.is_new && self.events.iter().all(|it| it.event_id.is_some())
     }
 
-    /// Registers a retry of this append.
     pub(super) fn retry(&self, world: &Oracle) -> Self {
         let attempt = world.begin_append(self.attempt.op, world.disks.boot_count());
         Self { attempt, is_new: false, ..self.clone() }
@@ -199,7 +197,6 @@ impl Client<'_> {
         })
     }
 
-    /// Records that the outcome of an append is unknown.
     pub(super) fn record_unknown(&self, append: Option<Append>) -> CheckResult {
         append.map_or(Ok(()), |it| {
             self.world.check_failure(
@@ -217,7 +214,6 @@ impl Client<'_> {
         })
     }
 
-    /// Checks the reply to `EWRITE`.
     pub(super) fn check_write(
         &mut self,
         pending: &mut PendingRequest,

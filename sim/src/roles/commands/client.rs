@@ -38,7 +38,6 @@ pub(super) struct PendingRequest {
     pub(super) floors: PartitionEnds,
     /// For each bucket, the number of erasure and trim records that the reply must reflect.
     pub(super) removals: RemovalCounts,
-    /// The append that the request performs, if any.
     pub(super) append: Option<Append>,
     /// The data for checking the reply against the user's ACL rules, if a user with restricted permissions sent the
     /// request.
@@ -126,7 +125,6 @@ impl<'a> Client<'a> {
         self.flush().await
     }
 
-    /// Returns the connected server's setting `key` as a number.
     pub(super) fn setting(&self, key: &str) -> Option<u64> {
         self.settings.get(key)?.parse().ok()
     }
@@ -183,7 +181,6 @@ impl<'a> Client<'a> {
         link.send_bytes(second).await;
     }
 
-    /// Sends the pipelined requests and checks all their replies.
     pub(super) async fn flush(&mut self) -> CheckResult {
         self.send().await;
         loop {
@@ -229,7 +226,6 @@ impl<'a> Client<'a> {
         self.disconnect().map(|()| false)
     }
 
-    /// Receives and checks subscription frames for `ms` milliseconds.
     pub(super) async fn receive_frames(&mut self, ms: u64) -> CheckResult {
         let until = now_ms() + ms;
         while now_ms() < until {

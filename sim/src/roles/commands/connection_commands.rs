@@ -166,7 +166,6 @@ impl Client<'_> {
         reply.require("client", simple_string("OK"))
     }
 
-    /// Checks the fields of `CLIENT INFO` that the model knows.
     fn check_client_info(&self, reply: Reply<'_>) -> CheckResult {
         let (session, text) = (&self.session, |bytes| String::from_utf8_lossy(bytes));
         let (all, channels, patterns) =

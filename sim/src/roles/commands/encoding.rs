@@ -13,7 +13,6 @@ const INLINE_BYTES: usize = 2_000;
 /// The longest line that a server accepts.
 const LINE_BYTES: usize = 64 << 10;
 
-/// Writes a request as an array of bulk strings.
 pub(super) fn write_array(request: &[Bytes], to: &mut Vec<u8>) {
     to.extend(format!("*{}\r\n", request.len()).bytes());
     request.iter().for_each(|argument| write_bulk(argument, to));

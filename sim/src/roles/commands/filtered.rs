@@ -11,7 +11,6 @@ use crate::history::SeenEvent;
 use crate::oracle::filter::{ReadFilter, SequenceSpan};
 use crate::violation::CheckResult;
 
-/// The reply to a filtered read, with the count and byte limits of its request.
 struct FilteredReply {
     events: Vec<SeenEvent>,
     next: Vec<u64>,

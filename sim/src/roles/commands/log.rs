@@ -16,7 +16,6 @@ use crate::oracle::removals::RemovalCounts;
 use crate::oracle::trimmed::ReadChecker;
 use crate::workload::checks::Oracle;
 
-/// Nanoseconds in a millisecond.
 pub(super) const NS_PER_MS: u64 = 1_000_000;
 
 /// The fixed overhead of an event in the size of a reply.
@@ -91,7 +90,6 @@ impl Source {
         self.stream.clone().unwrap_or_else(|| self.partition.to_string().into())
     }
 
-    /// Returns the source's durable event at `position`.
     pub(super) fn event_at(&self, world: &Oracle, position: u64) -> Option<SeenEvent> {
         let disk_log = world.disk_log.borrow();
         let id =
@@ -118,7 +116,6 @@ impl Source {
     }
 }
 
-/// Returns the number of events that clients have seen in each partition.
 pub(super) fn observed_ends(world: &Oracle) -> PartitionEnds {
     world.ledger.borrow().partitions().collect()
 }

@@ -14,7 +14,6 @@ use crate::oracle::times::SeekTarget;
 use crate::oracle::trimmed::ScanSummary;
 use crate::violation::{CheckResult, Violation};
 
-/// The parameters of a scan.
 #[derive(Debug, Clone, Copy)]
 struct Scan {
     range: Range,
@@ -312,7 +311,6 @@ fn event_of_row(stored: SeenEvent, row: &Value, fields: FieldList) -> Option<See
     (event_row(&seen, fields) == *row).then_some(seen)
 }
 
-/// Returns the expected `ESINFO` reply for a stream with the given first and last events.
 fn expected_stream_info(first: &SeenEvent, last: &SeenEvent) -> Value {
     map([
         ("stream_id", bulk(&last.stream)),

@@ -16,7 +16,6 @@ use crate::workload::replies;
 /// Pairs of a stream id or partition number, and a position in that stream or partition.
 type Positions = Vec<(Bytes, u64)>;
 
-/// The protocol of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Dialect {
     /// RESP2 by default, because the client has not chosen a version with `HELLO`.
@@ -46,7 +45,6 @@ impl<'a> Reply<'a> {
         self.require("refusal", refusal_reply(refusal))
     }
 
-    /// Wraps a nested `value` as a reply with the same RESP version.
     pub(super) fn nested(self, value: &'a Value) -> Self {
         Self { value, ..self }
     }
@@ -55,7 +53,6 @@ impl<'a> Reply<'a> {
         Fields::of(self.value).ok()?.get(name).ok()
     }
 
-    /// Parses the field `name` with `read`.
     pub(super) fn parse_field<T, E>(
         self,
         name: &'static str,
@@ -64,12 +61,11 @@ impl<'a> Reply<'a> {
         self.field(name).and_then(|it| read(it).ok()).ok_or_else(|| self.format_violation())
     }
 
-    /// Returns the number of trimmed events that the reply reports.
     pub(super) fn trimmed_count(self) -> u64 {
         self.field("trimmed").and_then(|it| it.number().ok()).unwrap_or(0)
     }
 
-    /// Returns the expected `trimmed_count` field, or `None` if the count is 0, because the server must then omit the field.
+    /// Returns the expected `trimmed` field, or `None` if the count is 0, because the server must then omit the field.
     pub(super) fn trimmed_entry(self) -> Option<(&'static str, Value)> {
         (self.trimmed_count() > 0).then(|| ("trimmed", number(self.trimmed_count())))
     }
@@ -120,7 +116,6 @@ impl<'a> Reply<'a> {
         self.check_filtered_events(world, &ReadFilter::default())
     }
 
-    /// Like `events`, for a read with a filter.
     pub(super) fn check_filtered_events(
         self,
         world: &Oracle,
@@ -158,7 +153,6 @@ pub(super) fn event_row(seen: &SeenEvent, fields: FieldList) -> Value {
     Value::Array(fields.as_slice().iter().map(value).collect())
 }
 
-/// Returns the fields of the map that represents `seen` in a reply.
 fn event_entries(seen: &SeenEvent) -> [(&'static str, Value); 12] {
     [
         ("event_id", uuid(seen.id)),
@@ -229,13 +223,11 @@ pub(super) fn refusal_reply(refusal: &Refusal) -> Value {
     error(refusal.code(), &refusal.to_string())
 }
 
-/// The number that follows `marker` in the text of an error.
 pub(super) fn number_after(value: &Value, marker: &str) -> Option<u64> {
     let Value::Error { text, .. } = value else { return None };
     text.split_once(marker)?.1.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// Returns the first 500 characters of a value's `Debug` output.
 pub(super) fn short_debug(value: &impl std::fmt::Debug) -> String {
     format!("{value:?}").chars().take(500).collect()
 }

@@ -320,7 +320,6 @@ impl Client<'_> {
         }
     }
 
-    /// Returns whether the reply is an error that is acceptable because an injected fault may have caused it.
     pub(super) fn is_error_excused(
         &self,
         pending: &PendingRequest,

@@ -57,7 +57,6 @@ fn has_global_effect(request: &[Bytes]) -> bool {
     })
 }
 
-/// Picks a random command table entry that `is_wanted` accepts.
 fn random_command(rng: &mut Prng, is_wanted: impl Fn(&CommandEntry) -> bool) -> CommandEntry {
     pick(rng, &command_table::entries().filter(is_wanted).collect::<Vec<_>>())
 }

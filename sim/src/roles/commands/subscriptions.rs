@@ -25,7 +25,6 @@ use crate::workload::message::{self, Message};
 
 mod commands;
 
-/// The kind of a subscription, which determines the format of its frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum SubscriptionKind {
     Frames(PushKind, ReadFilter),
@@ -85,7 +84,6 @@ impl SubscriptionKind {
         Some(all.into_iter().filter(|it| glob_matches_exactly(glob, it)).collect())
     }
 
-    /// Returns whether the subscription must still deliver an event between `position` and `end`.
     fn has_undelivered(&self, world: &Oracle, position: &PositionRange, end: u64) -> bool {
         let mut events = (position.most..end).map_while(|it| position.source.event_at(world, it));
         let disk_log = world.disk_log.borrow();
@@ -381,7 +379,6 @@ impl Client<'_> {
     }
 }
 
-/// Builds the expected confirmation of subscribing to or unsubscribing from a channel or pattern.
 fn expected_confirmation(kind: &str, name: Option<&Bytes>, count: usize) -> Value {
     Value::Push(vec![bulk(kind), name.map_or(Value::Null, bulk), number(count as u64)])
 }

@@ -36,7 +36,6 @@ pub(in crate::roles) struct ArgGenerator<'a> {
     pub(super) cursors: Vec<Cursor>,
     /// The ids of subscriptions, each with its number of received events.
     pub(super) subscriptions: Vec<(Uuid, u64)>,
-    /// The channels and patterns that the connection is subscribed to.
     pub(super) channels: Vec<Bytes>,
     /// Whether subsequent requests reuse the current partition key, as required within a transaction.
     pub(super) keeps_key: bool,
@@ -72,7 +71,6 @@ impl<'a> ArgGenerator<'a> {
         }
     }
 
-    /// Generates a random request for the command table entry `entry`.
     pub(in crate::roles) fn random_request(
         &mut self,
         rng: &mut Prng,
@@ -120,12 +118,10 @@ impl<'a> ArgGenerator<'a> {
         self.key
     }
 
-    /// Returns the most recently picked stream of the current partition key.
     pub(super) fn current_stream(&self) -> String {
         self.stream.clone()
     }
 
-    /// Returns a unique string.
     pub(super) fn unique_string(&mut self) -> String {
         self.serial += 1;
         format!("tag-{}-{}", self.env.number, self.serial)
@@ -373,7 +369,6 @@ impl<'a> ArgGenerator<'a> {
         })
     }
 
-    /// Generates a value for an argument that `event_value` does not handle.
     fn other_value(&mut self, rng: &mut Prng, entry: CommandEntry, name: &str) -> String {
         let login = self.env.ctx.login.clone();
         let (user, password) = login.unwrap_or(("default".to_owned(), "any".to_owned()));

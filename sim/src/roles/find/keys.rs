@@ -13,7 +13,6 @@ use crate::roles::reply::{field, info_value};
 use crate::spec::RunSpec;
 use crate::violation::{CheckResult, require};
 
-/// Returns the partition key that the database's key rule derives from the stream name.
 pub(super) fn default_key(spec: &RunSpec, name: &str) -> Uuid {
     if spec.has_single_key() {
         return default_partition_key(b"");

@@ -24,7 +24,6 @@ const TIMEOUT_MS: u64 = 10_000;
 /// How long a subscription waits for new events.
 const LISTEN_MS: u64 = 500;
 
-/// The kind of command that a filtered read uses.
 #[derive(Debug, Clone)]
 enum ReadKind {
     Key(Key),
@@ -48,7 +47,6 @@ fn random_starts(
     partitions.map(span).collect()
 }
 
-/// Builds an `EPSUB` that starts each partition of `spans` at its next position.
 fn build_epsub(spans: &[SequenceSpan]) -> EPSub {
     let positions: Vec<_> =
         spans.iter().map(|it| format!("{}={}", it.partition, it.next)).collect();
@@ -89,7 +87,6 @@ fn build_request(
     (AnyCommand::EReadFiltered(read), count)
 }
 
-/// Checks a received event against the filter and the model, and records it.
 fn check_event(
     words: &Vocabulary<'_>,
     wanted: &ReadFilter,

@@ -19,7 +19,6 @@ const PREFIXES: [&str; 10] =
 /// A time that is earlier than the clocks of the servers.
 pub(super) const EARLY_MS: u64 = 1_700_000_000_000;
 
-/// A partition key and the streams that this role writes under it.
 #[derive(Debug)]
 pub(super) struct KeyGroup {
     /// The name from which the key is derived, or `None` for the key shared with other clients.
@@ -40,7 +39,7 @@ pub(super) fn stream_id(name: &str) -> StreamId {
 }
 
 impl<'a> Vocabulary<'a> {
-    /// Creates four topics: two with name-derived keys in the same partition, a third in any partition, and one whose
+    /// Creates four key groups: two with name-derived keys in the same partition, a third in any partition, and one whose
     /// key other clients also use.
     pub(super) fn new(env: &'a ActorEnv) -> Self {
         let world = &env.ctx.world;
@@ -71,7 +70,6 @@ impl<'a> Vocabulary<'a> {
         rng.pick(&self.topics).expect("there are topics")
     }
 
-    /// Returns whether the database's key rule maps `stream` to the partition key of `topic`.
     pub(super) fn maps_to_key(&self, topic: &KeyGroup, stream: &str) -> bool {
         keys::default_key(self.env.spec(), stream) == topic.key
     }
@@ -130,7 +128,6 @@ impl<'a> Vocabulary<'a> {
         since_ms.is_some() && self.env.healthy_since_ms() == since_ms
     }
 
-    /// Checks that a read error could have been caused by an injected fault, and reports a violation otherwise.
     pub(super) fn check_read_error(
         &self,
         since_ms: Option<u64>,

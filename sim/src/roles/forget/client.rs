@@ -80,7 +80,6 @@ impl<'a> RoleState<'a> {
             .unwrap_or_else(|| self.stream_without_rule(rng))
     }
 
-    /// Picks a random stream that no retention rule covers.
     pub(super) fn stream_without_rule(&self, rng: &mut Prng) -> &Stream {
         self.streams
             .get(super::pick(rng, &[0_usize, 0, 0, 1, 2, 3]))
@@ -125,7 +124,6 @@ impl Stream {
         ids.filter_map(|id| disk_log.events().get(id).cloned()).collect()
     }
 
-    /// Returns the stream's events that are known to be committed.
     pub(super) fn committed_events(&self, world: &Oracle) -> Vec<SeenEvent> {
         let floor = world.ledger.borrow().sequence_floor(self.partition);
         self.stored_events(world).into_iter().filter(|it| it.sequence < floor).collect()
@@ -162,7 +160,7 @@ impl<'a> Client<'a> {
         self.link.as_mut()?.reply(patience_ms).await
     }
 
-    /// Returns the next reply, or `None` on a timeout or an error that an injected fault can cause. The `finale` module
+    /// Returns the next reply, or `None` on a timeout or an error that an injected fault can cause. The `post_fault` module
     /// checks that such errors stop once fault injection ends.
     pub(super) async fn next_outcome(&mut self) -> CheckResult<Option<Value>> {
         let reply = self.next_reply().await;
@@ -184,7 +182,6 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Fails with a violation that quotes the request `line` and its `reply`, unless `is_right` is true.
 pub(super) fn require_reply(
     is_right: bool,
     checker: &str,

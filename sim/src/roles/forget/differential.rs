@@ -51,7 +51,6 @@ const MAX_STEPS: u64 = 24;
 /// The number of times that an erasure is sent before `pending` must be 0.
 const ERASE_ATTEMPTS: usize = 10;
 
-/// The observations of one twin.
 #[derive(Default)]
 struct TwinObservations {
     /// The time and the number of disk operations after each request.

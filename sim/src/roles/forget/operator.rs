@@ -21,7 +21,6 @@ use crate::violation::{CheckResult, require};
 use crate::workload::context::{now_ms, sleep_ms};
 use crate::workload::replies::parse_violation;
 
-/// How long the operator waits for a compaction to begin.
 const COMPACTION_WAIT_MS: u64 = 3_500;
 
 /// An erasure that is faster than this cannot have had a timeout in its search for streams with the same id.
@@ -112,7 +111,7 @@ impl Client<'_> {
         if targets.is_empty() { Ok(()) } else { self.erase(&targets, None, rng).await.map(drop) }
     }
 
-    /// Sends a removal request. Until it is answered, the model permits the changes that `mandate` describes.
+    /// Sends a removal request. Until it is answered, the model permits the changes that `permit` describes.
     pub(super) async fn send_removal(
         &mut self,
         line: &str,

@@ -91,7 +91,6 @@ impl Client<'_> {
         }
     }
 
-    /// Returns this role's durable events whose latest removal state satisfies `holds`.
     fn events_where(&self, holds: impl Fn(EventState) -> bool) -> Vec<SeenEvent> {
         let disk_log = self.world.disk_log.borrow();
         let events = self.app.streams.iter().flat_map(|it| it.stored_events(self.world));

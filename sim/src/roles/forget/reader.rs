@@ -20,13 +20,11 @@ use crate::roles::split_args;
 use crate::violation::{CheckResult, Violation, require};
 use crate::workload::replies::{self, parse_violation};
 
-/// The number of reads in one pipeline.
 const PIPELINE: usize = 3;
 
 /// How long a subscription waits for its next frame.
 const LISTEN_MS: u64 = 100;
 
-/// The read command that a query uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReadKind {
     Scan,
@@ -122,7 +120,6 @@ impl Client<'_> {
         if rng.chance(1, 8) { self.test_subscription(stream).await } else { Ok(()) }
     }
 
-    /// Reads a stream from its first version.
     pub(super) async fn read_from_start(&mut self, stream: &Stream) -> CheckResult {
         let Some(first) = stream.committed_events(self.world).into_iter().next() else {
             return Ok(());
@@ -186,7 +183,6 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Checks received events against the model, and records them.
     fn check_events(&self, events: &[TaggedEvent]) -> CheckResult<Vec<SeenEvent>> {
         events
             .iter()

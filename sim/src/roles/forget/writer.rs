@@ -34,7 +34,6 @@ pub(super) struct Write {
     rival: Option<SeenEvent>,
 }
 
-/// Returns the unique tag of the event with this id.
 pub(super) fn tag_of(id: u128) -> String {
     marker_of(id).repeat(3)
 }

@@ -98,7 +98,6 @@ impl<'a> Client<'a> {
             && self.env.fleet().is_isolated(machine, since_ms)
     }
 
-    /// Sends a subcommand of `EGROUP` for the group.
     pub(super) async fn request(&mut self, subcommand: &str, arguments: &str) -> RequestResult {
         let line = format!("EGROUP {subcommand} {} {arguments}", self.group.name.borrow());
         let is_moving = || self.group.seek.borrow().is_some() && subcommand != "SEEK";
@@ -121,7 +120,7 @@ impl<'a> Client<'a> {
         let Some(Value::Error { code, text }) = &reply else { return Ok(reply) };
         match code {
             ErrorCode::ReadErr => self.env.ctx.world.check_read_error(None, text)?,
-            // Tolerate these errors here. The `finale` module checks that they stop once fault injection ends.
+            // Tolerate these errors here. The `post_fault` module checks that they stop once fault injection ends.
             ErrorCode::TryAgain
             | ErrorCode::ClusterDown
             | ErrorCode::Timeout
@@ -134,7 +133,6 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Returns a violation that reports an unexpected reply to an `EGROUP` subcommand.
 pub(super) fn unexpected_reply(subcommand: &str, reply: &Value) -> CheckResult {
     require(false, "group", "reply", || format!("{subcommand} got {:.300}", format!("{reply:?}")))
 }

@@ -53,7 +53,6 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Returns a consumer name that has not been used before.
     pub(super) fn new_consumer(&self) -> String {
         format!("w{}", self.consumers.replace(self.consumers.get() + 1))
     }
@@ -74,7 +73,6 @@ impl<'a> Group<'a> {
         era
     }
 
-    /// Stops using the current group, and switches to a new group name.
     pub(super) fn switch_to_new_name(&self) {
         self.name.borrow_mut().push('x');
         self.clear_definition();

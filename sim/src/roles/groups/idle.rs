@@ -16,7 +16,7 @@ const IDLE_MS: u64 = 15_000;
 /// Enough time for a request, or the end of a connection, to take effect.
 const STEP_MS: u64 = 1_500;
 
-/// Gives up at the first request that fails, because the other steps of the role judge availability.
+/// Gives up at the first request that fails, because the other steps of the role check availability.
 pub(super) async fn check(env: &ActorEnv, rng: &mut Prng) -> CheckResult {
     env.wait_for_exclusive().await;
     let (group, since_ms) = (format!("idle{}", env.number), env.healthy_since_ms());
@@ -80,7 +80,6 @@ async fn fetch_info(link: &mut Link, group: &str) -> Option<GroupInfo> {
     GroupInfo::read(&link.request_line(&format!("EGROUP INFO {group}")).await?).ok()
 }
 
-/// Reads and acknowledges one batch.
 async fn process_batch(link: &mut Link, group: &str) -> Option<()> {
     let reply = link.request_line(&format!("EGROUP READ {group} worker")).await?;
     let GroupBatch { delivery, next, .. } = GroupBatch::read(&reply).ok()??;

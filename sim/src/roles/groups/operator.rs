@@ -85,7 +85,6 @@ impl Client<'_> {
         Ok(Some(listed))
     }
 
-    /// Sends `EGROUP INFO`, and checks the reply.
     pub(super) async fn fetch_info(&mut self) -> CheckResult<Option<GroupInfo>> {
         let (world, floors, sent_ms) = (&self.env.ctx.world, self.env.observed_ends(), now_ms());
         let Some(reply) = self.request("INFO", "").await? else { return Ok(None) };

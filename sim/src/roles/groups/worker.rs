@@ -51,7 +51,6 @@ impl Client<'_> {
         self.finish_batch("ACK", &batch, batch.next, rng).await.map(drop)
     }
 
-    /// Reads the next batch of the group, and checks it against the model.
     pub(super) async fn read_batch(&mut self, options: &str) -> CheckResult<Option<Batch>> {
         let (world, count, sent_ms) = (&self.env.ctx.world, self.count, now_ms());
         self.group.model.borrow_mut().on_read_sent(&self.consumer);

@@ -12,7 +12,6 @@ use crate::roles::reply;
 use crate::violation::{CheckResult, Violation, require};
 use crate::workload::context::{now_ms, sleep_ms};
 
-/// How long a healthy cluster may take to settle.
 const SETTLES_WITHIN_MS: u64 = 60_000;
 
 /// Once the faults have ended, an unanswered membership command takes effect or times out within this time.

@@ -15,7 +15,6 @@ use crate::roles::reply;
 use crate::violation::{CheckResult, Violation};
 use crate::workload::context::{now_ms, sleep_ms, timeout_after};
 
-/// The delay before the operator retries a request or polls again.
 pub(super) const RETRY_MS: u64 = 200;
 
 /// How long an operator step may keep retrying after fault injection ends before it is reported as stuck.
@@ -126,12 +125,10 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// Whether the server is a cluster node, and not a single-node server.
     pub(super) fn is_cluster(&self) -> bool {
         !self.env.is_standalone(self.env.fleet().member(0))
     }
 
-    /// Returns the number of voters per bucket in a cluster with `active` active nodes.
     pub(super) fn voter_count(&self, active: usize) -> usize {
         let factor = usize::from(self.env.fleet().factor.get());
         let copies = active.min(factor);
@@ -212,7 +209,6 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Returns a numeric field of a machine's `ECLUSTER STATUS`.
     pub(super) async fn status_field(&self, machine: usize, name: &str) -> Option<usize> {
         reply::number(&self.request(machine, "ECLUSTER STATUS").await?, name)
     }

@@ -18,12 +18,10 @@ pub(super) struct NodeRow {
     pub(super) zone: Option<usize>,
 }
 
-/// Returns whether the field `name` of a reply row is the boolean `true`.
 pub(super) fn is_set(row: &Value, name: &'static str) -> bool {
     *field(row, name) == Value::Boolean(true)
 }
 
-/// Returns the sorted node numbers of the replicas listed in the field `name`.
 pub(super) fn replica_nodes(row: &Value, name: &'static str) -> Vec<usize> {
     let items = items(field(row, name));
     let mut nodes: Vec<usize> = items.iter().filter_map(|it| number(it, "node_id")).collect();
@@ -31,7 +29,6 @@ pub(super) fn replica_nodes(row: &Value, name: &'static str) -> Vec<usize> {
     nodes
 }
 
-/// Sends `ECLUSTER <subcommand>` and returns the items of its array reply.
 pub(super) async fn fetch_rows(link: &mut Link, subcommand: &str) -> Option<Vec<Value>> {
     match link.request_line(&format!("ECLUSTER {subcommand}")).await? {
         Value::Array(rows) => Some(rows),

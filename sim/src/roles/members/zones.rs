@@ -67,7 +67,6 @@ pub(super) fn generate_outage(rng: &mut Prng, spec: &mut RunSpec) -> Script<Step
     script
 }
 
-/// Returns the index of one partition key for each bucket that has one.
 fn keys_by_bucket(places: &Keyspace, buckets: u16) -> BTreeMap<u16, u32> {
     places.keys.iter().map(|home| home.partition % buckets).zip(0..).collect()
 }

@@ -8,20 +8,16 @@ use sierradb_protocol::Value;
 pub(super) use crate::roles::pick;
 use crate::violation::{CheckResult, Violation, require};
 
-/// The name of this role's checker.
 const CHECKER: &str = "monitor";
 
-/// Creates a violation attributed to the `monitor` checker.
 pub(super) fn violation(code: &str, detail: impl Into<String>) -> Violation {
     Violation::new(CHECKER, code, detail)
 }
 
-/// Fails with `code` unless the condition holds.
 pub(super) fn ensure(holds: bool, code: &str, detail: impl FnOnce() -> String) -> CheckResult {
     require(holds, CHECKER, code, detail)
 }
 
-/// Fails with `code` unless both values are equal.
 pub(super) fn ensure_eq<T: PartialEq + Debug>(
     code: &str,
     what: &str,
@@ -31,7 +27,6 @@ pub(super) fn ensure_eq<T: PartialEq + Debug>(
     ensure(found == expected, code, || format!("{what} is {found:?}; expected {expected:?}"))
 }
 
-/// Fails with `code` unless both JSON values are equal.
 pub(super) fn ensure_json_eq(code: &str, what: &str, found: &Json, expected: &Json) -> CheckResult {
     ensure(found == expected, code, || format!("{what} is {found}; expected {expected}"))
 }
@@ -56,7 +51,6 @@ pub(super) fn to_json(value: &Value) -> Json {
     }
 }
 
-/// Returns the error code of a reply, or `None` if it is not an error.
 pub(super) fn error_code(reply: &Json) -> Option<&str> {
     reply.get("error")?.as_str()?.split(' ').next()
 }
@@ -82,7 +76,6 @@ pub(super) fn items(value: &Json) -> &[Json] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Adds the fields of `more` to `object`.
 pub(super) fn extend(object: &mut Json, more: Json) {
     if let (Some(object), Json::Object(more)) = (object.as_object_mut(), more) {
         object.extend(more);

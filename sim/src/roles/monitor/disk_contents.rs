@@ -11,7 +11,6 @@ use crate::reader::{LogReader, segment_name};
 use crate::roles::files::DirView;
 use crate::violation::CheckResult;
 
-/// The size of a segment header.
 const HEADER_BYTES: u64 = 4_096;
 
 /// The contents and file sizes of one non-empty log segment.
@@ -56,7 +55,6 @@ pub(super) struct DiskContents {
 }
 
 impl DiskContents {
-    /// Prepares to read these buckets of the data directory `dir`.
     pub(super) fn new(dir: &str, buckets: impl IntoIterator<Item = u16>) -> Self {
         let reader = |bucket| {
             (bucket, (PathBuf::from(format!("{dir}/buckets/{bucket:05}")), LogReader::new(bucket)))
@@ -125,7 +123,6 @@ impl DiskContents {
         }
     }
 
-    /// Returns the number of distinct streams on the disk.
     pub(super) fn stream_count(&self) -> u64 {
         let streams: BTreeSet<_> =
             self.events.iter().map(|it| (it.partition, &it.stream)).collect();

@@ -9,7 +9,6 @@ use super::compare::{ensure_eq, pick};
 use super::stats::Stats;
 use crate::violation::CheckResult;
 
-/// The HTTP port of every server.
 pub(super) const HTTP_PORT: u16 = 9190;
 
 /// `Accept` headers, and whether each prefers OpenMetrics.
@@ -54,7 +53,6 @@ impl Message {
         (is_head || message.header("content-length") == body.len().to_string()).then_some(message)
     }
 
-    /// The status code of a response.
     pub(super) fn status(&self) -> &str {
         self.first_line.split(' ').nth(1).unwrap_or_default()
     }
@@ -83,7 +81,6 @@ pub(super) fn random_accept(rng: &mut Prng) -> (&'static str, bool) {
     pick(rng, &ACCEPT)
 }
 
-/// Checks the format of a scrape and returns its samples.
 pub(super) fn parse_scrape(response: &Message, is_open_metrics: bool) -> CheckResult<Stats> {
     let kind = response.header("content-type").split(';').next().unwrap_or_default();
     let expected = if is_open_metrics { "application/openmetrics-text" } else { "text/plain" };

@@ -14,7 +14,6 @@ use super::disk_contents::DiskContents;
 use super::stats::Stats;
 use crate::violation::CheckResult;
 
-/// A member of the cluster.
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) machine: usize,
@@ -74,7 +73,6 @@ impl ClusterLayout {
         2 * up.count() > bucket.voters.len()
     }
 
-    /// Returns the buckets that do not have a majority of their voters up.
     pub(super) fn unavailable_buckets(&self) -> Vec<&Bucket> {
         self.buckets.iter().filter(|it| !self.has_majority(it, None)).collect()
     }
@@ -92,7 +90,6 @@ impl ClusterLayout {
         }
     }
 
-    /// Returns the index of the last log entry of `bucket` on the member `node`.
     fn last_index(&self, node: u64, bucket: &Bucket) -> Option<u64> {
         Some(self.members.get(&node)?.contents.last_index(bucket.id))
     }
@@ -179,7 +176,6 @@ impl ClusterLayout {
         ensure_json_eq("cluster/partitions", &format!("a bucket on node {own}"), found, &expected)
     }
 
-    /// Checks a reply to `ECLUSTER NODES`.
     pub(super) fn check_nodes(&self, nodes: &Json) -> CheckResult {
         let listed = |id: &u64| items(nodes).iter().any(|it| number(it, "node_id") == *id);
         ensure(self.members.keys().all(listed), "cluster/nodes", || {

@@ -44,7 +44,6 @@ pub(super) async fn request(link: &mut Link, line: &str) -> CheckResult<Option<J
     }
 }
 
-/// Sends an HTTP request to a machine.
 pub(super) async fn http_get(
     env: &ActorEnv,
     machine: usize,

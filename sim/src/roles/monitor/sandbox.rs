@@ -113,7 +113,6 @@ struct ProcessModel {
     /// The number of stored appends. This is also the expected number of fsyncs, because the sandbox sends appends one
     /// at a time.
     appends: u64,
-    /// The number of buckets that refuse appends.
     refusing: usize,
     /// The bucket, segment and offset of the corrupt frame that the server has found.
     corrupt: Option<(u16, u64, u64)>,
@@ -128,7 +127,6 @@ async fn run_until_idle() {
 }
 
 impl Sandbox {
-    /// Performs one action on the sandbox server, and then sometimes verifies its statistics.
     pub(super) async fn step(&mut self, action: Action, rng: &mut Prng) -> CheckResult {
         if self.setup.has_periodic_scrub() && self.uptime_us() > UPTIME_BEFORE_SCRUB_US {
             self.restart(rng).await?;
@@ -185,7 +183,6 @@ impl Sandbox {
         self.advance_clock(pick(rng, &choices)).await
     }
 
-    /// Runs the final checks and stops the server.
     pub(super) async fn shut_down(mut self, rng: &mut Prng) -> CheckResult {
         self.verify(rng).await?;
         self.stop(true).await

@@ -107,7 +107,6 @@ pub(super) struct Stats {
 }
 
 impl Stats {
-    /// Parses the reply to `INFO`.
     pub(super) fn parse_info(text: &str) -> CheckResult<Self> {
         let mut figures = Self::default();
         for block in text.split("\r\n\r\n").filter(|block| !block.is_empty()) {
@@ -153,12 +152,10 @@ impl Stats {
         Ok(())
     }
 
-    /// Returns the value of the field or metric `name`, if present.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.values.get(name).map(String::as_str)
     }
 
-    /// Returns the field or metric `name` as an integer. Fails if it is missing or not an integer.
     pub(super) fn number(&self, name: &str) -> CheckResult<u64> {
         let parsed = self.get(name).and_then(|value| value.parse().ok());
         parsed.ok_or_else(|| violation("figure/missing", format!("{name} is {:?}", self.get(name))))
@@ -170,7 +167,6 @@ impl Stats {
         from.map_while(|(name, value)| Some((name.strip_prefix(prefix)?, value.as_str()))).collect()
     }
 
-    /// Checks that the field or metric `name` equals `expected`.
     pub(super) fn expect_value(&self, name: &str, expected: impl Display) -> CheckResult {
         let expected = expected.to_string();
         ensure(self.get(name) == Some(&expected), &violation_code(name), || {
@@ -178,7 +174,6 @@ impl Stats {
         })
     }
 
-    /// Checks that each named field or metric has its expected value.
     pub(super) fn expect_all(&self, expected: &[(&str, u64)]) -> CheckResult {
         expected.iter().try_for_each(|(name, value)| self.expect_value(name, value))
     }
@@ -191,7 +186,6 @@ impl Stats {
         })
     }
 
-    /// Checks the invariants of a reply to `INFO all`.
     pub(super) fn check_info(&self) -> CheckResult {
         ensure_eq(
             "info/sections",
@@ -253,7 +247,6 @@ impl Stats {
     }
 }
 
-/// Returns the violation code for a wrong value of `name`, without any metric labels.
 fn violation_code(name: &str) -> String {
     format!("figure/{}", name.split('{').next().unwrap_or_default())
 }

@@ -22,7 +22,6 @@ enum Tool {
     Cluster(ClusterArgs),
 }
 
-/// The exit code and the output of a tool.
 #[derive(Debug, Clone)]
 pub(super) struct ToolRun {
     line: String,
@@ -38,7 +37,6 @@ impl ToolRun {
         self.ensure(self.code == code && has_message, &format!("{code} and {message:?}"))
     }
 
-    /// Fails with the tool's output unless the condition holds.
     pub(super) fn ensure(&self, holds: bool, expected: &str) -> CheckResult {
         let Self { line, code, out, err } = self;
         let name: Vec<&str> =
@@ -51,7 +49,6 @@ impl ToolRun {
     }
 }
 
-/// The stdout and stderr of one tool invocation.
 #[derive(Default)]
 struct OutputBuffers {
     out: CapturedText,
@@ -92,7 +89,6 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    /// Predicts the readiness of a server on which `refusing` of its `buckets` refuse appends.
     pub(super) fn predict(refusing: usize, buckets: usize, cause: &str) -> Self {
         let (code, message) = match refusing {
             0 => (0, String::new()),

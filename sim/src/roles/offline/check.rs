@@ -4,10 +4,8 @@ use std::fmt::Debug;
 
 use crate::violation::{CheckResult, Violation};
 
-/// The maximum number of characters of a value quoted in a violation message.
 const MAX_VALUE_CHARS: usize = 1_500;
 
-/// Returns a violation with this code and message unless the condition holds.
 macro_rules! ensure {
     ($holds:expr, $code:expr, $($detail:tt)+) => {
         $crate::violation::require($holds, "offline", $code, || format!($($detail)+))?
@@ -19,7 +17,6 @@ pub(super) fn violation(code: &str, detail: impl Into<String>) -> Violation {
     Violation::new("offline", code, detail)
 }
 
-/// Requires that two values are equal.
 pub(super) fn ensure_eq<T: PartialEq + Debug>(code: &str, found: T, expected: T) -> CheckResult {
     ensure!(
         found == expected,
@@ -31,7 +28,6 @@ pub(super) fn ensure_eq<T: PartialEq + Debug>(code: &str, found: T, expected: T)
     Ok(())
 }
 
-/// Requires that two lists are equal, and names the first difference.
 pub(super) fn ensure_items_eq<T: PartialEq + Debug>(
     code: &str,
     found: &[T],
@@ -41,12 +37,10 @@ pub(super) fn ensure_items_eq<T: PartialEq + Debug>(
     ensure_eq(code, (equal, found.get(equal)), (equal, expected.get(equal)))
 }
 
-/// Requires that a call has succeeded.
 pub(super) fn ensure_ok<T, E: Debug>(code: &str, result: Result<T, E>) -> CheckResult<T> {
     result.map_err(|error| violation(code, short_debug(&error)))
 }
 
-/// Requires that a call has failed with the error that `is_expected` accepts.
 pub(super) fn ensure_err<T, E: Debug>(
     code: &str,
     result: Result<T, E>,

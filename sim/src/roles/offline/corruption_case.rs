@@ -69,7 +69,6 @@ impl<'a> CorruptionCase<'a> {
         self.copy.files.get(name) != self.original.files.get(name)
     }
 
-    /// Returns the same byte range of a segment from the corrupted copy and from the original, in that order.
     fn copy_and_original(&self, segment: u64, offset: u64, len: u64) -> (&'a [u8], &'a [u8]) {
         let name = self.file_name(segment, "seg");
         (
@@ -119,7 +118,6 @@ impl<'a> CorruptionCase<'a> {
         }
     }
 
-    /// Returns the last group of consecutive intact frames in `frames`.
     pub(super) fn last_intact_frames<'f>(&self, frames: &'f [Frame]) -> Option<&'f [Frame]> {
         frames.rsplit(|frame| !self.is_intact(frame)).find(|run| !run.is_empty())
     }

@@ -11,7 +11,6 @@ pub(super) use crate::roles::to_usize;
 
 pub(super) const PAGE: u64 = 4_096;
 
-/// The byte with which the simulated disk fills an unreadable page.
 pub(super) const UNREADABLE_BYTE: u8 = 0x5a;
 
 /// The number of preallocated zero bytes that are kept after a segment's contents when a directory is copied.
@@ -67,7 +66,6 @@ impl Directory {
         self.bytes(name).starts_with(compacted::MAGIC)
     }
 
-    /// Returns a copy in which no segment is compacted.
     pub(super) fn decompressed(&self) -> Self {
         let mut copy = self.clone();
         for file in copy.files.values_mut() {
@@ -91,7 +89,6 @@ impl Directory {
         }
     }
 
-    /// Removes the files whose names `is_removed` accepts.
     pub(super) fn remove(&mut self, is_removed: impl Fn(&str) -> bool) {
         self.files.retain(|name, _| !is_removed(name));
         self.unreadable.retain(|name, _| !is_removed(name));
@@ -103,7 +100,6 @@ impl Directory {
         self.files.keys().filter_map(move |name| name.strip_prefix(&prefix))
     }
 
-    /// Returns the numbers of the segments of a bucket that have a file with this extension.
     pub(super) fn segment_numbers(&self, bucket: u16, extension: &str) -> Vec<u64> {
         let number = |name: &str| name.strip_suffix(extension)?.strip_suffix('.')?.parse().ok();
         self.names_in(bucket).filter_map(number).collect()
@@ -124,7 +120,6 @@ impl Directory {
         names.into_iter().map(String::as_str).filter(differs).collect()
     }
 
-    /// Returns a bucket's files as an `BucketFiles`, the input of the simulator's own log parser.
     pub(super) fn bucket_files(&self, bucket: u16) -> impl BucketFiles {
         BucketImage { directory: self, bucket }
     }
@@ -152,7 +147,6 @@ pub(super) fn segment_file(bucket: u16, segment: u64, extension: &str) -> String
     format!("buckets/{bucket:05}/{segment:010}.{extension}")
 }
 
-/// Returns a range of `bytes`, clamped to its length.
 pub(super) fn clamped_slice(bytes: &[u8], offset: u64, len: u64) -> &[u8] {
     let rest = bytes.get(to_usize(offset)..).unwrap_or_default();
     rest.get(..to_usize(len)).unwrap_or(rest)
@@ -165,7 +159,6 @@ pub(super) fn write_at(bytes: &mut [u8], offset: u64, new: &[u8]) {
     rest.split_at_mut(new.len()).0.copy_from_slice(new);
 }
 
-/// Reads a little-endian number of `len` bytes.
 pub(super) fn read_le(bytes: &[u8], offset: u64, len: u64) -> u64 {
     clamped_slice(bytes, offset, len)
         .iter()

@@ -23,10 +23,8 @@ use crate::oracle::shared_users::storage;
 use crate::oracle::{erased, notes};
 use crate::violation::CheckResult;
 
-/// An exported part with its bytes.
 type PartWithBytes = (ExportedPart, Vec<u8>);
 
-/// The part of a file that an export includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ExportExtent {
     All,
@@ -34,7 +32,6 @@ enum ExportExtent {
     LastPage,
 }
 
-/// The content that an export is expected to redact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Redaction {
     Nothing,

@@ -51,7 +51,6 @@ pub(super) fn finding_key(finding: &Finding) -> (FindingKey, bool) {
     ((finding.segment, finding.offset, text), is_corruption)
 }
 
-/// The expected report of `verify` for a bucket.
 pub(super) struct ExpectedReport<'a> {
     case: CorruptionCase<'a>,
     depth: VerifyDepth,

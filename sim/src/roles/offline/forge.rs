@@ -16,7 +16,6 @@ use crate::violation::CheckResult;
 /// The byte offset of the first event within a transaction frame.
 const EVENT: u64 = FRAME_HEADER + 24;
 
-/// The length of the fixed fields of an event.
 const EVENT_FIELDS: u64 = 46;
 
 /// The name, offset and length of each segment header field that `verify` can cross-check against the rest of the

@@ -24,7 +24,7 @@ pub(super) struct Frame {
     pub(super) mask: u64,
     pub(super) commit_hint: u64,
     pub(super) header_crc: u64,
-    /// The frame's events. If `is_note` is set, they are internal log records that clients cannot see.
+    /// Notes if `is_note` is set.
     pub(super) events: Vec<SeenEvent>,
     pub(super) is_note: bool,
 }
@@ -110,7 +110,6 @@ impl Log {
         self.frames.iter().flat_map(|frame| &frame.events)
     }
 
-    /// Returns the events that clients can see.
     pub(super) fn visible_events(&self) -> impl Iterator<Item = &SeenEvent> {
         self.frames.iter().filter(|frame| !frame.is_note).flat_map(|frame| &frame.events)
     }
@@ -120,7 +119,6 @@ impl Log {
     }
 }
 
-/// The partition count, bucket count and segment size from a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct ManifestSizes {
     pub(super) partitions: u16,
@@ -282,8 +280,6 @@ pub(super) fn flip_bit(bytes: &mut [u8], at: u64, bit: u64) {
     write_at(bytes, at, clamped_slice(&flipped, 0, 1));
 }
 
-/// Returns whether the manifest requires the `redaction` or `trim` feature, so that the directory may contain erased or
-/// trimmed events.
 pub(super) fn has_removals(directory: &Directory) -> bool {
     manifest_value::<String>(directory, "requires")
         .is_some_and(|it| it.contains("redaction") || it.contains("trim"))

@@ -19,9 +19,7 @@ use crate::violation::CheckResult;
 
 /// The number of rounds, each of which corrupts one index page.
 const ROUNDS: usize = 4;
-/// The number of bits flipped in the corrupted page.
 const FLIPS: usize = 6;
-/// The number of searches to run after reading all streams.
 const SEARCHES: usize = 6;
 
 pub(super) async fn run(bench: &mut TestBench, original: &Directory, logs: &[Log]) -> CheckResult {

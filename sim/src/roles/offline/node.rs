@@ -14,15 +14,12 @@ use super::{database, export, verify};
 use crate::oracle::removals::REMOVABLE;
 use crate::violation::CheckResult;
 
-/// A copy of a server's directory.
 #[derive(Clone)]
 pub(super) struct NodeCopy {
     pub(super) directory: Directory,
-    /// Whether an injected fault may have corrupted the directory.
     pub(super) may_be_corrupt: bool,
 }
 
-/// One bucket's log and replication state, as read from a data directory.
 pub(super) struct Replica {
     pub(super) log: Log,
     pub(super) state: Option<StateSlot>,
@@ -30,7 +27,6 @@ pub(super) struct Replica {
     pub(super) committed: u64,
 }
 
-/// The membership data in the file `cluster`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ClusterFile {
     pub(super) cluster: Uuid,

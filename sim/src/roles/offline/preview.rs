@@ -76,7 +76,6 @@ pub(super) async fn check(bench: &mut TestBench, case: CorruptionCase<'_>) -> Ch
     }
 }
 
-/// Whether the error says that the repair needs an index file which is missing or unusable.
 pub(super) fn lacks_index(case: CorruptionCase<'_>, error: &RepairError) -> bool {
     let is_unusable = |segment| {
         let name = case.file_name(segment, "idx");

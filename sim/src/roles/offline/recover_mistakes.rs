@@ -97,7 +97,6 @@ fn edit_cluster_file(directory: &Directory, change: impl FnOnce(&str) -> String)
     copy
 }
 
-/// Checks that the directory being recovered still has the same cluster membership and logs as `own`.
 fn require_unchanged(bench: &TestBench, own: &Directory) -> CheckResult {
     let after = bench.snapshot();
     ensure_eq("recover/preview-changed", ClusterFile::read(&after), ClusterFile::read(own))?;

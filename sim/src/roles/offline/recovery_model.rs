@@ -11,7 +11,6 @@ use super::recover::{Report, directory_path};
 use super::test_bench::{DIR, TestBench, dir};
 use crate::violation::CheckResult;
 
-/// The frame that the test has corrupted in one or more of the input directories of `recover`.
 #[derive(Debug)]
 pub(super) struct CorruptFrame {
     pub(super) bucket: u16,

@@ -63,7 +63,6 @@ async fn test_wrong_sizes(
     ensure_eq("refusal/segment-size", limits, (segment_bytes, segment_bytes / 4))
 }
 
-/// Requires that every repair of `bucket` fails with an error that `is_expected` accepts.
 async fn require_repairs_fail(
     io: &Io,
     dir: &Path,

@@ -249,8 +249,6 @@ fn check_events<'a>(
     Ok(placeholders)
 }
 
-/// Checks that the number of placeholder events written equals the number of lost events announced in the repair
-/// previews.
 fn check_placeholder_count(operator: &Operator, placeholders: &[&SeenEvent]) -> CheckResult {
     let (mut announced, mut written) = (BTreeMap::new(), BTreeMap::new());
     for lost in operator.holes.iter().flat_map(|loss| &loss.partitions) {

@@ -34,7 +34,6 @@ pub(super) fn dir() -> &'static Path {
     Path::new(DIR)
 }
 
-/// The simulated machine on which the offline tools are tested.
 pub(super) struct TestBench {
     pub(super) host: SimHost,
     pub(super) io: Io,
@@ -46,7 +45,6 @@ pub(super) struct TestBench {
     synced: CheckResult,
 }
 
-/// The result, counters and trace hash of the work that `run` executed on the operator's machine.
 pub(super) struct RunResult<T> {
     pub(super) result: CheckResult<T>,
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -106,12 +104,10 @@ impl TestBench {
         Directory::read(&self.host, DIR)
     }
 
-    /// Checks that the files at [`DIR`] are identical to `directory`.
     pub(super) fn require_unchanged(&self, code: &str, directory: &Directory) -> CheckResult {
         ensure_eq(code, self.snapshot().differences(directory), Vec::new())
     }
 
-    /// Cuts the power, and boots again.
     pub(super) fn power_cycle(&mut self) {
         self.host.clear_faults();
         self.host.power_loss();

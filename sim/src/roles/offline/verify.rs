@@ -131,7 +131,6 @@ pub(super) async fn check_result(bench: &TestBench, code: &str, logs: &[Log]) ->
     logs.iter().try_for_each(|log| check_counts(&report, log))
 }
 
-/// Checks that the report's frame, event and byte counts for a bucket match `log`, which the simulator parsed itself.
 pub(super) fn check_counts(report: &VerifyReport, log: &Log) -> CheckResult {
     let found = report.buckets.iter().find(|it| it.bucket_id == log.bucket);
     let found = found.map(|it| (it.frames, it.events, it.frame_bytes, it.last_index));

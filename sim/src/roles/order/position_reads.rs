@@ -169,7 +169,6 @@ impl PositionReader<'_> {
         Ok(())
     }
 
-    /// Checks received events against the filter and the model.
     fn check_events(&self, events: &[TaggedEvent]) -> CheckResult<Vec<SeenEvent>> {
         let world = &self.env.ctx.world;
         world.read_disks()?;

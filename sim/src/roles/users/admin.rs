@@ -36,7 +36,6 @@ use crate::workload::context::now_ms;
 pub(super) struct Admin<'a> {
     pub(super) env: &'a ActorEnv,
     pub(super) setup: Rc<AuthSettings>,
-    /// Whether the run shares its users.
     pub(super) is_shared: bool,
     /// The machine through which the current step changes shared users.
     pub(super) via: Cell<Option<usize>>,
@@ -163,13 +162,11 @@ impl<'a> Admin<'a> {
             .await
     }
 
-    /// Whether the server of a connection still runs.
     fn is_same_boot(&self, connection: &Connection) -> bool {
         let machine = self.env.fleet().machine(connection.client.machine);
         machine.is_serving() && machine.host.boot_count() == connection.client.boot
     }
 
-    /// Returns the users that the model expects on the server that `connection` is connected to.
     pub(super) fn users(&self, connection: &Connection) -> StepResult<Rc<UserTable>> {
         let ctx = &self.env.ctx;
         let users = ctx.acl.users(ctx, connection.client.machine);

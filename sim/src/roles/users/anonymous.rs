@@ -20,7 +20,6 @@ use crate::roles::{ActorEnv, Link, split_args};
 use crate::violation::{CheckResult, require};
 use crate::workload::context::{now_ms, sleep_ms};
 
-/// How long a probe waits for its reply.
 const TIMEOUT_MS: u64 = 5_000;
 
 /// How long probing continues after the script has ended, while nodes may still be joining.
@@ -30,7 +29,6 @@ const OVERTIME_MS: u64 = 20_000;
 const MAX_ARGUMENTS: usize = 10;
 const MAX_ARGUMENT_BYTES: usize = 16 << 10;
 
-/// The actor that never logs in.
 #[derive(Debug)]
 pub(super) struct AnonymousClient<'a> {
     env: &'a ActorEnv,

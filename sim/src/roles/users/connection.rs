@@ -28,7 +28,6 @@ impl From<Violation> for StepError {
     }
 }
 
-/// The result of a step, or of a part of one.
 pub(super) type StepResult<T = ()> = Result<T, StepError>;
 
 /// Identifies a connection uniquely across all servers and their restarts.
@@ -115,7 +114,6 @@ impl Connection {
         Ok(replies)
     }
 
-    /// Returns whether neither the server nor the network link has had a fault since this connection was opened.
     pub(super) fn is_fault_free(&self, env: &ActorEnv) -> bool {
         is_fault_free(env, self.client.machine, self.link.since_ms)
             && env.fleet().machine(self.client.machine).host.boot_count() == self.client.boot
@@ -130,7 +128,6 @@ impl Drop for Connection {
     }
 }
 
-/// Returns whether `machine` and this actor's network links have been free of faults since `since_ms`.
 pub(super) fn is_fault_free(env: &ActorEnv, machine: usize, since_ms: u64) -> bool {
     let calm_ms = env.fleet().machine(machine).stable_since_ms();
     calm_ms.is_some_and(|it| it.max(env.fleet().client_cut_until_ms(env.number)) < since_ms)

@@ -22,10 +22,8 @@ use crate::workload::context::now_ms;
 const USER: &str = "dee";
 const RULES: &str = "reset on nopass %R~log-* +acl|log +esver +eappend +epscan +eget +@transaction";
 
-/// A user that does not exist.
 const UNKNOWN_USER: &str = "ghost";
 
-/// The maximum number of entries in `ACL LOG`.
 const MAX_LOG_ENTRIES: usize = 128;
 
 /// The simulation time until which repeated denials are certain to share one `ACL LOG` entry. It is just under the

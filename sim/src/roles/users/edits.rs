@@ -36,7 +36,6 @@ pub(super) fn lines_of(file: Option<&[u8]>) -> Vec<String> {
     text.replace("\r\n", "\n").split_terminator(['\n', '\r']).map(str::to_owned).collect()
 }
 
-/// Removes the line that defines the user `name` from the lines of a users file.
 pub(super) fn remove_user(lines: &mut Vec<String>, name: &str) {
     lines.retain(|line| line.starts_with('#') || line.split_whitespace().nth(1) != Some(name));
 }
@@ -147,7 +146,7 @@ pub(super) async fn test_corrupt_file(
         }
     };
     let result = tokio::select! {
-        biased; // a reply that has arrived is judged
+        biased; // a reply that has arrived is checked
         result = admin.change_users(&mut visit, &change) => result,
         () = goes_down => Err(StepError::Interrupted),
     };

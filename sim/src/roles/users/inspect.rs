@@ -114,7 +114,6 @@ fn expected_getuser(user: &User) -> Value {
     Value::Map(fields.map(|(key, value)| (bulk(key), value)).into())
 }
 
-/// Returns the expected reply to `ACL DRYRUN`.
 fn expected_dry_run(users: &UserTable, name: &str, request: &[Bytes]) -> Value {
     let Some(user) = users.get(name) else { return error(format!("User '{name}' not found")) };
     let denial = |needs: &[Permission]| {

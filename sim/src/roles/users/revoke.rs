@@ -136,7 +136,7 @@ async fn begin_activity(
     };
     let (ctx, request) = (&admin.env.ctx, split_args(line));
     let ticket = ctx.acl.begin_request(ctx, connection.client.machine, OWN_USER, &request);
-    // Use the link directly, because `Connection::ask` skips push messages and the reply to `SUBSCRIBE` is a push.
+    // Use the link directly, because `Connection::reply` skips push messages and the reply to `SUBSCRIBE` is a push.
     let reply = connection.link.request(request).await.ok_or(StepError::Interrupted)?;
     ctx.acl.check_reply(ctx, &ticket, &[], &reply)?;
     if matches!(reply, Value::Error { .. }) {

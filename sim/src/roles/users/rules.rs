@@ -84,12 +84,10 @@ pub(super) const INVALID_RULES: [&str; 18] = [
     "(+ping)",
 ];
 
-/// Splits `text` into ACL rules at spaces.
 pub(super) fn split(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_owned).collect()
 }
 
-/// Builds an `ACL SETUSER` change for the user `name` from the space-separated rules in `text`.
 pub(super) fn set_user(name: &str, text: &str) -> AclChange {
     AclChange::Set(name.to_owned(), split(text))
 }

@@ -23,13 +23,11 @@ use crate::roles::{ActorEnv, Script, TimedStep, pick, to_usize};
 use crate::spec::{RunSpec, Settings};
 use crate::violation::{CheckResult, Violation};
 
-/// The number of administrators.
 const ADMINS: u8 = 3;
 
 /// The maximum number of times that the administrators concurrently change a user while faults are injected.
 const ROUNDS: u64 = 16;
 
-/// The name of a node's users file.
 const FILE: &str = "users.acl";
 
 pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
@@ -102,7 +100,6 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
     post_fault::run(env, upgrade, &mut Prng::new(step.seed)).await
 }
 
-/// Reads the text file `name` from a machine's data directory.
 fn read_file(env: &ActorEnv, machine: usize, name: &str) -> Option<String> {
     let bytes = env.fleet().machine(machine).host.current_image(format!("{DIR}/{name}"))?;
     Some(String::from_utf8_lossy(&bytes).into_owned())

@@ -69,7 +69,6 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Returns whether the lookup of a strict write explains its error.
     pub(super) fn is_refused_by_lookup(
         &self,
         sent: &SentWrite,
@@ -131,7 +130,6 @@ impl Writer<'_> {
         last.map_or(Ok(()), |it| check_position(&world.disk_log.borrow(), it.0, &reply).map(drop))
     }
 
-    /// Generates an unconditional write with a new write id.
     fn unconditional_write(&self, topic: &KeyGroup, rng: &mut Prng) -> EWrite {
         let events = (0..rng.between(1, 2)).map(|_| self.random_event(topic, rng)).collect();
         EWrite::new(

@@ -58,7 +58,6 @@ impl Sandbox {
         ensure_eq("clients/closed", "the list of closed connections", closed, vec![id])
     }
 
-    /// Opens connections up to the client limit, and checks that further connections are refused.
     pub(super) async fn test_client_limit(&mut self, rng: &mut Prng) -> CheckResult {
         while (self.connections.len() as u64) < self.setup.max_clients {
             self.connect().await?;
@@ -69,7 +68,6 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Opens a connection that the server must refuse because it has too many clients.
     pub(super) async fn connect_over_limit(&mut self) -> CheckResult {
         let (mut stream, mut input) = (self.dial(PORT).await?, Vec::new());
         run_until_idle().await;

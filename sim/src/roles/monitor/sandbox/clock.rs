@@ -40,7 +40,6 @@ impl ManualClock {
         self.wall_us.load(Ordering::Relaxed)
     }
 
-    /// Advances the monotonic and wall clocks, and wakes the timers.
     pub(super) fn advance(&self, micros: u64) {
         self.now_us.fetch_add(micros, Ordering::Relaxed);
         self.wall_us.fetch_add(micros, Ordering::Relaxed);
@@ -64,7 +63,6 @@ impl ManualClock {
         self.before_step_us.load(Ordering::Relaxed).saturating_sub(self.wall_us())
     }
 
-    /// Makes the wall clock jump by `millis`, leaving the monotonic clock unchanged.
     pub(super) fn jump_wall_clock(&self, millis: i64) {
         self.before_step_us.fetch_max(self.wall_us(), Ordering::Relaxed);
         self.wall_us.store(self.wall_us().saturating_add_signed(millis * 1_000), Ordering::Relaxed);

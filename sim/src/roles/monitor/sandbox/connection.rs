@@ -19,7 +19,6 @@ use crate::roles::monitor::stats::Stats;
 use crate::violation::CheckResult;
 use crate::workload::resp::{self, DecodeError};
 
-/// The maximum number of times that the sandbox polls for a reply.
 const MAX_POLLS: u32 = 200;
 
 /// The client's end of a connection.
@@ -32,7 +31,6 @@ pub(super) struct Connection {
     pub(super) is_closed: bool,
 }
 
-/// A sent request whose reply has not been read yet.
 pub(super) struct PendingRequest {
     pub(super) id: u64,
     command: Option<&'static str>,
@@ -84,7 +82,6 @@ impl Connection {
 }
 
 impl Sandbox {
-    /// Opens a socket to a port of the sandbox.
     pub(super) async fn dial(&self, port: u16) -> CheckResult<Box<dyn Stream>> {
         let stream = self.io.net().connect("127.0.0.1", port).await;
         stream.map_err(|error| violation("sandbox/connect", error.to_string()))
@@ -116,7 +113,6 @@ impl Sandbox {
         if ids.is_empty() || rng.chance(1, 4) { self.connect().await } else { Ok(pick(rng, &ids)) }
     }
 
-    /// Picks a connection as `any_connection` does, and switches it to RESP3.
     pub(super) async fn resp3_connection(&mut self, rng: &mut Prng) -> CheckResult<u64> {
         let id = self.any_connection(rng).await?;
         self.request(id, "HELLO 3").await?;
@@ -170,7 +166,6 @@ impl Sandbox {
         ))
     }
 
-    /// Predicts the line in the request log for a request that has ended with `reply`.
     pub(super) fn predict_log_line(&mut self, mut pending: PendingRequest, reply: &Json) {
         if matches!(pending.command, Some("ESUB" | "EPSUB")) {
             extend(&mut pending.logged, json!({ "subscription": reply }));
@@ -197,23 +192,19 @@ impl Sandbox {
         Ok(reply)
     }
 
-    /// Sends a request and returns its reply.
     pub(super) async fn request(&mut self, id: u64, line: &str) -> CheckResult<Json> {
         let pending = self.send(id, line).await?;
         self.finish_request(pending).await
     }
 
-    /// Sends a request that must fail with `code`.
     pub(super) async fn expect_error(&mut self, id: u64, line: &str, code: &str) -> CheckResult {
         ensure_eq("reply/error", line, error_code(&self.request(id, line).await?), Some(code))
     }
 
-    /// Reads a section of `INFO`.
     pub(super) async fn info(&mut self, section: &str) -> CheckResult<Stats> {
         Stats::parse_info(text(&self.request(CONTROL, format!("INFO {section}").trim_end()).await?))
     }
 
-    /// Sends a request and checks its reply.
     pub(super) async fn expect_reply(
         &mut self,
         id: u64,

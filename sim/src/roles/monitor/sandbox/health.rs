@@ -31,7 +31,6 @@ const STALL_MS: u64 = 500;
 const EXPIRY_US: u64 = 250 * MILLI;
 
 impl Sandbox {
-    /// Injects `fault` into the next operation `op` on a segment file.
     pub(super) fn inject_fault(&self, op: DiskOp, fault: OpFault) {
         let target = Target::Suffix(".seg".to_owned());
         self.host.inject(Fault::On { op, target, after: 0, fault });
@@ -153,7 +152,6 @@ impl Sandbox {
             .expect(FAILED, "failed to connect")
     }
 
-    /// Sends an append that must fail with one of these codes.
     async fn expect_append_error(
         &mut self,
         rng: &mut Prng,

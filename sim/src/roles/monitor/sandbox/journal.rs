@@ -43,7 +43,6 @@ pub(super) struct RequestLog {
 }
 
 impl Sandbox {
-    /// Returns the time until the server next samples its state for the journal.
     pub(super) fn until_sample_us(&self) -> u64 {
         self.process.sampled_us.0 + SECOND - self.clock.now_us()
     }
@@ -157,7 +156,6 @@ impl Sandbox {
     }
 }
 
-/// Returns the fields in which the request log must describe the arguments of `request`.
 pub(super) fn logged_arguments(request: &str, outcome: &str) -> Json {
     let command = AnyCommand::from_args(&split_args(request)).ok().filter(|_| outcome != "NOPERM");
     let Some(command) = command else { return json!({ "omitted": "rejected" }) };

@@ -34,10 +34,8 @@ const USERS: &str = "user second on nopass ~* &* +@all\n\
                      user reader on nopass ~s0 +@all -dbsize\n\
                      user mute on nopass -@all";
 
-/// The values of settings, by name.
 type SettingValues = BTreeMap<&'static str, String>;
 
-/// The settings of the sandbox server.
 #[derive(Debug)]
 pub(super) struct SandboxSettings {
     chosen: SettingValues,
@@ -47,7 +45,6 @@ pub(super) struct SandboxSettings {
     pub(super) max_clients: u64,
 }
 
-/// Returns the configuration sources: the fixed sandbox settings, overridden by `chosen`.
 fn config_sources(chosen: &SettingValues) -> Sources {
     let text = format!(
         "dir = '{DIR}'
@@ -64,7 +61,7 @@ fn config_sources(chosen: &SettingValues) -> Sources {
 }
 
 impl SandboxSettings {
-    /// Returns a setup with the `chosen` settings, and an open file limit high enough not to restrict the number of
+    /// Returns the `chosen` settings, and an open file limit high enough not to restrict the number of
     /// clients.
     pub(super) fn from_values(chosen: SettingValues) -> Self {
         Self { chosen, open_files: (400, 0), max_clients: u64::MAX }

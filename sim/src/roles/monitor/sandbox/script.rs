@@ -36,7 +36,6 @@ use crate::roles::monitor::stats::Stats;
 use crate::violation::CheckResult;
 use crate::workload::context::sleep_ms;
 
-/// The port of the trace collector.
 const COLLECTOR_PORT: u16 = 4_318;
 
 /// How long a script waits after a step, in simulated time. This is enough for the server to finish any work that is

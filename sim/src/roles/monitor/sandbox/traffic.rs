@@ -24,7 +24,6 @@ const STREAMS: [&str; 6] = ["s0", "s1", "s2", "s3", "s4", "s\"5\\"];
 /// How long an fsync stalls, in simulated time. The server's manual clock does not advance with it.
 const STALL: Duration = Duration::from_millis(30);
 
-/// An append of some events to one stream.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Append {
     pub(super) line: String,
@@ -68,7 +67,6 @@ impl Append {
         self.events.push(id);
     }
 
-    /// Creates an append of one small event with `EXPECTED_VERSION any`.
     pub(super) fn unconditional(rng: &mut Prng, stream: &'static str) -> Self {
         let mut append = Self { line: "EAPPEND".to_owned(), stream, ..Self::default() };
         append.push(rng, 10, json!("any"), None);
@@ -82,7 +80,6 @@ impl Append {
 }
 
 impl Sandbox {
-    /// Returns the partition that the stream's default partition key maps to.
     pub(super) fn partition_of(&self, stream: &str) -> u64 {
         let hash = (default_partition_key(stream.as_bytes()).as_u128() >> 46) & 0xffff;
         u64::try_from(hash).unwrap_or(0) % self.setup.number("partition.count")
@@ -206,7 +203,6 @@ impl Sandbox {
         self.await_ack(pending, &append, false).await
     }
 
-    /// Sends a random read: `ESVER`, `EPSEQ`, `EGET`, `ESCAN` or `EPSCAN`.
     pub(super) async fn read(&mut self, rng: &mut Prng) -> CheckResult {
         let (id, stream) = (self.resp3_connection(rng).await?, random_stream(rng));
         let (partition, events) = (self.partition_of(stream), self.contents.stream_events(stream));

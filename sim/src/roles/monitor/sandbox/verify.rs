@@ -42,7 +42,6 @@ impl Sandbox {
         metrics.expect_between("sierradb_syncs_total", process.appends, process.appends + 1)
     }
 
-    /// Scrapes `/metrics` with random `Accept` headers.
     pub(super) async fn scrape(&mut self, rng: &mut Prng) -> CheckResult<Stats> {
         let (accept, is_open_metrics) = http::random_accept(rng);
         http::parse_scrape(&self.http_request("GET /metrics", accept).await?, is_open_metrics)

@@ -13,7 +13,6 @@ use crate::roles::offline::test_bench::TestBench;
 /// The length of the head of a compacted segment.
 const HEAD: u64 = 100;
 
-/// A range of bytes in a file.
 pub(super) struct Region {
     pub(super) kind: &'static str,
     name: String,
@@ -22,7 +21,6 @@ pub(super) struct Region {
     pub(super) frames: Vec<u64>,
 }
 
-/// Lists the regions of the bucket of `log`.
 pub(super) fn list(directory: &Directory, log: &Log) -> Vec<Region> {
     let mut regions = Vec::new();
     // Corruption of a frame that no later frame records as committed could be mistaken for a torn write.
@@ -106,7 +104,6 @@ pub(super) fn corrupt<'a>(
     hits
 }
 
-/// Returns the events and notes that survive the corruption of `hits`.
 pub(super) fn intact_events<'a>(log: &'a Log, hits: &[&Region]) -> Vec<&'a SeenEvent> {
     let is_intact = |frame: &&Frame| {
         let name = segment_file(log.bucket, frame.segment, "seg");

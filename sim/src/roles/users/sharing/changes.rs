@@ -18,7 +18,6 @@ use crate::workload::context::now_ms;
 const TIMEOUT_MS: u64 = 3_000;
 const HEALTHY_TIMEOUT_MS: u64 = 12_000;
 
-/// The kind of a change to a user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChangeKind {
     Grant,
@@ -84,7 +83,6 @@ impl SentChange {
     }
 }
 
-/// Identifies the server process that currently runs on a machine.
 pub(super) fn current_boot(env: &ActorEnv, machine: usize) -> ServerBoot {
     let own = env.fleet().machine(machine);
     ServerBoot { machine, disk: own.disk_changes.get(), boot: own.host.boot_count() }

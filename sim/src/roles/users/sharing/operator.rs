@@ -14,7 +14,6 @@ use crate::roles::ActorEnv;
 use crate::violation::CheckResult;
 use crate::workload::context::{now_ms, sleep_ms};
 
-/// The delay before `ACL SHARE` is retried.
 const RETRY_MS: u64 = 200;
 
 /// How long the operator keeps retrying `ACL SHARE` after fault injection ends. An error from a healthy cluster is not

@@ -15,13 +15,11 @@ use crate::roles::{ActorEnv, split_args};
 use crate::violation::{CheckResult, Violation, require};
 use crate::workload::context::{now_ms, sleep_ms};
 
-/// The interval between `ACL LIST` checks of a running server.
 const CHECK_INTERVAL_MS: u64 = 700;
 
-/// How often a watcher checks whether its machine has started again.
+/// How often a poller checks whether its machine has started again.
 const POLL_MS: u64 = 20;
 
-/// How long a request waits for its reply.
 const TIMEOUT_MS: u64 = 5_000;
 
 /// The maximum time to keep checking users after fault injection ends, while nodes may still be joining.
