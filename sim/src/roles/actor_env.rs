@@ -19,6 +19,7 @@ use crate::net::TurmoilNet;
 use crate::oracle::removal_permits;
 use crate::spec::RunSpec;
 use crate::violation::CheckResult;
+use crate::workload::checks::AppendAttempt;
 use crate::workload::context::{Phase, RunContext, now_ms, now_us, sleep_ms, timeout_after};
 use crate::workload::plan::{EventPlan, RelativeVersion};
 use crate::workload::replies::{self, PendingReply};
@@ -233,13 +234,8 @@ impl ActorEnv {
         stream: u32,
     ) -> CheckResult<(Command, PendingReply)> {
         let step = self.appends.replace(self.appends.get() + 1);
-        single_append(
-            &self.ctx.world,
-            self.number,
-            step,
-            key,
-            EventPlan { stream, expect: RelativeVersion::Any, len: 30 },
-        )
+        let event = EventPlan { stream, expect: RelativeVersion::Any, len: 30 };
+        single_append(&self.ctx.world, self.number, step, key, event)
     }
 
     /// Appends a small event to one of the workload's streams, and checks the reply against the model. The link must
@@ -256,8 +252,7 @@ impl ActorEnv {
         let (world, (command, awaited)) = (&self.ctx.world, self.register_append(key, stream)?);
         let PendingReply::Append { attempt, .. } = awaited else { return Ok(None) };
         let reply = link.request(command.to_args()).await;
-        let attempt =
-            crate::workload::checks::AppendAttempt { boot: world.disks.boot_count(), ..attempt };
+        let attempt = AppendAttempt { boot: world.disks.boot_count(), ..attempt };
         match &reply {
             None => world.check_failure(attempt, &AppendFailure::Unknown, "no reply")?,
             Some(Value::Error { code: ErrorCode::NoPerm | ErrorCode::NoAuth, text }) => {

@@ -119,11 +119,9 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     let mut script = seeded_script(rng, timed);
     let rng = &mut Prng::new(xxh3_64_with_seed(b"split", spec.seed));
-    let tool_fault = rng.pick(&ToolFault::ALL).copied().filter(|_| rng.chance(1, 2));
-    script.extend(seeded_script(
-        rng,
-        vec![(faults_ms, Action::Split(tool_fault.unwrap_or_default()))],
-    ));
+    let fault = rng.pick(&ToolFault::ALL).copied().filter(|_| rng.chance(1, 2));
+    let split = Action::Split(fault.unwrap_or_default());
+    script.extend(seeded_script(rng, vec![(faults_ms, split)]));
     let rng = &mut Prng::new(xxh3_64_with_seed(b"archive", spec.seed));
     let added = match rng.chance(1, 2) {
         true => (1..=3).map(|nth| (nth * faults_ms / 3, Action::Archive)).collect(),
@@ -139,14 +137,14 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
 fn random_actions(rng: &mut Prng) -> Vec<Action> {
     let mishaps: Vec<_> = ToolFault::ALL.into_iter().filter(|_| rng.chance(2, 3)).collect();
     let changes: Vec<_> = BackupMutation::ALL.into_iter().filter(|_| rng.chance(1, 2)).collect();
-    let tool_fault = |rng: &mut Prng, one_in| match rng.chance(1, one_in) {
+    let fault = |rng: &mut Prng, one_in| match rng.chance(1, one_in) {
         true => rng.pick(&mishaps).copied().unwrap_or_default(),
         false => ToolFault::None,
     };
     let mut actions = Vec::new();
     for round in 0..rng.between(3, 5) {
         if rng.chance(1, 2) {
-            actions.push(Action::BackUp(tool_fault(rng, 1)));
+            actions.push(Action::BackUp(fault(rng, 1)));
         }
         actions.push(Action::BackUp(ToolFault::None));
         let others =
@@ -158,10 +156,10 @@ fn random_actions(rng: &mut Prng) -> Vec<Action> {
             }
         }
         if rng.chance(1, 2) {
-            actions.push(Action::Check(tool_fault(rng, 5)));
+            actions.push(Action::Check(fault(rng, 5)));
         }
         if rng.chance(3, 4) {
-            actions.push(Action::Restore(tool_fault(rng, 2)));
+            actions.push(Action::Restore(fault(rng, 2)));
         }
     }
     actions
@@ -211,12 +209,12 @@ async fn run_action(operator: &mut Operator<'_>, action: Action, rng: &mut Prng)
         {
             Box::pin(operator.interrupt_erasure(rng)).await
         }
-        Action::BackUp(tool_fault) => Box::pin(operator.back_up(tool_fault, rng)).await.map(drop),
-        Action::Check(tool_fault) => Box::pin(operator.run_check(tool_fault, rng)).await,
-        Action::Restore(tool_fault) => Box::pin(operator.restore(tool_fault, None, rng)).await,
-        Action::Split(tool_fault) => match split::random_bucket_count(operator.env.spec(), rng) {
+        Action::BackUp(fault) => Box::pin(operator.back_up(fault, rng)).await.map(drop),
+        Action::Check(fault) => Box::pin(operator.run_check(fault, rng)).await,
+        Action::Restore(fault) => Box::pin(operator.restore(fault, None, rng)).await,
+        Action::Split(fault) => match split::random_bucket_count(operator.env.spec(), rng) {
             None => Ok(()),
-            buckets => Box::pin(operator.restore(tool_fault, buckets, rng)).await,
+            buckets => Box::pin(operator.restore(fault, buckets, rng)).await,
         },
         Action::Change(change) => {
             operator.mutate_backup(change, rng);

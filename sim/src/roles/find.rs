@@ -126,9 +126,8 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
     let words = Vocabulary::new(env);
     let writer = Writer::new(&words);
     let during_faults = async |actions: &[Action]| {
-        for TimedStep { at_ms, step } in
-            script.iter().filter(|it| actions.contains(&it.step.action))
-        {
+        let steps = script.iter().filter(|it| actions.contains(&it.step.action));
+        for TimedStep { at_ms, step } in steps {
             env.sleep_until(*at_ms).await;
             let rng = &mut Prng::new(step.seed);
             let machine = env.fleet().member(rng.next_u64());

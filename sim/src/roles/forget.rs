@@ -198,9 +198,8 @@ fn add_faults(rng: &mut Prng, spec: &mut RunSpec, has_rules: bool) {
     // Slow compactions down, so that an erasure can happen while one is in progress.
     let slow =
         Act::Fail { node, how: DiskFailure::SlowSync, suffix: ".seg.tmp".to_owned(), after: 0 };
-    spec.nemesis.extend(
-        (!spec.seed.is_multiple_of(3)).then_some(ScheduledAct { at_ms: faults_ms / 3, act: slow }),
-    );
+    let slow = ScheduledAct { at_ms: faults_ms / 3, act: slow };
+    spec.nemesis.extend((!spec.seed.is_multiple_of(3)).then_some(slow));
     if has_rules && rng.chance(1, 2) {
         acts.push(Act::ClockJump { node, by_ms: (30 * DAY_MS).cast_signed() });
     }
@@ -210,19 +209,17 @@ fn add_faults(rng: &mut Prng, spec: &mut RunSpec, has_rules: bool) {
         let how = pick(rng, &[DiskFailure::Open, DiskFailure::Write, DiskFailure::Sync]);
         acts.push(Act::Fail { node, how, suffix: ".tmp".to_owned(), after: rng.below(4) });
     }
-    spec.nemesis.extend(
-        acts.into_iter()
-            .map(|act| ScheduledAct { at_ms: rng.between(faults_ms / 6, faults_ms), act }),
-    );
+    for act in acts {
+        spec.nemesis.push(ScheduledAct { at_ms: rng.between(faults_ms / 6, faults_ms), act });
+    }
 }
 
 pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResult {
     let (app, faults_ms) = (RoleState::new(env), env.spec().settings.faults_ms);
     let during_faults = async |actions: &[Action]| {
         let mut client = Client::new(&app);
-        for TimedStep { at_ms, step } in
-            script.iter().filter(|it| actions.contains(&it.step.action))
-        {
+        let steps = script.iter().filter(|it| actions.contains(&it.step.action));
+        for TimedStep { at_ms, step } in steps {
             env.sleep_until(*at_ms).await;
             if *at_ms < faults_ms && !env.ctx.faults_ended() {
                 client.run_step(step).await?;
@@ -231,14 +228,8 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
         Ok::<_, Violation>(())
     };
     let work = async {
-        let removals = [
-            Action::Erase,
-            Action::Trim,
-            Action::Compact,
-            Action::Undo,
-            Action::Retain,
-            Action::Mistake,
-        ];
+        use Action::{Compact, Erase, Mistake, Retain, Trim, Undo};
+        let removals = [Erase, Trim, Compact, Undo, Retain, Mistake];
         let others = [Action::Corrupt, Action::ShortenGrace, Action::FullDisk, Action::Twins];
         let clients = [&[Action::Write, Action::Fill][..], &[Action::Read], &removals, &others];
         futures_util::future::try_join_all(clients.map(&during_faults)).await?;
@@ -256,14 +247,11 @@ impl Client<'_> {
     async fn run_step(&mut self, step: &Step) -> CheckResult {
         let rng = &mut Prng::new(step.seed);
         self.env.set_activity(format_args!("{:?}", step.action));
-        if step.action == Action::Corrupt {
-            return Box::pin(corrupt::check(&self.env.host, step.seed)).await;
-        }
-        if step.action == Action::FullDisk {
-            return Box::pin(full_disk::check(&self.env.host, step.seed)).await;
-        }
-        if step.action == Action::Twins {
-            return differential::check(self.env, step.seed);
+        match step.action {
+            Action::Corrupt => return Box::pin(corrupt::check(&self.env.host, step.seed)).await,
+            Action::FullDisk => return Box::pin(full_disk::check(&self.env.host, step.seed)).await,
+            Action::Twins => return differential::check(self.env, step.seed),
+            _ => {}
         }
         if !self.connect(rng).await {
             return Ok(());

@@ -141,9 +141,8 @@ fn schedule_stale_leader(rng: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action
     let parts = (0..spec.settings.nodes).map(part);
     spec.nemesis.extend(parts.map(|act| ScheduledAct { at_ms: at_ms - 200, act }));
     spec.nemesis.push(ScheduledAct { at_ms, act: Act::Pause { node, for_ms: PAUSE_MS } });
-    [at_ms - pick(rng, &[500, 180]), at_ms + PAUSE_MS, at_ms + PAUSE_MS + 200]
-        .map(|ms| (ms, Action::Visit(node)))
-        .into()
+    let times = [at_ms - pick(rng, &[500, 180]), at_ms + PAUSE_MS, at_ms + PAUSE_MS + 200];
+    times.map(|ms| (ms, Action::Visit(node))).into()
 }
 
 fn build_script(rng: &mut Prng, faults_ms: u64, mut timed: Vec<(u64, Action)>) -> Script<Step> {
@@ -151,9 +150,8 @@ fn build_script(rng: &mut Prng, faults_ms: u64, mut timed: Vec<(u64, Action)>) -
     for client in 0..=WORKERS {
         timed.extend((0..STEPS).map(|_| (rng.below(faults_ms), Action::Client(client))));
     }
-    timed.extend(
-        rng.chance(1, 4).then(|| (rng.between(faults_ms * 3 / 4, faults_ms), Action::Seek)),
-    );
+    let seek = rng.chance(1, 4).then(|| (rng.between(faults_ms * 3 / 4, faults_ms), Action::Seek));
+    timed.extend(seek);
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     for (action, one_in) in
         [(Action::Drain, 1), (Action::RetryAll, 2), (Action::Recreate, 4), (Action::Idle, 8)]

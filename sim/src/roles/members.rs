@@ -113,10 +113,8 @@ fn random_index(rng: &mut Prng) -> u8 {
 }
 
 fn random_command(rng: &mut Prng, node: u8) -> NodeCommand {
-    let verb = rng
-        .pick(&[TargetState::Drain, TargetState::Drain, TargetState::Keep, TargetState::Remove])
-        .copied();
-    NodeCommand { verb: verb.unwrap_or_default(), node, via: random_index(rng) }
+    let verbs = [TargetState::Drain, TargetState::Drain, TargetState::Keep, TargetState::Remove];
+    NodeCommand { verb: pick(rng, &verbs), node, via: random_index(rng) }
 }
 
 pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
@@ -147,10 +145,8 @@ fn random_changes(rng: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
     let factor = pick(rng, &[3, 3, 3, 3, 3, 1, 2, 5]);
     let at_once = if rng.chance(1, 2) { joiners.max(1) } else { 1 };
     for _ in 0..joiners / at_once {
-        script.push(TimedStep {
-            at_ms,
-            step: Step::Join { via: random_index(rng), count: at_once, factor },
-        });
+        let step = Step::Join { via: random_index(rng), count: at_once, factor };
+        script.push(TimedStep { at_ms, step });
         at_ms += rng.below(2_000);
     }
     let (kinds, favourite) = (rng.next_u64(), random_index(rng));

@@ -63,10 +63,8 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
         |_| TimedStep { at_ms: rng.below(faults_ms.max(1)), step: Step::Poll(rng.next_u64()) };
     let mut watcher: Script<Step> = (0..12).map(poll).collect();
     watcher.sort_by_key(|it| it.at_ms);
-    watcher.push(TimedStep {
-        at_ms: faults_ms,
-        step: Step::Inspect(rng.next_u64(), pick(rng, &[0, 0, 0, 0, 1, 1, 2, 4])),
-    });
+    let step = Step::Inspect(rng.next_u64(), pick(rng, &[0, 0, 0, 0, 1, 1, 2, 4]));
+    watcher.push(TimedStep { at_ms: faults_ms, step });
 
     let enabled =
         ACTIONS.iter().filter(|(action, _)| *action == Action::Append || rng.chance(2, 3));
@@ -77,9 +75,8 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
         actions.push(Action::Append);
     }
     let mut steps = vec![Step::StartSandbox(rng.next_u64())];
-    steps.extend(
-        (0..rng.between(15, 50)).map(|_| Step::Sandbox(pick(rng, &actions), rng.next_u64())),
-    );
+    let count = rng.between(15, 50);
+    steps.extend((0..count).map(|_| Step::Sandbox(pick(rng, &actions), rng.next_u64())));
     vec![watcher, steps.into_iter().map(|step| TimedStep { at_ms: 0, step }).collect()]
 }
 
@@ -96,15 +93,11 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
             }
             (Step::Sandbox(action, seed), Some(sandbox)) => {
                 let result = sandbox.step(*action, &mut Prng::new(*seed)).await;
-                env.trace_event(
-                    "monitor.sandbox",
-                    &[("action", *action as u64), ("requests", sandbox.sent.len() as u64)],
-                );
+                let fields = [("action", *action as u64), ("requests", sandbox.sent.len() as u64)];
+                env.trace_event("monitor.sandbox", &fields);
                 for line in sandbox.sent.drain(..) {
-                    command_table::record_coverage(
-                        &mut env.ctx.sent.borrow_mut(),
-                        &split_args(&line),
-                    );
+                    let request = split_args(&line);
+                    command_table::record_coverage(&mut env.ctx.sent.borrow_mut(), &request);
                 }
                 result.map_err(|it| it.with_context(format!("in the sandbox step {action:?}")))?;
             }

@@ -152,10 +152,9 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
         Ok::<_, Violation>(())
     };
     let reads = async {
-        for TimedStep { at_ms, step } in script
-            .iter()
-            .filter(|it| !matches!(it.step.action, Action::Chain | Action::Travel | Action::Browse))
-        {
+        use Action::{Browse, Chain, Idle, Outage, Settle, Travel};
+        let steps = script.iter().filter(|it| !matches!(it.step.action, Chain | Travel | Browse));
+        for TimedStep { at_ms, step } in steps {
             env.sleep_until(*at_ms).await;
             let rng = &mut Prng::new(step.seed);
             env.set_activity(format_args!("{:?}", step.action));
@@ -166,12 +165,7 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
                 Action::Probe => {
                     hidden_notes::check(env, env.fleet().member(rng.next_u64())).await?
                 }
-                Action::Chain
-                | Action::Travel
-                | Action::Browse
-                | Action::Settle
-                | Action::Idle
-                | Action::Outage => {}
+                Chain | Travel | Browse | Settle | Idle | Outage => {}
             }
         }
         Ok(())

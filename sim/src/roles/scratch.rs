@@ -63,9 +63,8 @@ pub(super) struct Client(RespConnection<Box<dyn Stream>>);
 
 impl Client {
     pub(super) async fn connect(io: &Io) -> CheckResult<Self> {
-        Ok(Self(RespConnection::new(
-            io.net().connect("127.0.0.1", PORT).await.map_err(scratch_violation)?,
-        )))
+        let stream = io.net().connect("127.0.0.1", PORT).await.map_err(scratch_violation)?;
+        Ok(Self(RespConnection::new(stream)))
     }
 
     /// Sends a request and returns its reply, which may be an error.

@@ -128,11 +128,8 @@ fn healthy_majority(env: &ActorEnv, bucket: u16, since_ms: u64) -> CheckResult<V
         let machine = fleet.machine(voter);
         let is_calm = machine.stable_since_ms().is_some_and(|it| it <= since_ms);
         let is_linked = healthy.iter().all(|it| fleet.partitioned_until_ms(*it, voter) <= since_ms);
-        if is_calm
-            && is_linked
-            && !machine.has_rot.get()
-            && fleet.client_cut_until_ms(env.number) <= since_ms
-        {
+        let is_reachable = fleet.client_cut_until_ms(env.number) <= since_ms;
+        if is_calm && is_linked && !machine.has_rot.get() && is_reachable {
             healthy.push(voter);
         }
     }
@@ -146,9 +143,8 @@ fn voters(env: &ActorEnv, bucket: u16) -> CheckResult<(Vec<usize>, usize)> {
     if !disks.refresh()? {
         return Ok((Vec::new(), 1));
     }
-    if let Some((latest, unsound)) =
-        disks.with_members(|members| (members.latest(bucket), members.unsound))
-    {
+    let tracked = disks.with_members(|members| (members.latest(bucket), members.unsound));
+    if let Some((latest, unsound)) = tracked {
         let is_voter =
             |node| Some(node) != unsound && latest.voters.iter().any(|id| machine_of(*id) == node);
         machines.retain(|machine| disks.node_on(*machine).is_some_and(is_voter));

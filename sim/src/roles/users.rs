@@ -274,9 +274,8 @@ async fn audit(admin: &Admin<'_>, rng: &mut Prng) -> StepResult {
         env.ctx.acl.allow_edits();
         for kind in POST_FAULT_STEPS {
             let machine = env.fleet().member(rng.next_u64());
-            if let Err(StepError::Violated(violation)) =
-                run_admin_step(admin, kind, rng, machine).await
-            {
+            let result = run_admin_step(admin, kind, rng, machine).await;
+            if let Err(StepError::Violated(violation)) = result {
                 return Err(violation.into());
             }
         }

@@ -26,6 +26,9 @@ use crate::workload::context::{sleep_ms, timeout_after};
 
 const SUPERSEDED: &str = "another backup run is writing";
 
+const FAULTS: [ToolFault; 4] =
+    [ToolFault::PowerLoss, ToolFault::Kill, ToolFault::DiskError, ToolFault::FullDisk];
+
 /// A tool that runs longer than this is considered hung.
 const LIMIT_MS: u64 = 100_000;
 
@@ -122,20 +125,14 @@ impl Archive {
         is_troubled: bool,
         rng: &mut Prng,
     ) -> CheckResult<Option<ArchiveContent>> {
-        let (host, keep_ms) = (
-            self.dir.host.clone(),
-            pick(rng, &[None, Some(0), Some(3_000), Some(6_000), Some(6_000)]),
-        );
+        let host = self.dir.host.clone();
+        let keep_ms = pick(rng, &[None, Some(0), Some(3_000), Some(6_000), Some(6_000)]);
         let (io, args) = ((access.boot)(&host), self.args(access, keep_ms));
         let (began_ms, completions) = (io.clock().wall().0, host.disk_op_count());
         let (mut patience_ms, mut rival_ms) = (access.patience_ms, None);
         match (&self.store, rng.below(4)) {
             _ if !is_troubled => {}
-            (None, _) => pick(
-                rng,
-                &[ToolFault::PowerLoss, ToolFault::Kill, ToolFault::DiskError, ToolFault::FullDisk],
-            )
-            .arm(&host, self.operations, rng),
+            (None, _) => pick(rng, &FAULTS).arm(&host, self.operations, rng),
             (Some(store), 0) => store.state().requests_left = Some(rng.below(80)),
             (Some(_), 1) => patience_ms = Some(rng.below(400)),
             (Some(_), _) => rival_ms = Some(rng.below(200)),
@@ -170,15 +167,10 @@ impl Archive {
         let newest_ms = self.snapshots.last().map_or(0, |it| it.time_ms);
         let now_ms =
             output.out.split_once("snapshot ").and_then(|it| split_time(it.1)).map_or(0, |it| it.0);
+        let mut older = self.snapshots.iter().rev().skip(1);
         let is_right =
             before.iter().all(|it| self.snapshots.contains(it) || !is_recent(it, newest_ms))
-                && (outputs.len() > 1
-                    || self
-                        .snapshots
-                        .iter()
-                        .rev()
-                        .skip(1)
-                        .all(|it| is_recent(it, now_ms.min(began_ms))));
+                && (outputs.len() > 1 || older.all(|it| is_recent(it, now_ms.min(began_ms))));
         output.require(is_right, "archive/snapshots", || {
             format!("{keep_ms:?} ms of {before:?}, not {:?}", self.snapshots)
         })?;
@@ -227,21 +219,16 @@ impl Archive {
         let after =
             self.check_content()?.ok_or_else(|| output.violation("archive/lost", "a snapshot"))?;
         self.snapshots.clone_from(&after.catalog.snapshots);
-        let mut candidates = before
-            .catalog
-            .snapshots
-            .iter()
-            .chain(&self.snapshots)
-            .filter(|it| Some(it.time_ms) == until);
+        let snapshots = before.catalog.snapshots.iter().chain(&self.snapshots);
+        let mut candidates = snapshots.filter(|it| Some(it.time_ms) == until);
         let count = |bucket| restored.events(bucket).count() as u64;
         let counts: Vec<_> = (0..).zip(&after.logs).map(|(bucket, _)| count(bucket)).collect();
         if let Some(snapshot) = candidates.find(|it| output.is_success() && it.events == counts) {
             after.check_restored(&before, snapshot, &restored)?;
         } else {
+            let errors = ["has removed this snapshot", "no snapshot at or before"];
             let is_pruned = self.snapshots.iter().all(|it| Some(it.time_ms) > until)
-                && ["has removed this snapshot", "no snapshot at or before"]
-                    .iter()
-                    .any(|it| output.failed_with(3, it));
+                && errors.iter().any(|it| output.failed_with(3, it));
             output.require(is_pruned, "archive/not-restored", || {
                 format!("the snapshot at {until:?}, not {counts:?}")
             })?;
@@ -259,22 +246,17 @@ impl Archive {
     ) -> CheckResult {
         let name = match self.store.as_ref().map(ObjectStore::state) {
             Some(mut stored) => {
-                let keys: Vec<_> = stored
-                    .listed_keys(MAIN)
-                    .into_values()
-                    .flatten()
-                    .chain([MAIN, SPARE].map(str::to_owned))
-                    .collect();
+                let pieces = stored.listed_keys(MAIN).into_values().flatten();
+                let keys: Vec<_> = pieces.chain([MAIN, SPARE].map(str::to_owned)).collect();
                 let key = pick(rng, &keys);
                 let mut bytes = stored.objects.remove(&key).unwrap_or_default().to_vec();
                 let at = to_usize(rng.below(bytes.len() as u64));
                 match rng.below(3) {
                     0 => bytes.truncate(at),
-                    kind => bytes
-                        .iter_mut()
-                        .skip(if kind == 1 { at } else { 9 })
-                        .take(1)
-                        .for_each(|it| *it ^= 4),
+                    kind => {
+                        let at = if kind == 1 { at } else { 9 };
+                        bytes.iter_mut().skip(at).take(1).for_each(|it| *it ^= 4);
+                    }
                 }
                 match key != SPARE && rng.chance(1, 4) {
                     true => _ = stored.lost.insert(key.clone()),
@@ -283,9 +265,8 @@ impl Archive {
                 self.target().join(key)
             }
             None => {
-                let path = self
-                    .dir
-                    .segment_path(pick(rng, &Vec::from_iter(segments(&content.catalog.logs))));
+                let segment = pick(rng, &Vec::from_iter(segments(&content.catalog.logs)));
+                let path = self.dir.segment_path(segment);
                 self.dir.host.flip_bit(&path, HEADER_LEN + 20, 1);
                 self.dir.host.flip_bit(path.with_file_name("pruning"), 30, 1);
                 path
@@ -312,13 +293,11 @@ impl Archive {
         store.state().objects.insert("photo.jpg".to_owned(), "photo".into());
         for (ignores, text) in [(false, "is not empty"), (true, "ignores If-Match")] {
             store.state().ignores_preconditions = ignores;
-            let output = self
-                .run_backup(&(access.boot)(&self.dir.host), &self.args(access, None), LIMIT_MS)
-                .await;
+            let io = (access.boot)(&self.dir.host);
+            let output = self.run_backup(&io, &self.args(access, None), LIMIT_MS).await;
             let has_catalog = std::mem::take(&mut store.state().objects).contains_key(MAIN);
-            output.require(output.failed_with(3, text) && !has_catalog, "not-refused", || {
-                text.to_owned()
-            })?;
+            let is_refused = output.failed_with(3, text) && !has_catalog;
+            output.require(is_refused, "not-refused", || text.to_owned())?;
         }
         store.state().ignores_preconditions = false;
         self.shut_down()

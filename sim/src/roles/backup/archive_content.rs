@@ -43,11 +43,8 @@ impl ArchiveContent {
                     Violation::new("backup", "archive/incomplete", detail)
                 })?;
                 let (is_note, segment) = (frame.is_note, frame.segment);
-                log.extend(frame.events.into_iter().map(|event| ArchivedEvent {
-                    event,
-                    is_note,
-                    segment,
-                }));
+                let archived = |event| ArchivedEvent { event, is_note, segment };
+                log.extend(frame.events.into_iter().map(archived));
             }
             logs.push(log);
         }
@@ -64,13 +61,10 @@ impl ArchiveContent {
         snapshot: Option<&Snapshot>,
     ) -> CheckResult<impl Fn(&SeenEvent) -> EventState> {
         let mut removals = Removals::new(u16::try_from(self.logs.len()).unwrap_or(1));
-        for ((bucket, log), count) in
-            (0..).zip(&self.logs).zip(snapshot.iter().flat_map(|it| &it.events))
-        {
-            let mut notes = log
-                .iter()
-                .take(to_usize(*count))
-                .filter(|it| it.is_note && it.event.stream == "removals");
+        let counts = snapshot.iter().flat_map(|it| &it.events);
+        for ((bucket, log), count) in (0..).zip(&self.logs).zip(counts) {
+            let notes = log.iter().take(to_usize(*count));
+            let mut notes = notes.filter(|it| it.is_note && it.event.stream == "removals");
             notes.try_for_each(|it| removals.add(bucket, &it.event))?;
         }
         Ok(move |event: &SeenEvent| removals.state(event.position(), u64::MAX))
@@ -105,12 +99,8 @@ impl ArchiveContent {
             self.check_copies(Some(snapshot), log.iter().map(|it| &it.event).zip(&events))?;
         }
         let words = erased::erased_markers(before.events());
-        erased::require_erased(
-            "restored",
-            &restored.host,
-            erased::files_in(&restored.host, &restored.dir),
-            &words,
-        )
+        let files = erased::files_in(&restored.host, &restored.dir);
+        erased::require_erased("restored", &restored.host, files, &words)
     }
 }
 
@@ -124,15 +114,10 @@ impl Archive {
         };
         let (content, spare) =
             (ArchiveContent::read(&self.dir, catalog)?, Catalog::read(&self.dir, SPARE));
-        let oldest = spare
-            .iter()
-            .chain([&content.catalog])
-            .flat_map(|it| &it.snapshots)
-            .min_by_key(|it| it.total_events());
-        content.check_copies(
-            oldest,
-            content.events().filter_map(|it| Some((self.known.get(&it.position())?, it))),
-        )?;
+        let snapshots = spare.iter().chain([&content.catalog]).flat_map(|it| &it.snapshots);
+        let oldest = snapshots.min_by_key(|it| it.total_events());
+        let pairs = content.events().filter_map(|it| Some((self.known.get(&it.position())?, it)));
+        content.check_copies(oldest, pairs)?;
         self.known = content.events().map(|it| (it.position(), it.clone())).collect();
         Ok(Some(content))
     }
@@ -140,21 +125,15 @@ impl Archive {
     /// Checks that a complete run has left nothing that must be gone.
     pub(super) fn check_finished(&self, content: &ArchiveContent, is_pruned: bool) -> CheckResult {
         let (dir, words) = (&self.dir, erased::erased_markers(content.events()));
-        erased::require_erased(
-            "archive",
-            &dir.host,
-            erased::files_in(&dir.host, &dir.dir),
-            &words,
-        )?;
+        let files = erased::files_in(&dir.host, &dir.dir);
+        erased::require_erased("archive", &dir.host, files, &words)?;
         let mut sizes = BTreeMap::new();
         if let Some(store) = &self.store {
             let stored = store.state();
             let mut unlisted = stored.objects.clone();
             for (segment, keys) in stored.listed_keys(MAIN) {
-                sizes.insert(
-                    segment,
-                    keys.iter().filter_map(|it| unlisted.remove(it)).map(|it| it.len()).sum(),
-                );
+                let pieces = keys.iter().filter_map(|it| unlisted.remove(it));
+                sizes.insert(segment, pieces.map(|it| it.len()).sum());
             }
             unlisted.retain(|key, bytes| {
                 key.contains(".seg") || erased::find_marker(bytes, &words).is_some()
@@ -168,18 +147,12 @@ impl Archive {
             for events in log.chunk_by(|a, b| a.segment == b.segment).rev().skip(1) {
                 let segment = (bucket, events.first().map_or(0, |it| it.segment));
                 let file_len = || {
-                    Some(
-                        dir.file(dir.segment_path(segment))
-                            .filter(|_| dir.is_compacted(segment))?
-                            .len(),
-                    )
+                    let file = dir.file(dir.segment_path(segment));
+                    Some(file.filter(|_| dir.is_compacted(segment))?.len())
                 };
                 let size = sizes.get(&segment).copied().or_else(file_len);
-                let expired: usize = events
-                    .iter()
-                    .filter(|it| oldest(&it.event).is_final)
-                    .map(|it| it.event.payload.len())
-                    .sum();
+                let expired = events.iter().filter(|it| oldest(&it.event).is_final);
+                let expired: usize = expired.map(|it| it.event.payload.len()).sum();
                 let is_small = size.is_some_and(|size| 10 * expired <= size || self.was_repaired);
                 let is_pruned = is_small && content.catalog.number("format") > 1;
                 require(is_pruned, "backup", "archive/not-pruned", || {

@@ -19,6 +19,7 @@ use super::erasures;
 use super::machine::{self, RunConditions, ToolFault, ToolRun};
 use super::operator::{BackupHealth, FaultBaseline, Operator, has_bad_disks};
 use super::snapshot;
+use crate::roles::files::DirView;
 use crate::violation::{CheckResult, require};
 
 /// How long the operator usually waits for a backup while the servers have faults.
@@ -97,16 +98,10 @@ impl Operator<'_> {
         if let Some(content) = content.filter(|_| start.era == env.ctx.era()) {
             env.ctx.count("archives");
             world.read_disks()?;
-            snapshot::check_min_counts(
-                &Vec::from_iter(content.catalog.logs.iter().map(|it| it.events)),
-                &floors,
-            )?;
-            content
-                .logs
-                .iter()
-                .flatten()
-                .filter(|it| !it.is_note)
-                .try_for_each(|it| snapshot::check_event(world, &it.event))?;
+            let counts = Vec::from_iter(content.catalog.logs.iter().map(|it| it.events));
+            snapshot::check_min_counts(&counts, &floors)?;
+            let mut events = content.logs.iter().flatten().filter(|it| !it.is_note);
+            events.try_for_each(|it| snapshot::check_event(world, &it.event))?;
             if rng.chance(1, 3) {
                 archive.restore(&access, rng).await?;
             }
@@ -143,25 +138,16 @@ impl Operator<'_> {
                 mirror.has_file("backup.spare.tmp") || machine::with_io(env, has_buckets).await;
             is_used.then_some((3, "is not empty"))
         } else {
-            survey
-                .catalogs
-                .with_snapshots()
-                .is_some_and(is_old)
-                .then_some((3, "of another database"))
+            let catalog = survey.catalogs.with_snapshots();
+            catalog.is_some_and(is_old).then_some((3, "of another database"))
         };
         let files = survey.catalogs.usable.iter().flat_map(|catalog| segments(&catalog.ends));
-        let is_marked =
-            |file: &_| mirror.has_file(mirror.segment_path(*file).with_extension("corrupt"));
+        let corrupt = survey.all_corrupt.iter().chain(&durable.all_corrupt);
         PreBackupState {
             start: FaultBaseline::now(env),
             floors: snapshot::min_event_counts(&env.ctx.world),
-            corrupt: survey
-                .all_corrupt
-                .iter()
-                .chain(&durable.all_corrupt)
-                .map(|it| it.file)
-                .collect(),
-            marked: files.filter(is_marked).collect(),
+            corrupt: corrupt.map(|it| it.file).collect(),
+            marked: files.filter(|file| is_marked_corrupt(mirror, *file)).collect(),
             survey,
             refusal,
         }
@@ -224,16 +210,11 @@ impl Operator<'_> {
         let (reference, settings) =
             (self.reference_logs(&catalog.database), &self.env.spec().settings);
         let counts: Vec<u64> = catalog.logs.iter().map(|end| end.events).collect();
+        let has_notes = reference.notes(&counts).next().is_some()
+            || catalog.fields.get("removals").is_some_and(|it| !it.is_empty());
         let is_complete = catalog.ends == catalog.logs
             && catalog.snapshots.last().is_some_and(|it| it.events == counts)
-            && catalog.number("format")
-                == if reference.notes(&counts).next().is_some()
-                    || catalog.fields.get("removals").is_some_and(|it| !it.is_empty())
-                {
-                    2
-                } else {
-                    1
-                }
+            && catalog.number("format") == if has_notes { 2 } else { 1 }
             && catalog.number("partition_count") == u64::from(settings.partitions)
             && catalog.number("segment_size_bytes") == settings.segment_size_bytes
             && segments(&catalog.logs).filter(|it| catalog.segment_len(*it).is_none()).count()
@@ -284,9 +265,8 @@ impl Operator<'_> {
         output
             .require(used_spare == is_spare, "warning", || format!("spare catalog: {is_spare}"))?;
         let counts: Vec<u64> = catalog.logs.iter().map(|end| end.events).collect();
-        let steps = self
-            .reference_logs(&catalog.database)
-            .copy_progress(old.map_or(&[], |it| &it.ends), &counts);
+        let reference = self.reference_logs(&catalog.database);
+        let steps = reference.copy_progress(old.map_or(&[], |it| &it.ends), &counts);
         output.check_copying(&steps)?;
         let (events, bytes) = steps.last().copied().unwrap_or_default();
         let prefix = format!("{} holds the snapshot ", self.mirror.dir.display());
@@ -299,12 +279,10 @@ impl Operator<'_> {
         let mut expected = old.map(|it| it.snapshots.clone()).unwrap_or_default();
         added.time_ms = added.time_ms.max(expected.last().map_or(0, |it| it.time_ms));
         expected.push(added);
-        require(
-            is_correctly_pruned(&expected, &catalog.snapshots),
-            "backup",
-            "catalog/snapshots",
-            || format!("expected {expected:?}, found {:?}", catalog.snapshots),
-        )
+        let is_pruned = is_correctly_pruned(&expected, &catalog.snapshots);
+        require(is_pruned, "backup", "catalog/snapshots", || {
+            format!("expected {expected:?}, found {:?}", catalog.snapshots)
+        })
     }
 
     /// Checks that the backup re-read the previously copied segments that were due for verification, and that it
@@ -354,13 +332,8 @@ impl Operator<'_> {
         })?;
         due.extend(corrupt.iter().filter(|it| it.has_wrong_length).map(|it| it.file));
         due.extend(&before.marked);
-        let is_marked =
-            |it: &&(u16, u64)| mirror.has_file(mirror.segment_path(**it).with_extension("corrupt"));
-        let missed = left
-            .iter()
-            .map(|it| &it.file)
-            .find(|it| due.contains(it))
-            .or(due.iter().find(is_marked));
+        let missed = left.iter().map(|it| &it.file).find(|it| due.contains(it));
+        let missed = missed.or(due.iter().find(|file| is_marked_corrupt(mirror, **file)));
         output.require(missed.is_none(), "not-repaired", || format!("a repair of {missed:?}"))?;
         let repaired = corrupt.iter().filter(|it| left.iter().all(|left| left.file != it.file));
         let repaired: BTreeSet<_> = repaired.map(|it| mirror.segment_path(it.file)).collect();
@@ -379,6 +352,10 @@ impl Operator<'_> {
         repaired.iter().for_each(|_| self.env.ctx.count("backup repairs"));
         Ok(())
     }
+}
+
+fn is_marked_corrupt(mirror: &DirView, file: (u16, u64)) -> bool {
+    mirror.has_file(mirror.segment_path(file).with_extension("corrupt"))
 }
 
 /// Checks that the backup obeyed its rate limit, and that its saved resume point never lagged by more than a second.
@@ -414,8 +391,6 @@ fn is_correctly_pruned(all: &[Snapshot], kept: &[Snapshot]) -> bool {
     };
     let gaps: Vec<u128> = all.iter().zip(all.iter().skip(2)).map(gap).collect();
     let least = gaps.iter().min();
-    (1..)
-        .zip(&gaps)
-        .filter(|(_, gap)| Some(*gap) == least)
-        .any(|(removed, _)| all.iter().take(removed).chain(all.iter().skip(removed + 1)).eq(kept))
+    let without = |removed: usize| all.iter().take(removed).chain(all.iter().skip(removed + 1));
+    (1..).zip(&gaps).any(|(removed, gap)| Some(gap) == least && without(removed).eq(kept))
 }

@@ -16,13 +16,8 @@ use crate::roles::files::{DirContents, DirView};
 use crate::violation::CheckResult;
 
 pub(super) fn check_args(mirror: &DirView) -> BackupArgs {
-    BackupArgs {
-        target: mirror.dir.clone(),
-        rate: 32,
-        keep: None,
-        check: true,
-        server: ServerArgs::default(),
-    }
+    let (target, server) = (mirror.dir.clone(), ServerArgs::default());
+    BackupArgs { target, rate: 32, keep: None, check: true, server }
 }
 
 /// Checks that the tool failed with the right error for a mirror that has no usable snapshot.
@@ -73,7 +68,7 @@ impl Operator<'_> {
         survey: &BackupHealth,
         catalog: &Catalog,
         output: &Output,
-    ) -> Result<Vec<PathBuf>, crate::violation::Violation> {
+    ) -> CheckResult<Vec<PathBuf>> {
         let (reference, mut lines) =
             (self.reference_logs(&catalog.database), output.out.lines().peekable());
         let mut good = Vec::new();
@@ -91,11 +86,10 @@ impl Operator<'_> {
                     format!("at most {most} events that {snapshot:?} lacks")
                 })?;
             }
-            output.require(
-                describes_snapshot(line, snapshot, verdict),
-                "check/snapshots",
-                || format!("{snapshot:?}{verdict} with {:?}", survey.corrupt),
-            )?;
+            let is_described = describes_snapshot(line, snapshot, verdict);
+            output.require(is_described, "check/snapshots", || {
+                format!("{snapshot:?}{verdict} with {:?}", survey.corrupt)
+            })?;
             good.extend(is_good.then_some(snapshot.time_ms));
         }
         let catalogs =
@@ -103,9 +97,8 @@ impl Operator<'_> {
         if catalogs.is_empty() && survey.corrupt.is_empty() {
             let is_sound =
                 output.is_success() && lines.eq(["sound: each of these snapshots can be restored"]);
-            return output
-                .require(is_sound, "check/false-alarm", || "sound".to_owned())
-                .map(|()| Vec::new());
+            output.require(is_sound, "check/false-alarm", || "sound".to_owned())?;
+            return Ok(Vec::new());
         }
         let expected = || format!("exit code 2 for {catalogs:?} and {:?}", survey.corrupt);
         for name in catalogs {
@@ -132,10 +125,8 @@ impl Operator<'_> {
         let summary =
             format!("{} of its {} snapshots can be restored", good.len(), catalog.snapshots.len());
         let has_bad = good.len() < catalog.snapshots.len();
-        let advised = output
-            .err
-            .split_once("--until ")
-            .and_then(|(_, it)| parse_time(it.split('`').next()?).ok());
+        let advice = output.err.split_once("--until ");
+        let advised = advice.and_then(|(_, it)| parse_time(it.split('`').next()?).ok());
         let is_exact = lines.next().is_none()
             && output.failed_with(2, &summary)
             && output.err.contains("The next backup into this directory repairs it")
@@ -157,9 +148,8 @@ impl Operator<'_> {
             // Expect no `.corrupt` marker file in a bucket without files, because the bucket's directory may have been
             // removed.
             if found.keys().any(is_in_bucket) {
-                output.require(mirror.durable().has_file(&mark), "check/marks", || {
-                    format!("{mark:?}")
-                })?;
+                let is_marked = mirror.durable().has_file(&mark);
+                output.require(is_marked, "check/marks", || format!("{mark:?}"))?;
                 expected.insert(mark, Vec::new());
             }
         }

@@ -111,11 +111,8 @@ impl BackupMutation {
         let (snapshots, fields) = (&mut catalog.snapshots, &mut catalog.fields);
         let Some(first) = snapshots.first().cloned() else { return };
         if self == Self::OldRelease {
-            fields.retain(|key, _| {
-                !["resume", "lengths", "reread", "removals", "unapplied"]
-                    .iter()
-                    .any(|it| key.starts_with(it))
-            });
+            let newer = ["resume", "lengths", "reread", "removals", "unapplied"];
+            fields.retain(|key, _| !newer.iter().any(|it| key.starts_with(it)));
         } else if self == Self::ManySnapshots {
             let mut older = Snapshot { events: vec![0; first.events.len()], ..first };
             for _ in snapshots.len()..MAX_SNAPSHOTS - usize::from(rng.chance(1, 2)) {
@@ -142,9 +139,8 @@ fn random_location(
     rng: &mut Prng,
 ) -> Option<(PathBuf, u64)> {
     // Skip compacted segments, because their offsets differ from the reference copy's offsets.
-    let file = *rng.pick(
-        &segments(&catalog.ends).filter(|it| !mirror.is_compacted(*it)).collect::<Vec<_>>(),
-    )?;
+    let plain = segments(&catalog.ends).filter(|it| !mirror.is_compacted(*it));
+    let file = *rng.pick(&plain.collect::<Vec<_>>())?;
     let frames = reference.logs.get(usize::from(file.0))?.frames.iter();
     let frames: Vec<_> = frames.filter(|frame| frame.at.segment == file.1).collect();
     let frame = if rng.chance(1, 5) { frames.last()? } else { rng.pick(&frames)? };

@@ -22,25 +22,17 @@ impl Operator<'_> {
         let Some(catalog) = survey.intact_catalog().filter(|it| it.ends == it.logs) else {
             return Ok(());
         };
-        let mut frames = Vec::new();
-        for ((bucket, log), end) in
-            (0..).zip(&self.reference_logs(&catalog.database).logs).zip(&catalog.logs)
-        {
+        let (mut frames, logs) = (Vec::new(), &self.reference_logs(&catalog.database).logs);
+        for ((bucket, log), end) in (0..).zip(logs).zip(&catalog.logs) {
             // Never corrupt the last frame, because a backup compares that frame to confirm that the database's log has
             // not diverged from the backed-up log.
-            frames.extend(
-                log.frames_up_to(end.events)
-                    .rev()
-                    .skip(1)
-                    .map(|it| ((bucket, it.at.segment), it.at.end - 1)),
-            );
+            let earlier = log.frames_up_to(end.events).rev().skip(1);
+            frames.extend(earlier.map(|it| ((bucket, it.at.segment), it.at.end - 1)));
         }
         // Exclude segments that contain erasable events, or erasure and trim records, because the embedded database may
         // redact or compact those segments at any time.
-        let logs = (0..).zip(&self.reference_logs(&catalog.database).logs);
-        for (bucket, frame) in
-            logs.flat_map(|(bucket, log)| log.frames.iter().map(move |it| (bucket, it)))
-        {
+        let all = (0..).zip(logs).flat_map(|(nth, log)| log.frames.iter().map(move |it| (nth, it)));
+        for (bucket, frame) in all {
             if frame.events.iter().any(|it| it.is_removable() || it.stream == "removals") {
                 frames.retain(|it| it.0 != (bucket, frame.at.segment));
             }
@@ -52,17 +44,15 @@ impl Operator<'_> {
         let failed =
             |error: &dyn std::error::Error| Violation::new("backup", "embedded", error.to_string());
         let repairs = machine::with_io(self.env, async |io: &Io| {
-            restore(io, &mirror.dir, &data.dir, None, &mut |_| {})
-                .await
-                .map_err(|it| failed(&it))?;
+            let restored = restore(io, &mirror.dir, &data.dir, None, &mut |_| {}).await;
+            restored.map_err(|it| failed(&it))?;
             // Give the restored directory the original database's id, so that it acts as a file copy of the original.
             let mut manifest = data.file("manifest").and_then(|it| decode(&it)).unwrap_or_default();
             manifest.insert("incarnation".to_owned(), catalog.database.clone());
             data.write_file("manifest", &encode(&manifest));
             // The restore may have compressed the segment, but the offset to corrupt is that of a plain frame.
-            if let Some(plain) =
-                data.file(data.segment_path(file)).and_then(|it| compacted::decompress(&it))
-            {
+            let segment = data.file(data.segment_path(file));
+            if let Some(plain) = segment.and_then(|it| compacted::decompress(&it)) {
                 data.write_file(data.segment_path(file), &plain);
             }
             let opened =
@@ -84,9 +74,8 @@ impl Operator<'_> {
                     && catalog.snapshots.last().is_some_and(|it| it.events == done.moment.events)
             }
             (Err(BackupError::Damaged { .. }), Err(BackupError::Damaged { .. })) => {
-                let has = |extension| {
-                    mirror.has_file(mirror.segment_path(file).with_extension(extension))
-                };
+                let path = mirror.segment_path(file);
+                let has = |extension| mirror.has_file(path.with_extension(extension));
                 ours == theirs && now.all_corrupt.len() == 1 && has("corrupt") && !has("tmp")
             }
             _ => false,

@@ -38,12 +38,10 @@ pub(super) fn check(
     // content.
     let flags = manifest_flags(&dir.host, &dir.dir);
     let is_guarded = ["redaction", "trim", "end-of-restore"].iter().any(|it| flags.contains(*it));
-    require(
-        is_guarded || redacted.is_empty() || !dir.has_file("manifest"),
-        "erased",
-        "flag",
-        || format!("a directory with redacted events requires only {flags:?}"),
-    )?;
+    let is_safe = is_guarded || redacted.is_empty() || !dir.has_file("manifest");
+    require(is_safe, "erased", "flag", || {
+        format!("a directory with redacted events requires only {flags:?}")
+    })?;
     removal_permits::check_redacted(ctx, redacted.into_iter())
 }
 

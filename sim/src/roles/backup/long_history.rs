@@ -41,12 +41,8 @@ struct History {
 
 pub(super) fn check(env: &ActorEnv, seed: u64) -> CheckResult {
     let mutants = env.host.config().mutants.clone();
-    let config = SimConfig {
-        host: 203,
-        least_knobs: &["disk.closable_files"],
-        mutants,
-        ..SimConfig::default()
-    };
+    let least_knobs = &["disk.closable_files"];
+    let config = SimConfig { host: 203, least_knobs, mutants, ..SimConfig::default() };
     env.ctx.count("long histories");
     run_isolated(seed, config, |host| Box::pin(run(host, Prng::new(seed))))
         .map_err(scratch_violation)?
@@ -64,12 +60,8 @@ async fn run(host: SimHost, mut rng: Prng) -> CheckResult {
     let io = host.boot();
     let server =
         Server::start(io.clone(), load_config(&settings)?).await.map_err(scratch_violation)?;
-    let mut history = History {
-        host: host.clone(),
-        client: Client::connect(&io).await?,
-        kept: BTreeMap::new(),
-        events: 0,
-    };
+    let client = Client::connect(&io).await?;
+    let mut history = History { host: host.clone(), client, kept: BTreeMap::new(), events: 0 };
     history.request("HELLO 3").await?;
     let access = DatabaseAccess {
         boot: &|machine| machine.boot().with_net(Arc::new(host.net())),
@@ -87,19 +79,13 @@ async fn run(host: SimHost, mut rng: Prng) -> CheckResult {
         if rng.chance(1, 3) {
             archive.restore(&access, &mut rng).await?;
         }
-        let content = archive
-            .back_up(&access, false, &mut rng)
-            .await?
-            .ok_or_else(|| scratch_violation("no backup"))?;
+        let content = archive.back_up(&access, false, &mut rng).await?;
+        let content = content.ok_or_else(|| scratch_violation("no backup"))?;
         let payload_of = |id| history.kept.get(&Uuid::from_u128(id));
-        let kept = content
-            .logs
-            .iter()
-            .flatten()
-            .filter(|it| payload_of(it.event.id).is_some_and(|kept| *kept == it.event.payload));
-        require(kept.count() == history.kept.len(), "backup", "stale", || {
-            "the archive lacks events".to_owned()
-        })?;
+        let events = content.logs.iter().flatten().map(|it| &it.event);
+        let kept = events.filter(|it| payload_of(it.id).is_some_and(|kept| *kept == it.payload));
+        let is_complete = kept.count() == history.kept.len();
+        require(is_complete, "backup", "stale", || "the archive lacks events".to_owned())?;
         if round >= ROUNDS / 2 && rng.chance(1, 3) {
             archive.test_corruption(&access, &content, &mut rng).await?;
         }
@@ -128,11 +114,8 @@ impl History {
 
     /// Appends about two segments, removes events of earlier rounds, and reads while the server rewrites its files.
     async fn run_round(&mut self, round: u64, rng: &mut Prng) -> CheckResult {
-        let streams = [
-            "kept".to_owned(),
-            format!("{REMOVABLE}person-{round}"),
-            format!("{REMOVABLE}log-{round}"),
-        ];
+        let removable = |name: &str| format!("{REMOVABLE}{name}-{round}");
+        let streams = ["kept".to_owned(), removable("person"), removable("log")];
         for stream in streams.iter().cycle().take(pick(rng, &[3, 27, 27, 36])) {
             self.events += 1;
             let id = Uuid::from_u128(self.events.into());

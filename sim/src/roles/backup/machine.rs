@@ -87,10 +87,8 @@ impl ToolFault {
             Self::CrashWhileErasing => {
                 let mark =
                     if rng.chance(1, 2) { "backup.segment_redacted" } else { "redaction.patched" };
-                host.crash_at(
-                    CrashPoint::Mark(mark, 1),
-                    if rng.chance(1, 2) { CrashKind::Kill } else { CrashKind::Power },
-                );
+                let kind = if rng.chance(1, 2) { CrashKind::Kill } else { CrashKind::Power };
+                host.crash_at(CrashPoint::Mark(mark, 1), kind);
             }
             Self::Stall | Self::StallAndPowerLoss => {
                 let stall = OpFault::Stall(Duration::from_millis(1_100));
@@ -126,11 +124,8 @@ impl ToolFault {
 impl ToolRun {
     /// Returns whether the tool crashed or hit an injected disk fault, in which case it is allowed to fail.
     pub(super) fn has_hit_fault(&self) -> bool {
-        self.output.code.is_none()
-            || matches!(
-                self.struck,
-                ToolFault::DiskError | ToolFault::ReadError | ToolFault::FullDisk
-            )
+        use ToolFault::{DiskError, FullDisk, ReadError};
+        self.output.code.is_none() || matches!(self.struck, DiskError | ReadError | FullDisk)
     }
 }
 

@@ -6,7 +6,7 @@ use sierradb_server::tool::{run_backup_on, run_restore_on};
 
 use super::catalog::{Catalog, LogEnd, MAIN, MAX_SNAPSHOTS};
 use super::check::check_args;
-use super::console::OutputCapture;
+use super::console::{Output, OutputCapture};
 use super::machine::{self, RunConditions};
 use super::operator::{FaultBaseline, Operator};
 use crate::roles::files::{DirView, encode, join_numbers};
@@ -60,10 +60,8 @@ impl InvalidTarget {
         let (bucket, LogEnd { segment, start, end, next_index, term, checksum, events }) =
             rng.pick(&used).map(|(bucket, end)| (*bucket, **end))?;
         let log = |checksum, events| {
-            (
-                format!("bucket.{bucket}"),
-                join_numbers(&[segment, start, end, next_index, term, checksum, events]),
-            )
+            let numbers = [segment, start, end, next_index, term, checksum, events];
+            (format!("bucket.{bucket}"), join_numbers(&numbers))
         };
         let field = |key: &str, value: String| (key.to_owned(), value);
         let ((key, value), error) = match self {
@@ -72,10 +70,8 @@ impl InvalidTarget {
                 return Some("is in use by another process");
             }
             Self::Occupied => {
-                dir.write_file(
-                    rng.pick(&["notes.txt", "buckets/00000/state"])?,
-                    b"of somebody else",
-                );
+                let name = rng.pick(&["notes.txt", "buckets/00000/state"])?;
+                dir.write_file(name, b"of somebody else");
                 return Some("is not empty");
             }
             Self::DataDirectory => {
@@ -106,23 +102,16 @@ impl Operator<'_> {
         let Some(catalog) = survey.intact_catalog().filter(|it| self.is_current(it)) else {
             return Ok(());
         };
-        let (dir, mistake) = (
-            self.new_directory("other"),
-            *rng.pick(&InvalidTarget::ALL).unwrap_or(&InvalidTarget::Locked),
-        );
-        let Some(error) = mistake.prepare(&dir, &self.mirror, catalog, rng) else {
-            return Ok(());
-        };
+        let dir = self.new_directory("other");
+        let mistake = *rng.pick(&InvalidTarget::ALL).unwrap_or(&InvalidTarget::Locked);
+        let Some(error) = mistake.prepare(&dir, &self.mirror, catalog, rng) else { return Ok(()) };
         let is_restore =
             matches!(mistake, InvalidTarget::Locked | InvalidTarget::Occupied) && rng.chance(1, 2);
         let (backup, contents) = (self.backup_args(&dir, rng), dir.contents());
         let (restore, lock) = (self.restore_args(&dir, None), dir.dir.join("LOCK"));
         let tool = async |io: &Io, console: &OutputCapture| {
-            let _lock = if mistake == InvalidTarget::Locked {
-                io.disk().lock(&lock).await.ok()
-            } else {
-                None
-            };
+            let is_locked = mistake == InvalidTarget::Locked;
+            let _lock = if is_locked { io.disk().lock(&lock).await.ok() } else { None };
             match is_restore {
                 true => Box::pin(run_restore_on(io, &restore, console)).await,
                 false => run_backup_on(io, &backup, console).await,
@@ -176,8 +165,7 @@ impl Operator<'_> {
         check.require(check.is_success(), "check/false-alarm", || {
             "sound beside a backup".to_owned()
         })?;
-        let is_locked_out =
-            |it: &super::console::Output| it.failed_with(3, "is in use by another process");
+        let is_locked_out = |it: &Output| it.failed_with(3, "is in use by another process");
         for (output, other) in [(first, second), (second, first)] {
             let is_right = output.is_success()
                 || (is_locked_out(output) && !is_locked_out(other))
@@ -187,10 +175,9 @@ impl Operator<'_> {
         let added = usize::from(first.is_success()) + usize::from(second.is_success());
         let (expected, now) =
             (MAX_SNAPSHOTS.min(old.snapshots.len() + added), self.inspect_backup(&mirror));
-        first.require(
-            now.intact_catalog().is_some_and(|it| it.snapshots.len() >= expected),
-            "lost",
-            || format!("a sound mirror with {expected} snapshots after two runs"),
-        )
+        let is_sound = now.intact_catalog().is_some_and(|it| it.snapshots.len() >= expected);
+        first.require(is_sound, "lost", || {
+            format!("a sound mirror with {expected} snapshots after two runs")
+        })
     }
 }

@@ -60,10 +60,10 @@ impl FaultBaseline {
 
     pub(super) fn has_stayed_healthy(&self, env: &ActorEnv) -> bool {
         let since = env.fleet().stable_since_ms();
+        let cut_until_ms = env.fleet().client_cut_until_ms(env.number);
         self.was_calm
             && env.is_stable()
-            && since
-                .is_some_and(|it| it.max(env.fleet().client_cut_until_ms(env.number)) < self.at_ms)
+            && since.is_some_and(|it| it.max(cut_until_ms) < self.at_ms)
     }
 
     pub(super) fn explains_error(&self, env: &ActorEnv, error: &str) -> bool {

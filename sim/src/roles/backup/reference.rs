@@ -145,12 +145,8 @@ impl Log {
             let (next_index, term, checksum) =
                 (field(40) + 1, field(48), self.reader.chain_checksum().into());
             let at = LogEnd { segment, start, end, next_index, term, checksum, events };
-            self.frames.push(Frame {
-                at,
-                events: frame.events,
-                is_note: frame.is_note,
-                append_time_ns: frame.append_time_ns,
-            });
+            let (is_note, append_time_ns) = (frame.is_note, frame.append_time_ns);
+            self.frames.push(Frame { at, events: frame.events, is_note, append_time_ns });
         }
         require(self.frames.iter().any(|frame| frame.at == *end), "backup", "catalog/end", || {
             format!("no frame of {} ends at {end:?}", files.dir.display())
@@ -160,14 +156,12 @@ impl Log {
     fn compare(&self, mirror: &DirView, file: (u16, u64), end: &LogEnd) -> Option<CorruptSegment> {
         let (good, is_last) = (self.segment_up_to(file.1, end), file.1 == end.segment);
         let Some(mut found) = self.read_normalised(&mirror.bucket(file.0), file.1) else {
-            let (has_bad_header, has_wrong_length, is_cut_cleanly) = (true, true, false);
-            let offset = Some(0);
             return Some(CorruptSegment {
                 file,
-                offset,
-                has_bad_header,
-                has_wrong_length,
-                is_cut_cleanly,
+                offset: Some(0),
+                has_bad_header: true,
+                has_wrong_length: true,
+                is_cut_cleanly: false,
             });
         };
         if is_last {

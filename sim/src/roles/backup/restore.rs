@@ -72,11 +72,8 @@ impl Operator<'_> {
     /// Crashes a backup while it applies tombstones, then restores the previous snapshot, which predates those
     /// tombstones.
     pub(super) async fn interrupt_erasure(&mut self, rng: &mut Prng) -> CheckResult {
-        let until = self
-            .inspect_backup(&self.mirror)
-            .catalogs
-            .with_snapshots()
-            .and_then(|it| Some(it.snapshots.last()?.time_ms));
+        let catalogs = self.inspect_backup(&self.mirror).catalogs;
+        let until = catalogs.with_snapshots().and_then(|it| Some(it.snapshots.last()?.time_ms));
         if Box::pin(self.back_up(ToolFault::CrashWhileErasing, rng)).await? {
             return Ok(());
         }
@@ -145,16 +142,13 @@ impl Operator<'_> {
                 return Ok(false); // unreadable data counts as corrupt, so any part may be lost
             }
             let is_early = |it: &&Snapshot| args.until.is_none_or(|until| it.time_ms <= until);
-            let chosen = survey
-                .catalogs
-                .with_snapshots()
-                .and_then(|it| Some((it, it.snapshots.iter().rfind(is_early)?)));
+            let catalog = survey.catalogs.with_snapshots();
+            let chosen = catalog.and_then(|it| Some((it, it.snapshots.iter().rfind(is_early)?)));
             let Some((catalog, snapshot)) = chosen else {
-                return if run.has_hit_fault() {
-                    Ok(false)
-                } else {
-                    require_no_snapshot(&survey, output).map(|()| false)
-                };
+                if !run.has_hit_fault() {
+                    require_no_snapshot(&survey, output)?;
+                }
+                return Ok(false);
             };
             let job = RestoreJob { args, target, survey: &survey, catalog, snapshot };
             if output.is_success() {
@@ -261,14 +255,8 @@ impl Operator<'_> {
         if self.env.spec().has_removals() && removal_flags.len() > 1 {
             loss.flags.extend(removal_flags);
         }
-        loss.flags.extend(
-            catalog
-                .fields
-                .get("removals")
-                .into_iter()
-                .flat_map(|it| it.split_whitespace())
-                .map(str::to_owned),
-        );
+        let removals = catalog.fields.get("removals").map_or("", String::as_str);
+        loss.flags.extend(removals.split_whitespace().map(str::to_owned));
         if let Some(run) = run {
             check_output(job, &run.output, &loss)?;
             if !is_bad {
@@ -392,10 +380,8 @@ fn require_no_snapshot(survey: &BackupHealth, output: &Output) -> CheckResult {
     let Some(first) = survey.catalogs.with_snapshots().and_then(|it| it.snapshots.first()) else {
         return require_no_backup(survey, output);
     };
-    let told = output
-        .err
-        .split_once("was taken at ")
-        .map(|(_, it)| parse_time(it.trim_end_matches(['.', '\n'])));
+    let told = output.err.split_once("was taken at ");
+    let told = told.map(|(_, it)| parse_time(it.trim_end_matches(['.', '\n'])));
     let is_right =
         output.failed_with(3, "no snapshot at or before") && told == Some(Ok(first.time_ms));
     output.require(is_right, "too-early", || format!("the time of {first:?}"))
@@ -440,14 +426,11 @@ fn check_output(job: &RestoreJob<'_>, output: &Output, loss: &salvage::LostEvent
     let suffix = loss.check_output(losses, output)?;
     let DatabaseOptions { partition_count, bucket_count, .. } = database_options(job.catalog);
     let bucket_count = job.args.buckets.unwrap_or(bucket_count);
-    let (settings, usual) = (
-        format!("partition.count = {partition_count} and bucket.count = {bucket_count}."),
-        DatabaseOptions::default(),
-    );
-    let until = output
-        .err
-        .split_once("at or before ")
-        .and_then(|(_, it)| parse_time(it.split(' ').next()?).ok());
+    let settings =
+        format!("partition.count = {partition_count} and bucket.count = {bucket_count}.");
+    let usual = DatabaseOptions::default();
+    let until = output.err.split_once("at or before ");
+    let until = until.and_then(|(_, it)| parse_time(it.split(' ').next()?).ok());
     let is_right = describes_snapshot(line, job.snapshot, &suffix)
         && rest.contains(&settings)
             == (job.args.buckets.is_some()

@@ -95,12 +95,8 @@ pub(super) fn check(
     target: &DirView,
     reference: &ReferenceLogs,
 ) -> CheckResult<LostEvents> {
-    let place = |seen: &SeenEvent| (seen.partition, seen.sequence);
-    let originals: BTreeMap<_, _> = reference
-        .frames(&job.snapshot.events)
-        .flat_map(|it| &it.events)
-        .map(|it| (place(it), it))
-        .collect();
+    let originals = reference.frames(&job.snapshot.events).flat_map(|it| &it.events);
+    let originals: BTreeMap<_, _> = originals.map(|it| (it.position(), it)).collect();
     let mut loss = LostEvents::none(job, reference);
     // Also track each bucket's hidden partition of internal log records, whose losses are replaced and reported like
     // lost events. These entries are dropped below, because the `history` file omits hidden partitions.
@@ -111,14 +107,14 @@ pub(super) fn check(
     for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&job.snapshot.events) {
         for seen in target.events(bucket) {
             let (original, is_placeholder) =
-                (originals.get(&place(&seen)), seen.name == LOST_EVENT_NAME);
+                (originals.get(&seen.position()), seen.name == LOST_EVENT_NAME);
             let next = loss.next_sequences.get_mut(usize::from(seen.partition));
             let is_next = next
                 .is_some_and(|next| std::mem::replace(next, seen.sequence + 1) == seen.sequence);
             let is_genuine =
                 is_next && original.is_some_and(|it| is_placeholder || it.is_copy_of(&seen));
             require(is_genuine, "backup", "salvage/invented", || {
-                format!("the event at {:?} is not in {}", place(&seen), context())
+                format!("the event at {:?} is not in {}", seen.position(), context())
             })?;
             if is_placeholder {
                 loss.placeholders.entry(seen.partition).or_default().push(seen.sequence);
@@ -126,22 +122,16 @@ pub(super) fn check(
             notes.extend((usize::from(seen.partition) >= partitions).then_some(seen));
         }
         let is_kept = |seen: &SeenEvent| {
-            loss.next_sequences
-                .get(usize::from(seen.partition))
-                .is_some_and(|next| seen.sequence < *next)
-                && loss
-                    .placeholders
-                    .get(&seen.partition)
-                    .is_none_or(|it| !it.contains(&seen.sequence))
+            let next = loss.next_sequences.get(usize::from(seen.partition));
+            let lost = loss.placeholders.get(&seen.partition);
+            next.is_some_and(|next| seen.sequence < *next)
+                && lost.is_none_or(|it| !it.contains(&seen.sequence))
         };
         let readable = readable_frames(log, &mirror.bucket(bucket), *events);
         let dropped = readable.iter().find(|frame| !frame.events.iter().all(is_kept));
         require(dropped.is_none(), "backup", "salvage/dropped", || {
-            format!(
-                "the readable frame at {:?} of bucket {bucket} is lost from {}",
-                dropped.map(|it| it.at),
-                context()
-            )
+            let at = dropped.map(|it| it.at);
+            format!("the readable frame at {at:?} of bucket {bucket} is lost from {}", context())
         })?;
     }
     loss.missing = job.snapshot.total_events() - loss.next_sequences.iter().sum::<u64>();
@@ -158,9 +148,8 @@ fn readable_frames<'a>(log: &'a Log, mirror: &DirView, events: u64) -> Vec<&'a F
     let (mut files, mut readable, mut follows_intact) = (BTreeMap::new(), Vec::new(), true);
     for frame in log.frames_up_to(events) {
         let number = frame.at.segment;
-        let file = files
-            .entry(number)
-            .or_insert_with(|| log.read_normalised(mirror, number).unwrap_or_default());
+        let read = || log.read_normalised(mirror, number).unwrap_or_default();
+        let file = files.entry(number).or_insert_with(read);
         let found = byte_range(file, frame.at.start, frame.len());
         let is_intact = found == Some(log.bytes_of(frame));
         let has_one_flip = || {

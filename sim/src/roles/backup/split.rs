@@ -32,9 +32,8 @@ pub(super) fn check_logs(
     let partitions_of = |bucket: u16, count: u16| -> Vec<u16> {
         (bucket % count..sizes.partition_count).step_by(count.into()).collect()
     };
-    for (bucket, (log, events)) in
-        (0..count).zip(reference.logs.iter().zip(&job.snapshot.events).cycle())
-    {
+    let sources = reference.logs.iter().zip(&job.snapshot.events).cycle();
+    for (bucket, (log, events)) in (0..count).zip(sources) {
         let (files, mut reader) = (target.bucket(bucket), LogReader::new(bucket));
         let (notes, found): (Vec<_>, Vec<_>) =
             std::iter::from_fn(|| reader.next_frame(&files).ok()).partition(|it| it.is_note);
@@ -95,14 +94,8 @@ pub(super) fn check_logs(
 /// Returns a note without the fields that depend on its bucket.
 fn normalise_note(note: &SeenEvent) -> SeenEvent {
     let version = if note.stream == "removals" { 0 } else { note.version };
-    SeenEvent {
-        partition: 0,
-        sequence: 0,
-        partition_key: 0,
-        transaction_id: None,
-        version,
-        ..note.clone()
-    }
+    let note = note.clone();
+    SeenEvent { partition: 0, sequence: 0, partition_key: 0, transaction_id: None, version, ..note }
 }
 
 /// The saved state of the consumer groups in one bucket.

@@ -40,11 +40,8 @@ pub(super) async fn race_snapshots(
     keys.sort_by_key(bucket_of);
     keys.dedup_by_key(|key| bucket_of(key));
     let (writer, reader) = (random_member(env, rng), random_member(env, rng));
-    let (Some(mut writer), Some(mut reader)) =
-        (env.connect(writer).await, env.connect(reader).await)
-    else {
-        return Ok(Vec::new());
-    };
+    let links = env.connect(writer).await.zip(env.connect(reader).await);
+    let Some((mut writer, mut reader)) = links else { return Ok(Vec::new()) };
     let (end_ms, mut moments) = (now_ms() + RACE.0, Vec::new());
     let appends = async {
         for (_, key) in (0..RACE.1).zip(keys.iter().cycle()) {

@@ -52,12 +52,8 @@ impl Append {
     /// Registers the first attempt of an append. Any event id that is already in the ledger must belong to a stored
     /// event with different content.
     pub(super) fn begin(world: &Oracle, key: Uuid, events: Vec<AppendEvent>) -> Self {
-        Self::begin_write(
-            world,
-            key,
-            events.into_iter().map(|it| (it, Vec::new())).collect(),
-            Vec::new(),
-        )
+        let tagged = events.into_iter().map(|it| (it, Vec::new())).collect();
+        Self::begin_write(world, key, tagged, Vec::new())
     }
 
     pub(super) fn begin_write(
@@ -67,10 +63,9 @@ impl Append {
         conditions: Vec<Condition>,
     ) -> Self {
         let partition = PartitionId::of_key(key, world.partitions).get();
-        let (drafts, events): (_, Vec<_>) = tagged
-            .into_iter()
-            .map(|(event, tags)| (conditions::to_submitted(&event, tags), event))
-            .unzip();
+        let submitted =
+            tagged.into_iter().map(|(it, tags)| (conditions::to_submitted(&it, tags), it));
+        let (drafts, events): (_, Vec<_>) = submitted.unzip();
         let submission = Submission { partition, partition_key: key.as_u128(), events: drafts };
         let mut ledger = world.ledger.borrow_mut();
         let mut ids = events.iter().filter_map(|it| it.event_id);
@@ -78,13 +73,8 @@ impl Append {
         let op =
             if is_new { ledger.submit(submission) } else { ledger.submit_conflicting(submission) };
         drop(ledger);
-        Self {
-            attempt: world.begin_append(op, world.disks.boot_count()),
-            key,
-            events,
-            conditions,
-            is_new,
-        }
+        let attempt = world.begin_append(op, world.disks.boot_count());
+        Self { attempt, key, events, conditions, is_new }
     }
 
     pub(super) fn is_safe_to_retry(&self) -> bool {
@@ -152,9 +142,7 @@ pub(super) fn check_reply(
 /// Returns the expected reply fields for an append that stored the events `own`. `is_single` selects the reply format
 /// of `EAPPEND`.
 fn reply_fields(own: &[SeenEvent], is_single: bool) -> Vec<(&'static str, Value)> {
-    let (Some(first), Some(last)) = (own.first(), own.last()) else {
-        return Vec::new();
-    };
+    let (Some(first), Some(last)) = (own.first(), own.last()) else { return Vec::new() };
     let key = ("partition_key", uuid(first.partition_key));
     let partition = ("partition_id", number(first.partition.into()));
     let id = |it: &SeenEvent| ("event_id", uuid(it.id));
@@ -198,20 +186,14 @@ impl Client<'_> {
     }
 
     pub(super) fn record_unknown(&self, append: Option<Append>) -> CheckResult {
-        append.map_or(Ok(()), |it| {
-            self.world.check_failure(
-                it.final_attempt(self.world),
-                &AppendFailure::Unknown,
-                "no reply",
-            )
-        })
+        let Some(attempt) = append.map(|it| it.final_attempt(self.world)) else { return Ok(()) };
+        self.world.check_failure(attempt, &AppendFailure::Unknown, "no reply")
     }
 
     /// Records that an append was refused before it reached the store.
     pub(super) fn record_not_stored(&self, append: Option<Append>) -> CheckResult {
-        append.map_or(Ok(()), |it| {
-            self.world.check_failure(it.final_attempt(self.world), &AppendFailure::Busy, "refused")
-        })
+        let Some(attempt) = append.map(|it| it.final_attempt(self.world)) else { return Ok(()) };
+        self.world.check_failure(attempt, &AppendFailure::Busy, "refused")
     }
 
     pub(super) fn check_write(
@@ -233,9 +215,8 @@ impl Client<'_> {
         // internally.
         let is_only = self.world.ledger.borrow().op(append.attempt.op).attempts == 1
             && self.is_single_server();
-        ensure(if repeated { !is_only } else { !append.attempt.was_stored }, "repeated", || {
-            short_debug(reply.value)
-        })?;
+        let is_right = if repeated { !is_only } else { !append.attempt.was_stored };
+        ensure(is_right, "repeated", || short_debug(reply.value))?;
         let mut fields = reply_fields(&events, false);
         fields.push(("repeated", Value::Boolean(repeated)));
         reply.require("append", map(fields))?;
@@ -252,9 +233,8 @@ impl Client<'_> {
             if key == append.key {
                 continue;
             }
-            if *reply
-                == refusal_reply(&Refusal::SecondStream { stream_id: Quoted::new(id.as_bytes()) })
-            {
+            let refusal = Refusal::SecondStream { stream_id: Quoted::new(id.as_bytes()) };
+            if *reply == refusal_reply(&refusal) {
                 let first = Source::stream(self.world, id, None).event_at(self.world, 0);
                 return Ok(!append.attempt.was_stored
                     && first.is_some_and(|it| it.partition_key == key.as_u128()));
@@ -284,10 +264,8 @@ impl Client<'_> {
             let failure = failure.ok_or_else(|| {
                 Violation::new("commands", "append-refused", short_debug(reply.value))
             })?;
-            return self
-                .world
-                .check_failure(append.final_attempt(self.world), &failure, text)
-                .map(|()| None);
+            self.world.check_failure(append.final_attempt(self.world), &failure, text)?;
+            return Ok(None);
         }
         self.check_stored(&append).map(Some)
     }
@@ -315,12 +293,10 @@ impl Client<'_> {
         })?;
         let (partition, first) =
             (op.submission.partition, events.first().map_or(0, |it| it.sequence));
+        let ack_of = |it: &SeenEvent| (it.id, it.version, it.timestamp_ns / NS_PER_MS * NS_PER_MS);
         let acked = AppendAck {
             sequences: first..first + events.len() as u64,
-            events: events
-                .iter()
-                .map(|it| (it.id, it.version, it.timestamp_ns / NS_PER_MS * NS_PER_MS))
-                .collect(),
+            events: events.iter().map(ack_of).collect(),
             is_duplicate: op.attempts > 1,
         };
         world.check_ack(append.final_attempt(world), partition, &acked)?;
@@ -351,9 +327,8 @@ impl Client<'_> {
                 return Some(Refusal::NoEventId);
             }
         }
-        if let Some(refusal) =
-            self.strict_key_error(append.key, append.events.iter().map(|it| &it.stream_id))
-        {
+        let written = append.events.iter().map(|it| &it.stream_id);
+        if let Some(refusal) = self.strict_key_error(append.key, written) {
             return Some(refusal);
         }
         let (mut ids, mut given) =
@@ -361,9 +336,8 @@ impl Client<'_> {
         if let Some(event_id) = given.find(|id| !ids.insert(*id)) {
             return Some(Refusal::RepeatedEvent { event_id });
         }
-        if let Some(refusal) =
-            self.strict_key_error(append.key, checked_streams(&append.conditions))
-        {
+        let checked = checked_streams(&append.conditions);
+        if let Some(refusal) = self.strict_key_error(append.key, checked) {
             return Some(refusal);
         }
         let size_bytes = append.events.iter().map(|it| it.size_bytes() as u64).sum();
@@ -409,25 +383,20 @@ impl Client<'_> {
                 let is_described = self.log_bounds(pending)?.is_complete
                     && self.is_fault_free()
                     && self.session.user.is_none();
-                let mut errors = append
-                    .events
-                    .iter()
-                    .flat_map(|it| self.duplicate_errors(append.key, it, is_described));
+                let sent = append.events.iter();
+                let mut errors =
+                    sent.flat_map(|it| self.duplicate_errors(append.key, it, is_described));
                 errors.any(|it| it == *error).then_some(AppendFailure::Duplicate)
             }
             ErrorCode::InvalidArg => {
                 let is_it = |stream_id: &StreamId| {
                     let source = Source::stream(self.world, stream_id, Some(append.key));
-                    match source
-                        .event_at(self.world, 0)
-                        .filter(|_| source.end(self.world, &pending.floors) > 0)
-                    {
+                    let (first, got) = (source.event_at(self.world, 0), append.key);
+                    match first.filter(|_| source.end(self.world, &pending.floors) > 0) {
                         Some(first) => {
-                            let (expected, got) =
-                                (Uuid::from_u128(first.partition_key), append.key);
-                            expected != got
-                                && *error
-                                    == refusal_reply(&Refusal::OtherPartitionKey { expected, got })
+                            let expected = Uuid::from_u128(first.partition_key);
+                            let refusal = Refusal::OtherPartitionKey { expected, got };
+                            expected != got && *error == refusal_reply(&refusal)
                         }
                         // The stream's partition key is unknown, because an uncommitted append may have created the
                         // stream. Accept any key mismatch error.
@@ -457,21 +426,14 @@ impl Client<'_> {
         let is_it = |(nth, event): &(usize, &AppendEvent)| {
             let (expected, stream_id) = (event.expected_version, event.stream_id.clone());
             let source = Source::stream(self.world, &stream_id, Some(append.key));
-            let earlier = || {
-                append.events.iter().take(*nth).filter(|it| it.stream_id == event.stream_id).count()
-                    as u64
-            };
+            let earlier =
+                append.events.iter().take(*nth).filter(|it| it.stream_id == event.stream_id);
+            let partition_key = append.key;
+            let refusal = Refusal::WrongVersion { current, expected, partition_key, stream_id };
             !expected.is_met_by(current)
-                && *error
-                    == refusal_reply(&Refusal::WrongVersion {
-                        current,
-                        expected,
-                        partition_key: append.key,
-                        stream_id,
-                    })
-                && (source.end(self.world, &pending.floors)
-                    ..=source.end(self.world, &ceilings) + earlier())
-                    .contains(&next)
+                && *error == refusal_reply(&refusal)
+                && next >= source.end(self.world, &pending.floors)
+                && next <= source.end(self.world, &ceilings) + earlier.count() as u64
         };
         let (_, event) = append.events.iter().enumerate().find(is_it)?;
         Some(AppendFailure::WrongVersion { stream: event.stream_id.as_str().to_owned(), next })

@@ -216,12 +216,9 @@ impl<'a> Client<'a> {
             || !self.is_fault_free()
             || (!is_open && self.may_be_killed());
         ensure(is_excused, if is_open { "silent" } else { "closed" }, || {
-            let request = self.pending.front().map(|it| &it.request);
-            format!(
-                "no {what} from a healthy server: {} {}",
-                short_debug(&request),
-                short_debug(&self.session.subscriptions)
-            )
+            let request = short_debug(&self.pending.front().map(|it| &it.request));
+            let subscriptions = short_debug(&self.session.subscriptions);
+            format!("no {what} from a healthy server: {request} {subscriptions}")
         })?;
         self.disconnect().map(|()| false)
     }
@@ -255,10 +252,8 @@ impl<'a> Client<'a> {
             if !self.handle_frame(&value)? {
                 let expected = last.take();
                 ensure(expected.as_ref() == Some(&value), "after-close", || {
-                    format!(
-                        "expected {expected:?} and the end of the connection, got {}",
-                        short_debug(&value)
-                    )
+                    let got = short_debug(&value);
+                    format!("expected {expected:?} and the end of the connection, got {got}")
                 })?;
             }
         }
@@ -284,9 +279,8 @@ impl<'a> Client<'a> {
     pub(super) fn disconnect(&mut self) -> CheckResult {
         (self.link, self.output) = (None, Vec::new());
         self.session = Session::default();
-        std::mem::take(&mut self.pending)
-            .into_iter()
-            .try_for_each(|it| self.record_unknown(it.append))
+        let pending = std::mem::take(&mut self.pending);
+        pending.into_iter().try_for_each(|it| self.record_unknown(it.append))
     }
 
     fn timeout_ms(&self) -> u64 {
@@ -342,11 +336,7 @@ impl<'a> Client<'a> {
             FaultClass::Crashes if self.is_single_server() => true,
             _ => self.is_healthy_since(pending.sent_ms),
         };
-        Ok(LogBounds {
-            floors: pending.floors.clone(),
-            removals: pending.removals.clone(),
-            ceilings,
-            is_complete,
-        })
+        let (floors, removals) = (pending.floors.clone(), pending.removals.clone());
+        Ok(LogBounds { floors, removals, ceilings, is_complete })
     }
 }

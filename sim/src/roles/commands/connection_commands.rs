@@ -36,12 +36,8 @@ impl Client<'_> {
             Command::Auth(_) | Command::Select(_) | Command::Unwatch => simple_string("OK"),
             Command::Watch(_) => return reply.require_refusal(&Refusal::NoWatch),
             Command::ReadOnly | Command::ReadWrite => simple_string("OK"),
-            Command::Cluster(_) => {
-                return reply.require_refusal(&Refusal::NoClusterSupport);
-            }
-            Command::Role => {
-                Value::Array(vec![bulk("master"), number(0), Value::Array(Vec::new())])
-            }
+            Command::Cluster(_) => return reply.require_refusal(&Refusal::NoClusterSupport),
+            Command::Role => Value::Array(vec![bulk("master"), number(0), Value::Array(vec![])]),
             Command::Module(ModuleQuery::List) => Value::Array(Vec::new()),
             Command::Quit => {
                 self.session.is_closing = true;
@@ -192,9 +188,8 @@ impl Client<'_> {
         pending: &PendingRequest,
         reply: Reply<'_>,
     ) -> CheckResult {
-        let names = CommandEntry::from_request(&pending.request)
-            .map(CommandEntry::names)
-            .unwrap_or_default();
+        let entry = CommandEntry::from_request(&pending.request);
+        let names = entry.map(CommandEntry::names).unwrap_or_default();
         let is_right = match (names, reply.value) {
             (_, Value::Error { text, .. }) if text.starts_with("internal error") => false,
             (("ACL", "CAT" | "DRYRUN"), Value::Error { code, .. }) => {

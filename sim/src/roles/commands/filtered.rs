@@ -30,10 +30,8 @@ impl Client<'_> {
         let (starts, key) = match &command.sources {
             FilteredSources::Key { key, from } => {
                 let partition = PartitionId::of_key(key.uuid(), self.world.partitions).get();
-                (
-                    vec![(Source::partition(partition), from.map(log::clamp_position))],
-                    Some(key.uuid().as_u128()),
-                )
+                let start = (Source::partition(partition), from.map(log::clamp_position));
+                (vec![start], Some(key.uuid().as_u128()))
             }
             FilteredSources::Partitions(it) => match log::partition_starts(self.world, it) {
                 Ok(starts) => (starts, None),
@@ -46,20 +44,11 @@ impl Client<'_> {
         let has_more = reply.parse_field("has_more", Value::boolean)?;
         let (next, ahead) = reply.parse_eread(&starts, field, Some(has_more))?;
         self.check_ahead(&starts, &ahead, &bounds)?;
-        let found = FilteredReply {
-            events,
-            next,
-            has_more,
-            count: command.count(),
-            bytes: command.bytes,
-            trimmed: reply.trimmed_count(),
-        };
+        let (count, trimmed) = (command.count(), reply.trimmed_count());
+        let found = FilteredReply { events, next, has_more, count, bytes: command.bytes, trimmed };
         self.check_found(&wanted, &starts, &bounds, &found)?;
-        self.check_waited(
-            pending,
-            command.block_ms.filter(|_| found.must_wait()),
-            !ahead.is_empty(),
-        )
+        let block_ms = command.block_ms.filter(|_| found.must_wait());
+        self.check_waited(pending, block_ms, !ahead.is_empty())
     }
 
     pub(super) fn check_search_all(
@@ -75,14 +64,8 @@ impl Client<'_> {
         };
         let (events, field) = reply.check_filtered_events(self.world, &wanted)?;
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
-        let found = FilteredReply {
-            events,
-            next,
-            has_more,
-            count: command.all.count(),
-            bytes: command.bytes,
-            trimmed: reply.trimmed_count(),
-        };
+        let (count, trimmed) = (command.all.count(), reply.trimmed_count());
+        let found = FilteredReply { events, next, has_more, count, bytes: command.bytes, trimmed };
         let spans = self.check_found(&wanted, &starts, &bounds, &found)?;
         if command.is_ordered {
             wanted.check_order(self.world, &spans, &found.events)?;
@@ -103,10 +86,8 @@ impl Client<'_> {
         let size = |it: &SeenEvent| {
             data_bytes(it) - if wanted.filter.omits_payload { it.payload.len() as u64 } else { 0 }
         };
-        let (bytes, max_bytes) = (
-            events.iter().map(size).sum::<u64>(),
-            found.bytes.unwrap_or(u64::MAX).min(self.reply_limit()),
-        );
+        let bytes = events.iter().map(size).sum::<u64>();
+        let max_bytes = found.bytes.unwrap_or(u64::MAX).min(self.reply_limit());
         let fits = events.len() as u64 <= *count && (events.len() <= 1 || bytes <= max_bytes);
         ensure(fits && next.len() == starts.len(), "page-size", || {
             format!("got {} events with {bytes} bytes, and {next:?}", events.len())
@@ -126,15 +107,13 @@ impl Client<'_> {
             let disk_log = self.world.disk_log.borrow();
             let (window, partition) =
                 (disk_log.removals.window_since(&bounds.removals), source.partition);
-            events
-                .iter()
-                .filter(|it| it.partition == partition)
-                .try_for_each(|it| window.check(it))?;
+            let mut own = events.iter().filter(|it| it.partition == partition);
+            own.try_for_each(|it| window.check(it))?;
             passed.0 +=
                 (span.start..next).filter(|it| !window.may_show((partition, *it))).count() as u64;
-            passed.1 += (start.unwrap_or(least)..next)
-                .filter(|it| window.may_hide((partition, *it)))
-                .count() as u64;
+            let hidden =
+                (start.unwrap_or(least)..next).filter(|it| window.may_hide((partition, *it)));
+            passed.1 += hidden.count() as u64;
             spans.push(span);
         }
         ensure((passed.0..=passed.1).contains(&found.trimmed), "trimmed", || {

@@ -83,14 +83,10 @@ impl Client<'_> {
             ErrorCode::InvalidArg if matches!(command, EGroup::Read(it) if it.is_whole) => {
                 text.starts_with("WHOLE")
             }
-            ErrorCode::InvalidArg => !matches!(
-                command,
-                EGroup::Delete(_)
-                    | EGroup::List
-                    | EGroup::Info(_)
-                    | EGroup::Parked(_)
-                    | EGroup::Read(_)
-            ),
+            ErrorCode::InvalidArg => {
+                use EGroup::{Delete, Info, List, Parked, Read};
+                !matches!(command, Delete(_) | List | Info(_) | Parked(_) | Read(_))
+            }
             _ => self.may_fail_to_write(pending, code, text),
         }
     }

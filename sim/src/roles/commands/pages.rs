@@ -71,10 +71,8 @@ impl Client<'_> {
                 let first = start.unwrap_or(found.first().copied().unwrap_or(*next));
                 let disk_log = &self.world.disk_log.borrow();
                 let read = bounds.read_checker(disk_log, source);
-                passed += read.check_span(
-                    first..*next,
-                    events.iter().filter(|it| it.partition == source.partition),
-                )?;
+                let own = events.iter().filter(|it| it.partition == source.partition);
+                passed += read.check_span(first..*next, own)?;
                 unknown += start.map_or(first.saturating_sub(least), |_| 0);
                 (first..=most.max(start.unwrap_or(0))).contains(next)
                     && (start.is_some() || first >= least)
@@ -148,13 +146,8 @@ impl Client<'_> {
         let (next, ahead) = reply.parse_eread(&starts, field, None)?;
         let has_all =
             self.check_progress(&starts, &next, &events, reply.trimmed_count(), &bounds)?;
-        let is_full = self.is_page_full(
-            &starts,
-            &next,
-            &events,
-            command.count(),
-            command.bytes.unwrap_or(u64::MAX).min(self.reply_limit()),
-        )?;
+        let max_bytes = command.bytes.unwrap_or(u64::MAX).min(self.reply_limit());
+        let is_full = self.is_page_full(&starts, &next, &events, command.count(), max_bytes)?;
         let is_long_enough = has_all || is_full || !(bounds.is_complete || events.is_empty());
         ensure(is_long_enough, "page-short", || {
             format!("the reply ends at {next:?}, within {bounds:?}")
@@ -211,11 +204,8 @@ impl Client<'_> {
             return self.check_ahead(&starts, &[], bounds).map(|()| Some(starts));
         };
         let partition = partition.to_string();
-        let named = starts
-            .into_iter()
-            .filter(|it| it.0.name() == partition && it.1 == Some(next))
-            .collect();
-        self.check_ahead(&named, &[(partition.clone().into(), end)], bounds)?;
+        let named = starts.into_iter().filter(|it| it.0.name() == partition && it.1 == Some(next));
+        self.check_ahead(&named.collect(), &[(partition.clone().into(), end)], bounds)?;
         reply.require_refusal(&Refusal::CursorAhead { partition, next, end }).map(|()| None)
     }
 
@@ -226,16 +216,12 @@ impl Client<'_> {
         reply: Reply<'_>,
         items: impl FnOnce(&Self, &[u64]) -> (&'static str, Value),
     ) -> CheckResult<(Cursor, bool)> {
-        let (text, has_more) = (
-            reply.parse_field("cursor", Value::text)?,
-            reply.parse_field("has_more", Value::boolean)?,
-        );
+        let text = reply.parse_field("cursor", Value::text)?;
+        let has_more = reply.parse_field("has_more", Value::boolean)?;
         let cursor = Cursor::from_word(text.as_bytes()).ok_or_else(|| reply.format_violation())?;
         let id = self.samples.database_id.unwrap_or_default();
-        let next = cursor
-            .positions(id, self.world.partitions)
-            .map_err(|_| reply.format_violation())?
-            .to_vec();
+        let next = cursor.positions(id, self.world.partitions);
+        let next = next.map_err(|_| reply.format_violation())?.to_vec();
         let sealed = Cursor::sealed(cursor.turn, next.clone(), id).to_string();
         let head = [("cursor", simple_string(&sealed)), ("has_more", Value::Boolean(has_more))];
         let fields = head.into_iter().chain([items(self, &next)]).chain(reply.trimmed_entry());
@@ -262,10 +248,8 @@ impl Client<'_> {
             self.check_progress(&starts, &next, &events, reply.trimmed_count(), &bounds)?;
         let is_full =
             self.is_page_full(&starts, &next, &events, command.count(), self.reply_limit())?;
-        let has_rest = starts
-            .iter()
-            .zip(&next)
-            .any(|(it, next)| *next < bounds.len_range(self.world, &it.0).1);
+        let mut sources = starts.iter().zip(&next);
+        let has_rest = sources.any(|(it, next)| *next < bounds.len_range(self.world, &it.0).1);
         let is_right = match has_more {
             true => !bounds.is_complete || (has_rest && (is_full || has_all)),
             false => has_all,
@@ -316,13 +300,10 @@ impl Client<'_> {
             (start..=most.max(start)).contains(next)
                 && (*next >= least || !finished.contains(&source.partition))
         };
+        let may_stop = len == command.count() || !bounds.is_complete;
         let is_right = len <= command.count()
             && starts.iter().zip(&cursor.next).all(is_placed)
-            && if has_more {
-                len == command.count() || !bounds.is_complete
-            } else {
-                cursor.turn == 0
-            };
+            && if has_more { may_stop } else { cursor.turn == 0 };
         ensure(is_right, "streams", || {
             format!("{len} streams up to {cursor:?}, has_more {has_more}, within {bounds:?}")
         })

@@ -44,10 +44,8 @@ impl Client<'_> {
             fleet.machine(number).start();
             self.env.wait_until_stable().await;
             for _ in 0..steps {
-                let kind = pick(
-                    rng,
-                    &[StepKind::Events, StepKind::Events, StepKind::Transaction, StepKind::Any],
-                );
+                use StepKind::{Any, Events, Transaction};
+                let kind = pick(rng, &[Events, Events, Transaction, Any]);
                 self.step(kind, rng).await?;
             }
         }

@@ -69,17 +69,10 @@ impl Client<'_> {
         };
         let scan = match command {
             Command::EPSeek(it) if source.has_removals(world) || self.session.user.is_some() => {
-                let (found, floor) = (
-                    read_position(reply.value).map_err(|_| reply.format_violation())?,
-                    bounds.len_range(world, source).0,
-                );
-                return world.check_seek(
-                    &SeekTarget::Partition(source.partition),
-                    it.timestamp_ms,
-                    floor,
-                    found,
-                    |stream| self.may_read(stream),
-                );
+                let found = read_position(reply.value).map_err(|_| reply.format_violation())?;
+                let floor = bounds.len_range(world, source).0;
+                let (target, time_ms) = (SeekTarget::Partition(source.partition), it.timestamp_ms);
+                return world.check_seek(&target, time_ms, floor, found, |it| self.may_read(it));
             }
             Command::EScan(it) => Scan::from_escan(it, None),
             Command::EPScan(it) => Scan {
@@ -150,16 +143,11 @@ impl Client<'_> {
             return ensure(is_right, "get", || format!("got {}", short_debug(&seen)));
         }
         let stored = self.world.disk_log.borrow().events().get(&id).cloned();
+        let disk_log = self.world.disk_log.borrow();
         let is_due = |it: &SeenEvent| {
             bounds.floors.get(&it.partition).is_some_and(|floor| it.sequence < *floor)
                 && self.may_read(&it.stream) == Some(true)
-                && !self
-                    .world
-                    .disk_log
-                    .borrow()
-                    .removals
-                    .window_since(&bounds.removals)
-                    .may_hide(it.position())
+                && !disk_log.removals.window_since(&bounds.removals).may_hide(it.position())
         };
         ensure(!stored.as_ref().is_some_and(is_due), "get", || {
             format!("got null for {}", short_debug(&stored))
@@ -189,13 +177,8 @@ impl Client<'_> {
         let is_right = if source.has_removals(self.world) {
             let (range, is_reversed) =
                 (scan.range.first()..scan.range.last().saturating_add(1), scan.is_reversed);
-            let scanned = ScanSummary {
-                range,
-                is_reversed,
-                ends: (least, most),
-                has_more,
-                trimmed: reply.trimmed_count(),
-            };
+            let (ends, trimmed) = ((least, most), reply.trimmed_count());
+            let scanned = ScanSummary { range, is_reversed, ends, has_more, trimmed };
             let ascending: Vec<_> =
                 if is_reversed { events.iter().rev().cloned().collect() } else { events.clone() };
             let disk_log = &self.world.disk_log.borrow();
@@ -243,10 +226,8 @@ impl Client<'_> {
         };
         let (least, most) = bounds.len_range(self.world, source);
         let Some(events) = std::iter::once(most).chain(least..most).find_map(events_until) else {
-            let detail = format!(
-                "got {} for {scan:?} of {least} to {most} events",
-                short_debug(reply.value)
-            );
+            let got = short_debug(reply.value);
+            let detail = format!("got {got} for {scan:?} of {least} to {most} events");
             return Err(Violation::new("commands", "rows", detail));
         };
         // Without an identifying field, the rows of a backward scan may match several log states. Record the events in
@@ -303,11 +284,8 @@ fn event_of_row(stored: SeenEvent, row: &Value, fields: FieldList) -> Option<See
         Some(column) => Some(row.items().ok()?.get(column)?.uuid().ok()?.as_u128()),
         None => None,
     };
-    let seen = SeenEvent {
-        transaction_id,
-        timestamp_ns: stored.timestamp_ns / NS_PER_MS * NS_PER_MS,
-        ..stored
-    };
+    let timestamp_ns = stored.timestamp_ns / NS_PER_MS * NS_PER_MS;
+    let seen = SeenEvent { transaction_id, timestamp_ns, ..stored };
     (event_row(&seen, fields) == *row).then_some(seen)
 }
 

@@ -78,10 +78,8 @@ impl<'a> Reply<'a> {
         events: Value,
         has_more: Option<bool>,
     ) -> CheckResult<(Vec<u64>, Positions)> {
-        let next = self
-            .parse_field("next", |it| parse_positions(it).ok_or(()))?
-            .into_iter()
-            .map(|it| it.1);
+        let next = self.parse_field("next", |it| parse_positions(it).ok_or(()))?;
+        let next = next.into_iter().map(|it| it.1);
         let ahead = self.field("ahead").and_then(parse_positions).unwrap_or_default();
         let named: Vec<_> = starts.iter().map(|it| it.0.name()).zip(next.clone()).collect();
         let mut fields = vec![("events", events), ("next", position_map(&named))];
@@ -97,15 +95,12 @@ impl<'a> Reply<'a> {
 
     /// Reads an event map, and checks it against the ledger and the log.
     pub(super) fn check_event(self, world: &Oracle, wanted: &ReadFilter) -> CheckResult<SeenEvent> {
-        let seen = replies::to_seen_event(
-            &TaggedEvent::read(self.value).map_err(|_| self.format_violation())?,
-        );
+        let event = TaggedEvent::read(self.value).map_err(|_| self.format_violation())?;
+        let seen = replies::to_seen_event(&event);
         let is_shown = |(name, _): &(&str, Value)| *name != "tags" || !seen.tags.is_empty();
         let marker = seen.is_erased.then_some(("erased", Value::Boolean(true)));
-        self.require(
-            "event",
-            map(event_entries(&seen).into_iter().filter(is_shown).chain(marker)),
-        )?;
+        let entries = event_entries(&seen).into_iter().filter(is_shown).chain(marker);
+        self.require("event", map(entries))?;
         let seen = wanted.check_and_fill(world, seen)?;
         check_event(world, &seen)?;
         Ok(seen)
@@ -122,11 +117,8 @@ impl<'a> Reply<'a> {
         wanted: &ReadFilter,
     ) -> CheckResult<(Vec<SeenEvent>, Value)> {
         let items = self.parse_field("events", Value::items)?;
-        let events = items
-            .iter()
-            .map(|it| self.nested(it).check_event(world, wanted))
-            .collect::<Result<_, _>>()?;
-        Ok((events, Value::Array(items.to_vec())))
+        let events = items.iter().map(|it| self.nested(it).check_event(world, wanted));
+        Ok((events.collect::<Result<_, _>>()?, Value::Array(items.to_vec())))
     }
 }
 

@@ -5,7 +5,7 @@ use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, Memory, table
 use sierradb_protocol::{ErrorCode, Filter, Refusal, Value};
 use uuid::Uuid;
 
-use super::appends::events_of;
+use super::appends::{self, events_of};
 use super::client::{Client, PendingRequest};
 use super::log::PartitionEnds;
 use super::replies::{Dialect, Reply, ensure, error, refusal_reply, simple_string};
@@ -67,19 +67,15 @@ impl Session {
 impl Transaction {
     /// Queues a command, or returns the error with which the server must refuse it.
     fn add(&mut self, command: &AnyCommand, limit_bytes: u64) -> Result<(), Refusal> {
+        use Command::{Echo, Ping, Select, Time, Unwatch};
         let command = command.as_base().ok_or(Refusal::NotInTransaction)?;
         let bytes = match (events_of(command), command) {
             (Some((key, events)), _) if *self.key.get_or_insert(key) == key => {
                 events.iter().map(AppendEvent::size_bytes).sum()
             }
-            (
-                _,
-                Command::Ping(_)
-                | Command::Echo(_)
-                | Command::Time
-                | Command::Select(_)
-                | Command::Unwatch,
-            ) => command.to_args().iter().map(Bytes::len).sum::<usize>() + QUEUED_COMMAND_BYTES,
+            (_, Ping(_) | Echo(_) | Time | Select(_) | Unwatch) => {
+                command.to_args().iter().map(Bytes::len).sum::<usize>() + QUEUED_COMMAND_BYTES
+            }
             _ => return Err(Refusal::NotInTransaction),
         };
         self.bytes += bytes as u64;
@@ -179,9 +175,8 @@ impl Client<'_> {
                 return Ok(true);
             }
             Err(cause) => {
-                return reply
-                    .require("syntax", error(cause.code(), &cause.to_string()))
-                    .map(|()| true);
+                reply.require("syntax", error(cause.code(), &cause.to_string()))?;
+                return Ok(true);
             }
         };
         if self.has_lost_login(reply) {
@@ -198,9 +193,8 @@ impl Client<'_> {
             }
         }
         if self.session.is_subscriber() && !spec.runs_in_subscriber_mode() {
-            return reply
-                .require_refusal(&Refusal::SubscriberMode { command: spec.name })
-                .map(|()| true);
+            reply.require_refusal(&Refusal::SubscriberMode { command: spec.name })?;
+            return Ok(true);
         }
         Ok(false)
     }
@@ -256,13 +250,10 @@ impl Client<'_> {
                     format!("{} replies for {} commands", items.len(), commands.len())
                 })?;
                 for (command, item) in commands.iter().zip(items) {
+                    let item = reply.nested(item);
                     match events_of(command) {
-                        Some(_) => {
-                            super::appends::check_reply(command, &mut events, reply.nested(item))?
-                        }
-                        None => {
-                            self.check_connection_reply(pending, command, reply.nested(item))?
-                        }
+                        Some(_) => appends::check_reply(command, &mut events, item)?,
+                        None => self.check_connection_reply(pending, command, item)?,
                     }
                 }
                 return Ok(());
@@ -291,12 +282,10 @@ impl Client<'_> {
                 None => reply.require_refusal(&Refusal::WithoutMulti { command: "DISCARD" }),
             },
             Command::Exec => self.check_exec(pending, reply),
-            Command::EAppend(_) | Command::EMAppend(_) => match self
-                .check_outcome(pending, reply)?
-            {
-                Some(events) => super::appends::check_reply(command, &mut events.as_slice(), reply),
-                None => Ok(()),
-            },
+            Command::EAppend(_) | Command::EMAppend(_) => {
+                let Some(events) = self.check_outcome(pending, reply)? else { return Ok(()) };
+                appends::check_reply(command, &mut events.as_slice(), reply)
+            }
             _ if self.is_error_excused(pending, reply)? => Ok(()),
             Command::EGet(_)
             | Command::EScan(_)

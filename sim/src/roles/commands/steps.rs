@@ -223,9 +223,9 @@ impl Client<'_> {
         if append.is_safe_to_retry() && request.len() < 100 {
             self.retries.push((request.clone(), append.clone()));
         }
-        self.queue_request(rng, request)
-            .into_iter()
-            .for_each(|it| it.append = Some(append.clone()));
+        if let Some(pending) = self.queue_request(rng, request) {
+            pending.append = Some(append.clone());
+        }
     }
 
     /// Adds an append to the output without recording it in the ledger of submitted appends, so that the simulation
@@ -245,10 +245,8 @@ impl Client<'_> {
     }
 
     async fn test_malformed_input(&mut self, rng: &mut Prng) -> CheckResult {
-        let (bytes, reply) = encoding::malformed_input(
-            rng,
-            self.setting("network.max_request_bytes").unwrap_or(REQUEST_BYTES),
-        );
+        let limit = self.setting("network.max_request_bytes").unwrap_or(REQUEST_BYTES);
+        let (bytes, reply) = encoding::malformed_input(rng, limit);
         if self.link.is_none() || self.session.user.is_some() {
             return Ok(());
         }
@@ -327,9 +325,8 @@ impl Client<'_> {
 
     /// Retries an append, or reuses the id of a stored event.
     async fn test_duplicate(&mut self, rng: &mut Prng) -> CheckResult {
-        if let Some((request, append)) =
-            rng.pick(&self.retries).cloned().filter(|_| rng.chance(1, 2))
-        {
+        let retry = rng.pick(&self.retries).cloned().filter(|_| rng.chance(1, 2));
+        if let Some((request, append)) = retry {
             let world = self.world;
             self.queue_request(rng, request)
                 .into_iter()
@@ -338,17 +335,13 @@ impl Client<'_> {
         }
         // Do not pick an event that may get erased, because the server cannot compare a duplicate's content with an
         // erased event.
-        let Some(seen) = self.samples.random_stored_event(rng).filter(|it| !it.is_removable())
-        else {
-            return Ok(());
+        let seen = self.samples.random_stored_event(rng);
+        let Some(seen) = seen.filter(|it| !it.is_removable()) else { return Ok(()) };
+        let is_whole = {
+            let ledger = self.world.ledger.borrow();
+            let ops = ledger.submissions_of(seen.id);
+            ops.iter().any(|(op, _)| ledger.op(*op).submission.events.len() == 1)
         };
-        let is_whole = self
-            .world
-            .ledger
-            .borrow()
-            .submissions_of(seen.id)
-            .iter()
-            .any(|(op, _)| self.world.ledger.borrow().op(*op).submission.events.len() == 1);
         let changes = (rng.below(32) & rng.below(32)).max(is_whole.into());
         let changed = |bit: u64, bytes: &Bytes| {
             Bytes::from([bytes.to_vec(), b"+".repeat(to_usize(changes >> bit & 1))].concat())
@@ -379,10 +372,8 @@ impl Client<'_> {
             return Ok(());
         }
         let is_skip = rng.chance(1, 2);
-        self.queue_request(
-            rng,
-            split_args(if is_skip { "CLIENT REPLY SKIP" } else { "CLIENT REPLY OFF" }),
-        );
+        let line = if is_skip { "CLIENT REPLY SKIP" } else { "CLIENT REPLY OFF" };
+        self.queue_request(rng, split_args(line));
         for _ in 0..rng.below(4) {
             let entry = random_command(rng, |it| {
                 it.command.group == "event" && !matches!(it.command.name, "EREAD" | "EALL")
@@ -395,10 +386,8 @@ impl Client<'_> {
             self.queue_request(rng, split_args("PING"));
             self.queue_request(rng, split_args("PING"));
         }
-        self.pending
-            .iter_mut()
-            .take(if is_skip { 2 } else { usize::MAX })
-            .for_each(|it| it.is_muted = true);
+        let muted = if is_skip { 2 } else { usize::MAX };
+        self.pending.iter_mut().take(muted).for_each(|it| it.is_muted = true);
         if !is_skip && rng.chance(1, 2) {
             self.queue_request(rng, split_args("PUNSUBSCRIBE none"));
         }
@@ -411,9 +400,7 @@ impl Client<'_> {
         let [key, stream] = [0; 2].map(|_| u32::try_from(rng.below(16)).unwrap_or(0));
         let (place, home) =
             (self.world.keyspace.stream_at(key, stream), self.world.keyspace.key_at(key));
-        let Some(mut other) = self.env.connect_any(rng).await else {
-            return Ok(());
-        };
+        let Some(mut other) = self.env.connect_any(rng).await else { return Ok(()) };
         self.flush().await?;
         let (version, sequence) = {
             let ledger = self.world.ledger.borrow();
@@ -445,20 +432,16 @@ impl Client<'_> {
     async fn catch_up(&mut self, rng: &mut Prng) -> CheckResult {
         self.flush().await?;
         let (floors, mut acks) = (log::observed_ends(self.world), 0);
-        while let Some((at, behind)) = self
-            .session
-            .subscriptions
-            .iter()
-            .enumerate()
-            .find(|(_, it)| it.is_behind(self.world, &floors))
-        {
+        loop {
+            let mut all = self.session.subscriptions.iter().enumerate();
+            let Some((at, behind)) = all.find(|it| it.1.is_behind(self.world, &floors)) else {
+                break;
+            };
             let (true, Some(subscription_id)) = (behind.is_window_full(), behind.id) else {
                 // Stop expecting the frame if its event is trimmed during the wait.
                 self.receive_unless("frame", |it| {
-                    it.session
-                        .subscriptions
-                        .get(at)
-                        .is_some_and(|behind| !behind.is_behind(it.world, &floors))
+                    let behind = it.session.subscriptions.get(at);
+                    behind.is_some_and(|behind| !behind.is_behind(it.world, &floors))
                 })
                 .await?;
                 continue;
@@ -504,9 +487,8 @@ impl Client<'_> {
                 true => ["EVENT_ID".to_owned(), self.samples.new_event_id(rng).to_string()],
                 false => ["METADATA".to_owned(), self.samples.unique_string()],
             };
-            request.extend(
-                [stream.clone(), "Many".to_owned()].into_iter().chain(option).map(Bytes::from),
-            );
+            let event = [stream.clone(), "Many".to_owned()].into_iter().chain(option);
+            request.extend(event.map(Bytes::from));
         }
         request
     }
@@ -543,13 +525,8 @@ impl Client<'_> {
                 let fitting = to_usize(limit) + 1
                     - small.events.iter().map(AppendEvent::size_bytes).sum::<usize>();
                 request.pop();
-                request.push(
-                    vec![
-                        1;
-                        pick(rng, &[fitting, fitting, fitting + 1, fitting + 1, (1 << 20) + 1])
-                    ]
-                    .into(),
-                );
+                let len = pick(rng, &[fitting, fitting, fitting + 1, fitting + 1, (1 << 20) + 1]);
+                request.push(vec![1; len].into());
                 self.submit(rng, request).await?;
             }
             _ => {}

@@ -200,9 +200,8 @@ impl Session {
     }
 
     fn find_channel(&self, name: &Bytes, is_pattern: bool) -> Option<usize> {
-        self.subscriptions
-            .iter()
-            .position(|it| it.name() == Some(name) && it.form.is_pattern() == is_pattern)
+        let mut all = self.subscriptions.iter();
+        all.position(|it| it.name() == Some(name) && it.form.is_pattern() == is_pattern)
     }
 }
 
@@ -260,19 +259,14 @@ impl Client<'_> {
         let stray = || Violation::new("commands", "stray-frame", short_debug(frame));
         let subscription = self.session.find_subscription(id).ok_or_else(stray)?;
         let head = frame.items().unwrap_or_default().get(..3).unwrap_or_default();
-        let (due_kind, count) = match (subscription.greeting.take(), kind, &subscription.form) {
-            (_, "end" | "error", _) => (kind, subscription.received),
-            (Some(count), ..) => ("subscribe", count),
-            (None, "ahead", _) if !subscription.has_told_ahead => (kind, subscription.received),
-            (None, "trimmed", SubscriptionKind::Frames(PushKind::Event, _))
-                if world.has_removals =>
-            {
-                (kind, subscription.received)
-            }
-            (None, _, SubscriptionKind::Frames(PushKind::Event, _)) => {
-                ("event", subscription.received)
-            }
-            (None, ..) => ("message", subscription.received),
+        let has_events = matches!(subscription.form, SubscriptionKind::Frames(PushKind::Event, _));
+        let (due_kind, count) = match (subscription.greeting.take(), kind) {
+            (_, "end" | "error") => (kind, subscription.received),
+            (Some(count), _) => ("subscribe", count),
+            (None, "ahead") if !subscription.has_told_ahead => (kind, subscription.received),
+            (None, "trimmed") if has_events && world.has_removals => (kind, subscription.received),
+            (None, _) if has_events => ("event", subscription.received),
+            (None, _) => ("message", subscription.received),
         };
         let expected = [simple_string(due_kind), uuid(id.as_u128()), number(count)];
         ensure(head == expected, "frame", || {
@@ -289,17 +283,10 @@ impl Client<'_> {
                 world.read_disks()?;
                 let (starts, floors) =
                     (subscription.starts.clone(), subscription.bounds.floors.clone());
-                let bounds = LogBounds {
-                    floors,
-                    ceilings: log::durable_ends(world),
-                    removals: Default::default(),
-                    is_complete: false,
-                };
-                self.check_ahead(
-                    &starts,
-                    &parse_positions(body).filter(|it| !it.is_empty()).ok_or_else(stray)?,
-                    &bounds,
-                )
+                let (ceilings, removals) = (log::durable_ends(world), Default::default());
+                let bounds = LogBounds { floors, ceilings, removals, is_complete: false };
+                let ahead = parse_positions(body).filter(|it| !it.is_empty()).ok_or_else(stray)?;
+                self.check_ahead(&starts, &ahead, &bounds)
             }
             ("end" | "error", Some(Value::Bulk(text))) => {
                 self.handle_end_frame(kind, &String::from_utf8_lossy(text))
@@ -309,11 +296,8 @@ impl Client<'_> {
                     return Err(stray());
                 };
                 let is_map = matches!(body, Value::Map(_));
-                let seen = Reply {
-                    value: body,
-                    dialect: if is_map { Dialect::Resp3 } else { Dialect::Resp2 },
-                }
-                .check_event(world, wanted)?;
+                let dialect = if is_map { Dialect::Resp3 } else { Dialect::Resp2 };
+                let seen = Reply { value: body, dialect }.check_event(world, wanted)?;
                 subscription.check_delivery(world, &seen, permitted)?;
                 let dialect = self.session.dialect;
                 let is_right = (matches!(frame, Value::Push(_)), is_map)
@@ -352,9 +336,8 @@ impl Client<'_> {
         };
         check_event(self.world, &seen)?;
         let is_right = matches!(frame, Value::Push(_)) == (self.session.dialect == Dialect::Resp3);
-        ensure(is_right || !self.has_fixed_dialect(&seen), "frame-protocol", || {
-            short_debug(frame)
-        })?;
+        let is_allowed = is_right || !self.has_fixed_dialect(&seen);
+        ensure(is_allowed, "frame-protocol", || short_debug(frame))?;
         let permitted =
             self.pending_ack_end(self.session.subscriptions.get(at).and_then(|it| it.id));
         let subscription = self.session.subscriptions.get_mut(at).ok_or_else(stray)?;

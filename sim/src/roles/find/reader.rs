@@ -130,14 +130,12 @@ pub(super) async fn read(words: &Vocabulary<'_>, machine: usize, rng: &mut Prng)
             let page = FoundEvents::read(&reply).map_err(unreadable)?;
             (page.events, page.next.iter().map(|it| it.1).collect(), page.has_more)
         };
-        let events = events
-            .iter()
-            .map(|it| check_event(words, &wanted, replies::to_seen_event(it)))
-            .collect::<Result<Vec<_>, _>>()?;
-        spans
-            .iter_mut()
-            .zip(&next)
-            .for_each(|(span, next)| (span.start, span.next) = (span.next, *next));
+        let events = events.iter().map(replies::to_seen_event);
+        let events: Vec<_> =
+            events.map(|it| check_event(words, &wanted, it)).collect::<Result<_, _>>()?;
+        for (span, next) in spans.iter_mut().zip(&next) {
+            (span.start, span.next) = (span.next, *next);
+        }
         wanted.check_page(world, &spans, &events)?;
         if matches!(form, ReadKind::Ordered) {
             wanted.check_order(world, &spans, &events)?;
@@ -156,9 +154,8 @@ pub(super) async fn read(words: &Vocabulary<'_>, machine: usize, rng: &mut Prng)
         if !has_more {
             break;
         }
-        idle += u32::from(
-            spans.iter().all(|it| it.start == it.next) && words.has_stayed_healthy(since_ms),
-        );
+        let is_idle = spans.iter().all(|it| it.start == it.next);
+        idle += u32::from(is_idle && words.has_stayed_healthy(since_ms));
         require(idle < 3, "filter", "stuck", detail)?;
     }
     Ok(())
@@ -184,11 +181,8 @@ pub(super) async fn test_subscription(
     }
     let until_ms = now_ms() + LISTEN_MS;
     for _ in 0..READ_LIMIT.1 {
-        let mut rest = spans.iter().zip(&floors).map(|(it, floor)| SequenceSpan {
-            start: it.next,
-            next: *floor,
-            ..*it
-        });
+        let ends = spans.iter().zip(&floors);
+        let mut rest = ends.map(|(it, floor)| SequenceSpan { start: it.next, next: *floor, ..*it });
         let owed = since_ms
             .and_then(|_| rest.find(|it| !wanted.required_sequences(world, *it).is_empty()));
         let wait_ms = if owed.is_some() { TIMEOUT_MS } else { until_ms.saturating_sub(now_ms()) };

@@ -59,9 +59,8 @@ impl<'a> Vocabulary<'a> {
             topic(Some(name.clone()), &name, keys::default_key(env.spec(), &name))
         });
         let mut topics: Vec<KeyGroup> = named.by_ref().take(2).collect();
-        topics.extend(
-            named.find(|it| topics.iter().take(1).any(|first| first.partition == it.partition)),
-        );
+        let first = topics.first().map(|it| it.partition);
+        topics.extend(named.find(|it| Some(it.partition) == first));
         topics.push(topic(None, "home", world.keyspace.key_at(0).key));
         Self { env, topics }
     }

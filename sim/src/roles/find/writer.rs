@@ -73,11 +73,8 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) async fn race_writes(&self, rng: &mut Prng) -> CheckResult {
-        let prize = ContestedValue {
-            topic: self.words.random_key_group(rng),
-            kind: rng.below(4),
-            number: self.next_serial(),
-        };
+        let topic = self.words.random_key_group(rng);
+        let prize = ContestedValue { topic, kind: rng.below(4), number: self.next_serial() };
         let pipelines = (0..rng.between(1, 3)).map(|_| self.send(prize, Prng::new(rng.next_u64())));
         futures_util::future::try_join_all(pipelines).await.map(drop)
     }
@@ -94,12 +91,8 @@ impl<'a> Writer<'a> {
             let selector = ContestedValue { topic, kind: 2, number: self.next_serial() }
                 .claim(topic, &mut event);
             let conditions = vec![Condition::Absent { selector, from: 0 }];
-            let request = EWrite::new(
-                None,
-                Some(self.words.random_key_form(topic, rng)),
-                conditions,
-                vec![event],
-            );
+            let key = self.words.random_key_form(topic, rng);
+            let request = EWrite::new(None, Some(key), conditions, vec![event]);
             let write = self.register(request, topic.key, false);
             self.writes.borrow_mut().push(write.clone());
             match self.send_pipeline(&mut link, since_ms, vec![self.begin_attempt(write)]).await? {
@@ -133,9 +126,7 @@ impl<'a> Writer<'a> {
     async fn send(&self, prize: ContestedValue<'_>, mut rng: Prng) -> CheckResult {
         let (env, rng) = (self.words.env, &mut rng);
         let since_ms = self.words.env.healthy_since_ms();
-        let Some(mut link) = env.connect_any(rng).await else {
-            return Ok(());
-        };
+        let Some(mut link) = env.connect_any(rng).await else { return Ok(()) };
         sleep_ms(pick(rng, &[0, 0, 1, 10])).await;
         let mut pipeline = Vec::new();
         for _ in (0..rng.between(1, 4)).take_while(|_| link.is_open()) {

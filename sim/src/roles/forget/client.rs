@@ -75,15 +75,13 @@ impl<'a> RoleState<'a> {
 
     /// Picks a random stream, preferring streams without a retention rule.
     pub(super) fn random_stream(&self, rng: &mut Prng) -> &Stream {
-        rng.pick(&self.streams)
-            .filter(|_| rng.chance(1, 2))
-            .unwrap_or_else(|| self.stream_without_rule(rng))
+        let any = rng.pick(&self.streams).filter(|_| rng.chance(1, 2));
+        any.unwrap_or_else(|| self.stream_without_rule(rng))
     }
 
     pub(super) fn stream_without_rule(&self, rng: &mut Prng) -> &Stream {
-        self.streams
-            .get(super::pick(rng, &[0_usize, 0, 0, 1, 2, 3]))
-            .expect("there are four such streams")
+        let at = super::pick(rng, &[0_usize, 0, 0, 1, 2, 3]);
+        self.streams.get(at).expect("there are four such streams")
     }
 
     /// Resets the model if a restore or recovery has happened since the last call, because that may have undone writes
@@ -182,11 +180,6 @@ impl<'a> Client<'a> {
     }
 }
 
-pub(super) fn require_reply(
-    is_right: bool,
-    checker: &str,
-    line: &str,
-    reply: &Value,
-) -> CheckResult {
-    require(is_right, checker, "reply", || format!("{line} got {:.400}", format!("{reply:?}")))
+pub(super) fn require_reply(holds: bool, checker: &str, line: &str, reply: &Value) -> CheckResult {
+    require(holds, checker, "reply", || format!("{line} got {:.400}", format!("{reply:?}")))
 }

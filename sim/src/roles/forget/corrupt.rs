@@ -106,18 +106,16 @@ impl RetentionTest {
         }
         let (stem, deadline_ms) =
             (format!("{DIR}/buckets/00000/0000000001"), now_ms() + TIMEOUT_MS);
-        while self.server.host.current_image(format!("{stem}.idx")).is_none()
-            && now_ms() < deadline_ms
-        {
+        let index = format!("{stem}.idx");
+        while self.server.host.current_image(&index).is_none() && now_ms() < deadline_ms {
             sleep_ms(POLL_MS).await;
         }
         let path = format!("{stem}.seg");
         let image = self.server.host.current_image(&path).unwrap_or_default();
         let offset = image.windows(MARKER.len()).position(|it| it == MARKER);
-        Ok((
-            path,
-            offset.ok_or_else(|| scratch_violation("the first segment lacks the marker"))? as u64,
-        ))
+        let offset =
+            offset.ok_or_else(|| scratch_violation("the first segment lacks the marker"))?;
+        Ok((path, offset as u64))
     }
 
     async fn write(&mut self, streams: &[&'static str], payload: &str) -> CheckResult {

@@ -252,9 +252,8 @@ impl TwinServer {
 
     async fn start(&self) -> CheckResult<(Server, Client)> {
         let io = self.host.boot();
-        let server = Server::start(io.clone(), load_config(&self.settings)?)
-            .await
-            .map_err(scratch_violation)?;
+        let config = load_config(&self.settings)?;
+        let server = Server::start(io.clone(), config).await.map_err(scratch_violation)?;
         let mut client = Client::connect(&io).await?;
         client.ask("HELLO 3").await?;
         Ok((server, client))

@@ -31,10 +31,8 @@ impl Client<'_> {
                 return self.world.check_read_error(None, &line);
             }
             require_reply(page.next != Some(cursor), "erased", &line, &reply)?;
-            let is_labelled = page
-                .events
-                .iter()
-                .all(|it| it.event_id.as_u128() != event.id || matches_stored(it, event));
+            let mut own = page.events.iter().filter(|it| it.event_id.as_u128() == event.id);
+            let is_labelled = own.all(|it| matches_stored(it, event));
             require(is_labelled || era != self.env.ctx.era(), "erased", "label", || {
                 format!("{line} got {reply:?}")
             })?;
@@ -92,9 +90,8 @@ impl Client<'_> {
         let listed: BTreeSet<_> = records.iter().map(position).collect();
         let window = disk_log.removals.window_since(&floors);
         let events = self.app.streams.iter().flat_map(|it| it.stored_events(self.world));
-        let missing = events
-            .map(|it| it.position())
-            .find(|at| !listed.contains(at) && !window.allows(*at, |it| !it.is_erased));
+        let mut unlisted = events.map(|it| it.position()).filter(|at| !listed.contains(at));
+        let missing = unlisted.find(|at| !window.allows(*at, |it| !it.is_erased));
         require(missing.is_none(), "erased", "list", || format!("the list lacks {missing:?}"))
     }
 }
@@ -111,9 +108,8 @@ fn check_audit(removals: &Removals, records: &[Erasure]) -> CheckResult {
     let mut left = Vec::new();
     for note in removals.notes().filter(|it| it.effect == Effect::Erase) {
         let Some(stored) = &note.stored else { continue };
-        left.extend(
-            note.targets.iter().map(|at| (*at, stored.timestamp_ns / 1_000_000, &*stored.metadata)),
-        );
+        let time_ms = stored.timestamp_ns / 1_000_000;
+        left.extend(note.targets.iter().map(|at| (*at, time_ms, &*stored.metadata)));
     }
     records.iter().try_for_each(|record| {
         let at = (record.partition_id.get(), record.partition_sequence);

@@ -39,10 +39,8 @@ pub(super) struct ErasureSearch {
 impl ErasureSearch {
     pub(super) fn remember_names(&mut self, env: &ActorEnv) {
         for (number, machine) in env.fleet().machines.iter().enumerate() {
-            self.names
-                .entry(number)
-                .or_default()
-                .extend(erased::files_in(&machine.host, Path::new(DIR)));
+            let names = self.names.entry(number).or_default();
+            names.extend(erased::files_in(&machine.host, Path::new(DIR)));
         }
     }
 
@@ -54,11 +52,8 @@ impl ErasureSearch {
         for (number, machine) in env.fleet().machines.iter().enumerate() {
             let files = DirView::new(&machine.host, DIR).durable();
             let is_absent = |bucket: &u16| !files.bucket(*bucket).has_file(segment_name(1));
-            self.new_logs.extend(
-                (0..env.ctx.world.buckets)
-                    .filter(is_absent)
-                    .map(|it| ((number, it), LogReader::new(it))),
-            );
+            let absent = (0..env.ctx.world.buckets).filter(is_absent);
+            self.new_logs.extend(absent.map(|it| ((number, it), LogReader::new(it))));
         }
         self.search(env, "left")
     }
@@ -115,12 +110,8 @@ impl ErasureSearch {
             if self.operations.insert(number, host.disk_op_count()) != Some(host.disk_op_count()) {
                 let names = self.names.entry(number).or_default();
                 names.extend(erased::files_in(host, Path::new(DIR)));
-                erased::require_erased(
-                    code,
-                    host,
-                    names.iter().cloned(),
-                    &env.ctx.purged.borrow(),
-                )?;
+                let purged = env.ctx.purged.borrow();
+                erased::require_erased(code, host, names.iter().cloned(), &purged)?;
             }
         }
         Ok(())

@@ -57,13 +57,8 @@ impl Client<'_> {
                     targets.extend(rng.pick(&others).cloned());
                     // Also erase an event whose payload has many consecutive zeros, which makes the store XOR-mask its
                     // frame. This tests that redaction keeps the mask even though the replacement bytes need none.
-                    targets.extend(
-                        events
-                            .iter()
-                            .rfind(|it| it.payload.contains(&0))
-                            .filter(|_| rng.chance(1, 2))
-                            .cloned(),
-                    );
+                    let masked = events.iter().rfind(|it| it.payload.contains(&0));
+                    targets.extend(masked.filter(|_| rng.chance(1, 2)).cloned());
                     targets.sort_by_key(|it| it.id);
                     targets.dedup();
                     self.erase(&targets, None, rng).await.map(drop)
@@ -87,10 +82,8 @@ impl Client<'_> {
         let ([large, _, small, ..], Some(link)) = (self.app.streams.as_slice(), &self.link) else {
             return Ok(());
         };
-        let (host, end) = (
-            &self.env.fleet().machine(link.machine).host,
-            large.committed_events(self.world).len() as u64,
-        );
+        let host = &self.env.fleet().machine(link.machine).host;
+        let end = large.committed_events(self.world).len() as u64;
         let mut neighbours = small.committed_events(self.world);
         neighbours.retain(|it| it.payload.len() == NEIGHBOUR_BYTES);
         let [first, rest @ ..] = neighbours.as_slice() else { return Ok(()) };
@@ -180,26 +173,14 @@ impl Client<'_> {
         self.app.files.borrow_mut().remember_names(self.env);
         let (sent_ms, healthy_ms) = (now_ms(), self.env.healthy_since_ms());
         let Some(reply) = self.send_removal(&line, permit).await? else { return Ok(None) };
-        let Erased {
-            erased,
-            skipped,
-            pending,
-            unreadable: corrupt,
-            other_streams,
-            unchecked_partitions,
-            ..
-        } = Erased::read(&reply).map_err(parse_violation(&reply))?;
+        let outcome = Erased::read(&reply).map_err(parse_violation(&reply))?;
+        let Erased { erased, skipped, pending, unreadable: corrupt, .. } = outcome;
         let may_miss = stream.is_some() && !self.was_fault_free(sent_ms, healthy_ms);
-        require(unchecked_partitions == 0 || may_miss, "erased", "unchecked", || {
-            format!("{line} got {reply:?}")
-        })?;
+        let is_checked = outcome.unchecked_partitions == 0 || may_miss;
+        require(is_checked, "erased", "unchecked", || format!("{line} got {reply:?}"))?;
         // `other_streams` must be 0, because this role uses each stream id with only one partition key.
-        require_reply(
-            other_streams == 0 && (corrupt == 0 || pending > 0),
-            "erased",
-            &line,
-            &reply,
-        )?;
+        let is_right = outcome.other_streams == 0 && (corrupt == 0 || pending > 0);
+        require_reply(is_right, "erased", &line, &reply)?;
         if corrupt > 0 {
             self.last_error = format!("{corrupt} events are unreadable");
             return self.world.check_read_error(None, &self.last_error).map(|()| None);
@@ -214,12 +195,8 @@ impl Client<'_> {
         let is_durable = covered.chunks(1).all(|it| {
             self.record_removal_ack(it, &RemovalCounts::new(), |_, state| state.is_erased)
         });
-        require_reply(
-            is_counted && is_durable && skipped <= short.count() as u64,
-            "erased",
-            &line,
-            &reply,
-        )?;
+        let is_right = is_counted && is_durable && skipped <= short.count() as u64;
+        require_reply(is_right, "erased", &line, &reply)?;
         covered.iter().try_for_each(|event| self.require_notice(event))?;
         self.env.ctx.count("forget: erasures");
         if pending == 0 {
@@ -250,11 +227,8 @@ impl Client<'_> {
     async fn trim(&mut self, stream: &Stream, before: u64) -> CheckResult {
         let line = format!("ETRIM {} BEFORE {before} PARTITION_KEY {}", stream.name, stream.key);
         let floors = self.world.acknowledged_removals();
-        let Some(reply) =
-            self.send_removal(&line, RemovalPermit::Trim(stream.id.clone(), before)).await?
-        else {
-            return Ok(());
-        };
+        let permit = RemovalPermit::Trim(stream.id.clone(), before);
+        let Some(reply) = self.send_removal(&line, permit).await? else { return Ok(()) };
         let (first, events) =
             (reply.number::<u64>().unwrap_or(u64::MAX), stream.stored_events(self.world));
         let is_right = (before..=events.len() as u64).contains(&first)
@@ -268,10 +242,8 @@ impl Client<'_> {
     async fn undo_trim(&mut self, stream: &Stream) -> CheckResult {
         let line = format!("ETRIM {} UNDO PARTITION_KEY {}", stream.name, stream.key);
         let floors = self.world.acknowledged_removals();
-        let Some(reply) = self.send_removal(&line, RemovalPermit::Undo(stream.id.clone())).await?
-        else {
-            return Ok(());
-        };
+        let permit = RemovalPermit::Undo(stream.id.clone());
+        let Some(reply) = self.send_removal(&line, permit).await? else { return Ok(()) };
         let (first, events) =
             (reply.number::<u64>().unwrap_or(u64::MAX), stream.stored_events(self.world));
         let is_right = first <= events.len() as u64
@@ -288,10 +260,8 @@ impl Client<'_> {
         stream: &Stream,
         rng: &mut Prng,
     ) -> CheckResult {
-        let Some(id) = stream.committed_events(self.world).last().map(|it| Uuid::from_u128(it.id))
-        else {
-            return Ok(());
-        };
+        let last = stream.committed_events(self.world).last().map(|it| Uuid::from_u128(it.id));
+        let Some(id) = last else { return Ok(()) };
         let (Stream { name, key, .. }, other) = (stream, Uuid::from_u128(stream.key.as_u128() ^ 1));
         let mistakes = [
             (format!("EERASE {id} {other}"), ErrorCode::NotFound),
@@ -304,11 +274,7 @@ impl Client<'_> {
         ];
         let (line, expected) = pick(rng, &mistakes);
         let Some(reply) = self.request(&line).await? else { return Ok(()) };
-        require_reply(
-            matches!(reply, Value::Error { code, .. } if code == expected),
-            "erased",
-            &line,
-            &reply,
-        )
+        let is_refused = matches!(reply, Value::Error { code, .. } if code == expected);
+        require_reply(is_refused, "erased", &line, &reply)
     }
 }

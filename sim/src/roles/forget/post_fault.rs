@@ -11,7 +11,6 @@ use super::client::Client;
 use super::{DAY_MS, Step, rules};
 use crate::disks::DIR;
 use crate::history::SeenEvent;
-use crate::lane::everything::fleet::MemberStatus;
 use crate::nemesis::act::Act;
 use crate::oracle::quorum::DurableFiles;
 use crate::oracle::removals::EventState;
@@ -68,11 +67,10 @@ impl Client<'_> {
             let (is_reached, checker, code) = match goal {
                 Goal::Retained => (self.is_retention_done().await?, "retention", "stuck"),
                 Goal::NoRules => (self.delete_rules().await?, "retention", "not-deleted"),
-                Goal::Final => (
-                    self.events_where(|it| it.is_trimmed() && !it.is_final).is_empty(),
-                    "trimmed",
-                    "never-final",
-                ),
+                Goal::Final => {
+                    let undoable = self.events_where(|it| it.is_trimmed() && !it.is_final);
+                    (undoable.is_empty(), "trimmed", "never-final")
+                }
                 Goal::Compacted => (self.is_compacted(), "trimmed", "not-compacted"),
                 Goal::Purged => (self.complete_erasures(rng).await?, "erased", "pending"),
             };
@@ -140,20 +138,12 @@ impl Client<'_> {
     /// trimmed events take up at least a third of its size.
     fn is_compacted(&mut self) -> bool {
         let (fleet, least) = (self.env.fleet(), self.env.spec().settings.segment_size_bytes / 3);
-        let sizes: BTreeMap<_, _> = self
-            .events_where(|it| it.is_final)
-            .iter()
-            .map(|it| (it.id, content_bytes(it)))
-            .collect();
-        let Some(stream) =
-            self.app.streams.first().filter(|_| sizes.values().sum::<u64>() >= least)
-        else {
-            return true;
-        };
+        let expired = self.events_where(|it| it.is_final);
+        let sizes: BTreeMap<_, _> = expired.iter().map(|it| (it.id, content_bytes(it))).collect();
+        let is_due = sizes.values().sum::<u64>() >= least;
+        let Some(stream) = self.app.streams.first().filter(|_| is_due) else { return true };
         let bucket = stream.partition % self.world.buckets;
-        for machine in
-            fleet.with_status(MemberStatus::Member).into_iter().map(|it| fleet.machine(it))
-        {
+        for machine in self.env.members().into_iter().map(|it| fleet.machine(it)) {
             let (image, mut reader) =
                 (DurableFiles::new(&machine.host, DIR, bucket), LogReader::new(bucket));
             let mut trimmed = BTreeMap::<u64, u64>::new();
@@ -166,10 +156,9 @@ impl Client<'_> {
                 *bytes >= least && compacted::read(&image, *segment).is_none()
             });
             if !trimmed.is_empty() {
-                self.last_error = format!(
-                    "{} has the trimmed bytes {trimmed:?} in bucket {bucket}",
-                    machine.name
-                );
+                let name = &machine.name;
+                self.last_error =
+                    format!("{name} has the trimmed bytes {trimmed:?} in bucket {bucket}");
                 return false;
             }
         }

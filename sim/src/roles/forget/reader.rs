@@ -10,6 +10,7 @@ use sierradb_protocol::reply::{
 use sierradb_protocol::{Cursor, Value};
 use uuid::Uuid;
 
+use self::ReadKind::{All, Get, Info, Ordered, Pull, Reversed, Rows, Scan, Seek, Tagged};
 use super::client::{Client, Stream, require_reply};
 use super::pick;
 use crate::history::SeenEvent;
@@ -71,21 +72,21 @@ impl Query<'_> {
             None => format!("EPSCAN {partition} {start} {last} COUNT {count}{rest}"),
         };
         match self.form {
-            ReadKind::Scan => scan(""),
-            ReadKind::Reversed => scan(" REV"),
-            ReadKind::Rows => scan(" FIELDS 4 stream_version payload metadata tags"),
-            ReadKind::Pull if self.only.is_some() => {
+            Scan => scan(""),
+            Reversed => scan(" REV"),
+            Rows => scan(" FIELDS 4 stream_version payload metadata tags"),
+            Pull if self.only.is_some() => {
                 format!("EREAD STREAMS {stream} FROM {start} COUNT {count}")
             }
-            ReadKind::Pull => format!("EREAD PARTITIONS {partition} FROM {start} COUNT {count}"),
-            ReadKind::All => format!("EALL {cursor} COUNT {count}"),
-            ReadKind::Ordered => format!("EALL {cursor} ORDERED COUNT {count}"),
-            ReadKind::Tagged => {
+            Pull => format!("EREAD PARTITIONS {partition} FROM {start} COUNT {count}"),
+            All => format!("EALL {cursor} COUNT {count}"),
+            Ordered => format!("EALL {cursor} ORDERED COUNT {count}"),
+            Tagged => {
                 format!("EREAD PARTITIONS {partition} FROM {start} TAG a COUNT {count}")
             }
-            ReadKind::Get => format!("EGET {}", Uuid::from_u128(self.event.id)),
-            ReadKind::Info => format!("ESINFO {stream}"),
-            ReadKind::Seek => format!(
+            Get => format!("EGET {}", Uuid::from_u128(self.event.id)),
+            Info => format!("ESINFO {stream}"),
+            Seek => format!(
                 "ESEEK {name} TIME {} PARTITION_KEY {key}",
                 self.event.timestamp_ns / 1_000_000
             ),
@@ -95,16 +96,13 @@ impl Query<'_> {
 
 impl Client<'_> {
     pub(super) async fn read(&mut self, stream: &Stream, rng: &mut Prng) -> CheckResult {
-        use ReadKind::{All, Get, Info, Ordered, Pull, Reversed, Rows, Scan, Seek, Tagged};
         let (events, mut queries) = (stream.committed_events(self.world), Vec::new());
         for _ in (0..PIPELINE).filter(|_| !events.is_empty()) {
-            let form = pick(
-                rng,
-                &[
-                    Scan, Scan, Reversed, Reversed, Rows, Pull, Pull, All, Ordered, Tagged, Get,
-                    Get, Info, Seek,
-                ],
-            );
+            let forms = [
+                Scan, Scan, Reversed, Reversed, Rows, Pull, Pull, All, Ordered, Tagged, Get, Get,
+                Info, Seek,
+            ];
+            let form = pick(rng, &forms);
             let is_stream = match form {
                 Scan | Reversed | Pull => rng.chance(2, 3),
                 All | Ordered | Tagged => false,
@@ -124,11 +122,9 @@ impl Client<'_> {
         let Some(first) = stream.committed_events(self.world).into_iter().next() else {
             return Ok(());
         };
-        self.run_queries(
-            &[ReadKind::Scan, ReadKind::Info]
-                .map(|form| self.build_query(form, stream, true, first.clone())),
-        )
-        .await
+        let query = |form| self.build_query(form, stream, true, first.clone());
+        let queries = [Scan, Info].map(query);
+        self.run_queries(&queries).await
     }
 
     fn build_query<'s>(
@@ -144,22 +140,11 @@ impl Client<'_> {
             true => (event.version, stream.committed_events(self.world).len() as u64),
             false => (event.sequence, floor(stream.partition)),
         };
-        let (cursor, floors) = (
-            (0..self.world.partitions).map(position).collect(),
-            self.world.acknowledged_removals(),
-        );
+        let cursor = (0..self.world.partitions).map(position).collect();
+        let floors = self.world.acknowledged_removals();
         let only = is_stream.then_some(&stream.id);
-        Query {
-            form,
-            stream,
-            only,
-            event,
-            range: start..1_000_000,
-            count: 1_000,
-            floors,
-            least,
-            cursor,
-        }
+        let range = start..1_000_000;
+        Query { form, stream, only, event, range, count: 1_000, floors, least, cursor }
     }
 
     async fn run_queries(&mut self, queries: &[Query<'_>]) -> CheckResult {
@@ -168,14 +153,10 @@ impl Client<'_> {
         for query in queries {
             let Some(reply) = self.next_outcome().await? else { continue };
             let judged = match query.form {
-                ReadKind::Scan | ReadKind::Reversed | ReadKind::Rows => {
-                    self.check_scan(query, &reply)
-                }
-                ReadKind::Pull | ReadKind::All | ReadKind::Ordered => {
-                    self.check_page(query, &reply)
-                }
-                ReadKind::Tagged => self.check_tagged(query, &reply),
-                ReadKind::Get | ReadKind::Info | ReadKind::Seek => self.check_lookup(query, &reply),
+                Scan | Reversed | Rows => self.check_scan(query, &reply),
+                Pull | All | Ordered => self.check_page(query, &reply),
+                Tagged => self.check_tagged(query, &reply),
+                Get | Info | Seek => self.check_lookup(query, &reply),
             };
             judged.map_err(|it| it.with_context(query.request_line()))?;
             self.env.ctx.count("forget: reads");
@@ -184,31 +165,25 @@ impl Client<'_> {
     }
 
     fn check_events(&self, events: &[TaggedEvent]) -> CheckResult<Vec<SeenEvent>> {
-        events
-            .iter()
-            .map(replies::to_seen_event)
-            .map(|it| self.world.check_event(&it).map(|_| it))
-            .collect()
+        let seen = events.iter().map(replies::to_seen_event);
+        seen.map(|it| self.world.check_event(&it).map(|_| it)).collect()
     }
 
     fn check_scan(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
-        let (is_reversed, partition) = (query.form == ReadKind::Reversed, query.stream.partition);
+        let (is_reversed, partition) = (query.form == Reversed, query.stream.partition);
         let (events, has_more) = match query.form {
-            ReadKind::Rows => match_rows(&query.stream.stored_events(self.world), reply)
-                .ok_or_else(|| {
+            Rows => {
+                match_rows(&query.stream.stored_events(self.world), reply).ok_or_else(|| {
                     Violation::new("erased", "rows", format!("{:.400}", format!("{reply:?}")))
-                })?,
+                })?
+            }
             _ => replies::parse_scan(reply, is_reversed)?,
         };
-        if query.form != ReadKind::Rows {
+        if query.form != Rows {
             events.iter().try_for_each(|it| self.world.check_event(it).map(drop))?;
         }
-        require_reply(
-            events.len() as u64 <= query.count && !(events.is_empty() && has_more),
-            "trimmed",
-            "it",
-            reply,
-        )?;
+        let is_right = events.len() as u64 <= query.count && !(events.is_empty() && has_more);
+        require_reply(is_right, "trimmed", "it", reply)?;
         let disk_log = &self.world.disk_log.borrow();
         let ends = (query.least, disk_log.event_ids(partition, query.only).len() as u64);
         let trimmed = read_trimmed(reply).map_err(parse_violation(reply))?;
@@ -218,7 +193,7 @@ impl Client<'_> {
     }
 
     fn check_page(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
-        let (events, spans, has_more): (_, Vec<_>, _) = if query.form == ReadKind::Pull {
+        let (events, spans, has_more): (_, Vec<_>, _) = if query.form == Pull {
             let page = FoundEvents::read(reply).map_err(parse_violation(reply))?;
             let spans =
                 page.next.iter().map(|it| (query.stream.partition, query.range.start..it.1));
@@ -238,12 +213,8 @@ impl Client<'_> {
             passed +=
                 read.check_span(range, events.iter().filter(|it| it.partition == partition))?;
         }
-        require_reply(
-            read_trimmed(reply) == Ok(passed) && (has_more || has_all),
-            "trimmed",
-            "it",
-            reply,
-        )
+        let is_right = read_trimmed(reply) == Ok(passed) && (has_more || has_all);
+        require_reply(is_right, "trimmed", "it", reply)
     }
 
     fn check_tagged(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
@@ -255,10 +226,8 @@ impl Client<'_> {
         let window = disk_log.removals.window_since(&query.floors);
         events.iter().try_for_each(|it| window.check(it))?;
         let (mut least, mut most) = (0, 0);
-        for event in disk_log
-            .events_from(query.stream.partition, query.range.start)
-            .take_while(|it| it.sequence < next)
-        {
+        let stored = disk_log.events_from(query.stream.partition, query.range.start);
+        for event in stored.take_while(|it| it.sequence < next) {
             let at = event.position();
             let is_due = has_tag(event) && !window.may_hide(at) && !window.may_be_erased(at);
             let is_present_if_due = !is_due || events.iter().any(|it| it.id == event.id);
@@ -275,30 +244,26 @@ impl Client<'_> {
     fn check_lookup(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
         let (fault, stream) = (parse_violation(reply), query.stream);
         let mut found = Vec::new();
-        if query.form == ReadKind::Get && *reply != Value::Null {
+        if query.form == Get && *reply != Value::Null {
             found = self.check_events(&[TaggedEvent::read(reply).map_err(fault)?])?;
-        } else if query.form == ReadKind::Info {
+        } else if query.form == Info {
             let info = StreamInfo::read(reply).map_err(fault)?;
-            self.world.check_stream_info(
-                &(stream.partition, stream.name.clone()),
-                info.as_ref(),
-                query.least,
-            )?;
+            let place = (stream.partition, stream.name.clone());
+            self.world.check_stream_info(&place, info.as_ref(), query.least)?;
         }
         let (disk_log, mut events) =
             (self.world.disk_log.borrow(), stream.stored_events(self.world));
         let window = disk_log.removals.window_since(&query.floors);
         found.iter().try_for_each(|it| window.check(it))?;
         let first = match query.form {
-            ReadKind::Info => {
+            Info => {
                 let last =
                     StreamInfo::read(reply).map_err(fault)?.map_or(0, |it| it.stream_version);
                 Some(read_first_version(reply).map_err(fault)?).filter(|first| *first != last + 1)
             }
-            ReadKind::Seek => {
-                events.retain(|it| {
-                    it.timestamp_ns / 1_000_000 >= query.event.timestamp_ns / 1_000_000
-                });
+            Seek => {
+                let time_ms = query.event.timestamp_ns / 1_000_000;
+                events.retain(|it| it.timestamp_ns / 1_000_000 >= time_ms);
                 read_position(reply).map_err(fault)?
             }
             _ => {
@@ -331,12 +296,8 @@ impl Client<'_> {
             self.world.read_disks()?;
             self.world.check_event(&event)?;
             let (disk_log, end) = (&self.world.disk_log.borrow(), event.version + 1);
-            let read = ReadChecker {
-                disk_log,
-                floors,
-                partition: stream.partition,
-                stream: Some(&stream.id),
-            };
+            let partition = stream.partition;
+            let read = ReadChecker { disk_log, floors, partition, stream: Some(&stream.id) };
             passed +=
                 read.check_span(std::mem::replace(&mut next, end)..end, [&event].into_iter())?;
             require(passed == reported, "trimmed", "count", || {

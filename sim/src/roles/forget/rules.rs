@@ -183,10 +183,8 @@ impl<'a> Client<'a> {
 
     pub(super) async fn list_rules(&mut self) -> CheckResult<Option<Vec<ListedRule>>> {
         let Some(reply) = self.request("ERETAIN LIST").await? else { return Ok(None) };
-        let (listed, rules) = (
-            ListedRule::read_all(&reply).map_err(parse_violation(&reply))?,
-            self.app.rules.borrow(),
-        );
+        let listed = ListedRule::read_all(&reply).map_err(parse_violation(&reply))?;
+        let rules = self.app.rules.borrow();
         let is_listed = |rule: &RetentionRule| listed.iter().any(|it| it.rule == *rule);
         let is_right = all_rules()
             .iter()

@@ -45,18 +45,12 @@ impl Client<'_> {
             let (first, mut events) = (self.app.random_stream(rng), Vec::new());
             let others: Vec<_> = (0..rng.below(5)).map(|_| self.app.random_stream(rng)).collect();
             for stream in [first].into_iter().chain(others).filter(|it| it.key == first.key) {
-                events.push(self.new_event(
-                    stream,
-                    pick(rng, &[0, 2, 24, 24, 61, 1_300, 1_300]),
-                    rng,
-                ));
+                let len = pick(rng, &[0, 2, 24, 24, 61, 1_300, 1_300]);
+                events.push(self.new_event(stream, len, rng));
             }
             let rival = rng.pick(&first.committed_events(self.world)).cloned();
-            writes.push(self.register_write(
-                first,
-                events,
-                rival.filter(|it| !it.tags.is_empty() && rng.chance(1, 2)),
-            ));
+            let rival = rival.filter(|it| !it.tags.is_empty() && rng.chance(1, 2));
+            writes.push(self.register_write(first, events, rival));
         }
         self.send_writes(&writes).await
     }
@@ -68,11 +62,8 @@ impl Client<'_> {
         for _ in 0..2 {
             let writes = [0; 2].map(|_| {
                 let events = [(large, 8_500), (small, NEIGHBOUR_BYTES), (large, 8_500)];
-                self.register_write(
-                    large,
-                    events.map(|(stream, len)| self.new_event(stream, len, rng)).into(),
-                    None,
-                )
+                let events = events.map(|(stream, len)| self.new_event(stream, len, rng));
+                self.register_write(large, events.into(), None)
             });
             self.send_writes(&writes).await?;
         }
@@ -90,11 +81,8 @@ impl Client<'_> {
         let (id, payload) =
             (event.id, format!(r#"{{"event_ids":["{}"]}}"#, Uuid::from_u128(event.id)));
         let taken = event_id_of_write(stream.key, payload.as_bytes(), 0).as_u128();
-        let write = self.register_write(
-            stream,
-            vec![event, self.new_event_with_id(taken, stream, 24, rng)],
-            None,
-        );
+        let events = vec![event, self.new_event_with_id(taken, stream, 24, rng)];
+        let write = self.register_write(stream, events, None);
         self.send_writes(&[write]).await?;
         Ok(stream.committed_events(self.world).into_iter().find(|it| it.id == id))
     }
@@ -144,21 +132,13 @@ impl Client<'_> {
         for SubmittedEvent { id, stream, name, timestamp_ns, payload, metadata, tags, .. } in
             &events
         {
-            request.extend(split_args(&format!(
-                "EVENT {stream} {name} EVENT_ID {}",
-                Uuid::from_u128(*id)
-            )));
-            request.extend(
-                timestamp_ns
-                    .iter()
-                    .flat_map(|ns| split_args(&format!("TIMESTAMP {}", ns / 1_000_000))),
-            );
-            request.extend([
-                "PAYLOAD".into(),
-                payload.clone(),
-                "METADATA".into(),
-                metadata.clone(),
-            ]);
+            let id = Uuid::from_u128(*id);
+            request.extend(split_args(&format!("EVENT {stream} {name} EVENT_ID {id}")));
+            if let Some(ns) = timestamp_ns {
+                request.extend(split_args(&format!("TIMESTAMP {}", ns / 1_000_000)));
+            }
+            request.extend(["PAYLOAD".into(), payload.clone()]);
+            request.extend(["METADATA".into(), metadata.clone()]);
             request.extend(tags.iter().flat_map(|tag| ["TAG".into(), tag.clone()]));
         }
         let submission =
@@ -199,10 +179,8 @@ impl Client<'_> {
         let (may_be_free, may_be_taken) = rival.map_or((true, false), |at| {
             let disk_log = world.disk_log.borrow();
             let window = disk_log.removals.window_since(floors);
-            (
-                window.may_hide(at) || window.may_be_erased(at),
-                window.allows(at, |it| !it.is_erased && !it.is_trimmed()),
-            )
+            let may_be_free = window.may_hide(at) || window.may_be_erased(at);
+            (may_be_free, window.allows(at, |it| !it.is_erased && !it.is_trimmed()))
         });
         let detail = || format!("submission {} with the rival {rival:?} got {reply:?}", write.op);
         if let Value::Error { code, text } = reply {

@@ -49,10 +49,8 @@ impl Client<'_> {
             return self.preview_seek(rng).await;
         }
         if rng.chance(1, 2) {
-            return self
-                .update(pick(rng, &["LEASE 400", "LEASE 1500", "LEASE 2500"]))
-                .await
-                .map(drop);
+            let lease = pick(rng, &["LEASE 400", "LEASE 1500", "LEASE 2500"]);
+            return self.update(lease).await.map(drop);
         }
         // A node of a cluster can be cut off from the change, and a failed read can delay it anywhere.
         let is_certain = self.link.as_ref().is_some_and(|it| self.env.is_standalone(it.machine))
@@ -93,10 +91,8 @@ impl Client<'_> {
             starts.iter().enumerate().map(|(nth, it)| format!("{nth}={it}")).collect();
         let (starts, lanes, era) =
             (rng.chance(1, 2).then_some(starts), pick(rng, &[1, 1, 2, 3]), self.env.ctx.era());
-        let after = starts
-            .as_ref()
-            .filter(|_| rng.chance(1, 2))
-            .and_then(|it| self.position_before(*it.first()?));
+        let after = starts.as_ref().filter(|_| rng.chance(1, 2));
+        let after = after.and_then(|it| self.position_before(*it.first()?));
         let from = if let Some(position) = after {
             format!("AFTER {position}")
         } else if starts.is_some() {
@@ -128,15 +124,11 @@ impl Client<'_> {
             SeekState::Done { starts, after, lanes, era } if era == self.env.ctx.era() => {
                 self.env.ctx.count("groups: seeks");
                 let world = &self.env.ctx.world;
-                let starts = after
-                    .map(|it| {
-                        self.group.model.borrow().start_sequences(
-                            &world.disk_log.borrow(),
-                            world.partitions,
-                            GroupStart::After(it),
-                        )
-                    })
-                    .or(starts);
+                let starts_after = |position| {
+                    let (model, start) = (self.group.model.borrow(), GroupStart::After(position));
+                    model.start_sequences(&world.disk_log.borrow(), world.partitions, start)
+                };
+                let starts = after.map(starts_after).or(starts);
                 self.group.model.borrow_mut().on_seek_ok(starts.as_deref(), lanes);
             }
             _ => self.group.switch_to_new_name(),

@@ -33,16 +33,8 @@ pub(super) struct Client<'a> {
 impl<'a> Client<'a> {
     pub(super) fn new(group: &'a Group<'a>, count: usize) -> Self {
         let (env, consumer) = (group.env, group.new_consumer());
-        Self {
-            env,
-            group,
-            link: None,
-            consumer,
-            count,
-            kept: None,
-            last_error: String::new(),
-            era: 0,
-        }
+        let last_error = String::new();
+        Self { env, group, link: None, consumer, count, kept: None, last_error, era: 0 }
     }
 
     /// Begins a step: connects, and creates the group if necessary. Returns whether the group exists.

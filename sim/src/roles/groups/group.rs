@@ -107,12 +107,9 @@ impl<'a> Group<'a> {
         let (lease_ms, tries) =
             (pick(rng, &[400, 400, 1_000, 2_500]), pick(rng, &["", "", " TRIES 1", " TRIES 2"]));
         // An append time from a clock that has jumped ahead would delay an event beyond the end of the run.
-        let has_jumps = self
-            .env
-            .spec()
-            .nemesis
-            .iter()
-            .any(|it| matches!(it.act, Act::ClockJump { .. } | Act::ClockFreeze { .. }));
+        let mut acts = self.env.spec().nemesis.iter();
+        let has_jumps =
+            acts.any(|it| matches!(it.act, Act::ClockJump { .. } | Act::ClockFreeze { .. }));
         let mut arguments = format!("FROM {from} LEASE {lease_ms}{tries}{}", pick(rng, &FILTERS));
         arguments += pick(rng, &["", "", "", "", " LANES 2", " LANES 3"]);
         arguments.extend(rng.chance(1, 5).then_some(" REVISIT 1000"));

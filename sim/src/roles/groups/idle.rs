@@ -24,9 +24,8 @@ pub(super) async fn check(env: &ActorEnv, rng: &mut Prng) -> CheckResult {
     let links = env.connect_any(rng).await.zip(env.connect_any(rng).await);
     let Some((mut link, mut gone)) = links else { return Ok(()) };
     let stream = env.ctx.world.keyspace.stream_at(0, 0).1;
-    let created = link
-        .request_line(&format!("EGROUP CREATE {group} FROM LATEST LEASE 600000 PREFIX {stream}"))
-        .await;
+    let create = format!("EGROUP CREATE {group} FROM LATEST LEASE 600000 PREFIX {stream}");
+    let created = link.request_line(&create).await;
     if !matches!(created, Some(Value::Simple(_))) {
         return Ok(());
     }
@@ -56,10 +55,8 @@ pub(super) async fn check(env: &ActorEnv, rng: &mut Prng) -> CheckResult {
     let is_leased = rng.chance(1, 2);
     if is_leased {
         env.append(&mut link, 0, 0).await?;
-        let Some(Value::Map(_)) = link.request_line(&format!("EGROUP READ {group} worker")).await
-        else {
-            return Ok(());
-        };
+        let batch = link.request_line(&format!("EGROUP READ {group} worker")).await;
+        let Some(Value::Map(_)) = batch else { return Ok(()) };
         link.request_line(&format!("EGROUP UPDATE {group} LEASE 100")).await;
     }
     let (_turn, number) = (env.fleet().lock_servers().await, env.fleet().member(rng.next_u64()));

@@ -79,9 +79,8 @@ impl Client<'_> {
         let (disk_log, model) = (self.env.ctx.world.disk_log.borrow(), self.group.model.borrow());
         model.check_parked(&listed, sent_ms)?;
         listed.iter().try_for_each(|it| model.check_parked_row(&disk_log, it, sent_ms))?;
-        require(listed.is_sorted_by_key(|it| it.partition), "group", "parked-order", || {
-            format!("{listed:?}")
-        })?;
+        let is_sorted = listed.is_sorted_by_key(|it| it.partition);
+        require(is_sorted, "group", "parked-order", || format!("{listed:?}"))?;
         Ok(Some(listed))
     }
 
@@ -167,18 +166,12 @@ impl Client<'_> {
     /// Returns the partition and sequence of one of the earliest events that the group has not processed.
     fn pick_pending(&self, rng: &mut Prng) -> Option<(u16, u64)> {
         let floors = self.env.observed_ends();
-        let pending: Vec<(u16, u64)> = {
-            let (disk_log, model) =
-                (self.env.ctx.world.disk_log.borrow(), self.group.model.borrow());
-            let of_partition = |(partition, floor): (u16, u64)| {
-                let seen =
-                    disk_log.events_from(partition, 0).take_while(move |it| it.sequence < floor);
-                seen.filter(|it| !model.may_be_done(&disk_log, it))
-                    .take(3)
-                    .map(|it| (it.partition, it.sequence))
-            };
-            (0..).zip(floors).flat_map(of_partition).collect()
+        let (disk_log, model) = (self.env.ctx.world.disk_log.borrow(), self.group.model.borrow());
+        let of_partition = |(partition, floor): (u16, u64)| {
+            let seen = disk_log.events_from(partition, 0).take_while(move |it| it.sequence < floor);
+            seen.filter(|it| !model.may_be_done(&disk_log, it)).take(3).map(|it| it.position())
         };
+        let pending: Vec<(u16, u64)> = (0..).zip(floors).flat_map(of_partition).collect();
         rng.pick(&pending).copied()
     }
 
@@ -192,10 +185,8 @@ impl Client<'_> {
         let Some(reply) = reply else { return Ok(None) };
         self.env.ctx.world.read_disks()?;
         let (disk_log, model) = (self.env.ctx.world.disk_log.borrow(), self.group.model.borrow());
-        let may_be_done = disk_log
-            .events_from(partition, sequence)
-            .next()
-            .is_some_and(|it| model.may_be_done(&disk_log, it));
+        let event = disk_log.events_from(partition, sequence).next();
+        let may_be_done = event.is_some_and(|it| model.may_be_done(&disk_log, it));
         let is_right = reply == Value::Integer(0) || (reply == Value::Integer(1) && may_be_done);
         require(is_right, "group", "wait", || {
             format!("WAIT for {partition}/{sequence} got {reply:?}")

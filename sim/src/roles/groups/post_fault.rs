@@ -56,10 +56,8 @@ impl Client<'_> {
             let is_stuck = progress_ms + TIMEOUT_MS < now_ms()
                 && self.env.healthy_since_ms() == Some(since_ms);
             require(!is_stuck, "group", "stuck", || {
-                format!(
-                    "the group does not reach {ends:?}; the last error was {:?}",
-                    self.last_error
-                )
+                let error = &self.last_error;
+                format!("the group does not reach {ends:?}; the last error was {error:?}")
             })?;
             sleep_ms(POLL_MS).await;
         }
@@ -80,11 +78,8 @@ impl Client<'_> {
         }
         let positions: Vec<_> = info.partitions.iter().map(|it| it.next).collect();
         let Some(parked) = self.list_parked().await? else { return Ok(false) };
-        *places = positions
-            .iter()
-            .copied()
-            .chain(parked.iter().map(|it| it.partition_sequence))
-            .collect();
+        let sequences = parked.iter().map(|it| it.partition_sequence);
+        *places = positions.iter().copied().chain(sequences).collect();
         // A crash between `INFO` and `PARKED` may have rolled the group back, making the two replies inconsistent.
         if self.env.healthy_since_ms() != Some(since_ms) {
             return Ok(false);

@@ -13,7 +13,7 @@ use crate::oracle::times;
 use crate::roles::random_subset;
 use crate::violation::{CheckResult, Violation, require};
 use crate::workload::context::{now_ms, sleep_ms};
-use crate::workload::replies;
+use crate::workload::replies::{self, parse_violation};
 
 /// The read option that returns only event ids, which is much cheaper than whole events.
 pub(super) const IDS_ONLY: &str = " FIELDS 1 event_id";
@@ -54,9 +54,8 @@ impl Client<'_> {
     pub(super) async fn read_batch(&mut self, options: &str) -> CheckResult<Option<Batch>> {
         let (world, count, sent_ms) = (&self.env.ctx.world, self.count, now_ms());
         self.group.model.borrow_mut().on_read_sent(&self.consumer);
-        let Some(reply) =
-            self.request("READ", &format!("{} COUNT {count}{options}", self.consumer)).await?
-        else {
+        let arguments = format!("{} COUNT {count}{options}", self.consumer);
+        let Some(reply) = self.request("READ", &arguments).await? else {
             // Switch consumer names: the unanswered request may still arrive, and would replace a later delivery to the
             // old name.
             self.consumer = self.group.new_consumer();
@@ -69,20 +68,15 @@ impl Client<'_> {
         };
         let Some((batch, tries)) = batch? else { return Ok(None) };
         let places: Vec<_> = batch.events.iter().map(|it| (it.partition, it.sequence)).collect();
-        let is_indivisible = options == WHOLE
-            && batch
-                .events
-                .chunk_by(|one, other| one.transaction_id == other.transaction_id)
-                .count()
-                == 1;
+        let transactions =
+            batch.events.chunk_by(|one, other| one.transaction_id == other.transaction_id);
+        let is_indivisible = options == WHOLE && transactions.count() == 1;
         let is_valid = (is_indivisible || (1..=count).contains(&places.len()))
             && places.is_sorted_by(|one, other| one < other)
             && places.iter().all(|it| it.0 == batch.partition && it.1 < batch.next);
         require(is_valid, "group", "batch", || {
-            format!(
-                "COUNT {count} got {places:?} in partition {} before {}",
-                batch.partition, batch.next
-            )
+            let Batch { partition, next, .. } = &batch;
+            format!("COUNT {count} got {places:?} in partition {partition} before {next}")
         })?;
         self.env.ctx.count("groups: batches");
         world.read_disks()?;
@@ -93,7 +87,7 @@ impl Client<'_> {
             model.check_whole_option(&world.disk_log.borrow(), &batch)?;
         }
         if let Some(last) = batch.events.last().filter(|_| options.contains("WITHPOSITION")) {
-            let got = read_positioned(&reply).map_err(replies::parse_violation(&reply))?;
+            let got = read_positioned(&reply).map_err(parse_violation(&reply))?;
             let disk_log = world.disk_log.borrow();
             let is_right = got.map_or(disk_log.removals.window().may_hide(last.position()), |it| {
                 (Some(it.time_ns), it.partition.get(), it.sequence)
@@ -112,7 +106,7 @@ impl Client<'_> {
 
     fn parse_map_batch(&self, reply: &Value) -> CheckResult<Option<(Batch, u32)>> {
         let (world, model) = (&self.env.ctx.world, self.group.model.borrow());
-        convert_batch(GroupBatch::read(reply).map_err(replies::parse_violation(reply))?, |event| {
+        convert_batch(GroupBatch::read(reply).map_err(parse_violation(reply))?, |event| {
             let seen = model.wanted.check_and_fill(world, replies::to_seen_event(event))?;
             world.check_event(&seen).map(|_| seen)
         })
@@ -122,15 +116,12 @@ impl Client<'_> {
         let world = &self.env.ctx.world;
         let fields = FieldList::of([EventField::EventId]).expect("a single field is a valid list");
         world.read_disks()?;
-        convert_batch(
-            GroupBatch::read_rows(reply, fields).map_err(replies::parse_violation(reply))?,
-            |row| {
-                let stored = row
-                    .event_id
-                    .and_then(|id| world.disk_log.borrow().events().get(&id.as_u128()).cloned());
-                stored.ok_or_else(|| Violation::new("group", "invented", format!("{row:?}")))
-            },
-        )
+        let batch = GroupBatch::read_rows(reply, fields).map_err(parse_violation(reply))?;
+        convert_batch(batch, |row| {
+            let disk_log = world.disk_log.borrow();
+            let stored = row.event_id.and_then(|id| disk_log.events().get(&id.as_u128()).cloned());
+            stored.ok_or_else(|| Violation::new("group", "invented", format!("{row:?}")))
+        })
     }
 
     async fn park(&mut self, batch: &Batch, event: &SeenEvent, rng: &mut Prng) -> CheckResult {

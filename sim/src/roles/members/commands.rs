@@ -72,11 +72,7 @@ pub(super) async fn send(
         _ => None,
     };
     let leaving = || orders.iter().filter(|it| it.1 == TargetState::Remove).map(|it| it.0);
-    if fleet
-        .with_status(MemberStatus::Member)
-        .iter()
-        .all(|member| leaving().any(|it| it == *member))
-    {
+    if operator.env.members().iter().all(|member| leaving().any(|it| it == *member)) {
         return Ok(()); // no node would be left to ask
     }
     leaving().for_each(|machine| fleet.machine(machine).status.set(MemberStatus::Changing));
@@ -140,11 +136,9 @@ async fn is_safe(
     if !is_certain || operator.env.has_fast_replacement() {
         return None;
     }
-    let is_kept =
-        |it: &usize| operator.requested.get(it).is_none_or(|wish| wish.verb == TargetState::Keep);
     let mut kept = fleet.with_status(MemberStatus::Member);
     kept.extend(operator.dead);
-    kept.retain(is_kept);
+    kept.retain(|it| operator.is_kept(*it));
     // Ask the cluster for the node states, because a newly joined node counts towards the required number of nodes only
     // once it is `active`.
     let nodes =
@@ -215,9 +209,8 @@ pub(super) async fn test_paused_moves(
 pub(super) async fn set_paused(operator: &mut Operator<'_>, via: u8, word: &str) -> CheckResult {
     let outcome = operator.retry_until_decided(via, &format!("ECLUSTER MOVES {word}")).await?;
     operator.may_pause |= outcome.is_in_doubt;
-    outcome
-        .refusal
-        .map_or(Ok(()), |text| Err(Violation::new("members", "safe-order-refused", text)))
+    let Some(text) = outcome.refusal else { return Ok(()) };
+    Err(Violation::new("members", "safe-order-refused", text))
 }
 
 /// Returns the replica ids of each bucket as `[voters, learners]`.
@@ -225,10 +218,8 @@ fn replica_ids(operator: &Operator<'_>) -> CheckResult<Vec<[Vec<u64>; 2]>> {
     let world = &operator.env.ctx.world;
     world.disks.refresh()?;
     let latest = |bucket| world.disks.with_members(|members| members.latest(bucket));
-    Ok((0..world.buckets)
-        .filter_map(latest)
-        .map(|it| [it.voters.clone(), it.learners.clone()])
-        .collect())
+    let buckets = (0..world.buckets).filter_map(latest);
+    Ok(buckets.map(|it| [it.voters.clone(), it.learners.clone()]).collect())
 }
 
 /// Transfers the leadership of a bucket. In a settled cluster, the transfer must succeed if and only if the target node

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::operator::Operator;
+use super::operator::{Operator, RequestedState};
 use super::{TargetState, commands, joins, replies, zones};
 use crate::disks::{DIR, DurableView};
 use crate::lane::everything::fleet::MemberStatus;
@@ -50,11 +50,8 @@ pub(super) async fn run(operator: &mut Operator<'_>) -> CheckResult {
 /// Returns whether a node is dead and too few others remain for the replication factor. The cluster then does not mark
 /// that node as `gone`, and may be unable to finish its moves.
 fn is_short_of_nodes(operator: &Operator<'_>) -> bool {
-    let fleet = operator.env.fleet();
-    let is_kept =
-        |it: &usize| operator.requested.get(it).is_none_or(|wish| wish.verb == TargetState::Keep);
-    let kept = fleet.with_status(MemberStatus::Member).into_iter().filter(is_kept).count();
-    operator.dead.as_ref().is_some_and(is_kept) && kept < fleet.factor.get().into()
+    let factor = usize::from(operator.env.fleet().factor.get());
+    operator.dead.is_some_and(|it| operator.is_kept(it)) && operator.kept_members().len() < factor
 }
 
 /// Cancels the removals that may wait forever, because no healthy voter leaves a bucket that has a dead one.
@@ -69,9 +66,8 @@ async fn cancel_stuck_removals(operator: &mut Operator<'_>) -> CheckResult {
 
 async fn resend_unanswered(operator: &mut Operator<'_>) -> CheckResult {
     loop {
-        let in_doubt = |(machine, wish): (&usize, &super::operator::RequestedState)| {
-            Some((*machine, wish.in_doubt?, 0))
-        };
+        let in_doubt =
+            |(machine, wish): (&usize, &RequestedState)| Some((*machine, wish.in_doubt?, 0));
         let doubts: Vec<_> = operator.requested.iter().filter_map(in_doubt).collect();
         if doubts.is_empty() && !operator.may_pause {
             return Ok(());
@@ -102,9 +98,8 @@ async fn compare_cluster(operator: &Operator<'_>) -> CheckResult {
         let exits = fleet.machine(*machine).exits.borrow();
         let is_dead = operator.dead == Some(*machine);
         match verb(machine) {
-            TargetState::Keep => {
-                drop(states.insert(*number, if is_dead { "gone" } else { "active" }))
-            }
+            TargetState::Keep if is_dead => drop(states.insert(*number, "gone")),
+            TargetState::Keep => drop(states.insert(*number, "active")),
             TargetState::Drain => drop(states.insert(*number, "draining")),
             TargetState::Remove => {
                 // Require a removed node to exit only if no faults were injected, because a node that was down or

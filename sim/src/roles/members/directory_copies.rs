@@ -46,9 +46,8 @@ async fn append(operator: &Operator<'_>, machine: usize, key: u32) -> CheckResul
         {
             return Ok(());
         }
-        operator
-            .wait_before_retry(began_ms, format_args!("an append through n{}", machine + 1))
-            .await?;
+        let what = format!("an append through n{}", machine + 1);
+        operator.wait_before_retry(began_ms, what).await?;
     }
 }
 
@@ -62,9 +61,7 @@ pub(super) async fn start_on_copy(
     let fleet = operator.env.fleet();
     let spare = fleet.with_status(MemberStatus::Spare).pop();
     // Require several voters: a copy of a bucket's only voter would form a majority on its own until a peer rejects it.
-    let is_kept =
-        |it: &&usize| operator.requested.get(it).is_none_or(|wish| wish.verb == TargetState::Keep);
-    let kept = fleet.with_status(MemberStatus::Member).iter().filter(is_kept).count();
+    let kept = operator.kept_members().len();
     let Some(spare) = spare.filter(|_| kept > 2 && operator.voter_count(kept) > 1) else {
         return Ok(());
     };
@@ -130,11 +127,8 @@ async fn require_no_stale_read(operator: &Operator<'_>, machine: usize) -> Check
     let world = &operator.env.ctx.world;
     let partition = world.keyspace.key_at(0).partition;
     let floor = world.ledger.borrow().sequence_floor(partition);
-    match operator
-        .request(machine, &format!("EPSEQ {partition}"))
-        .await
-        .map(|it| read_position(&it))
-    {
+    let reply = operator.request(machine, &format!("EPSEQ {partition}")).await;
+    match reply.map(|it| read_position(&it)) {
         Some(Ok(last)) => world.check_partition_end(partition, last.map_or(0, |it| it + 1), floor),
         Some(Err(_)) | None => Ok(()),
     }
@@ -171,9 +165,7 @@ pub(super) async fn test_divergence(
     install_files(fleet.machine(rolled_back), &before);
     [away, rolled_back].into_iter().for_each(|it| fleet.machine(it).start());
     wait_for_leaders(operator, away).await?;
-    world
-        .disks
-        .with_members(|members| (members.unsound, members.undisturbed) = (Some(number), None));
+    world.disks.with_members(|it| (it.unsound, it.undisturbed) = (Some(number), None));
     world.disks.set_frozen(false);
     append(operator, away, key).await?;
     fleet.machine(forked).start();

@@ -85,11 +85,8 @@ async fn check_old_client(
             return Ok(None);
         };
         let fail = |code| {
-            Violation::new(
-                "era",
-                code,
-                format!("a cursor at {positions:?}, kept are {kept:?}: {reply:?}"),
-            )
+            let detail = format!("a cursor at {positions:?}, kept are {kept:?}: {reply:?}");
+            Violation::new("era", code, detail)
         };
         match &reply {
             Value::Error { code: ErrorCode::InvalidArg, text } => {
@@ -115,9 +112,8 @@ async fn check_old_client(
     let Some(reply) = link.request(split_args(&format!("HELLO 3 DATABASE_ID {old}"))).await else {
         return Ok(None);
     };
-    require(matches!(reply, Value::Error { .. }), "era", "old-id-accepted", || {
-        format!("{reply:?}")
-    })?;
+    let is_refused = matches!(reply, Value::Error { .. });
+    require(is_refused, "era", "old-id-accepted", || format!("{reply:?}"))?;
     Ok(Some(()))
 }
 

@@ -109,12 +109,8 @@ pub(super) async fn join_with_wrong_name(operator: &mut Operator<'_>, via: u8) -
         require(!machine.is_serving(), "members", "other-name-joined", || {
             format!("{} serves although its cluster.name differs", machine.name)
         })?;
-        operator
-            .wait_before_retry(
-                began_ms,
-                format_args!("{} to exit: {:?}", machine.name, machine.exits),
-            )
-            .await?;
+        let what = format!("{} to exit: {:?}", machine.name, machine.exits);
+        operator.wait_before_retry(began_ms, what).await?;
     }
     reset_to_spare(operator, spare).await;
     Ok(())

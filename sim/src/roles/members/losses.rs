@@ -23,15 +23,10 @@ const WIPED_RUN_MS: u64 = 5_000;
 async fn stop_victim(operator: &mut Operator<'_>, node: u8) -> CheckResult<Option<(usize, usize)>> {
     let (fleet, world) = (operator.env.fleet(), &operator.env.ctx.world);
     let machine = fleet.member(node.into());
-    let is_wished = operator
-        .requested
-        .values()
-        .all(|it| it.verb != TargetState::Remove && it.in_doubt.is_none());
-    if world.trouble == FaultClass::Rot
-        || fleet.factor.get() < 3
-        || !is_wished
-        || operator.dead.is_some()
-    {
+    let mut requested = operator.requested.values();
+    let do_all_stay = requested.all(|it| it.verb != TargetState::Remove && it.in_doubt.is_none());
+    let is_fragile = world.trouble == FaultClass::Rot || fleet.factor.get() < 3;
+    if is_fragile || !do_all_stay || operator.dead.is_some() {
         return Ok(None);
     }
     let number = operator.node_number(machine).await?;
@@ -50,9 +45,7 @@ async fn stop_victim(operator: &mut Operator<'_>, node: u8) -> CheckResult<Optio
         fleet.machine(machine).start();
         return Ok(None);
     }
-    world
-        .disks
-        .with_members(|members| (members.unsound, members.undisturbed) = (Some(number), None));
+    world.disks.with_members(|it| (it.unsound, it.undisturbed) = (Some(number), None));
     operator.env.trace_event("op.loss", &[("n", machine as u64 + 1)]);
     Ok(Some((machine, number)))
 }
@@ -96,9 +89,8 @@ pub(super) async fn destroy_disk(
         let outcome =
             operator.retry_until_decided(via, &format!("ECLUSTER REPLACE {number}")).await?;
         may_be_replaced |= outcome.is_in_doubt || outcome.refusal.is_none();
-        operator
-            .wait_before_retry(began_ms, format_args!("the replacement of {number}: {outcome:?}"))
-            .await?;
+        let what = format!("the replacement of {number}: {outcome:?}");
+        operator.wait_before_retry(began_ms, what).await?;
     }
     operator.numbers.remove(&victim);
     let new = operator.node_number(victim).await?;

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sierradb_protocol::{ErrorCode, Value};
+use sierradb_protocol::ErrorCode::{ClusterDown, InvalidArg, TryAgain};
+use sierradb_protocol::Value;
 use tokio::sync::MutexGuard;
 
 use super::{TargetState, convergence, directory_copies};
@@ -129,6 +130,14 @@ impl<'a> Operator<'a> {
         !self.env.is_standalone(self.env.fleet().member(0))
     }
 
+    pub(super) fn is_kept(&self, machine: usize) -> bool {
+        self.requested.get(&machine).is_none_or(|it| it.verb == TargetState::Keep)
+    }
+
+    pub(super) fn kept_members(&self) -> Vec<usize> {
+        self.env.members().into_iter().filter(|it| self.is_kept(*it)).collect()
+    }
+
     pub(super) fn voter_count(&self, active: usize) -> usize {
         let factor = usize::from(self.env.fleet().factor.get());
         let copies = active.min(factor);
@@ -233,23 +242,16 @@ impl<'a> Operator<'a> {
                         self.env.ctx.count("orders");
                         return Ok(CommandOutcome { refusal: None, is_in_doubt });
                     }
-                    Some(Value::Error { code: ErrorCode::InvalidArg, text }) => {
+                    Some(Value::Error { code: InvalidArg, text }) => {
                         self.env.ctx.count("refused orders");
                         return Ok(CommandOutcome { refusal: Some(text), is_in_doubt });
                     }
-                    None
-                    | Some(Value::Error {
-                        code: ErrorCode::ClusterDown | ErrorCode::TryAgain,
-                        ..
-                    }) => {
-                        is_in_doubt = true;
+                    None | Some(Value::Error { code: ClusterDown | TryAgain, .. }) => {
+                        is_in_doubt = true
                     }
                     Some(other) => {
-                        return Err(Violation::new(
-                            "members",
-                            "reply",
-                            format!("{line}: {other:?}"),
-                        ));
+                        let detail = format!("{line}: {other:?}");
+                        return Err(Violation::new("members", "reply", detail));
                     }
                 }
             }

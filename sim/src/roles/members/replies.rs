@@ -40,15 +40,8 @@ pub(super) async fn fetch_rows(link: &mut Link, subcommand: &str) -> Option<Vec<
 pub(super) async fn fetch_nodes(link: &mut Link) -> Option<BTreeMap<usize, NodeRow>> {
     let node = |row: &Value| {
         let (address, status) = (text(field(row, "client_address")), text(field(row, "status")));
-        Some((
-            number(row, "node_id")?,
-            NodeRow {
-                address,
-                status,
-                state: text(field(row, "state")),
-                zone: text(field(row, "zone")).parse().ok(),
-            },
-        ))
+        let (state, zone) = (text(field(row, "state")), text(field(row, "zone")).parse().ok());
+        Some((number(row, "node_id")?, NodeRow { address, status, state, zone }))
     };
     fetch_rows(link, "NODES").await?.iter().map(node).collect()
 }

@@ -7,7 +7,7 @@ use sierradb_protocol::Value;
 
 use super::operator::{Operator, RETRY_MS};
 use super::replies::{self, NodeRow};
-use super::{Step, TargetState, random_command, random_index};
+use super::{Step, random_command, random_index};
 use crate::disks::DIR;
 use crate::lane::everything::fleet::StopMode;
 use crate::oracle::notes::manifest_flags;
@@ -131,9 +131,7 @@ pub(super) fn check_spread(
 pub(super) async fn test_outage(operator: &mut Operator<'_>, node: u8) -> CheckResult {
     let (env, fleet, world) = (operator.env, operator.env.fleet(), &operator.env.ctx.world);
     let zone_of = |machine: &usize| fleet.machine(*machine).zone.get();
-    let is_kept =
-        |it: &&usize| operator.requested.get(it).is_none_or(|wish| wish.verb == TargetState::Keep);
-    let zones: BTreeSet<_> = env.members().iter().filter(is_kept).map(zone_of).collect();
+    let zones: BTreeSet<_> = operator.kept_members().iter().map(zone_of).collect();
     if zones.len() != 3 || fleet.factor.get() != 3 {
         return Ok(());
     }
@@ -148,9 +146,8 @@ pub(super) async fn test_outage(operator: &mut Operator<'_>, node: u8) -> CheckR
     links().for_each(|(one, other)| turmoil::partition(one, other));
     let until_ms = now_ms() + LOST_MS;
     sleep_ms(FAILOVER_MS).await;
-    for (key, via) in
-        keys_by_bucket(&world.keyspace, world.buckets).into_values().zip(others.iter().cycle())
-    {
+    let keys = keys_by_bucket(&world.keyspace, world.buckets).into_values();
+    for (key, via) in keys.zip(others.iter().cycle()) {
         append(env, *via, key).await?;
     }
     sleep_ms(until_ms.saturating_sub(now_ms())).await;

@@ -115,11 +115,8 @@ impl DiskContents {
                     && path.parent() == segment.path.parent()
                     && path.to_string_lossy().ends_with(&suffix)
             };
-            segment.secondary_bytes = files
-                .iter()
-                .filter(|(path, _)| is_secondary(path))
-                .map(|(path, len)| (path.clone(), *len))
-                .collect();
+            let secondary = files.iter().filter(|(path, _)| is_secondary(path));
+            segment.secondary_bytes = secondary.map(|(path, len)| (path.clone(), *len)).collect();
         }
     }
 
@@ -178,11 +175,8 @@ impl DiskContents {
         let high = if most == 0 { 0 } else { u64::MAX };
         info.expect_between("index.index_filter_wanted_bytes", most, high)?;
         info.expect_between("index.index_pinned_bytes", most, high)?;
-        info.expect_between(
-            "index.index_head_bytes",
-            16 * info.number("index.index_heads")?,
-            u64::MAX,
-        )?;
+        let heads = info.number("index.index_heads")?;
+        info.expect_between("index.index_head_bytes", 16 * heads, u64::MAX)?;
         info.expect_all(&[
             ("index.index_runs", self.runs.len() as u64),
             ("index.index_run_bytes", self.runs.iter().sum()),

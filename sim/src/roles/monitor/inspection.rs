@@ -73,10 +73,8 @@ pub(super) async fn run(env: &ActorEnv, seed: u64, stops: u64) -> CheckResult {
         let machine = pick(&mut inspection.rng, &running);
         running.retain(|it| *it != machine);
         env.trace_event("monitor.stop", &[("n", machine as u64 + 1)]);
-        fleet
-            .machine(machine)
-            .stop(pick(&mut inspection.rng, &[StopMode::Kill, StopMode::Shutdown]))
-            .await;
+        let mode = pick(&mut inspection.rng, &[StopMode::Kill, StopMode::Shutdown]);
+        fleet.machine(machine).stop(mode).await;
         inspection.stopped.push(machine);
     }
     sleep_ms(2 * RETRY_MS).await;
@@ -130,12 +128,8 @@ impl Inspection<'_> {
             self.machines.insert(number(&status, "node_id"), machine);
             links.insert(number(&status, "node_id"), link);
         }
-        let mut layout = ClusterLayout {
-            buckets,
-            partitions: self.env.spec().settings.partitions,
-            dead: self.read_dead_disks(),
-            ..ClusterLayout::default()
-        };
+        let (partitions, dead) = (self.env.spec().settings.partitions, self.read_dead_disks());
+        let mut layout = ClusterLayout { buckets, partitions, dead, ..ClusterLayout::default() };
         for (node, machine) in &self.machines {
             let member = self.read_disk(&layout, *node, *machine)?;
             layout.members.insert(*node, member);
@@ -172,38 +166,23 @@ impl Inspection<'_> {
     fn read_disk(&self, layout: &ClusterLayout, node: u64, machine: usize) -> CheckResult<Member> {
         let (fleet, world) = (self.env.fleet(), &self.env.ctx.world);
         let (server, is_up) = (fleet.machine(machine), !self.stopped.contains(&machine));
-        let held: Vec<u16> = layout
-            .buckets
-            .iter()
-            .filter(|it| it.replica_nodes().any(|it| it == node))
-            .map(|it| it.id)
-            .collect();
+        let held = layout.buckets.iter().filter(|it| it.replica_nodes().any(|it| it == node));
+        let held: Vec<u16> = held.map(|it| it.id).collect();
         let has_log =
             |it: &u16| DirView::new(&server.host, DIR).bucket(*it).has_file(segment_name(1));
         let buckets = self.env.spec().settings.buckets;
-        ensure_eq(
-            "cluster/holders",
-            &format!("the list of logs on node {node}"),
-            &(0..buckets).filter(has_log).collect(),
-            &held,
-        )?;
+        let what = format!("the list of logs on node {node}");
+        ensure_eq("cluster/holders", &what, &(0..buckets).filter(has_log).collect(), &held)?;
         let mut contents = DiskContents::new(DIR, held.iter().copied());
         contents.refresh(&server.host);
         contents.has_outage = !self.stopped.is_empty();
         if is_up {
             world.read_disks()?;
             let disk_log = world.disk_log.borrow();
-            let durable = disk_log
-                .events()
-                .values()
-                .filter(|it| held.contains(&(it.partition % buckets)))
-                .count();
-            ensure_eq(
-                "cluster/events",
-                &format!("the number of events on node {node}"),
-                contents.events.len(),
-                durable,
-            )?;
+            let durable =
+                disk_log.events().values().filter(|it| held.contains(&(it.partition % buckets)));
+            let what = format!("the number of events on node {node}");
+            ensure_eq("cluster/events", &what, contents.events.len(), durable.count())?;
         }
         Ok(Member { machine, address: server.address(), is_up, contents })
     }
@@ -216,9 +195,8 @@ impl Inspection<'_> {
         link: &mut Link,
     ) -> CheckResult<(Stats, Stats)> {
         let (accept, is_open_metrics) = http::random_accept(&mut self.rng);
-        let response = poller::http_get(self.env, link.machine, "/metrics", accept)
-            .await
-            .ok_or_else(|| no_reply_violation("/metrics"))?;
+        let response = poller::http_get(self.env, link.machine, "/metrics", accept).await;
+        let response = response.ok_or_else(|| no_reply_violation("/metrics"))?;
         let metrics = http::parse_scrape(&response, is_open_metrics)?;
         let info = Stats::parse_info(text(&request(link, "INFO all").await?))?;
         info.check_info()?;
@@ -227,12 +205,8 @@ impl Inspection<'_> {
         info.expect_value("persistence.aof_last_write_status", "ok")?;
         let flags = manifest_flags(&self.env.fleet().machine(link.machine).host, DIR);
         let shown = info.get("server.features").map(|it| it.split_whitespace().map(str::to_owned));
-        ensure_eq(
-            "figure/server.features",
-            "server.features",
-            shown.map(Iterator::collect),
-            Some(flags),
-        )?;
+        let shown = shown.map(Iterator::collect);
+        ensure_eq("figure/server.features", "server.features", shown, Some(flags))?;
         // Allow a difference of one second. `INFO` was read after the scrape, and in between the wall clock may have
         // gained on the order clock (the source of append times).
         let ahead_s = info.number("server.order_clock_ahead_ms")? / 1_000;
@@ -265,12 +239,8 @@ impl Inspection<'_> {
         if !fleet.has_changed() {
             let factor = u64::from(fleet.factor.get());
             let found = (number(&status, "factor"), number(&status, "voters"), items(&nodes).len());
-            ensure_eq(
-                "cluster/status",
-                "the factor, the voters and the nodes",
-                found,
-                (factor, factor, layout.members.len()),
-            )?;
+            let expected = (factor, factor, layout.members.len());
+            ensure_eq("cluster/status", "the factor, the voters and the nodes", found, expected)?;
             for (listed, member) in items(&nodes).iter().zip(layout.members.values()) {
                 let boots = fleet.machine(member.machine).host.boot_count();
                 let is_right = field(listed, "state") == "active"
@@ -288,24 +258,17 @@ impl Inspection<'_> {
         if !self.stopped.is_empty() {
             return Ok(());
         }
-        layout.check_bucket(
-            node,
-            bucket,
-            &request(link, &format!("ECLUSTER PARTITIONS {partition}")).await?,
-        )
+        let found = request(link, &format!("ECLUSTER PARTITIONS {partition}")).await?;
+        layout.check_bucket(node, bucket, &found)
     }
 
     /// Checks `/readyz`, `ping`, `cluster status` and `cluster can-stop` through one node.
     async fn check_tools(&mut self, layout: &ClusterLayout, is_cluster: bool) -> CheckResult {
         let ((_, machine), lost) = (self.random_running_node(layout), layout.unavailable_buckets());
-        let expected = Readiness::predict(
-            lost.len(),
-            layout.buckets.len(),
-            &layout.unready_reason().unwrap_or_default(),
-        );
-        let response = poller::http_get(self.env, machine, "/readyz", "")
-            .await
-            .ok_or_else(|| no_reply_violation("/readyz"))?;
+        let reason = layout.unready_reason().unwrap_or_default();
+        let expected = Readiness::predict(lost.len(), layout.buckets.len(), &reason);
+        let response = poller::http_get(self.env, machine, "/readyz", "").await;
+        let response = response.ok_or_else(|| no_reply_violation("/readyz"))?;
         expected.check(&response)?;
         self.run_tool(machine, "ping").await?.expect(expected.code, &expected.message)?;
 
@@ -336,12 +299,9 @@ impl Inspection<'_> {
     /// Checks that `cluster wait` succeeds if all nodes are up, and otherwise fails and lists the nodes that are down.
     async fn check_wait(&mut self, layout: &ClusterLayout) -> CheckResult {
         let (_, machine) = self.random_running_node(layout);
-        let exit = self
-            .run_tool(
-                machine,
-                if self.stopped.is_empty() { "cluster wait" } else { "cluster wait --timeout 2" },
-            )
-            .await?;
+        let line =
+            if self.stopped.is_empty() { "cluster wait" } else { "cluster wait --timeout 2" };
+        let exit = self.run_tool(machine, line).await?;
         let is_expected_code = (exit.code == 0) == self.stopped.is_empty();
         exit.ensure(is_expected_code, "success exactly if all nodes are up")?;
         let mut down = layout.members.keys().filter(|node| !layout.is_up(**node));
@@ -356,11 +316,8 @@ impl Inspection<'_> {
         request(&mut link, "ECLUSTER SCRUB NOW").await?;
         let after = wait_for_scrub(&mut link).await?;
         let Some(Member { contents, .. }) = layout.members.get(&node) else { return Ok(()) };
-        let bytes: u64 = contents
-            .segments
-            .values()
-            .map(|it| it.used_bytes() + it.index_bytes.unwrap_or(0))
-            .sum();
+        let segments = contents.segments.values();
+        let bytes: u64 = segments.map(|it| it.used_bytes() + it.index_bytes.unwrap_or(0)).sum();
         let is_right = number(&after, "passes") > number(&before, "passes")
             && number(&after, "read_bytes") >= number(&before, "read_bytes") + bytes
             && number(&after, "segments") >= contents.segments.len() as u64
@@ -376,10 +333,8 @@ impl Inspection<'_> {
 async fn check_groups(link: &mut Link, scrapes: &[Stats]) -> CheckResult {
     let mut groups = BTreeMap::new();
     for name in items(&request(link, "EGROUP LIST").await?).iter().map(text) {
-        groups.insert(
-            format!("{{group=\"{name}\"}}"),
-            request(link, &format!("EGROUP INFO {name}")).await?,
-        );
+        let info = request(link, &format!("EGROUP INFO {name}")).await?;
+        groups.insert(format!("{{group=\"{name}\"}}"), info);
     }
     for (metric, key) in
         [("sierradb_group_lag_events", "lag"), ("sierradb_group_parked_streams", "parked")]

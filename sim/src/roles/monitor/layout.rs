@@ -230,34 +230,23 @@ impl ClusterLayout {
     ) -> CheckResult {
         let (led, lost) =
             (self.buckets_led_by(own).count() as u64, self.unavailable_buckets().len() as u64);
+        let up = self.members.values().filter(|it| it.is_up).count() as u64;
+        let held = self.voter_bucket_count(own) * u64::from(self.partitions);
         info.expect_all(&[
             ("consensus.node_index", own),
             ("consensus.node_count", items(nodes).len() as u64),
-            (
-                "consensus.peers_connected",
-                self.members.values().filter(|it| it.is_up).count() as u64 - 1,
-            ),
+            ("consensus.peers_connected", up - 1),
             ("consensus.leader_buckets", led),
             ("consensus.unavailable_buckets", lost),
             ("persistence.append_refusing_buckets", lost),
-            (
-                "partitions.held",
-                self.voter_bucket_count(own) * u64::from(self.partitions)
-                    / self.buckets.len() as u64,
-            ),
+            ("partitions.held", held / self.buckets.len() as u64),
         ])?;
-        ensure_eq(
-            "cluster/cause",
-            "the cause",
-            info.get("persistence.append_refusing_cause"),
-            self.unready_reason().as_deref(),
-        )?;
+        let cause = info.get("persistence.append_refusing_cause");
+        ensure_eq("cluster/cause", "the cause", cause, self.unready_reason().as_deref())?;
         metrics.expect_value("sierradb_buckets_led", led)?;
         for node in items(nodes).iter().map(|it| number(it, "node_id")) {
-            metrics.expect_value(
-                &format!("sierradb_node_up{{node=\"{node}\"}}"),
-                u64::from(self.is_up(node)),
-            )?;
+            let name = format!("sierradb_node_up{{node=\"{node}\"}}");
+            metrics.expect_value(&name, u64::from(self.is_up(node)))?;
         }
         let mut samples = 0;
         for bucket in self.buckets_led_by(own) {
@@ -270,20 +259,13 @@ impl ClusterLayout {
                 if self.is_up(node) || metrics.get(&name).is_some() {
                     let ahead = self.last_index(own, bucket).unwrap_or(0);
                     let (low, high) = self.match_index_range(node, bucket);
-                    metrics.expect_between(
-                        &name,
-                        ahead.saturating_sub(high),
-                        ahead.saturating_sub(low),
-                    )?;
+                    let [least, most] = [high, low].map(|it| ahead.saturating_sub(it));
+                    metrics.expect_between(&name, least, most)?;
                     samples += 1;
                 }
             }
         }
-        ensure_eq(
-            "cluster/lag",
-            "the number of lags",
-            metrics.with_prefix("sierradb_replication_lag_entries").len(),
-            samples,
-        )
+        let lags = metrics.with_prefix("sierradb_replication_lag_entries").len();
+        ensure_eq("cluster/lag", "the number of lags", lags, samples)
     }
 }

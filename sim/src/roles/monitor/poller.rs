@@ -62,12 +62,9 @@ pub(super) async fn http_get(
 /// Runs a command-line tool against a machine, logged in as the user with full permissions.
 pub(super) async fn run_tool(env: &ActorEnv, machine: usize, line: &str) -> Option<ToolRun> {
     let mut line = format!("{line} --server {}", env.fleet().machine(machine).address());
-    line.extend(
-        env.ctx
-            .login
-            .iter()
-            .map(|(user, password)| format!(" --user {user} --password={password}")),
-    );
+    if let Some((user, password)) = &env.ctx.login {
+        line += &format!(" --user {user} --password={password}");
+    }
     let io = env.boot(&env.host);
     let patience_ms = if env.ctx.faults_ended() { TIMEOUT_MS } else { TIMEOUT_MS / 4 };
     let exit = timeout_after(patience_ms, Box::pin(tools::run(&io, &line, None))).await;
@@ -137,12 +134,8 @@ async fn scrape(env: &ActorEnv, machine: usize, rng: &mut Prng) -> CheckResult {
     let since_ms = server.stable_since_ms();
     let (accept, is_open_metrics) = http::random_accept(rng);
     if let Some(response) = http_get(env, machine, "/livez", "").await {
-        ensure_eq(
-            "http/response",
-            "/livez",
-            (response.status(), response.body.as_str()),
-            ("200", "alive\n"),
-        )?;
+        let found = (response.status(), response.body.as_str());
+        ensure_eq("http/response", "/livez", found, ("200", "alive\n"))?;
     }
     let Some(response) = http_get(env, machine, "/metrics", accept).await else { return Ok(()) };
     if (response.status(), response.body.as_str()) != ("503", "starting\n") {

@@ -187,22 +187,16 @@ impl Stats {
     }
 
     pub(super) fn check_info(&self) -> CheckResult {
-        ensure_eq(
-            "info/sections",
-            "the list of sections",
-            self.sections.join(" "),
-            SECTIONS.join(" "),
-        )?;
+        let sections = self.sections.join(" ");
+        ensure_eq("info/sections", "the list of sections", sections, SECTIONS.join(" "))?;
         FIXED.iter().try_for_each(|(name, value)| self.expect_value(name, value))?;
         for (lower, higher) in ORDERED {
             self.expect_between(lower, 0, self.number(higher)?)?;
         }
         let (hits, misses) = (self.number("cache.hits")?, self.number("cache.misses")?);
         self.expect_value("cache.hit_ratio", format_ratio(hits, hits + misses))?;
-        self.expect_value(
-            "replication.master_replid",
-            self.get("server.run_id").unwrap_or_default(),
-        )?;
+        let run_id = self.get("server.run_id").unwrap_or_default();
+        self.expect_value("replication.master_replid", run_id)?;
         let per_bucket =
             self.number("partitions.count")? / self.number("partitions.buckets")?.max(1);
         let errors = self.with_prefix("errorstats.errorstat_");
@@ -216,12 +210,8 @@ impl Stats {
             ("stats.total_error_replies", errors.sum()),
         ])?;
         let listed = self.with_prefix("segments.damaged_").len() as u64;
-        ensure_eq(
-            "info/damaged",
-            "listed ranges",
-            listed,
-            self.number("segments.quarantined")?.min(16),
-        )?;
+        let quarantined = self.number("segments.quarantined")?;
+        ensure_eq("info/damaged", "listed ranges", listed, quarantined.min(16))?;
         let has_cause = self.get("persistence.append_refusing_cause").is_some();
         let is_refusing = self.number("persistence.append_refusing_buckets")? > 0;
         ensure_eq("info/cause", "the presence of append_refusing_cause", has_cause, is_refusing)
@@ -240,10 +230,9 @@ impl Stats {
         }
         let has_failed = info.get("persistence.aof_last_write_status") == Some("err");
         self.expect_value("sierradb_disk_refusing", u64::from(has_failed))?;
-        self.expect_value(
-            concat!("sierradb_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}"),
-            1,
-        )
+        let build_info =
+            concat!("sierradb_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}");
+        self.expect_value(build_info, 1)
     }
 }
 

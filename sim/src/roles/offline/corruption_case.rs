@@ -71,10 +71,8 @@ impl<'a> CorruptionCase<'a> {
 
     fn copy_and_original(&self, segment: u64, offset: u64, len: u64) -> (&'a [u8], &'a [u8]) {
         let name = self.file_name(segment, "seg");
-        (
-            clamped_slice(self.copy.bytes(&name), offset, len),
-            clamped_slice(self.original.bytes(&name), offset, len),
-        )
+        let slice = |directory: &'a Directory| clamped_slice(directory.bytes(&name), offset, len);
+        (slice(self.copy), slice(self.original))
     }
 
     /// Returns the number of bits in a byte range that differ between the corrupted copy and the original, or

@@ -110,11 +110,8 @@ impl Directory {
         let names: BTreeSet<&String> = self.files.keys().chain(other.files.keys()).collect();
         let content = |dir: &'a Self, name: &str| {
             let bytes = dir.files.get(name)?;
-            Some(if name.ends_with(".seg") {
-                clamped_slice(bytes, 0, used_len(bytes))
-            } else {
-                bytes
-            })
+            let is_segment = name.ends_with(".seg");
+            Some(if is_segment { clamped_slice(bytes, 0, used_len(bytes)) } else { bytes })
         };
         let differs = |name: &&str| content(self, name) != content(other, name);
         names.into_iter().map(String::as_str).filter(differs).collect()
@@ -160,10 +157,8 @@ pub(super) fn write_at(bytes: &mut [u8], offset: u64, new: &[u8]) {
 }
 
 pub(super) fn read_le(bytes: &[u8], offset: u64, len: u64) -> u64 {
-    clamped_slice(bytes, offset, len)
-        .iter()
-        .rev()
-        .fold(0, |value, byte| (value << 8) | u64::from(*byte))
+    let bytes = clamped_slice(bytes, offset, len);
+    bytes.iter().rev().fold(0, |value, byte| (value << 8) | u64::from(*byte))
 }
 
 /// Returns the offset after the last byte that is not zero.

@@ -79,21 +79,16 @@ pub(super) async fn check(bench: &mut TestBench, source: &Directory) -> CheckRes
             let leak = payloads.find(|it| it.contains("user ") && text.contains(it));
             ensure!(leak.is_none(), "export/users", "{} holds {leak:?}", part.file);
         }
-        ensure_eq(
-            "export/erased",
-            (&part.file, erased::find_marker(bytes, &erased_words)),
-            (&part.file, None),
-        )?;
+        let marker = erased::find_marker(bytes, &erased_words);
+        ensure_eq("export/erased", (&part.file, marker), (&part.file, None))?;
         let mut file = vec![0; to_usize(part.file_len)];
         write_at(&mut file, part.offset, bytes);
         export.files.insert(part.file.clone(), file.into());
     }
     ensure_eq("export/missing-file", expected.keys().find(|name| !failed.contains(*name)), None)?;
     bench.count("offline-exports");
-    match redaction != Redaction::Nothing
-        && depth == ExportDepth::Full
-        && source.unreadable.is_empty()
-    {
+    let is_complete = depth == ExportDepth::Full && source.unreadable.is_empty();
+    match redaction != Redaction::Nothing && is_complete {
         true => check_redacted(bench, source, &export, filler).await,
         false => Ok(()),
     }
@@ -174,11 +169,8 @@ fn check_part(
         ExportExtent::LastPage => (file_len.saturating_sub(PAGE), PAGE.min(file_len)),
     };
     let is_complete = share == ExportExtent::All;
-    ensure_eq(
-        "export/part",
-        part,
-        &ExportedPart { file: name.clone(), offset, len, file_len, is_complete },
-    )?;
+    let expected = ExportedPart { file: name.clone(), offset, len, file_len, is_complete };
+    ensure_eq("export/part", part, &expected)?;
     ensure_eq("export/length", (name, to_u64(bytes.len())), (name, len))?;
     let is_rewritten = has_frames || name.ends_with(".idx") || name.ends_with(".ckp");
     if redaction != Redaction::Nothing && is_complete && is_rewritten {
@@ -217,11 +209,10 @@ async fn check_redacted(
                 }
                 // The log records of erasures and trims determine which events are visible, so the export redacts only
                 // their metadata (user and reason).
-                Some(_) if notes::is_removal_note(plain) => ensure_eq(
-                    "export/event",
-                    redacted,
-                    &SeenEvent { metadata: redacted.metadata.clone(), ..plain.clone() },
-                )?,
+                Some(_) if notes::is_removal_note(plain) => {
+                    let metadata = redacted.metadata.clone();
+                    ensure_eq("export/event", redacted, &SeenEvent { metadata, ..plain.clone() })?;
+                }
                 Some(filler) => check_event(plain, redacted, filler)?,
                 None if users.contains(&plain) => {
                     let payload = redacted.payload.clone();
@@ -293,20 +284,16 @@ fn check_event(plain: &SeenEvent, redacted: &SeenEvent, filler: Filler) -> Check
     let (payload, metadata) = (redacted.payload.clone(), redacted.metadata.clone());
     let tags = redacted.tags.clone();
     ensure_eq("export/event", redacted, &SeenEvent { payload, metadata, tags, ..plain.clone() })?;
-    for (plain, redacted) in
-        [(&plain.payload, &redacted.payload), (&plain.metadata, &redacted.metadata)]
-    {
+    let pairs = [(&plain.payload, &redacted.payload), (&plain.metadata, &redacted.metadata)];
+    for (plain, redacted) in pairs {
         let is_filler = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
         let is_replaced = match used_len(plain) {
             0 => plain == redacted,
             _ => redacted.iter().all(is_filler) && (plain.len() < 8 || plain != redacted),
         };
         let is_equal_for_equal = xxh3_64(redacted) == filler.hash_of(xxh3_64(plain), plain.len());
-        ensure!(
-            is_replaced && is_equal_for_equal,
-            "export/filler",
-            "{plain:?} became {redacted:?}"
-        );
+        let is_right = is_replaced && is_equal_for_equal;
+        ensure!(is_right, "export/filler", "{plain:?} became {redacted:?}");
     }
     Ok(())
 }

@@ -225,11 +225,8 @@ impl<'a> ExpectedReport<'a> {
             }
             if case.is_zero_from(segment, offset) && later == NextSegment::CorruptHeader {
                 let is_next = case.copy.has_file(&case.file_name(segment + 1, "seg"));
-                return if rest.is_empty() && is_next {
-                    SegmentEnd::Resumed
-                } else {
-                    SegmentEnd::Broken
-                };
+                let is_resumed = rest.is_empty() && is_next;
+                return if is_resumed { SegmentEnd::Resumed } else { SegmentEnd::Broken };
             }
             let run = case.last_intact_frames(rest).filter(|run| match later {
                 NextSegment::Segment(next) => next == segment + 1 && run.last() == Some(last),

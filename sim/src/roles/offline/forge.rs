@@ -131,7 +131,7 @@ fn random_forgery(
     frame: &Frame,
     earlier: &[Frame],
 ) -> Option<(u64, Vec<u8>, Problem)> {
-    let event = frame.events.first()?;
+    let (event, malformed) = (frame.events.first()?, malformed_problem(frame.index));
     let (partition_id, stream_id) =
         (event.partition, String::from_utf8_lossy(&event.stream).into());
     let bytes = |number: u64| number.to_le_bytes().to_vec();
@@ -146,11 +146,8 @@ fn random_forgery(
         }
         1 => {
             let (expected, found) = (event.version, wrong(bench, event.version));
-            (
-                EVENT + 16,
-                bytes(found),
-                Problem::Version { partition_id, stream_id, expected, found },
-            )
+            let problem = Problem::Version { partition_id, stream_id, expected, found };
+            (EVENT + 16, bytes(found), problem)
         }
         2 if event.version > 0 => {
             let [expected, found] = [0, 1].map(|it| Uuid::from_u128(event.partition_key ^ it));
@@ -174,16 +171,8 @@ fn random_forgery(
             let partition_id = partition_id + 1;
             (20, partition_id.to_le_bytes().to_vec(), Problem::ForeignPartition { partition_id })
         }
-        7 => (
-            EVENT + EVENT_FIELDS,
-            vec![*bench.rng.pick(&[0, 0xff])?],
-            malformed_problem(frame.index),
-        ),
-        8 => (
-            EVENT + EVENT_FIELDS + to_u64(event.stream.len()),
-            vec![0xff],
-            malformed_problem(frame.index),
-        ),
-        _ => (22, vec![u8::try_from(frame.events.len() + 1).ok()?], malformed_problem(frame.index)),
+        7 => (EVENT + EVENT_FIELDS, vec![*bench.rng.pick(&[0, 0xff])?], malformed),
+        8 => (EVENT + EVENT_FIELDS + to_u64(event.stream.len()), vec![0xff], malformed),
+        _ => (22, vec![u8::try_from(frame.events.len() + 1).ok()?], malformed),
     })
 }

@@ -77,9 +77,8 @@ impl Log {
     }
 
     pub(super) fn read_all(directory: &Directory) -> Vec<Self> {
-        (0..ManifestSizes::read(directory).buckets)
-            .map(|bucket| Self::read(directory, bucket))
-            .collect()
+        let buckets = 0..ManifestSizes::read(directory).buckets;
+        buckets.map(|bucket| Self::read(directory, bucket)).collect()
     }
 
     pub(super) fn segment(&self, segment: u64) -> &[Frame] {
@@ -225,9 +224,8 @@ impl Checkpoint {
         if directory.unreadable.contains_key(&name) || !has_header {
             return found;
         }
-        for marker in
-            clamped_slice(bytes, PAGE, PAGE).chunks(32).filter(|it| ends_in_checksum(it, 32))
-        {
+        let markers = clamped_slice(bytes, PAGE, PAGE).chunks(32);
+        for marker in markers.filter(|it| ends_in_checksum(it, 32)) {
             found.synced_index = found.synced_index.max(read_le(marker, 0, 8));
             found.links.push((read_le(marker, 8, 8), read_le(marker, 16, 4)));
         }
@@ -235,9 +233,8 @@ impl Checkpoint {
         loop {
             let len = 28 + read_le(bytes, offset, 4);
             let delta = clamped_slice(bytes, offset, len);
-            let actual = crc32c::crc32c(
-                &[clamped_slice(delta, 0, 4), clamped_slice(delta, 8, len)].concat(),
-            );
+            let covered = [clamped_slice(delta, 0, 4), clamped_slice(delta, 8, len)].concat();
+            let actual = crc32c::crc32c(&covered);
             if to_u64(delta.len()) < len || read_le(delta, 4, 4) != u64::from(actual) {
                 return found;
             }
@@ -249,15 +246,9 @@ impl Checkpoint {
 }
 
 /// Overwrites bytes in an unmasked frame, and recomputes the frame's checksums.
-pub(super) fn forge_frame(
-    directory: &mut Directory,
-    bucket: u16,
-    frame: &Frame,
-    at: u64,
-    new: &[u8],
-) {
-    directory.remove(|name| name == segment_file(bucket, frame.segment, "ckp"));
-    directory.edit(&segment_file(bucket, frame.segment, "seg"), |file| {
+pub(super) fn forge_frame(copy: &mut Directory, bucket: u16, frame: &Frame, at: u64, new: &[u8]) {
+    copy.remove(|name| name == segment_file(bucket, frame.segment, "ckp"));
+    copy.edit(&segment_file(bucket, frame.segment, "seg"), |file| {
         write_at(file, frame.offset + at, new);
         let body = crc32c::crc32c(clamped_slice(file, frame.offset + FRAME_HEADER, frame.body_len));
         write_at(file, frame.offset + 8, &body.to_le_bytes());

@@ -23,11 +23,8 @@ const FLIPS: usize = 6;
 const SEARCHES: usize = 6;
 
 pub(super) async fn run(bench: &mut TestBench, original: &Directory, logs: &[Log]) -> CheckResult {
-    let names: Vec<&String> = original
-        .files
-        .keys()
-        .filter(|name| name.ends_with(".idx") || name.ends_with(".sdx"))
-        .collect();
+    let is_index = |name: &&String| name.ends_with(".idx") || name.ends_with(".sdx");
+    let names: Vec<&String> = original.files.keys().filter(is_index).collect();
     for _ in 0..ROUNDS {
         let Some(name) = bench.rng.pick(&names) else { return Ok(()) };
         let bytes = original.bytes(name);
@@ -80,11 +77,8 @@ async fn load_streams(bench: &mut TestBench, sizes: ManifestSizes, logs: &[Log])
         let is_match =
             |it: &&SeenEvent| it.partition == sample.partition && selector_matches(&selector, it);
         let stored: Vec<SeenEvent> = events.iter().copied().filter(is_match).cloned().collect();
-        ensure_items_eq(
-            "index-page/matches",
-            &search(&database, sample.partition, selector).await?,
-            &stored,
-        )?;
+        let found = search(&database, sample.partition, selector).await?;
+        ensure_items_eq("index-page/matches", &found, &stored)?;
     }
     database.close().await;
     Ok(())
@@ -97,9 +91,8 @@ async fn search(
 ) -> CheckResult<Vec<SeenEvent>> {
     let (search, mut found, mut next) = (Search::new(selector), Vec::new(), 0);
     loop {
-        let page = database
-            .search(PartitionId::new(partition), &search, ReadRange::from(next, usize::MAX))
-            .await;
+        let rest = ReadRange::from(next, usize::MAX);
+        let page = database.search(PartitionId::new(partition), &search, rest).await;
         let page = ensure_ok("index-page/search", page)?;
         found.extend(page.events.into_iter().map(to_seen_event));
         if !page.has_more || page.next <= std::mem::replace(&mut next, page.next) {

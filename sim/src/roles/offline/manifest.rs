@@ -81,16 +81,14 @@ fn expected_plan(original: &Directory, copy: &Directory, logs: &[Log]) -> Manife
         !copy.segment_numbers(log.bucket, "idx").is_empty()
             || checkpoints.any(|name| copy.bytes(&name).starts_with(b"SIERRCKP"))
     };
+    let state = logs.iter().find_map(|it| StateSlot::read(copy, it.bucket));
     ManifestPlan {
         partition_count: sizes.partitions,
         bucket_count: sizes.buckets,
         segment_size_bytes: sizes.segment_bytes,
         headers: logs.iter().map(Log::last_segment).sum(),
         hash_seed: manifest_value(original, "hash_seed").filter(|_| logs.iter().any(has_seed)),
-        incarnation: logs
-            .iter()
-            .find_map(|it| StateSlot::read(copy, it.bucket))
-            .map(|it| it.incarnation),
+        incarnation: state.map(|it| it.incarnation),
     }
 }
 

@@ -67,9 +67,8 @@ impl Replica {
         let (log, state) = (Log::read(directory, bucket), StateSlot::read(directory, bucket));
         let indexed = (1..=log.last_segment()).filter_map(|segment| {
             let successor = directory.bytes(&segment_file(bucket, segment + 1, "seg"));
-            if directory.has_file(&segment_file(bucket, segment, "idx"))
-                && successor.starts_with(b"SIERR")
-            {
+            let has_index = directory.has_file(&segment_file(bucket, segment, "idx"));
+            if has_index && successor.starts_with(b"SIERR") {
                 return Some(log.segment(segment).last()?.index);
             }
             let covered = Checkpoint::read(directory, bucket, segment).covered;
@@ -133,11 +132,8 @@ impl NodeCopy {
                 && self.directory.names_in(bucket).next().is_none()
                 && recorded_end(&self.directory, bucket).is_none()
         };
-        ensure_eq(
-            "verify/false-alarm/not-held",
-            report.findings.iter().find(|it| is_elsewhere(it.bucket_id)),
-            None,
-        )
+        let finding = report.findings.iter().find(|it| is_elsewhere(it.bucket_id));
+        ensure_eq("verify/false-alarm/not-held", finding, None)
     }
 
     /// Whether any segment has bytes after the last frame of the log.
@@ -190,11 +186,8 @@ impl NodeCopy {
 /// voter.
 async fn check_voters(bench: &TestBench, bucket: u16, state: &StateSlot) -> CheckResult {
     let is_sole = is_sole_voter(&bench.io, dir(), bucket).await;
-    ensure!(
-        matches!(is_sole, Ok(it) if it == state.is_sole_voter()),
-        "repair/voters",
-        "{is_sole:?} of {state:?}"
-    );
+    let is_right = matches!(is_sole, Ok(it) if it == state.is_sole_voter());
+    ensure!(is_right, "repair/voters", "{is_sole:?} of {state:?}");
     let is_expected = |error: &RepairError| match error {
         RepairError::Open(OpenError::Clustered { bucket_id, voters, .. }) => {
             !state.is_sole_voter() && (*bucket_id, *voters) == (bucket, state.voters.len())

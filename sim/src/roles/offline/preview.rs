@@ -47,11 +47,8 @@ pub(super) async fn check(bench: &mut TestBench, case: CorruptionCase<'_>) -> Ch
     let expected: Vec<_> = passed.iter().filter_map(|hole| place(hole)).collect();
     let found = holes.holes.iter().map(|it| (it.segment, it.offset, it.first_index, it.last_index));
     ensure_items_eq("preview/holes", &found.collect::<Vec<_>>(), &expected)?;
-    ensure_eq(
-        "preview/holes",
-        (holes.bucket_id, holes.hole_count),
-        (bucket, to_u64(expected.len())),
-    )?;
+    let count = to_u64(expected.len());
+    ensure_eq("preview/holes", (holes.bucket_id, holes.hole_count), (bucket, count))?;
     let lost = passed.into_iter().flatten().map(|frame| (frame, false));
     ensure_items_eq("preview/hole-partitions", &holes.partitions, &losses_by_partition(lost))?;
 
@@ -180,9 +177,8 @@ fn check_hole(
     // Lost events at the end of a partition are reported only if an index file or checkpoint still records them.
     let is_reported = |frame: &Frame| {
         let (partition, sequence) = frame.position();
-        loss.partitions
-            .iter()
-            .any(|it| it.partition_id == partition && sequence <= it.last_sequence)
+        let mut losses = loss.partitions.iter();
+        losses.any(|it| it.partition_id == partition && sequence <= it.last_sequence)
     };
     let lost = frames().filter(|(frame, fate)| match fate {
         FrameOutcome::Kept => false,
@@ -208,9 +204,8 @@ pub(super) async fn check_startup(bench: &mut TestBench, case: CorruptionCase<'_
     let refusal = database.refusal(bucket);
     ensure!(refusal.is_some() == stop.is_some(), "startup/refusal", "{refusal:?} with {stop:?}");
     let any = (0..8).filter_map(|_| bench.rng.pick(&case.log.frames));
-    for frame in
-        any.chain(case.affected_frames().take(4)).filter(|it| !it.events.is_empty() && !it.is_note)
-    {
+    let frames = any.chain(case.affected_frames().take(4));
+    for frame in frames.filter(|it| !it.events.is_empty() && !it.is_note) {
         let (partition, sequence) = frame.position();
         let range = ReadRange::from(sequence, frame.events.len());
         let read = database.read_partition(PartitionId::new(partition), range).await;

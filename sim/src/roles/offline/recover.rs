@@ -127,16 +127,12 @@ pub(super) async fn test_recovery(
         ensure_eq("recover/history-differs", Fork::load(&bench.io, dir()).await, Some(fork))?;
     }
     for (nth, directory) in directories.iter().enumerate().skip(1) {
-        let after = Directory::read(&bench.host, &directory_path(nth));
+        let path = directory_path(nth);
+        let after = Directory::read(&bench.host, &path);
         let mut held =
             (0..ManifestSizes::read(first).buckets).filter_map(|it| Replica::read(directory, it));
         let is_same = held.all(|it| Log::read(&after, it.log.bucket).is_later_copy_of(&it.log));
-        ensure!(
-            is_same && after.has_file("cluster"),
-            "recover/input-changed",
-            "{}",
-            directory_path(nth)
-        );
+        ensure!(is_same && after.has_file("cluster"), "recover/input-changed", "{path}");
     }
     let directory = check_result(bench, &model, first, &report).await?;
     bench.count("offline-recoveries");
@@ -167,10 +163,8 @@ fn corrupt(
     let mut places = Vec::new();
     for (holder, replica) in model.replicas_of(bucket).filter(|(it, _)| is_everywhere || *it == nth)
     {
-        let Some(frame) = frame_at(replica, chosen.index).filter(|it| it.term == chosen.term)
-        else {
-            continue;
-        };
+        let frame = frame_at(replica, chosen.index).filter(|it| it.term == chosen.term);
+        let Some(frame) = frame else { continue };
         directories.get_mut(holder)?.edit(&segment_file(bucket, frame.segment, "seg"), |file| {
             (0..8).for_each(|bit| flip_bit(file, frame.offset + at, bit));
         });

@@ -55,10 +55,8 @@ pub(super) async fn test_random_mistake(
             let new = Uuid::from_u128(id.as_u128() ^ 1);
             let other =
                 edit_cluster_file(own, |text| text.replace(&id.to_string(), &new.to_string()));
-            expect_refusal(bench, [own, &other], |it| {
-                matches!(it, RecoveryError::OtherCluster { .. })
-            })
-            .await
+            let is_other = |it: &RecoveryError| matches!(it, RecoveryError::OtherCluster { .. });
+            expect_refusal(bench, [own, &other], is_other).await
         }
         3 | 4 => test_diverged_logs(bench, node).await,
         5 => {
@@ -68,12 +66,8 @@ pub(super) async fn test_random_mistake(
             };
             let (mut other, bucket) = (own.clone(), replica.log.bucket);
             other.remove(|name| name == bucket_file(bucket, "state"));
-            expect_warning(
-                bench,
-                [own, &other],
-                &format!("has no readable state file for bucket {bucket}"),
-            )
-            .await
+            let warning = format!("has no readable state file for bucket {bucket}");
+            expect_warning(bench, [own, &other], &warning).await
         }
         6 => {
             let other = edit_cluster_file(own, |text| format!("is_outrun = true\n{text}"));

@@ -167,18 +167,13 @@ impl RecoveryModel {
             for (nth, replica) in self.replicas_of(bucket) {
                 let is_source = salvage.source == Some(directory_path(nth).into());
                 let last = if is_source { salvage.last } else { replica.committed };
-                ensure_items_eq(
-                    "recover/entries",
-                    &entries(&log, last),
-                    &entries(&replica.log, last),
-                )?;
+                let expected = entries(&replica.log, last);
+                ensure_items_eq("recover/entries", &entries(&log, last), &expected)?;
                 let kept =
                     log.frames.iter().take_while(|it| it.index <= last).flat_map(|it| &it.events);
-                ensure_eq(
-                    "recover/entries",
-                    kept.zip(replica.log.events()).find(|(one, other)| !one.is_copy_of(other)),
-                    None,
-                )?;
+                let changed =
+                    kept.zip(replica.log.events()).find(|(one, other)| !one.is_copy_of(other));
+                ensure_eq("recover/entries", changed, None)?;
             }
         }
         Ok(())
@@ -194,11 +189,8 @@ impl RecoveryModel {
         let fork =
             fork.ok_or_else(|| violation("recover/history", "there is no file `history`"))?;
         let sizes = ManifestSizes::read(first);
-        ensure_eq(
-            "recover/history",
-            Some(fork.parent),
-            ClusterFile::read(first).map(|it| it.database),
-        )?;
+        let parent = ClusterFile::read(first).map(|it| it.database);
+        ensure_eq("recover/history", Some(fork.parent), parent)?;
         ensure_eq("recover/history", fork.next_sequences.len(), sizes.partitions.into())?;
         for (partition, next) in (0..).zip(&fork.next_sequences) {
             let bucket = partition % sizes.buckets;

@@ -38,16 +38,10 @@ async fn test_wrong_sizes(
     sizes: ManifestSizes,
 ) -> CheckResult {
     let ManifestSizes { partitions, buckets, segment_bytes } = sizes;
-    let other_buckets = if buckets > 1 { 1 } else { partitions };
+    let (more, other) = (2 * partitions, if buckets > 1 { 1 } else { partitions });
     let cases = [
-        (
-            ManifestSizes { partitions: 2 * partitions, ..sizes },
-            ("partition.count", 2 * partitions, partitions),
-        ),
-        (
-            ManifestSizes { buckets: other_buckets, ..sizes },
-            ("bucket.count", other_buckets, buckets),
-        ),
+        (ManifestSizes { partitions: more, ..sizes }, ("partition.count", more, partitions)),
+        (ManifestSizes { buckets: other, ..sizes }, ("bucket.count", other, buckets)),
     ];
     for (other, (setting, new, old)) in cases.into_iter().filter(|(other, _)| *other != sizes) {
         ensure_err("refusal/fixed", open(bench, other).await, |error| {

@@ -50,10 +50,8 @@ pub(super) fn check_partition(
     let shown = |event: &SeenEvent| {
         let state = removals.state(event.position(), u64::MAX);
         if !is_exact && (event.is_removable() || event.name == LOST_EVENT_NAME) {
-            return found
-                .iter()
-                .find(|it| **it == *event || **it == event.clone().into_erased())
-                .cloned();
+            let erased = event.clone().into_erased();
+            return found.iter().find(|it| **it == *event || **it == erased).cloned();
         }
         let event = if state.is_erased { event.clone().into_erased() } else { event.clone() };
         (!state.is_trimmed()).then_some(event)
@@ -70,10 +68,8 @@ pub(super) async fn test_repair(bench: &mut TestBench, original: &Directory) -> 
         (1..log.last_segment())
             .any(|it| original.is_compacted(&segment_file(log.bucket, it, "seg")))
     };
-    let Some(log) = logs.iter().find(has_removed).or_else(|| logs.iter().find(is_compressed))
-    else {
-        return Ok(());
-    };
+    let log = logs.iter().find(has_removed).or_else(|| logs.iter().find(is_compressed));
+    let Some(log) = log else { return Ok(()) };
     let mut regions = regions::list(original, log);
     regions.retain(|it| !it.frames.is_empty());
     let hits = regions::corrupt(bench, original, &regions, 1);
@@ -195,19 +191,15 @@ pub(super) async fn repair_from_older(
     }
     let (mut victims, sizes) = (Vec::new(), ManifestSizes::read(own));
     for (log, old) in Log::read_all(own).iter().zip(Log::read_all(older)) {
-        let redacted = log
-            .frames
-            .iter()
-            .zip(&old.frames)
-            .filter(|(new, old)| new.header_crc == old.header_crc && new.events != old.events);
+        let pairs = log.frames.iter().zip(&old.frames);
+        let redacted =
+            pairs.filter(|(new, old)| new.header_crc == old.header_crc && new.events != old.events);
         victims.extend(redacted.map(|(it, _)| {
             (log.bucket, segment_file(log.bucket, it.segment, "seg"), it.end() - 1)
         }));
     }
-    let Some((bucket, name, at)) = bench.rng.pick(&victims).filter(|it| !own.is_compacted(&it.1))
-    else {
-        return Ok(());
-    };
+    let victim = bench.rng.pick(&victims).filter(|it| !own.is_compacted(&it.1));
+    let Some((bucket, name, at)) = victim else { return Ok(()) };
     bench.actions.push(format!("recover byte {at} of {name} from an older copy"));
     let mut copy = own.clone();
     copy.edit(name, |file| flip_bit(file, *at, 7));

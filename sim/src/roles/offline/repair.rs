@@ -116,10 +116,8 @@ pub(super) async fn test_repair(
         // Subtract the disk operations of the final pass, which only confirms that nothing is left to repair, so that
         // the interruption is scheduled during actual repair work.
         let last_run = bench.host.disk_op_count();
-        ensure_ok(
-            "repair/failed",
-            Operator::new(bucket, sizes, cuts_tail).repair(&bench.io).await,
-        )?;
+        let repeated = Operator::new(bucket, sizes, cuts_tail).repair(&bench.io).await;
+        ensure_ok("repair/failed", repeated)?;
         let operations = operations.saturating_sub(bench.host.disk_op_count() - last_run);
         bench.load(case.copy);
         operator = Operator { is_interrupted: true, ..Operator::new(bucket, sizes, cuts_tail) };
@@ -220,13 +218,9 @@ fn check_events<'a>(
                 ensure!(fate.is_none() || is_kept, "repair/invented", "{event:?} was lost");
                 continue;
             }
-            ensure!(!is_kept, "repair/intact-event-lost", "{:?} became {now:?}", frame.position());
-            ensure!(
-                now.is_some() || !is_counted,
-                "repair/no-placeholder",
-                "{:?}",
-                frame.position()
-            );
+            let at = frame.position();
+            ensure!(!is_kept, "repair/intact-event-lost", "{at:?} became {now:?}");
+            ensure!(now.is_some() || !is_counted, "repair/no-placeholder", "{at:?}");
             lost.insert((event.partition, event.partition_key, &event.stream, event.version));
             placeholders.extend(now);
         }
@@ -273,9 +267,8 @@ fn check_quarantined(
     for frame in case.log.frames.iter().filter(is_removed) {
         let remains = clamped_slice(case.file(frame.segment), frame.offset, frame.len);
         let remains = clamped_slice(remains, 0, used_len(remains));
-        if remains.is_empty()
-            || case.copy.unreadable.contains_key(&case.file_name(frame.segment, "seg"))
-        {
+        let file = case.file_name(frame.segment, "seg");
+        if remains.is_empty() || case.copy.unreadable.contains_key(&file) {
             continue;
         }
         let prefix = bucket_file(operator.bucket, &format!("damaged/{:010}", frame.segment));

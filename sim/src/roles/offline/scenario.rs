@@ -83,9 +83,8 @@ pub(super) async fn recover(
     corrupts: bool,
 ) -> CheckResult<Option<Directory>> {
     let cluster = |node: &NodeCopy| {
-        ClusterFile::read(&node.directory)
-            .filter(|it| !it.is_marked)
-            .map(|it| (it.cluster, it.database))
+        let file = ClusterFile::read(&node.directory)?;
+        (!file.is_marked).then_some((file.cluster, file.database))
     };
     let Some(own) = nodes.first().and_then(cluster) else { return Ok(None) };
     let mut inputs = Vec::new();

@@ -60,10 +60,8 @@ pub(super) async fn check(
     let checked = || logs.iter().filter(|log| bucket_id.is_none_or(|it| it == log.bucket));
     let listed: Vec<u16> = report.buckets.iter().map(|it| it.bucket_id).collect();
     ensure_eq("verify/buckets", listed, checked().map(|log| log.bucket).collect())?;
-    for case in checked()
-        .map(|log| CorruptionCase::new(original, copy, log))
-        .filter(CorruptionCase::is_provably_durable)
-    {
+    let cases = checked().map(|log| CorruptionCase::new(original, copy, log));
+    for case in cases.filter(CorruptionCase::is_provably_durable) {
         check_bucket(&report, case, depth, logs.len())?;
         bench.count("offline-verified");
     }
@@ -109,19 +107,13 @@ fn check_bucket(
     }
     let extra = found.iter().find(|it| !required.contains(it) && !predicted.optional.contains(it));
     ensure!(extra.is_none(), "verify/false-alarm", "{extra:?} is not among {required:?}");
-    ensure_eq(
-        "verify/counts",
-        counts,
-        Some(&sierradb::BucketReport { ending, ..predicted.report }),
-    )?;
+    let expected = sierradb::BucketReport { ending, ..predicted.report };
+    ensure_eq("verify/counts", counts, Some(&expected))?;
     let partitions = report.partitions.iter();
     let partitions =
         partitions.filter(|it| usize::from(it.partition_id) % buckets == usize::from(bucket));
-    ensure_eq(
-        "verify/partitions",
-        partitions.collect::<Vec<_>>(),
-        predicted.partitions.values().collect(),
-    )
+    let expected = predicted.partitions.values().collect();
+    ensure_eq("verify/partitions", partitions.collect::<Vec<_>>(), expected)
 }
 
 /// Runs `verify` on a directory that a tool has produced. It must report no corruption, and counts that match `logs`.
@@ -135,11 +127,8 @@ pub(super) fn check_counts(report: &VerifyReport, log: &Log) -> CheckResult {
     let found = report.buckets.iter().find(|it| it.bucket_id == log.bucket);
     let found = found.map(|it| (it.frames, it.events, it.frame_bytes, it.last_index));
     let (frames, bytes) = (to_u64(log.frames.len()), log.frames.iter().map(|it| it.len).sum());
-    ensure_eq(
-        "verify/counts",
-        found,
-        Some((frames, to_u64(log.visible_events().count()), bytes, log.last_index())),
-    )
+    let events = to_u64(log.visible_events().count());
+    ensure_eq("verify/counts", found, Some((frames, events, bytes, log.last_index())))
 }
 
 /// Checks that `verify` finds nothing once the database has been opened and closed. Corrupted index and state files are

@@ -102,12 +102,9 @@ impl PositionReader<'_> {
             }
             let span = |(partition, &next): (u16, &u64)| {
                 let from = read.all.cursor.next.get(usize::from(partition)).copied();
-                SequenceSpan {
-                    partition,
-                    start: from
-                        .unwrap_or_else(|| self.first_page_start(partition, start, next, &events)),
-                    next,
-                }
+                let start =
+                    from.unwrap_or_else(|| self.first_page_start(partition, start, next, &events));
+                SequenceSpan { partition, start, next }
             };
             let spans: Vec<SequenceSpan> =
                 (0..world.partitions).zip(&page.cursor.next).map(span).collect();
@@ -131,15 +128,13 @@ impl PositionReader<'_> {
         events: &[SeenEvent],
     ) -> u64 {
         let disk_log = self.env.ctx.world.disk_log.borrow();
+        let stored = disk_log.events_from(partition, 0);
         if self.is_reversed {
-            let early = disk_log
-                .events_from(partition, 0)
-                .take_while(|it| position(&disk_log, it) < origin);
+            let early = stored.take_while(|it| position(&disk_log, it) < origin);
             let floor = self.env.ctx.world.ledger.borrow().sequence_floor(partition);
             return (early.count() as u64).min(floor).max(next);
         }
-        let early =
-            disk_log.events_from(partition, 0).take_while(|it| position(&disk_log, it) <= origin);
+        let early = stored.take_while(|it| position(&disk_log, it) <= origin);
         let first = events.iter().find(|it| it.partition == partition);
         (early.count() as u64).min(first.map_or(next, |it| it.sequence))
     }
@@ -230,15 +225,10 @@ impl PositionReader<'_> {
         let disk_log = world.disk_log.borrow();
         let left = spans
             .iter()
-            .flat_map(|span| disk_log.events_from(span.partition, 0).take(to_usize(span.next)));
-        let newest_left = left
-            .filter(|it| self.wanted.must_return(&disk_log, it))
-            .map(|it| position(&disk_log, it))
-            .max();
-        let positions: Vec<_> = newest_left
-            .into_iter()
-            .chain(events.iter().map(|it| position(&disk_log, it)))
-            .collect();
+            .flat_map(|it| disk_log.events_from(it.partition, 0).take(to_usize(it.next)));
+        let left = left.filter(|it| self.wanted.must_return(&disk_log, it));
+        let mut positions = Vec::from_iter(left.map(|it| position(&disk_log, it)).max());
+        positions.extend(events.iter().map(|it| position(&disk_log, it)));
         let is_right = positions.is_sorted() && has_more == spans.iter().any(|it| it.next > 0);
         require(is_right, "order", "backward", || {
             format!("{spans:?} with has_more {has_more} has {positions:?}")

@@ -76,19 +76,13 @@ pub(super) async fn poll_idle(reader: &mut Reader<'_>, rng: &mut Prng) -> CheckR
         world.read_disks()?;
         // Track the legitimate causes of new internal log records: a new leader or a repaired replica may write one
         // clock tick, and consumer groups and removals write records after a delay.
-        let unrelated = world
-            .disk_log
-            .borrow()
-            .notes()
-            .iter()
-            .filter(|it| notes::is_group_note(it) || notes::is_removal_note(it))
-            .count();
-        let causes =
-            (world.disk_log.borrow().term_sum(), world.disk_log.borrow().events().len(), unrelated);
-        counts.push((
-            (causes, reader.healthy_since_ms()),
-            world.disk_log.borrow().notes().iter().count(),
-        ));
+        counts.push({
+            let disk_log = world.disk_log.borrow();
+            let all = disk_log.notes().iter();
+            let unrelated = all.filter(|it| notes::is_group_note(it) || notes::is_removal_note(it));
+            let causes = (disk_log.term_sum(), disk_log.events().len(), unrelated.count());
+            ((causes, reader.healthy_since_ms()), disk_log.notes().iter().count())
+        });
         sleep_ms(POLL_MS).await;
     }
     let (Some((before, first)), Some((after, last))) = (counts.first(), counts.last()) else {
@@ -119,10 +113,8 @@ pub(super) async fn test_one_node_down(reader: &mut Reader<'_>, rng: &mut Prng) 
     }
     let stopped = fleet.member(rng.next_u64());
     env.trace_event("order.stop", &[("n", stopped as u64 + 1)]);
-    fleet
-        .machine(stopped)
-        .stop(if rng.chance(1, 2) { StopMode::Kill } else { StopMode::Shutdown })
-        .await;
+    let mode = if rng.chance(1, 2) { StopMode::Kill } else { StopMode::Shutdown };
+    fleet.machine(stopped).stop(mode).await;
     // Sometimes restart another node. With a peer down, it must learn from the log that all nodes have enabled ordered
     // reads.
     let others: Vec<usize> = members.into_iter().filter(|it| *it != stopped).collect();
@@ -132,12 +124,10 @@ pub(super) async fn test_one_node_down(reader: &mut Reader<'_>, rng: &mut Prng) 
         fleet.machine(*restarted).start();
     }
     for machine in others {
-        require(
-            retry_until_served(reader, machine, rng).await?,
-            "order",
-            "needs-all-nodes",
-            || format!("n{} serves no ordered read while n{} is down", machine + 1, stopped + 1),
-        )?;
+        let is_served = retry_until_served(reader, machine, rng).await?;
+        require(is_served, "order", "needs-all-nodes", || {
+            format!("n{} serves no ordered read while n{} is down", machine + 1, stopped + 1)
+        })?;
     }
     env.ctx.count("order: outages");
     fleet.machine(stopped).start();

@@ -116,9 +116,7 @@ impl<'a> Reader<'a> {
     pub(super) fn healthy_since_ms(&self) -> Option<u64> {
         let (env, fleet) = (self.env, self.env.fleet());
         let is_slow = env.spec().settings.latency_max_ms > 50 && !env.ctx.faults_ended();
-        fleet
-            .stable_since_ms()
-            .filter(|_| env.is_stable() && !is_slow && !self.env.may_lack_majority())
+        fleet.stable_since_ms().filter(|_| env.is_stable() && !is_slow && !env.may_lack_majority())
     }
 
     /// Reads one page with a random `COUNT`. Returns `None` if no reply arrives, or if the reply is an error that a
@@ -176,9 +174,8 @@ impl<'a> Reader<'a> {
             world.check_event(event)?;
             let position = next.get_mut(usize::from(event.partition));
             let expected = position.map(|it| std::mem::replace(it, event.sequence + 1));
-            let expected = expected
-                .map(|it| world.skip_trimmed(event.partition, it, event.sequence))
-                .transpose()?;
+            let skip_trimmed = |from| world.skip_trimmed(event.partition, from, event.sequence);
+            let expected = expected.map(skip_trimmed).transpose()?;
             require(expected == Some(event.sequence), "order", "gap", || {
                 format!("partition {} has {}, not {expected:?}", event.partition, event.sequence)
             })?;

@@ -20,6 +20,7 @@ use super::sharing::{self, SentChange};
 use super::{inspect, rules};
 use crate::config::FaultClass;
 use crate::disks::DIR;
+use crate::oracle::acl::ChangeOutcome::{Acknowledged, Refused, Unknown};
 use crate::oracle::acl::passwords::PASSWORDS;
 use crate::oracle::acl::users_file::{
     AclChange, AnonymousAccess, AuthSettings, UserTable, UsersFile,
@@ -123,11 +124,9 @@ impl<'a> Admin<'a> {
             ctx.count("users: unknown outcomes resolved");
             return Ok(ctx.acl.record_save(ctx, machine)?);
         }
-        let (sent, fence) = (
-            SentChange::now(env, machine),
-            format!("ACL SETUSER {AUXILIARY}fence reset ~{}", now_ms()),
-        );
-        if sharing::request(env, &mut visit.link, &fence).await? != ChangeOutcome::Acknowledged {
+        let sent = SentChange::now(env, machine);
+        let fence = format!("ACL SETUSER {AUXILIARY}fence reset ~{}", now_ms());
+        if sharing::request(env, &mut visit.link, &fence).await? != Acknowledged {
             return Err(StepError::Interrupted);
         }
         let lines: Vec<String> =
@@ -275,12 +274,12 @@ impl<'a> Admin<'a> {
         let is_calm = machine.stable_since_ms().is_some_and(|since| since < sent_ms);
         let ending = match &reply {
             Some(reply) if self.is_shared && sent.classify_error(self.env, reply)?.is_some() => {
-                ChangeOutcome::Unknown
+                Unknown
             }
             Some(reply) => self.check_reply(change, &pending, reply, is_calm)?,
-            None => ChangeOutcome::Unknown,
+            None => Unknown,
         };
-        if let (ChangeOutcome::Acknowledged, Ok((stored, _))) = (ending, &pending.expected) {
+        if let (Acknowledged, Ok((stored, _))) = (ending, &pending.expected) {
             ctx.count("users: changes");
             // With `auth.password`, `ACL LIST` does not reveal whether the shared users define `default`.
             let knows_default = !self.is_shared || self.setup.password.is_none();
@@ -290,8 +289,8 @@ impl<'a> Admin<'a> {
         }
         ctx.acl.finish_change(ctx, pending, ending, &sent.updated_machines(self.env))?;
         match ending {
-            ChangeOutcome::Unknown => Err(StepError::Interrupted),
-            ending => Ok(ending == ChangeOutcome::Acknowledged),
+            Unknown => Err(StepError::Interrupted),
+            ending => Ok(ending == Acknowledged),
         }
     }
 
@@ -312,17 +311,15 @@ impl<'a> Admin<'a> {
         let may_fail =
             !is_calm && matches!(ctx.world.trouble, FaultClass::Errors | FaultClass::Full);
         match (&pending.expected, cause) {
-            (Ok((_, count)), None) if *reply == success_reply(change, *count) => {
-                Ok(ChangeOutcome::Acknowledged)
-            }
+            (Ok((_, count)), None) if *reply == success_reply(change, *count) => Ok(Acknowledged),
             (Err(part), Some(cause)) if cause.contains(part) && !cause.contains("pw") => {
                 ctx.count("users: changes refused");
-                Ok(ChangeOutcome::Refused)
+                Ok(Refused)
             }
-            (_, Some("the server is shutting down")) if !is_calm => Ok(ChangeOutcome::Unknown),
+            (_, Some("the server is shutting down")) if !is_calm => Ok(Unknown),
             (_, Some(cause)) if may_fail && cause.contains('/') => {
                 ctx.count("users: disk errors");
-                Ok(ChangeOutcome::Refused)
+                Ok(Refused)
             }
             (expected, _) => {
                 let expected = expected.as_ref().map(|(_, deleted)| deleted);

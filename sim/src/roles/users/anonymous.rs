@@ -91,10 +91,9 @@ impl<'a> AnonymousClient<'a> {
     /// login.
     fn random_request(&self, rng: &mut Prng, machine: usize) -> Vec<Bytes> {
         let ctx = &self.env.ctx;
-        let is_closed = ctx
-            .acl
-            .users(ctx, machine)
-            .is_some_and(|it| AnonymousAccess::from_users(&it) == AnonymousAccess::Refused);
+        let users = ctx.acl.users(ctx, machine);
+        let is_closed =
+            users.is_some_and(|it| AnonymousAccess::from_users(&it) == AnonymousAccess::Refused);
         let extra = pick(rng, &[0, 1]);
         match rng.below(24) {
             0 => split_args(&format!("PUBSUB NUMSUB{}", " x".repeat(MAX_ARGUMENTS - 2 + extra))),
@@ -109,11 +108,8 @@ impl<'a> AnonymousClient<'a> {
                 let needs_login =
                     command_name(&request).is_some_and(|it| !ALWAYS_ALLOWED.contains(&it.as_str()));
                 let may_send = (is_closed && needs_login) || requests::is_harmless(&request);
-                if may_send && AnyCommand::from_args(&request).is_ok() {
-                    request
-                } else {
-                    split_args("PING")
-                }
+                let is_usable = may_send && AnyCommand::from_args(&request).is_ok();
+                if is_usable { request } else { split_args("PING") }
             }
         }
     }

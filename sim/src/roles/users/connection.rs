@@ -68,16 +68,11 @@ impl Connection {
         if let Some((user, password)) = login {
             ctx.acl.check_login(ctx, watch, Some(user), password, &reply)?;
         }
-        let id = number(&reply, "id")
-            .filter(|_| host.boot_count() == boot)
-            .ok_or(StepError::Interrupted)?;
-        Ok(Self {
-            link,
-            client: ClientId { machine, boot, id },
-            user: login.map_or("default", |(user, _)| user).to_owned(),
-            unanswered: 0,
-            abandoned: Rc::clone(abandoned),
-        })
+        let id = number(&reply, "id").filter(|_| host.boot_count() == boot);
+        let id = id.ok_or(StepError::Interrupted)?;
+        let client = ClientId { machine, boot, id };
+        let user = login.map_or("default", |(user, _)| user).to_owned();
+        Ok(Self { link, client, user, unanswered: 0, abandoned: Rc::clone(abandoned) })
     }
 
     pub(super) async fn send(&mut self, requests: &[Vec<Bytes>]) {

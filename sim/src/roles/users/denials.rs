@@ -180,10 +180,8 @@ fn check_entries(before: &Value, after: &Value, caused: &[LogKey], client: usize
         let is_updated = text(field(entry, "client-info")).starts_with(&format!("id={client} "))
             && updated >= newest(before, "timestamp-last-updated");
         let age = text(field(entry, "age-seconds"));
-        let age_ms = age
-            .split_once('.')
-            .filter(|(_, ms)| ms.len() == 3)
-            .and(age.replace('.', "").parse().ok());
+        let parts = age.split_once('.').filter(|(_, ms)| ms.len() == 3);
+        let age_ms = parts.and(age.replace('.', "").parse().ok());
         has_origin
             && created <= updated
             && age_ms.is_some_and(|age_ms: u64| age_ms < GROUPED_MS)
@@ -200,12 +198,8 @@ fn check_entries(before: &Value, after: &Value, caused: &[LogKey], client: usize
 fn check_redaction(seen: &Value, log: &Value) -> CheckResult {
     let redacted = |entry| {
         let [user, reason, context, object] = key_of(entry);
-        [
-            user,
-            reason,
-            context,
-            if object.starts_with("hidden-") { "(redacted)".to_owned() } else { object },
-        ]
+        let object = if object.starts_with("hidden-") { "(redacted)".to_owned() } else { object };
+        [user, reason, context, object]
     };
     let is_right = own_entries(seen).map(key_of).eq(own_entries(log).map(redacted));
     require(is_right || items(seen).len() == MAX_LOG_ENTRIES, "rights", "revealed", || {

@@ -1,5 +1,7 @@
 //! Queries users with the read-only `ACL` subcommands, and compares the replies with the model.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::command::AnyCommand;
@@ -38,14 +40,12 @@ pub(super) async fn compare_users(
         false => pick(rng, &USERS),
     };
     let name = some_name(rng);
+    let user = users.get(name).map_or(Value::Null, expected_getuser);
     let mut checks = vec![
         (split_args("ACL LIST"), string_array(acl_list(&users))),
         (split_args("ACL USERS"), string_array(users.keys())),
         (split_args("ACL WHOAMI"), bulk(&visit.user)),
-        (
-            split_args(&format!("ACL GETUSER {name}")),
-            users.get(name).map_or(Value::Null, expected_getuser),
-        ),
+        (split_args(&format!("ACL GETUSER {name}")), user),
     ];
     for _ in 0..DRY_RUNS {
         let (name, mut request) = (some_name(rng), requests::generate(rng));
@@ -80,13 +80,10 @@ async fn expect_all(visit: &mut Connection, checks: Vec<(Vec<Bytes>, Value)>) ->
 fn strip_unpredictable(value: Value) -> Value {
     match value {
         Value::Bulk(_) => bulk(without_salts(&text(&value))),
-        Value::Array(items) => Value::Array(
-            items
-                .into_iter()
-                .filter(|it| !is_reserved(&text(it)))
-                .map(strip_unpredictable)
-                .collect(),
-        ),
+        Value::Array(items) => {
+            let own = items.into_iter().filter(|it| !is_reserved(&text(it)));
+            Value::Array(own.map(strip_unpredictable).collect())
+        }
         Value::Map(all) => {
             Value::Map(all.into_iter().map(|(key, it)| (key, strip_unpredictable(it))).collect())
         }
@@ -143,13 +140,11 @@ pub(super) async fn check_info_commands(
     let mut visit = admin.connect_and_sync(machine).await?;
     let bad_bits = "ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096";
     let unknown = "Unknown category 'nothing': run ACL CAT to list the categories";
+    let bad_request = pick(rng, &["ACL GENPASS 0", "ACL GENPASS 4097", "ACL GENPASS -8"]);
     let mut checks = vec![
         (split_args("ACL CAT"), string_array(CATEGORIES)),
         (split_args("ACL CAT nothing"), error(unknown)),
-        (
-            split_args(pick(rng, &["ACL GENPASS 0", "ACL GENPASS 4097", "ACL GENPASS -8"])),
-            error(bad_bits),
-        ),
+        (split_args(bad_request), error(bad_bits)),
     ];
     for category in CATEGORIES.into_iter().chain([pick(rng, &EMPTY_CATEGORIES)]) {
         let spelled = [category.to_owned(), category.to_ascii_uppercase(), format!("@{category}")];
@@ -227,11 +222,7 @@ async fn test_digest(
     admin.change_users(second, &rules::set_user(OWN_USER, difference)).await.map(drop)
 }
 
-fn check_row(
-    row: &Value,
-    users: &UserTable,
-    rows: &[(&Value, std::rc::Rc<UserTable>)],
-) -> CheckResult {
+fn check_row(row: &Value, users: &UserTable, rows: &[(&Value, Rc<UserTable>)]) -> CheckResult {
     let anonymous = format!("{:?}", AnonymousAccess::from_users(users)).to_lowercase();
     require(text(field(row, "anonymous")) == anonymous, "rights", "anonymous", || {
         format!("a node with the access {anonymous} is shown as {row:?}")

@@ -172,13 +172,8 @@ pub(super) async fn test_login_flood(
     visit.request("PING").await?;
     let reply = right.next(VALID_LOGIN_MS + 2 * env.spec().settings.latency_max_ms).await;
     if let Some(reply) = reply {
-        return Ok(env.ctx.acl.check_login(
-            &env.ctx,
-            watch,
-            Some(OWN_USER),
-            password.text,
-            &reply,
-        )?);
+        env.ctx.acl.check_login(&env.ctx, watch, Some(OWN_USER), password.text, &reply)?;
+        return Ok(());
     }
     Ok(require(!is_fault_free(env, machine, visit.link.since_ms), "rights", "login-waits", || {
         format!("a right login got no reply after {} wrong ones", links.len())

@@ -104,10 +104,8 @@ pub(super) fn random_filtered(rng: &mut Prng, user: &User) -> Vec<Bytes> {
         rng.pick(&readable).copied().filter(|_| rng.chance(2, 3)).unwrap_or(any)
     };
     let (first, second, other) = (prefix(), prefix(), pick(rng, &STREAMS));
-    let own = STREAMS
-        .into_iter()
-        .find(|it| user.may_access(Access::Append, it.as_bytes()))
-        .unwrap_or(other);
+    let own = STREAMS.into_iter().find(|it| user.may_access(Access::Append, it.as_bytes()));
+    let own = own.unwrap_or(other);
     let lines = [
         format!("EALL 0 PREFIX {first} PREFIX {second} COUNT 2"),
         format!("EALL 0 PREFIX {first} OR NAME Event0 COUNT 2"),
@@ -155,7 +153,7 @@ mod tests {
                 let name = entry.command.name;
                 assert!(
                     required_permissions(&request).unwrap().len() > 1,
-                    "add {request:?} to `stream_needs`"
+                    "add {request:?} to `stream_permissions`"
                 );
                 assert!(
                     STREAM_COMMANDS.split(' ').any(|it| it == name),

@@ -13,8 +13,7 @@ use super::requests::{self, PREFIXES, STREAMS};
 use super::rules::{self, USERS};
 use super::setup::VIEWER;
 use crate::oracle::acl::Access;
-use crate::oracle::acl::permissions::GROUP_OF_PREFIX;
-use crate::oracle::acl::permissions::required_permissions;
+use crate::oracle::acl::permissions::{GROUP_OF_PREFIX, required_permissions};
 use crate::oracle::acl::user::User;
 use crate::oracle::acl::users_file::AclChange;
 use crate::roles::reply::{field, items, ok, text};
@@ -49,12 +48,8 @@ pub(super) async fn run(admin: &Admin<'_>, rng: &mut Prng, machine: usize) -> St
     let name = if rng.chance(1, 8) { VIEWER } else { pick(rng, &USERS) };
     let can_log_in = |user: &User| user.is_on && (user.has_nopass || !user.hashes.is_empty());
     if name != VIEWER && !admin.users(&visit)?.get(name).is_some_and(can_log_in) {
-        admin
-            .change_users(
-                &mut visit,
-                &AclChange::Set(name.to_owned(), rules::random_definition(rng)),
-            )
-            .await?;
+        let change = AclChange::Set(name.to_owned(), rules::random_definition(rng));
+        admin.change_users(&mut visit, &change).await?;
     }
     let connection = admin.log_in(&visit, name).await?;
     let user = user_of(admin, &connection)?;
@@ -146,9 +141,8 @@ impl Session<'_> {
             (0..3).filter_map(|_| stored_event(admin.env, rng)).collect();
         let requests: Vec<_> =
             events.iter().map(|it| split_args(&format!("EGET {}", it.id))).collect();
-        for (event, reply) in
-            events.iter().zip(request_and_check(admin, connection, &requests).await?)
-        {
+        let replies = request_and_check(admin, connection, &requests).await?;
+        for (event, reply) in events.iter().zip(replies) {
             let is_right = match (&reply, user.may_access(Access::Read, event.stream.as_bytes())) {
                 (Value::Error { .. }, _) => true,
                 (Value::Null, true) => admin.env.ctx.world.may_be_trimmed(event.id.as_u128())?,
@@ -156,12 +150,8 @@ impl Session<'_> {
                 (found, false) => *found == Value::Null,
             };
             require(is_right, "rights", "found", || {
-                let found = field(&reply, "stream_id");
-                format!(
-                    "{} got {found:?} for an event of {}",
-                    user.acl_line(&connection.user),
-                    event.stream
-                )
+                let (found, user) = (field(&reply, "stream_id"), user.acl_line(&connection.user));
+                format!("{user} got {found:?} for an event of {}", event.stream)
             })?;
         }
         Ok(())
@@ -217,11 +207,8 @@ impl Session<'_> {
             split_args(&format!("EAPPEND {} Event", ctx.world.keyspace.stream_at(key, nth).1));
         let ticket =
             ctx.acl.begin_request(ctx, connection.client.machine, &connection.user, &request);
-        let reply = admin
-            .env
-            .append(&mut connection.link, key, nth)
-            .await?
-            .ok_or(StepError::Interrupted)?;
+        let reply = admin.env.append(&mut connection.link, key, nth).await?;
+        let reply = reply.ok_or(StepError::Interrupted)?;
         Ok(ctx.acl.check_reply(ctx, &ticket, &[], &reply)?)
     }
 

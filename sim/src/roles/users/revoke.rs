@@ -125,9 +125,8 @@ async fn begin_activity(
         Activity::Idle => return Ok(true),
         Activity::Finished(lines) => {
             let requests: Vec<_> = lines.iter().map(|line| split_args(line)).collect();
-            return restricted_user::request_and_check(admin, connection, &requests)
-                .await
-                .map(|_| true);
+            restricted_user::request_and_check(admin, connection, &requests).await?;
+            return Ok(true);
         }
         Activity::Subscribed(line) => line,
         Activity::Switched => "ESUB idle-1",
@@ -192,11 +191,8 @@ async fn check(
         let (before, after) = (before.acl_line(OWN_USER), after.map(|it| it.acl_line(OWN_USER)));
         format!("the connection was {activity:?}; `{before}` became {after:?}")
     };
-    admin.env.ctx.count(if is_open {
-        "users: connections kept"
-    } else {
-        "users: connections closed"
-    });
+    let counter = if is_open { "users: connections kept" } else { "users: connections closed" };
+    admin.env.ctx.count(counter);
     require(!(must_close && is_open), "rights", "kept-open", describe)?;
     let may_end = matches!(activity, Activity::Subscribed(_) | Activity::Switched)
         && !is_stable(admin, connection);

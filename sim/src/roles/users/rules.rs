@@ -96,11 +96,8 @@ pub(super) fn set_user(name: &str, text: &str) -> AclChange {
 /// file.
 pub(super) fn random_definition(rng: &mut Prng) -> Vec<String> {
     let mut rules = split("reset on");
-    rules.push(if rng.chance(1, 4) {
-        "nopass".to_owned()
-    } else {
-        format!("#{}", random_hash(rng))
-    });
+    let has_nopass = rng.chance(1, 4);
+    rules.push(if has_nopass { "nopass".to_owned() } else { format!("#{}", random_hash(rng)) });
     rules.extend((0..rng.between(1, 3)).map(|_| random_pattern(rng)));
     let bases =
         ["+@all", "+@all -@admin", "+@read +@write +@pubsub +@transaction", "+@stream +@fast"];

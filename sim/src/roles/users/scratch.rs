@@ -68,12 +68,10 @@ pub(super) async fn test_invalid_file(
     let error = started.and_then(Result::err).map(|error| error.to_string());
     env.shut_down(&env.host);
     env.ctx.count("users: startups refused");
-    Ok(require(
-        error.as_ref().is_some_and(|it| it.contains(&expected)),
-        "rights",
-        "started",
-        || format!("startup must fail with `{expected}`, but its error is {error:?}"),
-    )?)
+    let is_refused = error.as_ref().is_some_and(|it| it.contains(&expected));
+    Ok(require(is_refused, "rights", "started", || {
+        format!("startup must fail with `{expected}`, but its error is {error:?}")
+    })?)
 }
 
 /// Stores the same event id in streams of several partitions, then sends `EGET` as users who may read only some of
@@ -95,10 +93,8 @@ async fn check_same_id(rng: &mut Prng, client: &mut Client) -> StepResult {
     let (id, mut streams) = (Uuid::from_u64_pair(rng.next_u64(), rng.next_u64()), Vec::new());
     client.ask("HELLO 3").await?;
     for stream in (0..4).map(|_| format!("s{}", rng.below(1_000))) {
-        if matches!(
-            client.ask(&format!("EAPPEND {stream} Event EVENT_ID {id}")).await?,
-            Value::Map(_)
-        ) {
+        let reply = client.ask(&format!("EAPPEND {stream} Event EVENT_ID {id}")).await?;
+        if matches!(reply, Value::Map(_)) {
             streams.push(stream);
         }
     }
@@ -129,12 +125,10 @@ async fn check_implicit_default(env: &ActorEnv, io: &Io, client: &mut Client) ->
     let loaded = client.ask("ACL LOAD").await?;
     let pong = Client::connect(io).await?.ask("PING").await?;
     let marker = env.host.durable_image(marker_path());
-    Ok(require(
-        loaded == ok() && text(&pong) == "PONG" && marker.is_none(),
-        "rights",
-        "reopened",
-        || format!("ACL LOAD got {loaded:?}, PING got {pong:?}; marker: {}", marker.is_some()),
-    )?)
+    let is_open = loaded == ok() && text(&pong) == "PONG" && marker.is_none();
+    Ok(require(is_open, "rights", "reopened", || {
+        format!("ACL LOAD got {loaded:?}, PING got {pong:?}; marker: {}", marker.is_some())
+    })?)
 }
 
 /// Tests `ACL SETUSER` against concurrent writers of the users file: first another node that takes the file's lock,
@@ -158,11 +152,8 @@ pub(super) async fn test_concurrent_writers(env: &ActorEnv, rng: &mut Prng) -> S
 /// Holds the users file's lock for `held_ms`, and checks that `ACL SETUSER` either waits and keeps the lock holder's
 /// edit, or times out.
 async fn check_lock(env: &ActorEnv, io: &Io, client: &mut Client, held_ms: u64) -> StepResult {
-    let lock = io
-        .disk()
-        .lock(Path::new(&format!("{SHARED_FILE}.lock")))
-        .await
-        .map_err(scratch_violation)?;
+    let path = format!("{SHARED_FILE}.lock");
+    let lock = io.disk().lock(Path::new(&path)).await.map_err(scratch_violation)?;
     let other_node = async {
         sleep_ms(held_ms).await;
         env.host.put_file(SHARED_FILE, b"user other\n");

@@ -25,10 +25,8 @@ impl Client<'_> {
     pub(in crate::roles::commands) fn before_sending(&mut self, command: &AnyCommand) -> u64 {
         match command.as_base() {
             Some(Command::EAck(ack)) => {
-                return self
-                    .session
-                    .find_subscription(ack.subscription_id)
-                    .map_or(0, |it| it.received);
+                let subscription = self.session.find_subscription(ack.subscription_id);
+                return subscription.map_or(0, |it| it.received);
             }
             Some(Command::Subscribe(channels)) => {
                 for channel in channels {
@@ -63,30 +61,21 @@ impl Client<'_> {
         };
         let id = reply.value.uuid().map_err(|_| reply.format_violation())?;
         reply.require("subscribe", simple_string(&id.to_string()))?;
-        ensure(self.session.find_subscription(id).is_none(), "subscribe", || {
-            format!("{id} is in use")
-        })?;
-        let needs_events =
-            |name: &Bytes| name.starts_with(b"node-redis") || name.starts_with(b"ioredis");
+        let is_new = self.session.find_subscription(id).is_none();
+        ensure(is_new, "subscribe", || format!("{id} is in use"))?;
+        let names = [&self.session.name, &self.session.library.0];
+        let needs_events = |it: &Bytes| it.starts_with(b"node-redis") || it.starts_with(b"ioredis");
         let push = match push {
-            PushKind::Suited
-                if needs_events(&self.session.name) || needs_events(&self.session.library.0) =>
-            {
-                PushKind::Event
-            }
+            PushKind::Suited if names.into_iter().any(needs_events) => PushKind::Event,
             PushKind::Suited => PushKind::Message,
             push => push,
         };
+        let kind = SubscriptionKind::Frames(push, ReadFilter { filter, key: None });
         self.session.subscriptions.push(Subscription {
             id: Some(id),
             window: window.map(|it| it.get().into()),
             greeting: (push == PushKind::Message).then_some(count as u64 + 1),
-            ..Subscription::new(
-                self.world,
-                SubscriptionKind::Frames(push, ReadFilter { filter, key: None }),
-                starts,
-                self.log_bounds(pending)?,
-            )
+            ..Subscription::new(self.world, kind, starts, self.log_bounds(pending)?)
         });
         Ok(())
     }
@@ -104,10 +93,8 @@ impl Client<'_> {
             return reply.require_refusal(&Refusal::NoSuchSubscription);
         };
         if cursor.saturating_add(1) < subscription.acknowledged {
-            return reply.require_refusal(&Refusal::CursorBehind {
-                cursor,
-                acknowledged: subscription.acknowledged - 1,
-            });
+            let acknowledged = subscription.acknowledged - 1;
+            return reply.require_refusal(&Refusal::CursorBehind { cursor, acknowledged });
         }
         let last_sent = number_after(reply.value, "the last cursor sent is ");
         let sent = last_sent.map_or(0, |it| it + 1);
@@ -184,10 +171,9 @@ impl Client<'_> {
             });
         }
         let kind = if form.is_pattern() { "psubscribe" } else { "subscribe" };
-        reply.require(
-            "confirmation",
-            expected_confirmation(kind, Some(&channel.name), self.session.channel_count()),
-        )?;
+        let expected =
+            expected_confirmation(kind, Some(&channel.name), self.session.channel_count());
+        reply.require("confirmation", expected)?;
         pending.confirmations.push(reply.value.clone());
         Ok(nth + 1 == wanted.len())
     }
@@ -206,9 +192,8 @@ impl Client<'_> {
         let names: std::collections::BTreeSet<_> =
             wanted.iter().filter(is_new).map(|it| &it.1.name).collect();
         if self.session.subscriptions.len() + names.len() > MAX_SUBSCRIPTIONS {
-            return reply
-                .require_refusal(&Refusal::TooManySubscriptions { limit: MAX_SUBSCRIPTIONS })
-                .map(|()| true);
+            reply.require_refusal(&Refusal::TooManySubscriptions { limit: MAX_SUBSCRIPTIONS })?;
+            return Ok(true);
         }
         let bounds = self.log_bounds(pending)?;
         for (_, channel) in wanted.iter().filter(is_new) {
@@ -217,13 +202,9 @@ impl Client<'_> {
                 Err(refusal) => return reply.require_refusal(&refusal).map(|()| true),
             };
             let next = channel.from.map_or(0, log::clamp_position);
+            let channel = Quoted::new(&channel.name);
             if let Some(end) = number_after(reply.value, "the next event will be ")
-                && *reply.value
-                    == refusal_reply(&Refusal::ChannelAhead {
-                        channel: Quoted::new(&channel.name),
-                        next,
-                        end,
-                    })
+                && *reply.value == refusal_reply(&Refusal::ChannelAhead { channel, next, end })
             {
                 let mut ranges = starts.iter().map(|it| bounds.len_range(self.world, &it.0));
                 if end < next && ranges.any(|(least, most)| (least..=most).contains(&end)) {
@@ -267,16 +248,11 @@ impl Client<'_> {
             self.session.subscriptions.remove(at);
         }
         let kind = if is_pattern { "punsubscribe" } else { "unsubscribe" };
-        reply.require(
-            "confirmation",
-            expected_confirmation(kind, name.as_ref(), self.session.channel_count()),
-        )?;
+        let expected = expected_confirmation(kind, name.as_ref(), self.session.channel_count());
+        reply.require("confirmation", expected)?;
         pending.confirmations.push(reply.value.clone());
-        Ok(if names.is_empty() {
-            any_left(self).is_none()
-        } else {
-            pending.confirmations.len() == names.len()
-        })
+        let confirmed = pending.confirmations.len();
+        Ok(if names.is_empty() { any_left(self).is_none() } else { confirmed == names.len() })
     }
 
     /// Checks the reply to `PUBSUB`. Subscriber counts are checked exactly only for channels that no other connection
@@ -286,10 +262,8 @@ impl Client<'_> {
         query: &PubSub,
         reply: Reply<'_>,
     ) -> CheckResult {
-        let (items, prefix) = (
-            reply.value.items().unwrap_or_default(),
-            format!("es:stream:{}", self.samples.own_prefix()),
-        );
+        let items = reply.value.items().unwrap_or_default();
+        let prefix = format!("es:stream:{}", self.samples.own_prefix());
         let has = |name: &Bytes| self.session.find_channel(name, false).is_some();
         let is_private = |name: &Bytes| {
             name.starts_with(prefix.as_bytes())
@@ -300,12 +274,8 @@ impl Client<'_> {
                 let is_wanted = |name: &Bytes| {
                     glob.as_ref().is_none_or(|glob| glob_matches_exactly(glob, name))
                 };
-                let mut own = self
-                    .session
-                    .subscriptions
-                    .iter()
-                    .filter(|it| it.is_channel())
-                    .filter_map(Subscription::name);
+                let channels = self.session.subscriptions.iter().filter(|it| it.is_channel());
+                let mut own = channels.filter_map(Subscription::name);
                 let is_possible = |it: &Value| matches!(it, Value::Bulk(name) if is_wanted(name) && !name.starts_with(b"*") && (has(name) || !is_private(name)));
                 own.all(|name| !is_wanted(name) || items.contains(&bulk(name)))
                     && items.iter().all(is_possible)
@@ -313,12 +283,11 @@ impl Client<'_> {
             PubSub::NumSub(names) => {
                 let counts =
                     items.iter().skip(1).step_by(2).map(|it| it.number::<u64>().unwrap_or(0));
-                let expected = names.iter().zip(counts.chain(std::iter::repeat(0))).flat_map(
-                    |(name, count)| {
-                        let own = u64::from(has(name));
-                        [bulk(name), number(if is_private(name) { own } else { count.max(own) })]
-                    },
-                );
+                let counts = counts.chain(std::iter::repeat(0));
+                let expected = names.iter().zip(counts).flat_map(|(name, count)| {
+                    let own = u64::from(has(name));
+                    [bulk(name), number(if is_private(name) { own } else { count.max(own) })]
+                });
                 return reply.require("pubsub", Value::Array(expected.collect()));
             }
             PubSub::NumPat => {
@@ -333,11 +302,7 @@ impl Client<'_> {
 /// Parses a `PSUBSCRIBE` pattern. The model treats a pattern as a channel that covers all partitions.
 fn parse_pattern(name: &Bytes) -> Result<(SubscriptionKind, Channel), Refusal> {
     let Pattern { name, glob, from_start } = Pattern::from_word(name.clone())?;
-    let all = Channel {
-        name: name.clone(),
-        topic: Topic::All,
-        from: from_start.then_some(0),
-        window: None,
-    };
+    let from = from_start.then_some(0);
+    let all = Channel { name: name.clone(), topic: Topic::All, from, window: None };
     Ok((SubscriptionKind::Pattern { name, glob }, all))
 }

@@ -76,11 +76,8 @@ impl Writer<'_> {
         text: &str,
     ) -> CheckResult<bool> {
         let (env, request) = (self.words.env, &sent.write.request);
-        let mut streams = request
-            .events
-            .iter()
-            .map(|it| &it.event.stream_id)
-            .chain(checked_streams(&request.conditions));
+        let written = request.events.iter().map(|it| &it.event.stream_id);
+        let mut streams = written.chain(checked_streams(&request.conditions));
         let is_named = |id: &&StreamId| {
             text == Refusal::SecondStream { stream_id: Quoted::new(id.as_bytes()) }.to_string()
         };
@@ -132,12 +129,9 @@ impl Writer<'_> {
 
     fn unconditional_write(&self, topic: &KeyGroup, rng: &mut Prng) -> EWrite {
         let events = (0..rng.between(1, 2)).map(|_| self.random_event(topic, rng)).collect();
-        EWrite::new(
-            Some(format!("x{}", self.next_serial()).into()),
-            Some(self.words.random_key_form(topic, rng)),
-            Vec::new(),
-            events,
-        )
+        let write_id = format!("x{}", self.next_serial());
+        let key = self.words.random_key_form(topic, rng);
+        EWrite::new(Some(write_id.into()), Some(key), Vec::new(), events)
     }
 
     /// Sends a write through any node and checks its reply. Calls `register` only if there is a connection.

@@ -26,12 +26,8 @@ impl Sandbox {
             if line.starts_with("MEMORY USAGE") {
                 pending.logged = json!({ "partition": self.partition_of("quiet") });
             }
-            ensure_eq(
-                "reply/refused",
-                line,
-                error_code(&self.finish_request(pending).await?),
-                None,
-            )?;
+            let reply = self.finish_request(pending).await?;
+            ensure_eq("reply/refused", line, error_code(&reply), None)?;
         }
         for line in ["CLIENT REPLY OFF", "CLIENT REPLY SKIP", "PING"] {
             let pending = self.send(id, line).await?;
@@ -83,11 +79,7 @@ impl Sandbox {
         let pending = self.send(id, "AUTH nobody wrong").await?;
         self.drain_connections().await?;
         self.advance_clock(2 * SECOND).await?;
-        ensure_eq(
-            "reply/auth",
-            "a login",
-            error_code(&self.finish_request(pending).await?),
-            Some("WRONGPASS"),
-        )
+        let reply = self.finish_request(pending).await?;
+        ensure_eq("reply/auth", "a login", error_code(&reply), Some("WRONGPASS"))
     }
 }

@@ -23,13 +23,8 @@ pub(super) struct ManualClock {
 
 impl ManualClock {
     pub(super) fn new() -> Self {
-        let (now_us, wall_us) = (1_000 * SECOND, 1_767_225_600 * SECOND);
-        Self {
-            now_us: now_us.into(),
-            wall_us: wall_us.into(),
-            before_step_us: 0.into(),
-            moved: Notify::new(),
-        }
+        let [now_us, wall_us] = [1_000 * SECOND, 1_767_225_600 * SECOND].map(AtomicU64::new);
+        Self { now_us, wall_us, before_step_us: 0.into(), moved: Notify::new() }
     }
 
     pub(super) fn now_us(&self) -> u64 {

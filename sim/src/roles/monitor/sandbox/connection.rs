@@ -160,10 +160,8 @@ impl Sandbox {
             }
             self.drain_connections().await?;
         }
-        Err(violation(
-            "sandbox/no-reply",
-            format!("connection {id} got no reply after {:.80?}", self.sent.last()),
-        ))
+        let detail = format!("connection {id} got no reply after {:.80?}", self.sent.last());
+        Err(violation("sandbox/no-reply", detail))
     }
 
     pub(super) fn predict_log_line(&mut self, mut pending: PendingRequest, reply: &Json) {

@@ -68,12 +68,8 @@ impl Sandbox {
         self.advance_clock(5 * SECOND - 1).await?;
         ensure_eq("http/timeout", "the list of closed connections", closed(), found)?;
         self.advance_clock(1).await?;
-        ensure_eq(
-            "http/timeout",
-            "an open connection after 5 s",
-            closed().contains(&false),
-            false,
-        )?;
+        let is_any_open = closed().contains(&false);
+        ensure_eq("http/timeout", "an open connection after 5 s", is_any_open, false)?;
         self.expect_http("GET /readyz?verbose", "200", "ready").await?;
         self.expect_http("HEAD /livez", "200", "").await?;
         self.expect_http("POST /metrics", "405", "use GET or HEAD").await?;
@@ -147,9 +143,8 @@ impl Sandbox {
         );
         exit.ensure(exit.out == table, &table)?;
         // Nothing listens on this port of the sandbox.
-        tools::run(&self.io, "ping --alive --server 127.0.0.1:1", None)
-            .await
-            .expect(FAILED, "failed to connect")
+        let exit = tools::run(&self.io, "ping --alive --server 127.0.0.1:1", None).await;
+        exit.expect(FAILED, "failed to connect")
     }
 
     async fn expect_append_error(
@@ -195,9 +190,8 @@ impl Sandbox {
         let last_of = |bucket| lines.iter().rfind(|line| number(line, "bucket") == bucket).cloned();
         let last: Vec<Json> = (0..self.setup.buckets().into()).filter_map(last_of).collect();
         for bucket in buckets {
-            let is_told = last
-                .iter()
-                .any(|it| number(it, "bucket") == *bucket && field(it, "refusing").is_string());
+            let mut own = last.iter().filter(|it| number(it, "bucket") == *bucket);
+            let is_told = own.any(|it| field(it, "refusing").is_string());
             ensure(is_told, "journal/bucket", || {
                 format!("bucket {bucket} refuses appends, but the journal has {last:?}")
             })?;
@@ -220,23 +214,16 @@ impl Sandbox {
             self.advance_clock(SECOND).await?;
             self.expect_append_error(rng, stream, &["MISCONF"]).await?;
             let info = self.info("segments").await?;
-            info.expect_between(
-                "segments.disk_free_bytes",
-                free_bytes - SEGMENT_BYTES / 2,
-                free_bytes,
-            )?;
+            let least = free_bytes - SEGMENT_BYTES / 2;
+            info.expect_between("segments.disk_free_bytes", least, free_bytes)?;
         }
         self.check_refusing(rng, &all).await?;
         self.host.inject(Fault::Free);
         self.advance_clock(SECOND).await?;
         let last = self.check_refusing(rng, &[]).await?;
         let resumed = last.iter().filter(|line| field(line, "refusing").is_null()).count();
-        ensure_eq(
-            "journal/bucket",
-            "the number of buckets that accept appends again",
-            resumed,
-            all.len(),
-        )?;
+        let what = "the number of buckets that accept appends again";
+        ensure_eq("journal/bucket", what, resumed, all.len())?;
         self.append(rng).await
     }
 
@@ -263,12 +250,8 @@ impl Sandbox {
         self.drain_connections().await?;
         self.advance_clock(self.setup.number("replication.buffer_timeout_ms") * MILLI - 1).await?;
         for id in [CONTROL, other] {
-            ensure_eq(
-                "sandbox/deadline",
-                "an early reply",
-                self.connection(id).replies.front(),
-                None,
-            )?;
+            let reply = self.connection(id).replies.front();
+            ensure_eq("sandbox/deadline", "an early reply", reply, None)?;
         }
         self.advance_clock(EXPIRY_US).await?;
         for (pending, code) in [in_flight, second].into_iter().zip(codes) {

@@ -89,11 +89,8 @@ impl SandboxSettings {
         let (limit, in_use) = (pick(rng, &[40, 400]), rng.between(1, 9));
         let reserved = (limit / 8).max(16 + 2 * buckets);
         let left = rng.between(4, 9).min(limit - reserved - in_use);
-        Self {
-            chosen,
-            open_files: (limit, limit - reserved - left),
-            max_clients: max_clients.min(left),
-        }
+        let open_files = (limit, limit - reserved - left);
+        Self { chosen, open_files, max_clients: max_clients.min(left) }
     }
 
     /// Returns the value of the numeric setting `name`, or 0 if it is not set.

@@ -189,12 +189,8 @@ impl Runner {
                 ensure(is_new, "traces/id", || format!("a span has the {name} {id}"))?;
             }
         }
-        Ok(format!(
-            "{} {} {}",
-            request.first_line,
-            request.header("content-type"),
-            format_reply(body)
-        ))
+        let content_type = request.header("content-type");
+        Ok(format!("{} {} {}", request.first_line, content_type, format_reply(body)))
     }
 }
 

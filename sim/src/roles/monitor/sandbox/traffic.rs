@@ -157,10 +157,9 @@ impl Sandbox {
         self.append_and_wait(id, &append, false).await?;
         let has_ids = append.events.iter().all(Option::is_some);
         if has_ids && rng.chance(1, 3) {
-            self.append_and_wait(id, &append, true).await
-        } else {
-            Ok(())
+            self.append_and_wait(id, &append, true).await?;
         }
+        Ok(())
     }
 
     /// Appends about one segment's worth of data, mostly to one stream.
@@ -231,10 +230,7 @@ impl Sandbox {
                     format!("ESCAN {stream} {first} {last} COUNT {count} PARTITION_KEY {key}");
                 (line, json!({}), None)
             }
-            _ => {
-                let line = format!("EPSCAN {partition} {first} {last} COUNT {count}");
-                (line, json!({}), None)
-            }
+            _ => (format!("EPSCAN {partition} {first} {last} COUNT {count}"), json!({}), None),
         };
         let mut pending = self.send(id, &line).await?;
         let (reply, len) = self.reply(id).await?;
@@ -268,12 +264,8 @@ impl Sandbox {
         let (reply, len) = self.reply(id).await?;
         pending.logged = json!({ "resp": 3, "reply_len": len, "numbers": [] });
         self.predict_log_line(pending, &reply);
-        ensure_eq(
-            "reply/eread",
-            "the number of events",
-            items(field(&reply, "events")).len(),
-            append.events.len(),
-        )
+        let events = items(field(&reply, "events"));
+        ensure_eq("reply/eread", "the number of events", events.len(), append.events.len())
     }
 
     /// Sends a request that is rejected before it runs, or one that runs and fails.
@@ -300,12 +292,8 @@ impl Sandbox {
         for _ in 0..pick(rng, &[1, 1, 1, 1, 1, 7]) {
             for _ in 0..pick(rng, &[1, 5, 5]) {
                 let pending = self.send_append(CONTROL, &append).await?;
-                ensure_eq(
-                    "reply/error",
-                    "a flood",
-                    error_code(&self.finish_request(pending).await?),
-                    Some("WRONGVER"),
-                )?;
+                let reply = self.finish_request(pending).await?;
+                ensure_eq("reply/error", "a flood", error_code(&reply), Some("WRONGVER"))?;
             }
             self.flush_journal().await?;
             self.check_requests()?;

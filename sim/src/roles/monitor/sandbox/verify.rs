@@ -77,10 +77,8 @@ impl Sandbox {
             let most = (1 << 30) - HEADROOM_BYTES;
             info.expect_between("segments.disk_free_bytes", most - 16 * MIN_FREE_BYTES, most)?;
         }
-        info.expect_value(
-            "persistence.aof_last_write_status",
-            if process.refusing > 0 { "err" } else { "ok" },
-        )?;
+        let status = if process.refusing > 0 { "err" } else { "ok" };
+        info.expect_value("persistence.aof_last_write_status", status)?;
         if let Some((bucket, segment, offset)) = process.corrupt {
             let line = info.get("segments.damaged_0").unwrap_or_default();
             let place = format!("bucket={bucket},segment={segment},offset={offset},cause=");

@@ -5,7 +5,7 @@ use sierradb_protocol::{ErrorCode, Value};
 
 use super::poller;
 use crate::config::FaultClass;
-use crate::oracle::acl::ChangeOutcome;
+use crate::oracle::acl::ChangeOutcome::{self, Acknowledged, Refused, Unknown};
 use crate::oracle::shared_users::{
     Change, Effect, GRANT, Grants, ServerBoot, USERS, UserGrants, storage,
 };
@@ -59,24 +59,16 @@ impl SentChange {
             env.fleet().machine(self.machine).stable_since_ms().is_some_and(|it| it < self.at_ms);
         let may_fail = matches!(env.ctx.world.trouble, FaultClass::Errors | FaultClass::Full);
         Ok(match code {
-            ErrorCode::TryAgain if env.is_flag_error_excused(text) => Some(ChangeOutcome::Unknown),
+            ErrorCode::TryAgain if env.is_flag_error_excused(text) => Some(Unknown),
             _ if self.is_healthy(env) => None,
-            ErrorCode::Err if text.ends_with("kept changing the users; retry") => {
-                Some(ChangeOutcome::Refused)
-            }
-            ErrorCode::Err if text.ends_with("the server is shutting down") => {
-                Some(ChangeOutcome::Unknown)
-            }
+            ErrorCode::Err if text.ends_with("kept changing the users; retry") => Some(Refused),
+            ErrorCode::Err if text.ends_with("the server is shutting down") => Some(Unknown),
             // After a disk error, the users file may contain the change although the server has not applied it.
-            ErrorCode::Err => {
-                (may_fail && !is_calm && text.contains('/')).then_some(ChangeOutcome::Unknown)
-            }
-            ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout => {
-                Some(ChangeOutcome::Unknown)
-            }
-            ErrorCode::MisConf | ErrorCode::WriteErr => may_fail.then_some(ChangeOutcome::Unknown),
+            ErrorCode::Err => (may_fail && !is_calm && text.contains('/')).then_some(Unknown),
+            ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout => Some(Unknown),
+            ErrorCode::MisConf | ErrorCode::WriteErr => may_fail.then_some(Unknown),
             ErrorCode::ReadErr => {
-                env.ctx.world.check_read_error(None, text).map(|()| Some(ChangeOutcome::Unknown))?
+                env.ctx.world.check_read_error(None, text).map(|()| Some(Unknown))?
             }
             _ => None,
         })
@@ -142,12 +134,12 @@ pub(super) async fn send(
     };
     env.trace_event("sharing.change", &[("n", machine as u64 + 1), ("grant", number)]);
     match request(env, &mut link, &line).await? {
-        ChangeOutcome::Acknowledged => history.borrow_mut().acknowledge(number, now_ms()),
-        ChangeOutcome::Refused => {
+        Acknowledged => history.borrow_mut().acknowledge(number, now_ms()),
+        Refused => {
             history.borrow_mut().refuse(number);
             return Ok(None);
         }
-        ChangeOutcome::Unknown => {
+        Unknown => {
             env.ctx.count("sharing: unknown outcomes");
             return Ok(None);
         }
@@ -169,14 +161,10 @@ pub(in crate::roles::users) async fn request(
     let patience_ms = if env.ctx.faults_ended() { HEALTHY_TIMEOUT_MS } else { TIMEOUT_MS };
     let reply = link.request_within(line, patience_ms).await;
     let ending = match &reply {
-        Some(Value::Simple(text)) if text == "OK" => Some(ChangeOutcome::Acknowledged),
-        Some(Value::Integer(0 | 1)) if line.contains("DELUSER") => {
-            Some(ChangeOutcome::Acknowledged)
-        }
+        Some(Value::Simple(text)) if text == "OK" => Some(Acknowledged),
+        Some(Value::Integer(0 | 1)) if line.contains("DELUSER") => Some(Acknowledged),
         Some(reply) => sent.classify_error(env, reply)?,
-        None => {
-            (!env.ctx.faults_ended() || !sent.is_healthy(env)).then_some(ChangeOutcome::Unknown)
-        }
+        None => (!env.ctx.faults_ended() || !sent.is_healthy(env)).then_some(Unknown),
     };
     ending.ok_or_else(|| {
         let detail = format!("{line} to n{} at {} ms got {reply:?}", link.machine + 1, sent.at_ms);

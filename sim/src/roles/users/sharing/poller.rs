@@ -88,11 +88,8 @@ pub(super) async fn check_users(
         format!("{} replies {replies:?} to a client without a login", own.name)
     })?;
     let Some(Value::Array(lines)) = replies.last() else {
-        return Err(Violation::new(
-            "sharing",
-            "login",
-            format!("{} replies {replies:?}", own.name),
-        ));
+        let detail = format!("{} replies {replies:?}", own.name);
+        return Err(Violation::new("sharing", "login", detail));
     };
     let lines: Vec<String> = lines.iter().map(text).collect();
     let healthy_ms = healthy_ms.filter(|_| {
@@ -100,11 +97,8 @@ pub(super) async fn check_users(
     });
     let keeps_copy = !matches!(env.ctx.world.trouble, FaultClass::Errors | FaultClass::Full);
     let is_due = |change: &Change| {
-        let Some(acked_ms) =
-            change.acked_ms.filter(|it| *it <= sent_ms.max(own.bare_start_ms.get()))
-        else {
-            return false;
-        };
+        let due_ms = sent_ms.max(own.bare_start_ms.get());
+        let Some(acked_ms) = change.acked_ms.filter(|it| *it <= due_ms) else { return false };
         let is_own = change.via.is_some_and(|it| {
             it == server || (keeps_copy && (it.machine, it.disk) == (machine, server.disk))
         });
@@ -121,11 +115,8 @@ pub(super) async fn check_users(
             || healthy_ms.is_some_and(|it| is_announced(it) || acked_ms + 2 * TICK_MS <= sent_ms)
     };
     let holder = format!("{} at {sent_ms} ms", own.name);
-    env.ctx.sharing.borrow().check(
-        &holder,
-        &UserGrants::parse(lines.iter().map(String::as_str)),
-        is_due,
-    )?;
+    let users = UserGrants::parse(lines.iter().map(String::as_str));
+    env.ctx.sharing.borrow().check(&holder, &users, is_due)?;
     env.ctx.count(if was_serving { "sharing: looks" } else { "sharing: first replies" });
     Ok(Some(lines))
 }

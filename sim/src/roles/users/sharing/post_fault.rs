@@ -157,10 +157,8 @@ async fn compare_users(env: &ActorEnv, members: &[usize]) -> CheckResult<Vec<Str
 fn check_local_users(env: &ActorEnv, upgrade: &Upgrade, lines: &[String]) -> CheckResult {
     for (machine, disk) in &upgrade.locals {
         let (own, start) = (env.fleet().machine(*machine), format!("user {AUXILIARY}{machine} "));
-        if own.disk_changes.get() != *disk
-            || own.status.get() != MemberStatus::Member
-            || env.ctx.era() > 0
-        {
+        let is_replaced = own.disk_changes.get() != *disk;
+        if is_replaced || own.status.get() != MemberStatus::Member || env.ctx.era() > 0 {
             continue;
         }
         let is_in_effect = lines.iter().any(|line| line.starts_with(&start));
