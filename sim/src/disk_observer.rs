@@ -9,7 +9,6 @@ use sierradb_io::{DirLock, Disk, DiskError, DiskFut, Entry, File, Fut, Io, OpenO
 use crate::oracle::poison::PoisonedFiles;
 use crate::violation::{CheckResult, Violation};
 
-/// The disk activity observed during one boot.
 #[derive(Debug, Default)]
 struct DiskActivity {
     poison: PoisonedFiles,

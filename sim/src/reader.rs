@@ -436,17 +436,14 @@ pub fn unmask(body: &mut [u8], mask: u8) {
     rest.iter_mut().zip(pattern).for_each(|(byte, pattern)| *byte ^= pattern);
 }
 
-/// Returns the bytes in `range`, or `None` if it is out of bounds.
 fn try_slice(bytes: &Bytes, range: Range<usize>) -> Option<Bytes> {
     (range.start <= range.end && range.end <= bytes.len()).then(|| bytes.slice(range))
 }
 
-/// Splits off the first `len` bytes.
 fn split_front(left: &mut Bytes, len: usize) -> Option<Bytes> {
     (len <= left.len()).then(|| left.split_to(len))
 }
 
-/// Parses an event's extensions into pairs of type code and value.
 fn parse_extensions(mut extensions: Bytes) -> Option<Vec<(u16, Bytes)>> {
     let mut entries = Vec::new();
     while !extensions.is_empty() {

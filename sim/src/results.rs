@@ -14,7 +14,6 @@ use crate::mutants::{self, Verdict};
 /// Path of the results file, relative to the repository root.
 pub const PATH: &str = "sim/results.json";
 
-/// Maximum size of the results file.
 const MAX_BYTES: usize = 4 << 20;
 
 /// The contents of the results file.

@@ -182,7 +182,6 @@ impl Default for Machine {
 /// The setting `storage.min_free_bytes` of all servers.
 pub(crate) const RESERVE_BYTES: u64 = 1 << 20;
 
-/// Capacity of a simulated disk.
 const DISK_BYTES: u64 = 1 << 30;
 
 impl Machine {

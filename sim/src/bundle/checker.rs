@@ -36,7 +36,6 @@ pub(super) struct ReplayChecker {
     groups: BTreeMap<String, groups::Group>,
     /// The prefixes of all retention rules so far. Their streams can be trimmed at any time.
     retained: Vec<String>,
-    /// When the current request was sent.
     sent_ms: u64,
     /// The next sequence of each partition when the current request was sent.
     ends: BTreeMap<u16, u64>,

@@ -10,7 +10,6 @@ use crate::violation::{CheckResult, Violation};
 use crate::workload::context::timeout_after;
 use crate::workload::wire::{RespConnection, WireError};
 
-/// The client port of the simulated server.
 pub(super) const PORT: u16 = 9_090;
 
 /// A request without a reply after this long is a violation.
@@ -90,7 +89,6 @@ impl Connection {
         Ok(exchange)
     }
 
-    /// Discards the open transaction, if there is one.
     pub(super) async fn discard_multi(&mut self) -> CheckResult {
         if self.queue.take().is_some() {
             self.round_trip(&[Command::Discard.to_args()]).await?;

@@ -13,7 +13,6 @@ use crate::history::SeenEvent;
 use crate::reader::{BucketFiles, LogReader, StoredFrame};
 use crate::violation::{CheckResult, Violation, require};
 
-/// Path of the data directory on the simulated machine.
 pub(super) const DIR: &str = "/data";
 
 /// Maximum number of crash points to test, spread evenly over the disk operations of a startup.
@@ -167,12 +166,10 @@ fn last_sequences(store: &Database) -> LastSequences {
 }
 
 impl BundledLog {
-    /// Returns whether the bundle has the first event of `partition`.
     pub(super) fn has_start_of(&self, partition: u16) -> bool {
         self.partitions.get(&partition).is_some_and(|(first, _)| *first == 0)
     }
 
-    /// Returns the notes that the server wrote before `t_us`.
     pub(super) fn notes_before(&self, t_us: u64) -> impl Iterator<Item = &SeenEvent> {
         let frames =
             self.frames.iter().filter(move |it| it.is_note && it.append_time_ns / 1_000 < t_us);

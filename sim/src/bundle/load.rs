@@ -7,7 +7,6 @@ use std::path::{Component, Path};
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The supported version of the bundle format.
 const FORMAT: u64 = 1;
 
 /// Maximum size of the compressed archive.

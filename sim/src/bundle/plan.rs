@@ -21,7 +21,6 @@ const WAKE_US: u64 = 2_000;
 /// The number of server starts before a connection, and its id.
 pub(super) type ConnectionId = (usize, u64);
 
-/// One action of a replay.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step<'a> {
     Send(ConnectionId, &'a RecordedRequest),
@@ -120,7 +119,6 @@ fn request_steps<'a>(record: &'a Recording, values: &mut ArgSubstitutes) -> Vec<
     items
 }
 
-/// Returns the reason why a request cannot be replayed.
 fn skip_reason(op: &RecordedRequest, command: Option<&AnyCommand>) -> Option<&'static str> {
     Some(match (op.omitted, op.outcome.as_str(), command) {
         (Some(OmitReason::Secret), ..) | (.., Some(AnyCommand::Base(Command::Acl(Acl::Load)))) => {

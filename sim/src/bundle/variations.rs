@@ -26,7 +26,6 @@ pub const MAX_CLIENTS: usize = 100;
 /// Maximum simulated duration of a bundle's replay.
 const MAX_MS: u64 = 600_000;
 
-/// Maximum segment size of the simulated store.
 const MAX_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// A scan for more events asks for this many.
@@ -38,7 +37,6 @@ const MAX_DOWN_MS: u64 = 2_000;
 /// Assumed round-trip time of a simulated request.
 const REQUEST_US: u64 = 5_000;
 
-/// OS error numbers for an I/O error and a full disk.
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
@@ -73,7 +71,6 @@ pub fn build_spec(record: &Recording, options: &DatabaseOptions) -> Option<RunSp
 /// A recorded request and its simulated equivalent.
 type RequestPair<'a> = (&'a RecordedRequest, Request);
 
-/// Returns the requests of the busiest connections, busiest first.
 fn busiest_connections<T>(connections: BTreeMap<u64, Vec<T>>) -> Vec<Vec<T>> {
     let mut connections: Vec<Vec<T>> = connections.into_values().collect();
     connections.sort_by_key(|asked| std::cmp::Reverse(asked.len()));
@@ -317,7 +314,6 @@ fn build_settings(
     }
 }
 
-/// Converts the recorded faults into a fault schedule.
 fn fault_schedule(record: &Recording, pace: &TimeScale, faults_ms: u64) -> Vec<ScheduledAct> {
     let mut acts = Vec::new();
     let mut was_stopped = true;

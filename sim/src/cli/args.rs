@@ -91,7 +91,6 @@ impl Cli {
     }
 }
 
-/// Prints one line of the report.
 #[expect(clippy::print_stdout, reason = "the simulator prints its report to stdout")]
 pub(super) fn print_line(line: &str) {
     println!("{line}");
@@ -132,7 +131,6 @@ pub(super) fn parse_seeds(text: &str) -> Result<(u64, u64), String> {
     }
 }
 
-/// Validates the name of a deliberate bug.
 pub(super) fn parse_mutant(name: &str) -> Result<String, String> {
     let known: Vec<&str> = all().map(|mutant| mutant.name).collect();
     match known.contains(&name) {
@@ -180,7 +178,6 @@ fn silence_panics() {
 pub(super) mod watch {
     use std::time::{Duration, Instant};
 
-    /// Measures the time since its creation.
     #[derive(Debug, Clone, Copy)]
     pub(in crate::cli) struct Stopwatch(Instant);
 

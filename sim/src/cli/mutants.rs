@@ -61,7 +61,6 @@ pub(super) fn run(args: &MutantArgs) -> Result<u8, CliError> {
     Ok(has_failed.into())
 }
 
-/// Applies `change` to the results file in the repository.
 pub(super) fn update_results(change: impl FnOnce(&mut Results)) -> Result<(), CliError> {
     let wrong = |source| CliError::File { path: PATH.into(), source };
     let mut results = Results::load(Path::new(".")).map_err(wrong)?;

@@ -23,7 +23,6 @@ use crate::violation::{CheckResult, Violation};
 use crate::workload::checks::Oracle;
 use crate::workload::client::Client;
 
-/// The data directory on the simulated machine.
 const DIR: &str = "/data";
 
 /// Bytes that startup reads for the header of each segment.
@@ -77,7 +76,6 @@ impl Report {
     }
 }
 
-/// The state of a running simulation of an embedded store.
 pub(super) struct DiskRun<'a> {
     pub(super) spec: &'a DiskSpec,
     pub(super) world: Oracle,

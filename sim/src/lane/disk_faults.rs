@@ -23,7 +23,6 @@ const CRASH_MARKS: [&str; 8] = [
 /// Size of an index page, and of the largest sector.
 const PAGE_BYTES: u64 = 4 << 10;
 
-/// Bytes of a frame's header.
 const FRAME_HEADER_BYTES: u64 = 64;
 
 /// Number of consecutive syncs that falsely report success in a boot.

@@ -35,10 +35,8 @@ mod params;
 mod pipeline;
 mod reads;
 
-/// The data directory of every machine.
 const DIR: &str = "/data";
 
-/// Interval between polls of the bucket leaders.
 const POLL_MS: u64 = 20;
 
 /// The interval at which clients switch to a new stream. During the first half of each interval, appends use
@@ -59,7 +57,6 @@ struct Observations {
     history: BTreeMap<(u16, u64), u128>,
     /// Partition and sequence of each acknowledged event.
     acked: BTreeMap<u128, (u16, u64)>,
-    /// Ids of all submitted events.
     submitted: BTreeSet<u128>,
     /// The highest acknowledged version of each stream.
     versions: BTreeMap<StreamId, u64>,
@@ -121,7 +118,6 @@ impl Observations {
 }
 
 impl Observations {
-    /// Records that a machine's disk was corrupted.
     fn record_corruption(&mut self, number: usize, machine: &SimHost) {
         self.rotten = Some((number, machine.mark_hits("replica.refilled")));
         self.count("rotten");
@@ -293,7 +289,6 @@ async fn run_boot(
     }
 }
 
-/// Runs the clients of a node for one boot.
 async fn run_clients(
     env: &NodeEnv,
     node: &Node,
@@ -461,7 +456,6 @@ impl Client<'_> {
         })
     }
 
-    /// Begins an append of one event.
     fn begin_append(
         &self,
         event_id: Uuid,

@@ -25,7 +25,6 @@ use crate::violation::{CheckResult, Violation};
 /// Duration of the fault phase. It includes the few seconds that a new cluster needs to form.
 const FAULTS_MS: u64 = 13_000;
 
-/// Delay before restarting a program that has exited.
 const RESTART_DELAY_MS: u64 = 100;
 
 /// Time limit for background work to finish after the faults end, and the polling interval.
@@ -211,7 +210,6 @@ async fn simulate<F: Future<Output = ()>>(
     Outcome { result, trace_hash, traffic, boots, marks }
 }
 
-/// A machine and its restart state.
 struct Node {
     id: NodeId,
     host: SimHost,
@@ -243,7 +241,6 @@ impl Node {
         }
     }
 
-    /// Runs the program, and restarts it whenever it exits or crashes.
     async fn run_with_restarts<F: Future<Output = ()>>(
         &self,
         board: &Arc<QueueNetwork>,
@@ -277,14 +274,12 @@ impl Node {
     }
 }
 
-/// Whether a scheduled fault begins or ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum FaultEdge {
     Ends,
     Begins,
 }
 
-/// The nodes and links that faults are injected into.
 struct FaultInjector<'a, I> {
     nodes: &'a [Node],
     board: &'a QueueNetwork,

@@ -19,7 +19,6 @@ use crate::lane::global_sleep;
 /// Maximum number of frames in flight per traffic class (such as Raft or RPC) in each direction of a link.
 const QUEUE_FRAMES: usize = 1_000;
 
-/// Maximum frame size.
 const FRAME_BYTES: usize = 16 << 20;
 
 /// A Raft frame longer than this is assumed to carry log entries. Heartbeats, votes and their replies are shorter.
@@ -113,7 +112,6 @@ struct QueueState {
     traffic: TrafficCounts,
 }
 
-/// The result of polling a node's inbox.
 enum InboxPoll {
     Event(LinkEvent),
     /// The next event is due in this many microseconds.
@@ -345,7 +343,6 @@ impl QueueState {
         }
     }
 
-    /// Drops the events that match `is_lost` from a node's inbox.
     fn drop_events(&mut self, node: NodeId, is_lost: impl Fn(&LinkEvent) -> bool) {
         let Some(inbox) = self.inboxes.get_mut(&node) else { return };
         let before = inbox.len();

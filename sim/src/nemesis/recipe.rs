@@ -12,7 +12,6 @@ use crate::config::FaultClass;
 pub struct Recipe {
     /// The generator's name. Its hash is mixed into the seed, so that each generator gets independent random numbers.
     pub name: &'static str,
-    /// The function that generates the scheduled faults.
     make: fn(&mut Prng, &RecipeParams) -> Vec<ScheduledAct>,
 }
 
@@ -290,7 +289,6 @@ fn client_link_faults(rng: &mut Prng, scene: &RecipeParams) -> Vec<ScheduledAct>
     })
 }
 
-/// Temporarily partitions pairs of nodes.
 fn partition_pairs(rng: &mut Prng, scene: &RecipeParams) -> Vec<ScheduledAct> {
     repeat_up_to(rng, 8, |rng| {
         let (at_ms, node) = random_time_and_node(rng, scene);
@@ -302,7 +300,6 @@ fn partition_pairs(rng: &mut Prng, scene: &RecipeParams) -> Vec<ScheduledAct> {
     })
 }
 
-/// Isolates one node from all others.
 fn isolate_node(rng: &mut Prng, scene: &RecipeParams) -> Vec<ScheduledAct> {
     let (at_ms, node) = random_time_and_node(rng, scene);
     let for_ms = rng.between(500, 5_000);

@@ -23,7 +23,6 @@ const LEADER_PAUSE_MS: u64 = 5_500;
 /// Duration of the longest scenario.
 pub const PLAY_MS: u64 = 8_000;
 
-/// A builder for the fault schedule of a scenario.
 struct PlayBuilder {
     begins_ms: u64,
     acts: Vec<ScheduledAct>,

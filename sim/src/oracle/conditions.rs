@@ -18,7 +18,6 @@ use crate::violation::{CheckResult, require};
 use crate::workload::checks::Oracle;
 use crate::workload::replies;
 
-/// Nanoseconds in a millisecond.
 const NS_PER_MS: u64 = 1_000_000;
 
 /// A submitted write and the conditions attached to it.

@@ -57,7 +57,6 @@ impl BucketFiles for VisibleFiles<'_> {
     }
 }
 
-/// The durable files of one bucket.
 struct DurableFiles<'a, D> {
     device: &'a D,
     dir: &'a Path,
@@ -114,7 +113,6 @@ struct UndoRecord {
     events: Vec<u128>,
 }
 
-/// Describes an event's position on disk for a violation message.
 fn format_position(found: Option<(u16, u64, u64)>) -> String {
     match found {
         Some((partition, sequence, version)) => {

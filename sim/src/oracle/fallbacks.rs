@@ -16,10 +16,8 @@ use crate::violation::{CheckResult, require};
 /// The length of a segment's header, which the first frame follows.
 const HEADER_BYTES: u64 = 4_096;
 
-/// The offset of the event count in a frame.
 const EVENT_COUNT_OFFSET: u64 = 22;
 
-/// The offset of the first delta in a checkpoint.
 const FIRST_DELTA_OFFSET: u64 = 8_192;
 
 /// Something that can make a fallback necessary.

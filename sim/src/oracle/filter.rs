@@ -11,7 +11,6 @@ use crate::history::SeenEvent;
 use crate::violation::{CheckResult, require};
 use crate::workload::checks::Oracle;
 
-/// Nanoseconds in a millisecond.
 const NS_PER_MS: u64 = 1_000_000;
 
 /// The criteria by which a read selects events.

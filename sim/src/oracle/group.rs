@@ -132,7 +132,6 @@ pub struct GroupModel {
     era: usize,
 }
 
-/// Returns the partition and stream id of an event.
 fn stream_of(event: &SeenEvent) -> Stream {
     (event.partition, event.stream.clone())
 }

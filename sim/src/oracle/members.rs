@@ -72,7 +72,6 @@ impl MemberHistory {
         0..u16::try_from(self.first.len()).unwrap_or(u16::MAX)
     }
 
-    /// Returns the membership in effect at the reader's position.
     fn membership_at(&self, bucket: u16, reader: &LogReader) -> Arc<Membership> {
         let own = reader.membership().filter(|change| self.is_from_this_era(bucket, change));
         own.or(self.first.get(usize::from(bucket))).cloned().unwrap_or_default()

@@ -30,7 +30,6 @@ pub struct OrderModel {
     pub is_enabled: bool,
 }
 
-/// Returns the sort key of a durable event in ordered reads.
 pub(super) fn sort_key(disk_log: &DiskLog, event: &SeenEvent) -> SortKey {
     (disk_log.append_times().time_of(event.id).unwrap_or(0), event.partition, event.sequence)
 }

@@ -138,7 +138,6 @@ impl<'a> ReplicaLogs<'a> {
         self.numbered_hosts(bucket).filter(|it| has_it(it)).take(enough).count()
     }
 
-    /// Describes where a machine's readable log ends, for a violation message.
     fn describe_log_end(&self, machine: &SimHost, bucket: u16) -> String {
         let (image, mut reader) = (self.durable_files(machine, bucket), LogReader::new(bucket));
         let mut events = 0;

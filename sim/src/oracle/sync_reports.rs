@@ -46,7 +46,6 @@ struct SyncChecker {
 }
 
 impl SyncChecker {
-    /// Checks the fields of a `bucket.synced` event.
     fn check(&self, fields: &[(&'static str, u64)]) -> CheckResult {
         let &[("b", bucket), ("segment", segment), _, ("end", end)] = fields else {
             return Err(Violation::new("syncs", "unknown-report", format!("{fields:?}")));

@@ -150,7 +150,6 @@ fn is_write(event: &DiskEvent) -> bool {
     matches!(event.action, Write | Truncate)
 }
 
-/// Returns the path of the file after the event.
 fn resulting_path(event: &DiskEvent) -> &Path {
     if let Rename(to) = &event.action { to } else { &event.path }
 }

@@ -45,7 +45,6 @@ impl SeekTarget {
     }
 }
 
-/// The term and append time of a transaction in a log.
 #[derive(Debug, Clone, Copy)]
 struct TermAndTime {
     term: u64,

@@ -25,7 +25,6 @@ const WINDOW: Duration = Duration::from_secs(6);
 /// The appends through each node in a window. They are so few that they seldom share a message.
 const APPENDS: u32 = 120;
 
-/// The messages between the nodes.
 pub(super) struct MessageRates {
     pub(super) idle_per_node_and_second: f64,
     /// The messages above the idle rate.

@@ -37,7 +37,6 @@ pub(super) struct Cluster {
     world: SimHost,
 }
 
-/// What a node is to a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     Leader,

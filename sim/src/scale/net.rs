@@ -13,7 +13,6 @@ use tokio::sync::mpsc;
 
 use crate::link::filter::FilteredLink;
 
-/// The time of a round trip between two nodes.
 pub(super) const ROUND_TRIP: Duration = Duration::from_millis(10);
 
 const CHUNK_BYTES: usize = 4 << 10;

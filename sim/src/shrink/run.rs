@@ -158,7 +158,6 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Removes individual requests from pipelines.
     fn shrink_requests(&mut self) {
         for client in 0..self.best.clients.len() {
             let steps = self.best.clients.get(client).map_or(0, |client| client.steps.len());

@@ -14,7 +14,6 @@ const LAST_EVENTS: usize = 15;
 /// Maximum line width in characters.
 const WIDTH: usize = 100;
 
-/// The displayed state of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct NodeDisplay {
     /// The node's status symbol: `+` up, `-` down, `!` without power, `Z` paused.

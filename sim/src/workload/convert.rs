@@ -93,7 +93,6 @@ pub(super) fn to_failure(error: &AppendError) -> AppendFailure {
     }
 }
 
-/// Returns the numeric code of a failure for the trace.
 pub(super) fn failure_code(failure: &AppendFailure) -> u64 {
     match failure {
         AppendFailure::WrongVersion { .. } => 1,

@@ -9,9 +9,7 @@ use uuid::Uuid;
 use crate::history::SeenEvent;
 use crate::violation::{CheckResult, Violation};
 
-/// A parsed pub/sub message.
 pub(crate) enum Message {
-    /// An event.
     Event(Box<SeenEvent>),
     /// The error that ended the subscription.
     Error(String),

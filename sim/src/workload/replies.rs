@@ -83,7 +83,6 @@ pub enum AppendForm {
     Queued,
 }
 
-/// Nanoseconds per millisecond.
 const NS_PER_MS: u64 = 1_000_000;
 
 /// Parses the subscription id from a reply to `ESUB` or `EPSUB`.

@@ -42,7 +42,6 @@ impl RequestId {
     }
 }
 
-/// Nanoseconds per millisecond.
 const NS_PER_MS: u64 = 1_000_000;
 
 /// The base of client-supplied timestamps, in milliseconds since 1970.

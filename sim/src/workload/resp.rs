@@ -9,12 +9,10 @@ use sierradb_protocol::{ErrorCode, Value};
 /// Maximum nesting depth of arrays and maps. The server's replies have at most four levels.
 const MAX_DEPTH: u32 = 16;
 
-/// The reason why no value could be decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DecodeError {
     /// The input is incomplete, and needs at least this many bytes in total.
     Short(usize),
-    /// The input is not a valid reply.
     Malformed(String),
 }
 

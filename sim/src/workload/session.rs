@@ -28,7 +28,6 @@ use crate::violation::{CheckResult, Violation, require};
 /// Port of the servers.
 pub const PORT: u16 = 9_090;
 
-/// How long a client waits for a connection.
 const CONNECT_MS: u64 = 1_000;
 
 /// Reply timeout during the fault phase, after which the client drops the connection.
@@ -37,7 +36,6 @@ const TIMEOUT_MS: u64 = 2_000;
 /// Reply timeout after the faults have ended.
 const HEALTHY_TIMEOUT_MS: u64 = 8_000;
 
-/// Delay between connection attempts.
 const RETRY_MS: u64 = 40;
 
 /// Delay before acknowledging pushed events, so that subscription flow-control windows sometimes fill up.
@@ -66,7 +64,6 @@ pub struct Session {
     pub(super) stream_pager: StreamPager,
 }
 
-/// A connection and its outstanding requests.
 struct Connection {
     wire: RespConnection,
     since_ms: u64,
@@ -75,7 +72,6 @@ struct Connection {
     awaited: VecDeque<PendingReply>,
 }
 
-/// Why work on a connection stopped.
 enum SessionError {
     Broken(WireError),
     Violation(Violation),
@@ -193,7 +189,6 @@ impl Session {
         !self.has_post_fault_reply(line) && now_ms() > line.heard_ms + HEARTBEAT_MS
     }
 
-    /// Returns whether the server has replied on this connection since fault injection ended.
     fn has_post_fault_reply(&self, line: &Connection) -> bool {
         matches!(self.ctx.phase.get(), Phase::Quiet(from) if line.answered_ms > from)
     }
@@ -218,7 +213,6 @@ impl Session {
         Ok(())
     }
 
-    /// Waits for all outstanding replies, up to the timeout.
     async fn await_replies(&mut self) -> CheckResult {
         let answered = timeout_after(self.timeout_ms(), self.receive(0)).await;
         match answered {
@@ -414,7 +408,6 @@ impl Session {
         }
     }
 
-    /// Returns the index in `followers` of the subscription that a pub/sub frame belongs to.
     fn subscriber_index(&self, items: &[Value]) -> Option<usize> {
         let name = items.get(1)?.bytes().ok()?;
         self.followers.iter().position(|follower| follower.channel.as_ref() == Some(&name))

@@ -33,7 +33,6 @@ pub struct RespConnection<S = TurmoilStream> {
     buffer: Vec<u8>,
 }
 
-/// Maximum size of one socket read.
 const READ_BYTES: usize = 16 << 10;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {

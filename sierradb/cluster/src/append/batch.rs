@@ -36,13 +36,11 @@ impl AppendBatch {
         Self { arrival, transactions, marks, answers, bytes: 0 }
     }
 
-    /// Whether `transaction` fits within the batch's count and size limits.
     pub(crate) fn has_room(&self, transaction: &Transaction) -> bool {
         self.transactions.len() < PARCEL_APPENDS.get()
             && self.bytes.saturating_add(size_bytes(transaction)) <= PARCEL_BYTES.get()
     }
 
-    /// Adds a transaction for `partition`, and returns a future for its result.
     pub(crate) fn push(&mut self, partition: PartitionId, transaction: Transaction) -> ReplyFuture {
         self.bytes = self.bytes.saturating_add(size_bytes(&transaction));
         let number = self.transactions.len();
@@ -59,7 +57,7 @@ fn size_bytes(transaction: &Transaction) -> u64 {
     transaction.size_bytes().saturating_add(conditions_bytes(transaction))
 }
 
-/// Stores the results of a batch's appends until each append's `ReplyFuture` future collects its result.
+/// Stores the results of a batch's appends until each append's `ReplyFuture` collects its result.
 struct ReplySlots {
     slots: Vec<ReplySlot>,
     /// Whether the sender was dropped, so that no more results will arrive.
@@ -76,7 +74,6 @@ struct ReplySlot {
 pub(crate) struct ReplySender(Arc<Mutex<ReplySlots>>);
 
 impl ReplySender {
-    /// Stores the result of the append at position `number` in the batch, and wakes the task that waits for it.
     pub(crate) fn send(&self, number: usize, answer: AppendReply) {
         let waker = {
             let mut answers = lock(&self.0);
@@ -89,7 +86,6 @@ impl ReplySender {
         }
     }
 
-    /// Returns true if any caller is still waiting for the result of an append in this batch.
     pub(crate) fn has_waiters(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -106,7 +102,6 @@ impl Drop for ReplySender {
     }
 }
 
-/// A future for the result of one append in a batch.
 pub(crate) struct ReplyFuture {
     answers: Arc<Mutex<ReplySlots>>,
     number: usize,

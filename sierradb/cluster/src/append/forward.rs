@@ -34,7 +34,6 @@ use crate::message::{Rpc, WireAppendError, WireAppendResult};
 use crate::peers::{CallId, Peers};
 use crate::replication::{ReplicaHandle, Replicas};
 
-/// A batch that is being forwarded, with its retry state.
 pub(crate) struct ForwardedBatch {
     pub(crate) bucket_id: u16,
     arrival: Arrival,
@@ -50,7 +49,6 @@ pub(crate) struct ForwardedBatch {
     checked_with: Option<(NodeId, u64)>,
 }
 
-/// An append whose caller has not received a result yet.
 struct UnansweredAppend {
     /// The append's position in the batch.
     number: usize,
@@ -60,7 +58,6 @@ struct UnansweredAppend {
     last_refusal: Option<AppendError>,
 }
 
-/// One in-flight attempt to store the unanswered appends.
 struct AppendAttempt {
     /// The leader that the attempt went to, and its term.
     leader: (NodeId, u64),
@@ -68,7 +65,6 @@ struct AppendAttempt {
     outcomes: Fut<'static, Vec<Outcome>>,
 }
 
-/// The outcome of an attempt for one append.
 enum Outcome {
     /// A definite result.
     Final(AppendReply),
@@ -169,7 +165,6 @@ pub(crate) struct AppendRouter {
     pub(super) peers: Arc<Peers>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) leaders: Arc<Leaders>,
-    /// The queue of unanswered appends for each bucket.
     queues: Vec<Arc<AppendQueue>>,
     /// Pauses new appends while a backup takes its snapshot.
     pub(crate) gate: AppendPause,
@@ -371,7 +366,6 @@ impl AppendRouter {
         Some(AppendAttempt { leader, outcomes: Box::pin(outcomes) })
     }
 
-    /// Starts the appends, in order, in the local database as the leader of `term`.
     fn begin_local(
         &self,
         term: u64,
@@ -411,7 +405,6 @@ impl AppendRouter {
         answers
     }
 
-    /// Awaits the outcomes of an attempt that was sent to another node.
     async fn remote_outcomes(
         self: Arc<Self>,
         bucket_id: u16,

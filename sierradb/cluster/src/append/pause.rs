@@ -10,7 +10,6 @@ use tokio::sync::Notify;
 
 use crate::base::limits::PAUSE_TIMEOUT;
 
-/// Pauses new appends for a limited time.
 #[derive(Default)]
 pub(crate) struct AppendPause {
     /// The monotonic time in ns at which appends resume; 0 if they are not paused.
@@ -28,7 +27,6 @@ impl AppendPause {
         }
     }
 
-    /// Waits until appends resume, for at most `PAUSE_TIMEOUT`.
     pub(crate) async fn wait_until_resumed(&self, io: &Io) {
         if self.until.load(Ordering::Relaxed) == 0 {
             return;

@@ -44,7 +44,6 @@ struct QueueState {
     stored: BTreeMap<u16, u64>,
 }
 
-/// The state of a queued batch.
 struct QueuedBatch {
     destination: Option<Destination>,
     /// Notified when the earlier batches are in flight or finished.
@@ -54,7 +53,6 @@ struct QueuedBatch {
     marks: Vec<AppendId>,
 }
 
-/// The destination of a batch in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Destination {
     /// The leader and its term.
@@ -72,7 +70,7 @@ pub(crate) struct QueueSlot {
 
 impl AppendQueue {
     /// Adds an append to the last batch. The returned flag is true if that started a new batch, which the caller must
-    /// then `take`.
+    /// then take with `take_batch`.
     pub(crate) fn push(
         &self,
         partition: PartitionId,
@@ -112,7 +110,6 @@ impl AppendQueue {
 }
 
 impl QueueState {
-    /// Adds an entry at the end of the queue and returns its number.
     fn add_batch(&mut self) -> u64 {
         let number = self.next_number;
         self.next_number += 1;
@@ -181,7 +178,6 @@ impl QueueSlot {
         marks
     }
 
-    /// Records that appends of this batch were stored in `partitions`.
     pub(crate) fn record_stored(&self, partitions: impl Iterator<Item = u16>) {
         let mut state = lock(&self.queue.0);
         if state.places.range(..self.number).next().is_some() {
@@ -198,7 +194,6 @@ impl QueueSlot {
         state.stored.get(&partition).is_some_and(|number| *number > self.number)
     }
 
-    /// Whether this batch is the first in the queue.
     pub(crate) fn is_first(&self) -> bool {
         lock(&self.queue.0).places.range(..self.number).next().is_none()
     }

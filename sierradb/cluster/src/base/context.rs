@@ -45,7 +45,6 @@ impl NodeContext {
         self.spawn_until_shutdown(role, peer.0.into(), body);
     }
 
-    /// Spawns a task that is cancelled when the node stops.
     pub(crate) fn spawn_until_shutdown(
         &self,
         role: &'static str,

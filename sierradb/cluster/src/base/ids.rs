@@ -11,7 +11,6 @@ pub(crate) fn replica_id(number: u32, node: NodeId) -> u64 {
     u64::from(number) << 32 | u64::from(node.0)
 }
 
-/// Returns the id of the node that hosts a replica.
 pub(crate) fn node_of(replica: u64) -> NodeId {
     NodeId(u32::try_from(replica & u64::from(u32::MAX)).expect("the value is masked to 32 bits"))
 }

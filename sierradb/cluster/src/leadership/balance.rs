@@ -18,7 +18,6 @@ use super::Leaders;
 use crate::base::limits::{BALANCE_AFTER, BALANCE_AFTER_MAX, BALANCE_INTERVAL, CALL_TIMEOUT};
 use crate::replication::ReplicaHandle;
 
-/// The backoff between a node's requests for leadership.
 struct BalanceBackoff {
     usual: Duration,
     now: Duration,

@@ -13,7 +13,6 @@ use sierradb_io::{Mono, site};
 use super::Leaders;
 use crate::base::limits::{BALANCE_AFTER_MAX, HANDOVER_TIMEOUT, STALL_MIN, STARVED_AFTER, TICK};
 
-/// The recent stalls of this process.
 #[derive(Default)]
 struct StallTracker {
     /// The time lost in stalls, less half of the time for which the process has run since.

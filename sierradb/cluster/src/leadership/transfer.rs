@@ -24,7 +24,6 @@ pub trait Coordinator: Send + Sync {
 }
 
 impl Leaders {
-    /// Asks the leader of a bucket to let another node lead.
     pub(crate) fn request_transfer(&self, bucket_id: u16, leader: NodeId, to: NodeId) {
         if leader == self.cx.id {
             self.transfer_to_node(bucket_id, to);
@@ -35,7 +34,6 @@ impl Leaders {
         }
     }
 
-    /// Transfers the leadership of a bucket to the voter on node `to`, if this node leads it.
     pub(crate) fn transfer_to_node(&self, bucket_id: u16, to: NodeId) {
         if let Some(handle) = self.replicas.handle(bucket_id).filter(|handle| handle.is_leader()) {
             let heir = handle.members().voters.into_iter().find(|id| node_of(*id) == to);

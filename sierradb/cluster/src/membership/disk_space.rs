@@ -20,7 +20,6 @@ use crate::read::ReadMode;
 use crate::replication::ReplicaHandle;
 
 impl Reconciler {
-    /// Returns this node's disk problems, for the report that it sends to its peers.
     pub(super) fn disk_problems(&self) -> DiskProblems {
         let handles = self.replicas.all();
         let buckets = |is_it: fn(&ReplicaHandle) -> bool| {

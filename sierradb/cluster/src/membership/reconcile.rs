@@ -32,7 +32,6 @@ struct LeaderState {
     logged_stage: Option<(MoveStage, u32)>,
 }
 
-/// The inputs of one reconciliation pass.
 struct PassInput {
     now: Mono,
     layout: Arc<Topology>,
@@ -43,7 +42,6 @@ struct PassInput {
     outdated: Option<NodeId>,
 }
 
-/// The state of the reconciliation task.
 pub(crate) struct Reconciler {
     pub(super) cx: Arc<NodeContext>,
     pub(super) peers: Arc<Peers>,
@@ -278,7 +276,6 @@ impl LeaderState {
         Some((stage, node.0))
     }
 
-    /// Logs the stage of a move when it changes.
     fn log_stage(&mut self, bucket: u16, stage: Option<(MoveStage, u32)>) {
         if std::mem::replace(&mut self.logged_stage, stage) == stage {
             return;

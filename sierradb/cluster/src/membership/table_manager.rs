@@ -319,7 +319,7 @@ impl TableManager {
         }
     }
 
-    /// Waits for a node table that `offer` has queued. Only one task may call this at a time. Cancel-safe.
+    /// Waits for a node table that `queue_table` has queued. Only one task may call this at a time. Cancel-safe.
     pub(crate) async fn next_queued_table(&self) -> NodeTable {
         loop {
             self.offer.1.notified().await;

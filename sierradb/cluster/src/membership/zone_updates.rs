@@ -17,7 +17,6 @@ use crate::base::limits::{CALL_TIMEOUT, TABLE_TIMEOUT};
 use crate::read::ReadMode;
 use crate::topology::{NodeRow, NodeTable, TableError, Zones};
 
-/// Why the zones could not be recorded.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ZoneUpdateError {
     #[error(transparent)]

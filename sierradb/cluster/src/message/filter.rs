@@ -32,7 +32,6 @@ enum WireCondition {
     Absent { selector: WireSelector, from: u64 },
 }
 
-/// The wire form of a [`Search`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WireSearch {
     alternatives: Vec<WireSelector>,

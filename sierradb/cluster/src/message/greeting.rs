@@ -83,7 +83,6 @@ pub(crate) struct TableTrailer {
 }
 
 impl Greeting {
-    /// Replaces the node table that the greeting carries.
     pub(crate) fn set_table(&mut self, table: &NodeTable) {
         self.members = table.rows.iter().map(|row| (row.node().0, row.incarnation)).collect();
         self.sequel = Some(TableTrailer { table: Some(table.clone()) });
@@ -109,7 +108,6 @@ impl Greeting {
         self.sequel.is_none()
     }
 
-    /// Returns the sender's [`PROTOCOL`].
     pub(crate) fn protocol(&self) -> u32 {
         self.extras.as_ref().map_or(0, |extras| extras.protocol)
     }

@@ -47,7 +47,6 @@ const KINDS: [(u8, MessageType); 12] = [
     (12, MessageType::MsgReadIndexResp),
 ];
 
-/// Why a Raft message failed to decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MessageError {
     #[error("message is truncated after {len} bytes")]

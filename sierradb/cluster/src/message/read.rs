@@ -7,7 +7,6 @@ use uuid::Uuid;
 
 use super::WireSearch;
 
-/// A read request to another node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ReadRequest {
     Event {
@@ -70,7 +69,6 @@ pub(crate) enum ReadRequest {
     },
 }
 
-/// The wire form of a `ReadRange`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WireRange {
     start: u64,
@@ -80,7 +78,6 @@ pub(crate) struct WireRange {
     max_bytes: u64,
 }
 
-/// The reply to a forwarded read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ReadReply {
     Events {
@@ -146,7 +143,6 @@ impl From<WireMatches> for Matches {
     }
 }
 
-/// The wire form of an `EventRecord`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WireEvent {
     event_id: Uuid,

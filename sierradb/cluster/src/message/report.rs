@@ -9,7 +9,6 @@ use sierradb::replica::Membership;
 
 use super::rpc::default_if_missing;
 
-/// A node's report on its replicas and its disk.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
     /// A random id of the sender's process.
@@ -40,7 +39,6 @@ pub(crate) struct DiskProblems {
     pub(crate) reserve_grants: BTreeMap<u16, u64>,
 }
 
-/// A replica that the reporting node holds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ReplicaReport {
     pub(crate) bucket_id: u16,
@@ -124,7 +122,6 @@ pub enum MoveStage {
 }
 
 impl NodeReport {
-    /// Whether the reporting node holds replica `id` of a bucket.
     pub(crate) fn has_replica(&self, bucket_id: u16, id: u64) -> bool {
         let at = self.replicas.binary_search_by_key(&bucket_id, |held| held.bucket_id);
         at.ok().and_then(|at| self.replicas.get(at)).is_some_and(|held| held.id == id)

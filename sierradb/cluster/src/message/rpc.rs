@@ -133,7 +133,7 @@ impl Rpc {
     }
 }
 
-/// The requests and replies that [`crate::repair_entries`] uses. They require protocol version 1.
+/// The requests and replies that [`crate::repair`] uses. They require protocol version 1.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum RepairCall {
     /// Asks for the fingerprints of up to `count` entries from index `first` on.
@@ -164,7 +164,6 @@ pub(crate) enum RequiredRole {
 /// The fingerprints of a range of entries in a replica's log, for comparison with another replica's log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LogSample {
-    /// The replica's term.
     pub(crate) term: u64,
     /// The index of the last entry in the replica's log, whether or not it is durable.
     pub(crate) last_index: u64,

@@ -33,7 +33,6 @@ const MAY_REPEAT: u8 = 1;
 const HAS_TIME: u8 = 2;
 const IS_NOTE: u8 = 4;
 
-/// Why a forwarded transaction failed to decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
     #[error("transaction is truncated")]

@@ -75,7 +75,6 @@ pub(crate) struct JoiningNode<'a> {
     pub(crate) record: &'a mut ClusterFile,
     /// The settings of the cluster to join. Their database id (`identity`) is nil if that cluster may not exist yet.
     pub(crate) charter: &'a ClusterSpec,
-    /// The nodes to send greetings to.
     pub(crate) peers: Vec<NodeId>,
     pub(crate) has_entries: bool,
 }

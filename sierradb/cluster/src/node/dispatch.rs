@@ -26,7 +26,6 @@ use crate::read::SMALL_REPLY_BYTES;
 use crate::topology::NodeRow;
 
 impl NodeParts {
-    /// Receives and dispatches link events until the node stops.
     pub(super) async fn dispatch_loop(self: Arc<Self>, mut trust: PeerTrust) {
         // Greet all members again: the bootstrap consumed their `Up` events, and kept only part of their greetings.
         let nodes = trust.table().rows.iter().map(NodeRow::node);
@@ -224,7 +223,6 @@ impl NodeParts {
         }
     }
 
-    /// Routes the Raft messages of a frame to their replicas.
     fn route_raft_messages(&self, peer: NodeId, mut frame: Bytes) {
         loop {
             let (group, message) = match take_message(&mut frame) {
@@ -363,7 +361,6 @@ impl NodeParts {
         }
     }
 
-    /// Handles a report from another node.
     fn handle_report(&self, peer: NodeId, place: (LinkEpoch, u64), report: NodeReport) {
         let mut terms = BTreeMap::new();
         for ReplicaReport { bucket_id, members, lead, .. } in &report.replicas {
@@ -395,7 +392,6 @@ impl NodeParts {
         self.cx.spawn_handler(role, id.peer, async move { calls.reply(id, reply.await) });
     }
 
-    /// Passes the request of another node to the coordinator.
     fn serve_coordinator(self: &Arc<Self>, id: CallId, request: Bytes) {
         let this = Arc::clone(self);
         self.cx.spawn_handler("coordinate", id.peer, async move {

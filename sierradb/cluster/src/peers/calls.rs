@@ -206,7 +206,6 @@ impl RpcEndpoint {
         self.dropped_replies.load(Ordering::Relaxed)
     }
 
-    /// Delivers a reply to the caller that is waiting for it.
     pub(crate) fn deliver_reply(&self, id: CallId, content: Rpc) {
         let mut state = lock(&self.state);
         let is_asked = state.waiting.get(&id.number).is_some_and(|(asked, _)| *asked == id.peer);
@@ -240,7 +239,6 @@ impl RpcEndpoint {
         is_in_line
     }
 
-    /// Marks an append batch from `peer` as in flight.
     pub(crate) fn track_batch(self: &Arc<Self>, peer: NodeId, bucket_id: u16) -> InFlightBatch {
         let mut state = lock(&self.state);
         state.last_work += 1;

@@ -22,13 +22,11 @@ const NAME: &str = "cluster";
 /// The maximum number of bytes that are read from the `cluster` file.
 const MAX_BYTES: usize = 32 << 20;
 
-/// The contents of the file `cluster`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterFile {
     /// The file format. It becomes 2 once the members differ from the configured ones, so that older versions refuse
     /// the file.
     format: u32,
-    /// This node's id.
     pub(crate) node: u32,
     /// A random id of this data directory.
     pub(crate) incarnation: Uuid,
@@ -87,7 +85,6 @@ pub(crate) struct Member {
     pub(crate) key: String,
 }
 
-/// An error from reading or writing the record.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterFileError {
     #[error(transparent)]
@@ -102,7 +99,6 @@ impl ClusterFile {
         Self { format: 1, node: node.0, incarnation, ..Self::default() }
     }
 
-    /// Reads the record in `dir`, if there is one.
     pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, ClusterFileError> {
         let (world, dir) = (io.clone(), dir.to_owned());
         let read = on_own_thread(io, async move { Self::read(&world, &dir).await });
@@ -150,13 +146,11 @@ impl ClusterFile {
         peers
     }
 
-    /// Returns the data directory id (incarnation) of each member, by node id.
     pub(crate) fn incarnations(&self) -> BTreeMap<u32, Uuid> {
         let number = |name: &String| name.parse().unwrap_or(0);
         self.members.iter().map(|(name, it)| (number(name), it.incarnation)).collect()
     }
 
-    /// Returns the id of the cluster's database.
     pub(crate) fn database_id(&self) -> Uuid {
         let stored = self.table.as_ref().map(|table| table.charter.identity);
         stored.unwrap_or_else(|| derive_database_id(&self.incarnations()))
@@ -228,7 +222,6 @@ impl ClusterFile {
         Ok(stored.await.ok_or_else(interrupted)??)
     }
 
-    /// Whether this directory has founded or joined a cluster.
     pub(crate) fn has_cluster(&self) -> bool {
         !self.members.is_empty()
     }

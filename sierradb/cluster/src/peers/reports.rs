@@ -44,7 +44,6 @@ impl ReportCache {
         }
     }
 
-    /// Discards the report of a node that is down or was replaced.
     pub(crate) fn remove(&self, node: NodeId) {
         lock(&self.heard).remove(&node);
     }
@@ -96,7 +95,6 @@ impl Reports {
     }
 }
 
-/// The report of a bucket's leader.
 pub(crate) struct ReportedLeader<'a> {
     pub(crate) held: &'a ReplicaReport,
     pub(crate) lead: &'a LeaderReport,

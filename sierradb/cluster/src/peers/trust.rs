@@ -248,7 +248,6 @@ impl PeerTrust {
         Ok(())
     }
 
-    /// Returns the number of startups of this directory.
     pub(crate) fn boot_count(&self) -> u64 {
         self.record.boot
     }
@@ -258,7 +257,6 @@ impl PeerTrust {
         self.trusted.keys().copied()
     }
 
-    /// Whether a peer's greeting on this link was accepted.
     pub(crate) fn is_trusted(&self, peer: NodeId, epoch: LinkEpoch) -> bool {
         self.trusted.get(&peer) == Some(&epoch)
     }

@@ -101,7 +101,6 @@ pub(super) fn unfiltered_range(range: WireRange) -> WireRange {
     range.into()
 }
 
-/// Collects the events that match a search, until the event count or byte limit of `range` is reached.
 struct MatchCollector<'a> {
     search: &'a Search,
     range: ReadRange,

@@ -54,7 +54,6 @@ impl ReadPermits {
         lock(&self.last_large).get(&bucket_id).copied()
     }
 
-    /// Returns the slots for large replies to `peer`.
     pub(crate) fn large_reply_slots(&self, peer: NodeId) -> Arc<Semaphore> {
         self.semaphore(peer, PermitPool::LargeReplies)
     }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
-/// The number of readers that need a task.
 #[derive(Default)]
 pub(crate) struct ReaderCount {
     readers: AtomicUsize,
@@ -27,7 +26,6 @@ impl ReaderCount {
         self.readers.load(Ordering::SeqCst) > 0
     }
 
-    /// Waits until there is a reader.
     pub(crate) async fn wait_for_reader(&self) {
         loop {
             let began = self.began.notified();

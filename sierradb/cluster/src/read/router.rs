@@ -34,7 +34,6 @@ pub(crate) struct ReadRouter {
     /// For each bucket, the readers that wait for its new events.
     pub(super) watched: Vec<PollState>,
     pub(crate) read_permits: ReadPermits,
-    /// The clients that want local reads.
     pub(crate) local_readers: Arc<ReaderCount>,
     /// The newest append time that a leader has reported to an ordered read.
     pub(super) remote_event_ns: AtomicU64,
@@ -202,7 +201,6 @@ impl ReadRouter {
         Ok(event.inspect(|it| self.record_remote_read(it.partition_id)))
     }
 
-    /// Looks up an event in the local replica of a bucket, after `catch_up`.
     async fn read_local_event(
         &self,
         bucket_id: u16,
@@ -488,7 +486,6 @@ impl ReadRouter {
         })
     }
 
-    /// Handles a read that another node has forwarded.
     pub(crate) fn serve_read(self: &Arc<Self>, id: CallId, question: ReadRequest) {
         let this = Arc::clone(self);
         let body = async move {

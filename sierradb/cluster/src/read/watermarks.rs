@@ -21,7 +21,6 @@ use crate::replication::{ReplicaHandle, Status};
 /// The first protocol version in which a `Watch` without known watermarks is answered at once.
 const IMMEDIATE_SINCE_PROTOCOL: u32 = 2;
 
-/// The polling state of one bucket.
 #[derive(Default)]
 pub(crate) struct PollState {
     demand: Arc<ReaderCount>,

@@ -22,7 +22,6 @@ impl FingerprintSource for ReplicaLog {
     }
 }
 
-/// The result of a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Comparison {
     Equal,
@@ -32,7 +31,6 @@ pub(crate) enum Comparison {
     Unknown,
 }
 
-/// Two logs to compare.
 pub(crate) struct LogPair<'a, A, B>(pub(crate) &'a A, pub(crate) &'a B);
 
 impl<A: FingerprintSource, B: FingerprintSource> LogPair<'_, A, B> {

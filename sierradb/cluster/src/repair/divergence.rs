@@ -27,7 +27,6 @@ use crate::message::{LogSample, RepairCall, RequiredRole, Rpc};
 use crate::replica::Leadership;
 use crate::replication::{CheckResult, ReplicaHandle, Status, Verification};
 
-/// The index of the first entry of any log.
 const FIRST_INDEX: u64 = 2;
 
 const PENDING: u8 = 0;
@@ -56,7 +55,6 @@ impl VerificationStates {
     }
 }
 
-/// The log of a bucket on another node.
 struct RemoteLog<'a> {
     repairs: &'a Repairer,
     node: NodeId,

@@ -116,7 +116,6 @@ impl Repairer {
         self.cx.io.spawner().dedicated(TaskName { role: "history", key: 1 }, Box::pin(body));
     }
 
-    /// Returns the file `history` for another node.
     pub(crate) async fn history_for_peer(&self) -> Option<(Uuid, Vec<u64>)> {
         self.history.load(&self.cx.io).await.map(|it| (it.parent, it.next_sequences))
     }

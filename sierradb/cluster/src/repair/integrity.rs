@@ -63,7 +63,6 @@ impl ProgressMeter<'_> {
     }
 }
 
-/// The result of scanning one segment for corrupt entries.
 pub(super) enum ScanResult {
     Intact,
     /// An intact copy of every corrupt entry was found in another directory. The first corrupt entry is at this offset.

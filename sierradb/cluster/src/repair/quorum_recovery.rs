@@ -250,7 +250,7 @@ impl QuorumRecovery {
         }
     }
 
-    /// Returns the index in `remains` of the first directory with the most advanced log of a bucket. Only logs that
+    /// Returns the index in `inputs` of the first directory with the most advanced log of a bucket. Only logs that
     /// hold all committed entries qualify. The log with the highest last term may not, because an entry of an older
     /// term can be committed later.
     fn best_input(&self, bucket: u16) -> Option<usize> {

@@ -73,7 +73,6 @@ impl RecoveryInput {
         self.logs.iter().find(|(log, _)| log.bucket_id() == bucket)
     }
 
-    /// Returns the size of a bucket's committed log in bytes.
     pub(super) fn log_bytes(&self, bucket: u16) -> u64 {
         let Some((log, _)) = self.log(bucket) else { return 0 };
         log.segments().into_iter().map(|segment| log.segment_bytes(segment)).sum()

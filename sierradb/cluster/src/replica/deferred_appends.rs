@@ -21,7 +21,6 @@ use crate::base::knobs::{MAX_MESSAGE_BYTES, OWED_ROUNDS};
 use crate::base::limits::MAX_DEFERRAL;
 use crate::replica::Message;
 
-/// The appends that are deferred for one follower.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredAppends {
     to: Option<u64>,
@@ -68,13 +67,11 @@ impl DeferredAppends {
         leaving.into_iter().flatten()
     }
 
-    /// Takes the deferred message, if there is one.
     pub(crate) fn flush(&mut self) -> Option<Message> {
         (self.bytes, self.rounds, self.due) = (0, 0, None);
         self.message.take()
     }
 
-    /// Returns the deadline for flushing the deferred message.
     pub(crate) fn flush_deadline(&self) -> Option<Mono> {
         self.due
     }

@@ -6,11 +6,8 @@ use sierradb::replica::{Membership, Order, ReplicaEntry};
 use super::member_change::ChangeProposal;
 use crate::replica::log_storage::FetchRequest;
 
-/// An input to the replica state machine.
 pub(crate) enum Input {
-    /// One tick has passed.
     Tick,
-    /// A message of another replica.
     Peer(Message),
     /// The replica with this id is currently unreachable.
     Unreachable(u64),
@@ -24,7 +21,6 @@ pub(crate) enum Input {
     Fetched(FetchRequest, Vec<ReplicaEntry>),
     /// Transfer leadership to the replica with this id.
     Transfer(u64),
-    /// Propose a membership change.
     Propose(ChangeProposal),
 }
 

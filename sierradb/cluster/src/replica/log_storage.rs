@@ -17,7 +17,6 @@ use crate::base::knobs::{
     FETCH_CONTEXTS, MAX_COMMITTED_BYTES, MAX_MESSAGE_BYTES, RING_BYTES, RING_SPARE_BYTES,
 };
 
-/// Index of the first entry of any log.
 const FIRST_INDEX: u64 = 2;
 
 /// Overhead that is counted for each entry, in addition to its data.
@@ -39,14 +38,12 @@ impl FetchRequest {
         Self { index, contexts: Vec::new() }
     }
 
-    /// Merges another request for the same entries into this one.
     pub(crate) fn merge(&mut self, other: Self) {
         let room = FETCH_CONTEXTS.get().saturating_sub(self.contexts.len());
         self.contexts.extend(other.contexts.into_iter().take(room));
     }
 }
 
-/// Entries and terms of one log.
 pub(crate) struct LogStorage {
     state: RaftState,
     /// For each term in the log, the index of its first entry and the term number.
@@ -80,7 +77,6 @@ impl LogStorage {
         storage
     }
 
-    /// Index of the last entry.
     pub(crate) fn last_entry_index(&self) -> u64 {
         self.last_index
     }
@@ -140,7 +136,6 @@ impl LogStorage {
         self.fetched.clear();
     }
 
-    /// Takes the disk reads that were requested since the last call.
     pub(crate) fn take_fetch_requests(&mut self) -> Vec<FetchRequest> {
         std::mem::take(self.wanted.get_mut())
     }
@@ -211,12 +206,10 @@ fn size_of_entry(entry: &Entry) -> u64 {
     u64::try_from(entry.data.len()).unwrap_or(u64::MAX).saturating_add(ENTRY_OVERHEAD)
 }
 
-/// Converts an entry to the `raft` crate's type.
 fn to_raft(entry: &ReplicaEntry) -> Entry {
     into_raft(entry.clone())
 }
 
-/// Like `to_raft`, but consumes the entry.
 pub(crate) fn into_raft(entry: ReplicaEntry) -> Entry {
     let (index, term) = (entry.index, entry.term);
     Entry { index, term, data: entry.into_frame(), ..Entry::default() }

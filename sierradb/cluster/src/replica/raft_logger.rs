@@ -3,7 +3,6 @@
 //! Only the text of a line is forwarded. Its key-value pairs can hold whole messages, whose entries contain payloads and
 //! password hashes.
 
-/// Returns the logger that the `raft` crate uses for one group.
 pub(super) fn raft_logger(group: u64) -> slog::Logger {
     slog::Logger::root(TracingDrain { group }, slog::o!())
 }

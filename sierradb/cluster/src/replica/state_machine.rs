@@ -66,7 +66,6 @@ pub(crate) struct Replica {
     pub(super) sent_commits: BTreeMap<u64, u64>,
     /// Whether `Effect::LostEntries` was emitted, which happens only once.
     is_loss_reported: bool,
-    /// Deliberate bugs.
     pub(crate) bugs: DeliberateBugs,
 }
 
@@ -161,7 +160,6 @@ impl Replica {
         self.drain_ready(effects);
     }
 
-    /// Returns the current term and leader.
     pub(crate) fn leadership(&self) -> Leadership {
         Leadership { term: self.node.raft.term, leader: self.node.raft.leader_id }
     }
@@ -188,13 +186,11 @@ impl Replica {
         self.node.raft.raft_log.committed
     }
 
-    /// Returns the number of log entries that are not committed yet.
     pub(crate) fn uncommitted_count(&self) -> u64 {
         let log = &self.node.raft.raft_log;
         log.last_index() - log.committed
     }
 
-    /// Returns the ids of all voters except this replica.
     pub(crate) fn other_voters(&self) -> Vec<u64> {
         self.members.voters.iter().copied().filter(|voter| *voter != self.node.raft.id).collect()
     }
@@ -215,7 +211,6 @@ impl Replica {
         Some(UnappliedEntries { term, committed, entries })
     }
 
-    /// Processes one input, and adds the resulting effects to `effects`.
     pub(crate) fn step(&mut self, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Tick => {
@@ -332,7 +327,6 @@ impl Replica {
         }
     }
 
-    /// Drains every `Ready` into `effects`.
     fn drain_ready(&mut self, effects: &mut Vec<Effect>) {
         self.reset_election_timeout();
         self.maybe_stop_appends(effects);
@@ -427,7 +421,6 @@ impl Replica {
         }
     }
 
-    /// Holds messages until the writes up to `ticket` are durable.
     fn hold_until_durable(&mut self, ticket: u64, held: Vec<Message>, effects: &mut Vec<Effect>) {
         if self.bugs.acks_early.is_on() {
             effects.extend(held.into_iter().map(Effect::Send));

@@ -42,7 +42,6 @@ const COPY_CREDIT_NS: u64 = 20_000_000;
 /// entry must not cause a long pause.
 const LONGEST_COPY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Drives a replica.
 pub(crate) struct Driver {
     io: Io,
     handle: Arc<ReplicaHandle>,
@@ -93,7 +92,6 @@ struct DiskHealth {
     is_unreadable: bool,
 }
 
-/// An event that wakes the driver.
 enum Event {
     Stop,
     Tick,
@@ -102,7 +100,6 @@ enum Event {
     Planned,
     /// The leader's wait for more entries to fill the next replication batch has timed out.
     BatchTimeout,
-    /// The appends deferred for a follower must be flushed.
     FlushDeferred,
     Fetched(FetchResult),
 }

@@ -8,7 +8,6 @@ use sierradb_io::Fut;
 use crate::base::knobs::MAX_FETCHES;
 use crate::replica::log_storage::FetchRequest;
 
-/// A fetch request and the entries that were read for it.
 pub(crate) type FetchResult = (FetchRequest, Vec<ReplicaEntry>);
 
 /// The queue of disk reads for lagging replicas.
@@ -32,7 +31,6 @@ impl FetchQueue {
         }
     }
 
-    /// Begins the next read, if one waits and none is under way.
     pub(crate) fn start_next(&mut self, read: impl FnOnce(u64) -> Fut<'static, Vec<ReplicaEntry>>) {
         if let (None, Some(next)) = (&self.reading, self.wanted.front()) {
             self.reading = Some(read(next.index));

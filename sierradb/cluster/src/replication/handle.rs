@@ -16,7 +16,6 @@ use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, IDLE_TICKS};
 use crate::base::lock;
 use crate::replica::{ChangeProposal, Leadership, Message, Progress, UnappliedEntries};
 
-/// A handle to a local replica.
 pub(crate) struct ReplicaHandle {
     pub(crate) log: ReplicaLog,
     /// The replica's id; 0 if it has lost its record of votes.
@@ -37,14 +36,11 @@ pub(crate) struct ReplicaHandle {
     idle_ticks: AtomicU32,
     pub(crate) freshness: Freshness,
     inbox: Mutex<Inbox>,
-    /// Notified when the inbox has new content.
     pub(crate) inbox_filled: Notify,
     status: Mutex<Status>,
     /// The progress of all replicas. Empty unless this one leads.
     progress: Mutex<Vec<Progress>>,
-    /// The voters whose disks are nearly full.
     low_space_voters: Mutex<Vec<u64>>,
-    /// Notified when the status changes.
     pub(crate) changed: Notify,
 }
 
@@ -56,9 +52,7 @@ pub(crate) struct Inbox {
     pub(crate) readers: Vec<WaitingRead>,
     /// Replicas whose link is down.
     pub(crate) unreachable: BTreeSet<u64>,
-    /// The target of a requested leadership transfer.
     pub(crate) transfer: Option<u64>,
-    /// A requested membership change.
     pub(crate) proposal: Option<ChangeProposal>,
     /// Whether another node has reported that this replica was removed.
     pub(crate) is_removed: bool,
@@ -70,7 +64,6 @@ pub(crate) struct Inbox {
     pub(crate) checked: Vec<(Leadership, CheckResult)>,
 }
 
-/// The status that a replica's driver publishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Status {
     pub(crate) leadership: Leadership,
@@ -144,7 +137,6 @@ impl ReplicaHandle {
         });
     }
 
-    /// Takes the contents of the inbox.
     pub(crate) fn take_inbox(&self) -> Inbox {
         std::mem::take(&mut lock(&self.inbox))
     }

@@ -26,10 +26,8 @@ pub(crate) enum Verification {
     Disputed { leader: u64, index: u64 },
 }
 
-/// How a comparison with a leader ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CheckResult {
-    /// No difference was found.
     Passed,
     /// The entry with this index differs.
     Differs(u64),

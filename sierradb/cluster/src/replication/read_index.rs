@@ -19,7 +19,6 @@ pub(crate) struct WaitingRead {
     pub(crate) can_forward: bool,
 }
 
-/// Readers that wait for the entry at their read index to be applied.
 struct AwaitingApply {
     index: u64,
     ticks: u32,

@@ -19,9 +19,7 @@ pub(crate) struct Replicas {
     hints: Mutex<BTreeMap<u16, (NodeId, u64)>>,
 }
 
-/// This node's state for one bucket.
 struct BucketState {
-    /// This node's replica of the bucket, if it has one.
     handle: Mutex<Option<Arc<ReplicaHandle>>>,
     /// The newest membership of the bucket that any node has reported. While its `index` is 0, it is only a guess based
     /// on the target placement.
@@ -52,7 +50,6 @@ impl Replicas {
         self.buckets.get(usize::from(bucket_id))
     }
 
-    /// Returns this node's replica of a bucket, if it has one.
     pub(crate) fn handle(&self, bucket_id: u16) -> Option<Arc<ReplicaHandle>> {
         lock(&self.bucket(bucket_id)?.handle).clone()
     }
@@ -75,7 +72,6 @@ impl Replicas {
         slot.added.notify_waiters();
     }
 
-    /// Waits until a bucket has a replica here.
     pub(crate) async fn wait_for_replica(&self, bucket_id: u16) -> Arc<ReplicaHandle> {
         let Some(slot) = self.bucket(bucket_id) else { return std::future::pending().await };
         loop {
@@ -188,7 +184,6 @@ impl Replicas {
         holders
     }
 
-    /// Returns the voting nodes of a bucket, except this node.
     pub(crate) fn other_voters(&self, bucket_id: u16) -> Vec<NodeId> {
         let mut holders = self.voters(bucket_id);
         holders.retain(|holder| *holder != self.own);

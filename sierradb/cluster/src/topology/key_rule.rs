@@ -27,7 +27,6 @@ pub fn with_key_rule(id: u128, rule: KeyRule) -> u128 {
 }
 
 impl ClusterSpec {
-    /// Returns the cluster's key rule.
     pub(crate) fn key_rule(&self) -> KeyRule {
         let marked = RULE_PREFIXES.into_iter().find(|it| self.cluster.as_bytes().starts_with(it.1));
         marked.map_or(KeyRule::WholeName, |(rule, _)| rule)

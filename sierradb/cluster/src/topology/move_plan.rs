@@ -88,7 +88,6 @@ pub(crate) enum Decision {
 }
 
 impl Step {
-    /// Returns the replica that the step concerns.
     pub(crate) fn replica(self) -> u64 {
         let (Self::AddLearner(id)
         | Self::Promote(id)

@@ -61,7 +61,6 @@ pub(crate) struct NodeTable {
     pub(crate) zones: Option<Zones>,
 }
 
-/// A node's entry in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeRow {
     node: u32,
@@ -168,7 +167,6 @@ impl ClusterSpec {
         self.cluster.as_u64_pair().0
     }
 
-    /// Returns the ids of the founding nodes.
     pub(crate) fn founders(&self) -> impl Iterator<Item = NodeId> + use<> {
         (1..=u32::from(self.founders)).map(NodeId)
     }
@@ -283,17 +281,14 @@ impl NodeTable {
         self.rows.iter().find(|row| row.node == node.0)
     }
 
-    /// Whether the table lists `incarnation` as the directory of `node`.
     pub(crate) fn has_incarnation(&self, node: NodeId, incarnation: Uuid) -> bool {
         self.row(node).is_some_and(|row| row.incarnation == incarnation)
     }
 
-    /// Returns the nodes in the state `Active`.
     pub(crate) fn active_nodes(&self) -> Vec<NodeId> {
         self.rows.iter().filter(|row| row.state == NodeState::Active).map(NodeRow::node).collect()
     }
 
-    /// Returns the target placement.
     pub(crate) fn target_placement(&self) -> Placement {
         let (charter, active) = (&self.charter, self.active_nodes());
         let nodes = |it: &Vec<u32>| it.iter().copied().map(NodeId).collect();
@@ -313,7 +308,7 @@ impl NodeTable {
     /// Returns the changed table, with `version` not yet updated, or `None` if nothing changes.
     ///
     /// # Errors
-    /// Fails with an [`TableError`] if the node is unknown, too few nodes would remain, or a limit is exceeded.
+    /// Fails with a [`TableError`] if the node is unknown, too few nodes would remain, or a limit is exceeded.
     pub(crate) fn with_change(&self, amendment: TableChange) -> Result<Option<Self>, TableError> {
         let mut next = self.clone();
         match amendment {
@@ -399,7 +394,6 @@ impl NodeTable {
     }
 }
 
-/// A node table and the target placement that follows from it.
 pub(crate) struct Topology {
     pub(crate) table: NodeTable,
     target: Vec<Vec<NodeId>>,
@@ -410,7 +404,6 @@ impl Topology {
         Self { target: table.target_placement(), table }
     }
 
-    /// Returns the nodes that should hold a bucket according to the target placement.
     pub(crate) fn target_nodes(&self, bucket_id: u16) -> &[NodeId] {
         self.target.get(usize::from(bucket_id)).map_or(&[], Vec::as_slice)
     }

@@ -15,7 +15,6 @@ use uuid::Uuid;
 use super::placement::score;
 use super::{ClusterSpec, Placement, Zones};
 
-/// The state of one computation.
 struct ZoneBalancer<'a> {
     zones: &'a Zones,
     seed: u64,

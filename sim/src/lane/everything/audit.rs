@@ -35,13 +35,10 @@ const LIMIT_MS: u64 = 60_000;
 /// Time limit, in seconds, for a server to repair lost data from other replicas.
 const REPAIRED_WITHIN_S: u64 = 20;
 
-/// Time limit for one reply.
 const REPLY_TIMEOUT_MS: u64 = 10_000;
 
-/// Number of events requested per scan.
 const SCAN_COUNT: u64 = 500;
 
-/// Number of pipelined lookups by event id.
 const PIPELINED_LOOKUPS: usize = 100;
 
 /// Maximum number of streams to read. If there are more, the audit samples them.
@@ -101,7 +98,6 @@ fn check_acks(ctx: &RunContext, before: u64) -> CheckResult {
     })
 }
 
-/// A connection that the audit reads through.
 pub(super) struct AuditClient<'a> {
     ctx: &'a RunContext,
     wire: RespConnection,
@@ -164,7 +160,6 @@ async fn read_back(ctx: &RunContext) -> CheckResult {
     wake::check(ctx).await
 }
 
-/// Describes why a connection attempt failed.
 trait ErrText {
     fn err_text(&self) -> String;
 }
@@ -193,7 +188,6 @@ impl<'a> AuditClient<'a> {
         Self::connect_to(ctx, ctx.fleet.member(0)).await
     }
 
-    /// Connects to the server on `machine`.
     pub(super) async fn connect_to(ctx: &'a RunContext, machine: usize) -> CheckResult<Self> {
         let name = &ctx.fleet.machine(machine).name;
         let stream = timeout_after(REPLY_TIMEOUT_MS, TurmoilNet::new(1, 0).dial(name, PORT)).await;

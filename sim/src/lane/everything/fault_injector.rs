@@ -20,7 +20,6 @@ use crate::workload::context::RunContext;
 /// How long a lost request or a transfer of leadership may disturb the cluster. This is the timeout of a request.
 const DISTURBED_MS: u64 = 2_000;
 
-/// An active temporary fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ActiveFault {
     Pause(u8),
@@ -30,7 +29,6 @@ enum ActiveFault {
     Fill(u8),
 }
 
-/// The fault injector, with its pending and active faults.
 #[derive(Debug)]
 pub(super) struct FaultInjector {
     /// Pending faults in descending time order, so the next one is last.
@@ -185,7 +183,6 @@ impl FaultInjector {
         }
     }
 
-    /// Returns the `Fleet`'s key for the link between two machines.
     fn link_key(&self, node: &Node, peer: u8) -> (usize, usize) {
         let peer = usize::from(peer) % self.nodes.max(1);
         (node.number.min(peer), node.number.max(peer))
@@ -270,7 +267,6 @@ impl FaultInjector {
         });
     }
 
-    /// Starts a temporary fault and schedules its end.
     fn begin_temporary(
         &mut self,
         sim: &Sim<'_>,

@@ -10,10 +10,8 @@ use crate::trace::{Actor, Trace};
 /// A message in flight: its sender, its receiver and its sequence number on the connection.
 type Message = (SocketAddr, SocketAddr, u64);
 
-/// Maps each IP address to the server or client that has it.
 pub(super) type ActorsByIp = BTreeMap<IpAddr, Actor>;
 
-/// Tracks the messages in flight.
 #[derive(Debug, Default)]
 pub(super) struct MessageTracer {
     sent: BTreeMap<Message, (u64, u64)>,

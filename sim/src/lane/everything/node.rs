@@ -22,7 +22,6 @@ use crate::workload::context::RunContext;
 /// Minimum delay before restarting a server that has exited.
 const RESTART_DELAY_MS: u64 = 200;
 
-/// A machine with its server.
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) host: SimHost,
@@ -173,7 +172,6 @@ impl Node {
         self.machine().is_running.set(false);
     }
 
-    /// Asks the server to stop.
     pub(super) fn stop(&mut self, down_ms: u64) {
         self.armed.1 = down_ms;
         self.machine().is_serving.store(false, Ordering::Relaxed);

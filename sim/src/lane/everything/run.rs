@@ -53,13 +53,11 @@ const PER_FORWARDED_EVENT_MS: u64 = 400;
 /// How long an idle server may take to write its missing index files.
 const INDEX_LIMIT_MS: u64 = 60_000;
 
-/// How long a server may take to stop.
 const STOP_LIMIT_MS: u64 = 10_000;
 
 /// Number of steps allowed for the remaining tasks of a stopped server to finish.
 const STEPS_AFTER_STOP: u32 = 10;
 
-/// Interval at which the files that identify a data directory are checked.
 const IDENTITY_CHECK_MS: u64 = 2_000;
 
 /// Maximum number of trace lines kept per host when events are recorded.
@@ -237,7 +235,6 @@ fn turmoil_builder(spec: &RunSpec) -> turmoil::Builder {
     builder
 }
 
-/// The state of a running whole-system simulation.
 pub(super) struct Simulation<'a> {
     spec: &'a RunSpec,
     pub(super) ctx: Rc<RunContext>,
@@ -330,7 +327,6 @@ impl Simulation<'_> {
             .try_for_each(|it| check(&fleet.machine(it).host))
     }
 
-    /// Returns what can explain a fallback on `node`.
     fn fallback_causes(&self, node: &Node) -> Vec<Cause> {
         let has_restarted = node.host.boot_count() > 1 || node.machine().disk_changes.get() > 0;
         let has_find = self.spec.roles.iter().any(|it| matches!(it, Role::Find(_)));
@@ -342,7 +338,6 @@ impl Simulation<'_> {
         causes
     }
 
-    /// Runs the fault injection phase.
     fn run_fault_phase(
         &mut self,
         sim: &mut Sim<'_>,

@@ -33,7 +33,6 @@ pub(super) fn check_marks(
     })
 }
 
-/// Checks the syncs and the fallbacks of each machine.
 pub(super) fn check_disks(machines: &[SimHost], observed: &Observations) -> CheckResult {
     let losses = ["rotten", "unread rot", "emptied", "restored", "votes lost"];
     let has_loss = losses.iter().any(|it| observed.counts.contains_key(it));

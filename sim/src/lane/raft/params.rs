@@ -32,7 +32,6 @@ pub(super) struct RunParams {
 }
 
 impl RunParams {
-    /// Returns the storage options of each node.
     pub(super) fn database_options(&self) -> DatabaseOptions {
         DatabaseOptions {
             partition_count: self.partitions,
@@ -44,7 +43,6 @@ impl RunParams {
         }
     }
 
-    /// Generates the cluster, storage and workload parameters for `seed`.
     pub(super) fn generate(seed: u64, nodes: u8) -> Self {
         let mut rng = Prng::new(seed ^ 0x6772_6f75_7000_0001);
         let buckets = rng.pick(&[1, 1, 2]).copied().unwrap_or(1);

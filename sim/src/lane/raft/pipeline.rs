@@ -8,7 +8,6 @@ use uuid::Uuid;
 use super::Client;
 use crate::violation::{CheckResult, require};
 
-/// Number of appends in a pipeline.
 const PIPELINE_LEN: usize = 6;
 
 /// Maximum pause between two pipelined appends. It is shorter than the 100 ms after which a node retries an append.

@@ -7,10 +7,8 @@ use sierradb::{Direction, PartitionId, ReadRange};
 use super::{Client, Observations};
 use crate::violation::{CheckResult, require};
 
-/// Maximum number of attempts to read a complete partition from the local replica.
 const LOCAL_READ_ATTEMPTS: u32 = 60;
 
-/// The delay between attempts to read a complete partition from the local replica.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Client<'_> {
@@ -62,7 +60,6 @@ impl Client<'_> {
         }
     }
 
-    /// Reads all partitions from their beginning.
     pub(super) async fn read_all(&self) -> CheckResult {
         for number in 0..self.sizes.partitions {
             self.read_from(PartitionId::new(number), 0).await?;

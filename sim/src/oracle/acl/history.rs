@@ -91,7 +91,6 @@ pub enum ChangeOutcome {
 }
 
 impl ServerHistory {
-    /// Returns the most recent known user table.
     pub(super) fn latest_table(&self) -> Option<Rc<UserTable>> {
         self.spans.iter().rev().find_map(|span| span.users.clone())
     }
@@ -119,7 +118,6 @@ impl ServerHistory {
         self.current = self.spans.len();
     }
 
-    /// Adds `users` to the tables that may be in effect.
     pub(super) fn add_candidate(&mut self, users: Option<Rc<UserTable>>) {
         self.spans.push(TablePeriod { users, until_ms: u64::MAX });
     }

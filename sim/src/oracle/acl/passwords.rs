@@ -51,7 +51,6 @@ pub const CLEARTEXT: &str = "typed-secret";
 /// random.
 pub(super) const GENERATED_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 
-/// Whether `hash` is a hash of `text`.
 pub(super) fn hash_matches(hash: &str, text: &[u8]) -> bool {
     let limited = PASSWORDS.iter().map(|it| (it.text, it.hash));
     let mut all = limited.chain([TRUSTED, JOINING, (CLEARTEXT, GENERATED_HASH)]);

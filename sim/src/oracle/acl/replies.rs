@@ -195,7 +195,6 @@ impl AclModel {
     }
 }
 
-/// Parses the `read_prefixes` field of a `HELLO` reply.
 fn read_prefixes(reply: &Value) -> Option<BTreeSet<Vec<u8>>> {
     let prefixes = Fields::of(reply).ok()?.get("read_prefixes").ok()?.items().ok()?;
     Some(prefixes.iter().flat_map(Value::bytes).map(Vec::from).collect())

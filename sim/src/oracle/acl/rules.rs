@@ -30,7 +30,6 @@ const BAD_HASH: &str = "a hash must be";
 
 type RuleResult = Result<(), &'static str>;
 
-/// Checks the name of a user.
 pub(super) fn check_name(name: &str) -> RuleResult {
     if is_word(name) && name.len() <= MAX_NAME_BYTES { Ok(()) } else { Err("a user name must be") }
 }

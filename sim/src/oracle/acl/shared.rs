@@ -12,7 +12,6 @@ use super::users_file::{UserTable, UsersFile, acl_list};
 use crate::violation::{CheckResult, Violation, require};
 use crate::workload::context::RunContext;
 
-/// The history of the shared users.
 #[derive(Debug, Default)]
 pub(super) struct SharedHistory {
     era: usize,

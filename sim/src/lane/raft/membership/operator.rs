@@ -25,7 +25,6 @@ const CLAIM_MS: u64 = 3_000;
 /// How long a machine runs on its old disk when that disk is put back after a replacement.
 const OLD_DISK_MS: u64 = 3_000;
 
-/// The path and contents of every file on a machine.
 type DiskFiles = Vec<(PathBuf, Vec<u8>)>;
 
 /// The progress of the simulated operator's commands and of the injected machine failure.
@@ -41,7 +40,6 @@ pub(super) struct Operator {
     pub(super) failure_stage: FailureStage,
 }
 
-/// The current stage of the machine failure that this simulation injects.
 #[derive(Default)]
 pub(super) enum FailureStage {
     /// The failure has not happened yet.

@@ -14,7 +14,6 @@ use crate::nemesis::replicas::{random_bit_rot_play, random_play};
 /// The delay before an unreachable node's replicas are reassigned, in simulations that enable automatic replacement.
 const REPLACE_AFTER: Duration = Duration::from_secs(3);
 
-/// An operator command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OperatorCommand {
     /// Adds a node. The node number that the cluster assigns determines which simulated machine runs it.

@@ -142,7 +142,6 @@ impl MembershipRun {
         }
     }
 
-    /// Runs one boot of a machine.
     async fn run_boot(&self, env: NodeEnv) {
         let life = self.lives.replace(self.lives.get() + 1);
         self.machines.replace(env.machines.clone());
