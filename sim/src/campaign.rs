@@ -172,10 +172,8 @@ impl Campaign {
 
     /// Generates the parameters of the whole-system simulation (`Lane::Everything`) for `seed`.
     pub fn spec(&self, seed: u64) -> RunSpec {
-        let mut spec = RunSpec::generate_with(
-            seed,
-            &Overrides { nodes: self.nodes, roles: self.roles.clone() },
-        );
+        let overrides = Overrides { nodes: self.nodes, roles: self.roles.clone() };
+        let mut spec = RunSpec::generate_with(seed, &overrides);
         spec.settings.tick_ms = self.tick_ms.unwrap_or(spec.settings.tick_ms);
         spec
     }

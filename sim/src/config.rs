@@ -131,11 +131,8 @@ impl LimitMode {
 
     /// Chooses the limits for a seed of a lane other than `everything`.
     pub fn for_small_lane(seed: u64) -> Self {
-        if SimConfig::swarm(seed).knobs == Perturbation::On {
-            Self::random_lowered(seed)
-        } else {
-            Self::Usual
-        }
+        let is_lowered = SimConfig::swarm(seed).knobs == Perturbation::On;
+        if is_lowered { Self::random_lowered(seed) } else { Self::Usual }
     }
 
     /// Runs the simulation of `seed` with these limits.
@@ -172,15 +169,8 @@ impl DiskSpec {
         if !seed.is_multiple_of(2) {
             crate::reader::recompute::enable(&mut machine);
         }
-        machine.survival = pick(
-            &mut rng,
-            &[
-                SurvivalRate::Drawn,
-                SurvivalRate::Permille(300),
-                SurvivalRate::Permille(600),
-                SurvivalRate::Permille(900),
-            ],
-        );
+        let [low, medium, high] = [300, 600, 900].map(SurvivalRate::Permille);
+        machine.survival = pick(&mut rng, &[SurvivalRate::Drawn, low, medium, high]);
         if trouble == FaultClass::Lying && rng.chance(7, 8) {
             machine.survival = SurvivalRate::Permille(0);
         }

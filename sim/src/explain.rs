@@ -25,10 +25,8 @@ impl EventFilter {
     fn for_checker(checker: &str, run: &RunSpec) -> Self {
         // Each role runs as a client, whose number follows those of the ordinary clients.
         let roles = run.roles.iter().zip(run.clients.len() + 1..);
-        let names: Vec<String> = roles
-            .filter(|(role, _)| role_checkers(role).contains(&checker))
-            .map(|(_, number)| format!("c{number}"))
-            .collect();
+        let checked = roles.filter(|(role, _)| role_checkers(role).contains(&checker));
+        let names: Vec<String> = checked.map(|(_, number)| format!("c{number}")).collect();
         if names.is_empty() { Self::Kinds(relevant_kinds(checker)) } else { Self::Actors(names) }
     }
 
@@ -131,21 +129,15 @@ pub fn describe_event(event: &Event) -> Option<String> {
         "host.kill" => format!("{who}'s process has ended"),
         "host.power_loss" => format!("{who} loses power; unsynced data may be lost"),
         "bucket.synced" => {
-            format!(
-                "{who} has synced bucket {} up to byte {} of segment {}",
-                get("b"),
-                get("end"),
-                get("segment")
-            )
+            let (bucket, end, segment) = (get("b"), get("end"), get("segment"));
+            format!("{who} has synced bucket {bucket} up to byte {end} of segment {segment}")
         }
         "op.connect" => format!("{who} connects"),
-        "op.append" => format!(
-            "{who} sends append {} ({} event{}) to partition {}",
-            get("op"),
-            get("events"),
-            if get("events") == "1" { "" } else { "s" },
-            get("p")
-        ),
+        "op.append" => {
+            let (op, events, partition) = (get("op"), get("events"), get("p"));
+            let plural = if events == "1" { "" } else { "s" };
+            format!("{who} sends append {op} ({events} event{plural}) to partition {partition}")
+        }
         "op.ack" => format!(
             "{who} receives the acknowledgement of append {}, at sequence {} of partition {}",
             get("op"),
@@ -176,18 +168,11 @@ mod tests {
     fn explanation_shows_faults_and_recent_events_relevant_to_the_failed_checker() {
         let start = [("world", "fault.kill"), ("c2", "backup.exit")];
         let appends = [("c1", "op.append"), ("n1", "bucket.synced")].repeat(50);
-        let events: Vec<Event> = start
-            .into_iter()
-            .chain(appends)
-            .zip(1..)
-            .map(|((who, kind), id)| Event {
-                id,
-                t_us: id,
-                who: who.to_owned(),
-                kind: kind.to_owned(),
-                fields: String::new(),
-            })
-            .collect();
+        let event = |((who, kind), id): ((&str, &str), u64)| {
+            let (who, kind) = (who.to_owned(), kind.to_owned());
+            Event { id, t_us: id, who, kind, fields: String::new() }
+        };
+        let events: Vec<Event> = start.into_iter().chain(appends).zip(1..).map(event).collect();
         let ids = |topic: EventFilter| -> Vec<u64> {
             select_events(&events, &topic, 100).0.iter().map(|event| event.id).collect()
         };

@@ -113,13 +113,8 @@ impl SeenEvent {
     /// Returns the event without its payload, metadata and tags.
     #[must_use]
     pub fn into_erased(self) -> Self {
-        Self {
-            metadata: Bytes::new(),
-            payload: Bytes::new(),
-            tags: Vec::new(),
-            is_erased: true,
-            ..self
-        }
+        let (metadata, payload, tags) = (Bytes::new(), Bytes::new(), Vec::new());
+        Self { metadata, payload, tags, is_erased: true, ..self }
     }
 
     /// Whether two copies of an event are equal, except that one of them may be redacted.

@@ -207,13 +207,8 @@ pub(crate) fn is_enabled(io: &sierradb_io::Io, name: &'static str) -> bool {
 
 /// Returns all deliberate bugs.
 pub fn all() -> impl Iterator<Item = Mutant> {
-    DISK.iter()
-        .chain(&REPLICA)
-        .chain(&MEMBERS)
-        .chain(&SERVERS)
-        .chain(&DERIVED)
-        .copied()
-        .chain(crate::roles::bugs())
+    let listed = DISK.iter().chain(&REPLICA).chain(&MEMBERS).chain(&SERVERS).chain(&DERIVED);
+    listed.copied().chain(crate::roles::bugs())
 }
 
 /// The deliberate bugs that may go undetected within their seed budget, each with the reason.

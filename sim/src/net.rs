@@ -113,12 +113,8 @@ impl Net for TurmoilNet {
             // Pass only simulated host names to turmoil, because an unknown name would abort the simulation.
             let found = if is_host_name(host) { Ok(turmoil::lookup(host)) } else { host.parse() };
             let found = found.map(|ip| vec![SocketAddr::new(ip, port)]);
-            found.map_err(|_| NetError {
-                op: "resolve",
-                addr: host.to_owned(),
-                kind: NetErrorKind::UnknownHost,
-                errno: None,
-            })
+            let kind = NetErrorKind::UnknownHost;
+            found.map_err(|_| NetError { op: "resolve", addr: host.to_owned(), kind, errno: None })
         })
     }
 }

@@ -390,25 +390,16 @@ fn state_slot(image: &impl BucketFiles) -> Option<Vec<u8>> {
     image.read("state", 0, &mut slots)?;
     let holds =
         |slot: &&[u8]| slot.starts_with(b"SIERSTAT") && le32(slot, 4_092) == crc(slot, 0, 4_092);
-    slots
-        .chunks(SLOT_LEN)
-        .filter(holds)
-        .max_by_key(|slot| read_le::<8>(slot, 16))
-        .map(<[u8]>::to_vec)
+    let intact = slots.chunks(SLOT_LEN).filter(holds);
+    intact.max_by_key(|slot| read_le::<8>(slot, 16)).map(<[u8]>::to_vec)
 }
 
 fn decode_membership(index: u64, term: u64, body: &[u8]) -> Membership {
     let [voters, learners] = [28, 30].map(|at| usize::from(le16(body, at)));
     let ids = |range: Range<usize>| range.map(|nth| read_le::<8>(body, 32 + 8 * nth)).collect();
     let (number, changed_voter) = (read_le::<4>(body, 24), read_le::<8>(body, 16));
-    Membership {
-        index,
-        term,
-        number,
-        changed_voter,
-        voters: ids(0..voters),
-        learners: ids(voters..voters + learners),
-    }
+    let (voters, learners) = (ids(0..voters), ids(voters..voters + learners));
+    Membership { index, term, number, changed_voter, voters, learners }
 }
 
 /// File name of a segment.
@@ -474,10 +465,8 @@ fn without_filler(
             && event.payload.starts_with(&vec![b'X'; event.payload.len().saturating_sub(fix_len)]);
     }
     if !is_valid {
-        return Err(StopReason::Redaction(format!(
-            "flags {flags} and {extensions:?} in {:.600}",
-            format!("{event:?}")
-        )));
+        let detail = format!("flags {flags} and {extensions:?} in {:.600}", format!("{event:?}"));
+        return Err(StopReason::Redaction(detail));
     }
     Ok(if event.is_erased { event.into_erased() } else { event })
 }

@@ -248,10 +248,8 @@ impl RunSpec {
             longest_act_ms = longest_act_ms.max(it.act.duration_ms());
             latest_act_ms = latest_act_ms.max(it.at_ms);
         }
-        let bytes: u64 = steps()
-            .flat_map(|step| &step.requests)
-            .map(Request::payload_bytes)
-            .fold(0, u64::saturating_add);
+        let sizes = steps().flat_map(|step| &step.requests).map(Request::payload_bytes);
+        let bytes: u64 = sizes.fold(0, u64::saturating_add);
         let requests = steps().map(|step| step.requests.len() as u64).sum();
         let limits = [
             ("settings.faults_ms", settings.faults_ms, 600_000),

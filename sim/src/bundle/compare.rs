@@ -29,11 +29,8 @@ pub(super) fn compare_reply(
         let places: Vec<_> = acked_events(reply).into_iter().map(|(_, place)| place).collect();
         require_equal("the partition", op.partition, places.first().map(|it| it.partition))?;
         require_equal("the sequence", op.sequence, places.first().map(|it| it.sequence))?;
-        require_equal(
-            "the list of versions",
-            &op.versions,
-            &places.iter().map(|it| it.version).collect(),
-        )?;
+        let versions: Vec<_> = places.iter().map(|it| it.version).collect();
+        require_equal("the list of versions", &op.versions, &versions)?;
     } else if let Some(found) = &op.found {
         let place = TaggedEvent::read(reply).ok().map(|it| EventPosition {
             partition: it.partition_id.get(),
@@ -62,11 +59,8 @@ pub(super) fn acked_events(reply: &Value) -> Vec<(Uuid, EventPosition)> {
     if let Ok(many) = MultiAppended::read(reply) {
         let (partition, events) =
             (many.partition_id.get(), (many.first_partition_sequence..).zip(many.events));
-        events
-            .map(|(sequence, it)| {
-                (it.event_id, EventPosition { partition, sequence, version: it.stream_version })
-            })
-            .collect()
+        let place = |sequence, version| EventPosition { partition, sequence, version };
+        events.map(|(sequence, it)| (it.event_id, place(sequence, it.stream_version))).collect()
     } else if let Ok(one) = Appended::read(reply) {
         let (partition, sequence) = (one.partition_id.get(), one.partition_sequence);
         vec![(one.event_id, EventPosition { partition, sequence, version: one.stream_version })]
@@ -84,9 +78,8 @@ fn leading_numbers(reply: &Value) -> impl Iterator<Item = u64> {
     };
     // The header of the array or map counts as one value.
     let values = values.into_iter().take(OP_LOG_REPLY_VALUES - 1);
-    values
-        .take_while(|it| !matches!(it, Value::Map(_) | Value::Array(_)))
-        .filter_map(|it| it.number().ok())
+    let scalars = values.take_while(|it| !matches!(it, Value::Map(_) | Value::Array(_)));
+    scalars.filter_map(|it| it.number().ok())
 }
 
 fn require_equal<T: Debug + PartialEq>(what: &str, recorded: T, replayed: T) -> Result<(), String> {

@@ -104,11 +104,8 @@ impl Connection {
     async fn reply(&mut self) -> CheckResult<Value> {
         loop {
             let silent = || Violation::new("liveness", "stuck", "the server did not reply");
-            match timeout_after(TIMEOUT_MS, self.wire.next())
-                .await
-                .ok_or_else(silent)?
-                .map_err(wire_violation)?
-            {
+            let value = timeout_after(TIMEOUT_MS, self.wire.next()).await.ok_or_else(silent)?;
+            match value.map_err(wire_violation)? {
                 Value::Push(_) => {}
                 reply => return Ok(reply),
             }

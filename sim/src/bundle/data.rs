@@ -204,17 +204,13 @@ impl BundledLog {
         op: &RecordedRequest,
     ) -> CheckResult {
         let found = self.events.get(&id).map(|seen| (seen.partition, seen.sequence, seen.version));
-        require(
-            found == Some(place),
-            "acked",
-            if found.is_none() { "lost" } else { "moved" },
-            || {
-                let (partition, sequence, version) = place;
-                format!(
-                    "event {id:032x} was acknowledged at {} us on connection {} as version {version}, sequence {sequence} of partition {partition}; the log has it at {found:?}",
-                    op.t_us, op.conn
-                )
-            },
-        )
+        let code = if found.is_none() { "lost" } else { "moved" };
+        require(found == Some(place), "acked", code, || {
+            let (partition, sequence, version) = place;
+            format!(
+                "event {id:032x} was acknowledged at {} us on connection {} as version {version}, sequence {sequence} of partition {partition}; the log has it at {found:?}",
+                op.t_us, op.conn
+            )
+        })
     }
 }

@@ -67,11 +67,8 @@ fn range_args(line: &Json) -> Option<Vec<Json>> {
 }
 
 fn option_args(keyword: &str, object: &Json, name: &str) -> Vec<Json> {
-    object
-        .get(name)
-        .and_then(to_argument)
-        .map(|value| vec![keyword.into(), value])
-        .unwrap_or_default()
+    let value = object.get(name).and_then(to_argument);
+    value.map(|value| vec![keyword.into(), value]).unwrap_or_default()
 }
 
 fn to_argument(value: &Json) -> Option<Json> {

@@ -66,10 +66,8 @@ pub(super) fn plan_steps<'a>(
         if at_us <= end_us
             && position.is_some_and(|it| log.has_start_of(it.0) && !replayed.contains(&it))
         {
-            items.push(TimedStep {
-                position,
-                ..TimedStep::new(at_us, Step::Restore(&frame.events))
-            });
+            let restore = TimedStep::new(at_us, Step::Restore(&frame.events));
+            items.push(TimedStep { position, ..restore });
         }
     }
     let trims = last_trimmed(log, start_us);

@@ -190,9 +190,8 @@ impl Replay<'_> {
             None => "invalid name",
         };
         if outcome != "ok" {
-            self.report
-                .caveats
-                .insert(format!("failed to restore some of the bundle's data ({outcome})"));
+            let caveat = format!("failed to restore some of the bundle's data ({outcome})");
+            self.report.caveats.insert(caveat);
         }
         Ok(outcome == "ok")
     }
@@ -221,9 +220,8 @@ impl Replay<'_> {
         }
         if slept_ms < pause_ms {
             self.host.clock_jump((pause_ms - slept_ms).cast_signed());
-            self.report.caveats.insert(
-                "long pauses were shortened, so leases and grace periods may end later".to_owned(),
-            );
+            let caveat = "long pauses were shortened, so leases and grace periods may end later";
+            self.report.caveats.insert(caveat.to_owned());
         }
     }
 }
@@ -234,14 +232,12 @@ fn write_command(events: &[SeenEvent]) -> Option<AnyCommand> {
         // Only the server may write the notice of an erasure, so another event takes its place.
         let name =
             if it.name == NOTICE { NOTICE.replace('.', "_").into() } else { it.name.clone() };
+        let previous = it.version.checked_sub(1);
         let event = AppendEvent {
             stream_id: StreamId::from_bytes(it.stream.clone()).ok()?,
             event_name: EventName::from_bytes(name).ok()?,
             event_id: Some(Uuid::from_u128(it.id)),
-            expected_version: it
-                .version
-                .checked_sub(1)
-                .map_or(ExpectedVersion::Empty, ExpectedVersion::Exact),
+            expected_version: previous.map_or(ExpectedVersion::Empty, ExpectedVersion::Exact),
             timestamp_ms: Some(it.timestamp_ns / 1_000_000),
             payload: it.payload.clone(),
             metadata: it.metadata.clone(),
@@ -262,10 +258,8 @@ fn trim_command(last: &SeenEvent) -> Option<AnyCommand> {
 fn caveats(bundle: &Bundle, record: &Recording, log: &BundledLog) -> BTreeSet<String> {
     let start_us = record.start_us();
     let had = |name: &str| log.notes_before(start_us).any(|it| it.name == name);
-    let has_faults = record
-        .notes
-        .iter()
-        .any(|it| it.t_us > start_us && !["start", "stop"].contains(&&*it.event));
+    let mut notes = record.notes.iter();
+    let has_faults = notes.any(|it| it.t_us > start_us && !["start", "stop"].contains(&&*it.event));
     let subscribes =
         |op: &RecordedRequest| op.subscription.is_some() || op.name().ends_with("SUBSCRIBE");
     let dropped = format!("the server dropped {} requests from the record", record.dropped);

@@ -66,9 +66,8 @@ impl Report {
             "compared {} replies differ from the record; {same_details} have the recorded positions or sizes, and {same_outcomes} were compared only by outcome",
             self.differences.len()
         ));
-        lines.extend(
-            self.differences.iter().take(MAX_DIFFERENCES).map(|it| format!("         {it}")),
-        );
+        let shown = self.differences.iter().take(MAX_DIFFERENCES);
+        lines.extend(shown.map(|it| format!("         {it}")));
         let checked = replayed - self.unchecked.values().sum::<usize>();
         lines.push(format!("checked  {checked} of {replayed} replies"));
         if !self.unchecked.is_empty() {

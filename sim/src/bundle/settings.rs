@@ -57,10 +57,8 @@ impl Bundle {
         );
         let text = self.member_text("config.toml").unwrap_or_default();
         // For a stopped server, the bundle can have the tool's default in place of the manifest's value.
-        let manifest = self
-            .options()
-            .max_transaction_bytes
-            .map(|it| format!("append.max_transaction_bytes = {it}"));
+        let limit = self.options().max_transaction_bytes;
+        let manifest = limit.map(|it| format!("append.max_transaction_bytes = {it}"));
         let taken =
             text.lines().filter(|line| REPLAYED_PREFIXES.iter().any(|it| line.starts_with(it)));
         let taken = taken.filter(|line| !line.starts_with("append.max_transaction_bytes"));
@@ -68,9 +66,8 @@ impl Bundle {
             self.key_rule() == KeyRule::Single && line.starts_with("append.strict_keys")
         };
         let taken = taken.filter(|line| !is_implied(line));
-        load_config(
-            taken.chain(manifest.as_deref()).chain([own.as_str()]).collect::<Vec<_>>().join("\n"),
-        )
+        let lines = taken.chain(manifest.as_deref()).chain([own.as_str()]);
+        load_config(lines.collect::<Vec<_>>().join("\n"))
     }
 }
 

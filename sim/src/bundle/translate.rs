@@ -75,12 +75,8 @@ impl IdTranslator {
             words.splice(at..=at, [Bytes::from_static(b"1")]);
         }
         for word in &mut words {
-            if let Some(own) = self
-                .ids
-                .get(word)
-                .cloned()
-                .or_else(|| strip_cursor_seal(word).filter(|_| has_succeeded))
-            {
+            let known = self.ids.get(word).cloned();
+            if let Some(own) = known.or_else(|| strip_cursor_seal(word).filter(|_| has_succeeded)) {
                 *word = own;
             }
         }
@@ -128,10 +124,8 @@ impl IdTranslator {
             && let Some((delivery, next)) = op.delivery()
             && let Ok(Some(batch)) = judge.decode_batch(read, &exchange.reply)
         {
-            self.deliveries.insert(
-                (read.group.to_string(), delivery.partition, delivery.number),
-                (next, batch),
-            );
+            let key = (read.group.to_string(), delivery.partition, delivery.number);
+            self.deliveries.insert(key, (next, batch));
         }
     }
 }

@@ -58,14 +58,8 @@ pub fn build_spec(record: &Recording, options: &DatabaseOptions) -> Option<RunSp
     let faults_ms = (pace.at_ms(record.ops.last()?.t_us) + 1_000).min(MAX_MS);
     let settings = build_settings(options, &places, fault_class(&record.notes), faults_ms);
     let nemesis = fault_schedule(record, &pace, faults_ms);
-    Some(RunSpec {
-        seed: 0,
-        settings,
-        machine: Machine::default(),
-        clients,
-        nemesis,
-        roles: Vec::new(),
-    })
+    let machine = Machine::default();
+    Some(RunSpec { seed: 0, settings, machine, clients, nemesis, roles: Vec::new() })
 }
 
 /// A recorded request and its simulated equivalent.

@@ -95,10 +95,8 @@ pub(super) fn replay(args: &ReplayArgs) -> Result<u8, CliError> {
     let trace = if is_equal { "same trace" } else { "different trace" };
     match (&outcome.violation, repro.is_as_expected(&outcome)) {
         (Some((violation, t_us)), true) => {
-            print_line(&format!(
-                "replay   reproduced at {:.3} s, {trace}: {violation}",
-                seconds(*t_us)
-            ));
+            let time_s = seconds(*t_us);
+            print_line(&format!("replay   reproduced at {time_s:.3} s, {trace}: {violation}"));
         }
         (Some((violation, _)), false) => {
             print_line(&format!("replay   something else ({trace}): {violation}"))
@@ -169,10 +167,8 @@ pub(super) fn check_determinism(args: &DeterminismArgs) -> u8 {
         progress.inc(1);
     }
     progress.finish_and_clear();
-    print_line(&format!(
-        "determinism  {} seeds, {different} different",
-        args.seeds.1 - args.seeds.0
-    ));
+    let seeds = args.seeds.1 - args.seeds.0;
+    print_line(&format!("determinism  {seeds} seeds, {different} different"));
     if args.hash {
         print_line(&format!("hash     {all:032x}"));
     }
@@ -192,10 +188,8 @@ fn show_difference(campaign: &Campaign, seed: u64) {
         });
         return;
     };
-    one.iter()
-        .skip(at.saturating_sub(CONTEXT_LINES))
-        .take(at.min(CONTEXT_LINES))
-        .for_each(|line| print_line(line));
+    let context = one.iter().skip(at.saturating_sub(CONTEXT_LINES));
+    context.take(at.min(CONTEXT_LINES)).for_each(|line| print_line(line));
     for (mark, trace) in [('<', &one), ('>', &other)] {
         print_line(&format!("{mark} {}", trace.get(at).map_or("", String::as_str)));
     }

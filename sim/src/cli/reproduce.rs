@@ -78,10 +78,8 @@ pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, CliError> {
     }
     progress.finish_and_clear();
     if seen.is_empty() {
-        print_line(&format!(
-            "         no violation in that run and {} variations of it",
-            args.seeds
-        ));
+        let seeds = args.seeds;
+        print_line(&format!("         no violation in that run and {seeds} variations of it"));
     }
     Ok(exit_code(broken))
 }
@@ -110,11 +108,8 @@ fn check_data(bundle: &Bundle, record: &Recording, log: &BundledLog) -> u32 {
         print_line("data     none");
         return 0;
     }
-    print_line(&format!(
-        "data     {} events in {} partitions",
-        log.events.len(),
-        log.partitions.len()
-    ));
+    let (events, partitions) = (log.events.len(), log.partitions.len());
+    print_line(&format!("data     {events} events in {partitions} partitions"));
     let told = |found: CheckResult<u64>, good: &str| match found {
         Ok(count) => {
             print_line(&format!("         {count} {good}"));

@@ -116,17 +116,12 @@ pub(super) fn run(args: RunArgs) -> Result<u8, CliError> {
     print_summary(&campaign, &summary, took);
     if args.marks {
         for (site, mark) in &summary.marks {
-            print_line(&format!(
-                "MARK     {}  {} hits  {} seeds",
-                site.name(),
-                mark.hits,
-                mark.seeds
-            ));
+            let (name, hits, seeds) = (site.name(), mark.hits, mark.seeds);
+            print_line(&format!("MARK     {name}  {hits} hits  {seeds} seeds"));
         }
         let forms = entries().flat_map(CommandEntry::forms).filter(|_| lane == Lane::Everything);
-        forms
-            .filter(|it| !summary.sent.contains(it))
-            .for_each(|it| print_line(&format!("UNSENT   {it}")));
+        let unsent = forms.filter(|it| !summary.sent.contains(it));
+        unsent.for_each(|it| print_line(&format!("UNSENT   {it}")));
         for (promise, modes) in summary.modes.untested_promises() {
             print_line(&format!("UNTESTED {promise} with {}", modes.join(", ")));
         }

@@ -41,11 +41,7 @@ pub(super) fn shrink_and_save(
             .map_err(|source| CliError::File { path: path.clone(), source })?;
     }
     print_line(&format!("TIMELINE {}", page.display()));
-    print_line(&format!(
-        "REPRO: {} replay {}   # seed {:#x} {signature}",
-        sim_command(mutants),
-        file.display(),
-        spec.seed,
-    ));
+    let (command, path, seed) = (sim_command(mutants), file.display(), spec.seed);
+    print_line(&format!("REPRO: {command} replay {path}   # seed {seed:#x} {signature}"));
     Ok(true)
 }

@@ -96,19 +96,11 @@ pub(super) struct DiskRun<'a> {
 pub async fn run(host: SimHost, spec: &DiskSpec) -> CheckResult<Report> {
     let mut run = DiskRun::new(host, spec);
     let outcome = run.run_boots().await;
-    let report = Report {
-        torn: run.world.host.mark_hits("recovery.torn_tail_zeroed"),
-        marks: run.world.host.marks(),
-        ..run.report
-    };
-    outcome.map(|()| report).map_err(|violation| Violation {
-        detail: format!(
-            "[{}, boot {}] {}",
-            spec.trouble.name(),
-            run.world.host.boot_count(),
-            violation.detail
-        ),
-        ..violation
+    let torn = run.world.host.mark_hits("recovery.torn_tail_zeroed");
+    let report = Report { torn, marks: run.world.host.marks(), ..run.report };
+    outcome.map(|()| report).map_err(|violation| {
+        let (class, boot) = (spec.trouble.name(), run.world.host.boot_count());
+        Violation { detail: format!("[{class}, boot {boot}] {}", violation.detail), ..violation }
     })
 }
 
@@ -239,10 +231,8 @@ impl<'a> DiskRun<'a> {
         let mut limit = 0;
         for (path, len) in &files {
             let has_index = files.iter().any(|(other, _)| *other == path.with_extension("idx"));
-            let number = path
-                .file_stem()
-                .and_then(|stem| stem.to_str())
-                .and_then(|stem| stem.parse::<u64>().ok());
+            let stem = path.file_stem().and_then(|stem| stem.to_str());
+            let number = stem.and_then(|stem| stem.parse::<u64>().ok());
             let (true, Some(number)) = (path.extension().is_some_and(|ext| ext == "seg"), number)
             else {
                 continue;
@@ -354,10 +344,8 @@ impl<'a> DiskRun<'a> {
             // Open and verify again: the writes of the first recovery must not change the result of the second.
             if attempt + 1 < FINAL_OPEN_ATTEMPTS && self.spec.trouble == FaultClass::Crashes {
                 fallbacks::check_indexed(&self.world.host)?;
-                fallbacks::check_saved(
-                    &self.world.host,
-                    &fallbacks::active_segments(&self.world.host),
-                )?;
+                let active = fallbacks::active_segments(&self.world.host);
+                fallbacks::check_saved(&self.world.host, &active)?;
                 let marks = self.world.host.marks();
                 let io = watch.wrap_io(&self.world.host.boot());
                 if let Some(db) = self.open(io, &DiskObserver::default()).await? {

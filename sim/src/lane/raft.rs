@@ -127,9 +127,8 @@ impl Observations {
     fn may_need_repair(&self, machines: &[SimHost]) -> bool {
         self.is_scarred
             || self.rotten.is_some_and(|(number, before)| {
-                machines
-                    .get(number)
-                    .is_some_and(|machine| machine.mark_hits("replica.refilled") == before)
+                let machine = machines.get(number);
+                machine.is_some_and(|machine| machine.mark_hits("replica.refilled") == before)
             })
     }
 

@@ -178,13 +178,9 @@ async fn simulate<F: Future<Output = ()>>(
     let lives = nodes
         .iter()
         .map(|node| node.run_with_restarts(&board, &ids, &machines, hours.clone(), program));
-    let stage = FaultInjector {
-        nodes: &nodes,
-        board: &board,
-        insight,
-        cast: (0..nodes.len()).collect(),
-        struck: BTreeMap::new(),
-    };
+    let cast = (0..nodes.len()).collect();
+    let struck = BTreeMap::new();
+    let stage = FaultInjector { nodes: &nodes, board: &board, insight, cast, struck };
     tokio::select! {
         biased; // inject faults before polling the programs
         () = run_fault_schedule(spec, &world, stage, &hours) => {}
@@ -349,24 +345,16 @@ impl<I: ClusterHooks> FaultInjector<'_, I> {
         let is_one_way = !matches!(how, PartitionKind::Both | PartitionKind::Held);
         let back = (!is_one_way).then_some((peer.id, node.id));
         for (from, to) in [Some((node.id, peer.id)), back].into_iter().flatten() {
-            match (edge, how) {
+            match how {
                 _ if from == to => {}
-                (FaultEdge::Ends, _) => self.board.heal(from, to),
-                (FaultEdge::Begins, PartitionKind::Held) => {
-                    self.board.hold(from, to, HoldFilter::All)
+                _ if matches!(edge, FaultEdge::Ends) => self.board.heal(from, to),
+                PartitionKind::Held => self.board.hold(from, to, HoldFilter::All),
+                PartitionKind::LateRequests => self.board.hold(from, to, HoldFilter::Requests),
+                PartitionKind::SomeLateRequests => {
+                    self.board.hold(from, to, HoldFilter::SomeRequests)
                 }
-                (FaultEdge::Begins, PartitionKind::LateRequests) => {
-                    self.board.hold(from, to, HoldFilter::Requests)
-                }
-                (FaultEdge::Begins, PartitionKind::SomeLateRequests) => {
-                    self.board.hold(from, to, HoldFilter::SomeRequests);
-                }
-                (FaultEdge::Begins, PartitionKind::LateEntries) => {
-                    self.board.hold(from, to, HoldFilter::Entries)
-                }
-                (FaultEdge::Begins, PartitionKind::Both | PartitionKind::OneWay) => {
-                    self.board.cut(from, to)
-                }
+                PartitionKind::LateEntries => self.board.hold(from, to, HoldFilter::Entries),
+                PartitionKind::Both | PartitionKind::OneWay => self.board.cut(from, to),
             }
         }
     }

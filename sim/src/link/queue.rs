@@ -127,11 +127,9 @@ impl QueueNetwork {
     /// Creates a simulated network with no nodes attached.
     pub fn new(seed: u64, world: SimHost, conditions: NetConditions) -> Arc<Self> {
         let mut rng = Prng::new(seed ^ 0x0071_7565_7565_7321);
+        let longest = rng.pick(&DETECTION_DELAY_US.1).copied();
         let state = QueueState {
-            longest_notice_us: rng
-                .pick(&DETECTION_DELAY_US.1)
-                .copied()
-                .unwrap_or(DETECTION_DELAY_US.0),
+            longest_notice_us: longest.unwrap_or(DETECTION_DELAY_US.0),
             rng,
             conditions,
             nodes: BTreeMap::new(),
@@ -235,10 +233,8 @@ impl QueueState {
     /// pair that can now connect.
     fn update_connections(&mut self, now_us: u64) {
         let wanted = self.nodes.iter().flat_map(|(node, (_, peers))| {
-            peers
-                .iter()
-                .filter(|peer| self.nodes.contains_key(peer))
-                .map(|peer| link_key(*node, *peer))
+            let running = peers.iter().filter(|peer| self.nodes.contains_key(peer));
+            running.map(|peer| link_key(*node, *peer))
         });
         let is_open =
             |(a, b): &Direction| !(self.cuts.contains(&(*a, *b)) && self.cuts.contains(&(*b, *a)));
@@ -335,11 +331,8 @@ impl QueueState {
             let (count, last_us) = self.queues.entry((from, to, class)).or_default();
             let due_us = if weather.overtakes { due_us } else { due_us.max(*last_us) };
             (*count, *last_us) = (*count + 1, due_us.max(*last_us));
-            self.enqueue(
-                to,
-                due_us,
-                LinkEvent::Frame { peer: from, epoch, class, body: body.clone() },
-            );
+            let event = LinkEvent::Frame { peer: from, epoch, class, body: body.clone() };
+            self.enqueue(to, due_us, event);
         }
     }
 

@@ -75,18 +75,13 @@ fn crash_point(moment: &CrashTrigger) -> Option<CrashPoint> {
         CrashTrigger::Operation(nth) => CrashPoint::Completion((*nth).max(1)),
         CrashTrigger::Sync(nth) => CrashPoint::Sync((*nth).max(1)),
         CrashTrigger::TornSync(nth) => CrashPoint::Unsynced(".seg", (*nth).max(1)),
-        CrashTrigger::AfterMark { group, nth, operation } => CrashPoint::AfterMark {
-            group: *group,
-            nth: (*nth).max(1),
-            operation: (*operation).max(1),
-        },
+        CrashTrigger::AfterMark { group, nth, operation } => {
+            let (nth, operation) = ((*nth).max(1), (*operation).max(1));
+            CrashPoint::AfterMark { group: *group, nth, operation }
+        }
         CrashTrigger::Mark(name, nth) => {
-            let known = CRASH_MARKS
-                .into_iter()
-                .chain(REPLICA_MARKS)
-                .chain(REMOVAL_MARKS)
-                .chain(MEMBERSHIP_MARKS)
-                .find(|known| known == name)?;
+            let marks = CRASH_MARKS.into_iter().chain(REPLICA_MARKS).chain(REMOVAL_MARKS);
+            let known = marks.chain(MEMBERSHIP_MARKS).find(|known| known == name)?;
             CrashPoint::Mark(known, (*nth).max(1))
         }
     })

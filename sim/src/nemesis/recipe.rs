@@ -133,12 +133,8 @@ fn persistent_faults(
                 Act::Fail { node, how, suffix, after: after / 8 }
             }
             FaultClass::Errors => {
-                let all = [
-                    DiskFailure::Sync,
-                    DiskFailure::Write,
-                    DiskFailure::WriteSpace,
-                    DiskFailure::AllocateSpace,
-                ];
+                use DiskFailure::{AllocateSpace, Sync, Write, WriteSpace};
+                let all = [Sync, Write, WriteSpace, AllocateSpace];
                 let how = rng.pick(&all).copied().unwrap_or(DiskFailure::Sync);
                 let suffix =
                     rng.pick(&[".seg", ".seg", ".ckp", "state"]).copied().unwrap_or(".seg");
@@ -152,12 +148,10 @@ fn persistent_faults(
                 let (frames, bytes) = if rng.chance(1, 2) { (30, 400) } else { (1 << 16, 1 << 20) };
                 Act::Rot { node, back: rng.below(frames), byte: rng.below(bytes), bit }
             }
-            FaultClass::Lying => Act::Fail {
-                node,
-                how: DiskFailure::LyingSync,
-                suffix: ".seg".to_owned(),
-                after: after / 8,
-            },
+            FaultClass::Lying => {
+                let suffix = ".seg".to_owned();
+                Act::Fail { node, how: DiskFailure::LyingSync, suffix, after: after / 8 }
+            }
         };
         Some(ScheduledAct { at_ms, act })
     };
@@ -217,11 +211,8 @@ fn crash_after_mark(rng: &mut Prng, scene: &RecipeParams) -> Vec<ScheduledAct> {
     repeat_up_to(rng, 6, |rng| {
         let (at_ms, node) = random_time_and_node(rng, scene);
         let group = random_byte(rng);
-        let point = CrashTrigger::AfterMark {
-            group,
-            nth: rng.between(1, 2),
-            operation: rng.between(1, 20),
-        };
+        let nth = rng.between(1, 2);
+        let point = CrashTrigger::AfterMark { group, nth, operation: rng.between(1, 20) };
         let (power, down_ms) = (rng.chance(3, 4), rng.between(10, 500));
         ScheduledAct { at_ms, act: Act::Crash { node, point, power, down_ms } }
     })
@@ -277,10 +268,8 @@ fn client_link_faults(rng: &mut Prng, scene: &RecipeParams) -> Vec<ScheduledAct>
         let (at_ms, node) = random_time_and_node(rng, scene);
         let client = u8::try_from(rng.below(u64::from(scene.clients))).unwrap_or(0);
         let for_ms = rng.between(50, 5_000);
-        let only = rng
-            .pick(&[None, None, Some(Direction::ToNode), Some(Direction::ToClient)])
-            .copied()
-            .flatten();
+        let directions = [None, None, Some(Direction::ToNode), Some(Direction::ToClient)];
+        let only = rng.pick(&directions).copied().flatten();
         let act = match rng.chance(1, 3) {
             true => Act::Hold { node, client, for_ms },
             false => Act::Cut { node, client, only, for_ms },
@@ -382,13 +371,8 @@ fn lost_rpcs(rng: &mut Prng, scene: &RecipeParams) -> Vec<ScheduledAct> {
 /// Fails disk operations of `node` in rarely executed procedures.
 fn errors_after_marks(rng: &mut Prng, node: u8, scene: &RecipeParams) -> Vec<ScheduledAct> {
     repeat_up_to(rng, 4, |rng| {
-        let all = [
-            DiskFailure::Write,
-            DiskFailure::Sync,
-            DiskFailure::Rename,
-            DiskFailure::Remove,
-            DiskFailure::SyncDir,
-        ];
+        use DiskFailure::{Remove, Rename, Sync, SyncDir, Write};
+        let all = [Write, Sync, Rename, Remove, SyncDir];
         let how = rng.pick(&all).copied().unwrap_or(DiskFailure::Sync);
         let act = Act::FailAfterMark { node, how, group: random_byte(rng), after: rng.below(3) };
         ScheduledAct { at_ms: rng.below(scene.faults_ms), act }
@@ -402,7 +386,6 @@ pub fn error_in_greeting(rng: &mut Prng, node: u8, scene: &RecipeParams) -> Vec<
     let how = if rng.chance(1, 2) { DiskFailure::Write } else { DiskFailure::Sync };
     let fail = |suffix: &str| Act::Fail { node, how, suffix: suffix.to_owned(), after: 0 };
     let restart = Act::Kill { node: peer, down_ms: rng.between(1, 200) };
-    [fail("cluster.tmp"), fail("manifest.tmp"), restart]
-        .map(|act| ScheduledAct { at_ms, act })
-        .into()
+    let acts = [fail("cluster.tmp"), fail("manifest.tmp"), restart];
+    acts.map(|act| ScheduledAct { at_ms, act }).into()
 }

@@ -228,12 +228,8 @@ pub fn isolate_then_crash(
         let down_ms = rng.between(1, 3_000);
         acts.push(ScheduledAct { at_ms: down_at_ms, act: Act::Power { node, down_ms } });
         if rng.chance(1, 2) {
-            let act = Act::Crash {
-                node,
-                point: at_mark("replica.damage_cleared"),
-                power: true,
-                down_ms: rng.between(1, 200),
-            };
+            let point = at_mark("replica.damage_cleared");
+            let act = Act::Crash { node, point, power: true, down_ms: rng.between(1, 200) };
             acts.push(ScheduledAct { at_ms: down_at_ms + down_ms + 1, act });
         }
     }

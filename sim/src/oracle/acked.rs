@@ -58,10 +58,8 @@ pub fn check_ack(
 fn check_versions(ledger: &Ledger, op: OpId, acked: &AppendAck) -> CheckResult {
     for (draft, (_, version, _)) in ledger.op(op).submission.events.iter().zip(&acked.events) {
         require(draft.expected.is_met_by(*version), "acked", "expectation", || {
-            format!(
-                "event {:032x} expected {:?} and got version {version}",
-                draft.id, draft.expected
-            )
+            let (id, expected) = (draft.id, &draft.expected);
+            format!("event {id:032x} expected {expected:?} and got version {version}")
         })?;
     }
     Ok(())
@@ -87,13 +85,8 @@ pub fn check_read_event(ledger: &mut Ledger, seen: &SeenEvent) -> CheckResult<Op
             format!("events of submission {op} have transaction ids {before:032x} and {id:032x}")
         })?;
     }
-    let place = EventPosition {
-        partition: seen.partition,
-        sequence: seen.sequence,
-        version: seen.version,
-        op,
-        nth,
-    };
+    let SeenEvent { partition, sequence, version, .. } = *seen;
+    let place = EventPosition { partition, sequence, version, op, nth };
     ledger.record_position(seen.id, place)?;
     Ok(op)
 }

@@ -175,11 +175,7 @@ impl ConditionalWrite {
         };
         drop(disk_log);
         // The error reply revealed this event to a client, so check that the event is committed.
-        world
-            .check_event(&SeenEvent {
-                timestamp_ns: event.timestamp_ns / NS_PER_MS * NS_PER_MS,
-                ..event
-            })
-            .map(|_| true)
+        let timestamp_ns = event.timestamp_ns / NS_PER_MS * NS_PER_MS;
+        world.check_event(&SeenEvent { timestamp_ns, ..event }).map(|_| true)
     }
 }

@@ -130,11 +130,8 @@ fn bucket_readers(dir: &Path, buckets: u16) -> Vec<(PathBuf, LogReader)> {
 impl DiskLog {
     /// Creates an empty model of the database in `dir`.
     pub fn new(dir: &Path, buckets: u16) -> Self {
-        Self {
-            readers: bucket_readers(dir, buckets),
-            removals: Removals::new(buckets),
-            ..Self::default()
-        }
+        let readers = bucket_readers(dir, buckets);
+        Self { readers, removals: Removals::new(buckets), ..Self::default() }
     }
 
     /// Reads the frames that became durable since the last call.
@@ -255,12 +252,9 @@ impl DiskLog {
         bucket: usize,
         frame: StoredFrame,
     ) -> CheckResult {
-        let place = FrameLocation {
-            bucket: u16::try_from(bucket).unwrap_or(u16::MAX),
-            segment: frame.segment,
-            offset: frame.offset,
-            len: frame.len,
-        };
+        let StoredFrame { segment, offset, len, .. } = frame;
+        let bucket_id = u16::try_from(bucket).unwrap_or(u16::MAX);
+        let place = FrameLocation { bucket: bucket_id, segment, offset, len };
         self.segment_ends.insert((bucket, place.segment), place.offset + place.len);
         if frame.events.is_empty() {
             return Ok(());
@@ -298,13 +292,8 @@ impl DiskLog {
             }
             if let Some(draft) = draft.filter(|_| seen.is_erased).cloned() {
                 self.redacted.insert(id);
-                seen = SeenEvent {
-                    payload: draft.payload,
-                    metadata: draft.metadata,
-                    tags: draft.tags,
-                    is_erased: false,
-                    ..seen
-                };
+                let (payload, metadata, tags) = (draft.payload, draft.metadata, draft.tags);
+                seen = SeenEvent { payload, metadata, tags, is_erased: false, ..seen };
             }
             self.insert(seen)?;
         }
@@ -422,10 +411,8 @@ impl DiskLog {
 
     /// Returns the durable events of `partition`, starting at `sequence`.
     pub fn events_from(&self, partition: u16, sequence: u64) -> impl Iterator<Item = &SeenEvent> {
-        let ids = self
-            .event_ids(partition, None)
-            .iter()
-            .skip(usize::try_from(sequence).unwrap_or(usize::MAX));
+        let skipped = usize::try_from(sequence).unwrap_or(usize::MAX);
+        let ids = self.event_ids(partition, None).iter().skip(skipped);
         ids.filter_map(|id| self.events.get(id))
     }
 

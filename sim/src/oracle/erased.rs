@@ -42,11 +42,8 @@ pub fn erased_positions<'a>(notes: impl Iterator<Item = &'a SeenEvent>) -> BTree
 pub fn erased_markers<'a>(events: impl Iterator<Item = &'a SeenEvent>) -> Markers {
     let (notes, events): (Vec<_>, Vec<_>) = events.partition(|it| it.stream == "removals");
     let targets = erased_positions(notes.into_iter());
-    events
-        .into_iter()
-        .filter(|it| targets.contains(&it.position()))
-        .map(|it| marker_of(it.id))
-        .collect()
+    let erased = events.into_iter().filter(|it| targets.contains(&it.position()));
+    erased.map(|it| marker_of(it.id)).collect()
 }
 
 /// Returns the first of the marker `words` found in `file`. Also searches inside compressed blocks.
@@ -97,11 +94,8 @@ pub fn require_erased(
         for (bytes, view) in [(current, "cached"), (durable, "durable")] {
             let word = bytes.and_then(|it| find_marker(&it, words));
             require(word.is_none(), "erased", code, || {
-                format!(
-                    "the {view} bytes of {} on machine {} hold {word:?}",
-                    path.display(),
-                    host.config().host
-                )
+                let (path, machine) = (path.display(), host.config().host);
+                format!("the {view} bytes of {path} on machine {machine} hold {word:?}")
             })?;
         }
     }

@@ -140,11 +140,8 @@ fn check_index_runs(host: &SimHost) -> CheckResult {
         let [Ok(first), Ok(last)] = [first, last].map(str::parse::<u16>) else { continue };
         let is_used = kind == "idx" && (first..=last).all(|it| covered.insert((path.parent(), it)));
         require(is_used, "fallbacks", "run-left", || {
-            format!(
-                "{} on machine {} is a draft or overlaps another run",
-                path.display(),
-                host.config().host
-            )
+            let (path, machine) = (path.display(), host.config().host);
+            format!("{path} on machine {machine} is a draft or overlaps another run")
         })?;
     }
     Ok(())

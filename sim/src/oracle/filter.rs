@@ -73,9 +73,8 @@ impl ReadFilter {
     pub fn required_sequences(&self, world: &Oracle, span: SequenceSpan) -> Vec<u64> {
         let disk_log = world.disk_log.borrow();
         let events = disk_log.events_from(span.partition, span.start);
-        let passing = events
-            .take_while(|it| it.sequence < span.next)
-            .filter(|it| self.must_return(&disk_log, it));
+        let in_span = events.take_while(|it| it.sequence < span.next);
+        let passing = in_span.filter(|it| self.must_return(&disk_log, it));
         passing.map(|it| it.sequence).collect()
     }
 

@@ -310,13 +310,8 @@ impl GroupModel {
     /// Records that a worker is sending a `PARK` for `event`.
     pub fn on_park_sent(&mut self, batch: &Batch, event: &SeenEvent) {
         let (stream, sequence) = (stream_of(event), event.sequence);
-        let park = ParkRequest {
-            stream,
-            sequence,
-            sent_ms: self.clock_ms.unwrap_or_else(now_ms),
-            acknowledged_ms: None,
-            next_retry: 0,
-        };
+        let sent_ms = self.clock_ms.unwrap_or_else(now_ms);
+        let park = ParkRequest { stream, sequence, sent_ms, acknowledged_ms: None, next_retry: 0 };
         self.parks.insert((self.era, batch.partition, batch.number), park);
     }
 

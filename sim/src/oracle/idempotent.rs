@@ -19,10 +19,8 @@ pub fn check_ack(ledger: &Ledger, op: OpId, acked: &AppendAck, was_stored: bool)
     for draft in &known.submission.events {
         let other = ledger.position(draft.id).filter(|place| place.op != op);
         require(other.is_none(), "idempotent", "accepted-conflict", || {
-            format!(
-                "event {:032x} of submission {op} is stored as another event: {other:?}",
-                draft.id
-            )
+            let id = draft.id;
+            format!("event {id:032x} of submission {op} is stored as another event: {other:?}")
         })?;
     }
     require(!was_stored || acked.is_duplicate, "idempotent", "stored-twice", || {

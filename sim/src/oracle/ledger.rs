@@ -174,11 +174,8 @@ impl Ledger {
             metadata: seen.metadata.clone(),
             tags: Vec::new(),
         };
-        let submission = Submission {
-            partition: seen.partition,
-            partition_key: seen.partition_key,
-            events: vec![draft],
-        };
+        let SeenEvent { partition, partition_key, .. } = *seen;
+        let submission = Submission { partition, partition_key, events: vec![draft] };
         let known = self.submissions_of(seen.id).first().map(|it| it.0);
         let op = known.unwrap_or_else(|| self.submit(submission));
         let op = self.op_mut(op);

@@ -167,10 +167,8 @@ impl MemberHistory {
             given_index: 0,
         };
         let mut disk = self.disks.remove(&key).unwrap_or_else(fresh);
-        if disk
-            .last
-            .is_some_and(|it| checksum_at(image, it.0, it.1) != Some(disk.reader.chain_checksum()))
-        {
+        let chain = disk.reader.chain_checksum();
+        if disk.last.is_some_and(|it| checksum_at(image, it.0, it.1) != Some(chain)) {
             (disk.reader, disk.last) = (LogReader::new(key.1), None); // log truncated or deleted
         }
         let (mut new, mut before) = (Vec::new(), self.membership_at(key.1, &disk.reader));

@@ -48,11 +48,8 @@ pub fn check_position(disk_log: &DiskLog, id: u128, reply: &Value) -> CheckResul
     let (told, stored) =
         (read_positioned(reply), disk_log.events().get(&id).map(|it| position(disk_log, it)));
     stored.filter(|_| told == Ok(stored)).ok_or_else(|| {
-        Violation::new(
-            "order",
-            "position",
-            format!("event {id:032x} is at {stored:?}, not {told:?}"),
-        )
+        let detail = format!("event {id:032x} is at {stored:?}, not {told:?}");
+        Violation::new("order", "position", detail)
     })
 }
 

@@ -270,12 +270,9 @@ pub fn parse(note: &SeenEvent) -> Option<RemovalNote> {
     let effect = match (&*note.name, numbers.as_slice()) {
         _ if note.stream != "removals" || !rest.is_empty() => return None,
         (b"elapsed", &[ms, grace_ms]) => {
-            return Some(RemovalNote {
-                id: note.id,
-                effect: Effect::Elapse { ms, grace_ms },
-                targets: Vec::new(),
-                stored: Some(note.clone()),
-            });
+            let effect = Effect::Elapse { ms, grace_ms };
+            let stored = Some(note.clone());
+            return Some(RemovalNote { id: note.id, effect, targets: Vec::new(), stored });
         }
         (b"erased", _) => Effect::Erase,
         (b"trimmed", _) => Effect::Trim,

@@ -10,11 +10,8 @@ use crate::violation::{CheckResult, require};
 /// Fails if a task is still alive or a file is still open.
 pub fn check_no_leaks(host: &SimHost) -> CheckResult {
     let tasks = host.task_counts();
-    let left: Vec<String> = tasks
-        .iter()
-        .filter(|(_, count)| count.live > 0)
-        .map(|(role, count)| format!("{} {role}", count.live))
-        .collect();
+    let live = tasks.iter().filter(|(_, count)| count.live > 0);
+    let left: Vec<String> = live.map(|(role, count)| format!("{} {role}", count.live)).collect();
     require(left.is_empty(), "resources", "tasks-left", || {
         format!("tasks left after shutdown: {}", left.join(", "))
     })?;

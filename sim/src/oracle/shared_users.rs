@@ -258,9 +258,7 @@ mod tests {
         };
         assert_eq!(check_line(&with(None), "user temp0 off ~grant-1", 99), None);
         assert_eq!(check_line(&with(None), "", 99), None);
-        assert_eq!(
-            check_line(&with(Some(30)), "user temp0 off ~grant-1", 99).unwrap(),
-            "sharing/not-revoked"
-        );
+        let signature = check_line(&with(Some(30)), "user temp0 off ~grant-1", 99).unwrap();
+        assert_eq!(signature, "sharing/not-revoked");
     }
 }

@@ -173,10 +173,8 @@ mod tests {
         let mut subscription = Subscription::new(None);
         let foreign = subscription.check_event(&Source::Partition(2), 0, &event_at(0));
         assert_eq!(code(foreign), "subscription/foreign");
-        assert_eq!(
-            code(subscription.check_event(&Source::Partition(2), 9, &event_at(0))),
-            "subscription/cursor"
-        );
+        let checked = subscription.check_event(&Source::Partition(2), 9, &event_at(0));
+        assert_eq!(code(checked), "subscription/cursor");
     }
 
     #[test]

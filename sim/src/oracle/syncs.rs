@@ -139,11 +139,8 @@ fn is_left_by_recovery(change: &DiskEvent) -> bool {
 fn violation(code: &str, change: &DiskEvent, event: &DiskEvent) -> Violation {
     let [change, next] =
         [change, event].map(|it| format!("{:?} of {}", it.action, it.path.display()));
-    Violation::new(
-        "syncs",
-        code,
-        format!("in boot {}, {change} was not synced before {next}", event.boot),
-    )
+    let detail = format!("in boot {}, {change} was not synced before {next}", event.boot);
+    Violation::new("syncs", code, detail)
 }
 
 fn is_write(event: &DiskEvent) -> bool {

@@ -71,10 +71,8 @@ impl AppendTimes {
         let (log, time_ns) = (self.logs.entry(bucket).or_default(), frame.append_time_ns);
         if let Some(last) = log.last() {
             let detail = || {
-                format!(
-                    "bucket {bucket}: the time {time_ns} in term {} follows {last:?}",
-                    frame.term
-                )
+                let term = frame.term;
+                format!("bucket {bucket}: the time {time_ns} in term {term} follows {last:?}")
             };
             require(time_ns > last.time_ns, "times", "fell", detail)?;
             // A new leader must skip `LEASE_NS` only if ordered reads were enabled on all nodes before its term. An

@@ -47,10 +47,8 @@ impl ReadChecker<'_> {
     }
 
     fn stored_at(&self, position: u64) -> Option<Position> {
-        let id = self
-            .disk_log
-            .event_ids(self.partition, self.stream)
-            .get(usize::try_from(position).ok()?)?;
+        let ids = self.disk_log.event_ids(self.partition, self.stream);
+        let id = ids.get(usize::try_from(position).ok()?)?;
         self.disk_log.events().get(id).map(SeenEvent::position)
     }
 

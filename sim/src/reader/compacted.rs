@@ -25,11 +25,9 @@ pub fn read(image: &impl BucketFiles, segment: u64) -> Option<Bytes> {
 #[must_use]
 pub fn decompress(file: &[u8]) -> Option<Vec<u8>> {
     verified_content(MAGIC, file.get(..HEAD_LEN)?).filter(|_| le32(file, 8) == 1)?;
-    let (first, len, page) = (
-        to_usize(read_le::<8>(file, 16)),
-        to_usize(12 + 8 * read_le::<4>(file, 12)),
-        to_usize(HEADER_LEN),
-    );
+    let first = to_usize(read_le::<8>(file, 16));
+    let len = to_usize(12 + 8 * read_le::<4>(file, 12));
+    let page = to_usize(HEADER_LEN);
     let mut starts = [first, (first + len).next_multiple_of(page)].into_iter();
     let table =
         starts.find_map(|start| verified_content(b"SIERRBLK", file.get(start..start + len)?))?;
@@ -38,9 +36,8 @@ pub fn decompress(file: &[u8]) -> Option<Vec<u8>> {
     for row in table.chunks(8) {
         let (len, stored) =
             (to_usize(read_le::<4>(row, 0)), blocks.split_off(..to_usize(read_le::<4>(row, 4)))?);
-        plain.extend(
-            decompress_block(stored, plain.len() as u64, len).unwrap_or_else(|| vec![0; len]),
-        );
+        let block = decompress_block(stored, plain.len() as u64, len);
+        plain.extend(block.unwrap_or_else(|| vec![0; len]));
     }
     Some(plain)
 }

@@ -53,20 +53,14 @@ pub fn check(host: &SimHost, count: &mut dyn FnMut(&'static str)) -> CheckResult
             let (bucket, name) = it.split_once('/')?;
             let bucket = bucket.parse().ok()?;
             let image = DurableFiles::new(host, DIR, bucket);
-            compare(
-                &image,
-                name,
-                buckets.entry(bucket).or_insert_with(|| read_segments(&image, bucket)),
-            )
+            let segments = buckets.entry(bucket).or_insert_with(|| read_segments(&image, bucket));
+            compare(&image, name, segments)
         });
         let Some((kind, compared)) = compared else { continue };
         count(kind);
         compared.map_err(|why| {
-            Violation::new(
-                "index-scan",
-                "file",
-                format!("{path} on host {}: {why}", host.config().host),
-            )
+            let detail = format!("{path} on host {}: {why}", host.config().host);
+            Violation::new("index-scan", "file", detail)
         })?;
     }
     Ok(())
@@ -139,11 +133,8 @@ impl PagedFile {
     ) -> CompareResult {
         let firsts =
             sections.into_iter().flat_map(|it| self.pages(it)).map(|it| read_le::<4>(it, 4));
-        compare_items(
-            "fences",
-            self.entries(FENCES).map(|it| read_le::<4>(it, 0)),
-            firsts.chain(rest),
-        )
+        let found = self.entries(FENCES).map(|it| read_le::<4>(it, 0));
+        compare_items("fences", found, firsts.chain(rest))
     }
 }
 
@@ -202,11 +193,8 @@ impl Segment {
         if !ranges.clone().all(|it| it.is_sorted() && it.iter().all(|end| times.contains(end))) {
             return Err(format!("the id time ranges {:?} end at no id", Vec::from_iter(ranges)));
         }
-        compare_items(
-            "id times",
-            ranges.flat_map(|[first, last]| times.range(first..=last)),
-            &times,
-        )
+        let found = ranges.flat_map(|[first, last]| times.range(first..=last));
+        compare_items("id times", found, &times)
     }
 
     fn compare(&self) -> CompareResult {
@@ -218,11 +206,8 @@ impl Segment {
         let (term, len) = self.frames.last().map_or((0, 0), |it| (it.term, it.offset + it.len));
         let (events, frames) = (self.events().count() as u64, self.frames.len() as u64);
         let fields = [first_index, self.last_index, term, oldest, newest, len, events, frames];
-        compare_items(
-            "footer",
-            (32..96).step_by(8).map(|at| read_le::<8>(&self.footer, at)),
-            fields,
-        )?;
+        let found = (32..96).step_by(8).map(|at| read_le::<8>(&self.footer, at));
+        compare_items("footer", found, fields)?;
 
         let events: BTreeSet<_> = self.event_entries(read_le::<1>(&self.footer, 12)).collect();
         compare_items("events", index.entries(EVENTS).map(|it| read_le::<8>(it, 0)), events)?;
@@ -235,22 +220,13 @@ impl Segment {
             let check =
                 (xxh3_64_with_seed(&event.partition_key.to_be_bytes(), second) >> 32).max(1);
             streams.entry(hash).or_insert((event.version, check, Vec::new())).2.push(offset);
-            partitions
-                .entry(u64::from(event.partition))
-                .or_insert((event.sequence, Vec::new()))
-                .1
-                .push(offset);
+            let entry = partitions.entry(u64::from(event.partition));
+            entry.or_insert((event.sequence, Vec::new())).1.push(offset);
         }
         let lists = index.bytes(STREAM_POSTINGS);
         let stream = |it| {
-            (
-                read_le::<8>(it, 0),
-                (
-                    read_le::<8>(it, 8),
-                    read_le::<4>(it, 28),
-                    decode_postings(&lists, it, [16, 20, 24]),
-                ),
-            )
+            let postings = decode_postings(&lists, it, [16, 20, 24]);
+            (read_le::<8>(it, 0), (read_le::<8>(it, 8), read_le::<4>(it, 28), postings))
         };
         compare_items("streams", index.entries(STREAMS).map(stream), streams)?;
         let lists = index.bytes(PARTITION_POSTINGS);
@@ -265,15 +241,10 @@ impl Segment {
             .filter(|(nth, it)| std::mem::replace(&mut term, it.term) != it.term || nth % 64 == 0);
         let positions =
             index.entries(POSITIONS).map(|it| [0, 8, 16].map(|at| read_le::<8>(it, at)));
-        compare_items(
-            "log positions",
-            positions,
-            sampled.map(|(nth, it)| [first_index + nth, it.term, it.offset]),
-        )?;
-        index.compare_fences(
-            [EVENTS, STREAMS],
-            index.pages(POSITIONS).map(|it| read_le::<8>(it, 0) - first_index),
-        )
+        let expected = sampled.map(|(nth, it)| [first_index + nth, it.term, it.offset]);
+        compare_items("log positions", positions, expected)?;
+        let firsts = index.pages(POSITIONS).map(|it| read_le::<8>(it, 0) - first_index);
+        index.compare_fences([EVENTS, STREAMS], firsts)
     }
 }
 
@@ -297,18 +268,13 @@ fn compare_run(file: &PagedFile, segments: &[&Segment]) -> CompareResult {
     let offset_bits = read_le::<1>(&file.bytes(FOOTER), 12);
     for (nth, segment) in (0..).zip(segments) {
         events.extend(segment.event_entries(offset_bits).map(|it| (it, nth)));
-        streams.extend(
-            segment.index.entries(STREAMS).map(|it| (read_le::<8>(it, 0), nth, it.get(8..32))),
-        );
+        let entries = segment.index.entries(STREAMS);
+        streams.extend(entries.map(|it| (read_le::<8>(it, 0), nth, it.get(8..32))));
     }
-    compare_items(
-        "events",
-        file.entries(RUN_EVENTS).map(|it| (read_le::<8>(it, 0), read_le::<2>(it, 8))),
-        events,
-    )?;
-    let found = file
-        .entries(RUN_STREAMS)
-        .map(|it| (read_le::<8>(it, 0), read_le::<2>(it, 32), it.get(8..32)));
+    let found = file.entries(RUN_EVENTS).map(|it| (read_le::<8>(it, 0), read_le::<2>(it, 8)));
+    compare_items("events", found, events)?;
+    let entries = file.entries(RUN_STREAMS);
+    let found = entries.map(|it| (read_le::<8>(it, 0), read_le::<2>(it, 32), it.get(8..32)));
     compare_items("streams", found, streams)?;
     file.compare_fences([RUN_EVENTS, RUN_STREAMS], std::iter::empty())
 }
@@ -333,11 +299,8 @@ fn compare_secondary(file: &PagedFile, segments: &[&Segment]) -> CompareResult {
         std::iter::repeat(hash).zip((last + 1).saturating_sub(read_le::<1>(it, 12))..=last)
     });
     // The log no longer says which tags a redacted event had.
-    compare_items(
-        "postings",
-        postings.filter(|it| terms.contains(it) || !redacted.contains(&it.1)),
-        terms.iter().copied(),
-    )?;
+    let found = postings.filter(|it| terms.contains(it) || !redacted.contains(&it.1));
+    compare_items("postings", found, terms.iter().copied())?;
 
     let directory = file.bytes(DIRECTORY);
     let mut rest = directory.as_slice();
@@ -345,18 +308,12 @@ fn compare_secondary(file: &PagedFile, segments: &[&Segment]) -> CompareResult {
         let list = rest.split_off(..4 + len * to_usize(read_le::<4>(rest, 0)));
         list.and_then(|it| it.get(4..)).unwrap_or_default().chunks(len)
     });
-    compare_items(
-        "fences",
-        fences,
-        file.pages(POSTINGS).filter_map(|it| it.last_chunk::<13>()?.get(..12)),
-    )?;
-    compare_items(
-        "partitions",
-        partitions
-            .clone()
-            .map(|it| (read_le::<2>(it, 0), read_le::<8>(it, 2)..read_le::<8>(it, 10))),
-        ranges,
-    )?;
+    let expected = file.pages(POSTINGS).filter_map(|it| it.last_chunk::<13>()?.get(..12));
+    compare_items("fences", fences, expected)?;
+    let found = partitions
+        .clone()
+        .map(|it| (read_le::<2>(it, 0), read_le::<8>(it, 2)..read_le::<8>(it, 10)));
+    compare_items("partitions", found, ranges)?;
 
     let [segment] = segments else { return Ok(()) };
     let chunks: Vec<_> = file.entries(ROWS).collect();
@@ -364,24 +321,19 @@ fn compare_secondary(file: &PagedFile, segments: &[&Segment]) -> CompareResult {
         let covered =
             partitions.clone().find(|it| read_le::<2>(it, 0) == u64::from(event.partition))?;
         let nth = event.sequence - read_le::<8>(covered, 2);
-        let (chunk, bit) = (
-            chunks.get(to_usize(read_le::<4>(covered, 18) + nth / CHUNK_ROWS))?,
-            nth % CHUNK_ROWS * 14,
-        );
+        let chunk = chunks.get(to_usize(read_le::<4>(covered, 18) + nth / CHUNK_ROWS))?;
+        let bit = nth % CHUNK_ROWS * 14;
         let row = read_le::<4>(chunk, to_usize(bit / 8)) >> (bit % 8);
         (read_le::<8>(chunk, 497) >= event.timestamp_ns).then_some([row % 256, row / 256 % 64])
     });
     let expected = segment.events().map(|(_, event)| {
-        let category = event
-            .stream
-            .get(..event.stream.iter().position(|it| b"-:/{".contains(it)).unwrap_or(0))?;
+        let category_len = event.stream.iter().position(|it| b"-:/{".contains(it)).unwrap_or(0);
+        let category = event.stream.get(..category_len)?;
         Some([(3, &*event.name, &names, 256), (4, category, &categories, 64)].map(
             |(kind, value, codes, count)| {
                 let hash = segment.term_hash(kind, 0, value) >> 32;
-                codes
-                    .clone()
-                    .find(|it| read_le::<4>(it, 0) == hash)
-                    .map_or(hash % count, |it| read_le::<1>(it, 4))
+                let code = codes.clone().find(|it| read_le::<4>(it, 0) == hash);
+                code.map_or(hash % count, |it| read_le::<1>(it, 4))
             },
         ))
     });
@@ -394,10 +346,8 @@ fn compare_items<T: PartialEq + std::fmt::Debug>(
     expected: impl IntoIterator<Item = T>,
 ) -> CompareResult {
     let pairs = found.map(Some).chain([None]).zip(expected.into_iter().map(Some).chain([None]));
-    pairs.enumerate().find(|(_, (found, expected))| found != expected).map_or(
-        Ok(()),
-        |(nth, (found, expected))| {
-            Err(format!("entry {nth} of the {what} is {found:?}, but the log gives {expected:?}"))
-        },
-    )
+    let difference = pairs.enumerate().find(|(_, (found, expected))| found != expected);
+    difference.map_or(Ok(()), |(nth, (found, expected))| {
+        Err(format!("entry {nth} of the {what} is {found:?}, but the log gives {expected:?}"))
+    })
 }

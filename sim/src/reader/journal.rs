@@ -15,17 +15,13 @@ pub(super) fn apply_patches(
     loop {
         let (is_it, _frame_len) = ((segment, read_varint(rest)?) == place, read_varint(rest)?);
         for _ in 0..read_varint(rest)? {
-            let (start, len, pattern_len) = (
-                to_usize(read_varint(rest)?),
-                to_usize(read_varint(rest)?),
-                to_usize(read_varint(rest)?),
-            );
+            let start = to_usize(read_varint(rest)?);
+            let len = to_usize(read_varint(rest)?);
+            let pattern_len = to_usize(read_varint(rest)?);
             let pattern = rest.split_off(..pattern_len)?;
             if is_it {
-                body.get_mut(start..start + len)?
-                    .iter_mut()
-                    .zip(pattern.iter().cycle())
-                    .for_each(|(byte, new)| *byte = *new);
+                let patched = body.get_mut(start..start + len)?.iter_mut();
+                patched.zip(pattern.iter().cycle()).for_each(|(byte, new)| *byte = *new);
             }
         }
         if is_it {

@@ -39,10 +39,8 @@ pub(super) async fn measure_messages(cluster: &Cluster) -> CheckResult<MessageRa
     try_join_all((0..cluster.nodes).map(|node| append_for_a_window(cluster, node))).await?;
     let extra = take() - idle_rate * (cluster.now() - start).as_secs_f64();
     let nodes = f64::from(cluster.nodes);
-    Ok(MessageRates {
-        idle_per_node_and_second: idle_rate / nodes,
-        per_append: extra / nodes / f64::from(APPENDS),
-    })
+    let per_append = extra / nodes / f64::from(APPENDS);
+    Ok(MessageRates { idle_per_node_and_second: idle_rate / nodes, per_append })
 }
 
 async fn append_for_a_window(cluster: &Cluster, node: u16) -> CheckResult {

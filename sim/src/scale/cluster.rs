@@ -137,10 +137,8 @@ impl Cluster {
 
     pub(super) async fn connect(&self, node: u16) -> CheckResult<Client> {
         let stream = self.net.direct.connect("127.0.0.1", FIRST_CLIENT_PORT + node).await;
-        let mut client = Client {
-            io: self.net.io.clone(),
-            wire: RespConnection::new(stream.map_err(scale_violation)?),
-        };
+        let wire = RespConnection::new(stream.map_err(scale_violation)?);
+        let mut client = Client { io: self.net.io.clone(), wire };
         client.request("HELLO 3").await?;
         Ok(client)
     }

@@ -114,13 +114,8 @@ impl Probe {
                 // The reads start a millisecond apart, so that each finds others in flight.
                 let read = async |nth| {
                     cluster.sleep(Duration::from_millis(nth)).await;
-                    time_request(
-                        cluster,
-                        cluster.connect(node).await?,
-                        &scan_request(partition),
-                        EVENTS,
-                    )
-                    .await
+                    let client = cluster.connect(node).await?;
+                    time_request(cluster, client, &scan_request(partition), EVENTS).await
                 };
                 let times = try_join_all((0..CONCURRENT_CLIENTS).map(read)).await?;
                 return Ok(times.into_iter().max().unwrap_or_default());

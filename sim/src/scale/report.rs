@@ -102,9 +102,7 @@ mod tests {
             let column = |(nodes, value)| (nodes, vec![Measurement { name, value: Ok(value) }]);
             Report([(3, 1.0), (9, 2.0), (99, largest)].map(column).into()).violations().len()
         };
-        assert_eq!(
-            [violations("EGET", 3.0), violations("EGET", 3.1), violations(IDLE, 20.0)],
-            [0, 1, 0]
-        );
+        let counts = [violations("EGET", 3.0), violations("EGET", 3.1), violations(IDLE, 20.0)];
+        assert_eq!(counts, [0, 1, 0]);
     }
 }

@@ -24,20 +24,8 @@ pub fn render_html(repro: &Repro, events: &[Event]) -> String {
         "disk.sync" => !is_crowded,
         kind => !kind.starts_with("disk."),
     };
-    let drawn: Vec<_> = events
-        .iter()
-        .filter(is_drawn)
-        .map(|event| {
-            json!([
-                event.id,
-                event.t_us,
-                event.who,
-                event.kind,
-                event.fields,
-                describe_event(event)
-            ])
-        })
-        .collect();
+    let row = |it: &Event| json!([it.id, it.t_us, it.who, it.kind, it.fields, describe_event(it)]);
+    let drawn: Vec<_> = events.iter().filter(is_drawn).map(row).collect();
     let data = json!({
         "seed": format!("{:#x}", repro.run.seed),
         "signature": repro.violation.signature,

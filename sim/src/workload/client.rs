@@ -140,10 +140,8 @@ impl<'a> Client<'a> {
             }
             Err(error) => {
                 let failure = to_failure(&error);
-                self.world.host.trace_event(
-                    "op.failed",
-                    &[("op", op as u64), ("kind", failure_code(&failure))],
-                );
+                let kind = failure_code(&failure);
+                self.world.host.trace_event("op.failed", &[("op", op as u64), ("kind", kind)]);
                 let text = error.to_string();
                 if failure == AppendFailure::Unknown
                     && matches!(self.world.trouble, FaultClass::Crashes | FaultClass::Derived)

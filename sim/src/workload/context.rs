@@ -123,9 +123,8 @@ impl RunContext {
         self.world.restart_on(machine)?;
         self.purged.take();
         self.last_appends.borrow_mut().clear();
-        self.eras
-            .borrow_mut()
-            .push(self.world.disk_log.borrow().next_positions().sequences().clone());
+        let ends = self.world.disk_log.borrow().next_positions().sequences().clone();
+        self.eras.borrow_mut().push(ends);
         Ok(())
     }
 

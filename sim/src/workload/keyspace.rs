@@ -151,14 +151,10 @@ impl Keyspace {
         let Some(first) = self.keys.first().filter(|_| rng.chance(1, 12)) else {
             return home.clone();
         };
-        let key = Uuid::from_u128(
-            first.key.as_u128() ^ u128::from(rng.chance(1, 4) && !self.size.has_single_key),
-        );
-        KeyStreams {
-            key,
-            partition: first.partition,
-            streams: vec![format!("rare-{}", rng.below(4))],
-        }
+        let is_second_key = rng.chance(1, 4) && !self.size.has_single_key;
+        let key = Uuid::from_u128(first.key.as_u128() ^ u128::from(is_second_key));
+        let streams = vec![format!("rare-{}", rng.below(4))];
+        KeyStreams { key, partition: first.partition, streams }
     }
 
     /// Generates a transaction that is filled with small events. Every second event has its own stream.

@@ -162,20 +162,16 @@ fn random_append(rng: &mut Prng, habits: &WorkloadParams) -> Request {
     let key = random_index(rng) % 16;
     let is_large = rng.chance(1, 60);
     let count = if is_large { 1 } else { rng.between(1, habits.events) };
-    let event = |rng: &mut Prng| EventPlan {
-        stream: random_index(rng) % 8,
-        expect: match rng.below(10) {
+    let event = |rng: &mut Prng| {
+        let stream = random_index(rng) % 8;
+        let expect = match rng.below(10) {
             0..6 => RelativeVersion::Any,
             6..8 => RelativeVersion::Last(0),
             8 => RelativeVersion::Last(i64::try_from(rng.below(3)).unwrap_or(0) - 1),
             _ => RelativeVersion::Exists,
-        },
-        len: usize::try_from(if is_large {
-            habits.largest_bytes
-        } else {
-            random_payload_len(rng, habits)
-        })
-        .unwrap_or(0),
+        };
+        let len = if is_large { habits.largest_bytes } else { random_payload_len(rng, habits) };
+        EventPlan { stream, expect, len: usize::try_from(len).unwrap_or(0) }
     };
     let events: Vec<_> = (0..count).map(|_| event(rng)).collect();
     // Send a third of multi-event appends with `MULTI`. Derive the choice from the payload lengths, so that no extra

@@ -12,7 +12,7 @@ use super::context::RunContext;
 use crate::config::FaultClass;
 use crate::history::{AppendAck, AppendFailure, SeenEvent, StreamKey};
 use crate::oracle::times::SeekTarget;
-use crate::violation::{CheckResult, Violation};
+use crate::violation::{CheckResult, Violation, require};
 
 /// A request that awaits its reply, with the context needed to check that reply.
 #[derive(Debug)]
@@ -164,15 +164,12 @@ pub fn check_reply(
                 }
                 AppendForm::Queued => exec_ack(value, is_duplicate)?,
             };
-            crate::violation::require(answered == partition, "acked", "partition", || {
+            require(answered == partition, "acked", "partition", || {
                 format!("submission {} went to partition {answered}, not {partition}", attempt.op)
             })?;
             let (op, first) = (attempt.op as u64, acked.sequences.start);
-            ctx.trace_event(
-                client,
-                "op.ack",
-                &[("op", op), ("p", u64::from(partition)), ("seq", first)],
-            );
+            let fields = [("op", op), ("p", u64::from(partition)), ("seq", first)];
+            ctx.trace_event(client, "op.ack", &fields);
             ctx.acks.set(ctx.acks.get() + 1);
             // Skip the order check for retries, and for a disk that lies about fsync, where a sequence number may be
             // assigned twice.
@@ -205,7 +202,7 @@ pub fn check_reply(
             let end = world.check_partition_scan(&scan, &events, !events.is_empty())?;
             let next = pulled.next.first().map(|(_, next)| *next);
             let end = world.skip_trimmed(scan.partition, end, next.unwrap_or(end))?;
-            crate::violation::require(next == Some(end), "wire", "position", || {
+            require(next == Some(end), "wire", "position", || {
                 format!("{}: the read ended at {end}, but its cursor is {next:?}", scan.what)
             })
         }
@@ -215,11 +212,8 @@ pub fn check_reply(
         }
         PendingReply::PartitionSequence(partition, floor) => {
             let next = read_position(value).map_err(fault)?.map_or(0, |last| last + 1);
-            world.check_partition_end(
-                partition,
-                next,
-                floor.max(ctx.client_acked_end(client, partition)),
-            )
+            let floor = floor.max(ctx.client_acked_end(client, partition));
+            world.check_partition_end(partition, next, floor)
         }
         PendingReply::Found(searched, (time_ms, floor)) => {
             let found = read_position(value).map_err(fault)?;
@@ -255,7 +249,7 @@ pub fn parse_scan(value: &Value, is_backward: bool) -> CheckResult<(Vec<SeenEven
 
 fn expect_simple(value: &Value, expected: &str) -> CheckResult {
     let is_right = matches!(value, Value::Simple(text) if text == expected);
-    crate::violation::require(is_right, "wire", "reply", || format!("{value:?}, not {expected}"))
+    require(is_right, "wire", "reply", || format!("{value:?}, not {expected}"))
 }
 
 fn single_ack(answer: &Appended, is_duplicate: bool) -> (u16, AppendAck) {
@@ -289,12 +283,10 @@ fn exec_ack(value: &Value, is_duplicate: bool) -> CheckResult<(u16, AppendAck)> 
     let (partition, mut acked) = single_ack(first, is_duplicate);
     for event in events.iter().skip(1) {
         let (_, one) = single_ack(event, is_duplicate);
-        crate::violation::require(
-            one.sequences.start == acked.sequences.end,
-            "atomic",
-            "exec",
-            || format!("a transaction's events are not adjacent: {events:?}"),
-        )?;
+        let is_adjacent = one.sequences.start == acked.sequences.end;
+        require(is_adjacent, "atomic", "exec", || {
+            format!("a transaction's events are not adjacent: {events:?}")
+        })?;
         acked.sequences.end = one.sequences.end;
         acked.events.extend(one.events);
     }

@@ -49,6 +49,8 @@ const EPOCH_MS: u64 = 1_700_000_000_000;
 
 type PrepareResult = CheckResult<Vec<(Command, PendingReply)>>;
 
+/// Converts a planned request into commands, each with the context for checking its reply. Returns none if the
+/// request does not apply now.
 pub(super) fn prepare(
     session: &mut Session,
     step: u32,
@@ -109,10 +111,8 @@ pub fn single_append(
     let op = world.ledger.borrow_mut().submit(submission);
     let attempt = world.begin_append(op, world.disks.boot_count());
     let command = EAppend { partition_key: Some(Uuid::from_u128(partition_key)), event };
-    Ok((
-        Command::EAppend(command),
-        PendingReply::Append { attempt, partition, shape: AppendForm::Single },
-    ))
+    let pending = PendingReply::Append { attempt, partition, shape: AppendForm::Single };
+    Ok((Command::EAppend(command), pending))
 }
 
 fn earlier_op(session: &Session, back: usize) -> Option<OpId> {
@@ -340,10 +340,8 @@ fn prepare_read(world: &Oracle, request: &Request) -> CheckResult<Option<(Comman
                 let block_ms = (back % 2 == 0).then_some(50);
                 let sources = ReadSources::Partitions(sources);
                 let command = Command::ERead(ERead { sources, count, bytes: None, block_ms });
-                return Ok(Some((
-                    command,
-                    PendingReply::Pull(Scan { is_backward: false, last: None, ..scan }),
-                )));
+                let scan = Scan { is_backward: false, last: None, ..scan };
+                return Ok(Some((command, PendingReply::Pull(scan))));
             }
             let is_reversed = scan.is_backward;
             let command = Command::EPScan(EPScan { partition, range, is_reversed, count });

@@ -144,10 +144,8 @@ mod tests {
         for bytes in
             ["hello\r\n", ":1x\r\n", "$1\r\nab\r\n", "-NOSUCHCODE x\r\n", "*-2\r\n", "+a\rb"]
         {
-            assert!(
-                matches!(decode(bytes.as_bytes()), Err(DecodeError::Malformed(_))),
-                "{bytes:?}"
-            );
+            let decoded = decode(bytes.as_bytes());
+            assert!(matches!(decoded, Err(DecodeError::Malformed(_))), "{bytes:?}");
         }
         let deep = "*1\r\n".repeat(40);
         assert!(matches!(decode(deep.as_bytes()), Err(DecodeError::Malformed(_))));

@@ -14,7 +14,7 @@ use super::checks::AppendAttempt;
 use super::context::{Phase, RunContext, now_ms, now_us, sleep_ms, timeout_after};
 use super::message::{self, Message};
 use super::paging::{EventPager, StreamPager};
-use super::plan::{ClientPlan, Request, Step};
+use super::plan::{ClientPlan, Step};
 use super::replies::{self, PendingReply};
 use super::subscriber::Subscriber;
 use super::wire::{RespConnection, WireError};
@@ -97,9 +97,7 @@ fn new_subscribers(plan: &ClientPlan, ctx: &RunContext) -> Vec<Subscriber> {
 /// Converts commands to argument lists, and records them in the command coverage.
 fn encode_commands(ctx: &RunContext, commands: &[Command]) -> Vec<Vec<Bytes>> {
     let requests: Vec<_> = commands.iter().map(Command::to_args).collect();
-    requests
-        .iter()
-        .for_each(|request| command_table::record_coverage(&mut ctx.sent.borrow_mut(), request));
+    requests.iter().for_each(|it| command_table::record_coverage(&mut ctx.sent.borrow_mut(), it));
     requests
 }
 
@@ -225,16 +223,13 @@ impl Session {
         self.connect().await?;
         let mut commands = Vec::with_capacity(step.requests.len());
         for (nth, request) in (0..).zip(&step.requests) {
-            commands.extend(self.prepare(step.number, nth, request)?);
+            commands.extend(super::requests::prepare(self, step.number, nth, request)?);
         }
         let (commands, awaited): (Vec<_>, Vec<_>) = commands.into_iter().unzip();
         let Some(line) = &mut self.line else { return Ok(()) };
         line.awaited.extend(awaited);
-        let sent = line
-            .wire
-            .send(&encode_commands(&self.ctx, &commands))
-            .await
-            .map_err(SessionError::from);
+        let sent = line.wire.send(&encode_commands(&self.ctx, &commands)).await;
+        let sent = sent.map_err(SessionError::from);
         self.handle_io_result(sent)?;
         if step.hangs_up {
             self.disconnect("op.hang_up");
@@ -282,13 +277,8 @@ impl Session {
                     let wire = RespConnection::new(stream);
                     let awaited = VecDeque::new();
                     let now_ms = now_ms();
-                    self.line = Some(Connection {
-                        wire,
-                        since_ms: now_ms,
-                        heard_ms: now_ms,
-                        answered_ms: now_ms,
-                        awaited,
-                    });
+                    let [since_ms, heard_ms, answered_ms] = [now_ms; 3];
+                    self.line = Some(Connection { wire, since_ms, heard_ms, answered_ms, awaited });
                     self.ctx.trace_event(self.number, "op.connect", &[]);
                     let greeted = timeout_after(self.timeout_ms(), self.handshake()).await;
                     match greeted {
@@ -349,9 +339,8 @@ impl Session {
             }
             let value = line.wire.next().await?;
             if self.era != self.ctx.era() {
-                return Err(
-                    WireError::Ended("the server belongs to an earlier era".to_owned()).into()
-                );
+                let ended = WireError::Ended("the server belongs to an earlier era".to_owned());
+                return Err(ended.into());
             }
             line.heard_ms = now_ms();
             match value {
@@ -500,11 +489,8 @@ impl Session {
                 self.ctx.pushes.set(self.ctx.pushes.get() + 1);
                 follower.on_event(&self.ctx.world, cursor, &seen)?;
                 let (partition, sequence) = (u64::from(seen.partition), seen.sequence);
-                self.ctx.trace_event(
-                    self.number,
-                    "sub.event",
-                    &[("p", partition), ("seq", sequence)],
-                );
+                let fields = [("p", partition), ("seq", sequence)];
+                self.ctx.trace_event(self.number, "sub.event", &fields);
             }
             Frame::Ended { end, next_cursor, text, .. } => {
                 follower.on_ended(next_cursor)?;
@@ -546,16 +532,5 @@ impl Session {
                 lost.into_iter().for_each(drop);
             }
         }
-    }
-
-    /// Converts a planned request into commands, each with the context for checking its reply. Returns none if the
-    /// request does not apply now.
-    fn prepare(
-        &mut self,
-        step: u32,
-        nth: u32,
-        request: &Request,
-    ) -> CheckResult<Vec<(Command, PendingReply)>> {
-        super::requests::prepare(self, step, nth, request)
     }
 }

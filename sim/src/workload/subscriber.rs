@@ -147,11 +147,9 @@ impl Subscriber {
                 PartitionSet::Some(items.collect())
             }
         };
-        let entries: Vec<_> = self
-            .subscription
-            .positions()
-            .filter_map(|(source, next)| Some((partition(source)?, next)))
-            .collect();
+        let positions = self.subscription.positions();
+        let entries: Vec<_> =
+            positions.filter_map(|(source, next)| Some((partition(source)?, next))).collect();
         let from = match entries.is_empty() {
             true => FollowFrom::Latest,
             false => FollowFrom::Map { entries, default: None },

@@ -45,10 +45,9 @@ impl AppendRouter {
                     || behind.any(|((other, _), is_stored)| *other == partition && *is_stored));
             is_late.then_some(partition)
         };
-        let outrun: Vec<(usize, u16)> = forwarded
-            .unanswered()
-            .filter_map(|number| Some((number, is_outrun(number)?)))
-            .collect();
+        let unanswered = forwarded.unanswered();
+        let outrun: Vec<(usize, u16)> =
+            unanswered.filter_map(|number| Some((number, is_outrun(number)?))).collect();
         if !outrun.is_empty() {
             self.cx.io.mark(site!("append.outrun"));
             forwarded.fail_overtaken(&outrun);

@@ -122,9 +122,8 @@ impl Leaders {
             }
             buckets.push((leader, handle));
         }
-        let leaders: Vec<_> = (0..self.cx.database.bucket_count())
-            .filter_map(|it| self.replicas.leader(it))
-            .collect();
+        let bucket_ids = 0..self.cx.database.bucket_count();
+        let leaders: Vec<_> = bucket_ids.filter_map(|it| self.replicas.leader(it)).collect();
         let total = |node: NodeId| leaders.iter().filter(|(leader, _)| *leader == node).count();
         // Take over only buckets whose other voters are all reachable from this node.
         buckets.retain(|(_, handle)| self.are_voters_up(handle.log.bucket_id()));
@@ -143,10 +142,8 @@ impl Leaders {
 
     fn are_voters_up(&self, bucket_id: u16) -> bool {
         let peers = self.peers.node_views();
-        self.replicas
-            .other_voters(bucket_id)
-            .iter()
-            .all(|node| peers.get(node).is_some_and(|peer| peer.is_up))
+        let voters = self.replicas.other_voters(bucket_id);
+        voters.iter().all(|node| peers.get(node).is_some_and(|peer| peer.is_up))
     }
 }
 

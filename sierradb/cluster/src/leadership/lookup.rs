@@ -92,15 +92,10 @@ impl Leaders {
             if silent.is_empty() {
                 continue;
             }
-            for bucket_id in (0..self.cx.database.bucket_count())
-                .filter(|it| self.replicas.active(*it).is_none())
-            {
-                for node in self
-                    .replicas
-                    .other_voters(bucket_id)
-                    .into_iter()
-                    .filter(|it| silent.contains(it))
-                {
+            let buckets = 0..self.cx.database.bucket_count();
+            for bucket_id in buckets.filter(|it| self.replicas.active(*it).is_none()) {
+                let voters = self.replicas.other_voters(bucket_id);
+                for node in voters.into_iter().filter(|it| silent.contains(it)) {
                     // Each request has its own task, so that a frozen peer does not delay the next round.
                     let this = Arc::clone(&self);
                     self.cx.spawn_until_shutdown("leaders", node.0.into(), async move {

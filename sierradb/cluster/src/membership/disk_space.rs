@@ -53,12 +53,9 @@ impl Reconciler {
         let is_majority = |count: usize| 2 * count > voters.len();
         let is_blocked = is_majority(up().count()) && !is_majority(up().count() - full.len());
         let refusal = full.into_iter().min().filter(|_| is_blocked);
-        handle.log.set_quorum_refusal(
-            refusal.map(|(free_bytes, needed_bytes)| AppendError::DiskFull {
-                free_bytes,
-                needed_bytes,
-            }),
-        );
+        let to_error =
+            |(free_bytes, needed_bytes)| AppendError::DiskFull { free_bytes, needed_bytes };
+        handle.log.set_quorum_refusal(refusal.map(to_error));
     }
 }
 
@@ -84,13 +81,9 @@ impl ReplicaHost {
         let hidden = self.cx.database.hidden_partition(handle.log.bucket_id());
         while let Some(hidden) = hidden.filter(|_| self.reads.is_removal_enabled()) {
             let range = ReadRange::from(handle.log.previewed_notes(), PREVIEW_NOTES.get());
-            let notes = Box::pin(self.reads.read_stream(
-                ReadMode::Linearizable,
-                hidden,
-                &NoteStream::Removals.id(),
-                range,
-            ))
-            .await?;
+            let stream = NoteStream::Removals.id();
+            let read = self.reads.read_stream(ReadMode::Linearizable, hidden, &stream, range);
+            let notes = Box::pin(read).await?;
             if !notes.events.is_empty() {
                 self.cx.io.mark(site!("replica.previewed_trims"));
                 handle.log.preview_notes(&notes.events);

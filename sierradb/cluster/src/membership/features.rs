@@ -152,11 +152,9 @@ impl FeatureFlags {
     pub(crate) fn update_salting(&self) {
         let layout = self.peers.topology();
         let others = layout.table.rows.iter().map(NodeRow::node).filter(|node| *node != self.cx.id);
-        let known: Vec<_> = others
-            .map(|node| {
-                self.peers.greetings().get(&node).map(|it| it.supports(Feature::Redaction.into()))
-            })
-            .collect();
+        let has_redaction = |it: &Greeting| it.supports(Feature::Redaction.into());
+        let known: Vec<_> =
+            others.map(|node| self.peers.greetings().get(&node).map(has_redaction)).collect();
         if known.contains(&Some(false)) {
             self.cx.database.set_salting(false);
         } else if !known.contains(&None) {
@@ -178,9 +176,8 @@ impl FeatureFlags {
         greeting: &Greeting,
     ) -> Result<(), &'static str> {
         // Skip key rules, because a node's partition key rule never changes while it runs.
-        let names = greeting
-            .enabled_features()
-            .filter(|name| !Feature::named(name).is_some_and(Feature::is_key_rule));
+        let names = greeting.enabled_features();
+        let names = names.filter(|name| !Feature::named(name).is_some_and(Feature::is_key_rule));
         let features = Features::named(names).ok();
         let features = features.filter(|_| self.is_supported_by(greeting));
         let is_stored = self.store_features(features.ok_or(FEATURE_UNSUPPORTED)?).await;

@@ -115,10 +115,8 @@ impl Reconciler {
             replicas.push(ReplicaReport { bucket_id, id: handle.id, members, lead });
         }
         let (table_version, disk) = (look.layout.table.version, self.disk_problems());
-        self.send_report(
-            now,
-            NodeReport { life: self.cx.boot_id, table_version, replicas, log_bytes, disk },
-        );
+        let report = NodeReport { life: self.cx.boot_id, table_version, replicas, log_bytes, disk };
+        self.send_report(now, report);
     }
 
     /// Sends the report if it has changed, and also periodically, because reports can be lost.
@@ -310,13 +308,7 @@ impl LeaderState {
         let learners = progress.iter().filter(|it| members.learners.contains(&it.id));
         let left =
             learners.filter(|it| !it.is_caught_up).map(|it| entries.saturating_sub(it.matched));
-        MoveProgress {
-            stage,
-            node,
-            entries,
-            entries_left: left.sum(),
-            bytes_per_second: *rate,
-            bytes: None,
-        }
+        let (entries_left, bytes_per_second) = (left.sum(), *rate);
+        MoveProgress { stage, node, entries, entries_left, bytes_per_second, bytes: None }
     }
 }

@@ -174,11 +174,8 @@ impl ReplicaHost {
         let (key, retired) = (log.bucket_id().into(), self.cx.stop_replicas.child_token());
         let handle = ReplicaHandle::new(log, id, retired.clone());
         self.replicas.add(Arc::clone(&handle));
-        self.cx.spawn_until_shutdown(
-            "fresh",
-            key,
-            Arc::clone(&self.reads).renew_read_index(Arc::clone(&handle)),
-        );
+        let renew = Arc::clone(&self.reads).renew_read_index(Arc::clone(&handle));
+        self.cx.spawn_until_shutdown("fresh", key, renew);
         let mend = Arc::clone(&self.repairs).run_replica_tasks(Arc::clone(&handle));
         let mend = async move { retired.run_until_cancelled(mend).await.unwrap_or(()) };
         self.cx.spawn_until_shutdown("mend", key, mend);

@@ -157,9 +157,7 @@ impl TableManager {
         let change = |table: &NodeTable| {
             let next = table.with_change(amendment)?;
             #[cfg(feature = "recompute")]
-            self.cx
-                .io
-                .recompute(|_| next.iter().for_each(|next| table.check_change(amendment, next)));
+            self.cx.io.recompute(|_| next.iter().for_each(|it| table.check_change(amendment, it)));
             Ok(next)
         };
         self.change_table(change).await

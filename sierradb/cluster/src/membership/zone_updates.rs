@@ -33,12 +33,8 @@ impl TableManager {
             return Ok(());
         }
         if layout.table.zones.is_none() && !mutant!(io, zones_without_flag) {
-            let enabled = io
-                .timeout(
-                    TABLE_TIMEOUT,
-                    Box::pin(self.features.enable(ReadMode::Linearizable, Feature::Zones)),
-                )
-                .await;
+            let enable = Box::pin(self.features.enable(ReadMode::Linearizable, Feature::Zones));
+            let enabled = io.timeout(TABLE_TIMEOUT, enable).await;
             enabled.ok_or(EnableError::Unavailable)??;
         }
         let change = |table: &NodeTable| {

@@ -9,64 +9,31 @@ use super::WireSearch;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ReadRequest {
-    Event {
-        event_id: Uuid,
-    },
-    Stream {
-        partition: u16,
-        stream_id: Bytes,
-        range: WireRange,
-    },
-    Partition {
-        partition: u16,
-        range: WireRange,
-    },
-    Version {
-        partition: u16,
-        stream_id: Bytes,
-    },
-    Sequence {
-        partition: u16,
-    },
+    /// Looks up an event by id in all buckets that the receiving node holds.
+    Event { event_id: Uuid },
+    /// Reads a range of versions.
+    Stream { partition: u16, stream_id: Bytes, range: WireRange },
+    /// Reads a range of sequences.
+    Partition { partition: u16, range: WireRange },
+    /// Asks for the last version of a stream.
+    Version { partition: u16, stream_id: Bytes },
+    /// Asks for the last sequence of a partition.
+    Sequence { partition: u16 },
     /// Looks up an event by id like `Event`, but requires that the receiving node has a replica of `bucket_id`.
-    EventIn {
-        bucket_id: u16,
-        event_id: Uuid,
-    },
+    EventIn { bucket_id: u16, event_id: Uuid },
     /// Like `Partition`, but also returns each event's append time. Requires the feature `order`.
-    Timed {
-        partition: u16,
-        range: WireRange,
-    },
+    Timed { partition: u16, range: WireRange },
     /// A filtered read of a partition. Requires protocol version 1.
-    Search {
-        partition: u16,
-        search: WireSearch,
-        range: WireRange,
-    },
+    Search { partition: u16, search: WireSearch, range: WireRange },
     /// Reads a stream, or the whole partition if `stream_id` is `None`, including trimmed events. Requires protocol
     /// version 1.
-    WithTrimmed {
-        partition: u16,
-        stream_id: Option<Bytes>,
-        range: WireRange,
-    },
+    WithTrimmed { partition: u16, stream_id: Option<Bytes>, range: WireRange },
     /// Asks for the positions of all events with this id, including trimmed events. Requires protocol version 1.
-    Places {
-        bucket_id: u16,
-        event_id: Uuid,
-    },
+    Places { bucket_id: u16, event_id: Uuid },
     /// Like `EventIn`, but a miss is reported at once, and proves nothing. Requires protocol version 2.
-    LikelyEvent {
-        bucket_id: u16,
-        event_id: Uuid,
-    },
+    LikelyEvent { bucket_id: u16, event_id: Uuid },
     /// Like `Search`, but includes trimmed events. Requires protocol version 3.
-    SearchWithTrimmed {
-        partition: u16,
-        search: WireSearch,
-        range: WireRange,
-    },
+    SearchWithTrimmed { partition: u16, search: WireSearch, range: WireRange },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -80,10 +47,9 @@ pub(crate) struct WireRange {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ReadReply {
-    Events {
-        events: Vec<WireEvent>,
-        has_more: bool,
-    },
+    /// The reply to a lookup or an unfiltered scan.
+    Events { events: Vec<WireEvent>, has_more: bool },
+    /// The reply to `Version` or `Sequence`.
     Position(Option<u64>),
     /// The read failed on the remote node too.
     Failed(String),
@@ -94,10 +60,7 @@ pub(crate) enum ReadReply {
     /// The reply to `Search`.
     Matches(WireMatches),
     /// The reply to `SearchWithTrimmed`.
-    CountedMatches {
-        matches: WireMatches,
-        scanned_bytes: u32,
-    },
+    CountedMatches { matches: WireMatches, scanned_bytes: u32 },
 }
 
 impl ReadReply {

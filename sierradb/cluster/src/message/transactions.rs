@@ -254,10 +254,8 @@ mod tests {
         };
         let too_few = decode_conditional(transactions.clone(), conditions[..1].to_vec());
         assert_eq!(too_few, Err(DecodeError::Conditions));
-        assert_eq!(
-            decode_conditional(transactions, conditions).unwrap(),
-            sent.map(|it| it.again())
-        );
+        let decoded = decode_conditional(transactions, conditions).unwrap();
+        assert_eq!(decoded, sent.map(|it| it.again()));
         assert_eq!(clock_ns, 5);
     }
 

@@ -402,11 +402,8 @@ impl NodeParts {
             // A full batch of ordinary events is below this size. A larger reply that has no slot counts as lost, so the
             // caller repeats its request.
             let is_large = reply.as_ref().is_some_and(|it| it.len() > 4 * SMALL_REPLY_BYTES);
-            let slot = is_large
-                .then(|| {
-                    this.reads.read_permits.large_batch_slots(id.peer).try_acquire_owned().ok()
-                })
-                .flatten();
+            let slots = is_large.then(|| this.reads.read_permits.large_batch_slots(id.peer));
+            let slot = slots.and_then(|slots| slots.try_acquire_owned().ok());
             let reply = reply.filter(|_| !is_large || slot.is_some());
             this.peers.calls.reply_with_permit(id, Rpc::Coordinated(reply), slot);
         });

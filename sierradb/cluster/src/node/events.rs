@@ -254,9 +254,8 @@ impl Node {
     pub async fn prepare_local_reads(&self) {
         let buckets =
             (0..self.parts.cx.database.bucket_count()).filter(|it| self.serves_bucket(*it));
-        let waits = join_all(
-            buckets.map(|it| self.parts.reads.catch_up(self.read_mode(), PartitionId::new(it))),
-        );
+        let catch_up = |it| self.parts.reads.catch_up(self.read_mode(), PartitionId::new(it));
+        let waits = join_all(buckets.map(catch_up));
         self.parts.cx.io.timeout(LOCAL_READ_RENEWAL, waits).await;
     }
 

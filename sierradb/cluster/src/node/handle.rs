@@ -86,13 +86,9 @@ impl Node {
         let leaders = Leaders::new(cx.clone(), peers.clone(), replicas.clone());
         let appends =
             AppendRouter::new(cx.clone(), peers.clone(), replicas.clone(), leaders.clone());
-        let repairs = Repairer::new(
-            cx.clone(),
-            peers.clone(),
-            replicas.clone(),
-            leaders.clone(),
-            options.dir.clone(),
-        );
+        let dir = options.dir.clone();
+        let repairs =
+            Repairer::new(cx.clone(), peers.clone(), replicas.clone(), leaders.clone(), dir);
         let reads = ReadRouter::new(
             cx.clone(),
             peers.clone(),
@@ -116,13 +112,9 @@ impl Node {
             features.clone(),
             options.replace_after,
         );
-        let reconciler = Reconciler::new(
-            cx.clone(),
-            peers.clone(),
-            replicas.clone(),
-            leaders.clone(),
-            options.copy_bytes_per_second,
-        );
+        let rate = options.copy_bytes_per_second;
+        let reconciler =
+            Reconciler::new(cx.clone(), peers.clone(), replicas.clone(), leaders.clone(), rate);
         let host = ReplicaHost::new(
             cx.clone(),
             peers.clone(),
@@ -134,11 +126,8 @@ impl Node {
         features.update_salting();
         logs.into_iter().for_each(|log| host.start_replica(log));
         for bucket in buckets {
-            cx.spawn_until_shutdown(
-                "follow",
-                bucket.into(),
-                reads.clone().poll_when_needed(bucket),
-            );
+            let poll = reads.clone().poll_when_needed(bucket);
+            cx.spawn_until_shutdown("follow", bucket.into(), poll);
         }
         cx.spawn_until_shutdown("balance", 0, leaders.clone().balance());
         cx.spawn_until_shutdown("leaders", 0, leaders.clone().poll_leaders());

@@ -149,9 +149,8 @@ impl RpcEndpoint {
 
     /// Sends a message that needs no reply. It is lost if the link has no room.
     pub(crate) fn notify(&self, id: CallId, content: Rpc) {
-        self.link
-            .try_send(id.peer, Class::Rpc, self.encode(id.number, content))
-            .unwrap_or_default();
+        let frame = self.encode(id.number, content);
+        self.link.try_send(id.peer, Class::Rpc, frame).unwrap_or_default();
     }
 
     /// Replies to a request. If the link has no room, the reply waits for as long as its caller does.

@@ -72,10 +72,8 @@ impl Reports {
         leader.members.learners.iter().try_fold(CopyBytes::default(), |sum, learner| {
             let whole = size(leader.id)?;
             let left = whole.saturating_sub(size(*learner)?);
-            Some(CopyBytes {
-                total: sum.total.saturating_add(whole),
-                left: sum.left.saturating_add(left),
-            })
+            let total = sum.total.saturating_add(whole);
+            Some(CopyBytes { total, left: sum.left.saturating_add(left) })
         })
     }
 

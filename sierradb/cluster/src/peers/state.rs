@@ -200,19 +200,10 @@ impl Peers {
         let addresses =
             lock(&self.addresses).iter().map(|(node, at)| (node.0, at.clone())).collect();
         let order_clock_ns = self.cx.database.order_clock_ns();
-        let details = cluster_name.map(|cluster_name| JoinDetails {
-            cluster_name,
-            addresses,
-            order_clock_ns,
-        });
-        JoinInfo {
-            node: node.0,
-            incarnation,
-            table,
-            from: self.cx.id.0,
-            address: String::new(),
-            details,
-        }
+        let details = |cluster_name| JoinDetails { cluster_name, addresses, order_clock_ns };
+        let details = cluster_name.map(details);
+        let from = self.cx.id.0;
+        JoinInfo { node: node.0, incarnation, table, from, address: String::new(), details }
     }
 
     pub(crate) fn users_of(&self, peer: NodeId) -> Option<String> {

@@ -61,16 +61,8 @@ impl PeerTrust {
     ) -> Self {
         #[cfg(feature = "recompute")]
         io.recompute(|_| record.table.iter().for_each(NodeTable::check_placement));
-        Self {
-            io,
-            dir,
-            record,
-            is_table_saved: true,
-            trusted,
-            told: BTreeMap::new(),
-            withdrawn: BTreeMap::new(),
-            next_save: Mono(0),
-        }
+        let (told, withdrawn) = (BTreeMap::new(), BTreeMap::new());
+        Self { io, dir, record, is_table_saved: true, trusted, told, withdrawn, next_save: Mono(0) }
     }
 
     pub(crate) fn table(&self) -> &NodeTable {
@@ -390,10 +382,8 @@ mod tests {
             let second_start = greeting(2, &[10, 20]);
             host.inject(Fault::Fill { free_bytes: 0 });
             for _ in 0..3 {
-                assert_eq!(
-                    trust.verify_greeting(peer, epoch, &second_start, &NoLink).await,
-                    Err(NOT_SAVED)
-                );
+                let verified = trust.verify_greeting(peer, epoch, &second_start, &NoLink).await;
+                assert_eq!(verified, Err(NOT_SAVED));
                 assert!(!trust.is_trusted(peer, LinkEpoch(1)));
                 io.sleep(SAVE_RETRY_DELAY).await;
             }

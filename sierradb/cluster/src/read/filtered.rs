@@ -92,12 +92,9 @@ impl ReadRouter {
 
 /// Returns the range of the unfiltered read that replaces a search of `range` on a node of an older release.
 pub(super) fn unfiltered_range(range: WireRange) -> WireRange {
-    let range = ReadRange {
-        direction: Direction::Forward,
-        max_events: UNFILTERED_EVENTS.get(),
-        max_bytes: UNFILTERED_BYTES.get(),
-        ..range.into()
-    };
+    let max_events = UNFILTERED_EVENTS.get();
+    let max_bytes = UNFILTERED_BYTES.get();
+    let range = ReadRange { direction: Direction::Forward, max_events, max_bytes, ..range.into() };
     range.into()
 }
 
@@ -158,10 +155,8 @@ mod tests {
         };
         let batch = EventBatch { events: (10..20).map(event).collect(), has_more };
         let matches = filter_batch(&batch, &Search::new(Selector::new().name("Paid")), range);
-        assert_eq!(
-            matches.scanned_bytes,
-            batch.events.iter().map(EventRecord::data_len).sum::<usize>()
-        );
+        let bytes = batch.events.iter().map(EventRecord::data_len).sum::<usize>();
+        assert_eq!(matches.scanned_bytes, bytes);
         let sequences = matches.events.iter().map(|event| event.partition_sequence);
         (sequences.collect(), matches.next, matches.has_more)
     }

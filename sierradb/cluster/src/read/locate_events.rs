@@ -57,10 +57,8 @@ impl ReadRouter {
         event_id: Uuid,
     ) -> Result<EventBatch, ReadError> {
         let places = self.locate_locally(bucket_id, event_id, false).await?.into_iter();
-        Ok(EventBatch {
-            events: places.map(|place| stub_event(event_id, place)).collect(),
-            has_more: false,
-        })
+        let events = places.map(|place| stub_event(event_id, place)).collect();
+        Ok(EventBatch { events, has_more: false })
     }
 }
 

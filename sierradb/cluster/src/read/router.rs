@@ -131,11 +131,9 @@ impl ReadRouter {
             Err(error) => Err(error),
         };
         let Err(error) = here else { return here };
-        let question = ReadRequest::Stream {
-            partition: partition.get(),
-            stream_id: stream_id.to_bytes(),
-            range: range.into(),
-        };
+        let stream_id = stream_id.to_bytes();
+        let question =
+            ReadRequest::Stream { partition: partition.get(), stream_id, range: range.into() };
         Ok(self.remote_events(partition, question, error).await?.show(visitor))
     }
 
@@ -235,10 +233,8 @@ impl ReadRouter {
                 if self.peers.protocol_of(node) < 3 =>
             {
                 let range = filtered::unfiltered_range(range);
-                self.adapt_request(
-                    node,
-                    &ReadRequest::WithTrimmed { partition, stream_id: None, range },
-                )?
+                let unfiltered = ReadRequest::WithTrimmed { partition, stream_id: None, range };
+                self.adapt_request(node, &unfiltered)?
             }
             ReadRequest::EventIn { event_id, .. } | ReadRequest::Places { event_id, .. }
                 if is_outdated() =>

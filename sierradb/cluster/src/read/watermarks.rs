@@ -111,10 +111,8 @@ impl ReadRouter {
             }
             watched.mark_current();
             if has_failed {
-                self.cx
-                    .io
-                    .sleep(if voters.is_empty() { LEADER_WAIT } else { LEADER_WAIT / 10 })
-                    .await;
+                let pause = if voters.is_empty() { LEADER_WAIT } else { LEADER_WAIT / 10 };
+                self.cx.io.sleep(pause).await;
             }
         }
     }

@@ -37,10 +37,9 @@ impl Repairer {
                 ),
                 _ => "It will be repaired once a node with an intact copy is up".to_owned(),
             };
-            self.broadcast_blocked(
-                bucket_id,
-                place.map(|place| format!("node {node} cannot read its log: {place}. {remedy}")),
-            );
+            let reason =
+                place.map(|place| format!("node {node} cannot read its log: {place}. {remedy}"));
+            self.broadcast_blocked(bucket_id, reason);
             let unblocked = handle.wait_until(|status| !status.is_blocked);
             if self.cx.io.timeout(REPORT_INTERVAL, unblocked).await.is_some() {
                 self.broadcast_blocked(bucket_id, None);

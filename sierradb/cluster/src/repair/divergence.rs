@@ -107,10 +107,8 @@ impl FingerprintSource for RemoteLog<'_> {
     async fn read(&self, first: u64, count: usize) -> Vec<Fingerprint> {
         let entries =
             self.request_sample(first, count).await.map(|it| it.entries).unwrap_or_default();
-        entries
-            .into_iter()
-            .map(|(term, content, chain)| Fingerprint { term, content, chain })
-            .collect()
+        let fingerprint = |(term, content, chain)| Fingerprint { term, content, chain };
+        entries.into_iter().map(fingerprint).collect()
     }
 }
 
@@ -335,11 +333,8 @@ impl Repairer {
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(COMPARED_ENTRIES.get());
         let handle = self.replicas.handle(bucket_id)?;
         if authority == RequiredRole::Majority {
-            self.cx
-                .io
-                .timeout(CALL_TIMEOUT, handle.catch_up())
-                .await
-                .filter(|is_known| *is_known)?;
+            let confirmed = self.cx.io.timeout(CALL_TIMEOUT, handle.catch_up()).await;
+            confirmed.filter(|is_known| *is_known)?;
         }
         let status = || {
             let status = handle.status();

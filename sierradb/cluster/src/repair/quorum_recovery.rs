@@ -175,10 +175,8 @@ impl QuorumRecovery {
         let buckets = 0..own.database.bucket_count();
         let total_bytes =
             buckets.clone().map(|it| own.log_bytes(it) + self.bytes_to_copy(it)).sum();
-        let mut meter = ProgressMeter {
-            progress: RecoveryProgress { done_bytes: 0, total_bytes },
-            on_progress,
-        };
+        let progress = RecoveryProgress { done_bytes: 0, total_bytes };
+        let mut meter = ProgressMeter { progress, on_progress };
         for bucket in buckets {
             let mut next = 2;
             if let Some((log, start)) = own.log(bucket) {
@@ -311,10 +309,8 @@ impl QuorumRecovery {
         let plan: Vec<_> =
             self.plan().into_iter().map(|it| (self.best_input(it.bucket), it)).collect();
         let total_bytes = plan.iter().map(|(_, it)| self.bytes_to_copy(it.bucket)).sum();
-        let mut meter = ProgressMeter {
-            progress: RecoveryProgress { done_bytes: 0, total_bytes },
-            on_progress,
-        };
+        let progress = RecoveryProgress { done_bytes: 0, total_bytes };
+        let mut meter = ProgressMeter { progress, on_progress };
         let Some((own, others)) = self.inputs.split_first_mut() else { return Ok(()) };
         // Enable redaction and trimming if any other directory has them enabled. Entries copied from there may be
         // redacted or trimmed, and the log records that enabled these features may have been lost with bucket 0.
@@ -375,11 +371,8 @@ async fn copy_entries(
     let Some((_, whole)) = source.log(bucket) else { return Ok(()) };
     let mut next = start.committed + 1;
     let is_damaged = start.standing != Standing::Sound;
-    let mut order = Order {
-        clears_damage: is_damaged,
-        cut_from: (!start.open.is_empty()).then_some(next),
-        ..Order::default()
-    };
+    let cut_from = (!start.open.is_empty()).then_some(next);
+    let mut order = Order { clears_damage: is_damaged, cut_from, ..Order::default() };
     for ticket in 1.. {
         let entries: Vec<ReplicaEntry> = match next <= whole.committed {
             true => fetch_committed(source, bucket, next, Some(log), others).await?,

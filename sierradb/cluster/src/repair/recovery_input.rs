@@ -35,10 +35,8 @@ impl RecoveryInput {
         let record = record.filter(ClusterFile::has_cluster).ok_or_else(no_member)?;
         if let Some(first) = opened.first().filter(|first| !is_same_cluster(&first.record, &record))
         {
-            return Err(RecoveryError::OtherCluster {
-                dir: dir.to_owned(),
-                first: first.dir.clone(),
-            });
+            let first = first.dir.clone();
+            return Err(RecoveryError::OtherCluster { dir: dir.to_owned(), first });
         }
         let has_key = io.disk().list(dir).await?.iter().any(|entry| entry.name == "node.key");
         let (mut database, mut logs) = match open_logs(io, dir, &options).await {
@@ -85,10 +83,8 @@ impl RecoveryInput {
         let (node, mut warnings) = (node_index(own), Vec::new());
         let others = || all.iter().filter(|other| other.dir != self.dir);
         let tables = all.iter().filter_map(|it| it.record.table.as_ref());
-        if tables
-            .max_by_key(|it| it.version)
-            .is_some_and(|it| !it.has_incarnation(own, self.record.incarnation))
-        {
+        let newest = tables.max_by_key(|it| it.version);
+        if newest.is_some_and(|it| !it.has_incarnation(own, self.record.incarnation)) {
             warnings.push(format!("{dir} belonged to node {node}, which was removed or replaced, so it may lack later events"));
         } else if let Some(marker) = others().find(|other| self.is_stale_according_to(other)) {
             warnings.push(format!(
@@ -140,12 +136,10 @@ impl RecoveryInput {
         let ClusterFile { node, incarnation, boot, lives, .. } = &self.record;
         let known = match other.record.incarnation == *incarnation {
             true => Some((other.record.boot, other.record.lives.last().copied().unwrap_or(0))),
-            false => other
-                .record
-                .members
-                .get(&node.to_string())
-                .filter(|it| it.incarnation == *incarnation)
-                .map(|it| (it.boot, it.life)),
+            false => {
+                let member = other.record.members.get(&node.to_string());
+                member.filter(|it| it.incarnation == *incarnation).map(|it| (it.boot, it.life))
+            }
         };
         let Some((known_boot, known_life)) = known.filter(|(boot, _)| *boot > 0) else {
             return false;

@@ -24,11 +24,8 @@ impl Repairer {
             let mut heirs = handle.members().voters;
             heirs.retain(|id| ![handle.id, leader].contains(id));
             if let Some(heir) = heirs.get(attempt % heirs.len().max(1)) {
-                self.leaders.request_transfer(
-                    handle.log.bucket_id(),
-                    node_of(leader),
-                    node_of(*heir),
-                );
+                let bucket_id = handle.log.bucket_id();
+                self.leaders.request_transfer(bucket_id, node_of(leader), node_of(*heir));
             }
             self.cx.io.sleep(REPAIR_RETRY_DELAY).await;
         }

@@ -41,10 +41,8 @@ impl Repairer {
                 self.cx.io.sleep(TAIL_RETRY_DELAY).await;
                 continue;
             };
-            let made = refill
-                .entries
-                .into_iter()
-                .map(|(index, term, frame)| ReplicaEntry::from_frame((index, term), frame));
+            let decode = |(index, term, frame)| ReplicaEntry::from_frame((index, term), frame);
+            let made = refill.entries.into_iter().map(decode);
             let Ok(entries) = made.collect::<Result<Vec<_>, _>>() else { continue };
             let is_next = entries.iter().zip(from..).all(|(entry, index)| entry.index == index);
             let end = entries.last().map_or(from, |last| last.index + 1);

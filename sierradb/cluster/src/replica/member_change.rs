@@ -148,10 +148,8 @@ impl Replica {
         let (raft, most) = (&mut self.node.raft, MAX_INFLIGHT_MESSAGES.get());
         for id in self.members.replicas() {
             let is_learner = self.members.learners.contains(&id);
-            raft.adjust_max_inflight_msgs(
-                id,
-                if is_learner { LEARNER_INFLIGHT_MESSAGES.get() } else { most },
-            );
+            let limit = if is_learner { LEARNER_INFLIGHT_MESSAGES.get() } else { most };
+            raft.adjust_max_inflight_msgs(id, limit);
         }
     }
 }

@@ -211,13 +211,9 @@ impl Driver {
                     if let Some(last) = entries.last() {
                         let others = self.replica.other_voters();
                         let turn = self.handle.log.bucket_id();
-                        let spared = self.pace.start_batch(
-                            io.clock().now(),
-                            last.index,
-                            entries.len(),
-                            others,
-                            turn,
-                        );
+                        let now = io.clock().now();
+                        let count = entries.len();
+                        let spared = self.pace.start_batch(now, last.index, count, others, turn);
                         if spared.is_some() {
                             io.mark(site!("replica.spared"));
                         }
@@ -265,10 +261,8 @@ impl Driver {
         match event {
             Event::Fetched((wanted, entries)) if self.is_fetch_stale => {
                 self.is_fetch_stale = false;
-                Event::Fetched((
-                    wanted,
-                    entries.into_iter().map(|it| log.without_erased(it)).collect(),
-                ))
+                let entries = entries.into_iter().map(|it| log.without_erased(it)).collect();
+                Event::Fetched((wanted, entries))
             }
             event => event,
         }

@@ -158,10 +158,8 @@ mod tests {
         assert_eq!(reads.tick(), None);
         assert_eq!(reads.answered.iter().map(|it| it.index).collect::<Vec<_>>(), [7, 9]);
         reads.wake_applied(7);
-        assert_eq!(
-            waits.iter_mut().map(oneshot::Receiver::try_recv).filter(Result::is_ok).count(),
-            1
-        );
+        let woken = waits.iter_mut().map(oneshot::Receiver::try_recv).filter(Result::is_ok).count();
+        assert_eq!(woken, 1);
     }
 
     #[test]

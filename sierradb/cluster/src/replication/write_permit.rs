@@ -135,14 +135,9 @@ mod tests {
     #[test]
     fn the_load_counts_the_latest_report_of_each_other_running_replica() {
         let [mut first, mut second, mut third, _] = leaders();
-        assert_eq!(
-            [
-                first.report_uncommitted(9),
-                second.report_uncommitted(5),
-                first.report_uncommitted(2)
-            ],
-            [0, 9, 5]
-        );
+        assert_eq!(first.report_uncommitted(9), 0);
+        assert_eq!(second.report_uncommitted(5), 9);
+        assert_eq!(first.report_uncommitted(2), 5);
         assert_eq!(third.report_uncommitted(1), 7);
         drop(second);
         assert_eq!(third.report_uncommitted(1), 2);

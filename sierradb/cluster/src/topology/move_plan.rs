@@ -144,13 +144,11 @@ impl MovePlanner<'_> {
         }
         let learners = &self.members.learners;
         let copying = learners.iter().find(|id| !self.caught_up.contains(id));
+        let blocker = self.outgoing_voter().and(self.dead_voter());
         (first.map(Decision::AwaitsMajority))
             .or(copying.copied().map(Decision::Copying))
             .or(self.missing_nodes().next().map(Decision::AwaitsNode))
-            .or(self
-                .outgoing_voter()
-                .and(self.dead_voter())
-                .map(|id| Decision::AwaitsNode(node_of(id))))
+            .or(blocker.map(|id| Decision::AwaitsNode(node_of(id))))
             .or(learners.first().copied().map(Decision::Learning))
             .unwrap_or(Decision::Done)
     }
@@ -194,13 +192,8 @@ impl MovePlanner<'_> {
         };
         let outgoing = self.members.voters.iter().copied().filter(|id| !self.should_keep(*id));
         outgoing.min_by_key(|id| {
-            (
-                !self.lost.contains(id),
-                !self.is_dead(*id),
-                Reverse(in_zone(*id)),
-                self.caught_up.contains(id),
-                *id == self.own,
-            )
+            let (is_lost, is_caught_up) = (self.lost.contains(id), self.caught_up.contains(id));
+            (!is_lost, !self.is_dead(*id), Reverse(in_zone(*id)), is_caught_up, *id == self.own)
         })
     }
 

@@ -91,25 +91,14 @@ pub enum NodeState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TableChange {
     /// Assigns a node id to a new directory.
-    Admit {
-        incarnation: Uuid,
-    },
+    Admit { incarnation: Uuid },
     /// Replaces the directory of a node.
-    Replace {
-        node: u32,
-        incarnation: Uuid,
-    },
+    Replace { node: u32, incarnation: Uuid },
     /// Sets a node's state on an operator's request.
-    Set {
-        node: u32,
-        state: NodeState,
-    },
+    Set { node: u32, state: NodeState },
     /// An automatic state change, applied only if the node is still in state `from`. Without `to`, the node is removed.
-    Advance {
-        node: u32,
-        from: NodeState,
-        to: Option<NodeState>,
-    },
+    Advance { node: u32, from: NodeState, to: Option<NodeState> },
+    /// Pauses or resumes replica moves.
     Pause(bool),
 }
 
@@ -202,22 +191,12 @@ impl NodeRow {
 impl NodeTable {
     /// Builds the initial node table from the data directory ids of the founding nodes, which are numbered from 1.
     pub(crate) fn initial(charter: ClusterSpec, directories: impl Iterator<Item = Uuid>) -> Self {
-        let row = |(node, incarnation)| NodeRow {
-            node,
-            incarnation,
-            state: NodeState::Active,
-            is_founder: true,
-        };
+        let state = NodeState::Active;
+        let row = |(node, incarnation)| NodeRow { node, incarnation, state, is_founder: true };
         let (rows, next_node) = ((1..).zip(directories).map(row), u32::from(charter.founders) + 1);
-        Self {
-            version: 0,
-            next_node,
-            is_paused: false,
-            holders: Vec::new(),
-            charter,
-            rows: rows.collect(),
-            zones: None,
-        }
+        let holders = Vec::new();
+        let rows = rows.collect();
+        Self { version: 0, next_node, is_paused: false, holders, charter, rows, zones: None }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -439,10 +418,8 @@ pub(crate) mod tests {
     fn zones_follow_the_released_encoding_and_a_truncated_trailer_is_refused() {
         let (plain, zoned) = (table(3, 3), table(3, 3).with_zones(Some(zones("abc"))));
         let bytes = zoned.encode();
-        assert_eq!(
-            bytes,
-            [plain.encode(), b"\x01\x03\x01\x01a\x02\x01b\x03\x01c".to_vec()].concat()
-        );
+        let trailer = b"\x01\x03\x01\x01a\x02\x01b\x03\x01c".to_vec();
+        assert_eq!(bytes, [plain.encode(), trailer].concat());
         assert_eq!(NodeTable::decode(0, &bytes), Some(zoned));
         assert_eq!(NodeTable::decode(0, &bytes[..bytes.len() - 1]), None);
         assert!(crate::fuzzing::decode_table(&bytes));
@@ -460,9 +437,8 @@ pub(crate) mod tests {
     #[test]
     fn replicas_wait_for_a_lost_zone_unless_enough_other_zones_are_up() {
         let awaits = |letters, down| {
-            table(6, 3)
-                .with_zones(Some(zones(letters)))
-                .must_wait_for_zone(NodeId(1), |it| it.0 > down)
+            let zoned = table(6, 3).with_zones(Some(zones(letters)));
+            zoned.must_wait_for_zone(NodeId(1), |it| it.0 > down)
         };
         assert!(awaits("aabbcc", 2));
         assert!(!awaits("aabbcc", 1));
@@ -486,9 +462,8 @@ pub(crate) mod tests {
         assert_eq!(table.row(NodeId(4)).map(|row| row.state), Some(Joining));
         let table = amend(&table, TableChange::Advance { node: 4, from: Joining, to: None });
         let table = amend(&table, admit(50));
-        assert!(
-            table.row(NodeId(4)).is_none() && table.has_incarnation(NodeId(5), Uuid::from_u128(50))
-        );
+        assert!(table.row(NodeId(4)).is_none());
+        assert!(table.has_incarnation(NodeId(5), Uuid::from_u128(50)));
         let full = NodeTable { next_node: MAX_NODE + 1, ..table };
         assert_eq!(full.with_change(admit(60)), Err(TableError::NoNumber));
     }
@@ -511,20 +486,16 @@ pub(crate) mod tests {
     #[test]
     fn an_automatic_state_change_is_ignored_if_the_node_state_has_changed_since() {
         let kept = table(4, 3);
-        assert_eq!(
-            kept.with_change(TableChange::Advance { node: 2, from: Leaving, to: None }),
-            Ok(None)
-        );
+        let removal = TableChange::Advance { node: 2, from: Leaving, to: None };
+        assert_eq!(kept.with_change(removal), Ok(None));
     }
 
     #[test]
     fn replacing_the_data_directory_of_a_node_clears_its_founder_flag() {
         let incarnation = Uuid::from_u128(99);
         let table = amend(&table(3, 3), TableChange::Replace { node: 2, incarnation });
-        assert!(
-            table.has_incarnation(NodeId(2), incarnation)
-                && !table.row(NodeId(2)).unwrap().is_founder
-        );
+        assert!(table.has_incarnation(NodeId(2), incarnation));
+        assert!(!table.row(NodeId(2)).unwrap().is_founder);
         assert_eq!(NodeTable::decode(7, &table.encode()), Some(NodeTable { version: 7, ..table }));
     }
 
@@ -540,10 +511,8 @@ pub(crate) mod tests {
         assert!((1..=5).all(|node| (2..=3).contains(&load(node))), "{holders:?}");
         let drained = amend(&table, TableChange::Set { node: 2, state: Leaving });
         assert!(!drained.target_placement().concat().contains(&NodeId(2)));
-        assert_eq!(
-            amend(&drained, TableChange::Set { node: 2, state: Active }).target_placement(),
-            table.target_placement()
-        );
+        let restored = amend(&drained, TableChange::Set { node: 2, state: Active });
+        assert_eq!(restored.target_placement(), table.target_placement());
         let forgotten = amend(&drained, TableChange::Advance { node: 2, from: Leaving, to: None });
         assert_eq!(forgotten.target_placement(), drained.target_placement());
     }
@@ -553,9 +522,8 @@ pub(crate) mod tests {
         let mut table = table(3, 3);
         table.charter.segment_size_bytes = 4 * 200;
         let admit = |table: NodeTable, number| {
-            table
-                .with_change(TableChange::Admit { incarnation: Uuid::from_u128(number) })
-                .map(Option::unwrap)
+            let incarnation = Uuid::from_u128(number);
+            table.with_change(TableChange::Admit { incarnation }).map(Option::unwrap)
         };
         assert!(matches!((10..20).try_fold(table, admit), Err(TableError::TooLarge { .. })));
     }

@@ -92,14 +92,9 @@ impl ZoneBalancer<'_> {
             zones.get(*giver) == zones.get(taker)
                 || zones.count_in_zone_of(*giver, holders) > zones.count_in_zone_of(taker, holders)
         };
-        let givers = holders
-            .iter()
-            .copied()
-            .filter(|giver| self.replica_count(*giver) > self.replica_count(taker) + 1);
-        givers
-            .filter(keeps_spread)
-            .max_by_key(|giver| self.replica_count(*giver))
-            .filter(|_| !holders.contains(&taker))
+        let load = |node: &NodeId| self.replica_count(*node);
+        let givers = holders.iter().copied().filter(|giver| load(giver) > load(&taker) + 1);
+        givers.filter(keeps_spread).max_by_key(load).filter(|_| !holders.contains(&taker))
     }
 
     fn add_replica(&mut self, node: NodeId, holders: &mut Vec<NodeId>) {

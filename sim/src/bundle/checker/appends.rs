@@ -47,21 +47,18 @@ impl ReplayChecker {
             self.disk_log.event_ids(partition, None).len() as u64 - self.partition_end(partition);
         match exchange.outcome() {
             "ok" => Some(self.check_accepted(write, key, &acked_events(&exchange.reply), added)),
-            code if added > 0 => Some(Err(Violation::new(
-                "invention",
-                "event",
-                format!("it got {code}, but stored {added} events"),
-            ))),
+            code if added > 0 => {
+                let detail = format!("it got {code}, but stored {added} events");
+                Some(Err(Violation::new("invention", "event", detail)))
+            }
             "WRONGVER" => {
                 let may_count = |it: &SeenEvent| {
                     self.removal_window().allows(it.position(), |it| !it.is_trimmed())
                 };
                 let is_justified = self.check_preconditions(write, key, may_count).is_err();
                 Some(require(is_justified, "conditions", "refused", || {
-                    format!(
-                        "all conditions and expected versions hold, but it got {:?}",
-                        exchange.reply
-                    )
+                    let reply = &exchange.reply;
+                    format!("all conditions and expected versions hold, but it got {reply:?}")
                 }))
             }
             _ => None,
@@ -78,27 +75,18 @@ impl ReplayChecker {
         let is_whole =
             acked.len() == write.events.len() && [0, acked.len() as u64].contains(&added);
         require(is_whole, "atomic", "log/frame", || {
-            format!(
-                "of {} events, {} were acknowledged and {added} stored",
-                write.events.len(),
-                acked.len()
-            )
+            let (sent, count) = (write.events.len(), acked.len());
+            format!("of {sent} events, {count} were acknowledged and {added} stored")
         })?;
-        let submission = Submission {
-            partition: self.partition_of(key),
-            partition_key: key.as_u128(),
-            events: Vec::new(),
-        };
+        let partition = self.partition_of(key);
+        let submission = Submission { partition, partition_key: key.as_u128(), events: Vec::new() };
         for ((event, tags), (id, place)) in expected_events(write, key).into_iter().zip(acked) {
             let is_there = |it: &&SeenEvent| {
                 (it.position(), it.version) == ((place.partition, place.sequence), place.version)
             };
             let stored = self.stored_event(*id).filter(is_there).ok_or_else(|| {
-                Violation::new(
-                    "ghost-local",
-                    "not-durable",
-                    format!("the disk lacks event {id} at {place:?}"),
-                )
+                let detail = format!("the disk lacks event {id} at {place:?}");
+                Violation::new("ghost-local", "not-durable", detail)
             })?;
             // A retry stores nothing, and only its ids show that it is one.
             let difference = match event.event_id.map_or(added > 0, |own| own == *id) {
@@ -107,11 +95,8 @@ impl ReplayChecker {
                 false => Some("id"),
             };
             if let Some(field) = difference {
-                return Err(Violation::new(
-                    "invention",
-                    "event",
-                    format!("the {field} of event {id} differs from the request"),
-                ));
+                let detail = format!("the {field} of event {id} differs from the request");
+                return Err(Violation::new("invention", "event", detail));
             }
         }
         let must_count =

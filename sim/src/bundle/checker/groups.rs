@@ -69,12 +69,9 @@ impl ReplayChecker {
         read: &GroupRead,
         reply: &Value,
     ) -> CheckResult<Option<Batch>> {
-        let batch = |it: Delivery, lane, next, events| Batch {
-            lane,
-            partition: it.partition.get(),
-            number: it.number,
-            next,
-            events,
+        let batch = |it: Delivery, lane, next, events| {
+            let (partition, number) = (it.partition.get(), it.number);
+            Batch { lane, partition, number, next, events }
         };
         let Some(fields) = read.fields else {
             let maps = GroupBatch::read(reply).map_err(parse_violation(reply))?;
@@ -90,12 +87,8 @@ impl ReplayChecker {
                     .events_from(rows.delivery.partition.get(), row.partition_sequence?)
                     .next(),
             };
-            batch(
-                rows.delivery,
-                rows.lane,
-                rows.next,
-                rows.events.iter().filter_map(stored).cloned().collect(),
-            )
+            let events = rows.events.iter().filter_map(stored).cloned().collect();
+            batch(rows.delivery, rows.lane, rows.next, events)
         }))
     }
 
@@ -111,14 +104,11 @@ impl ReplayChecker {
 
     fn start_sequences(&self, from: &FollowFrom<PartitionSelector>) -> Vec<u64> {
         let start = |partition| {
-            let listed = from
-                .entries()
-                .iter()
-                .find(|(it, _)| it.resolve(self.partitions) == Ok(PartitionId(partition)));
-            listed
-                .map(|it| it.1)
-                .or(from.otherwise())
-                .unwrap_or_else(|| self.partition_end(partition))
+            let mut entries = from.entries().iter();
+            let listed =
+                entries.find(|(it, _)| it.resolve(self.partitions) == Ok(PartitionId(partition)));
+            let start = listed.map(|it| it.1).or(from.otherwise());
+            start.unwrap_or_else(|| self.partition_end(partition))
         };
         (0..self.partitions).map(start).collect()
     }
@@ -167,9 +157,8 @@ impl ReplayChecker {
                 None
             }
             EGroup::Skip { partition, sequence, .. } => {
-                group
-                    .model
-                    .on_skip_sent(self.disk_log.events_from(partition.get(), *sequence).next()?);
+                let event = self.disk_log.events_from(partition.get(), *sequence).next()?;
+                group.model.on_skip_sent(event);
                 None
             }
             EGroup::Seek(seek) if !seek.is_dry_run => {

@@ -18,9 +18,8 @@ use crate::workload::replies::{parse_violation, to_seen_event};
 impl ReplayChecker {
     /// Returns the append time that an event has in the replay.
     pub(in crate::bundle) fn append_time_ns(&self, partition: u16, sequence: u64) -> Option<u64> {
-        self.disk_log
-            .append_times()
-            .time_of(self.disk_log.events_from(partition, sequence).next()?.id)
+        let event = self.disk_log.events_from(partition, sequence).next()?;
+        self.disk_log.append_times().time_of(event.id)
     }
 
     pub(super) fn check_read(&self, command: &AnyCommand, reply: &Value) -> Option<CheckResult> {
@@ -33,29 +32,19 @@ impl ReplayChecker {
         Some(match command {
             AnyCommand::Base(Command::EGet(it)) => self.check_get(it.event_id, reply),
             AnyCommand::Base(Command::EScan(it)) => {
-                let (partition, stream) = (
-                    self.partition_of_stream(&it.stream_id, it.partition_key),
-                    it.stream_id.to_bytes(),
-                );
-                self.check_scan(
-                    self.read_checker(partition, Some(&stream)),
-                    it.range,
-                    it.is_reversed,
-                    reply,
-                )
+                let partition = self.partition_of_stream(&it.stream_id, it.partition_key);
+                let stream = it.stream_id.to_bytes();
+                let source = self.read_checker(partition, Some(&stream));
+                self.check_scan(source, it.range, it.is_reversed, reply)
             }
-            AnyCommand::Base(Command::EPScan(it)) => self.check_scan(
-                self.read_checker(resolved(it.partition)?, None),
-                it.range,
-                it.is_reversed,
-                reply,
-            ),
+            AnyCommand::Base(Command::EPScan(it)) => {
+                let source = self.read_checker(resolved(it.partition)?, None);
+                self.check_scan(source, it.range, it.is_reversed, reply)
+            }
             AnyCommand::Base(Command::ESVer(it)) => {
                 let partition = self.partition_of_stream(&it.stream_id, it.partition_key);
-                check_last_position(
-                    self.read_checker(partition, Some(&it.stream_id.to_bytes())),
-                    reply,
-                )
+                let stream = it.stream_id.to_bytes();
+                check_last_position(self.read_checker(partition, Some(&stream)), reply)
             }
             AnyCommand::Base(Command::EPSeq(it)) => {
                 check_last_position(self.read_checker(resolved(it.partition)?, None), reply)
@@ -126,9 +115,8 @@ impl ReplayChecker {
 
     fn check_get(&self, id: Uuid, reply: &Value) -> CheckResult {
         if *reply == Value::Null {
-            let may_lack = self
-                .stored_event(id)
-                .is_none_or(|it| self.removal_window().may_hide(it.position()));
+            let stored = self.stored_event(id);
+            let may_lack = stored.is_none_or(|it| self.removal_window().may_hide(it.position()));
             return require(may_lack, "acked", "lost", || format!("event {id} was not found"));
         }
         let event = TaggedEvent::read(reply).map_err(parse_violation(reply))?;
@@ -153,10 +141,8 @@ impl ReplayChecker {
             events.reverse();
         }
         let range = range.first()..range.last().saturating_add(1);
-        source.check_scan(
-            &ScanSummary { range, is_reversed, ends: (len, len), has_more, trimmed },
-            &events,
-        )
+        let scan = ScanSummary { range, is_reversed, ends: (len, len), has_more, trimmed };
+        source.check_scan(&scan, &events)
     }
 
     fn check_eall(&self, all: &EAll, wanted: &ReadFilter, reply: &Value) -> CheckResult {
@@ -188,10 +174,8 @@ impl ReplayChecker {
         let found = FoundEvents::read(reply).map_err(parse_violation(reply))?;
         let events = self.check_events(&found.events, &ReadFilter::default())?;
         for ((it, start), (_, next)) in streams.starts().zip(&found.next) {
-            let (partition, stream) = (
-                self.partition_of_stream(&it.stream_id, it.partition_key),
-                it.stream_id.to_bytes(),
-            );
+            let partition = self.partition_of_stream(&it.stream_id, it.partition_key);
+            let stream = it.stream_id.to_bytes();
             let source = self.read_checker(partition, Some(&stream));
             let own = events.iter().filter(|it| it.partition == partition && it.stream == stream);
             source.check_span(start.unwrap_or_else(|| source_len(source))..*next, own)?;
@@ -213,11 +197,8 @@ impl ReplayChecker {
             require((start..=end.max(start)).contains(&next), "filter", "position", || {
                 format!("{span:?} of {end} events")
             })?;
-            let found: Vec<u64> = events
-                .iter()
-                .filter(|it| it.partition == partition)
-                .map(|it| it.sequence)
-                .collect();
+            let own = events.iter().filter(|it| it.partition == partition);
+            let found: Vec<u64> = own.map(|it| it.sequence).collect();
             let is_required = |it: &SeenEvent| {
                 wanted.matches_if_erased(&self.disk_log, it) && !window.may_hide(it.position())
             };
@@ -227,10 +208,8 @@ impl ReplayChecker {
                 stored.filter(|it| found.binary_search(&it.sequence).is_ok() || is_required(it));
             let expected: Vec<u64> = expected.map(|it| it.sequence).collect();
             require(found == expected, "filter", "events", || {
-                format!(
-                    "{span:?} has {:.300} for {wanted:?}",
-                    format!("{expected:?}, not {found:?}")
-                )
+                let difference = format!("{expected:?}, not {found:?}");
+                format!("{span:?} has {difference:.300} for {wanted:?}")
             })?;
             total += found.len();
         }

@@ -13,10 +13,8 @@ fn violations(script: &str) -> Vec<String> {
     run(1, async |host| {
         host.make_dir(DIR);
         let sizes = "bucket.count = 1\npartition.count = 1\nsegment.size_bytes = 131072";
-        let config = load_config(format!(
-            "dir = '{DIR}'\nnetwork.client_address = '127.0.0.1:{PORT}'\n{sizes}"
-        ))
-        .unwrap();
+        let text = format!("dir = '{DIR}'\nnetwork.client_address = '127.0.0.1:{PORT}'\n{sizes}");
+        let config = load_config(text).unwrap();
         let (io, mut judge) =
             (host.boot(), ReplayChecker::new(host, &config.database, KeyRule::WholeName));
         let _server = Server::start(io.clone(), config).await.unwrap();

@@ -53,17 +53,9 @@ pub(super) fn run(
     let ctx = Rc::clone(&course.ctx);
     let event = EventPlan { stream: 0, expect: RelativeVersion::Any, len: 10 };
     let keys = 0..u32::try_from(ctx.world.keyspace.keys.len()).unwrap_or(0);
-    let step = |key| Step {
-        number: key,
-        wait_ms: 0,
-        requests: vec![Request::Append {
-            key,
-            events: vec![event.clone()],
-            is_queued: false,
-            more: 0,
-        }],
-        hangs_up: false,
-    };
+    let append =
+        |key| Request::Append { key, events: vec![event.clone()], is_queued: false, more: 0 };
+    let step = |key| Step { number: key, wait_ms: 0, requests: vec![append(key)], hangs_up: false };
     let plan = ClientPlan { steps: keys.map(step).collect(), ..ClientPlan::default() };
     let net = TurmoilNet::new(0, 0);
     let session = Session::new(Rc::clone(&ctx), usize::from(AUDIT), plan, net);
@@ -93,7 +85,7 @@ fn check_acks(ctx: &RunContext, before: u64) -> CheckResult {
         return Ok(());
     }
     let (acks, due) = (ctx.acks.get() - before, world.keyspace.keys.len() as u64);
-    crate::violation::require(acks == due, "liveness", "refused", || {
+    require(acks == due, "liveness", "refused", || {
         format!("a healthy server acknowledged {acks} of {due} appends")
     })
 }
@@ -148,29 +140,12 @@ async fn read_back(ctx: &RunContext) -> CheckResult {
     removal_permits::check(ctx)?;
     for machine in ctx.fleet.with_status(MemberStatus::Member) {
         let host = &ctx.fleet.machine(machine).host;
-        erased::require_erased(
-            "came-back",
-            host,
-            erased::files_in(host, DIR.as_ref()),
-            &ctx.purged.borrow(),
-        )?;
+        let files = erased::files_in(host, DIR.as_ref());
+        erased::require_erased("came-back", host, files, &ctx.purged.borrow())?;
     }
     stream_cache::check(ctx, &reader.logged).await?;
     leaks::check(ctx).await?;
     wake::check(ctx).await
-}
-
-trait ErrText {
-    fn err_text(&self) -> String;
-}
-
-impl<T> ErrText for Option<Result<T, sierradb_io::NetError>> {
-    fn err_text(&self) -> String {
-        match self {
-            Some(Err(error)) => error.to_string(),
-            Some(Ok(_)) | None => "no reply".to_owned(),
-        }
-    }
 }
 
 fn read_back_violation(why: String) -> Violation {
@@ -193,11 +168,8 @@ impl<'a> AuditClient<'a> {
         let stream = timeout_after(REPLY_TIMEOUT_MS, TurmoilNet::new(1, 0).dial(name, PORT)).await;
         match stream {
             Some(Ok(stream)) => {
-                let mut reader = AuditClient {
-                    ctx,
-                    wire: RespConnection::new(stream),
-                    logged: LoggedEvents::default(),
-                };
+                let wire = RespConnection::new(stream);
+                let mut reader = AuditClient { ctx, wire, logged: LoggedEvents::default() };
                 if let Some((user, password)) = ctx.login.clone() {
                     let auth = Auth { user: Some(user.into()), password: password.into() };
                     reader.request(Command::Auth(auth)).await?;
@@ -205,7 +177,8 @@ impl<'a> AuditClient<'a> {
                 Ok(reader)
             }
             other => {
-                let why = format!("{:?}", other.err_text());
+                let error = other.and_then(Result::err).map(|error| error.to_string());
+                let why = format!("{:?}", error.as_deref().unwrap_or("no reply"));
                 Err(Violation::new("liveness", "no-connection", why))
             }
         }
@@ -227,10 +200,8 @@ impl<'a> AuditClient<'a> {
     }
 
     pub(super) async fn send_line(&mut self, line: &str) -> CheckResult {
-        self.wire
-            .send(&[split_args(line)])
-            .await
-            .map_err(|error| read_back_violation(error.to_string()))
+        let sent = self.wire.send(&[split_args(line)]).await;
+        sent.map_err(|error| read_back_violation(error.to_string()))
     }
 
     /// Waits for the server's next reply or push message.
@@ -284,12 +255,8 @@ impl<'a> AuditClient<'a> {
         let floor = world.ledger.borrow().sequence_floor(partition);
         let selector = PartitionSelector::Id(PartitionId(partition));
         let value = self.request(Command::EPSeq(EPSeq { partition: selector })).await?;
-        replies::check_reply(
-            self.ctx,
-            usize::from(AUDIT),
-            PendingReply::PartitionSequence(partition, floor),
-            &value,
-        )?;
+        let pending = PendingReply::PartitionSequence(partition, floor);
+        replies::check_reply(self.ctx, usize::from(AUDIT), pending, &value)?;
         let what = format!("partition {partition}");
         let mut start = 0;
         loop {
@@ -299,12 +266,8 @@ impl<'a> AuditClient<'a> {
             let value = self.request(Command::EPScan(command)).await?;
             let scan = scan_to_end(&what, partition, start, floor);
             if let Value::Error { .. } = value {
-                return replies::check_reply(
-                    self.ctx,
-                    usize::from(AUDIT),
-                    PendingReply::Partition(scan),
-                    &value,
-                );
+                let pending = PendingReply::Partition(scan);
+                return replies::check_reply(self.ctx, usize::from(AUDIT), pending, &value);
             }
             let (events, has_more) = replies::parse_scan(&value, false)?;
             start = world.check_partition_scan(&scan, &events, has_more)?;
@@ -314,12 +277,9 @@ impl<'a> AuditClient<'a> {
             }
         }
         let stored = world.disk_log.borrow().next_positions().sequences().get(&partition).copied();
-        let start = world.skip_trimmed(partition, start, stored.unwrap_or(0))?;
-        if is_exact {
-            index_scan::check_scan_len(&what, stored.unwrap_or(0), start)
-        } else {
-            Ok(())
-        }
+        let stored = stored.unwrap_or(0);
+        let start = world.skip_trimmed(partition, start, stored)?;
+        if is_exact { index_scan::check_scan_len(&what, stored, start) } else { Ok(()) }
     }
 
     async fn check_stream(&mut self, stream: &(u16, String), is_exact: bool) -> CheckResult {
@@ -330,12 +290,8 @@ impl<'a> AuditClient<'a> {
         let partition_key = world.key_of(stream);
         let command = ESVer { stream_id: stream_id.clone(), partition_key };
         let value = self.request(Command::ESVer(command)).await?;
-        replies::check_reply(
-            self.ctx,
-            usize::from(AUDIT),
-            PendingReply::StreamVersion(stream.clone(), floor),
-            &value,
-        )?;
+        let pending = PendingReply::StreamVersion(stream.clone(), floor);
+        replies::check_reply(self.ctx, usize::from(AUDIT), pending, &value)?;
         let (what, partition) = (format!("stream {stream:?}"), stream.0);
         let mut start = 0;
         loop {
@@ -346,12 +302,8 @@ impl<'a> AuditClient<'a> {
             let value = self.request(Command::EScan(command)).await?;
             let scan = scan_to_end(&what, partition, start, floor);
             if let Value::Error { .. } = value {
-                return replies::check_reply(
-                    self.ctx,
-                    usize::from(AUDIT),
-                    PendingReply::Stream(scan),
-                    &value,
-                );
+                let pending = PendingReply::Stream(scan);
+                return replies::check_reply(self.ctx, usize::from(AUDIT), pending, &value);
             }
             let (events, has_more) = replies::parse_scan(&value, false)?;
             start = world.check_stream_scan(&scan, &events, has_more)?;
@@ -360,10 +312,7 @@ impl<'a> AuditClient<'a> {
             }
         }
         let stored = world.disk_log.borrow().next_positions().versions().get(stream).copied();
-        if is_exact {
-            index_scan::check_scan_len(&what, stored.unwrap_or(0), start)
-        } else {
-            Ok(())
-        }
+        let stored = stored.unwrap_or(0);
+        if is_exact { index_scan::check_scan_len(&what, stored, start) } else { Ok(()) }
     }
 }

@@ -308,10 +308,8 @@ impl FaultInjector {
                 let other = peer_name(self.nodes, *peer);
                 match how {
                     PartitionKind::Both => {
-                        ctx.fleet
-                            .parted_since_ms
-                            .borrow_mut()
-                            .insert(self.link_key(node, *peer), now_ms);
+                        let link = self.link_key(node, *peer);
+                        ctx.fleet.parted_since_ms.borrow_mut().insert(link, now_ms);
                         sim.partition(name, other)
                     }
                     PartitionKind::OneWay => sim.partition_oneway(name, other),

@@ -178,20 +178,15 @@ impl Fleet {
     /// Creates the machines of `spec` on `hosts`.
     pub fn new(spec: Rc<RunSpec>, hosts: &[SimHost]) -> Self {
         let founders = usize::from(spec.settings.nodes);
+        let launch = |it| if founders > 1 { StartMode::Founder(it) } else { StartMode::Single };
+        let status =
+            |it: usize| if it < founders { MemberStatus::Member } else { MemberStatus::Spare };
         let machine = |(number, host): (usize, &SimHost)| Machine {
             name: format!("n{}", number + 1),
             host: host.clone(),
-            launch: Cell::new(if founders > 1 {
-                StartMode::Founder(number)
-            } else {
-                StartMode::Single
-            }),
+            launch: Cell::new(launch(number)),
             own_settings: RefCell::default(),
-            status: Cell::new(if number < founders {
-                MemberStatus::Member
-            } else {
-                MemberStatus::Spare
-            }),
+            status: Cell::new(status(number)),
             zone: Cell::new(spec.has_zones().then(|| number % usize::from(spec.settings.zones))),
             exits: RefCell::default(),
             disk_changes: Cell::new(0),

@@ -22,11 +22,8 @@ pub(super) async fn check(ctx: &RunContext) -> CheckResult {
     let mut follower = connect_subscriber(ctx).await?;
     let mut left = {
         let disk_log = ctx.world.disk_log.borrow();
-        disk_log
-            .events()
-            .values()
-            .filter(|it| !disk_log.removals.window().may_hide(it.position()))
-            .count()
+        let window = disk_log.removals.window();
+        disk_log.events().values().filter(|it| !window.may_hide(it.position())).count()
     };
     while left > 0 {
         let value = follower.next_value().await?;
@@ -58,9 +55,8 @@ pub(super) async fn check(ctx: &RunContext) -> CheckResult {
 
 async fn connect_subscriber(ctx: &RunContext) -> CheckResult<AuditClient<'_>> {
     let mut client = AuditClient::connect(ctx).await?;
-    client
-        .request(Command::Hello(Hello { version: Some(RespVersion::V3), ..Hello::default() }))
-        .await?;
+    let hello = Hello { version: Some(RespVersion::V3), ..Hello::default() };
+    client.request(Command::Hello(hello)).await?;
     let (partitions, from) = (PartitionSet::All, FollowFrom::At(0));
     let command = EPSub { partitions, from, window: None, push: PushKind::default() };
     client.send(&[Command::EPSub(command)]).await?;

@@ -25,10 +25,8 @@ const EQUAL_WITHIN_S: u64 = 30;
 pub(super) async fn compare(ctx: &RunContext) -> CheckResult {
     let (fleet, members) = (&ctx.fleet, ctx.fleet.with_status(MemberStatus::Member));
     for machine in members.iter().filter(|it| fleet.machine(**it).has_rot.get()) {
-        AuditClient::connect_to(ctx, *machine)
-            .await?
-            .request(Command::ECluster(ECluster::ScrubNow))
-            .await?;
+        let mut client = AuditClient::connect_to(ctx, *machine).await?;
+        client.request(Command::ECluster(ECluster::ScrubNow)).await?;
     }
     for bucket in 0..ctx.world.buckets {
         for waited_s in 0.. {

@@ -322,9 +322,8 @@ impl Simulation<'_> {
     fn check_members(&self, check: impl Fn(&SimHost) -> CheckResult) -> CheckResult {
         let RunContext { fleet, world, .. } = &*self.ctx;
         let members = fleet.with_status(MemberStatus::Member).into_iter();
-        members
-            .filter(|_| world.expects_all_readable())
-            .try_for_each(|it| check(&fleet.machine(it).host))
+        let mut intact = members.filter(|_| world.expects_all_readable());
+        intact.try_for_each(|it| check(&fleet.machine(it).host))
     }
 
     fn fallback_causes(&self, node: &Node) -> Vec<Cause> {
@@ -369,9 +368,8 @@ impl Simulation<'_> {
         }
         let grace_ms = if nodes.len() > 1 { CLUSTER_GRACE_MS } else { GRACE_MS };
         self.ctx.phase.set(Phase::Quiet(self.now_ms + grace_ms));
-        sim.set_max_message_latency(Duration::from_millis(
-            self.spec.settings.latency_min_ms.max(1),
-        ));
+        let latency_ms = self.spec.settings.latency_min_ms.max(1);
+        sim.set_max_message_latency(Duration::from_millis(latency_ms));
         let roles_ms = if self.spec.roles.is_empty() { 0 } else { ROLES_LIMIT_MS };
         self.run_until_done(sim, nodes, CLIENTS_LIMIT_MS + roles_ms)?;
         // Wait for the rest of `grace_ms`, because a store whose disk was full checks for free space only periodically.
@@ -405,10 +403,8 @@ impl Simulation<'_> {
         for _ in 0..STEPS_AFTER_STOP {
             self.step(sim, nodes)?;
         }
-        nodes
-            .iter()
-            .filter(|it| it.is_up())
-            .try_for_each(|node| resources::check_no_leaks(&node.host))?;
+        let mut running = nodes.iter().filter(|it| it.is_up());
+        running.try_for_each(|node| resources::check_no_leaks(&node.host))?;
         let world = &self.ctx.world;
         if world.trouble == FaultClass::Lying {
             return Ok(());

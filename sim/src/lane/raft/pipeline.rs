@@ -26,10 +26,8 @@ impl Client<'_> {
         for _ in 0..PIPELINE_LEN {
             self.ops += 1;
             let event_id = Uuid::from_u64_pair(self.key, self.ops);
-            trail.push((
-                event_id,
-                self.begin_append(event_id, stream_id.clone(), key, expected, len, false),
-            ));
+            let reply = self.begin_append(event_id, stream_id.clone(), key, expected, len, false);
+            trail.push((event_id, reply));
             let pause = Duration::from_millis(self.rng.below(PAUSE_MS));
             self.env.io.sleep(pause).await;
         }

@@ -48,9 +48,8 @@ impl Client<'_> {
             };
             for event in &batch.events {
                 let id = event.event_id.as_u128();
-                self.observed
-                    .borrow_mut()
-                    .record_position((partition.get(), event.partition_sequence), id)?;
+                let place = (partition.get(), event.partition_sequence);
+                self.observed.borrow_mut().record_position(place, id)?;
                 next = event.partition_sequence + 1;
             }
             if !batch.has_more {

@@ -129,11 +129,8 @@ mod tests {
                 let name = entry.name();
                 let table =
                     (entry.categories().any(|it| it == category), entry.is_granted_by(category));
-                assert_eq!(
-                    (contains(category, &name), grants(category, &name)),
-                    table,
-                    "{name} in @{category}"
-                );
+                let modelled = (contains(category, &name), grants(category, &name));
+                assert_eq!(modelled, table, "{name} in @{category}");
             }
         }
     }

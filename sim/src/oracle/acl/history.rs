@@ -184,17 +184,10 @@ impl AclState {
         let lines = acl_list(&users);
         if !is_new_disk {
             let is_expected = |all: &Vec<Rc<UserTable>>| all.iter().any(|it| acl_list(it) == lines);
-            return require(
-                server.durable.as_ref().is_none_or(is_expected),
-                "rights",
-                "lost",
-                || {
-                    format!(
-                        "{} has the users {lines:?}, not the last acknowledged ones",
-                        machine.name
-                    )
-                },
-            );
+            let is_kept = server.durable.as_ref().is_none_or(is_expected);
+            return require(is_kept, "rights", "lost", || {
+                format!("{} has the users {lines:?}, not the last acknowledged ones", machine.name)
+            });
         }
         server.durable = Some(vec![Rc::clone(&users)]);
         if machine.status.get() == MemberStatus::Impostor {
@@ -202,10 +195,8 @@ impl AclState {
         }
         ctx.count("users: new disks");
         require(AnonymousAccess::from_users(&users) >= floor, "rights", "new-node-open", || {
-            format!(
-                "{} serves with {lines:?}, but its cluster has the access {floor:?}",
-                machine.name
-            )
+            let name = &machine.name;
+            format!("{name} serves with {lines:?}, but its cluster has the access {floor:?}")
         })?;
         let is_known_copy =
             self.sources.as_ref().is_none_or(|all| all.iter().any(|it| self.is_copy(&lines, it)));
@@ -219,10 +210,8 @@ impl AclState {
     pub(super) fn refresh(&mut self, ctx: &RunContext, number: usize) -> bool {
         let machine = ctx.fleet.machine(number);
         let is_current = |model: &Self| {
-            model
-                .servers
-                .get(number)
-                .is_some_and(|it| it.has_started() && it.boot == machine.host.boot_count())
+            let server = model.servers.get(number);
+            server.is_some_and(|it| it.has_started() && it.boot == machine.host.boot_count())
         };
         if !is_current(self)
             && machine.is_serving()
@@ -258,10 +247,8 @@ impl AclModel {
             let settings = &ctx.fleet.spec.settings;
             let setup = Rc::new(AuthSettings::from_settings(settings));
             let files = [settings.files.get(&setup.path).map(String::as_bytes), None];
-            let tables: Vec<UserTable> = files
-                .iter()
-                .filter_map(|it| Some(setup.effective_users(&setup.load_file(*it).ok()?)))
-                .collect();
+            let load = |file| Some(setup.effective_users(&setup.load_file(file).ok()?));
+            let tables: Vec<UserTable> = files.into_iter().filter_map(load).collect();
             let first_access =
                 tables.first().map_or(AnonymousAccess::Unlimited, AnonymousAccess::from_users);
             // A new node keeps the users in its own users file. If that file lets `default` log in without a password,
@@ -363,14 +350,8 @@ impl AclModel {
                 server.durable.iter_mut().for_each(|all| all.push(Rc::clone(&users)));
                 model.add_copy_source(&users);
             }
-            Some(PendingChange {
-                machine,
-                boot,
-                era: ctx.era(),
-                before,
-                writes: *change != AclChange::Load,
-                expected,
-            })
+            let writes = *change != AclChange::Load;
+            Some(PendingChange { machine, boot, era: ctx.era(), before, writes, expected })
         })
     }
 
@@ -463,9 +444,7 @@ fn check_durable(setup: &AuthSettings, machine: &Machine, stored: &UsersFile) ->
     let expected = without_salts(&stored.text());
     require(found.as_ref() == Some(&expected), "rights", "file", || {
         let path = &setup.path;
-        format!(
-            "after a change, {path} of {} durably holds {found:?}, not {expected:?}",
-            machine.name
-        )
+        let name = &machine.name;
+        format!("after a change, {path} of {name} durably holds {found:?}, not {expected:?}")
     })
 }

@@ -36,9 +36,8 @@ impl PendingAclCheck {
 
     /// Returns the expected `NOPERM` text if `user` lacks a permission for this request.
     fn expected_denial(&self, user: &User) -> Option<String> {
-        let lacked = user
-            .missing_permission(self.needs.as_deref()?)
-            .or_else(|| user.missing_permission(self.group_need.as_slice()));
+        let lacked = user.missing_permission(self.needs.as_deref()?);
+        let lacked = lacked.or_else(|| user.missing_permission(self.group_need.as_slice()));
         lacked.map(|need| need.denial_text(&self.user))
     }
 
@@ -60,13 +59,8 @@ impl AclModel {
     ) -> PendingAclCheck {
         let watch = self.cursor(ctx, machine);
         let (needs, group_need) = (required_permissions(request), group_permission(request));
-        PendingAclCheck {
-            watch,
-            user: user.to_owned(),
-            request: request.to_vec(),
-            needs,
-            group_need,
-        }
+        let user = user.to_owned();
+        PendingAclCheck { watch, user, request: request.to_vec(), needs, group_need }
     }
 
     /// Checks that `reply` agrees with the user's permissions. Inside `MULTI`, pass the `QUEUED` reply. For `EXEC`,
@@ -102,17 +96,10 @@ impl AclModel {
         }
         ctx.count("users: allowed");
         // If a fault prevents the group lookup, the server cannot check the permission for the group's filter.
-        let is_fault = matches!(
-            reply,
-            Value::Error {
-                code: ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::ReadErr,
-                ..
-            }
-        );
-        let ticket = &PendingAclCheck {
-            group_need: ticket.group_need.clone().filter(|_| !is_fault),
-            ..ticket.clone()
-        };
+        let faults = [ErrorCode::TryAgain, ErrorCode::ClusterDown, ErrorCode::ReadErr];
+        let is_fault = matches!(reply, Value::Error { code, .. } if faults.contains(code));
+        let group_need = ticket.group_need.clone().filter(|_| !is_fault);
+        let ticket = &PendingAclCheck { group_need, ..ticket.clone() };
         // A successful `EXEC` implies that all queued requests were allowed, because the server closes a connection
         // with an open transaction when its user loses a permission.
         let executed = if matches!(reply, Value::Array(_)) { queued } else { &[] };
@@ -148,12 +135,8 @@ impl AclModel {
         let describe = || ticket.describe(&users, reply);
         if matches!(reply, Value::Error { code: ErrorCode::NoAuth, .. }) {
             ctx.count("users: strangers refused");
-            return require(
-                users.iter().any(|it| !it.is_passwordless()),
-                "rights",
-                "closed",
-                describe,
-            );
+            let needs_login = users.iter().any(|it| !it.is_passwordless());
+            return require(needs_login, "rights", "closed", describe);
         }
         require(users.iter().any(|it| it.is_passwordless()), "rights", "open", describe)?;
         self.check_reply(ctx, &ticket, &[], reply)

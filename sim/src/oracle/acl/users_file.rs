@@ -127,10 +127,8 @@ impl UsersFile {
             {
                 return Err(format!("line {number}: user {name} is defined more than once"));
             }
-            lines.push(Line {
-                is_copy: std::mem::take(&mut is_copy) && line.user.is_some(),
-                ..line
-            });
+            let is_marked = std::mem::take(&mut is_copy);
+            lines.push(Line { is_copy: is_marked && line.user.is_some(), ..line });
         }
         Self { lines }.check_user_limit()
     }
@@ -206,12 +204,9 @@ impl AuthSettings {
         let is_fixed = |line: &Line| line.name().is_some_and(|name| self.fixed.contains_key(name));
         stored.lines.retain(|line| !(line.is_copy && is_fixed(line)));
         // In a copy of the shared users, `auth.users` takes precedence.
-        match stored
-            .lines
-            .iter()
-            .find(|line| is_fixed(line) && last_applied_id(text).is_none())
-            .and_then(Line::name)
-        {
+        let clash =
+            stored.lines.iter().find(|line| is_fixed(line) && last_applied_id(text).is_none());
+        match clash.and_then(Line::name) {
             Some(name) => Err(format!("user {name} is defined in both auth.users and")),
             None => Ok(stored),
         }

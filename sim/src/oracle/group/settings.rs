@@ -64,9 +64,8 @@ impl GroupModel {
             }
             other => unreachable!("the model does not know {other:?}"),
         };
-        (0..partitions)
-            .map(|it| disk_log.events_from(it, 0).take_while(is_before).count() as u64)
-            .collect()
+        let start_of = |it| disk_log.events_from(it, 0).take_while(is_before).count() as u64;
+        (0..partitions).map(start_of).collect()
     }
 
     /// Records that a `SEEK` has succeeded, and that no worker has finished an event since. `None` is `FROM CURRENT`.

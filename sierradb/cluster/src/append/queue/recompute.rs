@@ -7,10 +7,8 @@ impl QueueSlot {
     pub(crate) fn recompute(&self) {
         let (state, own) = (lock(&self.queue.0), self.number);
         for (number, standing) in state.places.range(..=own) {
-            assert!(
-                standing.destination.is_some(),
-                "recomputed append order: {own} overtook {number}"
-            );
+            let is_sent = standing.destination.is_some();
+            assert!(is_sent, "recomputed append order: {own} overtook {number}");
             assert!(!standing.marks.is_empty(), "recomputed append marks: {number} has none");
         }
         for number in &state.awaiting_retry {

@@ -15,11 +15,8 @@ impl ReadIndexQueue {
             assert!(age < READ_RETRY_TICKS, "recomputed read request: no retry for {age} ticks");
         }
         let missing = status.applied + 1..=self.committed;
-        assert_eq!(
-            self.is_behind(status.applied),
-            !missing.is_empty(),
-            "recomputed lag: {missing:?}"
-        );
+        let is_behind = self.is_behind(status.applied);
+        assert_eq!(is_behind, !missing.is_empty(), "recomputed lag: {missing:?}");
         for AwaitingApply { index, .. } in &self.answered {
             assert!(missing.contains(index), "recomputed read index: {index} not in {missing:?}");
         }

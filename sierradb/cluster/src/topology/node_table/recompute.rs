@@ -39,11 +39,8 @@ impl NodeTable {
             is_placed = is.is_none() || from == NodeState::Joining;
         }
         let kept = Self { holders: self.holders.clone(), ..next.clone() };
-        rule(
-            next.stored_placement()
-                == if is_placed { kept.target_placement() } else { self.stored_placement() },
-            "placement",
-        );
+        let expected = if is_placed { kept.target_placement() } else { self.stored_placement() };
+        rule(next.stored_placement() == expected, "placement");
     }
 
     /// Checks that the target placement is complete. With zones, replicas must be spread evenly over the zones and within
@@ -59,10 +56,9 @@ impl NodeTable {
         let before = if self.holders.is_empty() { first } else { self.stored_placement() };
         for (was, is) in before.iter().zip(&wish) {
             let copies = active.iter().take(self.charter.factor.into()).count();
-            rule(
-                is.len() == copies && active.iter().filter(|it| is.contains(it)).eq(is),
-                "replicas",
-            );
+            let is_complete =
+                is.len() == copies && active.iter().filter(|it| is.contains(it)).eq(is);
+            rule(is_complete, "replicas");
             if let Some(zones) = &self.zones {
                 let count = |node: &NodeId| zones.count_in_zone_of(*node, is);
                 let most = is.iter().map(count).max().unwrap_or(0);
@@ -70,10 +66,8 @@ impl NodeTable {
                 continue;
             }
             let given = was.iter().filter(|it| active.contains(it) && !is.contains(it)).count();
-            rule(
-                given <= is.iter().filter(|it| replica_count(&before, **it) == 0).count(),
-                "needless move",
-            );
+            let empty_nodes = is.iter().filter(|it| replica_count(&before, **it) == 0).count();
+            rule(given <= empty_nodes, "needless move");
         }
         for node in &active {
             let (was, is) = (replica_count(&before, *node), replica_count(&wish, *node));
@@ -82,10 +76,8 @@ impl NodeTable {
                 rule(others.all(|it| replica_count(&wish, *it) <= is + 1), "uneven zone");
                 continue;
             }
-            rule(
-                (1..=is).contains(&was) || is >= wish.concat().len() / active.len(),
-                "below share",
-            );
+            let has_share = (1..=is).contains(&was) || is >= wish.concat().len() / active.len();
+            rule(has_share, "below share");
         }
     }
 

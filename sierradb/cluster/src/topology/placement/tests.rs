@@ -73,8 +73,6 @@ fn the_initial_placement_matches_a_pinned_value() {
     (charter.cluster, charter.bucket_count) = (Uuid::from_u64_pair(7, 7), 16);
     let holders = charter.initial_placement();
     let digits = holders.iter().map(|nodes| nodes.iter().map(|it| it.0.to_string()).collect());
-    assert_eq!(
-        digits.collect::<Vec<String>>().join(" "),
-        "245 134 235 123 134 125 125 234 125 124 145 235 145 235 135 123"
-    );
+    let expected = "245 134 235 123 134 125 125 234 125 124 145 235 145 235 135 123";
+    assert_eq!(digits.collect::<Vec<String>>().join(" "), expected);
 }

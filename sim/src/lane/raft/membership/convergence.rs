@@ -45,11 +45,8 @@ impl MembershipRun {
         require(operator.is_done(self.scenario.commands.len()), "liveness", "orders-left", || {
             format!("the operator's commands did not complete: {views:?}")
         })?;
-        views
-            .values()
-            .next()
-            .cloned()
-            .ok_or_else(|| Violation::new("liveness", "no-node", "no node is running"))
+        let view = views.values().next().cloned();
+        view.ok_or_else(|| Violation::new("liveness", "no-node", "no node is running"))
     }
 
     fn check_views(&self, views: &BTreeMap<NodeId, ClusterView>) -> CheckResult {
@@ -73,12 +70,8 @@ impl MembershipRun {
         let is_at_rest = first.states.iter().all(is_final) && views.values().all(rests);
         require(is_at_rest, "members", "no-rest", || format!("{views:?}"))?;
         let is_active = |node: &NodeId| first.states.get(node) == Some(&NodeState::Active);
-        let copies = first
-            .states
-            .keys()
-            .filter(|it| is_active(it))
-            .count()
-            .min(self.scenario.sizes.factor.into());
+        let active = first.states.keys().filter(|it| is_active(it)).count();
+        let copies = active.min(self.scenario.sizes.factor.into());
         let is_whole = first.wish.iter().all(|it| it.len() == copies && it.iter().all(is_active));
         require(is_whole, "members", "wish", || format!("{first:?}"))?;
         let is_meant_to_go =
@@ -86,9 +79,8 @@ impl MembershipRun {
         let mut all = (1..=self.scenario.spec.nodes).map(|it| NodeId(it.into()));
         let missing = all.find(|node| !first.states.contains_key(node) && !is_meant_to_go(*node));
         require(missing.is_none(), "members", "node-lost", || format!("{missing:?} in {views:?}"))?;
-        (0..)
-            .zip(&first.wish)
-            .try_for_each(|(bucket, wish)| self.check_placement(bucket, wish, views))
+        let mut buckets = (0..).zip(&first.wish);
+        buckets.try_for_each(|(bucket, wish)| self.check_placement(bucket, wish, views))
     }
 
     /// Checks that, among the running nodes, exactly those in `wish` store the bucket, and that each of them lists

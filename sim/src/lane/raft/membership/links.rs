@@ -45,11 +45,8 @@ impl MembershipRun {
                 return Some(body);
             }
             if let Some(content) = rpc_content(class, &body).filter(|it| !is_in_protocol_0(it)) {
-                state
-                    .too_new
-                    .lock()
-                    .expect("the mutex is not poisoned")
-                    .get_or_insert_with(|| content.iter().copied().take(2).collect());
+                let mut too_new = state.too_new.lock().expect("the mutex is not poisoned");
+                too_new.get_or_insert_with(|| content.iter().copied().take(2).collect());
             }
             greeting_of_protocol_0(&body).or(Some(body))
         };
@@ -95,10 +92,9 @@ impl MembershipRun {
                 .await,
             );
             if let Some(kind) = state.too_new.lock().expect("the mutex is not poisoned").take() {
-                let detail = format!(
-                    "{:?} sent a message of kind {kind:?} to a peer with protocol 0",
-                    node.id()
-                );
+                let id = node.id();
+                let detail =
+                    format!("{id:?} sent a message of kind {kind:?} to a peer with protocol 0");
                 return Err(Violation::new("members", "message-too-new", detail));
             }
         }

@@ -210,10 +210,8 @@ impl MembershipRun {
             }
             FailureStage::Replaced(old) => {
                 self.observed.borrow_mut().count("returned");
-                FailureStage::Returned(
-                    now_ms(env) + OLD_DISK_MS,
-                    self.swap_disk(number, machine, &old),
-                )
+                let until_ms = now_ms(env) + OLD_DISK_MS;
+                FailureStage::Returned(until_ms, self.swap_disk(number, machine, &old))
             }
             FailureStage::Returned(_, new) => {
                 self.swap_disk(number, machine, &new);

@@ -112,18 +112,13 @@ impl Scenario {
         }
         let can_bear_loss = self.sizes.factor >= 3 && machines >= 3;
         let has_spare = u16::from(machines) > self.sizes.factor;
-        let blows = [
-            MachineFailure::Votes,
-            MachineFailure::Disk,
-            MachineFailure::DiskReturns,
-            MachineFailure::Death,
-        ];
-        let blow = rng.pick(&blows).copied().filter(|it| *it != MachineFailure::Death || has_spare);
+        use MachineFailure::{Death, Disk, DiskReturns, Votes};
+        let blows = [Votes, Disk, DiskReturns, Death];
+        let blow = rng.pick(&blows).copied().filter(|it| *it != Death || has_spare);
         if let Some(blow) = blow.filter(|_| can_bear_loss && rng.chance(2, 3)) {
             let machine = usize::try_from(rng.below(machines.into())).unwrap_or(0);
             self.failure = Some((machine, rng.between(3_000, 11_000), blow));
-            self.replace_after =
-                if blow == MachineFailure::Death { REPLACE_AFTER } else { self.replace_after };
+            self.replace_after = if blow == Death { REPLACE_AFTER } else { self.replace_after };
         }
         if machines >= 3 {
             let is_rotten = can_bear_loss && self.failure.is_none() && rng.chance(1, 3);

@@ -175,11 +175,8 @@ impl MembershipRun {
             }
             Some(Err(_)) if errors() > errors_before => return,
             Some(Err(error)) => {
-                return self.record_result(Err(Violation::new(
-                    "recovery",
-                    "no-start",
-                    error.to_string(),
-                )));
+                let violation = Violation::new("recovery", "no-start", error.to_string());
+                return self.record_result(Err(violation));
             }
         };
         self.record_start(env);
@@ -229,10 +226,8 @@ impl MembershipRun {
         if *founders == 1 && own == NodeId(1) && life == 0 {
             self.serve_standalone(env).await?;
         }
-        let options = NodeOptions {
-            replace_after: self.scenario.replace_after,
-            ..NodeOptions::new(DIR.into(), sizes.database_options(), beginning)
-        };
+        let defaults = NodeOptions::new(DIR.into(), sizes.database_options(), beginning);
+        let options = NodeOptions { replace_after: self.scenario.replace_after, ..defaults };
         Node::start(env.io.clone(), self.link(env, links), options).await
     }
 
@@ -261,10 +256,8 @@ impl MembershipRun {
         let options = self.scenario.sizes.database_options();
         let database = Database::open_with(env.io.clone(), Path::new(DIR), options).await?;
         let append = async |number: u64| {
-            let (event_id, key) = (
-                Uuid::from_u64_pair(0xa1 << 32, number),
-                Uuid::from_u64_pair(number, number << 46),
-            );
+            let event_id = Uuid::from_u64_pair(0xa1 << 32, number);
+            let key = Uuid::from_u64_pair(number, number << 46);
             let event = NewEvent {
                 event_id,
                 stream_id: StreamId::new(format!("alone-{number}")).expect("a valid id"),
@@ -338,15 +331,11 @@ impl MembershipRun {
             };
             for event in &batch.events {
                 require(event.partition_sequence == next.get(), "gapless", "followed", || {
-                    format!(
-                        "partition {number}: {} instead of {}",
-                        event.partition_sequence,
-                        next.get()
-                    )
+                    let (found, expected) = (event.partition_sequence, next.get());
+                    format!("partition {number}: {found} instead of {expected}")
                 })?;
-                self.observed
-                    .borrow_mut()
-                    .record_position((number, next.get()), event.event_id.as_u128())?;
+                let id = event.event_id.as_u128();
+                self.observed.borrow_mut().record_position((number, next.get()), id)?;
                 next.set(next.get() + 1);
             }
             require(batch.has_more || next.get() >= end, "read-lin", "woken-in-vain", || {
