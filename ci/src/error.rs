@@ -20,13 +20,10 @@ pub(crate) enum Failure {
     /// A required tool is not installed.
     #[error("a required tool is missing; install it with `{install}`")]
     Missing { install: &'static str },
-    /// There is no fuzz target of this name.
     #[error("unknown fuzz target {name}; choose from {known}")]
     NoTarget { name: String, known: String },
-    /// Fuzz targets have failed.
     #[error("these fuzz targets failed: {names}; see their output above, and fuzz/artifacts/")]
     Fuzz { names: String },
-    /// A file could not be read or written.
     #[error("failed to access {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
     /// Tidy found violations, which have already been printed.

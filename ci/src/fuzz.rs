@@ -53,7 +53,6 @@ fn run_each<'a>(
     if failed.is_empty() { Ok(()) } else { Err(Failure::Fuzz { names: failed.join(", ") }) }
 }
 
-/// Returns the names of all fuzz targets.
 pub(crate) fn targets(root: &Path) -> Result<Vec<String>, Failure> {
     let all = shell::output(root, "cargo", &["fuzz", "list", "--fuzz-dir", "fuzz"])
         .map_err(|_| Failure::Missing { install: "cargo install --locked cargo-fuzz" })?;

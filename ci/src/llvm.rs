@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 /// Where the tools are installed if they are missing. `.ci/run` installs cargo-deny there too.
 const PREFIX: &str = "target/ci-tools";
 
-/// The paths of `llvm-profdata` and `llvm-cov`.
 #[derive(Debug)]
 pub(crate) struct Tools {
     pub(crate) profdata: String,

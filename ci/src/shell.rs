@@ -10,7 +10,6 @@ pub(crate) fn step(dir: &Path, program: &str, arguments: &[&str]) -> Result<(), 
     step_with_env(dir, &[], program, arguments)
 }
 
-/// Like `step`, with additional environment variables.
 pub(crate) fn step_with_env(
     dir: &Path,
     environment: &[(&str, &str)],
@@ -59,7 +58,6 @@ pub(crate) fn output(dir: &Path, program: &str, arguments: &[&str]) -> Result<St
     output_with_env(dir, &[], program, arguments)
 }
 
-/// Like `output`, with additional environment variables.
 pub(crate) fn output_with_env(
     dir: &Path,
     environment: &[(&str, &str)],
@@ -79,7 +77,6 @@ pub(crate) fn output_with_env(
         .map_err(|error| Failure::Output { command, what: error.to_string() })
 }
 
-/// Returns the directory that contains the workspace's `Cargo.toml`.
 pub(crate) fn workspace_root() -> Result<PathBuf, Failure> {
     let manifest = output(
         Path::new("."),

@@ -44,12 +44,10 @@ pub(crate) fn mutants(root: &Path, mutants: &Mutants) -> Result<(), Failure> {
     cargo(root, &mutant_command(&only.chain(write).collect::<Vec<_>>()))
 }
 
-/// Returns the `cargo` arguments for `sim run`.
 pub(crate) fn run_command(options: &[&str]) -> Vec<String> {
     command(&["run", "--release", "--package", "sim", "--", "run"], options)
 }
 
-/// Returns the `cargo` arguments for `sim mutants`.
 pub(crate) fn mutant_command(options: &[&str]) -> Vec<String> {
     command(&with_bugs("mutants"), options)
 }

@@ -27,7 +27,6 @@ pub(crate) struct Appends<'a> {
 }
 
 impl Appends<'_> {
-    /// Submits new appends concurrently.
     pub(crate) async fn submit_concurrently(
         &self,
         appends: impl IntoIterator<Item = &Append>,
@@ -45,7 +44,6 @@ impl Appends<'_> {
         self.run((0..=count).map(|nth| self.submit(nth, [event].into_iter())).collect()).await
     }
 
-    /// Retries an earlier append.
     pub(crate) async fn retry(&self, nth: u8) -> CheckResult {
         match self.earlier_op(nth) {
             Some(op) => self.client.append(op).await,
@@ -68,7 +66,6 @@ impl Appends<'_> {
         self.client.append(op).await
     }
 
-    /// Returns the stream that `place` selects.
     pub(crate) fn stream(&self, place: StreamChoice) -> StreamKey {
         let home = self.pick_key(place.home);
         (home.partition, pick(&home.streams, place.stream).cloned().unwrap_or_default())

@@ -29,7 +29,6 @@ use crate::script::{
     StoreOptions,
 };
 
-/// The data directory on the simulated machine.
 const DIR: &str = "/data";
 /// The maximum number of files to corrupt between two boots. Further corruptions in a fuzz script are ignored.
 const MAX_CORRUPTIONS: usize = 8;

@@ -31,7 +31,6 @@ impl<'a> Arbitrary<'a> for Script {
 /// The database options that a script varies.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct StoreOptions {
-    /// Whether there are two buckets instead of one.
     pub(crate) has_two_buckets: bool,
     /// Whether log space is preallocated by writing zeros instead of reserving it.
     pub(crate) is_zeroed: bool,
@@ -42,7 +41,6 @@ pub(crate) struct StoreOptions {
 /// One operation or fault in a script.
 #[derive(Debug, Clone, Arbitrary)]
 pub(crate) enum Step {
-    /// Submits one append.
     Append(Append),
     /// Submits several appends concurrently.
     Together(Append, Vec<Append>),
@@ -54,9 +52,7 @@ pub(crate) enum Step {
     Conflict(u8),
     /// Reads an event by its id.
     ReadEvent(u8),
-    /// Reads a range of a partition.
     ReadPartition(Scan),
-    /// Reads a range of a stream.
     ReadStream(Scan),
     /// Reads the latest partition sequence and stream version.
     Ends(StreamChoice),
@@ -84,16 +80,13 @@ pub(crate) struct Append {
     pub(crate) home: u8,
     /// The first event, which is separate so that the transaction is never empty.
     pub(crate) first: Event,
-    /// The remaining events.
     pub(crate) more: Vec<Event>,
 }
 
-/// An event to append.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct Event {
     /// The index of the stream within the partition key.
     pub(crate) stream: u8,
-    /// The expected version of the stream.
     pub(crate) expected: Expectation,
     /// Determines the payload length; see [`Event::payload_len`].
     pub(crate) len: u16,
@@ -111,19 +104,15 @@ impl Event {
 /// An expected version, relative to the stream's version in the model.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) enum Expectation {
-    /// Accepts any version.
     Any,
     /// Expects the current version.
     Right,
-    /// Expects at least one event.
     Exists,
-    /// Expects an empty stream.
     Empty,
     /// Expects the stream's next version plus this offset, which is too high.
     Ahead(u8),
 }
 
-/// A range of events to read.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) struct Scan {
     /// The stream or partition to read.
@@ -132,7 +121,6 @@ pub(crate) struct Scan {
     pub(crate) start: u8,
     /// The maximum number of events.
     pub(crate) count: u8,
-    /// Whether to read the newest event first.
     pub(crate) is_backward: bool,
 }
 
@@ -144,7 +132,6 @@ pub(crate) struct Crash {
     pub(crate) is_power_loss: bool,
 }
 
-/// The trigger of a crash.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) enum CrashTrigger {
     /// After this many disk operations.
@@ -171,14 +158,11 @@ pub(crate) struct Reopen {
     pub(crate) crash: Option<Crash>,
 }
 
-/// The way in which the store stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Arbitrary)]
 pub(crate) enum StopKind {
     /// The store is closed cleanly.
     Close,
-    /// The process is killed.
     Kill,
-    /// The machine loses power.
     PowerLoss,
 }
 
@@ -190,10 +174,8 @@ pub(crate) struct FileCorruption {
     pub(crate) kind: CorruptionKind,
 }
 
-/// The way in which a file is corrupted.
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub(crate) enum CorruptionKind {
-    /// The file is deleted.
     Removed,
     /// The file is truncated.
     Cut(u32),

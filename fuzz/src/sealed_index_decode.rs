@@ -9,7 +9,6 @@ use sierradb::fuzzing::{
 use sierradb_io::sim::{SimConfig, YieldRate, run_with};
 use uuid::Uuid;
 
-/// The size of an index page in bytes.
 const PAGE_LEN: usize = 4096;
 /// The size of the checksum at the start of each page.
 const CHECKSUM_LEN: usize = 4;

@@ -227,7 +227,6 @@ pub struct Space {
 
 /// An exclusive lock, which is released when it is dropped or its process ends.
 pub struct DirLock {
-    /// The guard that releases the lock when it is dropped.
     _held: Box<dyn Send + Sync>,
 }
 

@@ -53,7 +53,6 @@ impl FileTable {
         self.named.range(all).map(|(_, slot)| Arc::clone(slot)).collect()
     }
 
-    /// Gives an existing handle another path, or none.
     fn set_path(&mut self, slot: &Arc<Slot>, path: Option<&Path>) {
         let mut state = slot.state();
         if state.is_dropped {

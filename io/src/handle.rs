@@ -63,7 +63,6 @@ impl Io {
         self
     }
 
-    /// Replaces the spawner.
     pub(crate) fn with_spawner(mut self, spawner: Arc<dyn Spawner>) -> Self {
         self.spawner = spawner;
         self

@@ -138,7 +138,7 @@ pub trait ClusterLink: Send + Sync {
     fn set_waiting(&self, _is_waiting: bool) {}
 
     /// Marks the peer process on the connection `epoch` as trusted. While that process is alive, any other process that
-    /// claims the same node id is denied a link and is sent the messages in `rejection` as [`Class::Rpc`] frames.
+    /// claims the same node id is denied a link and is sent the messages in `for_rivals` as [`Class::Rpc`] frames.
     fn accept_peer(&self, _peer: NodeId, _epoch: LinkEpoch, _for_rivals: Vec<Bytes>) {}
 
     /// Marks the peer process on the connection `epoch` as refused, so that another process with the same node id may

@@ -25,7 +25,6 @@ pub(crate) fn is_complete_read(count: usize, wanted: usize, offset: u64, len: u6
     count >= wanted || end_offset(offset, count) >= len
 }
 
-/// Returns `offset + count`, saturating.
 pub(crate) fn end_offset(offset: u64, count: usize) -> u64 {
     offset.saturating_add(u64::try_from(count).unwrap_or(u64::MAX))
 }

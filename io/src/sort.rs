@@ -3,7 +3,7 @@
 
 use std::cmp::Ordering;
 
-/// Sorts stably like [`trim_next_batch::sort_by_key`], but with an allocation, and an indirect call for each comparison.
+/// Sorts stably like [`slice::sort_by_key`], but with an allocation, and an indirect call for each comparison.
 pub fn cold_sort_by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
     let key_at = |at: usize| items.get(at).map(&key);
     for (a, b) in sorting_swaps(items.len(), &|a, b| key_at(a).cmp(&key_at(b))) {

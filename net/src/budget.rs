@@ -1,8 +1,8 @@
 //! The output memory budget, shared by the unsent output of all connections and the data being read for them.
 //!
 //! Each connection may use [`limits::UNBUDGETED_OUTPUT_BYTES`] outside the budget, so a client that keeps reading always makes
-//! progress. More memory must be reserved with a lease. Half of the budget, the open pool, is leased without waiting
-//! ([`OutputBudget::try_reserve`]). The other half is leased in FIFO order when the open pool has no room
+//! progress. More memory must be reserved with a lease. Half of the budget, the non-blocking pool, is leased without waiting
+//! ([`OutputBudget::try_reserve`]). The other half is leased in FIFO order when the non-blocking pool has no room
 //! ([`OutputBudget::reserve`]). Small leases have their own queue, so that they do not wait behind large leases.
 //!
 //! # Avoiding deadlock
@@ -57,7 +57,6 @@ impl Pool {
 }
 
 impl Default for OutputBudget {
-    /// Creates a new budget of the default size.
     fn default() -> Self {
         Self::new(limits::OUTPUT_BUDGET_BYTES)
     }
@@ -143,11 +142,9 @@ impl OutputBudget {
     }
 }
 
-/// A count of waiting tasks.
 #[derive(Debug, Default)]
 struct WaitCount(AtomicUsize);
 
-/// A guard that counts one waiting task until it is dropped.
 #[derive(Debug)]
 struct WaitGuard<'a>(&'a AtomicUsize);
 
@@ -158,7 +155,6 @@ impl WaitCount {
         WaitGuard(&self.0)
     }
 
-    /// Whether any task is waiting.
     fn has_waiters(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
     }

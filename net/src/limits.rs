@@ -42,10 +42,10 @@ pub const SMALL_OUTPUT_BYTES: usize = 1 << 20;
 /// A connection that has filled its `n` bytes of reserved reply memory reserves another `OUTPUT_GROWTH * n` bytes.
 pub const OUTPUT_GROWTH: usize = 3;
 
-/// A connection's queued push messages may use at most `1 / OUTPUT_QUEUE_PART` of the free output memory.
+/// A connection's queued push messages may use at most `1 / OUTPUT_QUEUE_DIVISOR` of the free output memory.
 pub const OUTPUT_QUEUE_DIVISOR: usize = 16;
 
-/// Subscriptions read smaller batches when less than `1 / OUTPUT_SHORT_PART` of the output memory is free.
+/// Subscriptions read smaller batches when less than `1 / OUTPUT_LOW_DIVISOR` of the output memory is free.
 pub const OUTPUT_LOW_DIVISOR: usize = 8;
 
 /// Maximum number of slices in one vectored write.
@@ -97,7 +97,7 @@ pub const LINK_READ_BYTES: usize = 64 << 10;
 /// than recently received frames.
 pub const LINK_READ_MAX_BYTES: usize = 512 << 10;
 
-/// A received frame smaller than `1 / LINK_PIECE_PART` of the read buffer is copied out, so that it does not keep the
+/// A received frame smaller than `1 / LINK_COPY_DIVISOR` of the read buffer is copied out, so that it does not keep the
 /// whole buffer allocated.
 pub const LINK_COPY_DIVISOR: usize = 16;
 

@@ -53,7 +53,7 @@ struct PushChannel {
     queued: AtomicUsize,
     /// Notified when `queued` reaches zero, and when a sender or the connection closes.
     drained: Notify,
-    /// Whether a subscription has queued a frame since the last `collect_pushes`. Set while the `waiting` mutex is locked.
+    /// Whether a subscription has queued a frame since the last `collect_pushes`. Set while `queue` is locked.
     has_new_frames: AtomicBool,
     /// Whether a subscription was closed, so that its frames must be discarded.
     has_closed: AtomicBool,
@@ -79,7 +79,6 @@ struct Frame {
 /// State shared between a subscription and its frames.
 #[derive(Debug, Default)]
 struct SenderState {
-    /// Set when the subscription closes.
     is_closed: AtomicBool,
     /// The number of this subscription's frames that are queued but not fully written. Used only for metrics.
     unwritten: AtomicUsize,

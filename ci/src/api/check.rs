@@ -9,7 +9,6 @@ use std::path::Path;
 /// The path of the released API's listing, relative to the workspace root.
 const RELEASED: &str = "ci/released-api.txt";
 
-/// The first line of the listing.
 const HEADER: &str = "# The public API of the last release. `cargo ci api --release` writes this file; do not edit it.";
 
 /// The crates that applications depend on. Their whole public API is stable.

@@ -170,7 +170,6 @@ impl<'a> Lister<'a> {
         }
     }
 
-    /// Lists the fields of a struct or of a variant.
     fn list_fields(&mut self, home: usize, path: &str, item: &'a Value) {
         let kind = get(enum_variant(get(item, "inner")).1, "kind");
         let (shape, content) = enum_variant(kind);

@@ -22,17 +22,14 @@ pub(super) fn get<'a>(value: &'a Value, name: &str) -> &'a Value {
     value.get(name).unwrap_or(&Value::Null)
 }
 
-/// Returns the elements of an array field.
 pub(super) fn array_field<'a>(value: &'a Value, name: &str) -> &'a [Value] {
     get(value, name).as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Returns the value of a string field.
 pub(super) fn text<'a>(value: &'a Value, name: &str) -> &'a str {
     get(value, name).as_str().unwrap_or_default()
 }
 
-/// Returns the value of a boolean field.
 pub(super) fn bool_field(value: &Value, name: &str) -> bool {
     get(value, name).as_bool().unwrap_or_default()
 }

@@ -26,7 +26,6 @@ const SAMPLE_STEP: u64 = 100;
 /// With segments of this size, most events are in sealed segments, whose indexes are on the disk as in a large database.
 const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The server program to benchmark.
 enum Engine {
     SierraDb(Side),
     Postgres(PathBuf),

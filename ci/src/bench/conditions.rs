@@ -75,7 +75,6 @@ struct Registrations {
     count: u64,
 }
 
-/// Runs each selected conditional-write benchmark on newly started servers.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
     let time = bench.options.round_time(DEFAULT_ROUND_TIME);
     let rounds = bench.options.round_count(Group::Conditions.default_rounds());

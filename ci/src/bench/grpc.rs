@@ -33,7 +33,6 @@ const NEW_HEADER: u8 = 0x40;
 /// Refers to the headers of the first call, which have the HPACK indexes 67 down to 62.
 const SAME_HEADERS: [u8; 6] = [0xc3, 0xc2, 0xc1, 0xc0, 0xbf, 0xbe];
 
-/// A method of a gRPC service.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Method {
     pub(super) path: &'static str,

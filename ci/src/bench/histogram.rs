@@ -27,7 +27,6 @@ impl Histogram {
         }
     }
 
-    /// Merges `other` into this histogram.
     pub(crate) fn add(&mut self, other: &Self) {
         self.total += other.total;
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
@@ -49,12 +48,10 @@ impl Histogram {
         Duration::ZERO
     }
 
-    /// Returns the median.
     pub(crate) fn p50(&self) -> Duration {
         self.per_mille(500)
     }
 
-    /// Returns the 99th percentile.
     pub(crate) fn p99(&self) -> Duration {
         self.per_mille(990)
     }

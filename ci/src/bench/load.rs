@@ -10,7 +10,6 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The size of the socket read buffer.
 const READ_BYTES: usize = 256 * 1024;
 /// The maximum number of readiness events per poll.
 const EVENTS_MAX: usize = 1_024;
@@ -26,12 +25,13 @@ pub(crate) struct Load {
     pub(crate) until: StopCondition,
 }
 
-/// The condition that stops the load generator.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum StopCondition {
     /// Measures for `measured`, after an unmeasured warm-up.
-    Time { warm_up: Duration, measured: Duration },
-    /// Sends this many requests.
+    Time {
+        warm_up: Duration,
+        measured: Duration,
+    },
     Requests(u64),
     /// Sends this many requests, but starts measuring at the first reply.
     RequestsAfterFirst(u64),
@@ -44,7 +44,6 @@ impl StopCondition {
     }
 }
 
-/// A generator of requests.
 pub(crate) trait Source {
     /// Returns the encoded request with the zero-based index `sent`, which `client` will send.
     fn request(&mut self, sent: u64, client: usize) -> &[u8];
@@ -70,7 +69,6 @@ pub(crate) trait Source {
     fn observe_bytes(&mut self, _bytes: &[u8]) {}
 }
 
-/// The reply counts and latencies that the load generator measured.
 pub(crate) struct LoadResult {
     pub(crate) replies: u64,
     /// The total number of replies, including replies received before or after the measured period.
@@ -157,7 +155,6 @@ struct Progress {
     counting_from: Instant,
     ends: Option<Instant>,
     sent: u64,
-    /// The number of requests in flight.
     under_way: usize,
     last_reply: Instant,
     measured: LoadResult,

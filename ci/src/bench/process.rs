@@ -26,7 +26,6 @@ pub(crate) struct Process {
     pub(crate) child: Child,
 }
 
-/// The way in which a server is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StopKind {
     /// SIGTERM, for a clean shutdown.
@@ -55,12 +54,10 @@ impl Process {
         Ok(())
     }
 
-    /// Returns the current resident set size.
     pub(super) fn resident_bytes(&self) -> Result<u64, Failure> {
         Ok(self.proc_field("status", "VmRSS")? * 1024)
     }
 
-    /// Returns the peak resident set size.
     pub(super) fn peak_resident_bytes(&self) -> Result<u64, Failure> {
         Ok(self.proc_field("status", "VmHWM")? * 1024)
     }

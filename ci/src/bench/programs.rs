@@ -58,10 +58,8 @@ enum Origin {
     },
 }
 
-/// A program that the benchmark needs.
 pub(super) struct Program {
     name: &'static str,
-    /// The package that provides the program.
     package: &'static str,
     /// The text before the version in the output of `--version`.
     banner: &'static str,

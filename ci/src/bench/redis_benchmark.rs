@@ -12,7 +12,6 @@ use crate::shell;
 use std::path::Path;
 use std::time::Duration;
 
-/// The number of warm-up requests before each measurement.
 const WARM_UP_REQUESTS: u32 = 8_192;
 
 /// Sends requests to random streams for about `time`. `redis-benchmark` accepts a request count but no duration, so the

@@ -57,7 +57,6 @@ pub(super) enum Reader {
     TagPerName,
 }
 
-/// Generates the write requests that fill the database.
 struct FillRequests {
     streams: u64,
     bytes: Vec<u8>,

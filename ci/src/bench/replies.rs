@@ -14,7 +14,6 @@ pub(crate) struct Replies {
     /// The number of bulk strings of length `PAYLOAD_BYTES` seen so far. Each event has one such payload, so this is
     /// the event count regardless of the server's reply format.
     pub(crate) payloads: usize,
-    /// The number of error replies so far.
     pub(crate) errors: u64,
     pub(crate) first_error: Option<String>,
 }

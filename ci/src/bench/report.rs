@@ -118,7 +118,6 @@ pub(crate) fn micros(duration: Duration) -> String {
     }
 }
 
-/// Formats a byte count in MiB.
 pub(crate) fn mib(bytes: u64) -> String {
     let kib = u32::try_from(bytes / 1024).map_or(f64::from(u32::MAX), f64::from);
     format!("{:.1} MiB", kib / 1024.0)

@@ -1,8 +1,6 @@
 //! Encodes the benchmark's requests as SierraDB or Redis commands.
 
-/// Bytes of an event's payload.
 pub(crate) const PAYLOAD_BYTES: usize = 256;
-/// An append of one event with a payload of `PAYLOAD_BYTES`.
 pub(crate) const APPEND: Operation = Operation::Append { payload_bytes: PAYLOAD_BYTES };
 pub(crate) const EVENT_NAME: &str = "Happened";
 /// The timestamp part of the Redis entry ids that encode a stream version. It is later than the timestamp of any id
@@ -19,15 +17,22 @@ pub(crate) enum Kind {
 /// A benchmark operation, independent of the command set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
-    /// Appends one event with a payload of `payload_bytes` bytes.
-    Append { payload_bytes: usize },
+    Append {
+        payload_bytes: usize,
+    },
     /// Appends one event with `version` as the expected version. For Redis, the new version is encoded in the entry id,
     /// and `XADD` rejects an id that is not greater than the stream's last id.
-    AppendAfter { version: u64 },
+    AppendAfter {
+        version: u64,
+    },
     /// Reads the first events of a stream.
-    Scan { count: u64 },
+    Scan {
+        count: u64,
+    },
     /// Reads the last events of a stream, newest first.
-    Latest { count: u64 },
+    Latest {
+        count: u64,
+    },
     /// Reads a whole stream of up to 100 events.
     Load,
     /// Like `Load`, but returns only the three values per event that Redis returns.

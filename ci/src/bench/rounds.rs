@@ -26,7 +26,6 @@ pub(super) struct Sample {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Round {
     pub(super) sample: Sample,
-    /// The server's CPU time per request.
     pub(super) cpu_micros: f64,
 }
 
@@ -55,7 +54,6 @@ pub(super) struct TargetMetric {
     pub(super) mark: Threshold,
 }
 
-/// The results of a benchmark run.
 #[derive(Default)]
 pub(super) struct Results {
     pub(super) compared: Vec<Comparison>,

@@ -18,7 +18,6 @@ use std::time::Duration;
 /// varies.
 const DISK_PROBE: Duration = Duration::from_secs(1);
 
-/// Runs the selected benchmarks and writes the report.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let has_rows = options.groups().iter().any(|group| !options.rows(*group).is_empty());
     if options.only.is_some() && !options.cluster && !options.grown && !has_rows {

@@ -14,9 +14,7 @@ use std::time::{Duration, Instant};
 
 /// The startup timeout, which allows for recovering existing data.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(300);
-/// The timeout for a single request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// The setting for the size of the stream cache.
 pub(super) const STREAM_CACHE_KEY: &str = "cache.stream_bytes";
 /// Lets the operating system choose a free port.
 const ANY_PORT: u16 = 0;
@@ -41,7 +39,6 @@ impl Server {
         }
     }
 
-    /// Starts a SierraDB server with the given environment variables.
     pub(crate) fn start_with(
         binary: &Path,
         dir: &Path,
@@ -249,7 +246,6 @@ pub(super) fn free_address() -> Result<SocketAddr, Failure> {
     address.map_err(|source| Failure::Start { command: "bind".to_owned(), source })
 }
 
-/// Returns `count` different addresses from [`free_address`].
 pub(super) fn free_addresses(count: u16) -> Result<Vec<SocketAddr>, Failure> {
     let mut addresses = std::collections::BTreeSet::new();
     while addresses.len() < count.into() {

@@ -13,7 +13,6 @@ pub(super) const NAME_LEN: usize = 12;
 /// count visits each stream once. At the default stream counts, this prime also keeps the sampled streams far apart.
 pub(super) const STRIDE: u64 = 2_654_435_827;
 
-/// The order in which requests visit the streams.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Order {
     /// Round-robin. Appends in this order scatter each stream's events over the whole log.
@@ -43,7 +42,6 @@ impl Requests {
         Self { template, count, order, events: None, method: None }
     }
 
-    /// Sends the requests as gRPC calls of `method`.
     pub(super) fn with_grpc_method(self, method: Method) -> Self {
         Self { method: Some(method), ..self }
     }

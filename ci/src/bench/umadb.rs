@@ -84,7 +84,6 @@ struct Store {
     settings: Vec<Setting>,
 }
 
-/// Generates the requests that fill a store with tagged events.
 struct FillRequests {
     product: Product,
     tags: u64,

@@ -28,7 +28,6 @@ const STREAM_CACHE_BYTES: u64 = 512 * 1024 * 1024;
 /// A closure that measures one server once. Its argument is the index of the repetition.
 type MeasureRound<'a> = Box<dyn FnMut(u64) -> Result<Sample, Failure> + 'a>;
 
-/// A running server that has been filled with events.
 struct FilledServer {
     name: String,
     server: Server,

@@ -141,7 +141,6 @@ fn find_failures(
     Ok(faults)
 }
 
-/// Reads the payments of an account from the server.
 fn stored_payments(host: &Host, account: &str) -> Result<Vec<Payment>, Failure> {
     let page = host.send_command(&["ESCAN", account, "-", "+", "COUNT", "100000"])?;
     let events = page.get("events").and_then(|events| events.as_array());

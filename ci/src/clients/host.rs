@@ -115,7 +115,6 @@ impl Host {
         self.server.take().map_or(Ok(()), |server| server.stop(end))
     }
 
-    /// Starts the server if it is down.
     pub(super) fn ensure_running(&mut self) -> Result<(), Failure> {
         if self.server.is_none() {
             self.server = Some(self.spawn()?.wait_ready()?);

@@ -4,7 +4,6 @@
 pub(super) struct Client {
     /// The name in the results table.
     pub(super) name: &'static str,
-    /// The dependencies to install.
     pub(super) kit: DependencySet,
     /// The test command. `{kit}` expands to the directory of the client's dependencies, and `{scripts}` to
     /// `ci/clients`.
@@ -78,7 +77,6 @@ const CLI: DependencySet = DependencySet::System("redis-cli");
 pub(super) const PY: &str = "{kit}/bin/python";
 pub(super) const PY_VERSION: &[&str] = &[PY, "-c", "import redis; print(redis.__version__)"];
 
-/// All tested clients.
 pub(super) const CLIENTS: &[Client] = &[
     quick(client(
         "redis-cli",

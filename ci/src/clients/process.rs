@@ -37,7 +37,6 @@ impl RunningProgram {
         Ok(Self { program, command, dir, child, input, lives })
     }
 
-    /// Kills and restarts the program.
     pub(super) fn restart(&mut self) -> Result<(), Failure> {
         self.end();
         self.child = spawn(&self.command, &self.dir)?;
@@ -68,7 +67,6 @@ impl RunningProgram {
         found
     }
 
-    /// Returns the exit status if the program has exited.
     fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }

@@ -11,7 +11,6 @@ pub(super) const PAGE: &str = "sierradb/docs/reference/libraries.md";
 const BEGIN: &str = "<!-- clients -->";
 const END: &str = "<!-- end of clients -->";
 
-/// The test results of one client.
 pub(super) struct Row {
     pub(super) name: &'static str,
     pub(super) version: String,

@@ -17,7 +17,6 @@ use std::process::{Child, Command, Stdio};
 /// The password of the test server that requires a login (`Servers::locked`).
 const PASSWORD: &str = "a secret";
 
-/// The password of the user `board`.
 const BOARD_PASSWORD: &str = "hush";
 
 /// Options of `cargo ci clients`.
@@ -52,12 +51,11 @@ impl Options {
 /// Maps each set of client dependencies to its install directory, or to the reason why the installation failed.
 pub(super) type InstallDirs = BTreeMap<DependencySet, Result<PathBuf, String>>;
 
-/// The servers that the client scripts connect to.
 struct Servers {
     open: Host,
     /// A server that requires a password.
     locked: Server,
-    /// A server in which the first event of the stream `corrupt` is corrupt.
+    /// A server in which the first event of the stream `damaged` is corrupt.
     corrupt: Server,
     /// A server that requires TLS, and the path of its CA certificate.
     guarded: (Server, PathBuf),
@@ -131,7 +129,6 @@ fn try_others(root: &Path, work: &Path, binary: &Path, options: &Options) -> Res
     }
 }
 
-/// Returns cargo's target directory.
 pub(super) fn target(root: &Path) -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |dir| root.join(dir))
 }

@@ -17,7 +17,6 @@ const WRAPPER: &str = "SIERRADB_COVERAGE_WRAPPER";
 /// instantiates the other crates' generic code and links the profiler runtime.
 const INSTRUMENTED: [&str; 4] = ["sierradb", "sierradb_cluster", "sierradb_server", "sim"];
 
-/// Builds the simulator and returns the path of its binary.
 pub(super) fn simulator(root: &Path) -> Result<PathBuf, Failure> {
     let own = std::env::current_exe().map_err(Failure::file("ci"))?;
     let own = own.to_string_lossy();

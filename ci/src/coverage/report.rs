@@ -26,7 +26,6 @@ impl Count {
     }
 }
 
-/// Sums the executable and covered lines of all files.
 pub(super) fn total(files: &Files) -> Count {
     let mut total = Count::default();
     files.values().for_each(|lines| total.add(lines));

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-/// The mutants of a build, by number.
 pub(super) type MutantsByNumber = BTreeMap<usize, Mutant>;
 
 /// Builds the simulator in `folder`, and returns its path. Removes the mutants that the compiler rejects.

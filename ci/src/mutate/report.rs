@@ -9,7 +9,6 @@ const NEVER: &str = "never differs";
 const SELDOM: &str = "seldom differs";
 const UNCHECKED: &str = "differs, but nothing checks it";
 
-/// A mutant and its verdict.
 pub(super) struct MutantResult<'a> {
     pub(super) number: usize,
     pub(super) mutant: &'a Mutant,

@@ -26,7 +26,6 @@ const ENOUGH_DIFFERENCES: u64 = 8;
 /// Seeds that take this many times the mean are tried last.
 const SLOW_FACTOR: u32 = 3;
 
-/// The result of testing one mutant.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// The mutant made `seed` fail, which was its seed number `tried`.

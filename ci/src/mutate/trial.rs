@@ -14,7 +14,6 @@ const LIMITED: &str = r#"ulimit -c 0; ulimit -v 6291456; exec "$0" "$@""#;
 /// The thread that reads a process sends its whole output at once.
 const OUTPUTS: usize = 1;
 
-/// The exit code of a Rust program that has panicked.
 const PANIC_CODE: i32 = 101;
 
 /// One seed of one of the simulator's lanes.
@@ -24,7 +23,6 @@ pub(super) struct Seed {
     pub(super) number: u64,
 }
 
-/// The result of running one seed.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Trial {
     /// The signature of the violation, or `hang` or `crash`.

@@ -11,7 +11,6 @@ polyline { fill: none; stroke: #3b82b5; stroke-width: 2 } .tile { background: #f
 .no b { color: #c62828 } .soft { color: #66788a }
 @media (prefers-color-scheme: dark) { body { color: #e4eaf0; background: #151b21 } pre, .tile { background: #1e262e } svg text { fill: #e4eaf0 } }";
 
-/// Renders the report as HTML.
 pub(crate) fn html(night: &NightlyResults) -> String {
     let mut text = format!(
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>SierraDB nightly search</title>\n<style>{STYLE}</style>\n\

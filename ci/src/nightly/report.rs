@@ -2,7 +2,6 @@
 
 use super::results::{FailingSeed, NightlyResults};
 
-/// Renders the report as Markdown.
 pub(crate) fn markdown(night: &NightlyResults) -> String {
     let verdict =
         if night.is_clean() { "nothing needs attention" } else { "**something needs attention**" };

@@ -3,7 +3,6 @@
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The results of one nightly search.
 #[derive(Debug, Default)]
 pub(crate) struct NightlyResults {
     pub(crate) commit: String,
@@ -32,7 +31,6 @@ pub(crate) struct Lane {
     pub(crate) failing: Vec<FailingSeed>,
 }
 
-/// A seed whose simulation failed a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FailingSeed {
     pub(crate) commit: String,
@@ -63,7 +61,6 @@ pub(crate) struct Target {
 }
 
 impl NightlyResults {
-    /// Returns whether the search found no problems.
     pub(crate) fn is_clean(&self) -> bool {
         self.lanes.iter().all(|lane| lane.failing.is_empty() && lane.missed.is_empty())
             && !self.has_failing_tests

@@ -59,7 +59,6 @@ fn literal(source: &Source, index: usize) -> Option<String> {
     Some(inner.replace("\\\"", "\""))
 }
 
-/// Returns all error codes.
 fn codes(tree: &Tree) -> BTreeSet<String> {
     let sources = tree.sources().filter(|(path, _)| *path == CODES);
     let literals = |source: &Source| -> Vec<String> {

@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-/// A rule violation and its location.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Finding {
     /// The path from the repository root, or the package name for dependency rules.

@@ -7,7 +7,6 @@ use super::{docs, error_texts, layers, layout, text};
 use crate::error::Failure;
 use std::path::Path;
 
-/// Runs the tidy checks and prints each violation. Fails if there are any violations.
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     println!("--- tidy");
     let findings = all(&Tree::load(root)?, &Workspace::load(root)?);

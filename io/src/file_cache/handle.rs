@@ -70,7 +70,6 @@ impl Slot {
 }
 
 impl FileCache {
-    /// Returns the file of a handle, which is opened if necessary.
     pub(super) async fn get_or_open(
         &self,
         slot: &Arc<Slot>,

@@ -58,7 +58,6 @@ fn start_runtime() -> Option<Runtime> {
     Builder::new_multi_thread().worker_threads(1).thread_name("scans").enable_time().build().ok()
 }
 
-/// A job slot on the compute thread, released on drop.
 struct JobSlot(Arc<AtomicUsize>);
 
 impl JobSlot {

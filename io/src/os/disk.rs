@@ -194,7 +194,6 @@ fn assert_may_block(op: DiskOp, path: &Path) {
     );
 }
 
-/// An open file, and whether the `open` call created the file.
 struct OpenOutcome {
     file: OpenedFile,
     is_new: bool,

@@ -7,7 +7,6 @@ use rustix::io::Errno;
 
 use crate::{DiskError, DiskErrorKind, DiskOp};
 
-/// Converts an OS error from `op` on `path`, and classifies it by its errno.
 pub(super) fn disk_error(
     op: DiskOp,
     path: &Path,
@@ -20,7 +19,6 @@ pub(super) fn disk_error(
     DiskError { op, path: path.to_owned(), offset, kind, errno }
 }
 
-/// Builds the error for an operation that this crate rejects itself, with the given kind and errno.
 pub(super) fn rejection_error(
     op: DiskOp,
     path: &Path,
@@ -47,7 +45,7 @@ fn classify(op: DiskOp, errno: Errno) -> DiskErrorKind {
 fn is_device_failure(errno: Errno) -> bool {
     #[cfg(target_os = "linux")]
     if matches!(errno, Errno::UCLEAN | Errno::REMOTEIO | Errno::NODATA | Errno::NOLINK) {
-        return true; // damaged metadata; target failure; medium error; lost path
+        return true; // corrupt metadata; target failure; medium error; lost path
     }
     matches!(
         errno,

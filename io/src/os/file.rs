@@ -39,7 +39,6 @@ const ZERO_WRITE_MAX_BYTES: u64 = 1 << 20;
 
 static ZEROS: [u8; BYTES_PER_CALL] = [0; BYTES_PER_CALL];
 
-/// Implements `File` for a real file.
 pub(super) struct OsFile {
     inner: Arc<FileState>,
     pools: Arc<ThreadPools>,
@@ -60,7 +59,6 @@ struct FileState {
     poison: Arc<PoisonSet>,
 }
 
-/// An open file with its path, identity and open options.
 pub(super) struct OpenedFile {
     pub(super) file: fs::File,
     pub(super) path: PathBuf,
@@ -195,7 +193,6 @@ impl FileState {
         }
     }
 
-    /// Returns whether a read of `count` bytes at `offset` got all `wanted` bytes or reached the end of the file.
     fn is_read_complete(
         &self,
         count: usize,
@@ -438,7 +435,6 @@ fn fallocate(file: &fs::File, mode: FallocateFlags, offset: u64, len: u64) -> Re
     retry_on_intr(|| rustix::fs::fallocate(file, mode, offset, len))
 }
 
-/// Converts a buffer length to `u64`.
 fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }

@@ -22,7 +22,7 @@ const SLOW_POLL: Duration = Duration::from_millis(2);
 /// The disk is considered slow once the time spent in recent slow polls adds up to this threshold.
 const SLOW_DISK_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// The time accumulated in slow polls decays by `1 / FORGIVEN` of the elapsed time. As long as slow polls use less than
+/// The time accumulated in slow polls decays by `1 / DECAY_DIVISOR` of the elapsed time. As long as slow polls use less than
 /// this fraction of the time, the disk is considered fast, so occasional preemption is not mistaken for a slow disk.
 const DECAY_DIVISOR: u32 = 4;
 
@@ -36,7 +36,6 @@ pub(super) struct SlowDiskDetector {
     history: Mutex<PollHistory>,
 }
 
-/// A summary of recent poll durations.
 #[derive(Debug, Default)]
 struct PollHistory {
     /// The total duration of recent slow polls. It decreases over time at the rate set by `DECAY_DIVISOR`.
@@ -48,7 +47,6 @@ struct PollHistory {
 }
 
 impl SlowDiskDetector {
-    /// Whether the disk counts as slow.
     pub(super) fn is_slow(&self) -> bool {
         self.is_slow.load(Ordering::Relaxed) // a stale value only delays a move by one poll
     }
@@ -105,7 +103,6 @@ pub(super) struct InlineTask {
     /// The task's future, or `None` once it has finished or moved to its own thread.
     pub(super) body: Option<Fut<'static, ()>>,
     pub(super) detector: Arc<SlowDiskDetector>,
-    /// The shared runtime.
     pub(super) runtime: Arc<SharedRuntime>,
 }
 

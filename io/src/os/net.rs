@@ -107,7 +107,6 @@ struct OsListener {
     spare: Mutex<Option<File>>,
 }
 
-/// Reserves a file descriptor by opening `/dev/null`.
 fn reserve_fd() -> Option<File> {
     File::open("/dev/null").ok()
 }
@@ -236,7 +235,6 @@ fn in_runtime<'a, T: 'a>(home: &Handle, future: impl Future<Output = T> + Send +
     Box::pin(RuntimeFuture { runtime: home.clone(), future: Box::pin(future) })
 }
 
-/// A future polled inside the shared runtime's context.
 struct RuntimeFuture<'a, T> {
     runtime: Handle,
     future: Fut<'a, T>,

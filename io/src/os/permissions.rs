@@ -11,7 +11,6 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
 
-/// The permission bits for the file's owner.
 const OWNER_BITS: u32 = 0o700;
 
 pub(super) fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
@@ -38,7 +37,6 @@ pub(super) fn copy_permissions(from: &Path, to: &Path) -> io::Result<()> {
     file.set_permissions(fs::Permissions::from_mode(mode))
 }
 
-/// The outcome of copying an ACL.
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has POSIX ACLs"))]
 enum AclOutcome {
     /// The ACL was copied, which also set the file's mode.

@@ -7,7 +7,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// A file's device and inode, so that poisoning applies to all of its handles and names.
 pub(super) type FileId = (u64, u64);
 
-/// The poisoned files of one [`OsDisk`](super::OsDisk).
 #[derive(Debug, Default)]
 pub(super) struct PoisonSet {
     /// The length of `files`. It lets `contains` skip the mutex while no file is poisoned.

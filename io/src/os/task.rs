@@ -39,7 +39,6 @@ pub(super) fn mark_dedicated() {
     DEDICATED.with(|dedicated| dedicated.set(true));
 }
 
-/// Lets this thread block while `work` runs.
 pub(super) fn allow_blocking<T>(work: impl FnOnce() -> T) -> T {
     /// Restores the previous value of `DEDICATED` on drop, even if `work` panics.
     struct RestoreGuard(bool);
@@ -119,7 +118,6 @@ impl Drop for SharedRuntime {
     }
 }
 
-/// Runs `body` on a named thread of its own.
 pub(super) fn spawn_thread(name: TaskName, body: Fut<'static, ()>) {
     let run = move || {
         mark_dedicated();
@@ -221,7 +219,6 @@ impl Spawner for OsSpawner {
 }
 
 impl OsSpawner {
-    /// Makes `body` cancellable. Returns the wrapped future and the handle that cancels it.
     fn make_cancellable(&self, name: TaskName, body: Fut<'static, ()>) -> (Fut<'static, ()>, Task) {
         let done = CancellationToken::new();
         let stop = CancellationToken::new();
@@ -238,7 +235,6 @@ impl OsSpawner {
     }
 }
 
-/// The mechanism that cancels a task.
 enum CancelHandle {
     Abort(AbortHandle),
     Stop(CancellationToken),

@@ -23,7 +23,6 @@ pub(super) struct ThreadPools {
     pub(super) readers: Pool,
     /// The pool for durable writes that run in the background.
     pub(super) syncers: Pool,
-    /// The durable writes in flight.
     pub(super) writes: Arc<InFlightWrites>,
 }
 
@@ -41,7 +40,6 @@ struct InFlightState {
     locks: Vec<LockedFile>,
 }
 
-/// A guard that counts one write as in flight until it is dropped.
 pub(super) struct InFlightGuard(Arc<InFlightWrites>);
 
 impl InFlightWrites {
@@ -105,7 +103,6 @@ impl ThreadPools {
     }
 }
 
-/// A thread pool for one kind of blocking work.
 pub(super) struct Pool {
     shared: Arc<PoolState>,
     name: &'static str,

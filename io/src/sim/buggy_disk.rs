@@ -13,10 +13,8 @@ use crate::{
     DirLock, Disk, DiskError, DiskErrorKind, DiskFut, Entry, File, Fut, OpenOptions, Space,
 };
 
-/// A deliberate durability bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// Every sync is skipped.
     NoSync,
     /// About one sync in a thousand is skipped.
     SkipsSome,
@@ -24,7 +22,6 @@ enum Bug {
     Late,
     /// A sync begins before the data is written.
     Early,
-    /// A failed sync reports success.
     HidesFailure,
     /// A write that fails for lack of space reports success.
     HidesLack,
@@ -45,7 +42,6 @@ pub fn disk_bugs() -> impl Iterator<Item = &'static str> {
     BUGS.iter().map(|(name, _)| *name)
 }
 
-/// A disk wrapper that applies one deliberate bug.
 pub(crate) struct BuggyDisk {
     disk: Arc<dyn Disk>,
     bug: Bug,
@@ -113,7 +109,6 @@ struct BuggyFile {
     bug: Bug,
     /// Whether [`Bug::Late`] has acknowledged a sync that it has not yet performed.
     owes_sync: AtomicBool,
-    /// The offset of the last write.
     written_at: AtomicU64,
 }
 

@@ -58,7 +58,6 @@ impl HostClock {
         }))
     }
 
-    /// Returns the nanoseconds since the start of the simulation.
     pub(crate) fn sim_ns(&self) -> u64 {
         self.lock().sim_ns()
     }
@@ -113,7 +112,6 @@ impl HostClock {
         state.frozen_until_ns = world.saturating_add(nanos(duration));
     }
 
-    /// Converts a duration on this host's drifting clock to simulated time.
     fn local_to_sim(&self, local_ns: u64) -> Duration {
         let rate = MILLION + self.lock().drift_ppm;
         Duration::from_nanos(clamp((i128::from(local_ns) * MILLION).div_ceil_positive(rate)))
@@ -146,7 +144,6 @@ impl ClockState {
     }
 }
 
-/// Rounds a quotient of non-negative numbers up.
 trait DivCeilPositive {
     fn div_ceil_positive(self, by: i128) -> i128;
 }

@@ -128,7 +128,6 @@ fn pick_version(draw: u64, versions: usize) -> usize {
 
 /// Chooses the outcome of a failed sync: each sector reaches the device with a probability of one half.
 pub(crate) struct FailedSyncSurvivors {
-    /// The random seed of the sync operation.
     pub(crate) key: u64,
 }
 

@@ -12,7 +12,6 @@ use super::num::mix_seed;
 /// The id of a file or directory. Ids are never reused on a disk.
 pub(crate) type NodeId = u64;
 
-/// The root directory.
 pub(crate) const ROOT: NodeId = 0;
 
 /// The visible and the durable entries of a directory.
@@ -46,7 +45,6 @@ impl NameChange {
     }
 }
 
-/// All files and directories of one disk.
 #[derive(Debug)]
 pub(crate) struct Tree {
     nodes: BTreeMap<NodeId, Node>,
@@ -58,7 +56,6 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// Creates a file tree that contains only an empty root directory.
     pub(crate) fn new() -> Self {
         let nodes = BTreeMap::from([(ROOT, Node::Dir(Dir::default()))]);
         Self {
@@ -110,7 +107,6 @@ impl Tree {
         self.walk(path, |dir| &dir.current)
     }
 
-    /// Resolves `path` through the durable directory entries.
     pub(crate) fn find_durable(&self, path: &Path) -> Result<NodeId, Errno> {
         self.walk(path, |dir| &dir.durable)
     }
@@ -153,7 +149,6 @@ impl Tree {
         self.dir(name.0)?.current.get(&name.1).copied()
     }
 
-    /// Creates an empty file. Fails if `path` exists.
     pub(crate) fn create_file(&mut self, seq: u64, path: &Path) -> Result<NodeId, Errno> {
         let name = self.check_name_unused(path)?;
         let hash = xxhash_rust::xxh3::xxh3_64(path.as_os_str().as_encoded_bytes());
@@ -163,7 +158,6 @@ impl Tree {
         Ok(self.insert_node(seq, name, Node::File(Box::new(file))))
     }
 
-    /// Creates an empty directory. Fails if `path` exists.
     pub(crate) fn create_dir(&mut self, seq: u64, path: &Path) -> Result<(), Errno> {
         let name = self.check_name_unused(path)?;
         self.insert_node(seq, name, Node::Dir(Dir::default()));
@@ -257,7 +251,6 @@ impl Tree {
         self.journal = kept;
     }
 
-    /// Returns the sequence numbers of all unsynced creates, removes and renames.
     pub(crate) fn pending_seqs(&self) -> impl Iterator<Item = u64> + '_ {
         self.journal.iter().map(|change| change.seq)
     }
@@ -336,7 +329,6 @@ impl Tree {
         held.sum()
     }
 
-    /// Syncs every ancestor directory of `path`.
     pub(crate) fn sync_ancestors(&mut self, path: &Path) {
         for above in path.ancestors().skip(1) {
             if let Ok(dir) = self.find(above) {

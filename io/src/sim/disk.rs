@@ -141,7 +141,6 @@ impl Disk for SimDisk {
     }
 }
 
-/// A guard that releases a simulated file lock on drop.
 struct LockGuard {
     runner: OpRunner,
     node: NodeId,

@@ -22,7 +22,6 @@ impl SimEntropy {
     }
 }
 
-/// Derives the seed of the random number generator for `component` and `key` from the seed `root`.
 pub(crate) fn stream_seed(root: u64, component: &str, key: u64) -> u64 {
     mix_seed(xxh3_64_with_seed(component.as_bytes(), root), key)
 }

@@ -126,7 +126,6 @@ pub enum OpFault {
 }
 
 impl OpFault {
-    /// Returns the name under which this fault is counted.
     pub(crate) fn counter_name(&self) -> &'static str {
         match self {
             Self::Eio => "eio",

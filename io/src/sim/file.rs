@@ -106,7 +106,6 @@ impl SimFile {
         state.tree.file(self.node).is_some_and(|file| file.must_read_bad_page(&range))
     }
 
-    /// Fails if the disk has no room to extend the file to `end`.
     fn check_space(&self, state: &mut DiskState, end: u64) -> Result<(), Errno> {
         let reserved = state.tree.file(self.node).map_or(0, Inode::reserved_bytes);
         if end > reserved { state.check_space(end - reserved) } else { Ok(()) }

@@ -148,7 +148,6 @@ impl std::fmt::Debug for SimHost {
     }
 }
 
-/// Methods that boot, pause and crash the simulated machine.
 impl SimHost {
     /// Creates a powered-off machine with an empty disk. All hosts of a simulation share `seed`, and differ in
     /// [`SimConfig::host`].
@@ -322,7 +321,6 @@ impl SimHost {
     }
 }
 
-/// Methods that inject disk and clock faults.
 impl SimHost {
     /// Injects a fault. It takes effect immediately, or at the operation that it specifies.
     pub fn inject(&self, fault: Fault) {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use super::num::{to_u64, to_usize};
 
-/// The page size in bytes.
 pub(crate) const PAGE: usize = 4096;
 /// The page size as a `u64`, for file offsets.
 pub(crate) const PAGE_BYTES: u64 = 4096;
@@ -24,7 +23,6 @@ pub(crate) struct Image {
 }
 
 impl Image {
-    /// Length in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
@@ -37,7 +35,6 @@ impl Image {
         self.len = len;
     }
 
-    /// Makes the file at least `len` bytes long.
     pub(crate) fn extend_to(&mut self, len: u64) {
         self.len = self.len.max(len);
     }
@@ -134,7 +131,6 @@ impl Image {
         };
     }
 
-    /// Copies the contents into a vector.
     pub(crate) fn to_vec(&self) -> Vec<u8> {
         let mut bytes = vec![0; to_usize(self.len)];
         self.read(0, &mut bytes);

@@ -24,7 +24,6 @@ pub(crate) struct Inode {
     pub(crate) key: u64,
     /// The number of operations on this file so far.
     pub(crate) ordinal: u64,
-    /// The number of open handles to this file.
     pub(crate) handles: u32,
     /// Whether a write or sync has failed in the running boot.
     pub(crate) poisoned: bool,
@@ -78,7 +77,6 @@ pub(crate) enum SectorOutcome {
 pub(crate) trait SurvivorPolicy {
     /// Chooses the contents of sector `number`, which has `versions` unsynced versions.
     fn sector_outcome(&mut self, number: u64, versions: usize) -> SectorOutcome;
-    /// Returns whether the length change with sequence number `seq` survives.
     fn keeps_length(&mut self, seq: u64) -> bool;
 }
 
@@ -119,7 +117,6 @@ impl Change {
 
 /// Methods that read and modify the file's contents in the simulated page cache.
 impl Inode {
-    /// Creates an empty file with the random seed `key`.
     pub(crate) fn new(key: u64) -> Self {
         Self { key, ..Self::default() }
     }
@@ -129,7 +126,6 @@ impl Inode {
         self.current.len()
     }
 
-    /// Returns the disk space that the file occupies.
     pub(crate) fn reserved_bytes(&self) -> u64 {
         self.reserved_bytes
     }
@@ -139,7 +135,6 @@ impl Inode {
         &self.current
     }
 
-    /// Returns the contents that have reached the device.
     pub(crate) fn durable(&self) -> &Image {
         &self.durable
     }

@@ -16,7 +16,6 @@ const FRAMES: u64 = 3_000;
 const IDLE_TIME: Duration = Duration::from_secs(4);
 /// The interval between the frames of the two nodes that keep sending during the idle phase.
 const IDLE_SEND_INTERVAL: Duration = Duration::from_millis(50);
-/// The timeout for any expected event.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The test ends after this long without link events. That leaves time for a duplicate connection to replace the
 /// original connection.
@@ -89,10 +88,8 @@ impl TestFrame {
     }
 }
 
-/// The send and receive state for one peer and traffic class.
 #[derive(Debug, Clone, Copy, Default)]
 struct ClassState {
-    /// The sequence number of the next frame to send.
     next: u64,
     /// The number of frames still to be sent in the current test round.
     left: u64,
@@ -271,7 +268,6 @@ impl<'a> LinkTest<'a> {
         Ok(())
     }
 
-    /// Waits until the link to `node` is down.
     async fn wait_link_down(&mut self, node: NodeId) -> Result<(), String> {
         while self.peers.get(&node).is_some_and(|peer| peer.epoch.is_some()) {
             let event = self.io.timeout(EVENT_TIMEOUT, self.link.recv()).await;
@@ -283,7 +279,6 @@ impl<'a> LinkTest<'a> {
     }
 }
 
-/// Sends the next numbered test frame of the traffic class `class` to `node`.
 fn send_frame(
     link: &dyn ClusterLink,
     node: NodeId,

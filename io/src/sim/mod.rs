@@ -11,7 +11,7 @@
 //! - `crash` decides what survives a crash, `fault` defines the faults that can be injected, and `buggy_disk` has deliberate
 //!   durability bugs that the checkers must detect. `history` records the changes and syncs for them.
 //! - `clock`, `entropy`, `task` and `probe` implement the other traits. `generated` switches generated mutants.
-//! - `net` and `chunked_stream` provide in-memory connections, and `converse` tests the contract of a cluster link.
+//! - `net` and `chunked_stream` provide in-memory connections, and `link_conformance` tests the contract of a cluster link.
 //!
 //! # Invariants
 //! - The same seed, configuration and test produce the same trace hash.

@@ -15,7 +15,6 @@ use super::num::mix_seed;
 use crate::limits::{SIM_ACCEPT_QUEUE, SIM_STREAM_BYTES};
 use crate::{Listener, Net, NetError, NetErrorKind, NetFut, Prng, Stream};
 
-/// One end of a connection in memory.
 type MemStream = ChunkedStream<DuplexStream>;
 
 type IncomingConnection = (MemStream, SocketAddr);

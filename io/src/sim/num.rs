@@ -5,7 +5,6 @@ pub(crate) fn to_usize(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
 }
 
-/// Converts a buffer length to `u64`.
 pub(crate) fn to_u64(value: usize) -> u64 {
     u64::try_from(value).unwrap_or(u64::MAX)
 }
@@ -27,7 +26,6 @@ pub(crate) fn hash_below(hash: u64, bound: u64) -> u64 {
     u64::try_from((u128::from(hash) * u128::from(bound)) >> 64).unwrap_or(0)
 }
 
-/// Returns the length of a slice as a `u64`.
 pub(crate) fn len_u64(data: &[u8]) -> u64 {
     to_u64(data.len())
 }

@@ -25,7 +25,6 @@ pub(crate) struct OpRunner {
     pub(crate) boot: u64,
 }
 
-/// The kind, target and size of a disk operation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OpRequest<'a> {
     pub(crate) op: DiskOp,

@@ -110,7 +110,6 @@ impl HostProbe {
         state.lines.push_back(line);
     }
 
-    /// Returns whether the trace includes disk operations.
     pub(crate) fn traces_disk_ops(&self) -> bool {
         self.disk_ops
     }
@@ -128,7 +127,6 @@ impl HostProbe {
     }
 }
 
-/// Returns the name of the trace event for a disk operation.
 pub(crate) fn trace_kind(op: DiskOp) -> &'static str {
     match op {
         DiskOp::Open => "disk.open",

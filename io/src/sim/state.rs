@@ -87,12 +87,10 @@ impl DiskState {
         self.completions
     }
 
-    /// Returns how often each kind of fault has occurred.
     pub(crate) fn fault_counts(&self) -> &BTreeMap<&'static str, u64> {
         &self.fault_counts
     }
 
-    /// Allocates the sequence number for the next change.
     pub(crate) fn next_seq(&mut self) -> u64 {
         self.seq += 1;
         self.seq
@@ -257,7 +255,6 @@ impl DiskState {
         self.config.capacity_bytes.saturating_sub(used)
     }
 
-    /// Schedules a crash, which happens when its trigger is reached.
     pub(crate) fn arm_crash(&mut self, armed: ArmedCrash) {
         self.armed_crashes.push(armed);
     }
@@ -290,7 +287,6 @@ impl DiskState {
         self.count_down_crashes(|point| point.syncs_left(subject.path))
     }
 
-    /// Removes and returns the faults that wait for the `Io::mark` site `name`.
     pub(crate) fn take_mark_faults(&mut self, name: &str) -> Vec<Fault> {
         let due = self.at_marks.extract_if(.., |(group, _)| is_in_group(name, *group));
         due.map(|(_, fault)| fault).collect()
@@ -380,12 +376,10 @@ impl DiskState {
         }
     }
 
-    /// Locks a file. Returns false if it is already locked.
     pub(crate) fn try_lock(&mut self, node: NodeId) -> bool {
         self.locks.insert(node)
     }
 
-    /// Unlocks a file.
     pub(crate) fn unlock(&mut self, node: NodeId) {
         self.locks.remove(&node);
     }
@@ -435,7 +429,6 @@ pub(crate) fn flip_sector_bits(file: &mut Inode, offset: u64, len: u64, key: u64
     }
 }
 
-/// Builds a disk error whose kind is derived from `errno`.
 pub(crate) fn disk_error(op: DiskOp, path: &Path, offset: Option<u64>, errno: Errno) -> DiskError {
     let kind = match errno {
         Errno::NOENT => DiskErrorKind::NotFound,
@@ -451,14 +444,12 @@ pub(crate) fn disk_error(op: DiskOp, path: &Path, offset: Option<u64>, errno: Er
 }
 
 impl DiskState {
-    /// Closes one handle to a file.
     pub(crate) fn close_handle(&mut self, node: NodeId) {
         if let Some(file) = self.tree.file_mut(node) {
             file.handles = file.handles.saturating_sub(1);
         }
     }
 
-    /// Returns the number of open file handles.
     pub(crate) fn open_handles(&self) -> u64 {
         self.tree.files().map(|file| u64::from(file.handles)).fold(0, u64::saturating_add)
     }

@@ -38,7 +38,6 @@ pub struct TaskCount {
     pub started: u64,
 }
 
-/// All tasks of a host.
 #[derive(Debug, Default)]
 pub(crate) struct TaskTable {
     counts: BTreeMap<&'static str, TaskCount>,
@@ -99,7 +98,6 @@ impl TaskTable {
     }
 }
 
-/// Whether tasks of a boot may run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GateState {
     Open,

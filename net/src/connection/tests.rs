@@ -10,7 +10,6 @@ use sierradb_protocol::{Sink, Word};
 use super::*;
 use crate::{Dialect, PushSender};
 
-/// The state of the scripted socket.
 #[derive(Default)]
 struct SocketState {
     /// Chunks that the client has sent; `None` marks the end of the stream.
@@ -107,7 +106,6 @@ fn connection() -> (Connection, ScriptedSocket) {
     (Connection::new(Box::new(stream.clone()), 1 << 20), stream)
 }
 
-/// Polls `Connection::drive_io` once.
 fn poll_once(connection: &mut Connection, reading: ReadMode) -> Poll<IoEvent> {
     let mut context = Context::from_waker(std::task::Waker::noop());
     connection.poll_io(&mut context, reading).map(Result::unwrap)

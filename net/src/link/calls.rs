@@ -54,7 +54,6 @@ pub enum ProbeError {
 /// A watch channel for the latest incoming connection ([`ForeignDial`]) from another cluster.
 pub(super) type ForeignDials = watch::Sender<Option<ForeignDial>>;
 
-/// Keeps a warning from flooding the log.
 #[derive(Default)]
 pub(super) struct LogThrottle(Mutex<Option<Mono>>);
 
@@ -119,7 +118,6 @@ impl LinkContext {
         looked.unwrap_or_else(|| Err(ProbeError::Unreachable("timed out".to_owned())))
     }
 
-    /// Records an incoming connection from `peer`, a node of another cluster at `ip`.
     pub(super) fn record_foreign_dial(&self, peer: &Greeting, ip: Option<IpAddr>) {
         let Some(node) = peer.expects.filter(|_| !peer.is_waiting) else { return };
         let node = Some(node).filter(|node| *node != ANY_MEMBER);

@@ -15,14 +15,12 @@ use crate::limits::{
     LINK_RETRY_MAX, LINK_RETRY_MIN, LINK_WATCH_INTERVAL, MDNS_MAX_ADDRESSES, MDNS_REDIAL_INTERVAL,
 };
 
-/// The known addresses of other nodes.
 #[derive(Default)]
 pub(super) struct KnownAddresses {
     /// The addresses that need no new dial task: they already have one, or they belong to this node.
     dialed: Mutex<BTreeSet<String>>,
     /// The latest address that was learned for each node.
     introduced: Mutex<BTreeMap<NodeId, String>>,
-    /// Notified when an address is stored in `introduced`.
     address_added: Notify,
 }
 
@@ -132,7 +130,6 @@ impl LinkContext {
         }
     }
 
-    /// Handles an introduction frame, which carries the address of another node.
     pub(super) fn handle_introduction(&self, body: &[u8]) {
         if let Some(Introduction { node, address }) = Introduction::decode(body)
             && !mutant!(self.io, introduction_ignored)

@@ -25,7 +25,6 @@ pub enum MdnsMode {
     Network,
 }
 
-/// Discovers other nodes by mDNS.
 pub(super) struct MdnsDiscovery {
     mdns: mdns::tokio::Behaviour,
     mode: MdnsMode,
@@ -48,7 +47,6 @@ struct AddressWatcher {
     interfaces: Option<IfWatcher>,
 }
 
-/// A listener has gained or lost an address.
 #[derive(Debug, PartialEq, Eq)]
 enum AddressChange {
     Added(IpAddr),
@@ -79,7 +77,6 @@ impl MdnsDiscovery {
         started.inspect_err(warn).ok()
     }
 
-    /// Polls for the next discovered address.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<String> {
         while let Poll::Ready(change) = self.watcher.poll(context) {
             self.announce(&change);

@@ -38,7 +38,6 @@ impl ForeignNode {
     }
 }
 
-/// How this node came into contact with a foreign node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ContactKind {
     /// This node dialed it as a seed.
@@ -70,7 +69,6 @@ impl ForeignNodes {
         }
     }
 
-    /// Returns the seeds at which a foreign node has answered.
     pub(super) fn seeds(&self, io: &Io) -> Vec<(String, ForeignNode)> {
         let entries = self.unexpired_entries(io);
         let seeds = entries.iter().filter(|((_, contact), _)| *contact == ContactKind::Seed);

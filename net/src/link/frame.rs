@@ -12,7 +12,6 @@ use crate::limits::MAX_LINK_FRAME_BYTES;
 /// The size of a frame header: length, checksum and kind.
 pub(super) const HEADER_BYTES: usize = 9;
 
-/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// The greeting that identifies a node. Each side sends it first.
@@ -35,7 +34,6 @@ const KINDS: [(u8, Kind); 6] = [
     (5, Kind::Introduction),
 ];
 
-/// Why a frame failed to decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
     #[error("frame of {len} bytes exceeds the limit of {MAX_LINK_FRAME_BYTES} bytes")]
@@ -63,7 +61,6 @@ impl FrameQueue {
         Self { copied_below, pieces: VecDeque::new(), pieces_len: 0, end: BytesMut::new() }
     }
 
-    /// Appends a frame.
     pub(super) fn push(&mut self, kind: Kind, body: Bytes) {
         let code = KINDS.iter().find(|(_, known)| *known == kind).map_or(1, |(code, _)| *code);
         let len = u32::try_from(body.len()).expect("bodies are checked before they are queued");

@@ -7,7 +7,6 @@ use sierradb_io::NodeId;
 
 use super::links::Links;
 
-/// The magic bytes at the start of every greeting.
 const MAGIC: [u8; 4] = *b"SRL1";
 
 /// Version of the protocol between nodes.
@@ -19,7 +18,6 @@ const MIN_GREETING_LEN: usize = 52;
 /// The value of `Greeting::expects` when the sender dialed a seed address and does not know which node id to expect.
 pub(super) const ANY_MEMBER: NodeId = NodeId(u32::MAX);
 
-/// The greeting with which a node identifies itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Greeting {
     /// The cluster id, derived from the cluster's name and its immutable settings, such as the partition count.
@@ -36,7 +34,6 @@ pub(super) struct Greeting {
     pub(super) expects: Option<NodeId>,
 }
 
-/// Why a peer is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum GreetingError {
     #[error("the peer does not speak the SierraDB cluster protocol")]
@@ -72,7 +69,6 @@ impl Greeting {
         out.freeze()
     }
 
-    /// Decodes a peer's greeting.
     pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, GreetingError> {
         if bytes.len() < MIN_GREETING_LEN || !bytes.starts_with(&MAGIC) {
             return Err(GreetingError::Magic);

@@ -27,7 +27,6 @@ impl Introduction {
         out.freeze()
     }
 
-    /// Decodes an introduction. Returns `None` if it is malformed.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let node = NodeId(bytes.try_get_u32_le().ok()?);
         let address = std::str::from_utf8(bytes).ok().filter(|it| it.len() <= MAX_ADDRESS_BYTES)?;

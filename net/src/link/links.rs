@@ -100,7 +100,7 @@ impl Links {
         Self::start_with_boot_id(io, options, wires, life)
     }
 
-    /// Starts accepting and dialing connections. `life` is a random id that distinguishes this process from restarts
+    /// Starts accepting and dialing connections. `boot_id` is a random id that distinguishes this process from restarts
     /// and copies of the same node.
     pub(super) fn start_with_boot_id(
         io: Io,
@@ -141,7 +141,6 @@ impl Links {
     }
 }
 
-/// The side that opened a connection.
 pub(super) enum Initiator<'a> {
     /// This node dialed the address. The `&mut Option<NodeId>` is set to the id of the node that answered.
     Local(&'a str, RedialPolicy, &'a mut Option<NodeId>),

@@ -39,7 +39,6 @@ pub struct P2pOptions {
     pub mdns: MdnsMode,
 }
 
-/// The libp2p transport.
 pub(super) struct P2pTransport {
     io: Io,
     own: PeerId,

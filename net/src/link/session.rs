@@ -13,10 +13,8 @@ use crate::limits::{
     LINK_READ_MAX_BYTES, LINK_READ_MIN_BYTES, LINK_WRITE_BYTES,
 };
 
-/// Why a connection ended.
 pub(super) type CloseReason = String;
 
-/// Sends this node's greeting.
 pub(super) async fn send_greeting(
     stream: &mut Box<dyn Stream>,
     own: Greeting,
@@ -27,7 +25,6 @@ pub(super) async fn send_greeting(
     stream.flush().await.map_err(|error| error.to_string())
 }
 
-/// Reads the peer's greeting.
 pub(super) async fn read_greeting(stream: &mut Box<dyn Stream>) -> Result<Greeting, CloseReason> {
     let mut bytes = BytesMut::new();
     loop {

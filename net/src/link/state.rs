@@ -27,7 +27,6 @@ pub(super) struct LinkTable {
     refused: VecDeque<u64>,
 }
 
-/// The last known address and process of a cluster member.
 #[derive(Debug, Clone, Default)]
 struct MemberLocation {
     address: String,
@@ -49,7 +48,6 @@ enum PeerTrust {
     Replaceable,
 }
 
-/// The result of trying to register a new connection as a peer's link.
 pub(super) enum Registration {
     /// The connection is now the peer's link.
     Registered(LinkHandle),
@@ -70,7 +68,6 @@ pub(super) struct ExistingLink {
     pub(super) rejection: Vec<Bytes>,
 }
 
-/// A connection that is in use.
 struct Connection {
     /// The random id of the peer's process.
     boot_id: u64,
@@ -106,10 +103,8 @@ impl Queue {
     }
 }
 
-/// How a connection was established.
 #[derive(Debug, Clone)]
 pub(super) struct ConnectionInfo {
-    /// The node that dialed.
     pub(super) dialer: NodeId,
     /// Where the peer can be reached, as far as is known.
     pub(super) address: Option<String>,
@@ -248,7 +243,6 @@ impl LinkTable {
         }
     }
 
-    /// Returns the cluster member whose last known address is `address`.
     pub(super) fn member_at(&self, address: &str) -> Option<NodeId> {
         self.locations.iter().rfind(|(_, home)| home.address == address).map(|(node, _)| *node)
     }
@@ -317,7 +311,6 @@ impl LinkTable {
         self.connections.contains_key(&peer)
     }
 
-    /// Queues a frame.
     pub(super) fn send(
         &mut self,
         peer: NodeId,
@@ -355,7 +348,6 @@ impl LinkTable {
         queues.find_map(|(class, queue)| Some((Kind::Of(class), queue.pop()?)))
     }
 
-    /// Whether the receive queue has room.
     pub(super) fn can_receive(&self) -> bool {
         self.events.len() < LINK_MAX_EVENTS
     }

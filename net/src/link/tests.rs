@@ -189,7 +189,6 @@ fn find_each_other(seed: fn(u16) -> String, begin: StartLinks) {
     });
 }
 
-/// Waits for links with two peers.
 async fn wait_for_peers(links: &Links, peers: [u32; 2]) {
     let mut up = BTreeSet::new();
     while up.len() < 2 {
@@ -276,7 +275,6 @@ async fn process_of_node_2(io: &Io, place: u16) -> Links {
     links
 }
 
-/// Collects the bodies of received frames until a connection goes down.
 async fn frames_until_down(links: &Links) -> Vec<bytes::Bytes> {
     let mut frames = Vec::new();
     loop {
@@ -326,7 +324,6 @@ fn restarted_node_is_not_reported_as_a_duplicate_while_its_old_connection_has_da
     });
 }
 
-/// A transport that dials but never accepts.
 struct DialOnlyTransport(LinkPort);
 
 impl Transport for DialOnlyTransport {

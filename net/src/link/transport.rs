@@ -7,7 +7,6 @@ use sierradb_io::{Fut, Io, Listener, NetError, Stream};
 
 use super::address::host_and_port;
 
-/// A transport that opens and accepts connections between nodes.
 pub(super) trait Transport: Send + Sync {
     /// Connects to a multiaddr.
     fn connect<'a>(&'a self, address: &'a str) -> Fut<'a, Result<PeerStream, DialError>>;
@@ -15,7 +14,6 @@ pub(super) trait Transport: Send + Sync {
     /// Accepts the next incoming connection, and returns it with the remote IP address.
     fn accept(&self) -> Fut<'_, Result<(PendingHandshake, Option<IpAddr>), String>>;
 
-    /// Returns the listening address.
     fn listen_addr(&self) -> SocketAddr;
 
     /// Resolves a DNS multiaddr. Returns `None` for other addresses, or if the transport dials names directly.
@@ -29,17 +27,14 @@ pub(super) trait Transport: Send + Sync {
     }
 }
 
-/// An established connection to another node.
 pub(super) struct PeerStream {
     pub(super) stream: Box<dyn Stream>,
     /// The key with which the peer authenticated, if any.
     pub(super) key: Option<String>,
 }
 
-/// An incoming connection whose handshake is still in progress.
 pub(super) type PendingHandshake = Fut<'static, Result<PeerStream, String>>;
 
-/// Why dialing failed.
 pub(super) enum DialError {
     /// The address belongs to this node.
     #[cfg_attr(not(feature = "libp2p"), expect(dead_code, reason = "TCP detects this later"))]

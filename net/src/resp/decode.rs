@@ -46,7 +46,6 @@ pub struct Decoder {
     failed: Option<ProtocolError>,
 }
 
-/// The result of scanning for the next request.
 enum ScannedRequest {
     None,
     /// An array request that starts at this offset in `frame`.
@@ -237,7 +236,6 @@ impl Decoder {
         has_more
     }
 
-    /// Releases the bytes of consumed requests.
     fn discard_consumed(&mut self) {
         self.frame = Bytes::new();
         self.taken = 0;

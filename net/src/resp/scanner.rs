@@ -12,22 +12,24 @@ use sierradb_protocol::Span;
 use crate::limits;
 use crate::resp::ProtocolError;
 
-/// The limits that apply to a request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RequestLimits {
     pub(super) max_request_bytes: usize,
     pub(super) is_before_auth: bool,
 }
 
-/// The result of scanning the input so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScanOutcome {
-    /// No complete request has arrived.
     Incomplete,
     /// A complete RESP array request of `len` bytes. `Scanner::spans` returns the positions of its arguments.
-    Array { len: usize },
+    Array {
+        len: usize,
+    },
     /// An inline request of `len` bytes. Its text without the line ending is `..text_end`.
-    Inline { len: usize, text_end: usize },
+    Inline {
+        len: usize,
+        text_end: usize,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

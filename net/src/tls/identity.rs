@@ -70,7 +70,6 @@ fn parse_all<'a>(
     encoded.iter().zip(1..).map(parse).collect()
 }
 
-/// Loads the supported private keys from a PEM file. Fails if the file has no such key.
 fn signing_keys(
     file: &PemFile,
     provider: &CryptoProvider,

@@ -112,7 +112,6 @@ impl PemFile {
         self.unusable_error(wanted, &cause)
     }
 
-    /// Names the likely reason why the file has no block of the wanted kind.
     fn explain_missing(&self, blocks: &Blocks, wanted: &str) -> String {
         let path = self.path.display();
         if let Some(cause) = blocks.skipped.first() {

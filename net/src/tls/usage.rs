@@ -33,7 +33,6 @@ pub(super) enum Role {
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("the certificate '{name}' {cause}")]
 pub(super) struct UsageError {
-    /// The common name of the rejected certificate.
     name: String,
     cause: Cause,
 }

@@ -50,7 +50,6 @@ pub(super) struct Certificate<'a> {
     extensions: &'a [u8],
 }
 
-/// The extension `basicConstraints`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BasicConstraints {
     pub(super) is_ca: bool,
@@ -65,7 +64,6 @@ struct Extension<'a> {
     value: DerReader<'a>,
 }
 
-/// A public key and its algorithm.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PublicKey<'a> {
     pub(super) algorithm: &'a [u8],
@@ -212,7 +210,6 @@ fn parse_time(time: DerElement<'_>) -> Option<u64> {
     Some(u64::try_from(at.unix_timestamp()).unwrap_or(0))
 }
 
-/// One DER value.
 #[derive(Clone, Copy)]
 struct DerElement<'a> {
     tag: u8,

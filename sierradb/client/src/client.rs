@@ -366,7 +366,6 @@ impl SierraClient {
         self.shared.current.update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
-    /// Sends a request once, without retries.
     pub(crate) async fn send_once(&self, command: &AnyCommand) -> Result<Value, ClientError> {
         let wait = blocking_time(command);
         let mut connection = match wait {

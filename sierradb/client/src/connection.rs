@@ -17,7 +17,6 @@ use crate::limits::{CONNECT_TIMEOUT, RESPONSE_TIMEOUT};
 #[derive(Clone)]
 pub(crate) struct Connection {
     redis: MultiplexedConnection,
-    /// The index of its node.
     pub(crate) node: usize,
     liveness: Liveness,
     is_retired: Arc<AtomicBool>,

@@ -6,7 +6,6 @@ use sierradb_protocol::{AnyCommand, ErrorCode, Value};
 
 use crate::error::ClientError;
 
-/// Sends one request on `connection` and returns its reply.
 pub(crate) async fn send_command(
     connection: &mut MultiplexedConnection,
     command: &AnyCommand,

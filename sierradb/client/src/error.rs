@@ -136,7 +136,6 @@ impl ClientError {
         }
     }
 
-    /// True if the server does not know the subscription any more.
     pub(crate) fn is_unknown_subscription(&self) -> bool {
         self.code() == Some(ErrorCode::NotFound)
     }

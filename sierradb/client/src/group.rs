@@ -107,7 +107,6 @@ pub(crate) fn milliseconds(time: Duration) -> u64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX).unsigned_abs()
 }
 
-/// Sends a request whose reply must be `OK`.
 pub(crate) async fn run_expecting_ok<C: SierraAnyCommandExt + ?Sized>(
     client: &C,
     command: EGroup,

@@ -78,12 +78,10 @@ impl PushRoutes {
         route.unclaimed.take()
     }
 
-    /// Returns the number of trimmed events that the server has reported for a subscription.
     pub(crate) fn trimmed_count(&self, id: Uuid) -> u64 {
         self.lock().by_id.get(&id).map_or(0, |route| route.trimmed)
     }
 
-    /// Removes the queue of a subscription.
     pub(crate) fn remove(&self, id: Uuid) {
         self.lock().by_id.remove(&id);
     }
@@ -131,7 +129,6 @@ impl PushRoutes {
         }
     }
 
-    /// Whether the connection has ended.
     pub(crate) fn is_closed(&self) -> bool {
         self.lock().is_closed
     }

@@ -69,7 +69,6 @@ pub struct Subscription {
     feed: Option<ServerFeed>,
     /// The subscribe request in flight. It is stored here so that [`Subscription::next_message`] is cancel safe.
     subscribing: Option<SubscribeFuture>,
-    /// The number of events delivered to the application.
     delivered: u64,
     /// The number of trimmed events that the server skipped before the current `feed` was opened.
     trimmed: u64,

@@ -26,7 +26,6 @@ pub(crate) fn runtime() -> Handle {
     Handle::current()
 }
 
-/// Runs `work` with a timeout of `limit`.
 pub(crate) async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = T>,
@@ -43,7 +42,6 @@ pub(crate) fn random_name() -> String {
     Uuid::new_v4().simple().to_string()
 }
 
-/// Measures the time since it was started.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stopwatch(Instant);
 
@@ -80,7 +78,6 @@ impl Backoff {
         Self { since: Some(Instant::now()), give_up_after, pause: first_pause }
     }
 
-    /// Returns the time until the limit.
     pub(crate) fn time_left(&mut self) -> Duration {
         self.give_up_after.saturating_sub(self.since.get_or_insert_with(Instant::now).elapsed())
     }

@@ -12,7 +12,6 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection is closed if the browser reads nothing of a response for this long.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The maximum size of a form body.
 pub(crate) const FORM_MAX_BYTES: usize = 1 << 20;
 
 /// The maximum number of login sessions. At the limit, a new session evicts the least recently used one.
@@ -36,13 +35,11 @@ pub(crate) const MAX_DOWNLOADS: usize = 8;
 /// The render time after which a page starts to show progress reports.
 pub(crate) const PROGRESS_DELAY: Duration = Duration::from_millis(120);
 
-/// The time between two reports of progress.
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The time limit for rendering a page.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// The pause between two updates of a live view.
 pub(crate) const LIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long an update may take before the live view warns that it is out of date.
@@ -51,10 +48,8 @@ pub(crate) const LIVE_STALE_AFTER: Duration = Duration::from_secs(4);
 /// A live view logs in again after this many updates, so that it notices a changed password.
 pub(crate) const LIVE_UPDATES_PER_CONNECTION: u32 = 10;
 
-/// The number of table rows per page.
 pub(crate) const PAGE_ROWS: usize = 50;
 
-/// The maximum number of events per read.
 pub(crate) const READ_EVENTS: u64 = 128;
 
 /// The byte limit of one read without payloads. The first event may exceed it.
@@ -69,14 +64,12 @@ pub(crate) const PAYLOADS_IN_FLIGHT: usize = 4;
 /// The maximum bytes of event data that a list page fetches for payload previews. The remaining rows get no preview.
 pub(crate) const PREVIEW_BUDGET_BYTES: usize = 4 << 20;
 
-/// The maximum length of a payload preview.
 pub(crate) const PREVIEW_CHARS: usize = 200;
 
 /// The maximum number of payload bytes that the event page shows as text or decodes. The download contains the whole
 /// payload.
 pub(crate) const SHOWN_BYTES: usize = 64 << 10;
 
-/// How many bytes of a payload the hex view shows.
 pub(crate) const SHOWN_HEX_BYTES: usize = 16 << 10;
 
 /// The nesting limit. Deeper JSON is not indented further, and deeper binary data is not decoded.
@@ -102,7 +95,6 @@ pub(crate) const LISTING_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of recent events that the Streams page samples to find stream categories (id prefixes such as `order-`).
 pub(crate) const CATEGORY_SAMPLE: usize = 500;
 
-/// The number of samples that a chart keeps.
 pub(crate) const CHART_SAMPLES: usize = 120;
 
 /// How long the Cluster page waits to learn whether followers have caught up, before it omits that information.

@@ -36,7 +36,6 @@ impl Link {
         if is_implied { link } else { link.with("key", key) }
     }
 
-    /// Returns a link to `page` with the same parameters.
     pub(crate) fn with_page(&self, page: &'static str) -> Self {
         Self { page, ..self.clone() }
     }

@@ -24,7 +24,6 @@ pub(crate) struct PageRequest {
     pub(crate) progress: Progress,
     /// The rows that a live list shows.
     pub(crate) window: Option<Window>,
-    /// The samples of the live charts.
     pub(crate) traffic: Traffic,
     server: Option<ServerConnection>,
     database_id: Option<Uuid>,

@@ -57,7 +57,6 @@ impl ServerConnection {
         self.client.database_id()
     }
 
-    /// Sends a command, which is given as its arguments.
     pub(crate) fn call(&self, arguments: &[&str]) -> BoxFuture<'static, Result<Value>> {
         let arguments: Vec<_> =
             arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
@@ -67,7 +66,6 @@ impl ServerConnection {
         Box::pin(async move { Ok(client.run_any(command?).await?) })
     }
 
-    /// Reads sections of `INFO`.
     pub(crate) async fn info(&self, sections: &[&str]) -> Result<Properties> {
         let reply = self.call(&[&["INFO"], sections].concat()).await?;
         Ok(Properties::parse(reply.text()?, '\n', ':'))
@@ -99,7 +97,6 @@ pub(crate) fn field<'a>(map: &'a Value, name: &'static str) -> &'a Value {
     Fields::of(map).and_then(|fields| fields.get(name)).unwrap_or(&Value::Null)
 }
 
-/// Returns the field `name` of a map reply, if the field is a number.
 pub(crate) fn number_field(map: &Value, name: &'static str) -> Option<u64> {
     field(map, name).number().ok()
 }

@@ -151,7 +151,6 @@ fn put_varint(bytes: &mut Vec<u8>, mut number: u64) {
     }
 }
 
-/// Decodes one varint, and returns it with the remaining bytes.
 fn read_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0_u64;
     for (at, byte) in bytes.iter().enumerate() {

@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-/// The number of fields of an event.
 pub(crate) const FIELD_COUNT: usize = EventField::ALL.len();
 
 /// A field of an event, as named in replies and in the `FIELDS` option.

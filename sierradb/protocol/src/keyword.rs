@@ -73,7 +73,6 @@ impl PackedKeyword {
         key | self.case_bits == self.letters
     }
 
-    /// Returns the keyword's length in bytes.
     #[inline]
     pub(crate) const fn len(&self) -> usize {
         self.len

@@ -395,7 +395,6 @@ impl fmt::Display for MisplacedHint<'_> {
     }
 }
 
-/// Displays an optional "did you mean …?" suffix.
 pub(crate) struct SuggestionSuffix<'a>(pub(crate) Option<&'a Quoted>);
 
 impl fmt::Display for SuggestionSuffix<'_> {

@@ -34,14 +34,12 @@ pub(super) const ROWS: [Row; 2] = [
     },
 ];
 
-/// Generates the append requests that create the backlog.
 struct FillRequests {
     kind: Kind,
     streams: u64,
     bytes: Vec<u8>,
 }
 
-/// Fills both servers with events, and runs the selected backlog benchmarks.
 pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Failure> {
     bench.clear()?;
     let (streams, mut servers) = (bench.options.streams, Vec::new());

@@ -22,7 +22,6 @@ pub(crate) struct GrownOptions {
     pub(super) keep: Option<PathBuf>,
 }
 
-/// The database sizes of a `--grown` run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Scale {
     /// 60 and 500 segments of 2 MiB, random streams out of a million
@@ -48,7 +47,6 @@ impl Scale {
         }
     }
 
-    /// Returns the number of streams that random appends choose from.
     pub(super) fn random_streams(self) -> u64 {
         match self {
             Self::Small => 1_000_000,

@@ -15,7 +15,6 @@ const START_SECONDS: Threshold = Threshold::AtMost(1.0);
 const SEARCHED_SHARE: Threshold = Threshold::AtMost(0.05);
 const INDEX_BYTES_PER_EVENT: Threshold = Threshold::AtMost(2.0);
 
-/// The results of a `--grown` run.
 pub(super) struct Results {
     pub(super) scale: Scale,
     pub(super) method: String,
@@ -53,11 +52,9 @@ pub(super) struct Comparison {
     pub(super) rounds: Vec<Vec<Round>>,
 }
 
-/// One measurement of a workload on one server.
 #[derive(Clone, Copy)]
 pub(super) struct Round {
     pub(super) figure: f64,
-    /// The server's CPU time per request.
     pub(super) processor_micros: f64,
 }
 

@@ -29,7 +29,6 @@ pub(super) struct Row {
     pub(super) work: Workload,
 }
 
-/// The kind of requests that a workload sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Workload {
     Load(StreamSet),

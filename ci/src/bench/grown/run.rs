@@ -40,7 +40,6 @@ const PEERS_MEMORY_PER_CENT: u64 = 80;
 /// GB in total with the default of 4 KiB and about 10 GB with this value.
 const FULL_PEER_NODE_BYTES: u64 = 1_024;
 
-/// The configuration of a `--grown` run.
 pub(crate) struct Run<'a> {
     bench: &'a Bench<'a>,
     growth: &'a GrownOptions,

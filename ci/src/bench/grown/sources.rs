@@ -19,7 +19,6 @@ const ID_STEP: u64 = 5;
 pub(super) const RARE_NAME: &str = "Refunded";
 pub(super) const RARE_TAG: &str = "customer:7";
 
-/// An event's id as text.
 pub(super) type EventId = [u8; 36];
 
 /// Generates the appends that fill a database according to a `Plan`.

@@ -33,7 +33,6 @@ pub(super) struct Nodes {
     proxies: Vec<Proxy>,
 }
 
-/// A connection to one node.
 pub(super) struct Client {
     pub(super) connection: Connection,
     address: SocketAddr,

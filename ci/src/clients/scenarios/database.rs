@@ -57,7 +57,6 @@ impl Database {
         self.nodes.iter().filter(|it| it.server().is_some()).map(count).sum()
     }
 
-    /// Starts the nodes that are down.
     pub(super) fn start_stopped_nodes(&mut self) -> Result<(), Failure> {
         self.nodes.iter_mut().try_for_each(Host::ensure_running)
     }

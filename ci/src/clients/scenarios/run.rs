@@ -109,7 +109,6 @@ impl Suite<'_> {
     }
 }
 
-/// Builds the selected drivers.
 fn build(
     root: &Path,
     work: &Path,

@@ -11,7 +11,6 @@ use crate::os::OsOptions;
 
 const NAME: TaskName = TaskName { role: "test", key: 7 };
 
-/// Sets its flag when it is dropped.
 struct Dropped(Arc<Mutex<bool>>);
 
 impl Drop for Dropped {

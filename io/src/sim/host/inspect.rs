@@ -8,7 +8,6 @@ use super::super::task::TaskCount;
 use super::SimHost;
 use crate::Site;
 
-/// Methods that access the simulated machine's trace and statistics.
 impl SimHost {
     /// Returns how often the code reached each `Io::mark` call site, over all boots.
     pub fn marks(&self) -> BTreeMap<Site, u64> {

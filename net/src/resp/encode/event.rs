@@ -19,7 +19,6 @@ const DIGITS_MAX_BYTES: usize = 21;
 /// The maximum length of an event map up to the value of `stream_id`: the fixed text, three UUIDs and four integers.
 const MAP_START_MAX_BYTES: usize = 130 + 3 * UUID_LINE.len() + 4 * DIGITS_MAX_BYTES;
 
-/// A partition key and its encoding.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EncodedKey {
     key: Uuid,

@@ -27,7 +27,6 @@ use super::worker::{Handler, HandlerError, HandlerInput, Worker};
 use crate::group::milliseconds;
 use crate::system::{self, Stopwatch};
 
-/// What the consumers of one worker share.
 pub(super) struct WorkerContext {
     pub(super) session: Arc<Session>,
     pub(super) worker: Worker,

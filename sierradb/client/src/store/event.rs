@@ -166,7 +166,6 @@ impl Metadata {
     }
 }
 
-/// A new event as it is sent.
 #[derive(Debug, Clone)]
 pub(super) struct EncodedEvent {
     pub(super) stream: String,

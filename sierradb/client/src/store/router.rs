@@ -18,7 +18,6 @@ use crate::client::SierraClient;
 use crate::error::ClientError;
 use crate::system::{self, Stopwatch};
 
-/// What a request addresses.
 #[derive(Clone, Copy, Default)]
 pub(super) enum Target<'a> {
     #[default]

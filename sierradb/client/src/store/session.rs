@@ -333,7 +333,6 @@ impl fmt::Debug for Session {
     }
 }
 
-/// A session, and the key of a keyed store.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyedSession {
     pub(super) session: Arc<Session>,
@@ -345,7 +344,6 @@ impl KeyedSession {
         Target::Name(self.key.as_deref().unwrap_or(stream))
     }
 
-    /// Sends a request for one stream.
     pub(super) fn request<'a>(
         &'a self,
         words: Cmd,

@@ -24,7 +24,6 @@ type HandlerFuture = BoxFuture<'static, Result<(), HandlerError>>;
 /// Decodes events, and passes them to the application's handler.
 pub(super) type Handler = Box<dyn Fn(Vec<RawEvent>) -> Result<HandlerFuture, Error> + Send + Sync>;
 
-/// What one call of a handler gets.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum HandlerInput {
     Event,
@@ -140,7 +139,6 @@ impl Drop for ConsumerGuard {
     }
 }
 
-/// The workers of a store.
 pub(super) struct Workers {
     runtime: Handle,
     started: Mutex<Vec<Worker>>,

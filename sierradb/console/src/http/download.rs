@@ -102,7 +102,6 @@ pub(super) async fn send_event_bytes(visit: &mut PageRequest) -> Result<Response
     ))
 }
 
-/// Reads the event at `place`, if the list has one there.
 async fn find_event(source: &ListSource, place: ListPosition) -> Result<Option<TaggedEvent>> {
     match source.read_event(place).await {
         Err(PageError::Trimmed | PageError::NotFound(_)) => Ok(None),

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::console::ConsoleOptions;
 use crate::limits::{LOGIN_IDLE_TIMEOUT, MAX_LOGINS};
 
-/// A user name and its password. It has no `DebugLogs`, so that no log can show it.
+/// A user name and its password. It has no `Debug`, so that no log can show it.
 pub(crate) struct Login {
     token: Uuid,
     pub(crate) user: String,

@@ -16,7 +16,6 @@ use crate::error::Result;
 use crate::limits::{READ_EVENTS, REQUESTS_IN_FLIGHT};
 use crate::page_request::Progress;
 
-/// The position of an event in a list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ListPosition {
     pub(crate) track: usize,

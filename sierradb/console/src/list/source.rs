@@ -44,7 +44,6 @@ enum Kind {
 }
 
 impl ListSource {
-    /// Builds the source from the URL parameters of `visit`.
     pub(crate) async fn from_request(visit: &mut PageRequest) -> Result<Self> {
         let (server, link) = (visit.server().await?, &visit.link);
         let Some(stream) = link.get("stream") else {

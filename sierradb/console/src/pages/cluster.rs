@@ -149,7 +149,6 @@ fn is_up(node: &Value) -> bool {
     format_field(node, "status") == "up"
 }
 
-/// Formats a numeric or string field of `map` for display.
 fn format_field(map: &Value, name: &'static str) -> String {
     number_field(map, name).map_or_else(|| text(field(map, name)), count)
 }

@@ -20,7 +20,6 @@ use crate::view::format::{count, size, time, user_text};
 /// The size limit for events whose page offers a `redis-cli` command to append a copy.
 const COMMAND_MAX_BYTES: usize = 2_048;
 
-/// Reads the event that the request's URL identifies.
 pub(crate) async fn read(visit: &mut PageRequest) -> Result<TaggedEvent> {
     let source = ListSource::for_stream(visit.server().await?, &visit.link)?;
     let position = visit.link.parse_param("version")?.ok_or_else(|| invalid_param("version"))?;

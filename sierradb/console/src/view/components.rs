@@ -24,7 +24,6 @@ pub(crate) fn table(label: &str, class: &str, content: &Markup) -> Markup {
     html! { div.table role="region" aria-label=(label) tabindex="0" { table class=(class) { (content) } } }
 }
 
-/// Renders a label and its value as one entry of an HTML description list (`<dl>`).
 pub(crate) fn labelled_value(label: &str, value: impl Render) -> Markup {
     html! { div { dt { (label) } dd { (value) } } }
 }

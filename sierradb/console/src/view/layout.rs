@@ -8,7 +8,6 @@ use crate::link::Link;
 use crate::page_request::PageRequest;
 use crate::pages::routes::{MENU, Route};
 
-/// The end of a document that [`document_start`] has begun.
 pub(crate) const DOCUMENT_END: &str = "</main></body></html>";
 
 /// Renders the HTML that precedes the page content. It needs nothing from the server, so it can be sent first.

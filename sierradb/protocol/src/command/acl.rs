@@ -10,10 +10,8 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// The default `Spec` fields for `ACL` and its subcommands.
 const COMMON: Spec = Spec { since: "0.5.0", ..BASE };
 
-/// The default `Spec` fields for the admin-only `ACL` subcommands.
 const ADMIN: Spec = Spec { arity: 2, flags: &[Flag::Admin], ..COMMON };
 
 const USER: Argument = Argument::new("username", Kind::String);
@@ -115,7 +113,6 @@ pub(super) const SPEC: Spec = Spec {
     ..COMMON
 };
 
-/// The default number of entries that `ACL LOG` returns.
 const LOG_DEFAULT_COUNT: u64 = 10;
 
 /// The subcommands of `ACL`.

@@ -10,7 +10,6 @@ use crate::command::words::Words;
 use crate::limits::PASSWORD_MAX_BITS;
 use crate::parse_error::ParseError;
 
-/// The default length of a generated password, in bits.
 const DEFAULT_BITS: u16 = 256;
 
 pub(super) const DRYRUN: Spec = Spec {

@@ -117,14 +117,12 @@ impl ReadLimits {
     }
 }
 
-/// Parses the value of `KEY`.
 pub(super) fn parse_key_name(args: &mut Args<'_>) -> Result<Key, ParseError> {
     let word = args.value("KEY")?;
     let name = StreamId::from_bytes(word.to_bytes());
     name.map(Key::Name).map_err(|_invalid| ParseError::InvalidKeyName { word: Quoted::new(&word) })
 }
 
-/// Parses the value of `PARTITION_KEY`.
 pub(super) fn parse_key_uuid(args: &mut Args<'_>) -> Result<Key, ParseError> {
     args.uuid("PARTITION_KEY", "partition key").map(Key::Uuid)
 }
@@ -156,7 +154,6 @@ pub(super) fn parse_partition(args: &mut Args<'_>) -> Result<PartitionSelector, 
         .ok_or_else(|| ParseError::InvalidPartition { word: Quoted::new(&word) })
 }
 
-/// Parses the value of `COUNT`.
 pub(super) fn parse_count(args: &mut Args<'_>) -> Result<u64, ParseError> {
     parse_option_number(args, "COUNT", "count")
 }
@@ -170,7 +167,6 @@ pub(super) fn parse_option_number(
     args.read(option, parse_number, |word| ParseError::InvalidNumber { what, word })
 }
 
-/// Parses a number from `min` to `max`.
 pub(super) fn parse_bounded(
     args: &mut Args<'_>,
     what: &'static str,
@@ -181,13 +177,11 @@ pub(super) fn parse_bounded(
     args.read(what, read, |word| ParseError::OutOfRange { what, word, min, max })
 }
 
-/// Parses a pagination cursor.
 pub(super) fn parse_cursor(args: &mut Args<'_>) -> Result<Cursor, ParseError> {
     let word = args.word()?;
     Cursor::from_word(&word).ok_or_else(|| ParseError::InvalidCursor { word: Quoted::new(&word) })
 }
 
-/// Turns on the switch of an option that has no value. Fails if the option is repeated.
 pub(super) fn set_flag_once(switch: &mut bool, option: &'static str) -> Result<(), ParseError> {
     if std::mem::replace(switch, true) {
         Err(ParseError::AlreadySpecified { option })
@@ -232,7 +226,6 @@ pub(super) fn parse_time_and_key(
     Ok((time, key))
 }
 
-/// Consumes all remaining arguments.
 pub(super) fn take_remaining(args: &mut Args<'_>) -> Vec<Bytes> {
     std::iter::from_fn(|| args.next_word()).map(Word::to_bytes).collect()
 }

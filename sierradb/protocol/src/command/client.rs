@@ -12,7 +12,6 @@ use crate::limits::CLIENT_NAME_MAX_BYTES;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 
-/// The default `Spec` fields for `CLIENT` and its subcommands.
 const COMMON: Spec = Spec { group: "connection", ..BASE };
 
 pub(super) const SPEC: Spec = Spec {

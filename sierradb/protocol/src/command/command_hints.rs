@@ -77,7 +77,6 @@ const HINTS: [(&[&str], &str); 11] = [
 ];
 
 impl CommandNote {
-    /// Returns the hint for the unknown command `name`.
     pub(crate) fn for_unknown(name: &[u8]) -> Self {
         let is_it = |known: &&str| known.as_bytes().eq_ignore_ascii_case(name);
         let instead = HINTS.iter().find(|(names, _)| names.iter().any(is_it));

@@ -6,7 +6,6 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// The default `Spec` fields for `EBACKUP` and its subcommands.
 const ADMIN: Spec = Spec { flags: &[Flag::Admin, Flag::Repeatable], since: "0.5.0", ..BASE };
 
 pub(super) const SPEC: Spec = Spec {

@@ -11,13 +11,10 @@ use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::partition::PartitionSelector;
 
-/// The default `Spec` fields for `ECLUSTER` and its subcommands.
 const COMMON: Spec = Spec { arity: 2, flags: &[Flag::Admin], group: "cluster", ..BASE };
 
-/// The default `Spec` fields for the subcommands available since 0.5.0.
 const SINCE_0_5: Spec = Spec { since: "0.5.0", ..COMMON };
 
-/// The default `Spec` fields for the subcommands whose only argument is a node id.
 const WITH_NODE_ID: Spec =
     Spec { arity: 3, arguments: &[Argument::new("node", Kind::Integer)], ..SINCE_0_5 };
 

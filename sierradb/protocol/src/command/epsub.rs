@@ -99,7 +99,6 @@ impl EPSub {
         Ok(Self { partitions, from: FollowFrom::Latest, window: None, push: PushKind::default() })
     }
 
-    /// Parses the value of `FROM`.
     pub(crate) fn parse_from(&mut self, args: &mut Args<'_>) -> Result<(), ParseError> {
         self.from = FollowFrom::parse(args, parse_map_partition)?;
         Ok(())

@@ -205,7 +205,6 @@ impl Sources {
         }
     }
 
-    /// Returns the error for a `word` that is not a valid option for this form of `EREAD`.
     fn unknown_option_error(&self, word: &[u8]) -> ParseError {
         let expected: &[&str] = match (self, filter_keyword(Upper::of(word).as_bytes())) {
             (Self::Streams(_), Some(option)) => return ParseError::FilterWithStreams { option },

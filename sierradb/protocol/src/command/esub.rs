@@ -72,7 +72,6 @@ impl ESub {
         Ok(Self { sources, from: FollowFrom::Latest, window: None, push: PushKind::default() })
     }
 
-    /// Parses the value of `FROM`.
     pub(crate) fn parse_from(&mut self, args: &mut Args<'_>) -> Result<(), ParseError> {
         let known: BTreeSet<_> = self.sources.iter().map(|source| &source.stream_id).collect();
         self.from = FollowFrom::parse(args, |name| parse_map_stream(name, &known))?;

@@ -74,7 +74,6 @@ pub(super) enum Keyword {
     OfEvent(EventOption),
 }
 
-/// An append option that applies to a single event.
 pub(super) enum EventOption {
     EventId,
     ExpectedVersion,
@@ -95,7 +94,6 @@ const PAYLOAD: PackedKeyword = PackedKeyword::new("PAYLOAD");
 
 const METADATA: PackedKeyword = PackedKeyword::new("METADATA");
 
-/// Collects the options of one event during parsing.
 #[derive(Debug, Default)]
 pub(super) struct EventOptions {
     event_id: Option<Uuid>,
@@ -106,7 +104,6 @@ pub(super) struct EventOptions {
 }
 
 impl EventOptions {
-    /// Parses the value of `option`.
     pub(super) fn parse_option(
         &mut self,
         option: EventOption,

@@ -29,7 +29,6 @@ pub(super) const FILTER: Argument = Argument::new(
 .optional()
 .multiple();
 
-/// Collects the filter options of a request.
 #[derive(Debug, Default)]
 pub(super) struct FilterOptions {
     /// The selectors that precede the most recent `OR`.

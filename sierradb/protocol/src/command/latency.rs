@@ -10,7 +10,6 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// The default `Spec` fields for `LATENCY` and its subcommands.
 const ADMIN: Spec = Spec { flags: &[Flag::Admin], ..BASE };
 
 pub(super) const SPEC: Spec = Spec {

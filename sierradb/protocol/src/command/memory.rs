@@ -7,7 +7,6 @@ use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::stream_id::StreamId;
 
-/// The default `Spec` fields for `MEMORY` and its subcommands.
 const ADMIN: Spec = Spec { flags: &[Flag::Admin], ..BASE };
 
 pub(super) const SPEC: Spec = Spec {

@@ -19,7 +19,6 @@ use crate::quote::Quoted;
 use crate::refusal::Refusal;
 use crate::stream_id::StreamId;
 
-/// The default `Spec` fields for the pub/sub commands.
 const COMMON: Spec = Spec { flags: &[Flag::PubSub], group: "pubsub", ..BASE };
 
 const CHANNEL: Argument = Argument::new("channel", Kind::String);

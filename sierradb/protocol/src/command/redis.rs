@@ -169,7 +169,6 @@ impl OnlyDatabase {
     }
 }
 
-/// Parses `PING [message]`.
 pub(crate) fn parse_ping(args: &mut Args<'_>) -> Result<Command, ParseError> {
     let message = args.next_word().map(Word::to_bytes);
     args.finish()?;

@@ -6,7 +6,6 @@ use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
-/// The default `Spec` fields for `SLOWLOG` and its subcommands.
 const ADMIN: Spec = Spec { flags: &[Flag::Admin], ..BASE };
 
 pub(super) const SPEC: Spec = Spec {
@@ -42,7 +41,6 @@ pub(super) const SPEC: Spec = Spec {
     ..ADMIN
 };
 
-/// The default number of entries that `SLOWLOG GET` returns.
 const GET_DEFAULT_COUNT: i64 = 10;
 
 /// The subcommands of `SLOWLOG`.

@@ -52,7 +52,6 @@ pub(crate) const BASE: Spec = Spec {
     parse_any: None,
 };
 
-/// The default `Spec` fields for `HELP` subcommands.
 pub(crate) const HELP: Spec =
     Spec { name: "HELP", arity: 2, summary: "Lists the subcommands.", ..BASE };
 
@@ -140,7 +139,6 @@ impl Spec {
         find_spec(self.subcommands, name)
     }
 
-    /// Parses the arguments after the command name.
     pub(crate) fn parse_args(&self, args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         match self.parse_any {
             Some(parse) => parse(args),
@@ -197,17 +195,14 @@ impl Argument {
         Self { name, kind: ArgumentKind::PureToken, token, optional: false, multiple: false }
     }
 
-    /// Marks the argument as optional.
     pub(crate) const fn optional(self) -> Self {
         Self { optional: true, ..self }
     }
 
-    /// Marks the argument as repeatable.
     pub(crate) const fn multiple(self) -> Self {
         Self { multiple: true, ..self }
     }
 
-    /// Sets the keyword that precedes the argument.
     pub(crate) const fn with_token(self, token: &'static str) -> Self {
         Self { token: Some(token), ..self }
     }

@@ -5,13 +5,11 @@ use crate::parse_error::{OptionNote, ParseError, misplaced};
 use crate::quote::Quoted;
 use crate::stream_id::{EventName, StreamId};
 
-/// The position of an unknown argument in its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ArgPosition<'a> {
     /// Directly after the stream id and event name. The user may have forgotten to quote a name with spaces, or passed
     /// two arguments for the stream.
     BehindEventName(&'a StreamId, &'a EventName),
-    /// Any position other than directly after the event name.
     Elsewhere,
 }
 

@@ -40,7 +40,6 @@ pub(crate) fn refused(line: &str) -> String {
     format!("{} {error}", error.code())
 }
 
-/// Asserts that encoding `command` and parsing the result returns the same command.
 pub(crate) fn assert_round_trip(command: &Command) {
     assert_eq!(
         Command::from_args(&command.to_args()).as_ref(),

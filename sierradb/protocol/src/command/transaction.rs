@@ -4,7 +4,6 @@ use crate::command::arguments::take_remaining;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::table::Command;
 
-/// The default `Spec` fields for the transaction commands.
 const COMMON: Spec = Spec { group: "transactions", since: "0.5.0", ..BASE };
 
 pub(super) const MULTI: Spec = Spec {

@@ -50,7 +50,6 @@ impl Words {
         }
     }
 
-    /// Writes the option `name` once for each of `values`.
     pub(crate) fn repeat_option(&mut self, name: &'static str, values: &[Bytes]) {
         values.iter().for_each(|value| self.option_bytes(name, Some(value)));
     }

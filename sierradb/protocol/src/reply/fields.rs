@@ -56,7 +56,6 @@ impl<'a> Fields<'a> {
         self.find(name).ok_or(ReplyError::Missing { name })
     }
 
-    /// Returns the value of a key that may be absent.
     pub(crate) fn find(&self, name: &str) -> Option<&'a Value> {
         self.0.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
     }
@@ -170,7 +169,6 @@ impl Value {
     }
 }
 
-/// Converts `value` to its RESP2 form.
 #[cfg(test)]
 pub(crate) fn to_resp2(value: Value) -> Value {
     match value {

@@ -191,12 +191,10 @@ fn with_filled_slice<'t>(
     write(slots.get(..len).unwrap_or_default());
 }
 
-/// Reads the tags of an event map.
 pub(super) fn read_event_tags(event: &Fields<'_>) -> Result<Vec<Bytes>, ReplyError> {
     event.find(EventField::Tags.name()).map_or(Ok(Vec::new()), read_tags)
 }
 
-/// Reads an array of tags.
 pub(super) fn read_tags(value: &Value) -> Result<Vec<Bytes>, ReplyError> {
     value.items()?.iter().map(Value::bytes).collect()
 }

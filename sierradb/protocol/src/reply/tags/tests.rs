@@ -18,7 +18,6 @@ fn tags(event: &TaggedEvent) -> impl Iterator<Item = &[u8]> {
     event.tags.iter().map(|tag| &**tag)
 }
 
-/// Returns the reply in its RESP3 and its RESP2 form.
 fn both_forms(write: impl FnOnce(&mut ValueBuilder)) -> [Value; 2] {
     let value = Value::collect(write);
     [value.clone(), to_resp2(value)]
