@@ -15,11 +15,8 @@ const BUILD: &str = "target/book/python/bin/mkdocs build --config-file";
 pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     if !root.join("target/book/python/bin/mkdocs").exists() {
         shell::step(root, "python3", &["-m", "venv", "target/book/python"])?;
-        shell::step(
-            root,
-            "target/book/python/bin/pip",
-            &["install", "--quiet", "--no-compile", GENERATOR],
-        )?;
+        let arguments = ["install", "--quiet", "--no-compile", GENERATOR];
+        shell::step(root, "target/book/python/bin/pip", &arguments)?;
     }
     let proof = format!("{BUILD} ci/book/broken.yml 2>&1 | grep 'Aborted with 1 warning'");
     shell::step(root, "sh", &["-c", &proof])?;

@@ -78,11 +78,8 @@ pub(crate) fn output_with_env(
 }
 
 pub(crate) fn workspace_root() -> Result<PathBuf, Failure> {
-    let manifest = output(
-        Path::new("."),
-        "cargo",
-        &["locate-project", "--workspace", "--message-format", "plain"],
-    )?;
+    let arguments = ["locate-project", "--workspace", "--message-format", "plain"];
+    let manifest = output(Path::new("."), "cargo", &arguments)?;
     let manifest = PathBuf::from(manifest.trim_end());
     Ok(manifest.parent().map(Path::to_path_buf).unwrap_or_default())
 }

@@ -18,11 +18,8 @@ pub fn command_parse(bytes: &[u8]) {
         Ok(command) => {
             assert_eq!(check_limits(&command), Ok(()), "the parser enforces every limit");
             let written = command.to_args();
-            assert_eq!(
-                AnyCommand::from_args(&written).as_ref(),
-                Ok(&command),
-                "parse ∘ write = identity"
-            );
+            let reparsed = AnyCommand::from_args(&written);
+            assert_eq!(reparsed.as_ref(), Ok(&command), "parse ∘ write = identity");
         }
         Err(error) => {
             let reply = Value::collect(|sink| error.write_to(sink));

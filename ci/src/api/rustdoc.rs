@@ -91,8 +91,7 @@ pub(super) fn describe(
     let environment =
         [("RUSTC_BOOTSTRAP", "1"), ("CARGO_PKG_NAME", name), ("CARGO_PKG_VERSION", "0")];
     let json = shell::output_with_env(dir, &environment, "rustdoc", &words)?;
-    serde_json::from_str(&json).map_err(|error| Failure::Output {
-        command: format!("rustdoc {source}"),
-        what: error.to_string(),
-    })
+    let command = format!("rustdoc {source}");
+    serde_json::from_str(&json)
+        .map_err(|error| Failure::Output { command, what: error.to_string() })
 }

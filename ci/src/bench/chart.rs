@@ -66,11 +66,8 @@ pub(super) fn svg(rows: &[Comparison]) -> String {
             );
             svg += &text(left + width.max(scale) + 5.0, top, &format!("{ratio:.2}"));
         }
-        svg += &format!(
-            "<path d=\"M{:.1} {}V{bottom}\" stroke=\"#333333\"/>\n",
-            left + scale,
-            TOP - 4.0
-        );
+        let (x, y) = (left + scale, TOP - 4.0);
+        svg += &format!("<path d=\"M{x:.1} {y}V{bottom}\" stroke=\"#333333\"/>\n");
     }
     svg + "</svg>\n"
 }
@@ -107,22 +104,16 @@ pub(super) fn by_nodes(real: &[Point], simulated: &[Point]) -> String {
         for point in simulated.iter().filter(is_shown) {
             let (x, y) = place(point);
             line += &format!("{x:.1},{y:.1} ");
-            svg += &format!(
-                "<g fill=\"{SIMULATED}\">{}{}</g>\n",
-                ring(x, y),
-                text(x, y + label_offsets(point.nodes).1, &label(point))
-            );
+            let caption = text(x, y + label_offsets(point.nodes).1, &label(point));
+            svg += &format!("<g fill=\"{SIMULATED}\">{}{caption}</g>\n", ring(x, y));
         }
         svg += &format!(
             "<polyline points=\"{line}\" fill=\"none\" stroke=\"{SIMULATED}\" stroke-dasharray=\"3\"/>\n"
         );
         for point in real.iter().filter(is_shown) {
             let (x, y) = place(point);
-            svg += &format!(
-                "<g fill=\"{BETTER}\">{}{}</g>\n",
-                dot(x, y),
-                text(x, y + label_offsets(point.nodes).0, &label(point))
-            );
+            let caption = text(x, y + label_offsets(point.nodes).0, &label(point));
+            svg += &format!("<g fill=\"{BETTER}\">{}{caption}</g>\n", dot(x, y));
         }
         svg += "</g>\n";
     }

@@ -61,11 +61,8 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
             loads.received_bytes = 0;
             let server =
                 start(bench, name, Some(Setting::new("cache.capacity_bytes", cache_bytes)))?;
-            load::run(
-                &[server.address],
-                load_of(row, StopCondition::Requests(EVENTS / LOAD_EVENTS)),
-                &mut loads,
-            )?;
+            let until = StopCondition::Requests(EVENTS / LOAD_EVENTS);
+            load::run(&[server.address], load_of(row, until), &mut loads)?;
             if loads.received_bytes < EVENTS * EVENT_BYTES_MIN {
                 let what = "the replies lack events".to_owned();
                 return Err(Failure::Output { command: "ESCAN".to_owned(), what });
@@ -109,11 +106,8 @@ fn copy_plain(bench: &Bench<'_>, name: &str) -> Result<(), Failure> {
 /// Creates the database `plain`.
 fn import(bench: &Bench<'_>) -> Result<Loads, Failure> {
     println!("filling SierraDB with {EVENTS} events");
-    let lines = shell::output(
-        bench.root,
-        "python3",
-        &["sierradb/examples/orders.py", &EVENTS.to_string()],
-    )?;
+    let script = "sierradb/examples/orders.py";
+    let lines = shell::output(bench.root, "python3", &[script, &EVENTS.to_string()])?;
     let (file, server) = (bench.dir.join("orders.jsonl"), start(bench, "plain", None)?);
     std::fs::write(&file, &lines).map_err(Failure::file(&file))?;
     let arguments = ["import", &file.to_string_lossy(), "--server", &server.address.to_string()];
@@ -122,10 +116,8 @@ fn import(bench: &Bench<'_>) -> Result<Loads, Failure> {
     server.stop(StopKind::Polite)?;
     let mut lengths = BTreeMap::<&str, u64>::new();
     // The stream id is the first value of each line.
-    lines
-        .lines()
-        .filter_map(|line| line.split('"').nth(3))
-        .for_each(|id| *lengths.entry(id).or_default() += 1);
+    let stream_ids = lines.lines().filter_map(|line| line.split('"').nth(3));
+    stream_ids.for_each(|id| *lengths.entry(id).or_default() += 1);
     lengths.retain(|_, len| *len == LOAD_EVENTS);
     let requests = lengths.keys().map(|id| encode(Kind::SierraDb, Operation::Load, id)).collect();
     Ok(Loads { requests, received_bytes: 0 })
@@ -162,11 +154,8 @@ fn sealed_bytes(buckets: &Path) -> std::io::Result<u64> {
     for bucket in std::fs::read_dir(buckets)? {
         for file in std::fs::read_dir(bucket?.path())? {
             let file = file?;
-            if file
-                .path()
-                .with_file_name(format!("{:.10}.idx", file.file_name().to_string_lossy()))
-                .exists()
-            {
+            let index_name = format!("{:.10}.idx", file.file_name().to_string_lossy());
+            if file.path().with_file_name(index_name).exists() {
                 bytes += file.metadata()?.len();
             }
         }

@@ -85,11 +85,8 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
             running.push(start(bench, nth, name, *writer)?);
         }
         wait_after_appends(&Vec::from_iter(running.iter().map(|(_, side)| side.process())))?;
-        let load = Load {
-            clients: row.clients,
-            pipeline: row.pipeline,
-            until: StopCondition::after(time),
-        };
+        let until = StopCondition::after(time);
+        let load = Load { clients: row.clients, pipeline: row.pipeline, until };
         results.compared.push(Comparison::measure_alternately(
             row,
             rounds,

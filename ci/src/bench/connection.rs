@@ -73,9 +73,7 @@ mod tests {
         read_reply(&mut bytes, |value| values.push(value.to_vec())).unwrap();
         assert_eq!(values, [&b"a"[..], b"7", b"b", b"x\ny"]);
         assert!(read_reply(&mut bytes, |_| {}).unwrap_err().to_string().contains("ERR no"));
-        assert_eq!(
-            read_reply(&mut bytes, |_| {}).unwrap_err().kind(),
-            io::ErrorKind::UnexpectedEof
-        );
+        let error = read_reply(&mut bytes, |_| {}).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
     }
 }

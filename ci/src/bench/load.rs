@@ -169,12 +169,8 @@ impl Progress {
             }
             StopCondition::Requests(_) | StopCondition::RequestsAfterFirst(_) => (now, None),
         };
-        let measured = LoadResult {
-            replies: 0,
-            all_replies: 0,
-            elapsed: Duration::ZERO,
-            latency: Histogram::new(),
-        };
+        let latency = Histogram::new();
+        let measured = LoadResult { replies: 0, all_replies: 0, elapsed: Duration::ZERO, latency };
         Self { load, counting_from, ends, sent: 0, under_way: 0, last_reply: now, measured }
     }
 

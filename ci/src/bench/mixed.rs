@@ -41,10 +41,6 @@ pub(super) fn p99_ratio(compared: &Comparison) -> TargetMetric {
         [&compared.ours, &compared.best].map(|it| it.latency(|sample| sample.p99));
     let value = ours.div_duration_f64(baseline);
     let name = format!("{}: ratio of p99", compared.row.name);
-    TargetMetric {
-        name,
-        text: format!("{value:.2}"),
-        value,
-        mark: Threshold::AtMost(BESIDE_P99_MAX),
-    }
+    let mark = Threshold::AtMost(BESIDE_P99_MAX);
+    TargetMetric { name, text: format!("{value:.2}"), value, mark }
 }

@@ -186,10 +186,8 @@ mod tests {
         let compared =
             Comparison::measure_alternately(Group::Appends.rows()[0], 2, sides, |rate, _| {
                 order.push(*rate);
-                Ok(Round {
-                    sample: Sample { rate: *rate, ..Sample::default() },
-                    cpu_micros: *rate + 40.0,
-                })
+                let sample = Sample { rate: *rate, ..Sample::default() };
+                Ok(Round { sample, cpu_micros: *rate + 40.0 })
             })
             .unwrap();
         assert_eq!(order, [60.0, 40.0, 20.0, 40.0, 20.0, 60.0]);

@@ -115,13 +115,8 @@ pub(super) fn start_cluster(
     for index in 0..ports.len() {
         let dir = dir.join(index.to_string());
         // Spawn all nodes before waiting, because the nodes of a new cluster wait for each other.
-        starting.push(StartingServer::spawn(
-            binary,
-            &dir,
-            ANY_PORT,
-            &node_flags(index, &ports),
-            &variables,
-        )?);
+        let flags = node_flags(index, &ports);
+        starting.push(StartingServer::spawn(binary, &dir, ANY_PORT, &flags, &variables)?);
     }
     starting.into_iter().map(StartingServer::wait_ready).collect()
 }

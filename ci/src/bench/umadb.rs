@@ -121,10 +121,8 @@ fn compare(
     let rounds = bench.options.round_count(Group::Umadb.default_rounds());
     let time = bench.options.round_time(DEFAULT_ROUND_TIME);
     for (row, work) in rows {
-        let sides = stores
-            .iter()
-            .filter(|it| it.product.takes_part(*work))
-            .map(|store| (store.name.clone(), store));
+        let compared = stores.iter().filter(|it| it.product.takes_part(*work));
+        let sides = compared.map(|store| (store.name.clone(), store));
         results.compared.push(Comparison::measure_alternately(
             row,
             rounds,
@@ -133,11 +131,8 @@ fn compare(
                 let order = Order::Random { seed };
                 Round::measure(&store.node.process, || match work {
                     Workload::Append => {
-                        let sample = store.run(
-                            row.clients,
-                            StopCondition::after(time),
-                            store.appends(order),
-                        )?;
+                        let until = StopCondition::after(time);
+                        let sample = store.run(row.clients, until, store.appends(order))?;
                         wait_after_appends(&[&store.node.process]).map(|()| sample)
                     }
                     Workload::Tag | Workload::TagOfKey => {
@@ -178,12 +173,8 @@ fn start(bench: &Bench<'_>, is_needed: impl Fn(Product) -> bool) -> Result<Vec<S
         let variables = std::env::vars_os()
             .map(|(key, value)| Setting::new(&key.to_string_lossy(), value.display()));
         let settings = variables.filter(|it| it.key.starts_with("UMADB_")).collect();
-        stores.push(Store {
-            name: programs::title(&binary),
-            product: Product::UmaDb,
-            node,
-            settings,
-        });
+        let name = programs::title(&binary);
+        stores.push(Store { name, product: Product::UmaDb, node, settings });
     }
     Ok(stores)
 }

@@ -75,14 +75,8 @@ impl Host {
         flags: Vec<String>,
         settings: Settings,
     ) -> Result<Self, Failure> {
-        Ok(Self {
-            binary: binary.to_owned(),
-            dir,
-            port: free_port()?,
-            flags,
-            settings,
-            server: None,
-        })
+        let port = free_port()?;
+        Ok(Self { binary: binary.to_owned(), dir, port, flags, settings, server: None })
     }
 
     fn spawn(&self) -> Result<StartingServer, Failure> {

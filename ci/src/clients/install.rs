@@ -26,11 +26,8 @@ pub(super) fn install(root: &Path, work: &Path, kit: DependencySet) -> Result<Pa
         DependencySet::Python => install_python(work, folder),
         DependencySet::Node => {
             let kit = folder("node")?;
-            run(
-                &kit,
-                "npm",
-                &["install", "--silent", "--no-audit", "--no-fund", "redis", "ioredis"],
-            )?;
+            let arguments = ["install", "--silent", "--no-audit", "--no-fund", "redis", "ioredis"];
+            run(&kit, "npm", &arguments)?;
             run(&kit, "sh", &["-c", &format!("cp {}/*.mjs .", text(&scripts))])?;
             Ok(kit)
         }

@@ -44,23 +44,16 @@ impl Row {
 
     fn cells(&self, columns: &[(&str, &str)]) -> String {
         if let Some(why) = &self.missing {
-            return format!(
-                "| {} | | not tried: {why} |{}\n",
-                self.name,
-                " |".repeat(columns.len() - 1)
-            );
+            let empty_cells = " |".repeat(columns.len() - 1);
+            return format!("| {} | | not tried: {why} |{empty_cells}\n", self.name);
         }
         let cell = |(step, _): &(&str, &str)| match self.steps.get(*step) {
             None => " |",
             Some(None) => " ✓ |",
             Some(Some(_)) => " **no** |",
         };
-        format!(
-            "| {} | {} |{}\n",
-            self.name,
-            self.version,
-            columns.iter().map(cell).collect::<String>()
-        )
+        let cells: String = columns.iter().map(cell).collect();
+        format!("| {} | {} |{cells}\n", self.name, self.version)
     }
 }
 

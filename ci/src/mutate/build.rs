@@ -79,11 +79,8 @@ pub(super) fn causes(error: &Value, mutants: &MutantsByNumber) -> Vec<usize> {
 fn copy(source: &Path, files: &Files, mutants: &MutantsByNumber) -> Result<(), Failure> {
     // The copy is inside the repository, so cargo already reads the repository's configuration.
     for (path, bytes) in files.iter().filter(|(path, _)| !path.starts_with(".cargo/")) {
-        let own: Vec<_> = mutants
-            .iter()
-            .filter(|(_, it)| it.path == *path)
-            .map(|(number, it)| (*number, it))
-            .collect();
+        let in_file = mutants.iter().filter(|(_, it)| it.path == *path);
+        let own: Vec<_> = in_file.map(|(number, it)| (*number, it)).collect();
         let rewritten = (!own.is_empty()).then(|| rewrite(&String::from_utf8_lossy(bytes), &own));
         let (bytes, path) =
             (rewritten.as_ref().map_or(&bytes[..], String::as_bytes), source.join(path));

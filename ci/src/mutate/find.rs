@@ -79,12 +79,8 @@ impl Finder<'_> {
         {
             let operator =
                 (operand.span().byte_range(), "(if $::skips(#) { 0 } else { 1 })".to_owned());
-            self.add(
-                whole,
-                operand.span(),
-                "1 to 0",
-                Switch { operator: Some(operator), ..wrap("", "") },
-            );
+            let switch = Switch { operator: Some(operator), ..wrap("", "") };
+            self.add(whole, operand.span(), "1 to 0", switch);
         }
     }
 }

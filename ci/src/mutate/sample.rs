@@ -14,11 +14,8 @@ pub(super) type Files = BTreeMap<String, Vec<u8>>;
 
 /// Reads all files that git does not ignore.
 pub(super) fn read(root: &Path) -> Result<Files, Failure> {
-    let paths = shell::output(
-        root,
-        "git",
-        &["ls-files", "-z", "--cached", "--others", "--exclude-standard"],
-    )?;
+    let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+    let paths = shell::output(root, "git", &arguments)?;
     let read = |path: &str| {
         Ok((path.to_owned(), std::fs::read(root.join(path)).map_err(Failure::file(path))?))
     };

@@ -136,10 +136,8 @@ fn mutant_runs_only_on_clean_seeds_in_which_it_differs_until_one_fails() {
         tried.push(seed.number);
         Ok(Trial { failure: (seed.number == 2).then(|| "lost".to_owned()), ..Trial::default() })
     });
-    assert_eq!(
-        verdict.unwrap(),
-        Verdict::Noticed { seed: seed(2), signature: "lost".to_owned(), tried: 2 }
-    );
+    let expected = Verdict::Noticed { seed: seed(2), signature: "lost".to_owned(), tried: 2 };
+    assert_eq!(verdict.unwrap(), expected);
     assert_eq!(tried, [3, 2]);
 }
 
@@ -148,16 +146,11 @@ fn survivors_are_sorted_by_the_number_of_seeds_in_which_they_differ() {
     let mutant = &mutants("fn f() { a(); }")[0];
     let judged = [(50, None), (50, Some(0)), (19, Some(1)), (50, Some(1))].map(|(seeds, count)| {
         let shadow = Vec::from_iter((0..seeds).map(|number| clean(number, count)));
-        MutantResult {
-            number: 0,
-            mutant,
-            verdict: test_mutant(0, &shadow, |_, _| Ok(Trial::default())).unwrap(),
-        }
+        let verdict = test_mutant(0, &shadow, |_, _| Ok(Trial::default())).unwrap();
+        MutantResult { number: 0, mutant, verdict }
     });
-    assert_eq!(
-        judged[3].verdict,
-        Verdict::Survived { differing: 50, tried: MUTANT_SEEDS, changed: 0 }
-    );
+    let expected = Verdict::Survived { differing: 50, tried: MUTANT_SEEDS, changed: 0 };
+    assert_eq!(judged[3].verdict, expected);
     let report = markdown(&judged);
     assert!(report.contains("| core/read | 0 of 4 (0 %) | 2 | 1 | 1 |"), "{report}");
     assert!(report.contains(&format!("seldom differs\n\n- {PATH}:1 #0 drop: `a();`")), "{report}");

@@ -93,13 +93,8 @@ impl Lane {
             );
             let command = commands.iter().find(is_its).map_or(again, |line| (*line).to_owned());
             let what = format!("{signature}: {}", text("detail").unwrap_or_default());
-            Some(FailingSeed {
-                commit: commit.to_owned(),
-                lane: lane.to_owned(),
-                seed,
-                what,
-                command,
-            })
+            let (commit, lane) = (commit.to_owned(), lane.to_owned());
+            Some(FailingSeed { commit, lane, seed, what, command })
         });
         let missed = output.lines().filter_map(|line| line.strip_prefix("MISSED "));
         Some(Self {
@@ -176,13 +171,8 @@ mod tests {
     fn night_is_not_clean_if_the_deliberate_bugs_or_a_fuzzer_did_not_run() {
         let is_clean = |bugs, fuzzer| {
             let (bugs, targets) = (Bug::read_all(bugs), vec![Target::read("t", fuzzer)]);
-            NightlyResults {
-                bugs,
-                targets,
-                score: Some(String::new()),
-                ..NightlyResults::default()
-            }
-            .is_clean()
+            let score = Some(String::new());
+            NightlyResults { bugs, targets, score, ..NightlyResults::default() }.is_clean()
         };
         let (killed, fuzzed) = ("killed x after 3 seeds", "stat::number_of_executed_units: 9");
         assert!(is_clean(killed, fuzzed));

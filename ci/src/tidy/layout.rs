@@ -42,10 +42,8 @@ fn check_top_level(tree: &Tree, findings: &mut Vec<Finding>) {
 /// Checks that every package enables the workspace lints, which cover missing docs, banned APIs and casts.
 fn check_lints_are_on(tree: &Tree, findings: &mut Vec<Finding>) {
     for (path, text) in tree.ending_with("/Cargo.toml") {
-        let asks = text
-            .split("[lints]")
-            .nth(1)
-            .is_some_and(|rest| rest.trim_start().starts_with("workspace = true"));
+        let lints = text.split("[lints]").nth(1);
+        let asks = lints.is_some_and(|rest| rest.trim_start().starts_with("workspace = true"));
         if !asks {
             let text =
                 "needs `[lints] workspace = true`: otherwise the workspace lints do not apply";

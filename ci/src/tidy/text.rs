@@ -42,11 +42,8 @@ fn check_select(path: &str, source: &Source, findings: &mut Vec<Finding>) {
 }
 
 fn check_names(path: &str, source: &Source, findings: &mut Vec<Finding>) {
-    for token in source
-        .tokens
-        .iter()
-        .filter(|token| token.text.starts_with(|c: char| c.is_alphabetic() || c == '_'))
-    {
+    let starts_word = |c: char| c.is_alphabetic() || c == '_';
+    for token in source.tokens.iter().filter(|token| token.text.starts_with(starts_word)) {
         if token.text.contains(concat!("un", "bounded")) {
             let text = format!("`{}`: queues must be bounded", token.text);
             findings.push(Finding::new("no-limit", path, token.line, text));

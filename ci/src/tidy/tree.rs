@@ -17,11 +17,8 @@ pub(crate) struct Tree {
 impl Tree {
     /// Reads the files under `root`. Binary files get empty contents, because only their names are checked.
     pub(crate) fn load(root: &Path) -> Result<Self, Failure> {
-        let names = shell::output(
-            root,
-            "git",
-            &["ls-files", "-z", "--cached", "--others", "--exclude-standard"],
-        )?;
+        let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+        let names = shell::output(root, "git", &arguments)?;
         let mut files = Vec::new();
         for name in names.split('\0').filter(|name| !name.is_empty()) {
             let path = root.join(name);
@@ -49,10 +46,8 @@ impl Tree {
 
     /// Returns the path and contents of every file whose name ends with `suffix`.
     pub(crate) fn ending_with(&self, suffix: &str) -> impl Iterator<Item = (&str, &str)> {
-        self.files
-            .iter()
-            .filter(move |(path, _)| path.ends_with(suffix))
-            .map(|(path, text)| (path.as_str(), text.as_str()))
+        let matching = self.files.iter().filter(move |(path, _)| path.ends_with(suffix));
+        matching.map(|(path, text)| (path.as_str(), text.as_str()))
     }
 
     /// Returns the path and tokens of every Rust file that could be tokenized.

@@ -97,11 +97,8 @@ impl Disk for OsDisk {
             if opened.is_new {
                 self.poison.remove(opened.file.id);
             }
-            let file: Arc<dyn File> = Arc::new(OsFile::new(
-                opened.file,
-                Arc::clone(&self.poison),
-                Arc::clone(&self.pools),
-            ));
+            let (poison, pools) = (Arc::clone(&self.poison), Arc::clone(&self.pools));
+            let file: Arc<dyn File> = Arc::new(OsFile::new(opened.file, poison, pools));
             Ok(file)
         })
     }
@@ -186,7 +183,7 @@ impl Drop for LockGuard {
     }
 }
 
-fn assert_may_block(op: DiskOp, path: &Path) {
+pub(super) fn assert_may_block(op: DiskOp, path: &Path) {
     assert!(
         task::may_block(),
         "{op} {} would stall a shared runtime thread: run it in a dedicated task or inside os::wait",
@@ -209,10 +206,8 @@ fn open(path: &Path, options: OpenOptions) -> Result<OpenOutcome, DiskError> {
     let id: FileId = (metadata.dev(), metadata.ino());
     let can_write = options.write || options.mode != OpenMode::Existing;
     let is_direct = options.direct;
-    Ok(OpenOutcome {
-        file: OpenedFile { file, path: path.to_owned(), id, can_write, is_direct },
-        is_new,
-    })
+    let file = OpenedFile { file, path: path.to_owned(), id, can_write, is_direct };
+    Ok(OpenOutcome { file, is_new })
 }
 
 /// Opens or creates a file, and returns whether it was created. Plain `O_CREAT` is avoided, because it does not report

@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use rustix::fs::FallocateFlags;
 use rustix::io::{Errno, retry_on_intr};
 
+use super::disk::assert_may_block;
 use super::errno::{disk_error, rejection_error};
 use super::poison::{FileId, PoisonSet};
 use super::task;
@@ -89,13 +90,11 @@ impl File for OsFile {
                 return (buf, read);
             }
             let inner = Arc::clone(&self.inner);
-            self.pools
-                .readers
-                .run(move || {
-                    let read = inner.read_into(&mut buf, offset);
-                    (buf, read)
-                })
-                .await
+            let job = move || {
+                let read = inner.read_into(&mut buf, offset);
+                (buf, read)
+            };
+            self.pools.readers.run(job).await
         })
     }
 
@@ -301,11 +300,7 @@ impl FileState {
     }
 
     fn check_writable(&self, op: DiskOp) -> Result<(), DiskError> {
-        assert!(
-            task::may_block(),
-            "{op} {} would stall a shared runtime thread: run it in a dedicated task or inside os::wait",
-            self.path.display()
-        );
+        assert_may_block(op, &self.path);
         if self.poison.contains(self.id) {
             return Err(rejection_error(op, &self.path, DiskErrorKind::Poisoned, Errno::IO));
         }

@@ -44,11 +44,8 @@ impl Io {
     /// Creates the production `Io` on an existing runtime, which runs the shared tasks and must have timers and I/O
     /// enabled. A panic in a task aborts the process.
     pub fn os_on(runtime: Handle, options: OsOptions) -> Self {
-        Self::from_runtime(
-            Arc::new(SharedRuntime::from_handle(runtime)),
-            options,
-            OnPanic::EndProcess,
-        )
+        let shared = Arc::new(SharedRuntime::from_handle(runtime));
+        Self::from_runtime(shared, options, OnPanic::EndProcess)
     }
 
     fn from_runtime(home: Arc<SharedRuntime>, options: OsOptions, on_panic: OnPanic) -> Self {

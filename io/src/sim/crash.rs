@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::config::{MetadataOrder, SectorWrites, SimConfig, SurvivalRate, UnwrittenSpace};
 use super::directory_tree::Tree;
 use super::inode::{Inode, SectorOutcome, SurvivorPolicy};
-use super::num::{hash_below, mix_seed};
+use super::num::{hash_below, mix_seed, to_u64, to_usize};
 
 /// The kind of a simulated crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,8 +122,8 @@ fn pick_version(draw: u64, versions: usize) -> usize {
     if draw & 1 == 0 {
         return versions;
     }
-    let any = hash_below(mix_seed(draw, 3), super::num::to_u64(versions));
-    super::num::to_usize(any) + 1
+    let any = hash_below(mix_seed(draw, 3), to_u64(versions));
+    to_usize(any) + 1
 }
 
 /// Chooses the outcome of a failed sync: each sector reaches the device with a probability of one half.
@@ -145,17 +145,13 @@ impl SurvivorPolicy for FailedSyncSurvivors {
 pub(crate) fn lose_power(tree: &mut Tree, config: &SimConfig, key: u64) {
     let permille = match config.survival {
         SurvivalRate::Permille(permille) => u64::from(permille.min(1_000)),
-        SurvivalRate::Drawn => *[0, 300, 700, 950, 1_000]
-            .get(super::num::to_usize(hash_below(mix_seed(key, 1), 5)))
-            .unwrap_or(&0),
+        SurvivalRate::Drawn => {
+            *[0, 300, 700, 950, 1_000].get(to_usize(hash_below(mix_seed(key, 1), 5))).unwrap_or(&0)
+        }
     };
     let metadata_key = mix_seed(key, 2);
-    let lengths = MetadataSurvivors {
-        key: metadata_key,
-        permille,
-        metadata: config.metadata,
-        cut: journal_cutoff(tree, permille, metadata_key),
-    };
+    let cut = journal_cutoff(tree, permille, metadata_key);
+    let lengths = MetadataSurvivors { key: metadata_key, permille, metadata: config.metadata, cut };
     for file in tree.files_mut() {
         let file_key = mix_seed(mix_seed(key, 3), file.key);
         let mut draws =
@@ -172,13 +168,13 @@ fn journal_cutoff(tree: &Tree, permille: u64, key: u64) -> u64 {
     let mut pending: Vec<u64> = tree.pending_seqs().collect();
     pending.extend(tree.files().flat_map(Inode::pending_lengths));
     pending.sort_unstable();
-    let count = super::num::to_u64(pending.len());
+    let count = to_u64(pending.len());
     let kept = match permille {
         0 => 0,
         1_000 => count,
         _ => hash_below(key, count + 1),
     };
-    pending.get(super::num::to_usize(kept)).copied().unwrap_or(u64::MAX)
+    pending.get(to_usize(kept)).copied().unwrap_or(u64::MAX)
 }
 
 /// Fills up to four sectors of allocated but unwritten space with garbage. It starts with the first such sector, where
@@ -187,9 +183,8 @@ fn corrupt_unwritten(file: &mut Inode, sector_bytes: u32, key: u64) {
     let sectors = file.unwritten_sectors(sector_bytes);
     for number in 0..hash_below(key, 5) {
         let draw = mix_seed(key, number + 1);
-        let place =
-            if number == 0 { 0 } else { hash_below(draw, super::num::to_u64(sectors.len())) };
-        if let Some(sector) = sectors.get(super::num::to_usize(place)) {
+        let place = if number == 0 { 0 } else { hash_below(draw, to_u64(sectors.len())) };
+        if let Some(sector) = sectors.get(to_usize(place)) {
             file.corrupt_sector(*sector, sector_bytes, draw);
         }
     }

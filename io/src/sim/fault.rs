@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use super::num::mix_seed;
+use super::num::{hash_below, mix_seed, to_usize};
 use crate::{DiskOp, Prng};
 
 /// A disk fault that a test can inject.
@@ -228,11 +228,10 @@ impl FaultRates {
     /// fault is evaluated independently.
     pub(crate) fn random_fault(&self, op: DiskOp, key: u64) -> Option<OpFault> {
         let hit = |class: u64, rate: u32| {
-            rate > 0
-                && super::num::hash_below(mix_seed(key, 0x100 + class), 1_000_000) < u64::from(rate)
+            rate > 0 && hash_below(mix_seed(key, 0x100 + class), 1_000_000) < u64::from(rate)
         };
         if hit(11, self.stall) {
-            let ms = 200 + super::num::hash_below(mix_seed(key, 0x200), 4_801);
+            let ms = 200 + hash_below(mix_seed(key, 0x200), 4_801);
             return Some(OpFault::Stall(Duration::from_millis(ms)));
         }
         match op {
@@ -242,7 +241,7 @@ impl FaultRates {
             DiskOp::Read if hit(4, self.bit_rot) => Some(OpFault::BitRot),
             DiskOp::Write if hit(3, self.write_eio) => Some(OpFault::Eio),
             DiskOp::Write if hit(5, self.misdirected) => {
-                let offset = super::num::hash_below(mix_seed(key, 0x201), 1 << 20) / 512 * 512;
+                let offset = hash_below(mix_seed(key, 0x201), 1 << 20) / 512 * 512;
                 Some(OpFault::Misdirected { path: None, offset })
             }
             DiskOp::Write if hit(6, self.phantom) => Some(OpFault::Phantom),
@@ -252,9 +251,8 @@ impl FaultRates {
                 Some(OpFault::NoSpace)
             }
             DiskOp::Open if hit(8, self.open_error) => {
-                let errno = *[5, 24, 13]
-                    .get(super::num::to_usize(super::num::hash_below(mix_seed(key, 0x202), 3)))
-                    .unwrap_or(&5);
+                let errno =
+                    *[5, 24, 13].get(to_usize(hash_below(mix_seed(key, 0x202), 3))).unwrap_or(&5);
                 Some(OpFault::Errno(errno))
             }
             DiskOp::List if hit(9, self.list_error) => Some(OpFault::Eio),

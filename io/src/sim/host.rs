@@ -14,9 +14,11 @@ use super::buggy_disk::BuggyDisk;
 use super::clock::{HostClock, SimClock, sim_sleep};
 use super::config::{SimConfig, TaskCleanup};
 use super::crash::{ArmedCrash, CrashKind, CrashPoint};
+use super::directory_tree::Tree;
 use super::disk::SimDisk;
 use super::entropy::{SimEntropy, stream_seed};
 use super::fault::Fault;
+use super::inode::Inode;
 use super::net::{MemNet, Sockets};
 use super::num::mix_seed;
 use super::op::OpRunner;
@@ -352,15 +354,14 @@ impl SimHost {
     pub fn wipe(&self) {
         self.kill();
         let mut disk = self.shared.disk();
-        disk.tree = super::directory_tree::Tree::new();
+        disk.tree = Tree::new();
     }
 
     /// Exchanges the disks of two machines. Running boots are killed.
     pub fn swap_disks(&self, other: &Self) {
         self.kill();
         other.kill();
-        let own =
-            std::mem::replace(&mut self.shared.disk().tree, super::directory_tree::Tree::new());
+        let own = std::mem::replace(&mut self.shared.disk().tree, Tree::new());
         let theirs = std::mem::replace(&mut other.shared.disk().tree, own);
         self.shared.disk().tree = theirs;
     }
@@ -447,11 +448,7 @@ impl SimHost {
         })
     }
 
-    fn modify_file(
-        &self,
-        path: &Path,
-        with: impl FnOnce(&mut super::inode::Inode) -> bool,
-    ) -> bool {
+    fn modify_file(&self, path: &Path, with: impl FnOnce(&mut Inode) -> bool) -> bool {
         self.shared.disk().durable_file(path).is_some_and(with)
     }
 

@@ -180,12 +180,8 @@ impl Inode {
         let old = self.current.len();
         if let Some(len) = self.grow(len) {
             self.allocated.push(old..len);
-            self.push(Change {
-                seq,
-                kind: ChangeKind::Length,
-                len: Some(len),
-                reach: WriteDestination::Device,
-            });
+            let kind = ChangeKind::Length;
+            self.push(Change { seq, kind, len: Some(len), reach: WriteDestination::Device });
         }
     }
 
@@ -313,12 +309,8 @@ impl Inode {
                 Some(cut) => ChangeKind::Zero { offset: len, len: cut },
                 None => ChangeKind::Length,
             };
-            self.pending.push_front(Change {
-                seq,
-                kind,
-                len: Some(len),
-                reach: WriteDestination::Device,
-            });
+            let change = Change { seq, kind, len: Some(len), reach: WriteDestination::Device };
+            self.pending.push_front(change);
         }
     }
 
@@ -397,12 +389,8 @@ impl Inode {
         for number in self.dirty_pages(seq) {
             let start = number * PAGE_BYTES;
             let part = start..start + PAGE_BYTES;
-            let changes: Vec<&Change> = self
-                .pending
-                .iter()
-                .take_while(|change| change.seq < seq)
-                .filter(|change| change.overlaps(&part))
-                .collect();
+            let earlier = self.pending.iter().take_while(|change| change.seq < seq);
+            let changes: Vec<&Change> = earlier.filter(|change| change.overlaps(&part)).collect();
             let mut page = [0; PAGE];
             self.durable.read(start, &mut page);
             tear_page(&mut page, start, sector_bytes, &changes, survivors);

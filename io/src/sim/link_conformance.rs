@@ -157,11 +157,11 @@ impl<'a> LinkTest<'a> {
     }
 
     /// Handles the next link event, or waits for room in the queue `full`. Returns false if neither happens within
-    /// `patience`.
+    /// `timeout`.
     async fn handle_next_event(
         &mut self,
         full: Option<(NodeId, Class)>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<bool, String> {
         let room = async {
             match full {
@@ -171,7 +171,7 @@ impl<'a> LinkTest<'a> {
         };
         let event = tokio::select! {
             biased; // handle incoming events first
-            event = self.io.timeout(patience, self.link.recv()) => event,
+            event = self.io.timeout(timeout, self.link.recv()) => event,
             () = room => return Ok(true),
         };
         let is_heard = event.is_some();
@@ -290,11 +290,8 @@ fn send_frame(
     let Some(lane) = peer.classes.get_mut(&class) else { return Err(SendError::Down) };
     let epoch = peer.epoch.map_or(0, |epoch| epoch.0);
     let sent_round = if lane.left <= 1 { round } else { round - 1 };
-    link.try_send(
-        node,
-        class,
-        TestFrame { epoch, number: lane.next, sent_round, acked_round }.encode(),
-    )?;
+    let frame = TestFrame { epoch, number: lane.next, sent_round, acked_round };
+    link.try_send(node, class, frame.encode())?;
     lane.next += 1;
     lane.left = lane.left.saturating_sub(1);
     peer.confirmed = acked_round;

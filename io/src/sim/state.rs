@@ -131,11 +131,8 @@ impl DiskState {
         let conditions = DiskConditions { yield_one_in: self.yield_one_in, slow_factor, stalled };
         let (wait, yields) = choose_latency(&self.config, key, subject.bytes, &conditions);
         let crash = self.crash_during_sync(subject);
-        Some(
-            OpPlan::new(subject.op, key, self.seq + 1, fault)
-                .with_delay(wait, yields)
-                .with_crash(crash),
-        )
+        let plan = OpPlan::new(subject.op, key, self.seq + 1, fault);
+        Some(plan.with_delay(wait, yields).with_crash(crash))
     }
 
     fn next_op_seed(&mut self, subject: OpRequest<'_>) -> u64 {

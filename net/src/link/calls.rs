@@ -122,12 +122,8 @@ impl LinkContext {
         let Some(node) = peer.expects.filter(|_| !peer.is_waiting) else { return };
         let node = Some(node).filter(|node| *node != ANY_MEMBER);
         let from = dial_address(ip, peer.listen).unwrap_or_default();
-        self.foreign.record(
-            &self.io,
-            &from,
-            ContactKind::Other,
-            ForeignNode::classify(&self.own, peer),
-        );
+        let foreign = ForeignNode::classify(&self.own, peer);
+        self.foreign.record(&self.io, &from, ContactKind::Other, foreign);
         if let Some(node) = node
             && self.own.node != Links::UNASSIGNED
             && self.foreign_warning.should_log(&self.io)

@@ -77,14 +77,14 @@ impl LinkContext {
         self: &Arc<Self>,
         address: String,
         peer: Option<NodeId>,
-        patience: RedialPolicy,
+        policy: RedialPolicy,
     ) {
         let mut kept = lock(&self.known.dialed);
         if kept.insert(address.clone()) {
             let key = u64::try_from(kept.len()).unwrap_or(u64::MAX);
             let shared = Arc::clone(self);
             let body = async move {
-                if shared.keep_connected(&address, peer, patience).await != StopReason::Own {
+                if shared.keep_connected(&address, peer, policy).await != StopReason::Own {
                     lock(&shared.known.dialed).remove(&address);
                 }
             };
@@ -182,15 +182,15 @@ impl LinkContext {
         &self,
         address: &str,
         wanted: Option<NodeId>,
-        patience: RedialPolicy,
+        policy: RedialPolicy,
     ) -> StopReason {
         let (mut pause, mut failures, mut peer) = (LINK_RETRY_MIN, 0, wanted);
         let mut told = String::new();
         loop {
-            if patience == RedialPolicy::Introduced && self.is_outdated(wanted, address) {
+            if policy == RedialPolicy::Introduced && self.is_outdated(wanted, address) {
                 return StopReason::Other;
             }
-            if patience == RedialPolicy::Member && self.lock().member_at(address).is_none() {
+            if policy == RedialPolicy::Member && self.lock().member_at(address).is_none() {
                 return StopReason::Other;
             }
             if peer.is_some_and(|peer| self.lock().is_connected(peer)) {
@@ -200,17 +200,13 @@ impl LinkContext {
             let connected = self.io.timeout(LINK_DIAL_TIMEOUT, self.transport.connect(address));
             let ended = match connected.await {
                 Some(Ok(wire)) => {
-                    self.serve(wire, Initiator::Local(address, patience, &mut peer)).await
+                    self.serve(wire, Initiator::Local(address, policy, &mut peer)).await
                 }
                 Some(Err(DialError::Failed(cause))) => Err(cause),
                 Some(Err(DialError::Handshake(cause))) => {
-                    if let Some(contact) = patience.contact_kind() {
-                        self.foreign.record(
-                            &self.io,
-                            address,
-                            contact,
-                            Some(ForeignNode::Unauthenticated),
-                        );
+                    if let Some(contact) = policy.contact_kind() {
+                        let foreign = Some(ForeignNode::Unauthenticated);
+                        self.foreign.record(&self.io, address, contact, foreign);
                     }
                     Err(cause)
                 }
@@ -220,13 +216,13 @@ impl LinkContext {
                 }
                 None => Err("timed out".to_owned()),
             };
-            let ended = match (patience, peer) {
+            let ended = match (policy, peer) {
                 (RedialPolicy::Introduced, met) if met != wanted => {
                     peer = wanted;
                     Err("wrong node at this address".to_owned())
                 }
                 (_, Some(met)) if met == self.own.node => return StopReason::Own,
-                (_, Some(met)) if patience.is_limited() && ended.is_ok() => {
+                (_, Some(met)) if policy.is_limited() && ended.is_ok() => {
                     self.record_address(met, address.to_owned());
                     return StopReason::Other;
                 }
@@ -236,17 +232,14 @@ impl LinkContext {
                 Ok(()) => (pause, failures) = (LINK_RETRY_MIN, 0),
                 Err(cause) => {
                     if cause != told
-                        && !matches!(
-                            patience,
-                            RedialPolicy::Rediscovered | RedialPolicy::Introduced
-                        )
+                        && !matches!(policy, RedialPolicy::Rediscovered | RedialPolicy::Introduced)
                     {
                         tracing::info!("failed to connect to the node at {address}: {cause}");
                         told = cause;
                     }
                     pause = (pause * 2).min(LINK_RETRY_MAX);
                     failures += 1;
-                    if patience.is_limited() && failures >= LINK_DIAL_ATTEMPTS {
+                    if policy.is_limited() && failures >= LINK_DIAL_ATTEMPTS {
                         return StopReason::Other;
                     }
                 }

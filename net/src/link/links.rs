@@ -96,8 +96,8 @@ impl Links {
     }
 
     pub(super) fn start(io: Io, options: LinkOptions, wires: Arc<dyn Transport>) -> Self {
-        let life = io.entropy().stream("link", 0).next_u64();
-        Self::start_with_boot_id(io, options, wires, life)
+        let boot_id = io.entropy().stream("link", 0).next_u64();
+        Self::start_with_boot_id(io, options, wires, boot_id)
     }
 
     /// Starts accepting and dialing connections. `boot_id` is a random id that distinguishes this process from restarts
@@ -286,15 +286,11 @@ impl LinkContext {
         let is_waiting = self.is_waiting.load(Ordering::Relaxed);
         let own = Greeting { is_waiting, ..self.own };
         match maker {
-            Initiator::Local(address, patience, known) => {
+            Initiator::Local(address, policy, known) => {
                 let peer = session::read_greeting(stream).await?;
-                if let Some(contact) = patience.contact_kind() {
-                    self.foreign.record(
-                        &self.io,
-                        address,
-                        contact,
-                        ForeignNode::classify(&own, &peer),
-                    );
+                if let Some(contact) = policy.contact_kind() {
+                    let foreign = ForeignNode::classify(&own, &peer);
+                    self.foreign.record(&self.io, address, contact, foreign);
                 }
                 if own.node == Links::UNASSIGNED {
                     // Without a greeting, the peer would take this process for a member that runs an older release.
@@ -304,7 +300,7 @@ impl LinkContext {
                 let checked = own.check_peer(peer);
                 if matches!(checked, Err(GreetingError::Cluster | GreetingError::Unassigned)) {
                     let is_seed = matches!(
-                        patience,
+                        policy,
                         RedialPolicy::Seed | RedialPolicy::Discovered | RedialPolicy::Resolved
                     );
                     let expects = self.lock().member_at(address).or(is_seed.then_some(ANY_MEMBER));

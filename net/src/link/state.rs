@@ -145,12 +145,8 @@ impl Connection {
             PeerTrust::Pending | PeerTrust::Replaceable => Vec::new(),
         };
         let activity = (self.handle.epoch, self.handle.reads.load(Ordering::Relaxed));
-        ExistingLink {
-            activity,
-            boot_id: self.boot_id,
-            address: self.info.address.clone(),
-            rejection,
-        }
+        let address = self.info.address.clone();
+        ExistingLink { activity, boot_id: self.boot_id, address, rejection }
     }
 }
 
@@ -208,7 +204,7 @@ impl LinkTable {
         let known = self.connections.get_mut(&peer).filter(|it| it.handle.epoch == epoch);
         let Some(known) = known else { return };
         known.trust = PeerTrust::Trusted(for_rivals);
-        self.refused.retain(|life| *life != known.boot_id);
+        self.refused.retain(|boot_id| *boot_id != known.boot_id);
         let home = self.locations.entry(peer).or_default();
         home.boot_id = Some(known.boot_id);
         if let Some(address) = &known.info.address {
@@ -410,15 +406,11 @@ mod tests {
     fn process_with_the_same_node_id_replaces_a_peer_only_after_that_peer_is_refused() {
         let mut state = LinkTable::default();
         let before = state.register(OWN, hello(2, 20), dialed_by(OWN)).handle().unwrap().epoch;
-        assert!(
-            state.register(OWN, hello(2, 21), dialed_by(NodeId(2))).handle().is_none(),
-            "not judged yet"
-        );
+        let registration = state.register(OWN, hello(2, 21), dialed_by(NodeId(2)));
+        assert!(registration.handle().is_none(), "not judged yet");
         state.accept(NodeId(2), before, Vec::new());
-        assert!(
-            state.register(OWN, hello(2, 21), dialed_by(NodeId(2))).handle().is_none(),
-            "trusted"
-        );
+        let registration = state.register(OWN, hello(2, 21), dialed_by(NodeId(2)));
+        assert!(registration.handle().is_none(), "trusted");
         state.refuse(NodeId(2), before);
         let epoch = state.register(OWN, hello(2, 21), dialed_by(NodeId(2))).handle().unwrap().epoch;
         state.receive(NodeId(2), before, Class::Raft, Bytes::new());

@@ -379,15 +379,10 @@ fn unassigned_node_learns_its_expected_node_id_from_a_member_that_dials_it() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
-        let (empty, _member) = (
-            by_tcp(io.clone(), test_address(1), unassigned).await,
-            process_of_node_2(&io, 2).await,
-        );
-        let expected = ForeignDial::ForMember {
-            cluster: 7,
-            node: Some(NodeId(1)),
-            from: super::multiaddr(test_address(2)),
-        };
+        let empty = by_tcp(io.clone(), test_address(1), unassigned).await;
+        let _member = process_of_node_2(&io, 2).await;
+        let from = super::multiaddr(test_address(2));
+        let expected = ForeignDial::ForMember { cluster: 7, node: Some(NodeId(1)), from };
         assert_eq!(empty.wait_foreign_dial(|_| true).await, expected);
     });
 }
@@ -400,11 +395,8 @@ fn unassigned_node_dialed_as_a_seed_learns_the_cluster_id_but_no_node_id() {
         let empty = by_tcp(io.clone(), test_address(1), unassigned).await;
         let seeded = LinkOptions { seeds: vec![super::multiaddr(test_address(1))], ..options(2) };
         let _member = by_tcp(io.clone(), test_address(2), seeded).await;
-        let expected = ForeignDial::ForMember {
-            cluster: 7,
-            node: None,
-            from: super::multiaddr(test_address(2)),
-        };
+        let from = super::multiaddr(test_address(2));
+        let expected = ForeignDial::ForMember { cluster: 7, node: None, from };
         assert_eq!(empty.wait_foreign_dial(|_| true).await, expected);
     });
 }

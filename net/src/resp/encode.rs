@@ -68,14 +68,8 @@ impl<'a> Encoder<'a> {
     /// Like `new`, but reserves `room` bytes on the first write if `out` has no capacity.
     #[inline]
     pub fn with_capacity(out: &'a mut BytesMut, dialect: Dialect, room: usize) -> Self {
-        Self {
-            out,
-            dialect,
-            room,
-            staged: [0; STAGE_BYTES],
-            staged_len: 0,
-            last_key: EncodedKey::NIL,
-        }
+        let last_key = EncodedKey::NIL;
+        Self { out, dialect, room, staged: [0; STAGE_BYTES], staged_len: 0, last_key }
     }
 
     /// Appends a value that is already encoded in this dialect. If the buffer is empty, the value is not copied.

@@ -114,10 +114,8 @@ impl TlsConnector {
     ) -> io::Result<Box<dyn Stream>> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        match (
-            self.connector.connect(name, stream).await.map_err(with_explanation),
-            self.warnings.first(),
-        ) {
+        let connected = self.connector.connect(name, stream).await.map_err(with_explanation);
+        match (connected, self.warnings.first()) {
             (Ok(stream), _) => Ok(Box::new(EncryptedStream(stream.into()))),
             (Err(error), Some(warning)) if error.kind() == io::ErrorKind::InvalidData => {
                 Err(io::Error::new(error.kind(), format!("{error}. Also, {warning}")))

@@ -147,11 +147,8 @@ fn split_blocks(text: &str) -> Result<Blocks, usize> {
                 if body.contains(BEGIN) || label.contains(['\n', '\r']) {
                     return Err(line);
                 }
-                blocks.found.push(Block {
-                    label: label.to_owned(),
-                    body: strip_line_breaks(body),
-                    line,
-                });
+                let body = strip_line_breaks(body);
+                blocks.found.push(Block { label: label.to_owned(), body, line });
                 rest = after;
             }
             None => {

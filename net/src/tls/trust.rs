@@ -85,12 +85,8 @@ impl TrustStore {
                 openssl_hint("localhost")
             ));
         }
-        Ok(Self {
-            roots: Arc::new(roots),
-            certificates,
-            algorithms,
-            has_warned: AtomicBool::new(false),
-        })
+        let roots = Arc::new(roots);
+        Ok(Self { roots, certificates, algorithms, has_warned: AtomicBool::new(false) })
     }
 
     /// Verifies a certificate's chain, validity period and key usage, but not its host name. `standard` runs the rustls
@@ -183,10 +179,8 @@ impl TrustStore {
         let same = self.certificates.iter().zip(&self.roots.roots).filter(|(_, it)| *it == root);
         for (der, _) in same {
             let ca = parse(der)?;
-            match (
-                ca.check_issuer(role, intermediate_count),
-                ca.validity.invalid_reason(now.as_secs()),
-            ) {
+            let allowed = ca.check_issuer(role, intermediate_count);
+            match (allowed, ca.validity.invalid_reason(now.as_secs())) {
                 (Ok(()), None) => return Ok(()),
                 (Ok(()), Some(fault)) => outcome = Ok((ca.name_for_messages(), fault)),
                 (Err(forbidden), _) => outcome = outcome.map_err(|_| Error::from(forbidden)),
@@ -313,10 +307,8 @@ impl ClientVerifier {
         let trust = TrustStore::load(file, provider, warnings)?;
         let (roots, provider) = (Arc::clone(&trust.roots), Arc::clone(provider));
         let standard = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
-        Ok(Self {
-            trust,
-            standard: standard.map_err(|error| file.unusable_error(CERTIFICATE, &error))?,
-        })
+        let standard = standard.map_err(|error| file.unusable_error(CERTIFICATE, &error))?;
+        Ok(Self { trust, standard })
     }
 }
 

@@ -47,15 +47,11 @@ mod tests {
     #[test]
     fn the_validity_period_includes_both_ends() {
         let validity = Validity { not_before_secs: 86_400, not_after_secs: 1_000_000_000 };
-        assert_eq!(
-            validity.invalid_reason(86_399).unwrap(),
-            "is not valid before 1970-01-02T00:00:00Z"
-        );
+        let reason = validity.invalid_reason(86_399).unwrap();
+        assert_eq!(reason, "is not valid before 1970-01-02T00:00:00Z");
         assert_eq!(validity.invalid_reason(86_400), None);
         assert_eq!(validity.invalid_reason(1_000_000_000), None);
-        assert_eq!(
-            validity.invalid_reason(1_000_000_001).unwrap(),
-            "expired at 2001-09-09T01:46:40Z"
-        );
+        let reason = validity.invalid_reason(1_000_000_001).unwrap();
+        assert_eq!(reason, "expired at 2001-09-09T01:46:40Z");
     }
 }

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
-use crate::group::{self, GroupDefinition, GroupQuery};
+use crate::group::{self, GroupDefinition, GroupQuery, parse_group_name};
 use crate::load::LoadedEvent;
 use crate::query::{AllQuery, KeyEvents, KeyQuery, PartitionQuery};
 use crate::snapshot::{self, LastEvent, Loaded};
@@ -198,7 +198,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     /// does not exist, which also happens if the client retries automatically after a lost reply.
     fn egroup_delete(&self, group: &str) -> impl Future<Output = Result<bool, ClientError>> + Send {
         async move {
-            let command = EGroup::Delete(group::parse_group_name(group)?);
+            let command = EGroup::Delete(parse_group_name(group)?);
             Ok(self.run_any(command.into()).await?.number::<u64>()? > 0)
         }
     }
@@ -217,7 +217,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         group: &str,
     ) -> impl Future<Output = Result<GroupInfo, ClientError>> + Send {
         async move {
-            let command = EGroup::Info(group::parse_group_name(group)?);
+            let command = EGroup::Info(parse_group_name(group)?);
             Ok(GroupInfo::read(&self.run_any(command.into()).await?)?)
         }
     }
@@ -246,11 +246,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         next: u64,
     ) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move {
-            group::run_expecting_ok(
-                self,
-                EGroup::Ack { group: group::parse_group_name(group)?, delivery, next },
-            )
-            .await
+            let command = EGroup::Ack { group: parse_group_name(group)?, delivery, next };
+            group::run_expecting_ok(self, command).await
         }
     }
 
@@ -263,11 +260,8 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         next: u64,
     ) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move {
-            group::run_expecting_ok(
-                self,
-                EGroup::Release { group: group::parse_group_name(group)?, delivery, next },
-            )
-            .await
+            let command = EGroup::Release { group: parse_group_name(group)?, delivery, next };
+            group::run_expecting_ok(self, command).await
         }
     }
 
@@ -282,7 +276,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         reason: &str,
     ) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move {
-            let (group, reason) = (group::parse_group_name(group)?, reason.to_owned().into());
+            let (group, reason) = (parse_group_name(group)?, reason.to_owned().into());
             group::run_expecting_ok(self, EGroup::Park { group, delivery, sequence, reason }).await
         }
     }
@@ -294,7 +288,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         group: &str,
     ) -> impl Future<Output = Result<Vec<ParkedStream>, ClientError>> + Send {
         async move {
-            let command = EGroup::Parked(group::parse_group_name(group)?);
+            let command = EGroup::Parked(parse_group_name(group)?);
             Ok(ParkedStream::read_all(&self.run_any(command.into()).await?)?)
         }
     }
@@ -303,7 +297,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     /// resumed streams.
     fn egroup_retry(&self, group: &str) -> impl Future<Output = Result<u64, ClientError>> + Send {
         async move {
-            let command = EGroup::Retry { group: group::parse_group_name(group)?, stream: None };
+            let command = EGroup::Retry { group: parse_group_name(group)?, stream: None };
             Ok(self.run_any(command.into()).await?.number()?)
         }
     }
@@ -320,8 +314,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         async move {
             let stream =
                 RetryStream { partition, stream_id: StreamId::new(stream_id)?, from_version };
-            let command =
-                EGroup::Retry { group: group::parse_group_name(group)?, stream: Some(stream) };
+            let command = EGroup::Retry { group: parse_group_name(group)?, stream: Some(stream) };
             Ok(self.run_any(command.into()).await?.number::<u64>()? > 0)
         }
     }
@@ -337,8 +330,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         timeout: Duration,
     ) -> impl Future<Output = Result<bool, ClientError>> + Send {
         async move {
-            let (group, timeout_ms) =
-                (group::parse_group_name(group)?, group::milliseconds(timeout));
+            let (group, timeout_ms) = (parse_group_name(group)?, group::milliseconds(timeout));
             let command = EGroup::Wait { group, partition, sequence, timeout_ms };
             Ok(self.run_any(command.into()).await?.number::<u64>()? > 0)
         }

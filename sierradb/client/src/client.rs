@@ -415,11 +415,8 @@ impl SierraAnyCommandExt for SierraClient {
             };
             let goes_on = error.is_transient() && command.spec().may_be_repeated();
             if !goes_on || !attempts.wait_for_retry().await {
-                return Err(if proves_not_stored(&command, &error) {
-                    error
-                } else {
-                    open.unwrap_or(error)
-                });
+                let is_final = proves_not_stored(&command, &error);
+                return Err(if is_final { error } else { open.unwrap_or(error) });
             }
             if is_append && error.is_outcome_unknown() {
                 open.get_or_insert(error);

@@ -111,10 +111,8 @@ mod tests {
         assert_eq!(from_redis_value(reply).unwrap(), expected);
         let kind = redis::PushKind::Other("event".into());
         let push = redis::Value::Push { kind, data: vec![redis::Value::Nil] };
-        assert_eq!(
-            from_redis_value(push).unwrap(),
-            Value::Push(vec![simple("event"), Value::Null])
-        );
+        let expected = Value::Push(vec![simple("event"), Value::Null]);
+        assert_eq!(from_redis_value(push).unwrap(), expected);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use sierradb_protocol::{Command, PartitionSelector};
 
 use crate::commands::SierraAsyncClientExt;
 use crate::error::ClientError;
+use crate::group::expect_ok;
 
 /// Typed methods to inspect a server and its cluster. Replies show the view of the node that the client is connected
 /// to.
@@ -92,11 +93,7 @@ pub trait SierraOperatorExt: SierraAsyncClientExt {
     ) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move {
             let transfer = Command::ECluster(ECluster::Transfer { bucket, node });
-            let reply = self.run(transfer).await?;
-            match reply.text()? {
-                "OK" => Ok(()),
-                _ => Err(reply.unexpected("OK").into()),
-            }
+            expect_ok(&self.run(transfer).await?)
         }
     }
 }

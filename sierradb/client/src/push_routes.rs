@@ -97,15 +97,10 @@ impl PushRoutes {
         };
         if let Ok(Some(frame)) = TrimmedFrame::read(&value) {
             let mut table = self.lock();
-            let route = table
-                .by_id
-                .entry(frame.subscription_id)
-                .or_insert_with(|| Route::new(self.capacity));
-            route.trimmed = frame
-                .counts
-                .iter()
-                .map(|(_, count)| *count)
-                .fold(route.trimmed, u64::saturating_add);
+            let entry = table.by_id.entry(frame.subscription_id);
+            let route = entry.or_insert_with(|| Route::new(self.capacity));
+            let counts = frame.counts.iter().map(|(_, count)| *count);
+            route.trimmed = counts.fold(route.trimmed, u64::saturating_add);
             return;
         }
         let Ok(is_erased) = read_frame_erased(&value) else { return };
@@ -118,10 +113,8 @@ impl PushRoutes {
         };
         let mut table = self.lock();
         let route = table.by_id.entry(id).or_insert_with(|| Route::new(self.capacity));
-        let sent = route
-            .sender
-            .as_ref()
-            .map(|sender| sender.try_send((frame, EventExtras { tags, is_erased })));
+        let extras = EventExtras { tags, is_erased };
+        let sent = route.sender.as_ref().map(|sender| sender.try_send((frame, extras)));
         // A full queue means that the server exceeded the window. Close the queue rather than leave a silent gap. If
         // the receiver was dropped, keep the entry, or the next frame would create a new queue.
         if let Some(Err(mpsc::error::TrySendError::Full(_))) = sent {

@@ -108,12 +108,8 @@ impl KeyQuery {
         let sources = FilteredSources::Key { key: self.key.into_key()?, from: self.from };
         let found = self.options.read(client, sources).await?;
         let next = found.next.first().ok_or(ReplyError::Missing { name: "next" })?.1;
-        Ok(KeyEvents {
-            events: found.events,
-            next,
-            has_more: found.has_more,
-            trimmed: found.trimmed,
-        })
+        let FoundEvents { events, has_more, trimmed, .. } = found;
+        Ok(KeyEvents { events, next, has_more, trimmed })
     }
 
     pub(crate) async fn read_all_pages<C: SierraAnyCommandExt + ?Sized>(

@@ -119,12 +119,8 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
     }
 
     async fn send(self) -> Result<Value, ClientError> {
-        let read = ERead {
-            sources: self.sources?,
-            count: self.count,
-            bytes: self.max_bytes,
-            block_ms: block_ms(self.wait),
-        };
+        let (sources, block_ms) = (self.sources?, block_ms(self.wait));
+        let read = ERead { sources, count: self.count, bytes: self.max_bytes, block_ms };
         self.client.run(Command::ERead(read)).await
     }
 }

@@ -109,10 +109,8 @@ pub(crate) async fn load<C: SierraAnyCommandExt + ?Sized>(
     }
     tail.extend_back_to(0).await?;
     if tail.first > 0 {
-        return Err(ClientError::Trimmed {
-            stream_id: stream_id.to_owned(),
-            first_version: tail.first,
-        });
+        let stream_id = stream_id.to_owned();
+        return Err(ClientError::Trimmed { stream_id, first_version: tail.first });
     }
     Ok(tail.into_loaded(None, 0))
 }

@@ -129,10 +129,8 @@ impl ServerOptions {
 
     /// Changes a setting of the configuration, such as `auth.password`.
     pub fn setting(mut self, name: &str, value: impl fmt::Display) -> Self {
-        self.variables.push((
-            format!("SIERRA_{}", name.to_uppercase().replace('.', "__")),
-            value.to_string(),
-        ));
+        let variable = format!("SIERRA_{}", name.to_uppercase().replace('.', "__"));
+        self.variables.push((variable, value.to_string()));
         self
     }
 

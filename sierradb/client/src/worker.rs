@@ -191,12 +191,8 @@ async fn park(
     sequence: u64,
     reason: String,
 ) -> Result<(), ClientError> {
-    let park = EGroup::Park {
-        group: group::parse_group_name(group)?,
-        delivery,
-        sequence,
-        reason: reason.into(),
-    };
+    let name = group::parse_group_name(group)?;
+    let park = EGroup::Park { group: name, delivery, sequence, reason: reason.into() };
     let error = match client.send_once(&park.into()).await {
         Ok(reply) => return group::expect_ok(&reply),
         Err(error) => error,

@@ -42,11 +42,8 @@ impl ServerConnection {
             client = client.dial(dial);
         }
         Box::pin(async {
-            let server = Self {
-                client: client.connect().await?,
-                prefixes: None,
-                lacks_info: Arc::default(),
-            };
+            let client = client.connect().await?;
+            let server = Self { client, prefixes: None, lacks_info: Arc::default() };
             let hello = server.call(&["HELLO", "3", "SETNAME", CLIENT_NAME]).await?;
             let prefixes = field(&hello, "read_prefixes").items().ok();
             Ok(Self { prefixes: prefixes.map(|it| it.iter().map(text).collect()), ..server })

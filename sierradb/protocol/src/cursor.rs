@@ -131,12 +131,10 @@ fn database_bits(database: Uuid) -> u64 {
 fn compute_seal(turn: u16, positions: &[u64], name: u64) -> u64 {
     let numbers = std::iter::once(u64::from(turn)).chain(positions.iter().copied());
     // 64-bit FNV-1a, folded to 32 bits. It misses a modification about once in four billion times.
-    let hash = numbers
-        .chain([name])
-        .flat_map(u64::to_le_bytes)
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        });
+    let bytes = numbers.chain([name]).flat_map(u64::to_le_bytes);
+    let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
     SEAL_FLAG | name | ((hash ^ (hash >> 32)) & CHECKSUM_MASK)
 }
 

@@ -166,11 +166,8 @@ mod tests {
 
     #[test]
     fn only_the_documented_codes_are_retryable() {
-        let words: Vec<_> = ErrorCode::ALL
-            .into_iter()
-            .filter(|c| c.is_retryable())
-            .map(ErrorCode::as_str)
-            .collect();
+        let retryable = ErrorCode::ALL.into_iter().filter(|c| c.is_retryable());
+        let words: Vec<_> = retryable.map(ErrorCode::as_str).collect();
         assert_eq!(words, ["TRYAGAIN", "CLUSTERDOWN", "TIMEOUT", "MISCONF", "READERR"]);
     }
 }

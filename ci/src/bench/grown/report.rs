@@ -96,10 +96,8 @@ pub(super) fn markdown(results: &Results) -> (String, usize) {
     let names = || results.sides.iter().map(|side| side.name.clone());
     page.head("Medians (CPU time per request)", names());
     for compared in &results.compared {
-        let both = compared
-            .medians(|it| it.figure)
-            .into_iter()
-            .zip(compared.medians(|it| it.processor_micros));
+        let figures = compared.medians(|it| it.figure);
+        let both = figures.into_iter().zip(compared.medians(|it| it.processor_micros));
         let cells = both
             .map(|(value, each)| format!("{} ({each:.1} µs)", figure(compared.row.work, value)));
         page.line(compared.row.name, cells);
@@ -121,10 +119,8 @@ impl Comparison {
 
 impl Page {
     fn fills(&mut self, sides: &[FillStats]) {
-        self.head(
-            "After the fill",
-            ["events", "fill rate", "memory", "segments", "log"].map(String::from),
-        );
+        let headings = ["events", "fill rate", "memory", "segments", "log"].map(String::from);
+        self.head("After the fill", headings);
         for side in sides {
             let all =
                 [side.events.to_string(), format!("{:.0}/s", side.rate), mib(side.resident_bytes)];
@@ -196,10 +192,8 @@ impl Page {
         }
         if let Some(limit) = used.limit_bytes.map(in_mib) {
             let over = in_mib(used.peak_bytes) - limit;
-            self.line(
-                &format!("peak minus `memory.limit_bytes` of {limit:.0} MiB, MiB"),
-                [format!("{over:+.0}")],
-            );
+            let label = format!("peak minus `memory.limit_bytes` of {limit:.0} MiB, MiB");
+            self.line(&label, [format!("{over:+.0}")]);
         }
         self.text.push_str(
             "\nStartup is the time to the first reply. Writes are measured during the fill and include the zeros that preallocate the log; `--set segment.preallocate=reserve` avoids those.\n",

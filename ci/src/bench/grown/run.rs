@@ -131,16 +131,9 @@ impl<'a> Run<'a> {
         };
         let method = self.describe_method(many_events);
         let scale = self.growth.scale;
-        Ok(report::markdown(&Results {
-            scale,
-            method,
-            sides,
-            compared,
-            footprint,
-            searches,
-            after_stop,
-            after_kill,
-        }))
+        let results =
+            Results { scale, method, sides, compared, footprint, searches, after_stop, after_kill };
+        Ok(report::markdown(&results))
     }
 
     fn grown_dir(&self) -> Result<PathBuf, Failure> {

@@ -100,11 +100,8 @@ pub(super) fn segments(run: &mut Run<'_>) -> Result<(), Failure> {
     let (idle, busy) = (second.rates_since(&first), third.rates_since(&second));
     let extra = Vec::from_iter(busy.iter().zip(&idle).map(|(busy, idle)| (busy - idle) / rate));
     if let ([all, with_data, cpu @ ..], [idle, ..]) = (extra.as_slice(), idle.as_slice()) {
-        run.check_target(
-            "TCP segments per append, above the idle rate",
-            *all,
-            Some(Threshold::AtMost(SEGMENTS_MAX)),
-        );
+        let threshold = Some(Threshold::AtMost(SEGMENTS_MAX));
+        run.check_target("TCP segments per append, above the idle rate", *all, threshold);
         run.list("those that carry data", &[*with_data]);
         run.plot("messages per append", *with_data);
         run.list("CPU time of each node per append, above the idle rate, µs", cpu);
@@ -144,10 +141,7 @@ impl Usage {
 
     fn rates_since(&self, earlier: &Self) -> Vec<f64> {
         let seconds = (self.at - earlier.at).as_secs_f64();
-        self.counters
-            .iter()
-            .zip(&earlier.counters)
-            .map(|(now, then)| (now - then) / seconds)
-            .collect()
+        let pairs = self.counters.iter().zip(&earlier.counters);
+        pairs.map(|(now, then)| (now - then) / seconds).collect()
     }
 }

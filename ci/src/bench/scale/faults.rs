@@ -97,11 +97,8 @@ pub(super) fn slow_node(run: &mut Run<'_>) -> Result<(), Failure> {
             nodes.check_proxies().map(|()| median_value(&times))
         })?;
     let ratio = median_value(&slow) / median_value(&healthy);
-    run.check_target(
-        "`EGROUP READ` beside a slow node, against none",
-        ratio,
-        Some(Threshold::AtMost(SLOWDOWN_MAX)),
-    );
+    let threshold = Some(Threshold::AtMost(SLOWDOWN_MAX));
+    run.check_target("`EGROUP READ` beside a slow node, against none", ratio, threshold);
     run.list("p50 in each round without a slow node, ms", &healthy);
     run.list("p50 with a slow node, ms", &slow);
     run.list("longest with a slow node, ms", &longest);

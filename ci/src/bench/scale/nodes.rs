@@ -69,13 +69,8 @@ impl Nodes {
             ];
             let dir = bench.dir.join(format!("{count}-{index}-{}", address.port()));
             let flags = [common.as_slice(), &own].concat();
-            starting.push(StartingServer::spawn(
-                &bench.ours()?.binary,
-                &dir,
-                0,
-                &flags,
-                &settings,
-            )?);
+            let server = StartingServer::spawn(&bench.ours()?.binary, &dir, 0, &flags, &settings)?;
+            starting.push(server);
             retry(|| TcpStream::connect(address).map_err(failed(address)))?;
             nodes.ports.push(address.port());
             if round_trip_ms.is_some() {
@@ -141,12 +136,8 @@ impl Nodes {
         let addresses = Vec::from_iter(self.servers.iter().map(|it| it.address));
         let until = StopCondition::Requests(events * PARTITIONS as u64);
         let list = (0..PARTITIONS).map(|it| encode(&append(it))).collect();
-        load::run(
-            &addresses,
-            Load { clients: 16, pipeline: PIPELINE, until },
-            &mut RequestLists(vec![list]),
-        )
-        .map(drop)
+        let load = Load { clients: 16, pipeline: PIPELINE, until };
+        load::run(&addresses, load, &mut RequestLists(vec![list])).map(drop)
     }
 
     pub(super) fn cpu_micros(&self) -> Result<Vec<f64>, Failure> {

@@ -34,11 +34,8 @@ pub(super) fn replay(run: &mut Run<'_>) -> Result<(), Failure> {
         Ok(events as f64 / start.elapsed().as_secs_f64())
     })?;
     let ratio = median_value(&many) / median_value(&three);
-    run.check_target(
-        "rate of `EPSUB *`, against three nodes",
-        ratio,
-        Some(Threshold::AtLeast(REPLAY_MIN)),
-    );
+    let threshold = Some(Threshold::AtLeast(REPLAY_MIN));
+    run.check_target("rate of `EPSUB *`, against three nodes", ratio, threshold);
     run.list("events/s in each round", &many);
     run.list("the same on three nodes", &three);
     Ok(())
@@ -58,11 +55,8 @@ pub(super) fn capacity(run: &mut Run<'_>) -> Result<(), Failure> {
         Ok(highest(&used))
     })?;
     let mark = (run.count == 9).then_some(Threshold::AtLeast(CAPACITY_MIN));
-    run.check_target(
-        "capacity by the busiest node, against three nodes",
-        median_value(&three) / median_value(&many),
-        mark,
-    );
+    let ratio = median_value(&three) / median_value(&many);
+    run.check_target("capacity by the busiest node, against three nodes", ratio, mark);
     if let Some(count) =
         sides.iter().map(|it| it.total("total_forwarded_requests")).sum::<Option<u64>>()
     {

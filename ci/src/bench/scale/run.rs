@@ -71,11 +71,8 @@ pub(in crate::bench) fn measure(bench: &Bench<'_>) -> Result<(String, usize), Fa
 
 impl Run<'_> {
     pub(super) fn check_target(&mut self, name: &str, value: f64, mark: Option<Threshold>) {
-        let cell = format!(
-            "**{}**{}",
-            (value * 100.0).round() / 100.0,
-            self.page.check_target(value, mark)
-        );
+        let rounded = (value * 100.0).round() / 100.0;
+        let cell = format!("**{rounded}**{}", self.page.check_target(value, mark));
         self.page.line(name, [cell]);
     }
 

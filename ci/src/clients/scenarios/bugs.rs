@@ -90,7 +90,7 @@ const EDITS: &[Edit] = &[
             for word in words.args_iter() {
                 let redis::Arg::Simple(word) = word else { continue };
                 match *may_be_stored && how.write_id.map(str::as_bytes) == Some(word) {
-                    true => new.arg(crate::ambient::random_name()),
+                    true => new.arg(crate::system::random_name()),
                     false => new.arg(word),
                 };
             }

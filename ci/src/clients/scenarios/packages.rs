@@ -55,11 +55,8 @@ impl Package {
             }
             (Self::TypeScript, _) if folder.exists() && has("npm") => {
                 if !folder.join("node_modules").exists() {
-                    shell::step(
-                        &folder,
-                        "npm",
-                        &["install", "--loglevel=error", "--no-audit", "--no-fund"],
-                    )?;
+                    let arguments = ["install", "--loglevel=error", "--no-audit", "--no-fund"];
+                    shell::step(&folder, "npm", &arguments)?;
                 }
                 shell::step(&folder, "npm", &["run", "--silent", "build"])?;
                 (vec!["node".to_owned()], folder.join("tests/driver.mjs"))
@@ -73,11 +70,8 @@ impl Package {
                 let target =
                     if root.starts_with(work) { work.join("bugs-target") } else { target(root) };
                 let flag = format!("--target-dir={}", target.display());
-                shell::step(
-                    root,
-                    "cargo",
-                    &["build", "--quiet", "--workspace", "--example=driver", &flag],
-                )?;
+                let arguments = ["build", "--quiet", "--workspace", "--example=driver", &flag];
+                shell::step(root, "cargo", &arguments)?;
                 (Vec::new(), target.join("debug/examples/driver"))
             }
         };

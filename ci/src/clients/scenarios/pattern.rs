@@ -26,11 +26,8 @@ pub(super) fn check(path: &str, pattern: &Value, found: &Value) -> Result<(), Fa
     if matches {
         return Ok(());
     }
-    Err(Failure::Mismatch(format!(
-        "{path} is {:.500}, not {:.500}",
-        found.to_string(),
-        pattern.to_string()
-    )))
+    let (found, pattern) = (found.to_string(), pattern.to_string());
+    Err(Failure::Mismatch(format!("{path} is {found:.500}, not {pattern:.500}")))
 }
 
 /// Returns a field of an object, or the length, an item or a column of a list. A missing one is null.

@@ -58,11 +58,8 @@ impl Proxy {
             proxy.addresses.push(listener.local_addr()?);
             let traffic = Arc::clone(&proxy.traffic);
             thread::spawn(move || {
-                for client in listener
-                    .incoming()
-                    .map_while(Result::ok)
-                    .take_while(|_| !lock(&traffic).is_closed)
-                {
+                let clients = listener.incoming().map_while(Result::ok);
+                for client in clients.take_while(|_| !lock(&traffic).is_closed) {
                     let traffic = Arc::clone(&traffic);
                     thread::spawn(move || relay(&client, node, port, &traffic));
                 }

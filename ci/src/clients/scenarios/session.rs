@@ -33,13 +33,8 @@ impl Session {
         let proxy = Proxy::start(&ports)
             .map_err(|source| Failure::Start { command: "bind".to_owned(), source })?;
         let driver = Driver::start(program, &database.dir)?;
-        Ok(Self {
-            program: program.clone(),
-            driver,
-            proxy,
-            variables: Variables::default(),
-            failure: None,
-        })
+        let variables = Variables::default();
+        Ok(Self { program: program.clone(), driver, proxy, variables, failure: None })
     }
 
     fn addresses(&self, count: usize) -> Value {

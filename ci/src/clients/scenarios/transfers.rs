@@ -62,10 +62,8 @@ pub(super) fn run(
             let open = json!({"call": "append", "stream": name, "id": name, "events": [1], "repeat": OPENING});
             session.step(database, &open)?;
         }
-        session.step(
-            database,
-            &json!({"call": "connect", "timeout": TIMEOUT_SECONDS, "eventually": true}),
-        )?;
+        let connect = json!({"call": "connect", "timeout": TIMEOUT_SECONDS, "eventually": true});
+        session.step(database, &connect)?;
     }
     let mut random = Random(mix(seed));
     let (mut entries, mut faults) = (Vec::new(), Vec::new());

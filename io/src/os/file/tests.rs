@@ -184,10 +184,8 @@ fn a_full_device_reports_enospc_and_does_not_poison_the_file() {
 fn a_failed_sync_poisons_every_handle_of_the_file() {
     let disk = OsDisk::new();
     // Syncing `/dev/full` always fails.
-    let (one, other) = (
-        open(&disk, "/dev/full", OpenOptions::WRITE),
-        open(&disk, "/dev/full", OpenOptions::OPEN_OR_CREATE),
-    );
+    let one = open(&disk, "/dev/full", OpenOptions::WRITE);
+    let other = open(&disk, "/dev/full", OpenOptions::OPEN_OR_CREATE);
     let failed = wait(one.sync_data()).unwrap_err();
     assert_eq!((failed.op, failed.kind), (DiskOp::Sync, DiskErrorKind::Other));
     let later = open(&disk, "/dev/full", OpenOptions::WRITE);

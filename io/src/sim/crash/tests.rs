@@ -10,11 +10,8 @@ use crate::{File, OpenOptions};
 const LOG: &str = "/log";
 
 fn config(permille: u32) -> SimConfig {
-    SimConfig {
-        survival: SurvivalRate::Permille(permille),
-        yields: YieldRate::Never,
-        ..SimConfig::default()
-    }
+    let survival = SurvivalRate::Permille(permille);
+    SimConfig { survival, yields: YieldRate::Never, ..SimConfig::default() }
 }
 
 async fn open(host: &SimHost) -> Arc<dyn File> {

@@ -277,10 +277,8 @@ fn a_full_disk_rejects_growth_until_enough_space_is_free() {
         let refused = io.disk().open(Path::new("/new"), OpenOptions::CREATE_NEW).await;
         assert_eq!(refused.err().unwrap().kind, DiskErrorKind::NoSpace, "1,000 are not enough");
         let to = Path::new("/renamed");
-        assert_eq!(
-            io.disk().rename(Path::new(LOG), to).await.unwrap_err().kind,
-            DiskErrorKind::NoSpace
-        );
+        let error = io.disk().rename(Path::new(LOG), to).await.unwrap_err();
+        assert_eq!(error.kind, DiskErrorKind::NoSpace);
         file.set_len(8_192).await.unwrap();
         io.disk().rename(Path::new(LOG), to).await.unwrap();
         host.inject(Fault::Fill { free_bytes: 10 });

@@ -343,10 +343,8 @@ fn probe_keeps_randomized_limits_in_range_and_enables_only_the_configured_bugs()
 
 #[test]
 fn disks_can_be_swapped_and_wiped() {
-    let (left, right) = (
-        SimHost::new(1, SimConfig::default()),
-        SimHost::new(1, SimConfig { host: 1, ..SimConfig::default() }),
-    );
+    let left = SimHost::new(1, SimConfig::default());
+    let right = SimHost::new(1, SimConfig { host: 1, ..SimConfig::default() });
     left.put_file("/a/b/left", b"left");
     right.put_file("/right", b"right");
     left.swap_disks(&right);

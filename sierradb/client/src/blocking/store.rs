@@ -79,10 +79,8 @@ impl<E> Store<E> {
     ) -> Result<Receipt, X> {
         let mut call = TransactCall::new(&self.inner.scope, id)?;
         loop {
-            let decided = decide(&Transaction {
-                inner: call.begin(&self.inner),
-                runtime: Arc::clone(&self.runtime),
-            });
+            let inner = call.begin(&self.inner);
+            let decided = decide(&Transaction { inner, runtime: Arc::clone(&self.runtime) });
             match self.runtime.block_on(call.finish(decided.is_ok()))? {
                 Outcome::Stored(receipt) => return Ok(receipt),
                 Outcome::NothingStored(receipt) => return decided.map(|()| receipt),
@@ -118,10 +116,8 @@ impl<E> Store<E> {
 
     /// Creates or opens a consumer group. See [`store::Store::group`].
     pub fn group(&self, name: &str, options: GroupOptions) -> Result<Group<E>, Error> {
-        Ok(Group {
-            inner: self.runtime.block_on(self.inner.group(name, options))?,
-            runtime: Arc::clone(&self.runtime),
-        })
+        let inner = self.runtime.block_on(self.inner.group(name, options))?;
+        Ok(Group { inner, runtime: Arc::clone(&self.runtime) })
     }
 
     /// Returns the commands for erasure, retention and the cluster. See [`store::Store::admin`].
@@ -221,10 +217,8 @@ impl<E> Group<E> {
     where
         E: Send + 'static,
     {
-        Ok(Worker {
-            inner: self.inner.start(options, wrap_blocking(handler))?,
-            runtime: Arc::clone(&self.runtime),
-        })
+        let inner = self.inner.start(options, wrap_blocking(handler))?;
+        Ok(Worker { inner, runtime: Arc::clone(&self.runtime) })
     }
 
     /// Starts a worker that passes lists of events. See [`store::Group::start_batches`].
@@ -236,10 +230,8 @@ impl<E> Group<E> {
     where
         E: Send + 'static,
     {
-        Ok(Worker {
-            inner: self.inner.start_batches(options, wrap_blocking(handler))?,
-            runtime: Arc::clone(&self.runtime),
-        })
+        let inner = self.inner.start_batches(options, wrap_blocking(handler))?;
+        Ok(Worker { inner, runtime: Arc::clone(&self.runtime) })
     }
 
     /// Waits until the group has handled a write. See [`store::Group::wait`].

@@ -24,13 +24,9 @@ pub struct Admin(pub(super) KeyedSession);
 impl Admin {
     async fn run(&self, command: AnyCommand) -> Result<Value, Error> {
         let block = blocking_time(&command).unwrap_or_default();
-        self.0
-            .session
-            .send(
-                convert::encode_command(&command),
-                SendOptions { channel: ConnectionKind::Dedicated, block, ..SendOptions::default() },
-            )
-            .await
+        let options =
+            SendOptions { channel: ConnectionKind::Dedicated, block, ..SendOptions::default() };
+        self.0.session.send(convert::encode_command(&command), options).await
     }
 
     async fn run_cluster_command(&self, command: ECluster) -> Result<Value, Error> {

@@ -63,11 +63,8 @@ impl WorkerContext {
             return Ok(());
         };
         let mut words = words!["EGROUP", "READ", &self.group, consumer, "WITHPOSITION"];
-        words.arg((
-            "BLOCK",
-            milliseconds(WORKER_BLOCK_TIME),
-            (self.portion == HandlerInput::Batch).then_some("WHOLE"),
-        ));
+        let whole = (self.portion == HandlerInput::Batch).then_some("WHOLE");
+        words.arg(("BLOCK", milliseconds(WORKER_BLOCK_TIME), whole));
         let renewed = Stopwatch::start();
         let Some(batch) = GroupBatch::read(&self.send(words, WORKER_BLOCK_TIME).await?)? else {
             return Ok(());
@@ -99,12 +96,8 @@ impl WorkerContext {
 
     async fn run_handler(&self, events: Vec<RawEvent>) -> Result<(), HandlerError> {
         let mut handled = pin!(async {
-            let span = self
-                .session
-                .hooks
-                .span
-                .as_ref()
-                .map_or_else(Span::none, |hook| hook(&self.group, &events));
+            let hook = self.session.hooks.span.as_ref();
+            let span = hook.map_or_else(Span::none, |hook| hook(&self.group, &events));
             let handling = span.in_scope(|| (self.handler)(events))?;
             handling.instrument(span).await
         });
@@ -233,10 +226,8 @@ impl Lease {
     async fn send(&self, words: Cmd) -> Result<Value, Error> {
         let target = Target::Partition(self.delivery.partition);
         let channel = ConnectionKind::Worker(self.job.worker.stop_signal());
-        self.job
-            .session
-            .send(words, SendOptions { target, channel, ..SendOptions::default() })
-            .await
+        let options = SendOptions { target, channel, ..SendOptions::default() };
+        self.job.session.send(words, options).await
     }
 
     fn abandon(&self, error: Error) {

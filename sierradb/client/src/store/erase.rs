@@ -82,11 +82,7 @@ pub(super) async fn send(
 ) -> Result<Erased, Error> {
     words.arg(scope.key_arguments()).arg(reason.map(|it| ("REASON", it)));
     let target = scope.key.as_deref().or(stream).map_or(Target::Database, Target::Name);
-    let how = SendOptions {
-        target,
-        channel: ConnectionKind::Dedicated,
-        block: REMOVAL_TIMEOUT,
-        ..SendOptions::default()
-    };
+    let channel = ConnectionKind::Dedicated;
+    let how = SendOptions { target, channel, block: REMOVAL_TIMEOUT, ..SendOptions::default() };
     Ok(Erased::read(&scope.session.send(words, how).await?)?)
 }

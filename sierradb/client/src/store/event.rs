@@ -161,7 +161,7 @@ impl Metadata {
         Vec::new()
     }
 
-    pub(super) fn is_same_event(left: &[u8], right: &[u8]) -> bool {
+    pub(super) fn is_same(left: &[u8], right: &[u8]) -> bool {
         left == right
     }
 }
@@ -188,13 +188,8 @@ pub(super) fn encode<E>(
             .encode(&data)
             .map_err(|error| Error::invalid(format!("failed to encode an event: {error}")))?;
         let metadata = metadata.encode(call);
-        encoded.push(EncodedEvent {
-            stream: stream.to_owned(),
-            event_type,
-            payload,
-            metadata,
-            tags,
-        });
+        let stream = stream.to_owned();
+        encoded.push(EncodedEvent { stream, event_type, payload, metadata, tags });
     }
     Ok(encoded)
 }

@@ -48,10 +48,8 @@ impl<E> Group<E> {
             }
         }
         let filter = filter::to_arguments(&filter.unwrap_or_default())?;
-        match group
-            .send("CREATE", (start.unwrap_or(Start::Earliest).to_arguments(), settings.0, filter))
-            .await
-        {
+        let start = start.unwrap_or(Start::Earliest).to_arguments();
+        match group.send("CREATE", (start, settings.0, filter)).await {
             Err(Error::Denied { message, code }) => Err(Error::Denied {
                 message: message + "; to open an existing group, pass no options",
                 code,
@@ -137,14 +135,8 @@ impl<E> Group<E> {
                     timeout: Some(left),
                     ..SendOptions::blocking(left.min(READ_BLOCK_TIME))
                 };
-                let words = words![
-                    "EGROUP",
-                    "WAIT",
-                    name,
-                    partition.get(),
-                    sequence,
-                    milliseconds(how.block)
-                ];
+                let block_ms = milliseconds(how.block);
+                let words = words!["EGROUP", "WAIT", name, partition.get(), sequence, block_ms];
                 if self.store.scope.session.send(words, how).await?.boolean()? {
                     break;
                 }

@@ -216,12 +216,8 @@ impl ReadCursor {
             (true, start) => vec!["-", start.unwrap_or("+"), "REV"],
             (false, start) => vec![start.unwrap_or("0"), "+"],
         };
-        let reply = scope
-            .request(
-                words!["ESCAN", stream, range, scope.key_arguments(), "COUNT", PAGE_EVENTS],
-                stream,
-            )
-            .await?;
+        let words = words!["ESCAN", stream, range, scope.key_arguments(), "COUNT", PAGE_EVENTS];
+        let reply = scope.request(words, stream).await?;
         if self.follows
             && let Ok(next) = Fields::of(&reply)?.get("ahead").and_then(Value::number::<u64>)
         {

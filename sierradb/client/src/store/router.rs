@@ -234,12 +234,9 @@ async fn fetch_led_buckets(
         // A firewall may have dropped them too.
         Err(_) => client.close_idle().await,
     }
-    Ok(Fields::of(&hello?)?
-        .get("leads")?
-        .items()?
-        .iter()
-        .map(Value::number)
-        .collect::<Result<_, _>>()?)
+    let hello = hello?;
+    let leads = Fields::of(&hello)?.get("leads")?.items()?;
+    Ok(leads.iter().map(Value::number).collect::<Result<_, _>>()?)
 }
 
 fn age(since: Option<Stopwatch>) -> Duration {

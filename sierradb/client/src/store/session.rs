@@ -123,8 +123,8 @@ impl Session {
         if session.client.node_count() > 1 && options.route.unwrap_or(session.is_single) {
             // Each node gets its own shared connection from now on.
             session.client.disconnect().await;
-            let patience = session.timeout / ATTEMPTS_PER_TIMEOUT;
-            session.router = Some(Router::new(session.client.clone(), layout, patience));
+            let timeout = session.timeout / ATTEMPTS_PER_TIMEOUT;
+            session.router = Some(Router::new(session.client.clone(), layout, timeout));
         }
         Ok(Arc::new(session))
     }
@@ -174,15 +174,9 @@ impl Session {
                 "{name} would change a shared connection: use the redis crate for it"
             )));
         }
-        self.send(
-            words![words],
-            SendOptions {
-                channel: ConnectionKind::Dedicated,
-                is_once: true,
-                ..SendOptions::default()
-            },
-        )
-        .await
+        let channel = ConnectionKind::Dedicated;
+        let options = SendOptions { channel, is_once: true, ..SendOptions::default() };
+        self.send(words![words], options).await
     }
 
     pub(super) fn request<'a>(
@@ -282,7 +276,7 @@ impl Session {
     ) -> Result<Result<Value, Error>, Error> {
         let client = &self.client;
         let is_shared = matches!(how.channel, ConnectionKind::Shared);
-        let patience = self.timeout / ATTEMPTS_PER_TIMEOUT;
+        let timeout = self.timeout / ATTEMPTS_PER_TIMEOUT;
         let connect = async {
             if is_shared {
                 client.connection(node).await
@@ -292,7 +286,7 @@ impl Session {
         };
         // Requests take turns to open the shared connection, so the timeout of each turn does not bound this wait.
         // Those for a given node must leave time to try another.
-        let limit = if node.is_some() { patience } else { left.saturating_add(patience) };
+        let limit = if node.is_some() { timeout } else { left.saturating_add(timeout) };
         self.check_open()?;
         // The connection is usually open, and then it needs no timer.
         let mut connect = std::pin::pin!(connect);
@@ -305,7 +299,7 @@ impl Session {
         let mut connection = connected
             .map_err(|error| Error::unavailable(format!("failed to connect: {error}")))?
             .map_err(Error::from_connect_error)?;
-        let reply = connection.send(words, patience.saturating_add(how.block)).await;
+        let reply = connection.send(words, timeout.saturating_add(how.block)).await;
         match reply {
             Err(ClientError::Connection(_)) => {
                 connection.retire();

@@ -176,12 +176,8 @@ impl Decision {
             )?;
             if actual != *version {
                 let message = format!("stream {stream:?} has changed during the decision");
-                return Ok(Some(Error::wrong_version(
-                    message,
-                    stream,
-                    expected_version(*version),
-                    actual.into(),
-                )));
+                let expected = expected_version(*version);
+                return Ok(Some(Error::wrong_version(message, stream, expected, actual.into())));
             }
         }
         for (selector, start) in &self.queries {
@@ -268,10 +264,8 @@ impl<'a> TransactCall<'a> {
         }
         match write(scope, &self.id, decision.checks()?, &decision.events, None).await {
             Err(error @ Error::DuplicateId { .. }) => {
-                find_receipt(scope, &self.id, self.stream.as_deref())
-                    .await?
-                    .map(Outcome::Stored)
-                    .ok_or(error)
+                let receipt = find_receipt(scope, &self.id, self.stream.as_deref()).await?;
+                receipt.map(Outcome::Stored).ok_or(error)
             }
             Err(conflict @ Error::Conflict { sequence, .. }) => {
                 // With unchanged reads, another run would break `require_none` again.

@@ -71,10 +71,8 @@ impl Worker {
             handler_timeout,
         });
         for _ in 0..concurrency {
-            let (job, running) = (
-                Arc::clone(&job),
-                ConsumerGuard { worker: worker.clone(), _receiver: running.clone() },
-            );
+            let job = Arc::clone(&job);
+            let running = ConsumerGuard { worker: worker.clone(), _receiver: running.clone() };
             session.workers.runtime.spawn(CURRENT_WORKER.scope(worker.clone(), async move {
                 consumer::run(job).await;
                 drop(running);

@@ -72,11 +72,8 @@ pub(super) async fn write(
         }
         bytes += stream.len() + event_type.len() + payload.len() + metadata.len();
     }
-    let channel = if bytes > SHARED_WRITE_MAX_BYTES {
-        ConnectionKind::Dedicated
-    } else {
-        ConnectionKind::Shared
-    };
+    let is_large = bytes > SHARED_WRITE_MAX_BYTES;
+    let channel = if is_large { ConnectionKind::Dedicated } else { ConnectionKind::Shared };
     let target = events.first().map_or(Target::Database, |it| scope.target(&it.stream));
     let how =
         SendOptions { target, channel, timeout, write_id: Some(id), ..SendOptions::default() };
@@ -119,10 +116,8 @@ pub(super) async fn find_receipt(
     id: &str,
     stream: Option<&str>,
 ) -> Result<Option<Receipt>, Error> {
-    find_write(scope, &write_id(Some(id))?, stream)
-        .await?
-        .map(|reply| parse_receipt(scope, id, &reply))
-        .transpose()
+    let found = find_write(scope, &write_id(Some(id))?, stream).await?;
+    found.map(|reply| parse_receipt(scope, id, &reply)).transpose()
 }
 
 async fn find_write(
@@ -157,13 +152,8 @@ async fn find_identical_write(
     }
     let mut compared = 0;
     while let (Some(next), Some(last)) = (stored.get(compared), stored.last()) {
-        let words = words![
-            "ESCAN",
-            stream,
-            next.stream_version,
-            last.stream_version,
-            scope.key_arguments()
-        ];
+        let (start, end) = (next.stream_version, last.stream_version);
+        let words = words!["ESCAN", stream, start, end, scope.key_arguments()];
         let page = TaggedBatch::read(&scope.request(words, stream).await?)?;
         if page.trimmed > 0 || (page.events.is_empty() && !page.has_more) {
             return Ok(None);

@@ -39,10 +39,8 @@ impl Connections {
     pub(crate) fn open(&self) -> Connection {
         let mut table = self.table();
         if table.entries.len() + 1 >= MAX_CONNECTIONS {
-            let anonymous = table
-                .entries
-                .iter()
-                .filter_map(|(number, it)| Some((it.anonymous_since?, *number)));
+            let entries = table.entries.iter();
+            let anonymous = entries.filter_map(|(number, it)| Some((it.anonymous_since?, *number)));
             let oldest = anonymous.min();
             if let Some(entry) = oldest.and_then(|(_, number)| table.entries.remove(&number)) {
                 entry.displaced.notify_one();

@@ -96,10 +96,8 @@ pub(super) async fn send_event_bytes(visit: &mut PageRequest) -> Result<Response
         _ => ("payload", event.payload),
     };
     let body = Bytes::from_owner(DownloadBody { bytes, _permit: permit });
-    Ok(as_attachment(
-        buffered(StatusCode::OK, "application/octet-stream", body),
-        &format!("{}-{part}.bin", event.event_id),
-    ))
+    let response = buffered(StatusCode::OK, "application/octet-stream", body);
+    Ok(as_attachment(response, &format!("{}-{part}.bin", event.event_id)))
 }
 
 async fn find_event(source: &ListSource, place: ListPosition) -> Result<Option<TaggedEvent>> {

@@ -70,13 +70,8 @@ impl LiveView {
                 }
                 content => {
                     let goes_on = matches!(content, Ok(Content::Live(..)));
-                    (
-                        format_sse(
-                            "page",
-                            &page::render_page_element(self.route, visit, content).0,
-                        ),
-                        goes_on.then_some(self),
-                    )
+                    let element = page::render_page_element(self.route, visit, content);
+                    (format_sse("page", &element.0), goes_on.then_some(self))
                 }
             }
         }

@@ -73,14 +73,9 @@ pub(super) fn page_response(
     status: StatusCode,
     content: Result<Content>,
 ) -> Response {
-    buffered(
-        status,
-        HTML,
-        (layout::document_start(route, visit)
-            + &render_page_element(route, visit, content).0
-            + layout::DOCUMENT_END)
-            .into(),
-    )
+    let start = layout::document_start(route, visit);
+    let document = start + &render_page_element(route, visit, content).0 + layout::DOCUMENT_END;
+    buffered(status, HTML, document.into())
 }
 
 /// Renders the `#page` element, which live updates replace.

@@ -55,10 +55,8 @@ pub(crate) async fn respond(
             visit.form = Some(Link::parse("", &form.to_bytes()));
         }
         _ => {
-            return plain_text(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "This page does not accept that method.",
-            );
+            let text = "This page does not accept that method.";
+            return plain_text(StatusCode::METHOD_NOT_ALLOWED, text);
         }
     }
     if let Some((_, content_type, text)) = ASSETS.into_iter().find(|(it, ..)| *it == name) {
@@ -88,11 +86,8 @@ async fn log_in(visit: &PageRequest, form: &Link, headers: &HeaderMap) -> Respon
     let login = Login::new(user, form.get("password").unwrap_or_default());
     let Err(error) = verify_login(&visit.console, &login).await else {
         visit.login.iter().for_each(|earlier| visit.console.logins.end_session(earlier));
-        return with_header(
-            redirect(&next),
-            "set-cookie",
-            &visit.console.logins.start_session(login, headers),
-        );
+        let cookie = visit.console.logins.start_session(login, headers);
+        return with_header(redirect(&next), "set-cookie", &cookie);
     };
     let problem = match &error {
         PageError::Login => {

@@ -47,10 +47,9 @@ impl Bookmarks {
         }
         let find = |recent| lock(recent).find(text);
         let cursor = find(&self.opened).or_else(|| find(&self.offered)).ok_or_else(|| {
-            PageError::NotFound(
-                "The position in this URL has expired. Open the list again from the menu."
-                    .to_owned(),
-            )
+            let message =
+                "The position in this URL has expired. Open the list again from the menu.";
+            PageError::NotFound(message.to_owned())
         })?;
         lock(&self.opened).insert(text, &cursor);
         Ok(cursor)

@@ -131,10 +131,8 @@ pub(crate) async fn scan(
         match next {
             Some((_, track)) if rows.len() < limit => rows.extend(track.rows.pop_front()),
             _ => {
-                return Ok(ScanResult {
-                    rows,
-                    cursor: tracks.iter().map(TrackScanner::cursor).collect(),
-                });
+                let cursor = tracks.iter().map(TrackScanner::cursor).collect();
+                return Ok(ScanResult { rows, cursor });
             }
         }
     }
@@ -291,10 +289,8 @@ mod tests {
                     rows.reverse();
                 }
                 for (track, end) in log.ends.iter().enumerate() {
-                    let found = rows
-                        .iter()
-                        .filter(|it| it.place.track == track)
-                        .map(|it| it.place.position);
+                    let in_track = rows.iter().filter(|it| it.place.track == track);
+                    let found = in_track.map(|it| it.place.position);
                     assert!(
                         found.eq((0..*end).filter(|it| matches(*it))),
                         "{direction:?}, effort {effort}"

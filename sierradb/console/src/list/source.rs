@@ -140,10 +140,8 @@ impl ListSource {
             } else {
                 let mut found =
                     self.search(&place.track.to_string(), &position, &["COUNT", "1"]).await?;
-                (
-                    found.events.pop().filter(|it| it.partition_sequence == place.position),
-                    found.trimmed,
-                )
+                let event = found.events.pop().filter(|it| it.partition_sequence == place.position);
+                (event, found.trimmed)
             };
             event.ok_or_else(|| match trimmed {
                 0 => PageError::NotFound("There is no such event.".to_owned()),
@@ -204,10 +202,9 @@ pub(crate) fn key_arguments(link: &Link) -> Vec<&str> {
 }
 
 fn no_prefixes_error() -> PageError {
-    PageError::Denied(
-        "A list needs a pattern such as ~order-*. Enter the id of a stream in the search box"
-            .to_owned(),
-    )
+    let text =
+        "A list needs a pattern such as ~order-*. Enter the id of a stream in the search box";
+    PageError::Denied(text.to_owned())
 }
 
 fn stream_row(stream: &str, fields: &Value) -> Result<Row> {

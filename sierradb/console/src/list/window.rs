@@ -71,15 +71,8 @@ impl Window {
         }
         add_previews(source, &mut rows).await?;
         let has_newer = newer != ends;
-        Ok(Self {
-            rows,
-            older,
-            newer,
-            has_newer,
-            is_live: !is_pinned && !has_newer,
-            skipped: 0,
-            updates: 0,
-        })
+        let is_live = !is_pinned && !has_newer;
+        Ok(Self { rows, older, newer, has_newer, is_live, skipped: 0, updates: 0 })
     }
 
     /// Adds the events appended since the last update. If they exceed one page, keeps only the newest page and counts
@@ -180,10 +173,8 @@ fn parse_cursor(visit: &PageRequest, name: &str, ends: &[u64]) -> Result<Option<
         Some("end") => ends.to_vec(),
         Some(text) => {
             let text = visit.console.bookmarks.expand(text)?;
-            text.split('.')
-                .map(str::parse)
-                .collect::<Result<_, _>>()
-                .map_err(|_| invalid_param(name))?
+            let positions = text.split('.').map(str::parse);
+            positions.collect::<Result<_, _>>().map_err(|_| invalid_param(name))?
         }
     };
     let fits = cursor.len() == ends.len() && cursor.iter().zip(ends).all(|(it, end)| it <= end);

@@ -38,21 +38,10 @@ async fn append(visit: &mut PageRequest, values: &Link) -> Result<Link> {
     // Restore LF line breaks, because a browser sends each line break in a form as CRLF.
     let [payload, metadata] =
         ["payload", "metadata"].map(|it| values.get(it).unwrap_or_default().replace("\r\n", "\n"));
-    let mut request = vec![
-        "EAPPEND",
-        stream,
-        values.require("name")?,
-        "PAYLOAD",
-        &payload,
-        "METADATA",
-        &metadata,
-    ];
-    request.extend([
-        "EVENT_ID",
-        values.require("id")?.trim(),
-        "EXPECTED_VERSION",
-        values.require("expected")?.trim(),
-    ]);
+    let name = values.require("name")?;
+    let mut request = vec!["EAPPEND", stream, name, "PAYLOAD", &payload, "METADATA", &metadata];
+    request.extend(["EVENT_ID", values.require("id")?.trim()]);
+    request.extend(["EXPECTED_VERSION", values.require("expected")?.trim()]);
     request.extend(key_arguments(values));
     let appended = Appended::read(&server.call(&request).await?)?;
     Ok(Link::to_stream("event", stream, appended.partition_key)

@@ -118,11 +118,8 @@ fn is_stuck(bucket: &Value, node: &Value) -> bool {
 
 fn render_replica(bucket: &Value, node: &Value) -> Markup {
     let find = |list| {
-        field(bucket, list)
-            .items()
-            .ok()?
-            .iter()
-            .find(|it| number_field(it, "node_id") == number_field(node, "node_id"))
+        let replicas = field(bucket, list).items().ok()?;
+        replicas.iter().find(|it| number_field(it, "node_id") == number_field(node, "node_id"))
     };
     let (replica, role) = match (find("replicas"), find("learners")) {
         (Some(voter), _) => (voter, format_field(voter, "state")),

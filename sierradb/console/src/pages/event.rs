@@ -36,17 +36,12 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let (id, version, event_name) =
         (lossy_string(&event.stream_id), event.stream_version, lossy_string(&event.event_name));
     let stream = Link::to_stream("stream", &id, event.partition_key);
-    let has_newer = ListSource::for_stream(server.clone(), link)?
-        .end_cursor()
-        .await?
-        .iter()
-        .any(|end| *end > version + 1);
+    let ends = ListSource::for_stream(server.clone(), link)?.end_cursor().await?;
+    let has_newer = ends.iter().any(|end| *end > version + 1);
     let position = position::fetch_position(&server, &event).await?;
     let transaction = if_permitted(render_transaction(server, &event).await)?;
-    let (key, own_tags) = (
-        event.partition_key.to_string(),
-        event.tags.iter().map(|it| lossy_string(it)).collect::<Vec<_>>(),
-    );
+    let key = event.partition_key.to_string();
+    let own_tags: Vec<_> = event.tags.iter().map(|it| lossy_string(it)).collect();
     Ok(Content::Fixed(html! {
         div.heading {
             h1 { (user_text(&event_name)) }
@@ -89,10 +84,8 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
 }
 
 fn trimmed_page(link: &Link) -> Result<Content> {
-    let stream = link
-        .without(&["version", "payload", "metadata"])
-        .with_page("stream")
-        .with("order", "oldest");
+    let stream = link.without(&["version", "payload", "metadata"]);
+    let stream = stream.with_page("stream").with("order", "oldest");
     Ok(Content::Fixed(html! {
         div.heading {
             h1 { "Trimmed event" }
@@ -104,10 +97,8 @@ fn trimmed_page(link: &Link) -> Result<Content> {
 
 fn render_data_section(title: &str, bytes: &[u8], link: &Link) -> Markup {
     let (parameter, guess) = (title.to_lowercase(), PayloadFormat::guess(bytes));
-    let chosen = PayloadFormat::ALL
-        .into_iter()
-        .find(|it| link.get(&parameter) == Some(it.name()))
-        .unwrap_or(guess);
+    let name = link.get(&parameter);
+    let chosen = PayloadFormat::ALL.into_iter().find(|it| name == Some(it.name())).unwrap_or(guess);
     html! { section.part id=(parameter) {
         div.heading {
             h2 { (title) }
@@ -166,15 +157,8 @@ fn copy_arguments<'a>(event: &'a TaggedEvent, key: &'a str) -> Option<Vec<&'a st
             .ok()
             .filter(|it| !it.contains(|it: char| it.is_control() && it != '\n'))
     };
-    let mut arguments = vec![
-        "EWRITE",
-        "*",
-        "PARTITION_KEY",
-        key,
-        "EVENT",
-        text(&event.stream_id)?,
-        text(&event.event_name)?,
-    ];
+    let (stream, name) = (text(&event.stream_id)?, text(&event.event_name)?);
+    let mut arguments = vec!["EWRITE", "*", "PARTITION_KEY", key, "EVENT", stream, name];
     let parts = [("PAYLOAD", &event.payload), ("METADATA", &event.metadata)];
     for (word, bytes) in
         event.tags.iter().map(|tag| ("TAG", tag)).chain(parts).filter(|(_, it)| !it.is_empty())

@@ -43,14 +43,9 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         Some(own) => own.iter().cloned().collect(),
         None => {
             let start = vec![0; ends.len()];
-            let newest = scan(
-                &source,
-                &start..&ends,
-                Direction::Older,
-                CATEGORY_SAMPLE,
-                &Progress::default(),
-            )
-            .await?;
+            let progress = Progress::default();
+            let newest =
+                scan(&source, &start..&ends, Direction::Older, CATEGORY_SAMPLE, &progress).await?;
             let ids = newest.rows.iter().map(|row| row.stream.as_str());
             ids.chain(links.iter().filter_map(|it| it.get("stream"))).filter_map(category).collect()
         }

@@ -43,10 +43,8 @@ impl Traffic {
             let elapsed_ms = u64::try_from(time.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
             for ((now, before), series) in totals.iter().zip(before).zip(&mut self.series) {
                 // A server restart resets the counters, so the subtraction can underflow.
-                let rate = now
-                    .calls
-                    .checked_sub(before.calls)
-                    .map(|calls| (calls * 1_000).div_ceil(elapsed_ms));
+                let calls = now.calls.checked_sub(before.calls);
+                let rate = calls.map(|calls| (calls * 1_000).div_ceil(elapsed_ms));
                 for (samples, sample) in
                     series.iter_mut().zip([rate, rate.and(now.p99_since(before))])
                 {

@@ -31,22 +31,16 @@ impl Warnings {
         self.now_secs = now_secs;
         if let ranges @ 1.. = info.number("quarantined") {
             let first = info.text("damaged_0").replace(',', ", ");
-            self.add(
-                "bad",
-                "corruption",
-                &html! { "This node has " (plural(ranges, "corrupt range")) ": " (first) "." },
-            );
+            let sentence =
+                html! { "This node has " (plural(ranges, "corrupt range")) ": " (first) "." };
+            self.add("bad", "corruption", &sentence);
         }
         if let buckets @ 1.. = info.number("unavailable_buckets") {
-            let cause = info
-                .0
-                .get("append_refusing_cause")
-                .map_or("a problem of this node's disk", String::as_str);
-            self.add(
-                "bad",
-                "refused-appends",
-                &html! { "Appends are refused in " (plural(buckets, "bucket")) ": " (cause) "." },
-            );
+            let cause = info.0.get("append_refusing_cause");
+            let cause = cause.map_or("a problem of this node's disk", String::as_str);
+            let sentence =
+                html! { "Appends are refused in " (plural(buckets, "bucket")) ": " (cause) "." };
+            self.add("bad", "refused-appends", &sentence);
         }
         if let Ok(free @ ..DISK_FREE_BYTES) = info.text("disk_free_bytes").parse() {
             self.add("warn", "disk-space", &html! { "The disk has only " (size(free)) " free." });
@@ -62,11 +56,9 @@ impl Warnings {
                 &html! { "The server's TLS certificate has expired." },
             ),
             Ok(left @ ..CERTIFICATE_SECONDS) => {
-                self.add(
-                    "warn",
-                    "certificates",
-                    &html! { "The server's TLS certificate expires in " (seconds(left)) "." },
-                );
+                let sentence =
+                    html! { "The server's TLS certificate expires in " (seconds(left)) "." };
+                self.add("warn", "certificates", &sentence);
             }
             _ => {}
         }
@@ -76,11 +68,9 @@ impl Warnings {
         if let slow @ 1.. = lags.count() {
             let subject =
                 html! { a href=(Link::to("clients")) { (plural(slow as u64, "subscription")) } };
-            self.add(
-                "warn",
-                "lag",
-                &html! { "The lag of " (subject) " is above " (count(LAG_EVENTS)) " events." },
-            );
+            let sentence =
+                html! { "The lag of " (subject) " is above " (count(LAG_EVENTS)) " events." };
+            self.add("warn", "lag", &sentence);
         }
     }
 
@@ -99,11 +89,8 @@ impl Warnings {
             self.add("warn", "placement", &html! { (warning) });
         }
         if let Some(replicas @ 1..) = number_field(status, "quarantined") {
-            self.add(
-                "bad",
-                "corruption",
-                &html! { "This node has " (plural(replicas, "suspended replica")) "." },
-            );
+            let sentence = html! { "This node has " (plural(replicas, "suspended replica")) "." };
+            self.add("bad", "corruption", &sentence);
         }
     }
 
@@ -112,11 +99,8 @@ impl Warnings {
         if let down @ 1.. =
             info.number("node_count").saturating_sub(info.number("peers_connected") + 1)
         {
-            self.add(
-                "bad",
-                "nodes",
-                &html! { "This node cannot reach " (plural(down, "other node")) "." },
-            );
+            let sentence = html! { "This node cannot reach " (plural(down, "other node")) "." };
+            self.add("bad", "nodes", &sentence);
         }
         self.unchecked.push("the replicas".to_owned());
     }
@@ -133,25 +117,18 @@ impl Warnings {
             let event = super::groups::failing_event(group, row);
             self.add("warn", "waiting-groups", &html! { (subject) " waits for " (event) ", which has failed " (plural(row.tries.into(), "time")) "." });
         } else if waited > WAITING_SECONDS && !group.is_paused {
-            self.add(
-                "warn",
-                "waiting-groups",
-                &html! { (subject) " has an event that has waited for " (seconds(waited)) "." },
-            );
+            let sentence =
+                html! { (subject) " has an event that has waited for " (seconds(waited)) "." };
+            self.add("warn", "waiting-groups", &sentence);
         }
         if group.parked() > 0 {
-            self.add(
-                "warn",
-                "parked-streams",
-                &html! { (subject) " has " (plural(group.parked(), "parked stream")) "." },
-            );
+            let sentence =
+                html! { (subject) " has " (plural(group.parked(), "parked stream")) "." };
+            self.add("warn", "parked-streams", &sentence);
         }
         if group.lag() > LAG_EVENTS {
-            self.add(
-                "warn",
-                "lag",
-                &html! { (subject) " is " (count(group.lag())) " events behind." },
-            );
+            let sentence = html! { (subject) " is " (count(group.lag())) " events behind." };
+            self.add("warn", "lag", &sentence);
         }
     }
 

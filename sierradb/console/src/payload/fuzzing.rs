@@ -21,10 +21,8 @@ pub fn check_payload(bytes: &[u8]) {
         let mut indented = String::new();
         indent(&text, &mut |piece, _| indented.push_str(piece));
         let content = |text: &str| {
-            (
-                text.split_whitespace().collect::<String>(),
-                serde_json::from_str::<serde_json::Value>(text).ok(),
-            )
+            let value = serde_json::from_str::<serde_json::Value>(text).ok();
+            (text.split_whitespace().collect::<String>(), value)
         };
         assert_eq!(content(&indented), content(&text));
     }

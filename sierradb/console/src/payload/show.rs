@@ -48,10 +48,8 @@ impl PayloadFormat {
                 Self::Json | Self::Hex => true,
             })
         };
-        [Self::Json, Self::Text, Self::Cbor, Self::MessagePack]
-            .into_iter()
-            .find(is_plausible)
-            .unwrap_or(Self::Hex)
+        let formats = [Self::Json, Self::Text, Self::Cbor, Self::MessagePack];
+        formats.into_iter().find(is_plausible).unwrap_or(Self::Hex)
     }
 
     /// Decodes the bytes into text. Returns `None` if they are not valid in this format.

@@ -24,11 +24,8 @@ pub(crate) fn compact(number: u64) -> String {
 }
 
 pub(crate) fn size(bytes: u64) -> String {
-    scale_to_unit(
-        bytes,
-        " B",
-        &[(1 << 10, " KiB"), (1 << 20, " MiB"), (1 << 30, " GiB"), (1 << 40, " TiB")],
-    )
+    let units = [(1 << 10, " KiB"), (1 << 20, " MiB"), (1 << 30, " GiB"), (1 << 40, " TiB")];
+    scale_to_unit(bytes, " B", &units)
 }
 
 pub(crate) fn micros(micros: u64) -> String {

@@ -162,11 +162,8 @@ impl std::fmt::Debug for Rules {
 impl Acl {
     fn parse_cat(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let category = args.next_word().map(|word| word.to_bytes());
-        if args.is_empty() {
-            Ok(Command::Acl(Self::Cat(category)))
-        } else {
-            Err(args.wrong_arity())
-        }
+        args.finish()?;
+        Ok(Command::Acl(Self::Cat(category)))
     }
 
     fn parse_log(args: &mut Args<'_>) -> Result<Command, ParseError> {

@@ -112,9 +112,7 @@ impl AclGenPass {
         let Some(word) = args.next_word() else {
             return Ok(AnyCommand::AclGenPass(Self::default()));
         };
-        if !args.is_empty() {
-            return Err(args.wrong_arity());
-        }
+        args.finish()?;
         let bits = u16::try_from(parse_integer(&word).ok_or(ParseError::NotInteger)?).ok();
         let bits = bits.filter(|bits| (1..=PASSWORD_MAX_BITS).contains(bits));
         Ok(AnyCommand::AclGenPass(Self::new(bits.ok_or(ParseError::PasswordBits)?)))

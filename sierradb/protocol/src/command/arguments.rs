@@ -198,10 +198,8 @@ pub(super) fn check_reversed(is_whole: bool, block_ms: Option<u64>) -> Result<()
 
 pub(super) fn parse_subscription_id(args: &mut Args<'_>) -> Result<Uuid, ParseError> {
     let word = args.word()?;
-    parse_uuid(&word).ok_or_else(|| ParseError::InvalidUuid {
-        what: "subscription id",
-        word: Quoted::new(&word),
-    })
+    let invalid = || ParseError::InvalidUuid { what: "subscription id", word: Quoted::new(&word) };
+    parse_uuid(&word).ok_or_else(invalid)
 }
 
 /// Parses the options `TIME`, `KEY` and `PARTITION_KEY`. Each is accepted only if `expected` lists it.

@@ -113,11 +113,8 @@ mod tests {
             ("ESCNA", "ESCAN"),
             ("SUBSCIRBE", "SUBSCRIBE"),
         ] {
-            assert_eq!(
-                CommandNote::for_unknown(word.as_bytes()),
-                CommandNote::DidYouMean(command),
-                "{word}"
-            );
+            let note = CommandNote::for_unknown(word.as_bytes());
+            assert_eq!(note, CommandNote::DidYouMean(command), "{word}");
         }
         for word in ["", "FOO", "A  +PONG", "é", "HELP"] {
             assert_eq!(CommandNote::for_unknown(word.as_bytes()), CommandNote::None, "{word}");

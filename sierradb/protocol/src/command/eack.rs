@@ -36,10 +36,8 @@ impl EAck {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let subscription_id = parse_subscription_id(args)?;
         let word = args.word()?;
-        let cursor = parse_number(&word).ok_or_else(|| ParseError::InvalidNumber {
-            what: "cursor",
-            word: Quoted::new(&word),
-        })?;
+        let invalid = || ParseError::InvalidNumber { what: "cursor", word: Quoted::new(&word) };
+        let cursor = parse_number(&word).ok_or_else(invalid)?;
         Ok(Command::EAck(Self { subscription_id, cursor }))
     }
 

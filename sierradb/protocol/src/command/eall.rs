@@ -206,13 +206,8 @@ impl EAll {
             || start.is_some()
             || of_order.is_some()
         {
-            return Ok(AnyCommand::EAllFiltered(EAllFiltered {
-                filter,
-                bytes,
-                block_ms,
-                start,
-                ..read
-            }));
+            let read = EAllFiltered { filter, bytes, block_ms, start, ..read };
+            return Ok(AnyCommand::EAllFiltered(read));
         }
         Ok(match read.is_ordered {
             true => AnyCommand::EAllOrdered(EAllOrdered { all: read.all }),

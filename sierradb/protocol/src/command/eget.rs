@@ -35,10 +35,8 @@ pub struct EGet {
 impl EGet {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let word = args.word()?;
-        let event_id = parse_uuid(&word).ok_or_else(|| ParseError::InvalidUuid {
-            what: "event id",
-            word: Quoted::new(&word),
-        })?;
+        let invalid = || ParseError::InvalidUuid { what: "event id", word: Quoted::new(&word) };
+        let event_id = parse_uuid(&word).ok_or_else(invalid)?;
         let (get, mut with_position) = (Self { event_id }, false);
         while let Some(word) = args.next_word() {
             if !word.eq_ignore_ascii_case(b"WITHPOSITION") {

@@ -431,11 +431,8 @@ impl GroupRead {
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"COUNT" => {
-                    set_once(
-                        &mut count,
-                        "COUNT",
-                        parse_bounded(args, "COUNT", 1, GROUP_BATCH_MAX)?,
-                    )?;
+                    let value = parse_bounded(args, "COUNT", 1, GROUP_BATCH_MAX)?;
+                    set_once(&mut count, "COUNT", value)?;
                 }
                 b"BLOCK" => set_once(&mut read.block_ms, "BLOCK", parse_position(args, "BLOCK")?)?,
                 b"WITHPOSITION" => set_flag_once(&mut read.with_position, "WITHPOSITION")?,

@@ -67,12 +67,8 @@ impl EPScan {
                 _ => return Err(unknown_option(args.command(), &["COUNT", "REV"], &word)),
             }
         }
-        Ok(Command::EPScan(Self {
-            partition,
-            range,
-            is_reversed: is_swapped || reversed.is_some(),
-            count,
-        }))
+        let is_reversed = is_swapped || reversed.is_some();
+        Ok(Command::EPScan(Self { partition, range, is_reversed, count }))
     }
 
     pub(crate) fn encode(self, words: &mut Words) {

@@ -1,13 +1,12 @@
 //! The `EPSEEK` command, which finds a position in a partition by timestamp.
 
 use crate::args::Args;
-use crate::command::arguments::{PARTITION, TIME, parse_time_and_key};
+use crate::command::arguments::{PARTITION, TIME, parse_partition, parse_time_and_key};
 use crate::command::spec::{BASE, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::partition::PartitionSelector;
-use crate::quote::Quoted;
 
 pub(super) const SPEC: Spec = Spec {
     name: "EPSEEK",
@@ -33,9 +32,7 @@ pub struct EPSeek {
 
 impl EPSeek {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
-        let word = args.word()?;
-        let partition = PartitionSelector::from_word(&word)
-            .ok_or_else(|| ParseError::InvalidPartition { word: Quoted::new(&word) })?;
+        let partition = parse_partition(args)?;
         let (time, _) = parse_time_and_key(args, &["TIME"])?;
         let timestamp_ms = time.ok_or(ParseError::MissingOption { option: "TIME" })?;
         Ok(Command::EPSeek(Self { partition, timestamp_ms }))

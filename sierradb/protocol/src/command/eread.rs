@@ -119,15 +119,8 @@ impl ERead {
                 FilteredSources::Key { key, from: from.filter(|_| has_from || !is_reversed) }
             }
         };
-        Ok(AnyCommand::EReadFiltered(EReadFiltered {
-            sources,
-            filter,
-            count,
-            bytes,
-            block_ms,
-            is_whole,
-            is_reversed,
-        }))
+        let read = EReadFiltered { sources, filter, count, bytes, block_ms, is_whole, is_reversed };
+        Ok(AnyCommand::EReadFiltered(read))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {

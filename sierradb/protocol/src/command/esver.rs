@@ -2,10 +2,9 @@
 
 use uuid::Uuid;
 
-use crate::args::{Args, Upper};
-use crate::command::arguments::{STREAM_ID, STREAM_KEY, take_key};
+use crate::args::Args;
+use crate::command::arguments::{STREAM_ID, STREAM_KEY, parse_time_and_key};
 use crate::command::spec::{BASE, Flag, Spec};
-use crate::command::suggest::unknown_option;
 use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
@@ -36,13 +35,7 @@ pub struct ESVer {
 impl ESVer {
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let stream_id = args.stream_id()?;
-        let mut partition_key = None;
-        while let Some(word) = args.next_word() {
-            match Upper::of(&word).as_bytes() {
-                b"KEY" | b"PARTITION_KEY" => take_key(&mut partition_key, &word, args)?,
-                _ => return Err(unknown_option(args.command(), &["KEY", "PARTITION_KEY"], &word)),
-            }
-        }
+        let (_, partition_key) = parse_time_and_key(args, &["KEY", "PARTITION_KEY"])?;
         Ok(Command::ESVer(Self { stream_id, partition_key }))
     }
 

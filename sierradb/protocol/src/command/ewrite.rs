@@ -148,11 +148,8 @@ impl EWrite {
                 b"AFTER" => {
                     write.check_option_order("AFTER")?;
                     let fault = |word| ParseError::InvalidAfter { word };
-                    set_once(
-                        &mut write.after,
-                        "AFTER",
-                        args.read("AFTER", Position::from_word, fault)?,
-                    )?;
+                    let after = args.read("AFTER", Position::from_word, fault)?;
+                    set_once(&mut write.after, "AFTER", after)?;
                 }
                 b"KEY" => write.key = Some(parse_key_name(args)?),
                 b"PARTITION_KEY" => write.key = Some(parse_key_uuid(args)?),

@@ -41,12 +41,8 @@ pub(crate) fn refused(line: &str) -> String {
 }
 
 pub(crate) fn assert_round_trip(command: &Command) {
-    assert_eq!(
-        Command::from_args(&command.to_args()).as_ref(),
-        Ok(command),
-        "{:?}",
-        command.to_args()
-    );
+    let args = command.to_args();
+    assert_eq!(Command::from_args(&args).as_ref(), Ok(command), "{args:?}");
 }
 
 pub(crate) fn any_uuid() -> impl Strategy<Value = Uuid> {

@@ -9,9 +9,9 @@ use crate::group::Delivery;
 use crate::partition::PartitionId;
 use crate::position::Position;
 use crate::reply::fields::{Fields, ReplyError};
-use crate::reply::read_positioned;
 use crate::reply::row::EventRow;
 use crate::reply::tags::TaggedEvent;
+use crate::reply::{read_each, read_positioned};
 use crate::value::{Sink, Value};
 
 /// The reply of `EGROUP READ`: events of one partition, in order.
@@ -111,12 +111,7 @@ impl<E> GroupBatch<E> {
             tries: fields.get("tries")?.number()?,
             lane: optional_field(&fields, "lane").map_or(Ok(0), Value::number)?,
             position: fields.find("position").map_or(Ok(None), |_| read_positioned(value))?,
-            events: fields
-                .get("events")?
-                .items()?
-                .iter()
-                .map(read_event)
-                .collect::<Result<_, _>>()?,
+            events: read_each(fields.get("events")?, read_event)?,
         }))
     }
 }
@@ -250,12 +245,7 @@ impl GroupInfo {
             id: fields.get("id")?.uuid()?,
             lease_ms: fields.get("lease")?.number()?,
             max_tries: nullable_field(&fields, "max_tries")?.map(Value::number).transpose()?,
-            filter: fields
-                .get("filter")?
-                .items()?
-                .iter()
-                .map(Value::bytes)
-                .collect::<Result<_, _>>()?,
+            filter: read_each(fields.get("filter")?, Value::bytes)?,
             partitions: partitions.collect::<Result<_, _>>()?,
             delay_ms: optional_field(&fields, "delay").map_or(Ok(0), Value::number)?,
             revisit_ms: optional_field(&fields, "revisit").map(Value::number).transpose()?,

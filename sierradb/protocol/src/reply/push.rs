@@ -158,11 +158,8 @@ impl Frame {
             }
             ("ahead", [id, cursor, ends]) => {
                 let (subscription_id, next_cursor) = (id.uuid()?, cursor.number()?);
-                return Ok(Self::Ahead {
-                    subscription_id,
-                    next_cursor,
-                    ends: read_positions(ends)?,
-                });
+                let ends = read_positions(ends)?;
+                return Ok(Self::Ahead { subscription_id, next_cursor, ends });
             }
             ("error", _) => FrameEnd::Error,
             ("end", _) => FrameEnd::End,

@@ -127,12 +127,8 @@ impl FoundPage {
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let has_more = fields.get("has_more")?.boolean()?;
-        Ok(Self {
-            cursor: read_cursor(&fields)?,
-            has_more,
-            events: read_events(&fields)?,
-            trimmed: trimmed_count(&fields)?,
-        })
+        let (cursor, events) = (read_cursor(&fields)?, read_events(&fields)?);
+        Ok(Self { cursor, has_more, events, trimmed: trimmed_count(&fields)? })
     }
 }
 
@@ -144,11 +140,8 @@ impl TaggedBatch {
     /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
-        Ok(Self {
-            has_more: fields.get("has_more")?.boolean()?,
-            events: read_events(&fields)?,
-            trimmed: trimmed_count(&fields)?,
-        })
+        let has_more = fields.get("has_more")?.boolean()?;
+        Ok(Self { has_more, events: read_events(&fields)?, trimmed: trimmed_count(&fields)? })
     }
 }
 

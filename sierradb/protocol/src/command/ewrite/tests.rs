@@ -107,11 +107,8 @@ fn invalid_ewrite_is_rejected_with_a_specific_error() {
         ),
     ];
     for (options, text) in rows {
-        assert_eq!(
-            refused(&format!("EWRITE {options}")),
-            format!("INVALIDARG {text}"),
-            "{options}"
-        );
+        let line = format!("EWRITE {options}");
+        assert_eq!(refused(&line), format!("INVALIDARG {text}"), "{options}");
     }
 }
 
