@@ -79,14 +79,6 @@ impl Default for DatabaseOptions {
 }
 
 impl DatabaseOptions {
-    /// As [`Database::open`](crate::Database::open), with these options.
-    ///
-    /// # Errors
-    /// [`OpenError`], also if the options are invalid or conflict with the *fixed* settings of the directory.
-    pub fn open(self, dir: impl AsRef<std::path::Path>) -> Result<crate::Database, OpenError> {
-        crate::Database::open_os(dir.as_ref(), self)
-    }
-
     /// Checks that each setting is in range and consistent with the others.
     ///
     /// # Errors

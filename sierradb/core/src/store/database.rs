@@ -73,7 +73,7 @@ impl Database {
         Self::open_os(dir.as_ref(), DatabaseOptions::default())
     }
 
-    pub(crate) fn open_os(dir: &Path, options: DatabaseOptions) -> Result<Self, OpenError> {
+    fn open_os(dir: &Path, options: DatabaseOptions) -> Result<Self, OpenError> {
         let dir = dir.to_owned();
         sierradb_io::os::wait(async move { Self::open_with(Io::os(), &dir, options).await })
     }
@@ -665,5 +665,15 @@ impl Database {
     /// read locally.
     pub fn is_level(&self, partition: PartitionId) -> bool {
         self.store.feed.watermark(partition) >= self.store.feed.known_watermark(partition)
+    }
+}
+
+impl DatabaseOptions {
+    /// As [`Database::open`], with these options.
+    ///
+    /// # Errors
+    /// [`OpenError`], also if the options are invalid or conflict with the *fixed* settings of the directory.
+    pub fn open(self, dir: impl AsRef<Path>) -> Result<Database, OpenError> {
+        Database::open_os(dir.as_ref(), self)
     }
 }
