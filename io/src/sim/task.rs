@@ -55,7 +55,7 @@ struct FutureSlot(Arc<Mutex<Option<Fut<'static, ()>>>>);
 
 impl std::fmt::Debug for FutureSlot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Body")
+        f.write_str("FutureSlot")
     }
 }
 

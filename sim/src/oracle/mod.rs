@@ -1,4 +1,4 @@
-//! The checkers, which decide whether a run kept the [promises](crate::print_promises). Most files check one promise.
+//! The checkers, which decide whether a run kept the [promises](crate::promises). Most files check one promise.
 //!
 //! They compare two sources. The [`ledger`] is the clients' view: everything that was submitted, acknowledged and read. The
 //! [`disk_log`] is the disk's view: the events that the independent reader finds in the durable contents of the simulated disk.

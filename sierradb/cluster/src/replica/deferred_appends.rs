@@ -1,7 +1,7 @@
 //! Batches a leader's append messages to one follower that the quorum does not need.
 //!
 //! Each replication round costs every participating node an fsync and several thread switches, but only a quorum is
-//! needed to commit. Under load, [`pacing`](crate::write_replication::pacing) therefore picks one follower to defer. This module
+//! needed to commit. Under load, [`pacing`](crate::replication::pacing) therefore picks one follower to defer. This module
 //! merges consecutive appends to that follower, and flushes them after [`OWED_ROUNDS`] rounds, after [`MAX_DEFERRAL`], or when
 //! the message grows large.
 //!

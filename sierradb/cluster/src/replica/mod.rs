@@ -1,6 +1,6 @@
 //! The Raft state machine of one replica of one bucket, built on the `raft` crate.
 //!
-//! [`Replica`] takes an [`Input`] and returns [`Effect`]s, which the [driver](crate::write_replication::driver) carries out.
+//! [`Replica`] takes an [`Input`] and returns [`Effect`]s, which the [driver](crate::replication::driver) carries out.
 //! [`state_machine`] has the core and its rules, [`member_change`] changes members, [`election`] assigns election
 //! timeouts, and [`deferred_appends`] batches messages to one follower. [`log_storage`] presents the log to the `raft`
 //! crate.

@@ -45,6 +45,6 @@ impl SaltGenerator {
 
 impl fmt::Debug for SaltGenerator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Salts").finish_non_exhaustive()
+        f.debug_struct("SaltGenerator").finish_non_exhaustive()
     }
 }

@@ -10,7 +10,7 @@ use crate::index::removed::{RemovalState, Removals};
 use crate::index::secondary::purge;
 
 impl Replay<'_> {
-    /// Returns the bucket's erasure and trim state, loaded from the `load_removals` file if that matches the replayed log.
+    /// Returns the bucket's erasure and trim state, loaded from the `removals` file if that matches the replayed log.
     ///
     /// # Errors
     /// Fails if an outdated file cannot be deleted.

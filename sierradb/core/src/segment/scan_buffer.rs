@@ -152,7 +152,7 @@ impl ScanBuffer {
 impl fmt::Debug for ScanBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let loaded = (self.start, self.bytes.len());
-        f.debug_struct("Window").field("len", &self.len).field("loaded", &loaded).finish()
+        f.debug_struct("ScanBuffer").field("len", &self.len).field("loaded", &loaded).finish()
     }
 }
 

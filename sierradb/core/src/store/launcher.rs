@@ -114,6 +114,6 @@ impl BucketLauncher {
 
 impl std::fmt::Debug for BucketLauncher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Launcher").finish_non_exhaustive()
+        f.debug_struct("BucketLauncher").finish_non_exhaustive()
     }
 }

@@ -16,7 +16,7 @@ const STAMP: &str = "# Copy of the shared users (do not edit this line):";
 /// The ACL line of each user, by user name.
 pub type AclLines = BTreeMap<String, String>;
 
-/// Returns the internal log records of the `replay_users` stream, sorted by version.
+/// Returns the internal log records of the `users` stream, sorted by version.
 pub fn user_notes<'a>(notes: impl Iterator<Item = &'a SeenEvent>) -> Vec<&'a SeenEvent> {
     let mut stream: Vec<&SeenEvent> = notes.filter(|note| note.stream == STREAM).collect();
     stream.sort_by_key(|note| note.version);
@@ -31,7 +31,7 @@ pub fn parse_note(note: &SeenEvent) -> Option<(u64, &str)> {
     Some((epoch.parse::<u64>().ok().and(number.parse().ok())?, text))
 }
 
-/// Replays the log records of the `replay_users` stream and returns the resulting users. Returns `None` if there is no
+/// Replays the log records of the `users` stream and returns the resulting users. Returns `None` if there is no
 /// complete snapshot (`replaced` record), or if a record after the last snapshot is lost.
 pub fn replay_users(stream: &[&SeenEvent]) -> Option<AclLines> {
     let last = stream.iter().rposition(|note| note.name == "replaced")?;

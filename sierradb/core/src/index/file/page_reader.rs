@@ -196,7 +196,7 @@ impl Drop for PageReader {
 
 impl fmt::Debug for PageReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pages").field("count", &self.count).finish_non_exhaustive()
+        f.debug_struct("PageReader").field("count", &self.count).finish_non_exhaustive()
     }
 }
 

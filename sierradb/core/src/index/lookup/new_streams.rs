@@ -79,6 +79,6 @@ impl SealedIndex {
 
 impl std::fmt::Debug for NewStreamCount {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NewStreams").finish_non_exhaustive()
+        f.debug_struct("NewStreamCount").finish_non_exhaustive()
     }
 }

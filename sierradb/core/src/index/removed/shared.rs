@@ -25,7 +25,7 @@ pub(crate) struct Removals {
     pub(crate) hidden: Option<PartitionId>,
     /// The watermark of the `hidden` partition just before removal records were last loaded from it.
     pub(crate) loaded_at: AtomicU64,
-    /// The monotonic time at which the last `grace_elapsed` log record advanced the trim grace period, or else at which
+    /// The monotonic time at which the last `elapsed` log record advanced the trim grace period, or else at which
     /// the bucket was opened.
     aged_at: AtomicU64,
     /// A count of removal log records, from the start of the log, whose erased events have all been redacted on disk.
@@ -121,7 +121,7 @@ impl Removals {
         previewed.unwrap_or_else(|| self.state().partitions.clone())
     }
 
-    /// Returns a lower bound on the time since an `grace_elapsed` log record last advanced the trim grace period.
+    /// Returns a lower bound on the time since an `elapsed` log record last advanced the trim grace period.
     /// `_state` proves that the caller holds the state lock.
     pub(crate) fn grace_elapsed(&self, _state: &RemovalState, now: Mono) -> Duration {
         now.since(Mono(self.aged_at.load(Ordering::Acquire)))

@@ -32,7 +32,7 @@ pub(crate) struct PostponedRead(pub(crate) Fut<'static, Reply>);
 
 impl fmt::Debug for PostponedRead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Postponed").finish_non_exhaustive()
+        f.debug_struct("PostponedRead").finish_non_exhaustive()
     }
 }
 

@@ -61,7 +61,7 @@ impl PositionReply {
 
 impl fmt::Debug for PositionReply {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Positioned").finish_non_exhaustive()
+        formatter.debug_struct("PositionReply").finish_non_exhaustive()
     }
 }
 

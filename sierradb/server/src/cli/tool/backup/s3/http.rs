@@ -192,6 +192,6 @@ impl HttpConnector for PooledClient {
 
 impl fmt::Debug for PooledClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Http").finish_non_exhaustive()
+        f.debug_struct("PooledClient").finish_non_exhaustive()
     }
 }
