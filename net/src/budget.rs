@@ -66,7 +66,7 @@ impl Default for OutputBudget {
 #[derive(Debug)]
 pub struct OutputLease {
     bytes: usize,
-    _places: Option<OwnedSemaphorePermit>,
+    _permits: Option<OwnedSemaphorePermit>,
 }
 
 impl OutputLease {
@@ -95,7 +95,7 @@ impl OutputBudget {
         let line = &self.0.non_blocking;
         let count = u32::try_from(bytes).ok()?;
         let places = Arc::clone(&line.free).try_acquire_many_owned(count).ok()?;
-        Some(OutputLease { bytes, _places: Some(places) })
+        Some(OutputLease { bytes, _permits: Some(places) })
     }
 
     /// Reserves `bytes` of output memory, waiting in FIFO order if necessary. To avoid deadlock, the caller must be
@@ -110,7 +110,7 @@ impl OutputBudget {
         let line = if bytes <= limits::SMALL_OUTPUT_BYTES { &lines.small } else { &lines.large };
         let _waiting = lines.waiting.enter();
         let places = Arc::clone(&line.free).acquire_many_owned(line.permits_for(bytes)).await;
-        OutputLease { bytes, _places: places.ok() } // the semaphores are never closed
+        OutputLease { bytes, _permits: places.ok() } // the semaphores are never closed
     }
 
     /// Whether a connection that has queued `waiting_bytes` may queue more. The limit shrinks with the free memory.

@@ -125,7 +125,7 @@ impl OutputBuffer {
         let room = (self.last_burst + self.last_burst / 8).min(limits::REPLY_PREALLOC_BYTES);
         // The dialect is a placeholder: `ReplyWriter::encoder` sets it for each reply.
         let encoder = Encoder::with_capacity(&mut self.replies, Dialect::Resp2, room);
-        ReplyWriter { encoder, allowance: &mut self.quota }
+        ReplyWriter { encoder, quota: &mut self.quota }
     }
 
     /// Bytes of replies not yet written.
@@ -255,7 +255,7 @@ impl OutputBuffer {
 #[derive(Debug)]
 pub struct ReplyWriter<'a> {
     encoder: Encoder<'a>,
-    allowance: &'a mut ReplyQuota,
+    quota: &'a mut ReplyQuota,
 }
 
 impl<'a> ReplyWriter<'a> {
@@ -267,12 +267,12 @@ impl<'a> ReplyWriter<'a> {
 
     /// Keeps `lease`, the memory reservation for the reply that was just encoded, until that reply has been sent.
     pub fn hold_lease(&mut self, lease: OutputLease) {
-        self.allowance.add(lease);
+        self.quota.add(lease);
     }
 
     /// Returns whether the unsent replies exceed their memory limit; see [`OutputBuffer::is_over_budget`].
     pub fn is_over_budget(&mut self) -> bool {
-        !self.allowance.has_room(self.encoder.total_len())
+        !self.quota.has_room(self.encoder.total_len())
     }
 }
 

@@ -188,7 +188,7 @@ impl Disks {
         }
         match self.changes.borrow_mut().as_mut() {
             Some(MembershipTracker { members, hosts, .. }) => {
-                members.require_quorum(hosts, place, id, members.unsound)
+                members.require_quorum(hosts, place, id, members.faulty)
             }
             None => Ok(()),
         }

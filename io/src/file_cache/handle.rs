@@ -59,7 +59,7 @@ impl Slot {
         state.release()
     }
 
-    fn open_file(&self, write: bool) -> Option<Arc<dyn File>> {
+    fn file_if_open(&self, write: bool) -> Option<Arc<dyn File>> {
         let mut state = self.state();
         state.is_used = true;
         if write && !state.can_write {
@@ -75,7 +75,7 @@ impl FileCache {
         slot: &Arc<Slot>,
         write: bool,
     ) -> Result<Arc<dyn File>, DiskError> {
-        if let Some(file) = slot.open_file(write) {
+        if let Some(file) = slot.file_if_open(write) {
             return Ok(file);
         }
         // A reader asks for no write access, because only a thread that may block can open a file for writing.
@@ -85,7 +85,7 @@ impl FileCache {
         // Hold the admitted file, because another thread may evict it at once.
         let _admitted = opened.as_ref().ok().and_then(|file| self.insert_file(slot, file, write));
         // The name may have been replaced meanwhile, so only the file in the slot is certainly the right one.
-        slot.open_file(write).ok_or_else(|| {
+        slot.file_if_open(write).ok_or_else(|| {
             let (op, kind) = (DiskOp::Open, DiskErrorKind::NotFound);
             opened.err().unwrap_or(DiskError { op, path, offset: None, kind, errno: None })
         })
@@ -130,7 +130,7 @@ impl FileCache {
     /// Takes the file of `slot` back into the cache, if it is still open.
     pub(super) fn reinsert_file(&self, slot: &Arc<Slot>) {
         let is_cached = slot.state().file.is_some();
-        if !is_cached && let Some(file) = slot.open_file(false) {
+        if !is_cached && let Some(file) = slot.file_if_open(false) {
             self.insert_file(slot, &file, false);
         }
     }
@@ -182,7 +182,7 @@ impl File for Handle {
     }
 
     fn try_read_at(&self, buf: &mut [u8], offset: u64) -> Result<Option<usize>, DiskError> {
-        self.slot.open_file(false).map_or(Ok(None), |file| file.try_read_at(buf, offset))
+        self.slot.file_if_open(false).map_or(Ok(None), |file| file.try_read_at(buf, offset))
     }
 
     fn write_all_at(&self, bufs: Vec<Bytes>, offset: u64) -> DiskFut<'_, ()> {

@@ -32,7 +32,7 @@ const DIR_MODE: u32 = 0o700;
 pub struct OsDisk {
     poison: Arc<PoisonSet>,
     pools: Arc<ThreadPools>,
-    held_dirs: Arc<LockedDirs>,
+    locked_dirs: Arc<LockedDirs>,
 }
 
 impl OsDisk {
@@ -44,7 +44,7 @@ impl OsDisk {
     /// Creates a disk that uses up to `threads` threads (at least 1) for blocking reads.
     pub fn with_read_threads(threads: usize) -> Self {
         let pools = Arc::new(ThreadPools::new(threads));
-        Self { poison: Arc::default(), pools, held_dirs: Arc::default() }
+        Self { poison: Arc::default(), pools, locked_dirs: Arc::default() }
     }
 
     /// Poisons the file, as a failed sync would.
@@ -60,7 +60,7 @@ impl OsDisk {
         path: &Path,
         work: impl FnOnce(&Path) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, DiskError> {
-        let (held_dirs, path) = (Arc::clone(&self.held_dirs), path.to_owned());
+        let (held_dirs, path) = (Arc::clone(&self.locked_dirs), path.to_owned());
         let work = move || held_dirs.check_in_place(op, &path).and_then(|()| work(&path));
         if task::may_block() { work() } else { self.pools.readers.run(work).await }
     }
@@ -73,7 +73,7 @@ impl OsDisk {
         work: impl FnOnce() -> io::Result<()>,
     ) -> Result<(), DiskError> {
         assert_may_block(op, path);
-        self.held_dirs.check_in_place(op, path)?;
+        self.locked_dirs.check_in_place(op, path)?;
         work().map_err(|cause| disk_error(op, path, None, &cause))
     }
 }
@@ -91,7 +91,7 @@ impl Disk for OsDisk {
                 self.run_read_only(DiskOp::Open, path, move |path| open(path, options)).await?
             } else {
                 assert_may_block(DiskOp::Open, path);
-                self.held_dirs.check_in_place(DiskOp::Open, path)?;
+                self.locked_dirs.check_in_place(DiskOp::Open, path)?;
                 open(path, options)?
             };
             if opened.is_new {
@@ -160,7 +160,7 @@ impl Disk for OsDisk {
     fn hold_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, DirLock> {
         Box::pin(async move {
             assert_may_block(DiskOp::Lock, dir);
-            let (held, hold) = self.held_dirs.lock_dir(dir)?;
+            let (held, hold) = self.locked_dirs.lock_dir(dir)?;
             let writes = Arc::clone(&self.pools.writes);
             Ok(DirLock::new(Box::new(LockGuard { file: Some(held), writes, _hold: Some(hold) })))
         })

@@ -53,7 +53,7 @@ struct FileState {
     can_write: bool,
     is_direct: bool,
     /// Whether non-blocking reads (`RWF_NOWAIT`) are unsupported for this file.
-    always_waits: AtomicBool,
+    lacks_nowait: AtomicBool,
     /// Lets a sync wait for the outcome of concurrent syncs. Each sync holds the read lock until it has succeeded or
     /// has poisoned the file.
     syncs: RwLock<()>,
@@ -71,9 +71,9 @@ pub(super) struct OpenedFile {
 impl OsFile {
     pub(super) fn new(opened: OpenedFile, poison: Arc<PoisonSet>, pools: Arc<ThreadPools>) -> Self {
         let OpenedFile { file, path, id, can_write, is_direct } = opened;
-        let always_waits = AtomicBool::new(!cfg!(target_os = "linux"));
+        let lacks_nowait = AtomicBool::new(!cfg!(target_os = "linux"));
         let syncs = RwLock::default();
-        let inner = FileState { file, path, id, can_write, is_direct, always_waits, syncs, poison };
+        let inner = FileState { file, path, id, can_write, is_direct, lacks_nowait, syncs, poison };
         Self { inner: Arc::new(inner), pools }
     }
 }
@@ -222,7 +222,7 @@ impl FileState {
 
     /// Reads from the page cache alone: `None` if any byte would have to come from the device.
     fn read_cached(&self, buf: &mut [u8], offset: u64) -> Result<Option<usize>, DiskError> {
-        if self.is_direct || self.always_waits.load(Ordering::Relaxed) {
+        if self.is_direct || self.lacks_nowait.load(Ordering::Relaxed) {
             return Ok(None);
         }
         self.read_cached_with(buf, offset, read_nowait)
@@ -240,7 +240,7 @@ impl FileState {
             Ok(count) => Ok(self.is_read_complete(count, buf.len(), offset)?.then_some(count)),
             Err((Errno::AGAIN, _)) => Ok(None),
             Err((Errno::OPNOTSUPP | Errno::NOSYS, _)) => {
-                self.always_waits.store(true, Ordering::Relaxed);
+                self.lacks_nowait.store(true, Ordering::Relaxed);
                 Ok(None)
             }
             Err((errno, at)) => Err(self.error(DiskOp::Read, Some(at), &errno.into())),

@@ -24,7 +24,7 @@ enum Bug {
     Early,
     HidesFailure,
     /// A write that fails for lack of space reports success.
-    HidesLack,
+    HidesNoSpace,
 }
 
 /// The name that enables each bug in `SimConfig::mutants`.
@@ -34,7 +34,7 @@ const BUGS: [(&str, Bug); 6] = [
     ("ack_before_sync", Bug::Late),
     ("sync_begun_early", Bug::Early),
     ("sync_error_ignored", Bug::HidesFailure),
-    ("full_as_success", Bug::HidesLack),
+    ("full_as_success", Bug::HidesNoSpace),
 ];
 
 /// Returns the names of all deliberate disk bugs.
@@ -130,7 +130,7 @@ impl File for BuggyFile {
             }
             match self.file.write_all_at(bufs, offset).await {
                 Err(error)
-                    if self.bug == Bug::HidesLack && error.kind == DiskErrorKind::NoSpace =>
+                    if self.bug == Bug::HidesNoSpace && error.kind == DiskErrorKind::NoSpace =>
                 {
                     Ok(())
                 }
@@ -151,7 +151,7 @@ impl File for BuggyFile {
                     self.file.sync_data().await.unwrap_or_default();
                     Ok(())
                 }
-                Bug::SkipsSome | Bug::Late | Bug::HidesLack => self.file.sync_data().await,
+                Bug::SkipsSome | Bug::Late | Bug::HidesNoSpace => self.file.sync_data().await,
             }
         })
     }

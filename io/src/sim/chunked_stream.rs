@@ -17,7 +17,7 @@ pub struct ChunkedStream<S> {
     /// The maximum chunk size, or 0 for no limit.
     chunk_bytes: u64,
     writes_whole: bool,
-    draw: Prng,
+    prng: Prng,
     local: SocketAddr,
     peer: SocketAddr,
 }
@@ -28,12 +28,12 @@ impl<S> ChunkedStream<S> {
     pub fn new(
         inner: S,
         chunk_bytes: u32,
-        draw: Prng,
+        prng: Prng,
         local: SocketAddr,
         peer: SocketAddr,
     ) -> Self {
         let chunk_bytes = u64::from(chunk_bytes);
-        Self { inner, chunk_bytes, writes_whole: false, draw, local, peer }
+        Self { inner, chunk_bytes, writes_whole: false, prng, local, peer }
     }
 
     /// Splits only reads, for simulated networks in which each write is expensive.
@@ -48,7 +48,7 @@ impl<S> ChunkedStream<S> {
         if self.chunk_bytes == 0 || len == 0 {
             return len;
         }
-        to_usize(self.draw.between(1, self.chunk_bytes)).min(len)
+        to_usize(self.prng.between(1, self.chunk_bytes)).min(len)
     }
 }
 

@@ -40,9 +40,9 @@ struct ClockState {
     has_runtimes: bool,
     is_stopped: bool,
     drift_ppm: i128,
-    /// The host's local time when the drift was last changed. `world_base_ns` is the simulated time at that moment.
+    /// The host's local time when the drift was last changed. `sim_base_ns` is the simulated time at that moment.
     local_base_ns: i128,
-    world_base_ns: i128,
+    sim_base_ns: i128,
     wall_base_ns: i128,
     frozen_until_ns: u64,
     frozen_wall_ns: i128,
@@ -101,7 +101,7 @@ impl HostClock {
         let mut state = self.lock();
         let world = state.sim_ns();
         state.local_base_ns = state.local_ns(world);
-        state.world_base_ns = i128::from(world);
+        state.sim_base_ns = i128::from(world);
         state.drift_ppm = i128::from(ppm);
     }
 
@@ -139,7 +139,7 @@ impl ClockState {
     }
 
     fn local_ns(&self, world_ns: u64) -> i128 {
-        let passed = i128::from(world_ns) - self.world_base_ns;
+        let passed = i128::from(world_ns) - self.sim_base_ns;
         self.local_base_ns + passed + passed * self.drift_ppm / MILLION
     }
 }

@@ -28,19 +28,19 @@ pub(crate) enum Node {
 }
 
 /// A parent directory and the name of an entry in it.
-type Name = (NodeId, String);
+type EntryName = (NodeId, String);
 
 /// An unsynced create, remove or rename.
 #[derive(Debug)]
 struct NameChange {
     seq: u64,
-    unlinked: Option<Name>,
-    linked: Option<Name>,
+    unlinked: Option<EntryName>,
+    linked: Option<EntryName>,
     node: NodeId,
 }
 
 impl NameChange {
-    fn names(&self) -> impl Iterator<Item = &Name> {
+    fn names(&self) -> impl Iterator<Item = &EntryName> {
         self.unlinked.iter().chain(self.linked.iter())
     }
 }
@@ -51,7 +51,7 @@ pub(crate) struct Tree {
     next: NodeId,
     journal: Vec<NameChange>,
     /// How often each path has been created, so that a recreated file gets a different random seed.
-    births: BTreeMap<u64, u64>,
+    create_counts: BTreeMap<u64, u64>,
     pub(crate) history: Vec<DiskEvent>,
 }
 
@@ -62,7 +62,7 @@ impl Tree {
             nodes,
             next: ROOT + 1,
             journal: Vec::new(),
-            births: BTreeMap::new(),
+            create_counts: BTreeMap::new(),
             history: Vec::new(),
         }
     }
@@ -138,21 +138,21 @@ impl Tree {
     }
 
     /// Returns the parent directory of `path` and its last component, which need not exist.
-    pub(crate) fn parent(&self, path: &Path) -> Result<Name, Errno> {
+    pub(crate) fn parent(&self, path: &Path) -> Result<EntryName, Errno> {
         let name = path.file_name().ok_or(Errno::EXIST)?.to_str().ok_or(Errno::ILSEQ)?;
         let dir = self.find(path.parent().unwrap_or(Path::new("/")))?;
         self.dir(dir).ok_or(Errno::NOTDIR)?;
         Ok((dir, name.to_owned()))
     }
 
-    fn lookup(&self, name: &Name) -> Option<NodeId> {
+    fn lookup(&self, name: &EntryName) -> Option<NodeId> {
         self.dir(name.0)?.current.get(&name.1).copied()
     }
 
     pub(crate) fn create_file(&mut self, seq: u64, path: &Path) -> Result<NodeId, Errno> {
         let name = self.check_name_unused(path)?;
         let hash = xxhash_rust::xxh3::xxh3_64(path.as_os_str().as_encoded_bytes());
-        let births = self.births.entry(hash).or_default();
+        let births = self.create_counts.entry(hash).or_default();
         *births += 1;
         let file = Inode::new(mix_seed(hash, *births));
         Ok(self.insert_node(seq, name, Node::File(Box::new(file))))
@@ -164,12 +164,12 @@ impl Tree {
         Ok(())
     }
 
-    fn check_name_unused(&self, path: &Path) -> Result<Name, Errno> {
+    fn check_name_unused(&self, path: &Path) -> Result<EntryName, Errno> {
         let name = self.parent(path)?;
         if self.lookup(&name).is_some() { Err(Errno::EXIST) } else { Ok(name) }
     }
 
-    fn insert_node(&mut self, seq: u64, name: Name, node: Node) -> NodeId {
+    fn insert_node(&mut self, seq: u64, name: EntryName, node: Node) -> NodeId {
         let id = self.next;
         self.next += 1;
         self.nodes.insert(id, node);
@@ -231,10 +231,10 @@ impl Tree {
 
     /// Makes the changes before `seq` in `dir` durable, along with the earlier changes that they depend on.
     pub(crate) fn make_durable(&mut self, seq: u64, dir: NodeId) {
-        let mut wanted: Vec<Name> = Vec::new();
+        let mut wanted: Vec<EntryName> = Vec::new();
         let mut chosen = vec![false; self.journal.len()];
         for (change, chosen) in self.journal.iter().zip(chosen.iter_mut()).rev() {
-            let touches = |name: &Name| name.0 == dir || wanted.contains(name);
+            let touches = |name: &EntryName| name.0 == dir || wanted.contains(name);
             if change.seq < seq && change.names().any(touches) {
                 *chosen = true;
                 wanted.extend(change.names().cloned());

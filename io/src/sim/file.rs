@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use super::crash::FailedSyncSurvivors;
 use super::directory_tree::NodeId;
 use super::fault::OpFault;
-use super::inode::{Inode, WriteDestination};
+use super::inode::{Inode, WriteTarget};
 use super::num::{hash_below, len_u64, mix_seed, to_u64, to_usize};
 use super::op::{EarlyEffect, OpPlan, OpRequest, OpRunner};
 use super::state::{DiskState, disk_error, flip_sector_bits};
@@ -169,35 +169,29 @@ impl SimFile {
             let kept = end.min(state.tree.file(self.node).map_or(0, |file| file.reserved_bytes()));
             let part = if full.is_some() { kept.saturating_sub(offset).min(part) } else { part };
             let part = round_to_sector(offset, part, state.config.sector_bytes);
-            self.apply_write(state, data.slice(..to_usize(part)), offset, WriteDestination::Device);
+            self.apply_write(state, data.slice(..to_usize(part)), offset, WriteTarget::Device);
             return Err(self.fail(state, op, Some(offset), errno));
         }
         match &plan.fault {
             Some(OpFault::Phantom) => {
-                self.apply_write(state, data.clone(), offset, WriteDestination::Cache)
+                self.apply_write(state, data.clone(), offset, WriteTarget::Cache)
             }
             Some(OpFault::Misdirected { path, offset: elsewhere }) => {
-                self.apply_write(state, data.clone(), offset, WriteDestination::Cache);
+                self.apply_write(state, data.clone(), offset, WriteTarget::Cache);
                 let struck = match path {
-                    Some(path) => state.durable_file(path),
+                    Some(path) => state.file_at(path),
                     None => state.tree.file_mut(self.node),
                 };
                 if let Some(file) = struck {
                     file.overwrite_device(*elsewhere, data);
                 }
             }
-            _ => self.apply_write(state, data.clone(), offset, WriteDestination::Device),
+            _ => self.apply_write(state, data.clone(), offset, WriteTarget::Device),
         }
         Ok(())
     }
 
-    fn apply_write(
-        &self,
-        state: &mut DiskState,
-        data: Bytes,
-        offset: u64,
-        reach: WriteDestination,
-    ) {
+    fn apply_write(&self, state: &mut DiskState, data: Bytes, offset: u64, reach: WriteTarget) {
         let seq = state.next_seq();
         if let Some(file) = state.tree.file_mut(self.node) {
             file.write(seq, offset, data, reach);

@@ -38,7 +38,7 @@ pub(crate) struct HostState {
     pub(crate) probe: HostProbe,
     disk: Mutex<DiskState>,
     tasks: Mutex<TaskTable>,
-    power: Mutex<BootState>,
+    boot_state: Mutex<BootState>,
     sockets: Arc<Sockets>,
     died: Notify,
 }
@@ -112,7 +112,7 @@ impl HostState {
         };
         self.probe.record(self.clock.sim_ns() / 1_000, name, &[("host", self.config.host)]);
         self.clock.end_boot();
-        let gate = lock(&self.power).gate.take();
+        let gate = lock(&self.boot_state).gate.take();
         if let Some(gate) = gate {
             gate.close();
         }
@@ -133,7 +133,7 @@ impl HostState {
             .map(|text| (*text).to_owned())
             .or_else(|| payload.downcast_ref::<String>().cloned())
             .unwrap_or_else(|| "panic without a message".to_owned());
-        lock(&self.power).panics.push(format!("task {name}: {text}"));
+        lock(&self.boot_state).panics.push(format!("task {name}: {text}"));
         self.died.notify_waiters();
     }
 }
@@ -163,7 +163,7 @@ impl SimHost {
             probe: HostProbe::new(&config),
             disk: Mutex::new(DiskState::new(Arc::clone(&config), stream_seed(root, "disk", 0))),
             tasks: Mutex::new(TaskTable::default()),
-            power: Mutex::new(BootState::default()),
+            boot_state: Mutex::new(BootState::default()),
             sockets: Sockets::new(root, config.net_chunk_bytes),
             died: Notify::new(),
             config,
@@ -177,7 +177,7 @@ impl SimHost {
         self.kill();
         let gate = Arc::new(PollGate::open());
         let boot = {
-            let mut power = lock(&self.shared.power);
+            let mut power = lock(&self.shared.boot_state);
             power.boots += 1;
             power.gate = Some(Arc::clone(&gate));
             power.boots
@@ -280,14 +280,14 @@ impl SimHost {
 
     /// Suspends all tasks of the running boot.
     pub fn pause(&self) {
-        if let Some(gate) = &lock(&self.shared.power).gate {
+        if let Some(gate) = &lock(&self.shared.boot_state).gate {
             gate.pause();
         }
     }
 
     /// Resumes the tasks that `pause` suspended.
     pub fn resume(&self) {
-        let gate = lock(&self.shared.power).gate.clone();
+        let gate = lock(&self.shared.boot_state).gate.clone();
         if let Some(gate) = gate {
             gate.resume();
         }
@@ -303,19 +303,19 @@ impl SimHost {
 
     /// Returns the number of boots so far.
     pub fn boot_count(&self) -> u64 {
-        lock(&self.shared.power).boots
+        lock(&self.shared.boot_state).boots
     }
 
     /// Returns the panic messages of this host's tasks, oldest first.
     pub fn panics(&self) -> Vec<String> {
-        lock(&self.shared.power).panics.clone()
+        lock(&self.shared.boot_state).panics.clone()
     }
 
     /// Waits until a task has panicked.
     pub async fn wait_for_panic(&self) {
         loop {
             let told = self.shared.died.notified();
-            if !lock(&self.shared.power).panics.is_empty() {
+            if !lock(&self.shared.boot_state).panics.is_empty() {
                 return;
             }
             told.await;
@@ -449,7 +449,7 @@ impl SimHost {
     }
 
     fn modify_file(&self, path: &Path, with: impl FnOnce(&mut Inode) -> bool) -> bool {
-        self.shared.disk().durable_file(path).is_some_and(with)
+        self.shared.disk().file_at(path).is_some_and(with)
     }
 
     /// Durably removes a file or an empty directory. Returns whether it was removed.
@@ -481,7 +481,7 @@ impl SimHost {
         let mut disk = self.shared.disk();
         let seq = disk.next_seq();
         disk.tree.create_file(seq, path).ok();
-        if let Some(file) = disk.durable_file(path) {
+        if let Some(file) = disk.file_at(path) {
             file.replace(bytes);
         }
         disk.tree.sync_ancestors(path);

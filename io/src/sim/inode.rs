@@ -30,10 +30,10 @@ pub(crate) struct Inode {
     current: Image,
     durable: Image,
     pending: VecDeque<Change>,
-    lost: BTreeSet<u64>,
+    diverged_pages: BTreeSet<u64>,
     /// The cached pages that differ from the device because a sync failed to write them. This is a subset of `lost`.
     unsynced: BTreeSet<u64>,
-    bad: BTreeSet<u64>,
+    bad_pages: BTreeSet<u64>,
     reserved_bytes: u64,
     allocated: Vec<Range<u64>>,
 }
@@ -45,7 +45,7 @@ struct Change {
     kind: ChangeKind,
     /// The new file length, if this change alters it.
     len: Option<u64>,
-    reach: WriteDestination,
+    target: WriteTarget,
 }
 
 #[derive(Debug)]
@@ -57,7 +57,7 @@ enum ChangeKind {
 
 /// Whether a write can become durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WriteDestination {
+pub(crate) enum WriteTarget {
     /// The write reaches the device with the next sync.
     Device,
     /// The write stays in the page cache, because the device acknowledges it without storing it.
@@ -91,7 +91,7 @@ impl Change {
 
     fn overlaps(&self, part: &Range<u64>) -> bool {
         let own = self.range();
-        self.reach == WriteDestination::Device && own.start < part.end && part.start < own.end
+        self.target == WriteTarget::Device && own.start < part.end && part.start < own.end
     }
 
     /// Applies this change to `out`, which holds the file's bytes from offset `start`.
@@ -141,7 +141,7 @@ impl Inode {
 
     /// Returns whether all changes are durable and the cache matches the device.
     pub(crate) fn is_clean(&self) -> bool {
-        self.pending.is_empty() && self.lost.is_empty()
+        self.pending.is_empty() && self.diverged_pages.is_empty()
     }
 
     /// Reads from the page cache at `offset`, and returns the number of bytes read.
@@ -153,7 +153,7 @@ impl Inode {
         there
     }
 
-    pub(crate) fn write(&mut self, seq: u64, offset: u64, data: Bytes, reach: WriteDestination) {
+    pub(crate) fn write(&mut self, seq: u64, offset: u64, data: Bytes, target: WriteTarget) {
         if data.is_empty() {
             return;
         }
@@ -161,7 +161,7 @@ impl Inode {
         self.current.write(offset, &data);
         let len = self.grow(end);
         self.remap_bad_pages(offset..end);
-        self.push(Change { seq, kind: ChangeKind::Write { offset, data }, len, reach });
+        self.push(Change { seq, kind: ChangeKind::Write { offset, data }, len, target });
     }
 
     pub(crate) fn zero(&mut self, seq: u64, offset: u64, len: u64) {
@@ -173,7 +173,7 @@ impl Inode {
         let grown = self.grow(end);
         self.remap_bad_pages(offset..end);
         let kind = ChangeKind::Zero { offset, len };
-        self.push(Change { seq, kind, len: grown, reach: WriteDestination::Device });
+        self.push(Change { seq, kind, len: grown, target: WriteTarget::Device });
     }
 
     pub(crate) fn allocate(&mut self, seq: u64, len: u64) {
@@ -181,7 +181,7 @@ impl Inode {
         if let Some(len) = self.grow(len) {
             self.allocated.push(old..len);
             let kind = ChangeKind::Length;
-            self.push(Change { seq, kind, len: Some(len), reach: WriteDestination::Device });
+            self.push(Change { seq, kind, len: Some(len), target: WriteTarget::Device });
         }
     }
 
@@ -198,7 +198,7 @@ impl Inode {
         self.remap_bad_pages(len..u64::MAX);
         self.reserved_bytes = self.reserved_bytes.min(len);
         self.allocated.retain(|range| range.start < len);
-        self.push(Change { seq, kind, len: Some(len), reach: WriteDestination::Device });
+        self.push(Change { seq, kind, len: Some(len), target: WriteTarget::Device });
     }
 
     fn grow(&mut self, end: u64) -> Option<u64> {
@@ -233,15 +233,15 @@ impl Inode {
     }
 
     fn evict_unless(&mut self, offset: u64, len: u64, is_kept: impl Fn(u64) -> bool) {
-        if self.lost.is_empty() {
+        if self.diverged_pages.is_empty() {
             return;
         }
         let pages = offset / PAGE_BYTES..offset.saturating_add(len).div_ceil(PAGE_BYTES);
-        let lost = self.lost.range(pages).copied();
+        let lost = self.diverged_pages.range(pages).copied();
         let gone: Vec<u64> =
             lost.filter(|page| !self.unsynced.contains(page) || !is_kept(*page)).collect();
         for number in gone {
-            self.lost.remove(&number);
+            self.diverged_pages.remove(&number);
             self.unsynced.remove(&number);
             let start = number * PAGE_BYTES;
             let mut bytes = [0; PAGE];
@@ -267,15 +267,15 @@ impl Inode {
     pub(crate) fn make_durable(&mut self, seq: u64) {
         while self.pending.front().is_some_and(|change| change.seq < seq) {
             let Some(change) = self.pending.pop_front() else { return };
-            match (&change.kind, change.reach) {
-                (_, WriteDestination::Cache) => self.mark_lost(change.range()),
-                (ChangeKind::Write { offset, data }, WriteDestination::Device) => {
+            match (&change.kind, change.target) {
+                (_, WriteTarget::Cache) => self.mark_lost(change.range()),
+                (ChangeKind::Write { offset, data }, WriteTarget::Device) => {
                     self.durable.write(*offset, data)
                 }
-                (ChangeKind::Zero { offset, len }, WriteDestination::Device) => {
+                (ChangeKind::Zero { offset, len }, WriteTarget::Device) => {
                     self.durable.zero(*offset, *len)
                 }
-                (ChangeKind::Length, WriteDestination::Device) => {}
+                (ChangeKind::Length, WriteTarget::Device) => {}
             }
             if let Some(len) = change.len {
                 self.durable.set_len(len);
@@ -294,7 +294,7 @@ impl Inode {
         let touched = self.dirty_pages(seq);
         self.persist_partly(seq, sector_bytes, survivors);
         self.unsynced.extend(&touched);
-        self.lost.extend(touched);
+        self.diverged_pages.extend(touched);
         let mut length = None;
         while self.pending.front().is_some_and(|change| change.seq < seq) {
             let Some(change) = self.pending.pop_front() else { break };
@@ -309,7 +309,7 @@ impl Inode {
                 Some(cut) => ChangeKind::Zero { offset: len, len: cut },
                 None => ChangeKind::Length,
             };
-            let change = Change { seq, kind, len: Some(len), reach: WriteDestination::Device };
+            let change = Change { seq, kind, len: Some(len), target: WriteTarget::Device };
             self.pending.push_front(change);
         }
     }
@@ -323,7 +323,7 @@ impl Inode {
         let mut touched = self.dirty_pages(u64::MAX);
         self.persist_partly(u64::MAX, sector_bytes, survivors);
         self.pending.clear();
-        touched.append(&mut self.lost);
+        touched.append(&mut self.diverged_pages);
         self.unsynced.clear();
         for number in touched {
             self.current.put_page(number, self.durable.page(number).cloned());
@@ -403,7 +403,7 @@ impl Inode {
 
     /// Marks the pages of `range` as differing between the cache and the device.
     fn mark_lost(&mut self, range: Range<u64>) {
-        self.lost.extend(range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES));
+        self.diverged_pages.extend(range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES));
     }
 }
 

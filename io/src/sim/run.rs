@@ -51,11 +51,11 @@ where
             assert!(panics.is_empty(), "seed {seed:#x}: {}", panics.join("; "));
             done
         }
-        Err(text) => stuck(seed, &text),
+        Err(text) => panic_with_seed(seed, &text),
     }
 }
 
 #[expect(clippy::panic, reason = "a harness for tests fails by panicking")]
-fn stuck(seed: u64, text: &str) -> ! {
+fn panic_with_seed(seed: u64, text: &str) -> ! {
     panic!("seed {seed:#x}: {text}")
 }

@@ -185,7 +185,7 @@ impl DiskState {
                 "bit-rot"
             }
             Fault::LatentSector { path, offset } => {
-                if let Some(file) = self.durable_file(&path) {
+                if let Some(file) = self.file_at(&path) {
                     file.make_unreadable(offset);
                 }
                 "latent-sector"
@@ -218,7 +218,7 @@ impl DiskState {
     }
 
     /// Looks up the file at `path` in the current directory entries, falling back to the durable directory entries.
-    pub(crate) fn durable_file(&mut self, path: &Path) -> Option<&mut Inode> {
+    pub(crate) fn file_at(&mut self, path: &Path) -> Option<&mut Inode> {
         let node = self.tree.find(path).or_else(|_| self.tree.find_durable(path)).ok()?;
         self.tree.file_mut(node)
     }
@@ -226,7 +226,7 @@ impl DiskState {
     fn inject_bit_rot(&mut self, path: &Path, offset: u64, bits: u32) {
         let key = mix_seed(mix_seed(self.key, 0x726f), offset);
         let sector_len = u64::from(self.config.sector_bytes);
-        if let Some(file) = self.durable_file(path) {
+        if let Some(file) = self.file_at(path) {
             flip_sector_bits(file, offset / sector_len * sector_len, sector_len, key, bits);
         }
     }

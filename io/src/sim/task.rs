@@ -196,7 +196,7 @@ impl SimSpawner {
         let gated = GatedTask {
             gate: Arc::clone(&self.gate),
             body,
-            draw: Prng::new(mix_seed(stream_seed(root, name.role, name.key), number)),
+            prng: Prng::new(mix_seed(stream_seed(root, name.role, name.key), number)),
             yield_one_in: self.host.config.yields.one_in(self.host.root),
             stall_one_in,
             stall: None,
@@ -260,7 +260,7 @@ impl TaskControl for SimTaskControl {
 struct GatedTask {
     gate: Arc<PollGate>,
     body: FutureSlot,
-    draw: Prng,
+    prng: Prng,
     yield_one_in: u32,
     stall_one_in: u32,
     stall: Option<Fut<'static, ()>>,
@@ -282,9 +282,9 @@ impl GatedTask {
         }
         if self.stall.is_none()
             && self.stall_one_in > 1
-            && self.draw.chance(1, u64::from(self.stall_one_in))
+            && self.prng.chance(1, u64::from(self.stall_one_in))
         {
-            let duration = Duration::from_millis(self.draw.between(1, 50));
+            let duration = Duration::from_millis(self.prng.between(1, 50));
             self.stall = Some(Box::pin(sim_sleep(duration)));
         }
         if let Some(stall) = &mut self.stall {
@@ -293,7 +293,7 @@ impl GatedTask {
             }
             self.stall = None;
         }
-        if self.yield_one_in > 1 && self.draw.chance(1, u64::from(self.yield_one_in)) {
+        if self.yield_one_in > 1 && self.prng.chance(1, u64::from(self.yield_one_in)) {
             cx.waker().wake_by_ref();
             return true;
         }

@@ -111,7 +111,7 @@ fn poll_once(connection: &mut Connection, reading: ReadMode) -> Poll<IoEvent> {
     connection.poll_io(&mut context, reading).map(Result::unwrap)
 }
 
-fn sent(stream: &ScriptedSocket) -> String {
+fn sent_text(stream: &ScriptedSocket) -> String {
     String::from_utf8(std::mem::take(&mut stream.0.lock().unwrap().written)).unwrap()
 }
 
@@ -149,7 +149,7 @@ fn pending_replies_and_pushes_are_sent_in_one_write() {
         connection.outgoing().reply(Dialect::Resp3).word("OK");
     }
     assert_eq!(poll_once(&mut connection, ReadMode::On), Poll::Pending);
-    assert_eq!(sent(&stream), format!("{}>push\r\n", "+OK\r\n".repeat(16)));
+    assert_eq!(sent_text(&stream), format!("{}>push\r\n", "+OK\r\n".repeat(16)));
     assert_eq!(stream.0.lock().unwrap().writes, 1);
     assert_eq!(connection.sent_bytes(), 16 * 5 + 7);
 }
@@ -208,7 +208,7 @@ fn idle_connection_sends_a_newly_queued_push_message() {
         resting.await
     });
     assert!(received.is_none());
-    assert_eq!(sent(&stream), ">push\r\n");
+    assert_eq!(sent_text(&stream), ">push\r\n");
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn flush_writes_all_output_without_reading() {
         connection.flush().await.unwrap();
         connection.shutdown().await.unwrap();
     });
-    assert_eq!(sent(&stream), "+BYE\r\n");
+    assert_eq!(sent_text(&stream), "+BYE\r\n");
     assert_eq!(stream.0.lock().unwrap().incoming.len(), 1);
 }
 

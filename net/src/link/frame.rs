@@ -21,16 +21,16 @@ pub(super) enum Kind {
     /// The address of another node.
     Introduction,
     /// A cluster message of the given traffic class.
-    Of(Class),
+    Message(Class),
 }
 
 /// The byte that encodes each frame kind on the wire.
 const KINDS: [(u8, Kind); 6] = [
     (0, Kind::Hello),
     (1, Kind::Ping),
-    (2, Kind::Of(Class::Raft)),
-    (3, Kind::Of(Class::Rpc)),
-    (4, Kind::Of(Class::Bulk)),
+    (2, Kind::Message(Class::Raft)),
+    (3, Kind::Message(Class::Rpc)),
+    (4, Kind::Message(Class::Bulk)),
     (5, Kind::Introduction),
 ];
 
@@ -147,9 +147,9 @@ mod tests {
             let mut out = FrameQueue::new(copied_below);
             let sent = [
                 (Kind::Hello, Bytes::from_static(b"who")),
-                (Kind::Of(Class::Bulk), Bytes::from_static(&[7; 300])),
+                (Kind::Message(Class::Bulk), Bytes::from_static(&[7; 300])),
                 (Kind::Ping, Bytes::new()),
-                (Kind::Of(Class::Raft), Bytes::from_static(&[8; 299])),
+                (Kind::Message(Class::Raft), Bytes::from_static(&[8; 299])),
             ];
             sent.iter().for_each(|(kind, body)| out.push(*kind, body.clone()));
             let (mut arrived, mut found) = (BytesMut::new(), Vec::new());

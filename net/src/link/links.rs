@@ -11,9 +11,9 @@ use sierradb_io::{
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::calls::{ForeignDials, LogThrottle};
 use super::dial::{KnownAddresses, RedialPolicy};
 use super::foreign::{ForeignNode, ForeignNodes};
+use super::foreign_dials::{ForeignDials, LogThrottle};
 use super::frame::Kind;
 use super::handshake::{ANY_MEMBER, Greeting, GreetingError};
 use super::introduction::dial_address;

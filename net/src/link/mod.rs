@@ -9,21 +9,21 @@
 //! - One connection per pair of nodes is in use, whichever side dialed.
 //! - Frames of one class reach a peer in order. Frames may be lost when a connection ends.
 //! - A node of another cluster gets no link, and a second process cannot take over the link of a live, trusted peer
-//!   ([`rivals`]).
+//!   ([`id_conflicts`]).
 
 mod address;
-mod calls;
 mod dial;
 #[cfg(feature = "libp2p")]
-mod finder;
+mod discovery;
 mod foreign;
+mod foreign_dials;
 mod frame;
 mod handshake;
+mod id_conflicts;
 mod introduction;
 mod links;
 #[cfg(feature = "libp2p")]
 mod p2p;
-mod rivals;
 #[cfg(feature = "libp2p")]
 mod secure;
 mod session;
@@ -33,10 +33,10 @@ mod tests;
 mod transport;
 
 pub use address::{host_and_port, multiaddr, socket_addr};
-pub use calls::{ForeignDial, ProbeError};
 #[cfg(feature = "libp2p")]
-pub use finder::MdnsMode;
+pub use discovery::MdnsMode;
 pub use foreign::ForeignNode;
+pub use foreign_dials::{ForeignDial, ProbeError};
 pub use links::{LinkOptions, Links};
 #[cfg(feature = "libp2p")]
 pub use p2p::P2pOptions;

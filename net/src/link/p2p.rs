@@ -17,7 +17,7 @@ use libp2p::{PeerId, identity, noise};
 use sierradb_io::{Fut, Io, connect_to_any};
 
 use super::address::{host_and_port, multiaddr, socket_addr};
-use super::finder::{MdnsDiscovery, MdnsMode};
+use super::discovery::{MdnsDiscovery, MdnsMode};
 use super::secure::noise_handshake;
 use super::transport::{DialError, LinkPort, PeerStream, PendingHandshake, Transport};
 use crate::limits::MDNS_MAX_ADDRESSES;

@@ -68,7 +68,7 @@ async fn read(
     loop {
         loop {
             match frame::take_frame(&mut bytes) {
-                Ok(Some((Kind::Of(class), body))) => {
+                Ok(Some((Kind::Message(class), body))) => {
                     usual_len = body.len().max(usual_len - usual_len / 8).min(LINK_READ_MAX_BYTES);
                     // Copy small frames, so that retaining a small frame does not keep the whole read buffer allocated.
                     let is_small = body.len() < piece_len / LINK_COPY_DIVISOR;

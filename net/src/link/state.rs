@@ -341,7 +341,7 @@ impl LinkTable {
         }
         let classes = [Class::Raft, Class::Rpc, Class::Bulk];
         let mut queues = classes.into_iter().zip(&mut connection.queues);
-        queues.find_map(|(class, queue)| Some((Kind::Of(class), queue.pop()?)))
+        queues.find_map(|(class, queue)| Some((Kind::Message(class), queue.pop()?)))
     }
 
     pub(super) fn can_receive(&self) -> bool {

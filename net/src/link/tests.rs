@@ -17,7 +17,7 @@ const NODES: u32 = 3;
 /// A constructor of `Links` for one transport, given the listen address.
 type StartLinks = fn(Io, SocketAddr, LinkOptions) -> Fut<'static, Links>;
 
-fn by_tcp(io: Io, listen: SocketAddr, options: LinkOptions) -> Fut<'static, Links> {
+fn tcp_links(io: Io, listen: SocketAddr, options: LinkOptions) -> Fut<'static, Links> {
     Box::pin(async move {
         let port = LinkPort::bind(io.clone(), listen).await.unwrap();
         Links::over_tcp(io, port, options)
@@ -70,11 +70,11 @@ fn run_conformance(last_byte: u8, begin: StartLinks) {
 
 #[test]
 fn tcp_transport_passes_the_cluster_link_conformance_test() {
-    run_conformance(1, by_tcp);
+    run_conformance(1, tcp_links);
 }
 
 #[cfg(feature = "libp2p")]
-fn by_libp2p(io: Io, listen: SocketAddr, options: LinkOptions) -> Fut<'static, Links> {
+fn libp2p_links(io: Io, listen: SocketAddr, options: LinkOptions) -> Fut<'static, Links> {
     Box::pin(with_secrets(io, listen, options, None, None))
 }
 
@@ -99,23 +99,23 @@ async fn with_secrets(
 #[cfg(feature = "libp2p")]
 #[test]
 fn libp2p_transport_passes_the_cluster_link_conformance_test() {
-    run_conformance(1, by_libp2p);
+    run_conformance(1, libp2p_links);
 }
 
 /// Uses 127.0.0.2 to force encryption, which is skipped if both ends of a connection have the same IP address.
 #[cfg(feature = "libp2p")]
 #[test]
 fn encrypted_transport_passes_the_cluster_link_conformance_test() {
-    run_conformance(2, by_libp2p);
+    run_conformance(2, libp2p_links);
 }
 
 /// Links two nodes. Returns node 1, node 2 (the dialer) and the port of node 1.
-async fn linked(io: &Io) -> (Links, Links, u16) {
+async fn linked_pair(io: &Io) -> (Links, Links, u16) {
     let addresses = addresses(io, 1).await;
     let begin = async |node: u32| {
         let listen = addresses[usize::try_from(node).unwrap()];
         let options = LinkOptions { node: NodeId(node), cluster: 7, seeds: Vec::new() };
-        by_tcp(io.clone(), listen, options).await
+        tcp_links(io.clone(), listen, options).await
     };
     let (callee, caller) = (begin(1).await, begin(2).await);
     let port = addresses[1].port();
@@ -130,7 +130,7 @@ async fn linked(io: &Io) -> (Links, Links, u16) {
 fn dialing_an_already_linked_node_keeps_the_existing_link() {
     let io = Io::os();
     os::wait(async {
-        let (callee, caller, port) = linked(&io).await;
+        let (callee, caller, port) = linked_pair(&io).await;
         // A second address of node 1, which the dialer believes to belong to node 3.
         caller.set_peers(&[(NodeId(3), format!("/dns4/localhost/tcp/{port}"))]);
         let quiet = Duration::from_millis(700);
@@ -144,7 +144,7 @@ fn dialing_an_already_linked_node_keeps_the_existing_link() {
 fn a_small_frame_does_not_keep_a_large_read_buffer_alive() {
     let io = Io::os();
     os::wait(async {
-        let (hearer, teller, _) = linked(&io).await;
+        let (hearer, teller, _) = linked_pair(&io).await;
         let mut heard = Vec::new();
         for len in [200_000, 100, 200_000, 100] {
             teller.try_send(NodeId(1), Class::Raft, vec![7; len].into()).unwrap();
@@ -161,7 +161,7 @@ fn a_small_frame_does_not_keep_a_large_read_buffer_alive() {
 }
 
 /// Checks that nodes with one common seed all connect, also after one of them changes its address.
-fn find_each_other(seed: fn(u16) -> String, begin: StartLinks) {
+fn check_discovery(seed: fn(u16) -> String, begin: StartLinks) {
     let io = Io::os();
     os::wait(async {
         let (tell, told) = oneshot::channel();
@@ -203,14 +203,14 @@ async fn wait_for_peers(links: &Links, peers: [u32; 2]) {
 
 #[test]
 fn nodes_find_each_other_through_one_seed_address() {
-    find_each_other(|port| format!("/ip4/127.0.0.1/tcp/{port}"), by_tcp);
+    check_discovery(|port| format!("/ip4/127.0.0.1/tcp/{port}"), tcp_links);
 }
 
 /// Also covers names with an unreachable address: `localhost` may resolve to an IPv6 address, where no node listens.
 #[cfg(feature = "libp2p")]
 #[test]
 fn nodes_find_each_other_through_one_dns_name() {
-    find_each_other(|port| format!("/dns/localhost/tcp/{port}"), by_libp2p);
+    check_discovery(|port| format!("/dns/localhost/tcp/{port}"), libp2p_links);
 }
 
 /// A transport that reports one discovered address, once.
@@ -246,14 +246,14 @@ fn a_discovered_node_is_redialed_after_a_long_outage() {
         let io = world.boot();
         let shown = Mutex::new(Some("/ip4/127.0.0.1/tcp/9191".to_owned()));
         let sockets = LinkPort::bind(io.clone(), test_address(2)).await.unwrap();
-        let found = by_tcp(io.clone(), test_address(1), options(1)).await;
+        let found = tcp_links(io.clone(), test_address(1), options(1)).await;
         let finder =
             Links::start(io.clone(), options(2), Arc::new(DiscoverOnce { sockets, shown }));
         assert!(matches!(finder.recv().await, LinkEvent::Up { .. }));
         drop(found);
         assert!(matches!(finder.recv().await, LinkEvent::Down { .. }));
         io.sleep(Duration::from_secs(60)).await;
-        let _back = by_tcp(io.clone(), test_address(1), options(1)).await;
+        let _back = tcp_links(io.clone(), test_address(1), options(1)).await;
         let up = io.timeout(Duration::from_secs(10), finder.recv()).await;
         assert!(matches!(up, Some(LinkEvent::Up { .. })), "{up:?}");
     });
@@ -290,7 +290,7 @@ async fn frames_until_down(links: &Links) -> Vec<bytes::Bytes> {
 fn a_duplicate_node_id_is_refused_until_the_first_process_exits() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let judge = by_tcp(io.clone(), test_address(1), options(1)).await;
+        let judge = tcp_links(io.clone(), test_address(1), options(1)).await;
         let original = process_of_node_2(&io, 2).await;
         let LinkEvent::Up { peer, epoch } = judge.recv().await else { panic!() };
         judge.accept_peer(peer, epoch, vec!["taken".into()]);
@@ -308,7 +308,7 @@ fn a_duplicate_node_id_is_refused_until_the_first_process_exits() {
 fn restarted_node_is_not_reported_as_a_duplicate_while_its_old_connection_has_data() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let judge = by_tcp(io.clone(), test_address(1), options(1)).await;
+        let judge = tcp_links(io.clone(), test_address(1), options(1)).await;
         // The dead process's connection still delivers data, but its address no longer answers.
         let port = LinkPort::bind(io.clone(), test_address(2)).await.unwrap();
         let dead =
@@ -344,10 +344,10 @@ impl Transport for DialOnlyTransport {
 fn node_at_its_known_address_is_preferred_to_a_duplicate_that_connects_first() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let judge = by_tcp(io.clone(), test_address(1), options(1)).await;
+        let judge = tcp_links(io.clone(), test_address(1), options(1)).await;
         // Node 1 knows the address of node 2, but has not dialed it yet.
         judge.shared.lock().set_members(&[(NodeId(2), super::multiaddr(test_address(2)))]);
-        let original = by_tcp(io.clone(), test_address(2), options(2)).await;
+        let original = tcp_links(io.clone(), test_address(2), options(2)).await;
         let _copy = process_of_node_2(&io, 3).await;
         assert_eq!(io.timeout(Duration::from_secs(1), judge.recv()).await, None);
         original.set_peers(&[(NodeId(1), super::multiaddr(test_address(1)))]);
@@ -360,7 +360,7 @@ fn node_at_its_known_address_is_preferred_to_a_duplicate_that_connects_first() {
 fn unresponsive_old_address_of_a_moved_node_is_probed_only_on_its_first_connection() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let judge = by_tcp(io.clone(), test_address(1), options(1)).await;
+        let judge = tcp_links(io.clone(), test_address(1), options(1)).await;
         judge.shared.lock().set_members(&[(NodeId(2), super::multiaddr(test_address(2)))]);
         let _silent = LinkPort::bind(io.clone(), test_address(2)).await.unwrap();
         let second = Duration::from_secs(1);
@@ -379,7 +379,7 @@ fn unassigned_node_learns_its_expected_node_id_from_a_member_that_dials_it() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
-        let empty = by_tcp(io.clone(), test_address(1), unassigned).await;
+        let empty = tcp_links(io.clone(), test_address(1), unassigned).await;
         let _member = process_of_node_2(&io, 2).await;
         let from = super::multiaddr(test_address(2));
         let expected = ForeignDial::ForMember { cluster: 7, node: Some(NodeId(1)), from };
@@ -392,9 +392,9 @@ fn unassigned_node_dialed_as_a_seed_learns_the_cluster_id_but_no_node_id() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
         let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
-        let empty = by_tcp(io.clone(), test_address(1), unassigned).await;
+        let empty = tcp_links(io.clone(), test_address(1), unassigned).await;
         let seeded = LinkOptions { seeds: vec![super::multiaddr(test_address(1))], ..options(2) };
-        let _member = by_tcp(io.clone(), test_address(2), seeded).await;
+        let _member = tcp_links(io.clone(), test_address(2), seeded).await;
         let from = super::multiaddr(test_address(2));
         let expected = ForeignDial::ForMember { cluster: 7, node: None, from };
         assert_eq!(empty.wait_foreign_dial(|_| true).await, expected);

@@ -53,7 +53,7 @@ pub struct SierraClient {
     shared: Arc<ClientState>,
     /// The idle connections kept for blocking reads. A blocking read on the shared connection would delay all later
     /// requests.
-    waiting: Arc<Mutex<Vec<Connection>>>,
+    idle: Arc<Mutex<Vec<Connection>>>,
 }
 
 struct ClientState {
@@ -172,7 +172,7 @@ impl ClientOptions {
                 link: Mutex::default(),
                 routed_links: self.urls.iter().map(|_| Mutex::default()).collect(),
             }),
-            waiting: Arc::default(),
+            idle: Arc::default(),
         })
     }
 }
@@ -239,7 +239,7 @@ impl SierraClient {
     /// Returns a clone that caches its own connection for blocking requests. Ordinary clones share one cached
     /// connection, so concurrent blocking requests would keep opening new connections.
     pub(crate) fn with_own_blocking_connection(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared), waiting: Arc::default() }
+        Self { shared: Arc::clone(&self.shared), idle: Arc::default() }
     }
 
     /// Opens a dedicated connection that calls `push` for each push message. The node that the shared connection uses
@@ -277,7 +277,7 @@ impl SierraClient {
         &self,
         only: Option<usize>,
     ) -> Result<Connection, ClientError> {
-        let mut idle = self.waiting.lock().await;
+        let mut idle = self.idle.lock().await;
         while let Some(index) = idle.iter().rposition(|it| only.is_none_or(|node| it.node == node))
         {
             let connection = idle.remove(index);
@@ -290,7 +290,7 @@ impl SierraClient {
     }
 
     pub(crate) async fn return_connection(&self, connection: Connection) {
-        let mut idle = self.waiting.lock().await;
+        let mut idle = self.idle.lock().await;
         idle.push(connection);
         if idle.len() > self.shared.policy.idle_max {
             // The oldest one is closed, because it may lead to a former leader.
@@ -299,7 +299,7 @@ impl SierraClient {
     }
 
     pub(crate) async fn close_idle(&self) {
-        self.waiting.lock().await.clear();
+        self.idle.lock().await.clear();
     }
 
     /// Closes the idle connections, and the shared ones once their requests have finished.

@@ -100,7 +100,7 @@ impl Backups {
     }
 
     fn set_appends_paused(&self, is_on: bool) {
-        self.appends.gate.set_paused(&self.cx.io, is_on);
+        self.appends.pause.set_paused(&self.cx.io, is_on);
         let nodes: Vec<NodeId> = self.peers.node_views().keys().copied().collect();
         for node in nodes.into_iter().filter(|node| self.supports_backups(*node)) {
             // Ignore send errors. A lost message only makes this snapshot attempt fail, or pauses the peer's appends a

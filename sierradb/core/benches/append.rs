@@ -1,7 +1,7 @@
 //! Benchmarks appends to a real directory: sequential ones, which each wait for a sync, and concurrent ones, which
 //! share one.
 //!
-//! `bare` writes and syncs frames of the same size without a store, which shows the device's share of a sequential
+//! `bench_raw_disk` writes and syncs frames of the same size without a store, which shows the device's share of a sequential
 //! append.
 
 use std::hint::black_box;
@@ -22,7 +22,7 @@ const FRAME_BYTES: usize = 400;
 const ROOM: u64 = 16 << 20;
 const ROOM_LEN: usize = 16 << 20;
 
-fn bare(c: &mut Criterion) {
+fn bench_raw_disk(c: &mut Criterion) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("bare");
     let io = Io::os();
@@ -47,7 +47,7 @@ fn bare(c: &mut Criterion) {
     });
 }
 
-fn store(c: &mut Criterion) {
+fn bench_store(c: &mut Criterion) {
     let dir = tempfile::tempdir().expect("a directory");
     let options = DatabaseOptions { bucket_count: 1, ..DatabaseOptions::default() };
     let db = options.open(dir.path()).expect("a new directory opens");
@@ -77,5 +77,5 @@ fn store(c: &mut Criterion) {
     wait(db.close());
 }
 
-criterion_group!(benches, bare, store);
+criterion_group!(benches, bench_raw_disk, bench_store);
 criterion_main!(benches);

@@ -17,7 +17,7 @@ const EVENTS: u64 = 100_000;
 const STRIDE: u64 = 7_919;
 const SEGMENT_BYTES: u64 = 2 << 20;
 
-fn filled(dir: &tempfile::TempDir) -> Database {
+fn filled_db(dir: &tempfile::TempDir) -> Database {
     let options = DatabaseOptions {
         bucket_count: 1,
         partition_count: 1,
@@ -83,7 +83,7 @@ async fn miss_event(db: &Database, round: u64) {
 
 fn reads(c: &mut Criterion) {
     let dir = tempfile::tempdir().expect("a directory");
-    let db = filled(&dir);
+    let db = filled_db(&dir);
     let mut group = c.benchmark_group("read");
     group.throughput(Throughput::Bytes(256 * 1_000));
     group.bench_function("partition_1000_events", |b| {

@@ -99,9 +99,9 @@ pub(crate) struct Store {
     recovery: Arc<RecoverySettings>,
     notes: Arc<LogStatusFiles>,
     /// Held while the manifest is replaced.
-    manifest_turn: Arc<tokio::sync::Mutex<()>>,
+    manifest_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held while a feature is recorded in the log, so that concurrent requests record it once.
-    feature_turn: tokio::sync::Mutex<()>,
+    feature_lock: tokio::sync::Mutex<()>,
 }
 
 struct RecoveredStore {
@@ -229,8 +229,8 @@ impl Store {
             launcher,
             recovery,
             notes,
-            manifest_turn: Arc::default(),
-            feature_turn: tokio::sync::Mutex::default(),
+            manifest_lock: Arc::default(),
+            feature_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -447,7 +447,7 @@ async fn lock_and_recover(
     let is_alone = |id: &u16| members.as_ref().is_none_or(|members| is_sole(members, *id));
     log_ends::check(&io, &dir, &ends, held.iter().copied().filter(is_alone)).await?;
     make_missing(&io, &dir, &held).await?;
-    let lock = Arc::new(data_dir::lock_buckets_dir(&io, &dir, lock).await?);
+    let lock = Arc::new(data_dir::lock_buckets(&io, &dir, lock).await?);
     let shared = Arc::new(RecoverySettings {
         dir,
         manifest: settings,

@@ -133,7 +133,7 @@ pub enum Refusal {
     OldLeader { bucket: u16 },
     #[error(
         "event id {event_id} is already used in partition {partition} by a different event{}",
-        describe_first(.first.as_deref())
+        describe_first_event(.first.as_deref())
     )]
     DuplicateEvent { event_id: Uuid, partition: PartitionId, first: Option<Box<FirstEvent>> },
     #[error("event id {event_id} appears twice in this transaction")]
@@ -197,7 +197,7 @@ pub enum Refusal {
     TooManySubscriptions { limit: usize },
     #[error("cursor {cursor} is behind the acknowledged cursor {acknowledged}")]
     CursorBehind { cursor: u64, acknowledged: u64 },
-    #[error("cursor {cursor} was not sent yet: {}", describe_last(*.last_sent))]
+    #[error("cursor {cursor} was not sent yet: {}", describe_last_cursor(*.last_sent))]
     CursorNotSent { cursor: u64, last_sent: Option<u64> },
     #[error("subscription not found: it has ended or belongs to another connection")]
     NoSuchSubscription,
@@ -487,7 +487,7 @@ impl Refusal {
     }
 }
 
-fn describe_first(first: Option<&FirstEvent>) -> String {
+fn describe_first_event(first: Option<&FirstEvent>) -> String {
     let Some(FirstEvent { differs, stream_id, stream_version, partition_sequence }) = first else {
         return String::new();
     };
@@ -501,7 +501,7 @@ fn describe_first(first: Option<&FirstEvent>) -> String {
     )
 }
 
-fn describe_last(cursor: Option<u64>) -> String {
+fn describe_last_cursor(cursor: Option<u64>) -> String {
     match cursor {
         Some(cursor) => format!("the last cursor sent is {cursor}"),
         None => "no event has been sent".to_owned(),

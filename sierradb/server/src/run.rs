@@ -216,8 +216,8 @@ impl Server {
             filters: Default::default(),
             usage_warnings: Default::default(),
             output,
-            turns: ReadScheduler::new(),
-            positions: LagRegistry::default(),
+            scheduler: ReadScheduler::new(),
+            lags: LagRegistry::default(),
             tls,
             clients,
             stopping,
@@ -234,7 +234,7 @@ impl Server {
             tokio::select! {
                 biased; // check for shutdown first, which ends all subscriptions
                 () = owner.stopping.cancelled() => {}
-                () = owner.turns.refill_loop() => {}
+                () = owner.scheduler.refill_loop() => {}
             }
         };
         shared.io.spawner().spawn(TaskName { role: "rounds", key: 0 }, Box::pin(body));

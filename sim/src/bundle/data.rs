@@ -29,12 +29,12 @@ pub struct BundledLog {
     pub frames: Vec<StoredFrame>,
 }
 
-struct Files<'a> {
+struct BundledFiles<'a> {
     host: &'a SimHost,
     dir: PathBuf,
 }
 
-impl BucketFiles for Files<'_> {
+impl BucketFiles for BundledFiles<'_> {
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
         self.host.read_durable(self.dir.join(file), offset, buf)
     }
@@ -93,7 +93,8 @@ impl Bundle {
         self.install(&host);
         let mut log = BundledLog::default();
         for (bucket, segment) in self.first_full_segments() {
-            let files = Files { host: &host, dir: format!("{DIR}/buckets/{bucket:05}").into() };
+            let files =
+                BundledFiles { host: &host, dir: format!("{DIR}/buckets/{bucket:05}").into() };
             let Some(mut reader) = LogReader::at_segment(bucket, &files, segment) else { continue };
             while let Ok(frame) = reader.next_frame(&files) {
                 for seen in frame.events.iter().filter(|_| !frame.is_note) {

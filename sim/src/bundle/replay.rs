@@ -44,7 +44,7 @@ struct Replay<'a> {
     connections: BTreeMap<ConnectionId, Connection>,
     values: ArgSubstitutes,
     translation: IdTranslator,
-    judge: ReplayChecker,
+    checker: ReplayChecker,
     report: &'a mut Report,
 }
 
@@ -73,11 +73,11 @@ pub fn run(
     machine.clock.epoch_ms = record.start_us() / 1_000;
     let body = async |host: SimHost| {
         host.make_dir(DIR);
-        let (io, judge) =
+        let (io, checker) =
             (host.boot(), ReplayChecker::new(host.clone(), &config.database, bundle.key_rule()));
         let (connections, translation) = Default::default();
         let mut replay =
-            Replay { host, io, connections, values, translation, judge, report: &mut report };
+            Replay { host, io, connections, values, translation, checker, report: &mut report };
         replay.run_steps(&config, &steps).await
     };
     let ended =
@@ -115,11 +115,11 @@ impl Replay<'_> {
                 }
             }
         }
-        for group in self.judge.group_names() {
+        for group in self.checker.group_names() {
             let info = self.request(OWN_CONNECTION, EGroup::Info(group.clone()).into(), 3).await?;
             let parked =
                 self.request(OWN_CONNECTION, EGroup::Parked(group.clone()).into(), 3).await?;
-            self.judge.check_group_positions(&group, &info.reply, &parked.reply)?;
+            self.checker.check_group_positions(&group, &info.reply, &parked.reply)?;
         }
         Ok(())
     }
@@ -131,7 +131,7 @@ impl Replay<'_> {
 
     async fn send(&mut self, id: ConnectionId, op: &RecordedRequest) -> CheckResult {
         let command = self.values.rebuild_command(op).expect("the plan has parsed the request");
-        let command = match self.translation.translate_request(op, command, &self.judge) {
+        let command = match self.translation.translate_request(op, command, &self.checker) {
             Ok(command) => command,
             Err(reason) => return self.skip(id, op, reason).await,
         };
@@ -139,18 +139,18 @@ impl Replay<'_> {
         self.wait_until(if blocks { op.end_us() } else { op.t_us }).await;
         if let AnyCommand::EGroup(EGroup::Read(read)) = &command
             && op.outcome == "ok"
-            && !self.judge.has_group(&read.group)
+            && !self.checker.has_group(&read.group)
         {
             self.substitute_group(&read.group).await?;
         }
         let exchange = self.request(id, command, op.resp.unwrap_or(3)).await?;
-        self.translation.record_reply(op, &exchange, &self.judge);
+        self.translation.record_reply(op, &exchange, &self.checker);
         match compare_reply(op, &exchange) {
             Ok(ReplyMatch::Outcome) => self.report.same_outcomes += 1,
             Ok(ReplyMatch::Details) => self.report.same_details += 1,
             Err(difference) => self.report.differences.push(format!("{op}: {difference}")),
         }
-        match self.judge.check(&exchange) {
+        match self.checker.check(&exchange) {
             Some(Ok(())) => {}
             Some(Err(violation)) => self.report.add_violation(violation.with_context(op)),
             None => *self.report.unchecked.entry(op.name()).or_default() += 1,
@@ -167,7 +167,7 @@ impl Replay<'_> {
         let exchange = self.request(OWN_CONNECTION, create.expect("the name is valid"), 3).await?;
         let caveat = "a group from before the record was replaced with one that reads all events from the start";
         self.report.caveats.insert(caveat.to_owned());
-        self.judge.check(&exchange).unwrap_or(Ok(()))
+        self.checker.check(&exchange).unwrap_or(Ok(()))
     }
 
     async fn skip(
@@ -206,15 +206,15 @@ impl Replay<'_> {
             Some(connection) => connection,
             None => Connection::open(&self.io).await?,
         };
-        self.judge.before_request().await?;
+        self.checker.before_request().await?;
         let exchange = connection.request(command, resp).await?;
         self.connections.insert(id, connection);
-        self.judge.after_reply().map(|()| exchange)
+        self.checker.after_reply().map(|()| exchange)
     }
 
     async fn wait_until(&mut self, t_us: u64) {
         let pause_ms = (t_us / 1_000).saturating_sub(self.io.clock().wall_ns() / 1_000_000);
-        let slept_ms = pause_ms.min(MAX_PAUSE_MS).min(MAX_MS.saturating_sub(self.judge.now_ms()));
+        let slept_ms = pause_ms.min(MAX_PAUSE_MS).min(MAX_MS.saturating_sub(self.checker.now_ms()));
         if slept_ms > 0 {
             sleep_ms(slept_ms).await;
         }

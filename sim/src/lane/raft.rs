@@ -20,7 +20,7 @@ use super::replica::{self, ClusterHooks, NodeEnv, ReplicaSpec};
 use crate::campaign::{Outcome, RunStats};
 use crate::nemesis::act::{Act, PartitionKind, ScheduledAct};
 use crate::nemesis::replicas::{
-    PLAY_MS, isolate_then_crash, random_bit_rot_play, random_play, unreadable_files,
+    SCENARIO_MS, bit_rot_scenario, isolate_then_crash, random_scenario, unreadable_files,
 };
 use crate::oracle::members::MemberHistory;
 use crate::oracle::quorum::{ReaderCache, ReplicaLogs, read_frames};
@@ -77,19 +77,19 @@ struct Observations {
     /// Disk positions of the most recently acknowledged events.
     bookmarks: ReaderCache,
     /// The machine with bit rot, and its repair count when the rot was injected.
-    rotten: Option<(usize, u64)>,
+    bit_rot: Option<(usize, u64)>,
     /// Whether old log data was corrupted. Such corruption is repaired only when it is read, which may be late in the
     /// simulation.
-    is_scarred: bool,
+    has_old_bit_rot: bool,
     /// Files that lost a page while their node was running, with the machine and its boot number.
     lost_in_use: Vec<((usize, u64), String)>,
     /// An earlier disk snapshot of the machine that was chosen for data loss, used to roll it back.
     copy: Option<data_loss::DiskSnapshot>,
     /// A machine whose disk was wiped or rolled back, and which the other nodes reject.
-    outsider: Option<usize>,
-    /// The appends that were in flight when the disk of `outsider` was lost. That disk may have been part of their
+    lost_disk: Option<usize>,
+    /// The appends that were in flight when the disk of `lost_disk` was lost. That disk may have been part of their
     /// quorum.
-    under_way: BTreeSet<u128>,
+    in_flight: BTreeSet<u128>,
     /// The membership history read from the disks, in runs with membership changes.
     members: Option<MemberHistory>,
 }
@@ -101,9 +101,9 @@ impl Observations {
 
     /// Records that a machine's disk was wiped or rolled back to an older snapshot.
     fn record_disk_loss(&mut self, victim: usize) {
-        self.outsider = Some(victim);
+        self.lost_disk = Some(victim);
         let is_open = |id: &&u128| !self.acked.contains_key(*id) && !self.refused.contains(*id);
-        self.under_way = self.submitted.iter().filter(is_open).copied().collect();
+        self.in_flight = self.submitted.iter().filter(is_open).copied().collect();
     }
 
     fn record_position(&mut self, (partition, sequence): (u16, u64), id: u128) -> CheckResult {
@@ -119,14 +119,14 @@ impl Observations {
 
 impl Observations {
     fn record_corruption(&mut self, number: usize, machine: &SimHost) {
-        self.rotten = Some((number, machine.mark_hits("replica.refilled")));
+        self.bit_rot = Some((number, machine.mark_hits("replica.refilled")));
         self.count("rotten");
     }
 
     /// Returns whether a disk may have corruption that is not yet repaired.
     fn may_need_repair(&self, machines: &[SimHost]) -> bool {
-        self.is_scarred
-            || self.rotten.is_some_and(|(number, before)| {
+        self.has_old_bit_rot
+            || self.bit_rot.is_some_and(|(number, before)| {
                 let machine = machines.get(number);
                 machine.is_some_and(|machine| machine.mark_hits("replica.refilled") == before)
             })
@@ -183,8 +183,8 @@ pub fn generate_spec(seed: u64) -> ReplicaSpec {
     let acts = match sizes.victim {
         Some((victim, _)) => isolate_then_crash(&mut rng, victim, spec.nodes, spec.faults_ms),
         None if sizes.is_unreadable => unreadable_files(&mut rng),
-        None if rng.chance(1, 3) => random_bit_rot_play(&mut rng, spec.nodes, sizes.factor),
-        None => random_play(&mut rng, spec.nodes),
+        None if rng.chance(1, 3) => bit_rot_scenario(&mut rng, spec.nodes, sizes.factor),
+        None => random_scenario(&mut rng, spec.nodes),
     };
     if rng.chance(1, 2) {
         spec.nemesis.clear(); // run the scenario without other faults
@@ -196,11 +196,11 @@ pub fn generate_spec(seed: u64) -> ReplicaSpec {
     {
         for round in 1..5 {
             let later = |it: &ScheduledAct| ScheduledAct {
-                at_ms: it.at_ms + round * PLAY_MS,
+                at_ms: it.at_ms + round * SCENARIO_MS,
                 act: it.act.clone(),
             };
             spec.nemesis.extend(acts.iter().map(later));
-            spec.faults_ms += PLAY_MS;
+            spec.faults_ms += SCENARIO_MS;
         }
     }
     spec.nemesis.extend(acts);
@@ -231,7 +231,7 @@ fn run_spec(spec: &ReplicaSpec, sizes: &RunParams) -> Outcome {
             let observed = observed.borrow();
             observed.violation.clone().map_or(Ok(()), Err)?;
             let logs = ReplicaLogs::new(machines, DIR, observed.holders.clone());
-            check_final_logs(&logs.without_machine(observed.outsider), &observed)?;
+            check_final_logs(&logs.without_machine(observed.lost_disk), &observed)?;
             checks::check_disks(machines, &observed)
         },
     );
@@ -510,7 +510,7 @@ impl Client<'_> {
                 let known = observed.versions.entry(stream_id).or_default();
                 *known = version.max(*known);
                 observed.record_position(place, id)?;
-                let lost = observed.outsider.filter(|_| observed.under_way.contains(&id));
+                let lost = observed.lost_disk.filter(|_| observed.in_flight.contains(&id));
                 let logs = ReplicaLogs::new(&self.env.machines, DIR, observed.holders.clone())
                     .assume_complete(lost);
                 let Observations { members, bookmarks, .. } = &mut *observed;
@@ -556,7 +556,7 @@ impl Client<'_> {
             // Accept disk errors only during the fault phase. A healthy replica normally takes over from a corrupt
             // disk, but it may be unreachable until the append times out.
             Err(AppendError::Read(_) | AppendError::ReadOnly { .. })
-                if (observed.rotten.is_some() || self.sizes.is_unreadable) && !self.is_calm =>
+                if (observed.bit_rot.is_some() || self.sizes.is_unreadable) && !self.is_calm =>
             {
                 observed.count("unreadable");
                 observed.refused.insert(id);

@@ -95,7 +95,7 @@ struct QueueState {
     conditions: NetConditions,
     /// The running nodes, each with its incarnation number and its configured peers.
     nodes: BTreeMap<NodeId, (u64, BTreeSet<NodeId>)>,
-    lives: u64,
+    boots: u64,
     /// For each pair of nodes (lower id first), the id of their open connection, if any, and the time at which they
     /// detect the latest connect or disconnect.
     pairs: BTreeMap<Direction, (Option<LinkEpoch>, u64)>,
@@ -133,7 +133,7 @@ impl QueueNetwork {
             rng,
             conditions,
             nodes: BTreeMap::new(),
-            lives: 0,
+            boots: 0,
             pairs: BTreeMap::new(),
             epochs: 0,
             known: BTreeMap::new(),
@@ -153,12 +153,12 @@ impl QueueNetwork {
         self.detach(node);
         let life = {
             let mut state = self.state();
-            state.lives += 1;
-            let life = state.lives;
+            state.boots += 1;
+            let life = state.boots;
             state.nodes.insert(node, (life, BTreeSet::new()));
             life
         };
-        Arc::new(QueueLink { board: Arc::clone(self), node, life })
+        Arc::new(QueueLink { network: Arc::clone(self), node, life })
     }
 
     /// Detaches a stopped node. Its peers detect this after a delay.
@@ -394,7 +394,7 @@ impl QueueState {
 
 /// A node's handle to the simulated network. It is valid until the node stops or crashes.
 struct QueueLink {
-    board: Arc<QueueNetwork>,
+    network: Arc<QueueNetwork>,
     node: NodeId,
     life: u64,
 }
@@ -411,7 +411,7 @@ impl ClusterLink for QueueLink {
     }
 
     fn set_peers(&self, peers: &[(NodeId, String)]) {
-        self.board.update_state(|state, now_us| {
+        self.network.update_state(|state, now_us| {
             if self.is_current(state) {
                 let peers = peers.iter().map(|(peer, _)| *peer).collect();
                 state.nodes.insert(self.node, (self.life, peers));
@@ -421,7 +421,7 @@ impl ClusterLink for QueueLink {
     }
 
     fn try_send(&self, peer: NodeId, class: Class, body: Bytes) -> Result<(), SendError> {
-        self.board.update_state(|state, now_us| match self.is_current(state) {
+        self.network.update_state(|state, now_us| match self.is_current(state) {
             true => state.send((self.node, peer), class, body, now_us),
             false => Err(SendError::Down),
         })
@@ -430,8 +430,8 @@ impl ClusterLink for QueueLink {
     fn ready(&self, peer: NodeId, class: Class) -> Fut<'_, ()> {
         Box::pin(async move {
             loop {
-                let changed = self.board.changed.notified();
-                if self.board.state().has_room((self.node, peer), class) {
+                let changed = self.network.changed.notified();
+                if self.network.state().has_room((self.node, peer), class) {
                     return;
                 }
                 changed.await;
@@ -442,10 +442,10 @@ impl ClusterLink for QueueLink {
     fn recv(&self) -> Fut<'_, LinkEvent> {
         Box::pin(async move {
             loop {
-                let changed = self.board.changed.notified();
-                let now_us = self.board.now_us();
+                let changed = self.network.changed.notified();
+                let now_us = self.network.now_us();
                 let next = {
-                    let mut state = self.board.state();
+                    let mut state = self.network.state();
                     if self.is_current(&state) {
                         state.poll_inbox(self.node, now_us)
                     } else {
@@ -454,7 +454,7 @@ impl ClusterLink for QueueLink {
                 };
                 match next {
                     InboxPoll::Event(event) => {
-                        self.board.changed.notify_waiters(); // wake senders waiting for space
+                        self.network.changed.notify_waiters(); // wake senders waiting for space
                         return event;
                     }
                     InboxPoll::In(wait_us) => tokio::select! {

@@ -21,14 +21,14 @@ const ELECTION_MS: u64 = 2_500;
 const LEADER_PAUSE_MS: u64 = 5_500;
 
 /// Duration of the longest scenario.
-pub const PLAY_MS: u64 = 8_000;
+pub const SCENARIO_MS: u64 = 8_000;
 
-struct PlayBuilder {
+struct ScenarioBuilder {
     begins_ms: u64,
     acts: Vec<ScheduledAct>,
 }
 
-impl PlayBuilder {
+impl ScenarioBuilder {
     fn schedule(&mut self, after_ms: u64, act: Act) {
         self.acts.push(ScheduledAct { at_ms: self.begins_ms + after_ms, act });
     }
@@ -55,9 +55,9 @@ fn at_mark(name: &str) -> CrashTrigger {
 }
 
 /// Generates a random scenario without disk corruption.
-pub fn random_play(rng: &mut Prng, nodes: u8) -> Vec<ScheduledAct> {
+pub fn random_scenario(rng: &mut Prng, nodes: u8) -> Vec<ScheduledAct> {
     let mut script =
-        PlayBuilder { begins_ms: rng.between(BEGINS_MS.0, BEGINS_MS.1), acts: Vec::new() };
+        ScenarioBuilder { begins_ms: rng.between(BEGINS_MS.0, BEGINS_MS.1), acts: Vec::new() };
     script.schedule(0, Act::Cast);
     match rng.below(10) {
         8 | 9 => late_entries(&mut script, nodes, rng),
@@ -72,9 +72,9 @@ pub fn random_play(rng: &mut Prng, nodes: u8) -> Vec<ScheduledAct> {
 }
 
 /// Generates a random scenario with bit rot. `copies` is the replication factor.
-pub fn random_bit_rot_play(rng: &mut Prng, nodes: u8, copies: u16) -> Vec<ScheduledAct> {
+pub fn bit_rot_scenario(rng: &mut Prng, nodes: u8, copies: u16) -> Vec<ScheduledAct> {
     let mut script =
-        PlayBuilder { begins_ms: rng.between(BEGINS_MS.0, BEGINS_MS.1), acts: Vec::new() };
+        ScenarioBuilder { begins_ms: rng.between(BEGINS_MS.0, BEGINS_MS.1), acts: Vec::new() };
     script.schedule(0, Act::Cast);
     let (byte, bit) = (rng.below(400), 3);
     let rot = |node, back| Act::Rot { node, back, byte, bit };
@@ -84,7 +84,7 @@ pub fn random_bit_rot_play(rng: &mut Prng, nodes: u8, copies: u16) -> Vec<Schedu
         _ if copies == 5 && rng.chance(3, 4) => {
             let lost_ms = rng.between(300, 800);
             for peer in THIRD..LEADER_BASE + nodes {
-                let for_ms = if peer == THIRD { lost_ms + 3_000 } else { PLAY_MS };
+                let for_ms = if peer == THIRD { lost_ms + 3_000 } else { SCENARIO_MS };
                 script.partition(0, LEADER, peer, PartitionKind::LateEntries, for_ms);
             }
             script.schedule(lost_ms, Act::Power { node: SECOND, down_ms: 20 });
@@ -102,9 +102,9 @@ pub fn random_bit_rot_play(rng: &mut Prng, nodes: u8, copies: u16) -> Vec<Schedu
         // asks the deposed leader for a repair.
         1 => {
             script.schedule(0, Act::Pause { node: LEADER, for_ms: LEADER_PAUSE_MS });
-            script.partition(0, SECOND, LEADER, PartitionKind::Both, PLAY_MS);
+            script.partition(0, SECOND, LEADER, PartitionKind::Both, SCENARIO_MS);
             script.partition(0, THIRD, LEADER, PartitionKind::OneWay, ELECTION_MS);
-            script.isolate(ELECTION_MS, SECOND, nodes, PLAY_MS - ELECTION_MS);
+            script.isolate(ELECTION_MS, SECOND, nodes, SCENARIO_MS - ELECTION_MS);
             script.schedule(ELECTION_MS, Act::Power { node: THIRD, down_ms: 100 });
             script.schedule(ELECTION_MS + 50, rot(THIRD, 1));
         }
@@ -122,7 +122,7 @@ pub fn random_bit_rot_play(rng: &mut Prng, nodes: u8, copies: u16) -> Vec<Schedu
 
 /// Cuts a voter's power right after it votes, then isolates the elected node, so that another candidate requests a vote
 /// in the same term.
-fn second_vote(script: &mut PlayBuilder, nodes: u8) {
+fn second_vote(script: &mut ScenarioBuilder, nodes: u8) {
     script.isolate(0, LEADER, nodes, ELECTION_MS);
     for voter in LEADER_BASE + 1..LEADER_BASE + nodes {
         script.crash_at(1, voter, at_mark("replica.voted"), 3_000);
@@ -132,7 +132,7 @@ fn second_vote(script: &mut PlayBuilder, nodes: u8) {
 }
 
 /// Pauses or isolates the leader, so that it receives requests before it learns that it was deposed.
-fn stale_leader(script: &mut PlayBuilder, nodes: u8, rng: &mut Prng) {
+fn stale_leader(script: &mut ScenarioBuilder, nodes: u8, rng: &mut Prng) {
     let for_ms = rng.between(1_500, 3_500);
     match rng.chance(2, 3) {
         true => script.schedule(0, Act::Pause { node: LEADER, for_ms }),
@@ -141,7 +141,7 @@ fn stale_leader(script: &mut PlayBuilder, nodes: u8, rng: &mut Prng) {
 }
 
 /// Delays the leader's log entries, but not its heartbeats, so that appends time out and then commit anyway.
-fn late_entries(script: &mut PlayBuilder, nodes: u8, rng: &mut Prng) {
+fn late_entries(script: &mut ScenarioBuilder, nodes: u8, rng: &mut Prng) {
     let for_ms = rng.between(4_000, 6_000);
     for peer in LEADER_BASE + 1..LEADER_BASE + nodes {
         script.partition(0, LEADER, peer, PartitionKind::LateEntries, for_ms);
@@ -150,17 +150,17 @@ fn late_entries(script: &mut PlayBuilder, nodes: u8, rng: &mut Prng) {
 
 /// Delays requests to the leader until it has lost and regained leadership. By the time they arrive, the interim leader
 /// has already answered their retries.
-fn late_requests(script: &mut PlayBuilder) {
+fn late_requests(script: &mut ScenarioBuilder) {
     script.partition(0, THIRD, LEADER, PartitionKind::LateRequests, 4_000);
     script.schedule(1_000, Act::HandOver { node: SECOND, bucket: 0 });
     script.schedule(2_500, Act::HandOver { node: LEADER, bucket: 0 });
 }
 
 /// Delays some requests to the leader, so that they arrive after their own retries.
-fn overtaken_requests(script: &mut PlayBuilder, nodes: u8, rng: &mut Prng) {
-    for after_ms in [0, PLAY_MS / 2] {
+fn overtaken_requests(script: &mut ScenarioBuilder, nodes: u8, rng: &mut Prng) {
+    for after_ms in [0, SCENARIO_MS / 2] {
         for peer in LEADER_BASE + 1..LEADER_BASE + nodes {
-            let for_ms = rng.between(3_000, PLAY_MS / 2);
+            let for_ms = rng.between(3_000, SCENARIO_MS / 2);
             script.partition(after_ms, peer, LEADER, PartitionKind::SomeLateRequests, for_ms);
         }
     }
@@ -168,8 +168,8 @@ fn overtaken_requests(script: &mut PlayBuilder, nodes: u8, rng: &mut Prng) {
 
 /// Restarts a follower while its forwarded appends wait to commit on the leader. The replies to those appends then
 /// reach the follower's new process, which is waiting for replies to its own first requests.
-fn follower_restarts(script: &mut PlayBuilder, nodes: u8, rng: &mut Prng) {
-    for after_ms in [0, PLAY_MS / 2] {
+fn follower_restarts(script: &mut ScenarioBuilder, nodes: u8, rng: &mut Prng) {
+    for after_ms in [0, SCENARIO_MS / 2] {
         let life_ms = rng.between(500, 1_500);
         script.schedule(after_ms, Act::Cast);
         for peer in LEADER_BASE + 1..LEADER_BASE + nodes {
@@ -182,7 +182,7 @@ fn follower_restarts(script: &mut PlayBuilder, nodes: u8, rng: &mut Prng) {
 
 /// Isolates the leader so that it must later truncate its uncommitted entries, and crashes it soon after it starts to
 /// overwrite them.
-fn crash_in_truncation(script: &mut PlayBuilder, nodes: u8, rng: &mut Prng) {
+fn crash_in_truncation(script: &mut ScenarioBuilder, nodes: u8, rng: &mut Prng) {
     let alone_ms = rng.between(1_200, 1_800);
     for peer in LEADER_BASE + 1..LEADER_BASE + nodes {
         script.partition(0, LEADER, peer, PartitionKind::Held, alone_ms);
@@ -194,8 +194,8 @@ fn crash_in_truncation(script: &mut PlayBuilder, nodes: u8, rng: &mut Prng) {
 /// Generates a scenario in which a follower restarts, gets errors when it opens or reads index and segment files (even
 /// newly written files), and is then asked to take over leadership.
 pub fn unreadable_files(rng: &mut Prng) -> Vec<ScheduledAct> {
-    let mut script = PlayBuilder { begins_ms: BEGINS_MS.0, acts: Vec::new() };
-    for at_ms in (0..PLAY_MS).step_by(2_000) {
+    let mut script = ScenarioBuilder { begins_ms: BEGINS_MS.0, acts: Vec::new() };
+    for at_ms in (0..SCENARIO_MS).step_by(2_000) {
         script.schedule(at_ms, Act::Cast);
         script.schedule(at_ms, Act::Kill { node: SECOND, down_ms: 50 });
         let (how, first) = (rng.pick(&[DiskFailure::Open, DiskFailure::Read]), rng.below(3));

@@ -27,7 +27,7 @@ pub struct MemberHistory {
     /// belong to the previous cluster.
     pub inherited: Vec<u64>,
     /// A machine whose disk has lost data or was rolled back, so data that is missing there is not a violation.
-    pub unsound: Option<usize>,
+    pub faulty: Option<usize>,
     /// The replication factor, set only in fault-free simulations. If it is set, no membership change may reduce a
     /// bucket's voter count below it.
     pub undisturbed: Option<usize>,
@@ -63,7 +63,7 @@ impl MemberHistory {
             ended: BTreeSet::new(),
             bookmarks: ReaderCache::new(),
             inherited: Vec::new(),
-            unsound: None,
+            faulty: None,
             undisturbed: None,
         }
     }
@@ -103,7 +103,7 @@ impl MemberHistory {
     /// entry.
     pub fn most_advanced(&self, bucket: u16) -> Option<usize> {
         let disks = self.disks.iter().filter(|((_, it), _)| *it == bucket);
-        let is_sound = |machine: usize| self.unsound != Some(machine);
+        let is_sound = |machine: usize| self.faulty != Some(machine);
         let best =
             disks.max_by_key(|((machine, _), disk)| (disk.reader.position(), is_sound(*machine)));
         best.map(|((machine, _), _)| *machine)
@@ -202,7 +202,7 @@ impl MemberHistory {
         if before != replica {
             disk.given_index = index;
         }
-        if self.unsound == Some(machine) {
+        if self.faulty == Some(machine) {
             return Ok(None);
         }
         let last = disk.reader.membership().map_or(0, |change| change.index);
@@ -230,7 +230,7 @@ impl MemberHistory {
     fn has_reached(&self, replica: u64, bucket: u16, number: u64) -> bool {
         let machine = machine_of(replica);
         let disk = self.disks.get(&(machine, bucket));
-        self.unsound == Some(machine) || disk.is_some_and(|disk| disk.reached >= number)
+        self.faulty == Some(machine) || disk.is_some_and(|disk| disk.reached >= number)
     }
 
     fn check_change(&self, bucket: u16, before: &Membership, change: &Membership) -> CheckResult {

@@ -14,12 +14,12 @@ const EFFORT: u64 = 2;
 
 type ReadFile<'a> = &'a dyn Fn(&str, u64, &mut [u8]) -> Option<u64>;
 
-struct Files<'a> {
+struct CallbackFiles<'a> {
     read: ReadFile<'a>,
     dir: String,
 }
 
-impl BucketFiles for Files<'_> {
+impl BucketFiles for CallbackFiles<'_> {
     fn read(&self, file: &str, offset: u64, buf: &mut [u8]) -> Option<u64> {
         (self.read)(&[&self.dir, file].concat(), offset, buf)
     }
@@ -37,7 +37,7 @@ fn read_log(read: ReadFile<'_>, bucket: u16, rng: u64) -> Option<Box<dyn Any>> {
     if rng >= EFFORT {
         return None;
     }
-    let files = Files { read, dir: format!("{DIR}/buckets/{bucket:05}/") };
+    let files = CallbackFiles { read, dir: format!("{DIR}/buckets/{bucket:05}/") };
     let (mut reader, mut log) = (LogReader::new(bucket), Vec::<LoggedEvent>::new());
     while let Ok(frame) = reader.next_frame(&files) {
         log.extend(frame.events.into_iter().map(|it| LoggedEvent {

@@ -55,9 +55,9 @@ pub struct ActorEnv {
 #[derive(Debug)]
 pub struct HaltGuard<'a> {
     env: &'a ActorEnv,
-    wanted: Vec<usize>,
-    memory: members::OldClientState,
-    _turn: MutexGuard<'a, ()>,
+    to_restart: Vec<usize>,
+    old_client: members::OldClientState,
+    _servers_lock: MutexGuard<'a, ()>,
 }
 
 impl ActorEnv {
@@ -273,15 +273,15 @@ impl ActorEnv {
     /// Fails if the logs violate a guarantee.
     pub async fn halt_all(&self) -> CheckResult<Option<HaltGuard<'_>>> {
         let turn = self.fleet().lock_servers().await;
-        let memory = members::OldClientState::capture(self).await;
+        let old_client = members::OldClientState::capture(self).await;
         if self.ctx.faults_ended() || self.ctx.world.trouble == FaultClass::Rot {
             return Ok(None);
         }
         self.trace_event("op.halt_all", &[]);
-        let wanted = self.fleet().kill_all().await;
+        let to_restart = self.fleet().kill_all().await;
         removal_permits::check(&self.ctx)?;
         self.ctx.world.disks.set_frozen(true);
-        Ok(Some(HaltGuard { env: self, wanted, memory, _turn: turn }))
+        Ok(Some(HaltGuard { env: self, to_restart, old_client, _servers_lock: turn }))
     }
 }
 
@@ -289,7 +289,7 @@ impl HaltGuard<'_> {
     /// Starts the servers again. Their data directories must be unchanged.
     pub fn resume(self) {
         self.env.ctx.world.disks.set_frozen(false);
-        self.wanted.iter().for_each(|machine| self.env.fleet().machine(*machine).start());
+        self.to_restart.iter().for_each(|machine| self.env.fleet().machine(*machine).start());
     }
 
     /// Founds a new cluster from the restored or recovered data directory on `machine`.
@@ -300,7 +300,7 @@ impl HaltGuard<'_> {
     /// # Errors
     /// Fails if the directory contradicts earlier replies to clients, or if the cluster does not form.
     pub async fn start_new_cluster(self, machine: usize, joiners: usize) -> CheckResult {
-        let Self { env, memory, _turn: turn, .. } = self;
+        let Self { env, old_client, _servers_lock: turn, .. } = self;
         let fleet = env.fleet();
         env.trace_event("op.refound", &[("n", machine as u64 + 1)]);
         env.ctx.begin_era(machine)?;
@@ -319,7 +319,7 @@ impl HaltGuard<'_> {
         first.status.set(MemberStatus::Member);
         first.launch.set(StartMode::First(fleet.factor.get()));
         first.start();
-        let rebuild = members::rebuild_cluster(env, joiners, memory, turn);
+        let rebuild = members::rebuild_cluster(env, joiners, old_client, turn);
         futures_util::future::try_join(rebuild, successor.share(env)).await.map(drop)
     }
 }

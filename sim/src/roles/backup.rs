@@ -223,7 +223,7 @@ async fn run_action(operator: &mut Operator<'_>, action: Action, rng: &mut Prng)
         Action::Mistake => Box::pin(operator.test_invalid_target(rng)).await,
         Action::Overlap => Box::pin(operator.test_concurrent_runs(rng)).await,
         Action::Embedded => Box::pin(operator.repair_from_embedded(rng)).await,
-        Action::Read => Box::pin(operator.read_frames(rng)).await,
+        Action::Read => Box::pin(operator.test_frame_reads(rng)).await,
         Action::Refound => Box::pin(operator.restore_cluster(rng)).await,
         Action::Archive => Box::pin(operator.update_archive(rng)).await,
         Action::LongHistory => long_history::check(operator.env, rng.next_u64()),

@@ -166,7 +166,7 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
         };
         writer.race_writes(rng).await?;
         for machine in &machines {
-            writer.require_decision(*machine, rng).await?;
+            writer.require_write_decided(*machine, rng).await?;
             keys::check_key_rule(&words, *machine, rng).await?;
             for _ in 0..POST_FAULT_READS.max(2 * POST_FAULT_READS / machines.len()) {
                 reader::read(&words, *machine, rng).await?;

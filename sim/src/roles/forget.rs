@@ -256,7 +256,7 @@ impl Client<'_> {
         if !self.connect(rng).await {
             return Ok(());
         }
-        let stream = self.app.random_stream(rng);
+        let stream = self.state.random_stream(rng);
         match step.action {
             Action::Write => self.write(rng).await,
             Action::Fill => self.fill_segment(rng).await,

@@ -168,7 +168,8 @@ fn run_on_bench<T: Send>(
 fn copy_directory(env: &ActorEnv, machine: usize) -> Option<NodeCopy> {
     let machine = env.fleet().machine(machine);
     let directory = Directory::read(&machine.host, DIR);
-    let may_be_corrupt = env.spec().settings.trouble == FaultClass::Rot || machine.has_rot.get();
+    let may_be_corrupt =
+        env.spec().settings.trouble == FaultClass::Rot || machine.has_bit_rot.get();
     let is_usable = formats::ManifestSizes::read(&directory).buckets > 0
         && directory.size() <= MAX_DIRECTORY_BYTES;
     is_usable.then_some(NodeCopy { directory, may_be_corrupt })

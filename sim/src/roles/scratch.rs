@@ -68,7 +68,7 @@ impl Client {
     }
 
     /// Sends a request and returns its reply, which may be an error.
-    pub(super) async fn ask(&mut self, line: &str) -> CheckResult<Value> {
+    pub(super) async fn request(&mut self, line: &str) -> CheckResult<Value> {
         self.0.send(&[split_args(line)]).await.map_err(scratch_violation)?;
         self.0.next().await.map_err(scratch_violation)
     }
@@ -86,7 +86,7 @@ impl ScratchServer {
             load_config(&format!("{SETTINGS}[storage]\nmin_free_bytes = {reserve_bytes}"))?;
         let _server = Server::start(io.clone(), config).await.map_err(scratch_violation)?;
         let mut scratch = Self { client: Client::connect(&io).await?, host, io, _server };
-        scratch.ask("HELLO 3").await?;
+        scratch.request("HELLO 3").await?;
         Ok(scratch)
     }
 
@@ -95,8 +95,8 @@ impl ScratchServer {
     }
 
     /// Sends a request that must succeed.
-    pub(super) async fn ask(&mut self, line: &str) -> CheckResult<Value> {
-        match self.client.ask(line).await? {
+    pub(super) async fn request(&mut self, line: &str) -> CheckResult<Value> {
+        match self.client.request(line).await? {
             Value::Error { code, text } => {
                 let detail = format!("{line:.80} got {code} {text}");
                 Err(Violation::new("retention", "scratch-server", detail))

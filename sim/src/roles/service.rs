@@ -129,7 +129,7 @@ fn healthy_majority(env: &ActorEnv, bucket: u16, since_ms: u64) -> CheckResult<V
         let is_calm = machine.stable_since_ms().is_some_and(|it| it <= since_ms);
         let is_linked = healthy.iter().all(|it| fleet.partitioned_until_ms(*it, voter) <= since_ms);
         let is_reachable = fleet.client_cut_until_ms(env.number) <= since_ms;
-        if is_calm && is_linked && !machine.has_rot.get() && is_reachable {
+        if is_calm && is_linked && !machine.has_bit_rot.get() && is_reachable {
             healthy.push(voter);
         }
     }
@@ -143,7 +143,7 @@ fn voters(env: &ActorEnv, bucket: u16) -> CheckResult<(Vec<usize>, usize)> {
     if !disks.refresh()? {
         return Ok((Vec::new(), 1));
     }
-    let tracked = disks.with_members(|members| (members.latest(bucket), members.unsound));
+    let tracked = disks.with_members(|members| (members.latest(bucket), members.faulty));
     if let Some((latest, unsound)) = tracked {
         let is_voter =
             |node| Some(node) != unsound && latest.voters.iter().any(|id| machine_of(*id) == node);

@@ -15,21 +15,33 @@ use crate::roles::reply::{field, items, text};
 use crate::violation::{CheckResult, require};
 
 /// Each command's name, and the most round trips that it may take on nine nodes without faults.
-const ROUND_TRIP_LIMITS: [(&str, u8, Probe); 13] = [
+const ROUND_TRIP_LIMITS: [(&str, u8, TimedCommand); 13] = [
     // This comes first, because an append would be new.
-    ("EGROUP READ with nothing new", 5, Probe::Plain { line: "EGROUP READ new worker", events: 0 }),
-    ("EAPPEND", 3, Probe::Append),
-    ("ESCAN", 2, Probe::Scan),
-    ("EGET", 3, Probe::Get),
-    ("EGET of an unknown id", 3, Probe::GetUnknown),
-    ("ESCAN on a follower, 32 clients", 3, Probe::CrowdedScan),
-    ("ESCAN after READONLY", 0, Probe::LocalScan),
-    ("EALL with nothing new", 5, Probe::Poll),
-    ("EALL LATEST", 5, Probe::Plain { line: "EALL LATEST", events: 0 }),
-    ("EREAD FROM LATEST", 5, Probe::Plain { line: "EREAD PARTITIONS * FROM LATEST", events: 0 }),
-    ("EPSUB FROM LATEST", 5, Probe::Plain { line: "EPSUB * FROM LATEST", events: 0 }),
-    ("EALL ORDERED COUNT 100", 8, Probe::Plain { line: "EALL 0 ORDERED COUNT 100", events: 100 }),
-    ("EGROUP READ", 5, Probe::Plain { line: "EGROUP READ all worker-# COUNT 1", events: 1 }),
+    (
+        "EGROUP READ with nothing new",
+        5,
+        TimedCommand::Plain { line: "EGROUP READ new worker", events: 0 },
+    ),
+    ("EAPPEND", 3, TimedCommand::Append),
+    ("ESCAN", 2, TimedCommand::Scan),
+    ("EGET", 3, TimedCommand::Get),
+    ("EGET of an unknown id", 3, TimedCommand::GetUnknown),
+    ("ESCAN on a follower, 32 clients", 3, TimedCommand::CrowdedScan),
+    ("ESCAN after READONLY", 0, TimedCommand::LocalScan),
+    ("EALL with nothing new", 5, TimedCommand::Poll),
+    ("EALL LATEST", 5, TimedCommand::Plain { line: "EALL LATEST", events: 0 }),
+    (
+        "EREAD FROM LATEST",
+        5,
+        TimedCommand::Plain { line: "EREAD PARTITIONS * FROM LATEST", events: 0 },
+    ),
+    ("EPSUB FROM LATEST", 5, TimedCommand::Plain { line: "EPSUB * FROM LATEST", events: 0 }),
+    (
+        "EALL ORDERED COUNT 100",
+        8,
+        TimedCommand::Plain { line: "EALL 0 ORDERED COUNT 100", events: 100 },
+    ),
+    ("EGROUP READ", 5, TimedCommand::Plain { line: "EGROUP READ all worker-# COUNT 1", events: 1 }),
 ];
 
 /// Commands go through one node at a time. In a larger cluster, they go through this many evenly spaced nodes.
@@ -38,7 +50,7 @@ const CONCURRENT_CLIENTS: u64 = 32;
 
 /// How a command is prepared and sent.
 #[derive(Clone, Copy)]
-enum Probe {
+enum TimedCommand {
     Append,
     Scan,
     Get,
@@ -74,7 +86,7 @@ pub(super) async fn measure(cluster: &Cluster) -> CheckResult<Vec<(Measurement, 
     Ok(figures)
 }
 
-impl Probe {
+impl TimedCommand {
     async fn max_duration(self, cluster: &Cluster) -> CheckResult<Duration> {
         let (count, mut slowest) = (cluster.nodes.min(ENTRY_NODES_MAX), None);
         for node in (0..count).map(|nth| nth * cluster.nodes / count) {

@@ -17,7 +17,7 @@ const WIDTH: usize = 100;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct NodeDisplay {
     /// The node's status symbol: `+` up, `-` down, `!` without power, `Z` paused.
-    life: char,
+    status: char,
     /// The synced end of each bucket's log, in bytes.
     synced: BTreeMap<String, String>,
 }
@@ -26,7 +26,7 @@ impl NodeDisplay {
     fn cell(&self) -> String {
         let synced: Vec<String> =
             self.synced.iter().map(|(bucket, end)| format!("d{bucket}:{end}")).collect();
-        format!("{} {}", self.life, synced.join(" "))
+        format!("{} {}", self.status, synced.join(" "))
     }
 }
 
@@ -50,18 +50,18 @@ pub fn render_text(repro: &Repro, events: &[Event]) -> Vec<String> {
         let state = nodes.entry(who).or_default();
         let before = state.clone();
         match event.kind.as_str() {
-            "host.boot" => state.life = '+',
-            "host.kill" => state.life = '-',
-            "host.power_loss" => state.life = '!',
-            "fault.pause" => state.life = 'Z',
+            "host.boot" => state.status = '+',
+            "host.kill" => state.status = '-',
+            "host.power_loss" => state.status = '!',
+            "fault.pause" => state.status = 'Z',
             "bucket.synced" => {
-                state.life = '+';
+                state.status = '+';
                 let of = |name| field(event, name).unwrap_or("?").to_owned();
                 state.synced.insert(of("b"), of("end"));
             }
             _ => {}
         }
-        if *state != before && (state.life != before.life || event.kind.starts_with("fault.")) {
+        if *state != before && (state.status != before.status || event.kind.starts_with("fault.")) {
             let cells: Vec<String> = nodes.values().map(NodeDisplay::cell).collect();
             let what = format!("{} {}", event.kind, event.fields);
             rows.push(format_row(event.t_us, &cells.join(" | "), &what));

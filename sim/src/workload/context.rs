@@ -63,7 +63,7 @@ pub struct RunContext {
     /// The first sequence of each client's last append to each partition.
     last_appends: RefCell<BTreeMap<(usize, u16), u64>>,
     /// Each client's current activity, reported if the run hangs.
-    pub doing: RefCell<Vec<String>>,
+    pub activities: RefCell<Vec<String>>,
     violation: RefCell<Option<(Violation, u64)>>,
 }
 
@@ -88,7 +88,7 @@ impl RunContext {
             acks: Cell::new(0),
             pushes: Cell::new(0),
             last_appends: RefCell::default(),
-            doing: RefCell::new(vec![String::new(); clients]),
+            activities: RefCell::new(vec![String::new(); clients]),
             violation: RefCell::new(None),
         }
     }
@@ -156,7 +156,7 @@ impl RunContext {
 
     /// Records a client's current activity.
     pub fn set_activity(&self, client: usize, what: impl FnOnce() -> String) {
-        if let Some(doing) = self.doing.borrow_mut().get_mut(client) {
+        if let Some(doing) = self.activities.borrow_mut().get_mut(client) {
             *doing = what();
         }
     }

@@ -67,7 +67,7 @@ pub enum PendingReply {
 
 impl PendingReply {
     /// Returns whether this is the subscribe request for the client's subscription with index `of`.
-    pub fn is_channel(&self, of: usize) -> bool {
+    pub fn is_subscription(&self, of: usize) -> bool {
         matches!(self, Self::Subscription(at) if *at == of)
     }
 }

@@ -408,7 +408,7 @@ impl Session {
         let kind = items.first().and_then(|kind| kind.bytes().ok()).unwrap_or_default();
         let Some(follower) = self.followers.get_mut(at) else { return Ok(()) };
         let awaited = self.line.as_mut().map(|line| &mut line.awaited);
-        match (kind.as_ref(), awaited.and_then(|it| it.pop_front_if(|it| it.is_channel(at)))) {
+        match (kind.as_ref(), awaited.and_then(|it| it.pop_front_if(|it| it.is_subscription(at)))) {
             (b"subscribe", Some(_)) => {
                 follower.on_subscribed(Uuid::from_u128(at as u128), &self.ctx.world)
             }

@@ -86,10 +86,10 @@ fn try_read_at_returns_cached_data_if_the_file_system_supports_it() {
     let mut buf = vec![0; 20_000];
     match file.try_read_at(&mut buf, 0).unwrap() {
         Some(count) => assert_eq!((count, buf), (20_000, vec![7; 20_000])),
-        None => assert!(file.inner.always_waits.load(Ordering::Relaxed), "it lies in the cache"),
+        None => assert!(file.inner.lacks_nowait.load(Ordering::Relaxed), "it lies in the cache"),
     }
     // Once non-blocking reads are known to be unsupported, they are not attempted again.
-    file.inner.always_waits.store(true, Ordering::Relaxed);
+    file.inner.lacks_nowait.store(true, Ordering::Relaxed);
     assert_eq!(file.try_read_at(&mut [0; 4], 0), Ok(None));
 }
 

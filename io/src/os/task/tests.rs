@@ -11,9 +11,9 @@ use crate::os::OsOptions;
 
 const NAME: TaskName = TaskName { role: "test", key: 7 };
 
-struct Dropped(Arc<Mutex<bool>>);
+struct DropFlag(Arc<Mutex<bool>>);
 
-impl Drop for Dropped {
+impl Drop for DropFlag {
     fn drop(&mut self) {
         *self.0.lock().unwrap() = true;
     }
@@ -77,7 +77,7 @@ fn cancelled_task_drops_its_future_before_it_is_reported_as_finished() {
     let io = Io::os();
     for dedicated in [false, true] {
         let flag = Arc::new(Mutex::new(false));
-        let owned = Dropped(Arc::clone(&flag));
+        let owned = DropFlag(Arc::clone(&flag));
         let (tell, told) = oneshot::channel();
         let body = Box::pin(async move {
             let _owned = owned;

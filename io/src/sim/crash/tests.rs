@@ -23,7 +23,7 @@ async fn write(file: &Arc<dyn File>, byte: u8, offset: u64, len: usize) {
 }
 
 /// Runs `work` on a file of 4 KiB of zeros and cuts the power, for many seeds. Returns the distinct surviving contents.
-fn leftovers<F: Future<Output = ()>>(
+fn surviving_contents<F: Future<Output = ()>>(
     config: &SimConfig,
     work: impl Fn(Arc<dyn File>) -> F,
 ) -> BTreeSet<Vec<u8>> {
@@ -41,7 +41,7 @@ fn leftovers<F: Future<Output = ()>>(
 
 #[test]
 fn power_loss_leaves_each_unsynced_sector_at_an_independently_chosen_version() {
-    let found = leftovers(&config(500), |file| async move {
+    let found = surviving_contents(&config(500), |file| async move {
         write(&file, 1, 0, 4_096).await;
         write(&file, 2, 256, 3_584).await;
         write(&file, 3, 1_024, 512).await;
@@ -62,7 +62,7 @@ fn power_loss_leaves_each_unsynced_sector_at_an_independently_chosen_version() {
 #[test]
 fn a_4_kib_sector_survives_or_is_lost_as_a_whole() {
     let config = SimConfig { sector_bytes: 4_096, ..config(500) };
-    let found = leftovers(&config, |file| async move { write(&file, 1, 0, 4_096).await });
+    let found = surviving_contents(&config, |file| async move { write(&file, 1, 0, 4_096).await });
     assert_eq!(found, BTreeSet::from([vec![0; 4_096], vec![1; 4_096]]));
 }
 
@@ -72,23 +72,24 @@ fn power_loss_keeps_no_unsynced_data_at_0_percent_survival_and_all_at_100() {
         write(&file, 1, 0, 4_096).await;
         file.set_len(5_000).await.unwrap();
     };
-    assert_eq!(leftovers(&config(0), work), BTreeSet::from([vec![0; 4_096]]));
+    assert_eq!(surviving_contents(&config(0), work), BTreeSet::from([vec![0; 4_096]]));
     let mut all = vec![1; 4_096];
     all.resize(5_000, 0);
-    assert_eq!(leftovers(&config(1_000), work), BTreeSet::from([all]));
+    assert_eq!(surviving_contents(&config(1_000), work), BTreeSet::from([all]));
 }
 
 #[test]
 fn a_sector_may_hold_garbage_if_torn_writes_are_enabled() {
     let config = SimConfig { sectors: SectorWrites::Torn, ..config(700) };
-    let found = leftovers(&config, |file| async move { write(&file, 1, 0, 4_096).await });
+    let found = surviving_contents(&config, |file| async move { write(&file, 1, 0, 4_096).await });
     let is_garbage = |sector: &[u8]| sector != [0; 512] && sector != [1; 512];
     assert!(found.iter().any(|image| image.chunks(512).any(is_garbage)));
 }
 
 #[test]
 fn power_loss_may_keep_the_new_file_length_but_lose_the_appended_data() {
-    let found = leftovers(&config(500), |file| async move { write(&file, 1, 4_096, 512).await });
+    let found =
+        surviving_contents(&config(500), |file| async move { write(&file, 1, 4_096, 512).await });
     let kinds: BTreeSet<(usize, u8)> =
         found.iter().map(|image| (image.len(), image.last().copied().unwrap())).collect();
     // Three outcomes are possible: the new length and the data survive, only the length survives, or the file keeps its
@@ -118,7 +119,7 @@ fn data_cut_off_by_a_power_loss_does_not_reappear_when_the_file_is_extended() {
 
 #[test]
 fn a_power_loss_may_undo_a_truncation() {
-    let found = leftovers(&config(500), |file| async move {
+    let found = surviving_contents(&config(500), |file| async move {
         write(&file, 1, 0, 4_096).await;
         file.sync_data().await.unwrap();
         file.set_len(1_000).await.unwrap();
@@ -135,11 +136,11 @@ fn unwritten_space_holds_zeros_or_garbage_as_configured() {
         write(&file, 1, 4_096, 100).await;
         file.sync_data().await.unwrap();
     };
-    let clean = leftovers(&config(0), work);
+    let clean = surviving_contents(&config(0), work);
     assert_eq!(clean.len(), 1);
     assert!(clean.iter().all(|image| image[4_196..].iter().all(|byte| *byte == 0)));
     let soiled = SimConfig { unwritten: UnwrittenSpace::Garbage, ..config(0) };
-    let soiled = leftovers(&soiled, work);
+    let soiled = surviving_contents(&soiled, work);
     assert!(soiled.len() > 20);
     for image in &soiled {
         assert_eq!(image.len(), 64 << 10);
@@ -222,7 +223,7 @@ fn a_never_polled_write_has_no_effect() {
 
 /// Creates `a`, `b` and `c` in this order and cuts the power, for many seeds. Returns the distinct sets of surviving
 /// names.
-fn names_left(metadata: MetadataOrder) -> BTreeSet<Vec<String>> {
+fn surviving_names(metadata: MetadataOrder) -> BTreeSet<Vec<String>> {
     let one = |seed| {
         let config = SimConfig { metadata, ..config(500) };
         run_with(seed, config, |host| async move {
@@ -242,8 +243,8 @@ fn names_left(metadata: MetadataOrder) -> BTreeSet<Vec<String>> {
 fn power_loss_keeps_a_prefix_of_new_files_with_a_journal_and_any_subset_without() {
     let list = |text: &str| text.chars().map(|name| format!("/{name}")).collect::<Vec<_>>();
     let prefixes = ["", "a", "ab", "abc"].map(list);
-    assert_eq!(names_left(MetadataOrder::Journal), BTreeSet::from(prefixes));
-    let loose = names_left(MetadataOrder::Loose);
+    assert_eq!(surviving_names(MetadataOrder::Journal), BTreeSet::from(prefixes));
+    let loose = surviving_names(MetadataOrder::Loose);
     assert!(loose.len() == 8, "{loose:?}");
 }
 

@@ -30,7 +30,7 @@ fn with_log<F: Future<Output = ()>>(
     });
 }
 
-fn on(op: DiskOp, after: u64, fault: OpFault) -> Fault {
+fn op_fault(op: DiskOp, after: u64, fault: OpFault) -> Fault {
     Fault::On { op, target: Target::Path(LOG.into()), after, fault }
 }
 
@@ -56,7 +56,7 @@ async fn open(io: &Io, options: OpenOptions) -> Arc<dyn File> {
 fn data_lost_in_a_failed_sync_is_still_readable_from_the_page_cache() {
     with_log(config(), |host, io, file| async move {
         write(&file, 2, 0..8_192).await.unwrap();
-        host.inject(on(DiskOp::Sync, 0, OpFault::Eio));
+        host.inject(op_fault(DiskOp::Sync, 0, OpFault::Eio));
         assert_eq!(file.sync_data().await.unwrap_err().kind, DiskErrorKind::Io);
         assert_eq!(read(&file, 0, 8_192).await.unwrap(), [2; 8_192], "visible until evicted");
         let durable = host.durable_image(LOG).unwrap();
@@ -81,7 +81,7 @@ fn cache_bypassing_read_may_still_return_non_durable_data_after_a_failed_sync() 
             host.put_file(LOG, &[1; 8_192]);
             let file = open(&host.boot(), OpenOptions::WRITE).await;
             write(&file, round, 0..8_192).await.unwrap();
-            host.inject(on(DiskOp::Sync, 0, OpFault::Eio));
+            host.inject(op_fault(DiskOp::Sync, 0, OpFault::Eio));
             file.sync_data().await.unwrap_err();
             host.kill();
             let options = OpenOptions { direct: true, ..OpenOptions::WRITE };
@@ -106,7 +106,7 @@ fn cache_bypassing_read_may_still_return_non_durable_data_after_a_failed_sync() 
 fn file_length_change_missed_by_a_failed_sync_is_persisted_by_the_next_sync() {
     with_log(config(), |host, _, file| async move {
         write(&file, 2, 8_192..9_000).await.unwrap();
-        host.inject(on(DiskOp::Sync, 0, OpFault::Eio));
+        host.inject(op_fault(DiskOp::Sync, 0, OpFault::Eio));
         file.sync_data().await.unwrap_err();
         assert_eq!(host.durable_image(LOG).unwrap().len(), 8_192);
         host.kill();
@@ -123,7 +123,7 @@ fn file_length_change_missed_by_a_failed_sync_is_persisted_by_the_next_sync() {
 fn a_failed_sync_poisons_every_handle_until_the_process_restarts() {
     with_log(config(), |host, io, file| async move {
         let other = open(&io, OpenOptions::WRITE).await;
-        host.inject(on(DiskOp::Sync, 0, OpFault::Eio));
+        host.inject(op_fault(DiskOp::Sync, 0, OpFault::Eio));
         file.sync_data().await.unwrap_err();
         for error in [
             write(&other, 3, 0..10).await.unwrap_err(),
@@ -144,7 +144,7 @@ fn a_failed_sync_poisons_every_handle_until_the_process_restarts() {
 #[test]
 fn a_failed_write_is_partly_applied_and_poisons_the_file() {
     with_log(config(), |host, _, file| async move {
-        host.inject(on(DiskOp::Write, 1, OpFault::Eio));
+        host.inject(op_fault(DiskOp::Write, 1, OpFault::Eio));
         write(&file, 2, 0..10).await.unwrap();
         let error = write(&file, 3, 0..8_000).await.unwrap_err();
         assert_eq!((error.kind, error.offset), (DiskErrorKind::Io, Some(0)));
@@ -185,7 +185,7 @@ fn a_write_to_a_part_of_an_unreadable_page_fails() {
 #[test]
 fn bad_sector_injected_during_a_read_also_fails_later_reads() {
     with_log(config(), |host, _, file| async move {
-        host.inject(on(DiskOp::Read, 0, OpFault::LatentSector));
+        host.inject(op_fault(DiskOp::Read, 0, OpFault::LatentSector));
         read(&file, 600, 10).await.unwrap_err();
         read(&file, 520, 10).await.unwrap_err();
         read(&file, 4_096, 512).await.unwrap();
@@ -209,7 +209,7 @@ fn bit_rot_permanently_flips_a_few_bits_in_one_sector() {
 #[test]
 fn a_read_that_triggers_bit_rot_returns_corrupt_data() {
     with_log(config(), |host, _, file| async move {
-        host.inject(on(DiskOp::Read, 0, OpFault::BitRot));
+        host.inject(op_fault(DiskOp::Read, 0, OpFault::BitRot));
         assert_ne!(read(&file, 0, 8_192).await.unwrap(), [1; 8_192]);
     });
 }
@@ -217,7 +217,7 @@ fn a_read_that_triggers_bit_rot_returns_corrupt_data() {
 #[test]
 fn a_phantom_write_succeeds_but_never_reaches_the_device() {
     with_log(config(), |host, io, file| async move {
-        host.inject(on(DiskOp::Write, 0, OpFault::Phantom));
+        host.inject(op_fault(DiskOp::Write, 0, OpFault::Phantom));
         write(&file, 2, 0..4_096).await.unwrap();
         file.sync_data().await.unwrap();
         assert_eq!(read(&file, 0, 4_096).await.unwrap(), [2; 4_096]);
@@ -237,7 +237,7 @@ fn misdirected_write_overwrites_another_file_and_leaves_its_target_unchanged() {
     with_log(config(), |host, _, file| async move {
         host.put_file("/victim", &[9; 4_096]);
         let path = Some("/victim".into());
-        host.inject(on(DiskOp::Write, 0, OpFault::Misdirected { path, offset: 512 }));
+        host.inject(op_fault(DiskOp::Write, 0, OpFault::Misdirected { path, offset: 512 }));
         write(&file, 2, 0..512).await.unwrap();
         file.sync_data().await.unwrap();
         host.power_loss();
@@ -251,7 +251,7 @@ fn misdirected_write_overwrites_another_file_and_leaves_its_target_unchanged() {
 #[test]
 fn sync_that_falsely_reports_success_leaves_data_unsynced_until_the_next_sync() {
     with_log(config(), |host, _, file| async move {
-        host.inject(on(DiskOp::Sync, 0, OpFault::LyingFlush));
+        host.inject(op_fault(DiskOp::Sync, 0, OpFault::LyingFlush));
         write(&file, 2, 0..8_192).await.unwrap();
         file.sync_data().await.unwrap();
         assert_eq!(host.durable_image(LOG).unwrap(), [1; 8_192]);
@@ -291,7 +291,7 @@ fn a_full_disk_rejects_growth_until_enough_space_is_free() {
 #[test]
 fn stall_and_slow_faults_delay_operations() {
     with_log(config(), |host, io, file| async move {
-        host.inject(on(DiskOp::Sync, 0, OpFault::Stall(Duration::from_millis(300))));
+        host.inject(op_fault(DiskOp::Sync, 0, OpFault::Stall(Duration::from_millis(300))));
         let start = io.clock().now();
         file.sync_data().await.unwrap();
         assert_eq!(io.clock().now().since(start), Duration::from_millis(300));
@@ -310,7 +310,7 @@ fn stall_and_slow_faults_delay_operations() {
 fn open_list_and_rename_fail_with_the_injected_errno() {
     with_log(config(), |host, io, _| async move {
         for errno in [5, 24, 13] {
-            host.inject(on(DiskOp::Open, 0, OpFault::Errno(errno)));
+            host.inject(op_fault(DiskOp::Open, 0, OpFault::Errno(errno)));
             let failed = io.disk().open(Path::new(LOG), OpenOptions::READ).await;
             assert_eq!(failed.err().unwrap().errno, Some(errno));
         }
@@ -396,7 +396,7 @@ fn a_fault_at_a_mark_waits_for_a_mark_of_its_group() {
     with_log(config(), |host, io, file| async move {
         host.inject(Fault::AtMark {
             group: 0,
-            fault: Box::new(on(DiskOp::Write, 0, OpFault::Eio)),
+            fault: Box::new(op_fault(DiskOp::Write, 0, OpFault::Eio)),
         });
         io.mark(crate::Site::new("1"));
         write(&file, 2, 0..512).await.unwrap();

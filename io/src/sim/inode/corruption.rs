@@ -37,20 +37,22 @@ impl Inode {
     pub(crate) fn make_unreadable(&mut self, offset: u64) {
         let page = offset / BAD_PAGE_BYTES;
         self.overwrite_device(page * BAD_PAGE_BYTES, &[0x5a; PAGE]);
-        self.bad.insert(page);
+        self.bad_pages.insert(page);
     }
 
     pub(crate) fn has_unreadable(&self) -> bool {
-        !self.bad.is_empty()
+        !self.bad_pages.is_empty()
     }
 
     /// Returns the offset of the first unreadable byte in a range.
     pub(crate) fn first_unreadable(&self, offset: u64, len: u64) -> Option<u64> {
-        if self.bad.is_empty() || len == 0 {
+        if self.bad_pages.is_empty() || len == 0 {
             return None;
         }
-        let first =
-            self.bad.range(offset / BAD_PAGE_BYTES..(offset + len).div_ceil(BAD_PAGE_BYTES)).next();
+        let first = self
+            .bad_pages
+            .range(offset / BAD_PAGE_BYTES..(offset + len).div_ceil(BAD_PAGE_BYTES))
+            .next();
         first.map(|place| offset.max(place * BAD_PAGE_BYTES))
     }
 
@@ -61,14 +63,14 @@ impl Inode {
             && edges.into_iter().any(|at| {
                 let start = at / BAD_PAGE_BYTES * BAD_PAGE_BYTES;
                 let is_whole = range.start <= start && range.end >= start + BAD_PAGE_BYTES;
-                !is_whole && self.bad.contains(&(at / BAD_PAGE_BYTES))
+                !is_whole && self.bad_pages.contains(&(at / BAD_PAGE_BYTES))
             })
     }
 
     /// Makes the bad pages that `range` fully covers readable again, as a device does by remapping them.
     pub(super) fn remap_bad_pages(&mut self, range: Range<u64>) {
-        if !self.bad.is_empty() {
-            self.bad.retain(|place| {
+        if !self.bad_pages.is_empty() {
+            self.bad_pages.retain(|place| {
                 let start = place * BAD_PAGE_BYTES;
                 start < range.start || start + BAD_PAGE_BYTES > range.end
             });
@@ -110,7 +112,7 @@ impl Inode {
         self.current = image;
         self.reserved_bytes = self.durable.len();
         self.pending.clear();
-        self.lost.clear();
+        self.diverged_pages.clear();
         self.unsynced.clear();
     }
 

@@ -45,7 +45,7 @@ proptest! {
             match step {
                 Step::Write(at, len) => {
                     let byte = u8::try_from(seq % 250 + 1).unwrap();
-                    file.write(seq, at, Bytes::from(vec![byte; len]), WriteDestination::Device);
+                    file.write(seq, at, Bytes::from(vec![byte; len]), WriteTarget::Device);
                 }
                 Step::Zero(at, len) => file.zero(seq, at, len),
                 Step::SetLen(len) => file.set_len(seq, len),

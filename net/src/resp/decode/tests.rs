@@ -7,7 +7,7 @@ use super::*;
 const LIMIT: usize = 1 << 20;
 
 /// Feeds `bytes` in chunks of the given sizes (the last size repeats). Returns the requests and the error, if any.
-fn decode_in(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
+fn decode_chunked(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
     let mut decoder = Decoder::new(LIMIT);
     let mut requests = Vec::new();
     let mut sizes = sizes.iter().copied().chain(std::iter::repeat(*sizes.last().unwrap()));
@@ -35,7 +35,7 @@ fn decode_in(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<Vec<u8>>>, Option<Protoc
 }
 
 fn decode(bytes: &[u8]) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
-    decode_in(bytes, &[usize::MAX])
+    decode_chunked(bytes, &[usize::MAX])
 }
 
 fn words(bytes: &[u8]) -> Vec<Vec<String>> {
@@ -259,7 +259,7 @@ fn decoder_does_not_preallocate_for_lengths_declared_in_request_headers() {
 }
 
 /// Generates valid requests, as lists of arguments.
-fn arrays() -> impl Strategy<Value = Vec<Vec<Vec<u8>>>> {
+fn any_requests() -> impl Strategy<Value = Vec<Vec<Vec<u8>>>> {
     let argument = prop_oneof![
         proptest::collection::vec(any::<u8>(), 0..20),
         Just(b"\r\n".to_vec()),
@@ -282,7 +282,7 @@ fn encode(requests: &[Vec<Vec<u8>>]) -> Vec<u8> {
 }
 
 /// Generates RESP-like bytes, which get deeper into the parser than uniformly random ones.
-fn near_resp() -> impl Strategy<Value = Vec<u8>> {
+fn any_resp_like() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         4 => proptest::sample::select(vec![
             "*1\r\n", "*2\r\n", "*3\r\n", "$1\r\na\r\n", "$4\r\nPING\r\n", "+ok\r\n", ":1\r\n", "(9\r\n",
@@ -324,19 +324,19 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn encoded_requests_round_trip(requests in arrays()) {
+    fn encoded_requests_round_trip(requests in any_requests()) {
         prop_assert_eq!(decode(&encode(&requests)), (requests, None));
     }
 
     #[test]
-    fn decoded_requests_do_not_depend_on_how_the_input_is_chunked(bytes in near_resp(), sizes in proptest::collection::vec(1..7_usize, 1..6)) {
+    fn decoded_requests_do_not_depend_on_how_the_input_is_chunked(bytes in any_resp_like(), sizes in proptest::collection::vec(1..7_usize, 1..6)) {
         let whole = decode(&bytes);
-        prop_assert_eq!(&decode_in(&bytes, &[1]), &whole);
-        prop_assert_eq!(&decode_in(&bytes, &sizes), &whole);
+        prop_assert_eq!(&decode_chunked(&bytes, &[1]), &whole);
+        prop_assert_eq!(&decode_chunked(&bytes, &sizes), &whole);
     }
 
     #[test]
-    fn the_decoder_agrees_with_the_redis_protocol_crate(requests in arrays()) {
+    fn the_decoder_agrees_with_the_redis_protocol_crate(requests in any_requests()) {
         use redis_protocol::resp2::{decode::decode_bytes, types::{BytesFrame, Resp2Frame}};
         let mut rest = Bytes::from(encode(&requests));
         let (mine, _) = decode(&rest);
@@ -351,7 +351,7 @@ proptest! {
     }
 
     #[test]
-    fn memory_use_is_bounded_by_the_bytes_received(bytes in near_resp()) {
+    fn memory_use_is_bounded_by_the_bytes_received(bytes in any_resp_like()) {
         let mut decoder = Decoder::new(LIMIT);
         decoder.input().extend_from_slice(&bytes);
         while let Ok(Some(_)) = decoder.next() {}

@@ -13,25 +13,25 @@ fn bytes(dialect: Dialect, write: impl Fn(&mut Encoder<'_>)) -> String {
 }
 
 /// Returns the output of `write` in each dialect.
-fn each(write: impl Fn(&mut Encoder<'_>)) -> [String; 3] {
+fn in_each_dialect(write: impl Fn(&mut Encoder<'_>)) -> [String; 3] {
     ALL.map(|dialect| bytes(dialect, &write))
 }
 
 #[test]
 fn map_array_and_push_headers_are_encoded_correctly_in_resp2_and_resp3() {
-    assert_eq!(each(|e| e.map(11)), [r"*22\r\n", r"*22\r\n", r"%11\r\n"]);
-    assert_eq!(each(|e| e.array(0)), [r"*0\r\n"; 3]);
-    assert_eq!(each(|e| e.push(4)), [r">4\r\n", r"*4\r\n", r">4\r\n"]);
+    assert_eq!(in_each_dialect(|e| e.map(11)), [r"*22\r\n", r"*22\r\n", r"%11\r\n"]);
+    assert_eq!(in_each_dialect(|e| e.array(0)), [r"*0\r\n"; 3]);
+    assert_eq!(in_each_dialect(|e| e.push(4)), [r">4\r\n", r"*4\r\n", r">4\r\n"]);
 }
 
 #[test]
 fn booleans_nulls_and_strings_are_encoded_correctly_in_resp2_and_resp3() {
-    assert_eq!(each(|e| e.boolean(true)), [r":1\r\n", r":1\r\n", r"#t\r\n"]);
-    assert_eq!(each(|e| e.boolean(false)), [r":0\r\n", r":0\r\n", r"#f\r\n"]);
-    assert_eq!(each(|e| e.null()), [r"$-1\r\n", r"$-1\r\n", r"_\r\n"]);
-    assert_eq!(each(|e| e.bulk(b"a\r\n\xFF")), [r"$4\r\na\r\n\xff\r\n"; 3]);
-    assert_eq!(each(|e| e.bulk(b"")), [r"$0\r\n\r\n"; 3]);
-    assert_eq!(each(|e| e.word("OK")), [r"+OK\r\n"; 3]);
+    assert_eq!(in_each_dialect(|e| e.boolean(true)), [r":1\r\n", r":1\r\n", r"#t\r\n"]);
+    assert_eq!(in_each_dialect(|e| e.boolean(false)), [r":0\r\n", r":0\r\n", r"#f\r\n"]);
+    assert_eq!(in_each_dialect(|e| e.null()), [r"$-1\r\n", r"$-1\r\n", r"_\r\n"]);
+    assert_eq!(in_each_dialect(|e| e.bulk(b"a\r\n\xFF")), [r"$4\r\na\r\n\xff\r\n"; 3]);
+    assert_eq!(in_each_dialect(|e| e.bulk(b"")), [r"$0\r\n\r\n"; 3]);
+    assert_eq!(in_each_dialect(|e| e.word("OK")), [r"+OK\r\n"; 3]);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn nested_values_are_encoded_correctly_in_resp2_and_resp3() {
         Value::Boolean(true),
     ]);
     assert_eq!(
-        each(|e| tree.write_to(e)),
+        in_each_dialect(|e| tree.write_to(e)),
         [
             r">5\r\n+message\r\n:3\r\n*2\r\n+k\r\n$1\r\nv\r\n$-1\r\n:1\r\n",
             r"*5\r\n+message\r\n:3\r\n*2\r\n+k\r\n$1\r\nv\r\n$-1\r\n:1\r\n",

@@ -31,7 +31,7 @@ pub(super) struct WorkerContext {
     pub(super) session: Arc<Session>,
     pub(super) worker: Worker,
     pub(super) group: String,
-    pub(super) portion: HandlerInput,
+    pub(super) input: HandlerInput,
     pub(super) handler: Handler,
     pub(super) handler_timeout: Duration,
 }
@@ -63,7 +63,7 @@ impl WorkerContext {
             return Ok(());
         };
         let mut words = words!["EGROUP", "READ", &self.group, consumer, "WITHPOSITION"];
-        let whole = (self.portion == HandlerInput::Batch).then_some("WHOLE");
+        let whole = (self.input == HandlerInput::Batch).then_some("WHOLE");
         words.arg(("BLOCK", milliseconds(WORKER_BLOCK_TIME), whole));
         let renewed = Stopwatch::start();
         let Some(batch) = GroupBatch::read(&self.send(words, WORKER_BLOCK_TIME).await?)? else {
@@ -79,7 +79,7 @@ impl WorkerContext {
             phase: LeasePhase::Held,
         };
         let lease = Arc::new(Lease {
-            job: Arc::clone(self),
+            context: Arc::clone(self),
             delivery: batch.delivery,
             duration,
             progress: Mutex::new(progress),
@@ -121,7 +121,7 @@ impl WorkerContext {
 
 /// The delivery of one batch.
 struct Lease {
-    job: Arc<WorkerContext>,
+    context: Arc<WorkerContext>,
     delivery: Delivery,
     duration: Duration,
     progress: Mutex<LeaseProgress>,
@@ -147,8 +147,8 @@ enum LeasePhase {
 
 impl Lease {
     async fn process(&self, batch: GroupBatch) {
-        let (job, first) = (&self.job, self.progress().next);
-        let is_single = job.portion == HandlerInput::Event;
+        let (job, first) = (&self.context, self.progress().next);
+        let is_single = job.input == HandlerInput::Event;
         let delivery = Some(self.delivery.number);
         let events = batch.events.into_iter().filter_map(RawEvent::from_non_snapshot);
         let mut events = events.map(|event| Event { delivery, ..event }).peekable();
@@ -225,9 +225,9 @@ impl Lease {
 
     async fn send(&self, words: Cmd) -> Result<Value, Error> {
         let target = Target::Partition(self.delivery.partition);
-        let channel = ConnectionKind::Worker(self.job.worker.stop_signal());
+        let channel = ConnectionKind::Worker(self.context.worker.stop_signal());
         let options = SendOptions { target, channel, ..SendOptions::default() };
-        self.job.session.send(words, options).await
+        self.context.session.send(words, options).await
     }
 
     fn abandon(&self, error: Error) {
@@ -236,15 +236,15 @@ impl Lease {
             error,
             Error::NotFound { .. } | Error::Unavailable { .. } | Error::Closed { .. }
         ) {
-            tracing::warn!(group = self.job.group, %error, "a batch will be delivered again");
+            tracing::warn!(group = self.context.group, %error, "a batch will be delivered again");
         } else {
-            self.job.stop_with(error);
+            self.context.stop_with(error);
         }
     }
 
     fn build_command(&self, subcommand: &str, arguments: impl ToRedisArgs) -> Cmd {
         let Delivery { partition, number } = self.delivery;
-        words!["EGROUP", subcommand, &self.job.group, partition.get(), number, arguments]
+        words!["EGROUP", subcommand, &self.context.group, partition.get(), number, arguments]
     }
 
     fn progress(&self) -> LeaseProgress {
@@ -262,7 +262,7 @@ async fn keep_lease_alive(lease: Weak<Lease>, tick: Duration) {
         else {
             return;
         };
-        let is_in_time = handler_started.elapsed() <= lease.job.handler_timeout;
+        let is_in_time = handler_started.elapsed() <= lease.context.handler_timeout;
         if next > acknowledged || (is_in_time && renewed.elapsed() > lease.duration / 3) {
             lease.renew().await;
         } else if renewed.elapsed() > lease.duration {

@@ -50,7 +50,7 @@ impl Worker {
         session: &Arc<Session>,
         group: &str,
         options: WorkerOptions,
-        portion: HandlerInput,
+        input: HandlerInput,
         handler: Handler,
     ) -> Result<Self, Error> {
         let WorkerOptions { concurrency, handler_timeout } = options;
@@ -66,7 +66,7 @@ impl Worker {
             session: Arc::clone(session),
             worker: worker.clone(),
             group: group.to_owned(),
-            portion,
+            input,
             handler,
             handler_timeout,
         });

@@ -22,7 +22,7 @@ pub(crate) struct AppendBatch {
     pub(crate) arrival: Arrival,
     pub(crate) transactions: Vec<Transaction>,
     /// The partition and first event id of each transaction.
-    pub(crate) marks: Vec<AppendId>,
+    pub(crate) append_ids: Vec<AppendId>,
     pub(crate) answers: ReplySender,
     bytes: u64,
 }
@@ -31,9 +31,9 @@ impl AppendBatch {
     /// Creates an empty batch with an initial capacity of `usual` appends.
     pub(crate) fn new(arrival: Arrival, usual: usize) -> Self {
         let slots = ReplySlots { slots: Vec::with_capacity(usual), is_closed: false };
-        let (transactions, marks) = (Vec::with_capacity(usual), Vec::with_capacity(usual));
+        let (transactions, append_ids) = (Vec::with_capacity(usual), Vec::with_capacity(usual));
         let answers = ReplySender(Arc::new(Mutex::new(slots)));
-        Self { arrival, transactions, marks, answers, bytes: 0 }
+        Self { arrival, transactions, append_ids, answers, bytes: 0 }
     }
 
     pub(crate) fn has_room(&self, transaction: &Transaction) -> bool {
@@ -45,7 +45,7 @@ impl AppendBatch {
         self.bytes = self.bytes.saturating_add(size_bytes(&transaction));
         let number = self.transactions.len();
         let first = transaction.events().first().map(|first| first.event_id);
-        self.marks.push((partition.get(), first.unwrap_or_default()));
+        self.append_ids.push((partition.get(), first.unwrap_or_default()));
         self.transactions.push(transaction);
         lock(&self.answers.0).slots.push(ReplySlot::default());
         ReplyFuture { answers: Arc::clone(&self.answers.0), number }

@@ -167,7 +167,7 @@ pub(crate) struct AppendRouter {
     pub(super) leaders: Arc<Leaders>,
     queues: Vec<Arc<AppendQueue>>,
     /// Pauses new appends while a backup takes its snapshot.
-    pub(crate) gate: AppendPause,
+    pub(crate) pause: AppendPause,
 }
 
 impl AppendRouter {
@@ -178,7 +178,7 @@ impl AppendRouter {
         leaders: Arc<Leaders>,
     ) -> Arc<Self> {
         let queues = (0..cx.database.bucket_count()).map(|_| Arc::default()).collect();
-        Arc::new(Self { cx, peers, replicas, leaders, queues, gate: AppendPause::default() })
+        Arc::new(Self { cx, peers, replicas, leaders, queues, pause: AppendPause::default() })
     }
 
     pub(crate) async fn append_events(
@@ -205,7 +205,7 @@ impl AppendRouter {
             let (this, line) = (Arc::clone(self), Arc::clone(line));
             let name = TaskName { role: "forwarded", key: bucket_id.into() };
             let body = async move {
-                this.gate.wait_until_resumed(&this.cx.io).await;
+                this.pause.wait_until_resumed(&this.cx.io).await;
                 let Some(batch) = line.take_batch() else { return };
                 let mut forwarded = ForwardedBatch::new(bucket_id, batch, this.cx.append_timeout);
                 if mutant!(this.cx.io, parcel_reversed) {

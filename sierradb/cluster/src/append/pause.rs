@@ -14,7 +14,7 @@ use crate::base::limits::PAUSE_TIMEOUT;
 pub(crate) struct AppendPause {
     /// The monotonic time in ns at which appends resume; 0 if they are not paused.
     until: AtomicU64,
-    opened: Notify,
+    resumed: Notify,
 }
 
 impl AppendPause {
@@ -23,7 +23,7 @@ impl AppendPause {
         let until = if is_closed { (io.clock().now() + PAUSE_TIMEOUT).0 } else { 0 };
         self.until.store(until, Ordering::SeqCst);
         if !is_closed {
-            self.opened.notify_waiters();
+            self.resumed.notify_waiters();
         }
     }
 
@@ -31,7 +31,7 @@ impl AppendPause {
         if self.until.load(Ordering::Relaxed) == 0 {
             return;
         }
-        let opened = self.opened.notified(); // register first, so no wake-up is missed
+        let opened = self.resumed.notified(); // register first, so no wake-up is missed
         let until = Mono(self.until.load(Ordering::SeqCst));
         if io.clock().now() < until {
             io.mark(site!("append.held"));

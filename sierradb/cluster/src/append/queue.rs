@@ -33,13 +33,13 @@ pub(crate) struct AppendQueue(Mutex<QueueState>);
 #[derive(Default)]
 struct QueueState {
     next_number: u64,
-    places: BTreeMap<u64, QueuedBatch>,
+    batches: BTreeMap<u64, QueuedBatch>,
     /// Batches whose attempt ended without a result, and that have not been resent.
     awaiting_retry: BTreeSet<u64>,
     /// Batches that no task has taken yet, with their queue numbers. New appends go into the last one.
     open: VecDeque<(u64, AppendBatch)>,
     /// The size of the last batch that was taken, used as the capacity of the next.
-    usual: usize,
+    last_len: usize,
     /// For each partition, the last batch that stored an append while earlier batches were still queued.
     stored: BTreeMap<u16, u64>,
 }
@@ -50,7 +50,7 @@ struct QueuedBatch {
     wake: Arc<Notify>,
     /// The partition and first event id of every append in the batch, answered or not. Empty until the forwarding task
     /// takes the batch.
-    marks: Vec<AppendId>,
+    append_ids: Vec<AppendId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl AppendQueue {
         let is_new = !state.open.back().is_some_and(|(_, last)| last.has_room(&append));
         if is_new {
             let number = state.add_batch();
-            let batch = AppendBatch::new(arrival, state.usual);
+            let batch = AppendBatch::new(arrival, state.last_len);
             state.open.push_back((number, batch));
         }
         let (_, batch) = state.open.back_mut().expect("a batch was added above");
@@ -93,9 +93,9 @@ impl AppendQueue {
         let (number, batch) = {
             let mut state = lock(&self.0);
             let (number, mut batch) = state.open.pop_front()?;
-            state.usual = batch.transactions.len();
-            if let Some(standing) = state.places.get_mut(&number) {
-                standing.marks = std::mem::take(&mut batch.marks);
+            state.last_len = batch.transactions.len();
+            if let Some(standing) = state.batches.get_mut(&number) {
+                standing.append_ids = std::mem::take(&mut batch.append_ids);
             }
             (number, batch)
         };
@@ -104,7 +104,7 @@ impl AppendQueue {
 
     fn slot(self: &Arc<Self>, number: u64) -> QueueSlot {
         let queue = Arc::clone(self);
-        let wake = lock(&self.0).places.get(&number).map(|it| Arc::clone(&it.wake));
+        let wake = lock(&self.0).batches.get(&number).map(|it| Arc::clone(&it.wake));
         QueueSlot { queue, number, wake: wake.unwrap_or_default() }
     }
 }
@@ -113,15 +113,16 @@ impl QueueState {
     fn add_batch(&mut self) -> u64 {
         let number = self.next_number;
         self.next_number += 1;
-        let standing = QueuedBatch { destination: None, wake: Arc::default(), marks: Vec::new() };
-        self.places.insert(number, standing);
+        let standing =
+            QueuedBatch { destination: None, wake: Arc::default(), append_ids: Vec::new() };
+        self.batches.insert(number, standing);
         number
     }
 
     /// Wakes the next unsent batch after batch `number` was sent or removed.
     fn wake_next(&mut self, number: u64) {
         let was_back = self.awaiting_retry.remove(&number);
-        let mut behind = self.places.range(number + 1..).map(|(_, standing)| standing);
+        let mut behind = self.batches.range(number + 1..).map(|(_, standing)| standing);
         // If this batch was waiting for a retry, later batches may still be in flight. Skip them to find the first
         // unsent batch.
         let next =
@@ -144,14 +145,14 @@ impl QueueSlot {
         if state.awaiting_retry.first().is_some_and(|first| *first < self.number) {
             return None;
         }
-        let before = state.places.range(..self.number).next_back();
+        let before = state.batches.range(..self.number).next_back();
         let after = match before.map(|(_, standing)| standing.destination) {
             None => 0,
             Some(Some(way)) if way.leader == leader => way.call,
             Some(_) => return None,
         };
         let (call, begun) = begin(after)?;
-        if let Some(standing) = state.places.get_mut(&self.number) {
+        if let Some(standing) = state.batches.get_mut(&self.number) {
             standing.destination = Some(Destination { leader, call });
         }
         state.wake_next(self.number);
@@ -161,7 +162,7 @@ impl QueueSlot {
     /// Records that an attempt ended without a result. Later unsent batches must wait for the retry.
     pub(crate) fn mark_for_retry(&self) {
         let mut state = lock(&self.queue.0);
-        if let Some(standing) = state.places.get_mut(&self.number) {
+        if let Some(standing) = state.batches.get_mut(&self.number) {
             standing.destination = None;
             state.awaiting_retry.insert(self.number);
         }
@@ -172,7 +173,8 @@ impl QueueSlot {
     /// later append that was not refused would be stored too.
     pub(crate) fn append_ids(&self) -> Vec<AppendId> {
         let state = lock(&self.queue.0);
-        let mut standing = state.places.range(self.number..).map(|(_, standing)| &standing.marks);
+        let mut standing =
+            state.batches.range(self.number..).map(|(_, standing)| &standing.append_ids);
         let mut marks = standing.next().cloned().unwrap_or_default();
         marks.extend(standing.flatten().take(LATER_APPENDS_CHECKED));
         marks
@@ -180,7 +182,7 @@ impl QueueSlot {
 
     pub(crate) fn record_stored(&self, partitions: impl Iterator<Item = u16>) {
         let mut state = lock(&self.queue.0);
-        if state.places.range(..self.number).next().is_some() {
+        if state.batches.range(..self.number).next().is_some() {
             for partition in partitions {
                 let last = state.stored.entry(partition).or_default();
                 *last = self.number.max(*last);
@@ -195,7 +197,7 @@ impl QueueSlot {
     }
 
     pub(crate) fn is_first(&self) -> bool {
-        lock(&self.queue.0).places.range(..self.number).next().is_none()
+        lock(&self.queue.0).batches.range(..self.number).next().is_none()
     }
 
     /// Waits until the earlier batches are in flight or finished.
@@ -207,7 +209,7 @@ impl QueueSlot {
 impl Drop for QueueSlot {
     fn drop(&mut self) {
         let mut state = lock(&self.queue.0);
-        state.places.remove(&self.number);
+        state.batches.remove(&self.number);
         state.wake_next(self.number);
     }
 }

@@ -42,10 +42,10 @@ impl NodeContext {
                 io.mark(site!("cluster.answer_too_late"));
             }
         };
-        self.spawn_until_shutdown(role, peer.0.into(), body);
+        self.spawn_until_stop(role, peer.0.into(), body);
     }
 
-    pub(crate) fn spawn_until_shutdown(
+    pub(crate) fn spawn_until_stop(
         &self,
         role: &'static str,
         key: u64,

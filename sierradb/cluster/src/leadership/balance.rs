@@ -24,7 +24,7 @@ struct BalanceBackoff {
     /// The time since which another node has led at least two more buckets than this node.
     short_since: Option<Mono>,
     /// The number of buckets that this node led after its last successful request.
-    has_taken: usize,
+    led_count: usize,
     /// The number of leadership requests that failed, or that won a leadership which this node then lost.
     setbacks: usize,
     last_setback: Mono,
@@ -33,13 +33,13 @@ struct BalanceBackoff {
 impl BalanceBackoff {
     fn new(usual: Duration) -> Self {
         let (short_since, last_setback) = (None, Mono(0));
-        Self { usual, now: usual, short_since, has_taken: 0, setbacks: 0, last_setback }
+        Self { usual, now: usual, short_since, led_count: 0, setbacks: 0, last_setback }
     }
 
     /// Returns true if the backoff has elapsed, so that this node may request a leadership. Called while this node
     /// leads `own` buckets and another node leads at least two more.
     fn has_elapsed(&mut self, now: Mono, own: usize) -> bool {
-        if own < self.has_taken {
+        if own < self.led_count {
             self.record_failure(now);
         }
         now.since(*self.short_since.get_or_insert(now)) >= self.now
@@ -53,7 +53,7 @@ impl BalanceBackoff {
             self.now = self.usual;
         }
         self.now = (2 * self.now).min(BALANCE_AFTER_MAX);
-        (self.short_since, self.has_taken) = (None, 0);
+        (self.short_since, self.led_count) = (None, 0);
         (self.setbacks, self.last_setback) = (self.setbacks + 1, now);
     }
 }
@@ -79,7 +79,7 @@ impl Leaders {
                 continue;
             }
             match self.request_leadership(leader, &handle).await {
-                Some(true) => patience.has_taken = own + 1,
+                Some(true) => patience.led_count = own + 1,
                 Some(false) => patience.record_failure(now),
                 None => patience.short_since = None,
             }
@@ -167,9 +167,9 @@ mod tests {
     fn the_balancing_delay_doubles_only_after_losing_a_requested_leadership() {
         let mut patience = BalanceBackoff::new(USUAL);
         assert_eq!(next_request_time(&mut patience, 10, 0), 70);
-        patience.has_taken = 1;
+        patience.led_count = 1;
         assert_eq!(next_request_time(&mut patience, 71, 1), 71, "one after the other");
-        patience.has_taken = 2;
+        patience.led_count = 2;
         patience.short_since = None;
         assert_eq!(next_request_time(&mut patience, 100, 2), 160, "another one got more");
         assert_eq!(next_request_time(&mut patience, 200, 1), 320, "it lost one");

@@ -98,7 +98,7 @@ impl Leaders {
                 for node in voters.into_iter().filter(|it| silent.contains(it)) {
                     // Each request has its own task, so that a frozen peer does not delay the next round.
                     let this = Arc::clone(&self);
-                    self.cx.spawn_until_shutdown("leaders", node.0.into(), async move {
+                    self.cx.spawn_until_stop("leaders", node.0.into(), async move {
                         this.query_leader(node, bucket_id).await;
                     });
                 }

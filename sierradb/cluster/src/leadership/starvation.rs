@@ -32,7 +32,7 @@ impl StallTracker {
     }
 
     /// Returns whether the pause since the last transfer is over, and if so begins the next one.
-    fn may_transfer(&mut self, now: Mono) -> bool {
+    fn try_begin_transfer(&mut self, now: Mono) -> bool {
         self.pause = match self.last_transfer.map(|it| now.since(it)) {
             Some(passed) if passed < self.pause => return false,
             Some(passed) if passed < 2 * BALANCE_AFTER_MAX => {
@@ -54,7 +54,8 @@ impl Leaders {
             clock.sleep_until(due).await;
             let is_starved = stalls.record_tick(clock.now().since(due));
             self.is_starved.store(is_starved, Ordering::Relaxed);
-            if is_starved && !self.successors().is_empty() && stalls.may_transfer(clock.now()) {
+            if is_starved && !self.successors().is_empty() && stalls.try_begin_transfer(clock.now())
+            {
                 self.cx.io.mark(site!("node.starved"));
                 tracing::warn!(
                     "transferring all leaderships, because this process keeps stalling; check its CPU limit, swapping and the load of the machine"
@@ -87,7 +88,7 @@ mod tests {
     fn the_pause_between_transfers_doubles_until_two_quiet_hours_have_passed() {
         let mut stalls = StallTracker::default();
         let mut seconds: Vec<u64> = (0..20).chain(8_000..8_004).collect();
-        seconds.retain(|it| stalls.may_transfer(Mono(it * 1_000_000_000)));
+        seconds.retain(|it| stalls.try_begin_transfer(Mono(it * 1_000_000_000)));
         assert_eq!(seconds, [0, 2, 6, 14, 8_000, 8_002]);
     }
 }

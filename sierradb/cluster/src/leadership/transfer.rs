@@ -82,7 +82,7 @@ impl Leaders {
             return transfer(&handle);
         };
         let io = self.cx.io.clone();
-        self.cx.spawn_until_shutdown("transfer", bucket_id.into(), async move {
+        self.cx.spawn_until_stop("transfer", bucket_id.into(), async move {
             // Transfer even after a timeout. If the coordinator's state was not saved, the next leader recovers as it
             // would after a crash.
             io.timeout(PREPARE_TRANSFER_TIMEOUT, work).await;

@@ -90,7 +90,7 @@ impl Reconciler {
 
     fn run_pass(&mut self) {
         let (now, layout) = (self.cx.io.clock().now(), self.peers.topology());
-        let reports = self.peers.gossip.fresh_reports(now);
+        let reports = self.peers.report_cache.fresh_reports(now);
         let nodes = layout.table.rows.iter().map(|row| row.node());
         let reachable = nodes.filter(|node| reports.get(*node).is_some()).collect();
         let look =
@@ -141,7 +141,7 @@ impl Reconciler {
                 false => {}
             }
         }
-        self.peers.gossip.insert(self.cx.id, (LinkEpoch(0), *count), now, report.clone());
+        self.peers.report_cache.insert(self.cx.id, (LinkEpoch(0), *count), now, report.clone());
         (*last, *at) = (report, if is_due { now } else { *at });
     }
 }

@@ -49,7 +49,7 @@ impl ReplicaHost {
         // Buckets whose leftover files are still to be deleted.
         let mut litter = BTreeSet::new();
         loop {
-            self.peers.gossip.received.notified().await;
+            self.peers.report_cache.received.notified().await;
             if self.cx.closing.is_cancelled() || self.cx.stop_replicas.is_cancelled() {
                 return;
             }
@@ -175,10 +175,10 @@ impl ReplicaHost {
         let handle = ReplicaHandle::new(log, id, retired.clone());
         self.replicas.add(Arc::clone(&handle));
         let renew = Arc::clone(&self.reads).renew_read_index(Arc::clone(&handle));
-        self.cx.spawn_until_shutdown("fresh", key, renew);
+        self.cx.spawn_until_stop("fresh", key, renew);
         let mend = Arc::clone(&self.repairs).run_replica_tasks(Arc::clone(&handle));
         let mend = async move { retired.run_until_cancelled(mend).await.unwrap_or(()) };
-        self.cx.spawn_until_shutdown("mend", key, mend);
+        self.cx.spawn_until_stop("mend", key, mend);
         let body = Arc::clone(self).repair_and_drive(handle, start);
         self.cx.io.spawner().spawn(TaskName { role: "replica", key }, Box::pin(body));
     }

@@ -295,7 +295,7 @@ impl TableManager {
     /// Returns true if every bucket leader has seen `table` and lists no replica on `node`, and `node` itself reports
     /// no replicas.
     fn is_drained(&self, node: NodeId, table: &NodeTable, now: Mono) -> bool {
-        let reports = self.peers.gossip.fresh_reports(now);
+        let reports = self.peers.report_cache.fresh_reports(now);
         let leaders = reports.leaders();
         let is_free = |bucket_id| {
             leaders.get(&bucket_id).is_some_and(|it| {

@@ -86,9 +86,9 @@ pub(crate) type PeerGreetings = BTreeMap<NodeId, (LinkEpoch, Greeting)>;
 #[derive(Default)]
 struct DiscoveredPeers {
     /// The connected peers that also have new data directories, and so can create the cluster together with this node.
-    met: PeerGreetings,
+    founders: PeerGreetings,
     /// The indexes of peers whose empty directory is waiting to replace a member of an existing cluster.
-    stand_ins: BTreeSet<u32>,
+    replacements: BTreeSet<u32>,
     /// The client address of a member, if the cluster already exists.
     member: Option<String>,
     /// When a member last reported that another process is using the local node's id.
@@ -115,16 +115,19 @@ impl JoiningNode<'_> {
         self.link.set_waiting(self.record.is_stand_in);
         loop {
             let now = self.io.clock().now();
-            let is_complete = self.peers.iter().all(|peer| heard.met.contains_key(peer));
+            let is_complete = self.peers.iter().all(|peer| heard.founders.contains_key(peer));
             if !self.record.is_stand_in
                 && is_complete
                 && now >= earliest
                 && self.foreign_seed().is_none()
             {
-                let others = heard.met.iter().map(|(node, (_, it))| (node.0, it.incarnation));
+                let others = heard.founders.iter().map(|(node, (_, it))| (node.0, it.incarnation));
                 let directories = others.chain([(own.0, self.record.incarnation)]).collect();
-                tracing::info!("all {} nodes have met: the cluster begins", heard.met.len() + 1);
-                return Ok((initial_table(self.charter, &directories), heard.met));
+                tracing::info!(
+                    "all {} nodes have met: the cluster begins",
+                    heard.founders.len() + 1
+                );
+                return Ok((initial_table(self.charter, &directories), heard.founders));
             }
             if now >= next_line {
                 next_line = now + WAIT_LOG_INTERVAL;
@@ -141,7 +144,7 @@ impl JoiningNode<'_> {
             };
             match event {
                 LinkEvent::Up { peer, .. } => self.greet(peer),
-                LinkEvent::Down { peer, .. } => drop(heard.met.remove(&peer)),
+                LinkEvent::Down { peer, .. } => drop(heard.founders.remove(&peer)),
                 LinkEvent::Frame { peer, epoch, class: Class::Rpc, body } => {
                     match Envelope::decode(&body).map(|envelope| envelope.content) {
                         Ok(Rpc::Greeting(greeting)) if greeting.members.is_empty() => {
@@ -228,7 +231,7 @@ impl JoiningNode<'_> {
 
     fn log_waiting(&self, heard: &DiscoveredPeers, now: Mono) {
         let (node, dir) = (node_index(self.link.local()), self.options.dir.display());
-        let missing = self.peers.iter().filter(|peer| !heard.met.contains_key(peer));
+        let missing = self.peers.iter().filter(|peer| !heard.founders.contains_key(peer));
         let missing: Vec<u32> = missing.copied().map(node_index).collect();
         if heard.taken_at.is_some_and(|at| now.since(at) < WAIT_LOG_INTERVAL) {
             tracing::warn!(
@@ -246,10 +249,10 @@ impl JoiningNode<'_> {
             tracing::warn!(
                 "WRONG_CLUSTER: cannot create the cluster, because the seed {seed} belongs to another one, or has another cluster.secret or other fixed settings. Correct the settings, or use --join to enter that cluster. To create a separate cluster, remove the seed or set cluster.name. If that node is gone for good, restart this one"
             );
-        } else if !heard.stand_ins.is_empty() {
+        } else if !heard.replacements.is_empty() {
             tracing::warn!(
                 "cannot create the cluster: nodes {:?} have met an existing cluster; see the logs of those nodes",
-                heard.stand_ins
+                heard.replacements
             );
         } else if !missing.is_empty() {
             tracing::info!("waiting for the first start of nodes {missing:?}");
@@ -280,11 +283,11 @@ impl DiscoveredPeers {
             return;
         }
         if greeting.is_replacement() {
-            self.met.remove(&peer);
-            self.stand_ins.insert(node_index(peer));
+            self.founders.remove(&peer);
+            self.replacements.insert(node_index(peer));
         } else {
-            self.stand_ins.remove(&node_index(peer));
-            self.met.insert(peer, (epoch, greeting));
+            self.replacements.remove(&node_index(peer));
+            self.founders.insert(peer, (epoch, greeting));
         }
     }
 }

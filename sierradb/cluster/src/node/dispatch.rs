@@ -331,7 +331,7 @@ impl NodeParts {
                 Rpc::Closed(closed.map(|it| (it.newest_ns, it.ends)))
             }),
             Rpc::Coordinate(request) => self.serve_coordinator(id, request),
-            Rpc::Hold { is_on } => self.appends.gate.set_paused(&self.cx.io, is_on),
+            Rpc::Hold { is_on } => self.appends.pause.set_paused(&self.cx.io, is_on),
             Rpc::Count { bucket_id } => self.reply("count", id, async move |this| {
                 Rpc::Counted(this.backups.local_event_count(bucket_id).await.ok())
             }),
@@ -376,7 +376,7 @@ impl NodeParts {
         if report.table_version < self.peers.topology().table.version {
             self.peers.greet(peer);
         }
-        self.peers.gossip.insert(peer, place, self.cx.io.clock().now(), report);
+        self.peers.report_cache.insert(peer, place, self.cx.io.clock().now(), report);
     }
 
     /// Spawns a task that replies to request `id` with the result of `handler`.

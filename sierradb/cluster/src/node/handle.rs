@@ -127,16 +127,16 @@ impl Node {
         logs.into_iter().for_each(|log| host.start_replica(log));
         for bucket in buckets {
             let poll = reads.clone().poll_when_needed(bucket);
-            cx.spawn_until_shutdown("follow", bucket.into(), poll);
+            cx.spawn_until_stop("follow", bucket.into(), poll);
         }
-        cx.spawn_until_shutdown("balance", 0, leaders.clone().balance());
-        cx.spawn_until_shutdown("leaders", 0, leaders.clone().poll_leaders());
-        cx.spawn_until_shutdown("starvation", 0, leaders.clone().watch_for_starvation());
-        cx.spawn_until_shutdown("reconcile", 0, reconciler.run());
-        cx.spawn_until_shutdown("host", 0, host.clone().run());
-        cx.spawn_until_shutdown("table", 0, table.clone().run());
-        cx.spawn_until_shutdown("history", 0, repairs.clone().fetch_history_file());
-        cx.spawn_until_shutdown("preview", 0, host.poll_removals());
+        cx.spawn_until_stop("balance", 0, leaders.clone().balance());
+        cx.spawn_until_stop("leaders", 0, leaders.clone().poll_leaders());
+        cx.spawn_until_stop("starvation", 0, leaders.clone().watch_for_starvation());
+        cx.spawn_until_stop("reconcile", 0, reconciler.run());
+        cx.spawn_until_stop("host", 0, host.clone().run());
+        cx.spawn_until_stop("table", 0, table.clone().run());
+        cx.spawn_until_stop("history", 0, repairs.clone().fetch_history_file());
+        cx.spawn_until_stop("preview", 0, host.poll_removals());
         let parts = Arc::new(NodeParts {
             cx,
             peers,

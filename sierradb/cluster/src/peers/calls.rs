@@ -51,7 +51,7 @@ struct CallTable {
     appends: BTreeMap<(NodeId, u16), u64>,
     /// The append batches in flight on this leader, as peer, bucket and arrival number.
     in_flight: BTreeSet<BatchKey>,
-    last_work: u64,
+    last_batch: u64,
 }
 
 type BatchKey = (NodeId, u16, u64);
@@ -240,15 +240,15 @@ impl RpcEndpoint {
 
     pub(crate) fn track_batch(self: &Arc<Self>, peer: NodeId, bucket_id: u16) -> InFlightBatch {
         let mut state = lock(&self.state);
-        state.last_work += 1;
-        let work = (peer, bucket_id, state.last_work);
+        state.last_batch += 1;
+        let work = (peer, bucket_id, state.last_batch);
         state.in_flight.insert(work);
         InFlightBatch { calls: Arc::clone(self), work }
     }
 
     /// Waits until the appends from `peer` to a bucket that are now in flight have been answered.
     pub(crate) async fn wait_for_batches(&self, peer: NodeId, bucket_id: u16) {
-        let last = lock(&self.state).last_work;
+        let last = lock(&self.state).last_batch;
         loop {
             let worked = self.batch_finished.notified();
             let before = (peer, bucket_id, 0)..=(peer, bucket_id, last);

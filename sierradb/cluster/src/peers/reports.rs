@@ -13,7 +13,7 @@ use crate::message::{CopyBytes, LeaderReport, NodeReport, ReplicaReport};
 /// The latest reports of all nodes, including this one.
 #[derive(Default)]
 pub(crate) struct ReportCache {
-    heard: Mutex<BTreeMap<NodeId, ReceivedReport>>,
+    by_node: Mutex<BTreeMap<NodeId, ReceivedReport>>,
     /// Notified when a report arrives. Only one task may wait on it.
     pub(crate) received: Notify,
 }
@@ -37,7 +37,7 @@ impl ReportCache {
         at: Mono,
         report: NodeReport,
     ) {
-        let mut heard = lock(&self.heard);
+        let mut heard = lock(&self.by_node);
         if heard.get(&node).is_none_or(|known| known.place < place) {
             heard.insert(node, ReceivedReport { place, at, report: Arc::new(report) });
             self.received.notify_one();
@@ -45,11 +45,11 @@ impl ReportCache {
     }
 
     pub(crate) fn remove(&self, node: NodeId) {
-        lock(&self.heard).remove(&node);
+        lock(&self.by_node).remove(&node);
     }
 
     pub(crate) fn fresh_reports(&self, now: Mono) -> Reports {
-        let heard = lock(&self.heard);
+        let heard = lock(&self.by_node);
         let fresh = heard.iter().filter(|(_, it)| now.since(it.at) < REPORT_MAX_AGE);
         Reports(fresh.map(|(node, it)| (*node, Arc::clone(&it.report))).collect())
     }

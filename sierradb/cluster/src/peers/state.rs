@@ -57,7 +57,7 @@ pub(crate) struct Peers {
     cx: Arc<NodeContext>,
     pub(crate) link: Arc<dyn ClusterLink>,
     pub(crate) calls: Arc<RpcEndpoint>,
-    pub(crate) gossip: ReportCache,
+    pub(crate) report_cache: ReportCache,
     /// The last saved node table and its placement.
     topology: Mutex<Arc<Topology>>,
     /// This node's greeting, without its authentication settings.
@@ -90,7 +90,7 @@ impl Peers {
             cx,
             link,
             calls: Arc::new(calls),
-            gossip: ReportCache::default(),
+            report_cache: ReportCache::default(),
             topology: Mutex::new(Arc::new(layout)),
             greeting: Mutex::new(greeting),
             access: Mutex::default(),
@@ -223,7 +223,7 @@ impl Peers {
 
     /// Returns the reports that are not stale.
     pub(crate) fn reports(&self) -> Reports {
-        self.gossip.fresh_reports(self.cx.io.clock().now())
+        self.report_cache.fresh_reports(self.cx.io.clock().now())
     }
 
     /// Passes the addresses of the other members to the link, if they have changed.
@@ -260,7 +260,7 @@ impl Peers {
             .and_modify(|it| (it.is_up, it.waiting, it.refused) = (false, None, None));
         self.greetings().remove(&peer);
         self.calls.fail_requests_to(peer);
-        self.gossip.remove(peer);
+        self.report_cache.remove(peer);
     }
 
     pub(crate) fn configured_zone_of(&self, node: NodeId) -> Option<Zone> {

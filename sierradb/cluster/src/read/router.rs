@@ -345,7 +345,7 @@ impl ReadRouter {
         question: ReadRequest,
     ) -> Option<ReadReply> {
         let (this, (mut sender, reply)) = (Arc::clone(self), oneshot::channel());
-        self.cx.spawn_until_shutdown("ask", node.0.into(), async move {
+        self.cx.spawn_until_stop("ask", node.0.into(), async move {
             tokio::select! {
                 biased; // a cancelled read should not be sent
                 () = sender.closed() => {}

@@ -186,6 +186,6 @@ impl ReadRouter {
             let marks = this.watermarks(bucket_id);
             this.peers.calls.reply(id, Rpc::Watermarks(marks));
         };
-        self.cx.spawn_until_shutdown("watched", id.peer.0.into(), body);
+        self.cx.spawn_until_stop("watched", id.peer.0.into(), body);
     }
 }

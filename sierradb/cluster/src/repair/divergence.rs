@@ -262,7 +262,7 @@ impl Repairer {
             handle.wait_until(|status| disputed_range(status).is_some()).await;
             if self.is_in_minority(handle).await {
                 handle.is_diverged.store(true, Ordering::Release);
-                return self.peers.gossip.received.notify_one(); // wakes the task that hosts replicas
+                return self.peers.report_cache.received.notify_one(); // wakes the task that hosts replicas
             }
             self.cx.io.sleep(DISPUTE_INTERVAL).await;
         }

@@ -108,7 +108,7 @@ impl Repairer {
             confirmed.filter(|is_known| *is_known)?;
         }
         let (tell, told) = oneshot::channel();
-        handle.with_inbox(|inbox| inbox.refills.push(tell));
+        handle.with_inbox(|inbox| inbox.tail_requests.push(tell));
         let UnappliedEntries { term, committed, entries: open } =
             self.cx.io.timeout(CALL_TIMEOUT, told).await?.ok()?;
         // A reply can end at any entry. This knob lets the simulator end a long reply just before the commit index,

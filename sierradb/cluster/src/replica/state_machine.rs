@@ -38,7 +38,7 @@ use crate::base::limits::{ELECTION_TICKS, HEARTBEAT_TICKS};
 /// The Raft state machine of one replica.
 pub(crate) struct Replica {
     pub(super) node: RawNode<LogStorage>,
-    slots: ElectionTimeouts,
+    timeouts: ElectionTimeouts,
     /// The membership in effect: the last applied change, or a later one that the replica was created with.
     pub(super) members: Membership,
     /// A membership change that waits until all earlier entries are applied.
@@ -56,7 +56,7 @@ pub(crate) struct Replica {
     reported_ticket: u64,
     last_ready: u64,
     /// The term and vote last passed to the log writer. `stored_vote` is the last term and vote known to be durable.
-    ordered_vote: (u64, u64),
+    submitted_vote: (u64, u64),
     stored_vote: (u64, u64),
     vote_tickets: VecDeque<(u64, (u64, u64))>,
     /// The term in which this replica accepts appends as the leader.
@@ -129,7 +129,7 @@ impl Replica {
         let node = RawNode::new(&config, storage, &raft_logger(group));
         let mut replica = Self {
             node: node.expect("the configuration is valid"),
-            slots: ElectionTimeouts::new(seed, group),
+            timeouts: ElectionTimeouts::new(seed, group),
             members,
             proposal: None,
             silent_ticks: BTreeMap::new(),
@@ -138,7 +138,7 @@ impl Replica {
             held: VecDeque::new(),
             reported_ticket: 0,
             last_ready: 0,
-            ordered_vote: (start.term, start.vote),
+            submitted_vote: (start.term, start.vote),
             stored_vote: (start.term, start.vote),
             vote_tickets: VecDeque::new(),
             planning: None,
@@ -353,7 +353,7 @@ impl Replica {
             effects.extend(self.read_index_effect(&state.request_ctx, state.index));
         }
         let vote = ready.hs().map(|state| (state.term, state.vote));
-        let vote = vote.filter(|vote| *vote != self.ordered_vote);
+        let vote = vote.filter(|vote| *vote != self.submitted_vote);
         let entries = ready.take_entries();
         if vote.is_some() || !entries.is_empty() {
             effects.push(Effect::Store(self.prepare_write(ticket, vote, entries)));
@@ -393,7 +393,7 @@ impl Replica {
         let bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
         self.unstored.push_back((ticket, bytes));
         if let Some(vote) = vote {
-            self.ordered_vote = vote;
+            self.submitted_vote = vote;
             self.vote_tickets.push_back((ticket, vote));
         }
         let storage = self.node.mut_store();
@@ -458,7 +458,7 @@ impl Replica {
     /// Restores the deterministic election timeout, which the `raft` crate may randomize in nearly any call.
     fn reset_election_timeout(&mut self) {
         let (id, term) = (self.node.raft.id, self.node.raft.term);
-        let ticks = self.slots.timeout_ticks(&self.members.voters, id, term);
+        let ticks = self.timeouts.timeout_ticks(&self.members.voters, id, term);
         let ticks = usize::try_from(ticks).expect("a timeout is below 20 ticks");
         self.node.raft.set_randomized_election_timeout(ticks);
     }

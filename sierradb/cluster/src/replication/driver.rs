@@ -52,7 +52,7 @@ pub(crate) struct Driver {
     /// The ticket (serial number) of the last log write that is durable.
     stored: u64,
     /// The ticket (serial number) of the last write that was submitted to the log writer.
-    ordered: u64,
+    submitted: u64,
     disk: DiskHealth,
     /// Whether a vote for another replica is about to be sent.
     has_voted: bool,
@@ -62,7 +62,7 @@ pub(crate) struct Driver {
     fetches: FetchQueue,
     /// The earliest time at which the copy rate limit allows the next disk read of entries for learners.
     next_copy: Mono,
-    pace: BatchPacer,
+    pacer: BatchPacer,
     turn: WritePermit,
     deferred: DeferredAppends,
     check: LeaderCheck,
@@ -130,7 +130,7 @@ impl Driver {
         let mut reads = ReadIndexQueue::default();
         reads.answers_early = mutant_flag!(io, read_before_applied);
         Self {
-            pace: BatchPacer::new(io.clock().now(), io.knob(site!("replica.few"), FEW_ENTRIES, 0)),
+            pacer: BatchPacer::new(io.clock().now(), io.knob(site!("replica.few"), FEW_ENTRIES, 0)),
             turn,
             io,
             outbox: Outbox::new(link, group),
@@ -139,7 +139,7 @@ impl Driver {
             reads,
             effects: Vec::new(),
             stored: 0,
-            ordered: 0,
+            submitted: 0,
             disk: DiskHealth::default(),
             has_voted: false,
             announced: Leadership::default(),
@@ -173,14 +173,14 @@ impl Driver {
                     // Skip missed ticks, for example after the machine was suspended.
                     next_tick = (next_tick + TICK).max(io.clock().now());
                     tick = io.clock().sleep_until(next_tick);
-                    self.pace.tick();
+                    self.pacer.tick();
                     self.turn.tick();
                     self.defer_appends_to(None);
                     // Choose the successor before the Raft tick, which may reset the followers' `recent_active` flags.
                     let successor = self.replica.successor(&self.handle.low_space_voters());
                     self.step(Input::Tick);
                     self.handle.set_progress(self.replica.progress());
-                    self.handle.count_tick();
+                    self.handle.count_idle_tick();
                     self.check_disk();
                     self.blocked.0 = self.blocked.0.saturating_sub(1);
                     self.transfer_if_unhealthy(successor);
@@ -213,7 +213,7 @@ impl Driver {
                         let turn = self.handle.log.bucket_id();
                         let now = io.clock().now();
                         let count = entries.len();
-                        let spared = self.pace.start_batch(now, last.index, count, others, turn);
+                        let spared = self.pacer.start_batch(now, last.index, count, others, turn);
                         if spared.is_some() {
                             io.mark(site!("replica.spared"));
                         }
@@ -240,7 +240,7 @@ impl Driver {
             self.run_effects();
             if self.status.planning.is_some() {
                 let (replica, applied) = (&self.replica, self.status.applied);
-                self.pace.record_progress(io.clock().now(), applied, |other| {
+                self.pacer.record_progress(io.clock().now(), applied, |other| {
                     replica.matched_index(other)
                 });
             }
@@ -288,7 +288,7 @@ impl Driver {
 
     /// Updates `is_behind` and `is_stuck` from the disk's progress, and logs a stalled disk.
     fn check_disk(&mut self) {
-        let is_stuck = self.ordered > self.stored && self.stored == self.disk.stored;
+        let is_stuck = self.submitted > self.stored && self.stored == self.disk.stored;
         self.disk.stored = self.stored;
         self.disk.stuck_ticks = if is_stuck { self.disk.stuck_ticks + 1 } else { 0 };
         if self.disk.stuck_ticks == SLOW_DISK_TICKS {
@@ -352,18 +352,18 @@ impl Driver {
         // A bucket without a leader causes no load, however long its entries stay uncommitted.
         let open =
             if self.status.leadership.leader == 0 { 0 } else { self.replica.uncommitted_count() };
-        self.pace.set_other_load(self.turn.report_uncommitted(open));
+        self.pacer.set_other_load(self.turn.report_uncommitted(open));
         // Entries that arrive while a batch is being replicated wait for the next batch, which costs only one message
         // and one sync per node. They do not wait if few entries are in flight, because the load is then low and the
         // round trip may be long.
-        let is_round_over = self.ordered == self.stored
+        let is_round_over = self.submitted == self.stored
             && (self.turn.is_waiting()
-                || self.pace.is_light_load(self.replica.uncommitted_count()))
-            && !self.pace.awaits_follower();
+                || self.pacer.is_light_load(self.replica.uncommitted_count()))
+            && !self.pacer.awaits_follower();
         let is_planning = self.status.planning.is_some() && is_round_over;
-        let company = if is_planning { self.pace.batch_target(clock.now()) } else { None };
+        let company = if is_planning { self.pacer.batch_target(clock.now()) } else { None };
         let (count, until) = company.unzip();
-        if self.ordered == self.stored {
+        if self.submitted == self.stored {
             self.turn.release();
         }
         if !is_planning {
@@ -419,7 +419,7 @@ impl Driver {
         self.status.is_voter &= !inbox.is_removed;
         self.reads.add(inbox.readers);
         self.disk.is_unreadable |= inbox.is_unreadable;
-        for asked in inbox.refills {
+        for asked in inbox.tail_requests {
             if let Some(open) = self.replica.unapplied_entries() {
                 drop(asked.send(open)); // the requester may have given up
             }
@@ -469,7 +469,7 @@ impl Driver {
         let log = &self.handle.log;
         match effect {
             Effect::Store(order) => {
-                self.ordered = order.ticket;
+                self.submitted = order.ticket;
                 log.set_known_commit(self.replica.commit_index());
                 log.store(order);
             }

@@ -14,7 +14,7 @@ pub(crate) type FetchResult = (FetchRequest, Vec<ReplicaEntry>);
 #[derive(Default)]
 pub(crate) struct FetchQueue {
     /// The queued requests. A read in progress belongs to the first one.
-    wanted: VecDeque<FetchRequest>,
+    requests: VecDeque<FetchRequest>,
     reading: Option<Fut<'static, Vec<ReplicaEntry>>>,
 }
 
@@ -22,17 +22,17 @@ impl FetchQueue {
     /// Queues a read. Raft repeats its request with every append, so requests for the same index share one read.
     /// Otherwise duplicates would delay all later reads.
     pub(crate) fn push(&mut self, wanted: FetchRequest) {
-        let has_room = self.wanted.len() < MAX_FETCHES.get();
-        let known = self.wanted.iter_mut().find(|it| it.index == wanted.index);
+        let has_room = self.requests.len() < MAX_FETCHES.get();
+        let known = self.requests.iter_mut().find(|it| it.index == wanted.index);
         match known {
             Some(known) => known.merge(wanted),
-            None if has_room => self.wanted.push_back(wanted),
+            None if has_room => self.requests.push_back(wanted),
             None => {} // the queue is full; Raft asks again
         }
     }
 
     pub(crate) fn start_next(&mut self, read: impl FnOnce(u64) -> Fut<'static, Vec<ReplicaEntry>>) {
-        if let (None, Some(next)) = (&self.reading, self.wanted.front()) {
+        if let (None, Some(next)) = (&self.reading, self.requests.front()) {
             self.reading = Some(read(next.index));
         }
     }
@@ -44,7 +44,7 @@ impl FetchQueue {
             None => std::future::pending().await,
         };
         self.reading = None;
-        let wanted = self.wanted.pop_front().expect("every read has a request");
+        let wanted = self.requests.pop_front().expect("every read has a request");
         (wanted, entries)
     }
 }

@@ -10,7 +10,7 @@ pub(crate) struct Freshness {
     /// The replica has applied everything that was committed at this time.
     confirmed_ns: AtomicU64,
     /// The last time at which another node answered a read of the bucket.
-    bypassed_ns: AtomicU64,
+    remote_read_ns: AtomicU64,
 }
 
 impl Freshness {
@@ -20,13 +20,13 @@ impl Freshness {
     }
 
     pub(crate) fn record_remote_read(&self, now: Mono) {
-        self.bypassed_ns.fetch_max(now.0, Ordering::AcqRel);
+        self.remote_read_ns.fetch_max(now.0, Ordering::AcqRel);
     }
 
     /// Returns the time up to which the replica is complete, unless a reader may have seen more.
     pub(crate) fn current_as_of(&self) -> Option<Mono> {
         let confirmed_ns = self.confirmed_ns.load(Ordering::Acquire);
-        (confirmed_ns > self.bypassed_ns.load(Ordering::Acquire)).then_some(Mono(confirmed_ns))
+        (confirmed_ns > self.remote_read_ns.load(Ordering::Acquire)).then_some(Mono(confirmed_ns))
     }
 }
 

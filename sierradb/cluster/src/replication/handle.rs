@@ -26,7 +26,7 @@ pub(crate) struct ReplicaHandle {
     /// files must be moved aside.
     pub(crate) is_diverged: AtomicBool,
     /// The error message, including the log position, of the last failed read for another replica.
-    unreadable: Mutex<Option<String>>,
+    read_error: Mutex<Option<String>>,
     /// The membership in effect on this replica.
     members: Mutex<Membership>,
     /// The rate limit for reading entries for learners.
@@ -57,7 +57,7 @@ pub(crate) struct Inbox {
     /// Whether another node has reported that this replica was removed.
     pub(crate) is_removed: bool,
     /// Requests for this replica's unapplied entries, made to repair another replica's log. Only a leader answers them.
-    pub(crate) refills: Vec<oneshot::Sender<UnappliedEntries>>,
+    pub(crate) tail_requests: Vec<oneshot::Sender<UnappliedEntries>>,
     /// Entries that another replica needs could not be read.
     pub(crate) is_unreadable: bool,
     /// The results of comparing the local log with a leader's log, each with that leader.
@@ -107,7 +107,7 @@ impl ReplicaHandle {
             id,
             retired,
             is_diverged: AtomicBool::new(false),
-            unreadable: Mutex::default(),
+            read_error: Mutex::default(),
             members: Mutex::new(members),
             copy_bytes_per_second: AtomicU64::new(DEFAULT_COPY_BYTES_PER_SECOND),
             copied_bytes: AtomicU64::new(0),
@@ -180,12 +180,12 @@ impl ReplicaHandle {
     }
 
     pub(crate) fn read_error(&self) -> Option<String> {
-        lock(&self.unreadable).clone()
+        lock(&self.read_error).clone()
     }
 
     /// Records why a read for another replica failed, and returns whether the cause has changed.
     pub(crate) fn set_read_error(&self, cause: &str) -> bool {
-        let mut known = lock(&self.unreadable);
+        let mut known = lock(&self.read_error);
         known.replace(cause.to_owned()).is_none_or(|before| before != cause)
     }
 
@@ -217,7 +217,7 @@ impl ReplicaHandle {
         self.copied_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn count_tick(&self) {
+    pub(crate) fn count_idle_tick(&self) {
         let ticks = self.idle_ticks.load(Ordering::Relaxed);
         self.idle_ticks.store(ticks.saturating_add(1), Ordering::Relaxed);
     }

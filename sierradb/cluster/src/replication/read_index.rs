@@ -31,12 +31,12 @@ pub(crate) struct ReadIndexQueue {
     /// Readers that arrived after the last read index request was sent.
     waiting: Vec<WaitingRead>,
     /// Readers that wait for a reply, with the number of the first request that was sent after they arrived.
-    asking: VecDeque<(u64, Vec<WaitingRead>)>,
+    in_flight: VecDeque<(u64, Vec<WaitingRead>)>,
     /// The request number of the most recent read index request.
     last: u64,
     age_ticks: u32,
     /// Readers that have their read index and wait for it to be applied.
-    answered: Vec<AwaitingApply>,
+    awaiting_apply: Vec<AwaitingApply>,
     /// The highest read index received. Later requests never get a lower one.
     committed: u64,
     /// Deliberate bug: readers are woken before their read index is applied.
@@ -50,11 +50,11 @@ impl ReadIndexQueue {
 
     /// Starts a read index request if readers are waiting and few are in flight, and returns its number.
     pub(crate) fn next_request(&mut self) -> Option<u64> {
-        if self.asking.len() >= READ_INDEX_REQUESTS.get() || self.waiting.is_empty() {
+        if self.in_flight.len() >= READ_INDEX_REQUESTS.get() || self.waiting.is_empty() {
             return None;
         }
         let number = self.start_request();
-        self.asking.push_back((number, std::mem::take(&mut self.waiting)));
+        self.in_flight.push_back((number, std::mem::take(&mut self.waiting)));
         Some(number)
     }
 
@@ -68,28 +68,28 @@ impl ReadIndexQueue {
     /// readers, so that they do not pile up while the disk stalls.
     pub(crate) fn tick(&mut self) -> Option<u64> {
         self.retain(|reader| !reader.sender.is_closed());
-        self.answered.iter_mut().for_each(|it| it.ticks += 1);
+        self.awaiting_apply.iter_mut().for_each(|it| it.ticks += 1);
         self.age_ticks += 1;
-        let is_due = !self.asking.is_empty() && self.age_ticks >= READ_RETRY_TICKS;
+        let is_due = !self.in_flight.is_empty() && self.age_ticks >= READ_RETRY_TICKS;
         is_due.then(|| self.start_request())
     }
 
     /// Records `index` as the read index for request `number` and all earlier ones.
     pub(crate) fn set_read_index(&mut self, number: u64, index: u64) {
         self.committed = self.committed.max(index);
-        while let Some((_, readers)) = self.asking.pop_front_if(|(first, _)| *first <= number) {
-            self.answered.push(AwaitingApply { index, ticks: 0, readers });
+        while let Some((_, readers)) = self.in_flight.pop_front_if(|(first, _)| *first <= number) {
+            self.awaiting_apply.push(AwaitingApply { index, ticks: 0, readers });
         }
     }
 
     fn retain(&mut self, keep: impl Fn(&WaitingRead) -> bool) {
-        let answered = self.answered.iter_mut().map(|it| &mut it.readers);
-        let asking = self.asking.iter_mut().map(|(_, readers)| readers);
+        let answered = self.awaiting_apply.iter_mut().map(|it| &mut it.readers);
+        let asking = self.in_flight.iter_mut().map(|(_, readers)| readers);
         for readers in answered.chain(asking).chain([&mut self.waiting]) {
             readers.retain(&keep);
         }
-        self.asking.retain(|(_, readers)| !readers.is_empty());
-        self.answered.retain(|it| !it.readers.is_empty());
+        self.in_flight.retain(|(_, readers)| !readers.is_empty());
+        self.awaiting_apply.retain(|it| !it.readers.is_empty());
     }
 
     /// Whether entries after `applied` are known to be committed.
@@ -99,7 +99,7 @@ impl ReadIndexQueue {
 
     /// Returns the longest time, in ticks, that any current reader has waited for its read index to be applied.
     pub(crate) fn longest_wait_ticks(&self) -> u32 {
-        self.answered.iter().map(|it| it.ticks).max().unwrap_or(0)
+        self.awaiting_apply.iter().map(|it| it.ticks).max().unwrap_or(0)
     }
 
     /// If the replica lacks committed entries after `applied`, fails the readers that can fall back to another node.
@@ -119,7 +119,7 @@ impl ReadIndexQueue {
     /// Wakes the readers whose read index is at most the applied `index`.
     pub(crate) fn wake_applied(&mut self, index: u64) {
         let is_early = self.answers_early.is_on();
-        for it in self.answered.extract_if(.., |it| it.index <= index || is_early) {
+        for it in self.awaiting_apply.extract_if(.., |it| it.index <= index || is_early) {
             // Ignore send errors, because the reader may have been cancelled.
             it.readers.into_iter().for_each(|reader| reader.sender.send(()).unwrap_or_default());
         }
@@ -156,7 +156,7 @@ mod tests {
         }
         drop(waits.remove(1));
         assert_eq!(reads.tick(), None);
-        assert_eq!(reads.answered.iter().map(|it| it.index).collect::<Vec<_>>(), [7, 9]);
+        assert_eq!(reads.awaiting_apply.iter().map(|it| it.index).collect::<Vec<_>>(), [7, 9]);
         reads.wake_applied(7);
         let woken = waits.iter_mut().map(oneshot::Receiver::try_recv).filter(Result::is_ok).count();
         assert_eq!(woken, 1);

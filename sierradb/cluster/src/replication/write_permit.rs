@@ -21,14 +21,14 @@ use crate::base::limits::PERMIT_TICKS;
 
 /// The turns of a node, and the load of all its replicas.
 pub(crate) struct NodeLoad {
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// The number of uncommitted entries. It guards no other memory.
     open: AtomicU64,
 }
 
 impl Default for NodeLoad {
     fn default() -> Self {
-        Self { turns: Arc::new(Semaphore::new(ROUND_TURNS.get())), open: AtomicU64::new(0) }
+        Self { permits: Arc::new(Semaphore::new(ROUND_TURNS.get())), open: AtomicU64::new(0) }
     }
 }
 
@@ -58,10 +58,10 @@ impl WritePermit {
     /// Waits for a turn, unless the wait has become too long. Cancel-safe.
     pub(crate) async fn acquire(&mut self) {
         if self.waiting.is_none() {
-            (self.held, self.ticks) = (Arc::clone(&self.node.turns).try_acquire_owned().ok(), 0);
+            (self.held, self.ticks) = (Arc::clone(&self.node.permits).try_acquire_owned().ok(), 0);
         }
         if self.held.is_none() && self.ticks < PERMIT_TICKS {
-            let enqueue = || Box::pin(Arc::clone(&self.node.turns).acquire_owned()) as Fut<'_, _>;
+            let enqueue = || Box::pin(Arc::clone(&self.node.permits).acquire_owned()) as Fut<'_, _>;
             self.held = self.waiting.get_or_insert_with(enqueue).await.ok();
             self.ticks = 0;
         }

@@ -70,7 +70,7 @@ impl LiveView {
                 }
                 content => {
                     let goes_on = matches!(content, Ok(Content::Live(..)));
-                    let element = page::render_page_element(self.route, visit, content);
+                    let element = page::page_element(self.route, visit, content);
                     (format_sse("page", &element.0), goes_on.then_some(self))
                 }
             }

@@ -34,7 +34,7 @@ pub(super) async fn respond(route: &'static Route, mut visit: PageRequest) -> Re
         let (mut work, progress) = state?;
         Some(match timeout(PROGRESS_INTERVAL, &mut work).await {
             Ok((content, visit)) => {
-                (render_page_element(route, &visit, content).0 + layout::DOCUMENT_END, None)
+                (page_element(route, &visit, content).0 + layout::DOCUMENT_END, None)
             }
             Err(_) => (layout::progress(progress.get()).0, Some((work, progress))),
         })
@@ -74,16 +74,12 @@ pub(super) fn page_response(
     content: Result<Content>,
 ) -> Response {
     let start = layout::document_start(route, visit);
-    let document = start + &render_page_element(route, visit, content).0 + layout::DOCUMENT_END;
+    let document = start + &page_element(route, visit, content).0 + layout::DOCUMENT_END;
     buffered(status, HTML, document.into())
 }
 
 /// Renders the `#page` element, which live updates replace.
-pub(super) fn render_page_element(
-    route: &Route,
-    visit: &PageRequest,
-    content: Result<Content>,
-) -> Markup {
+pub(super) fn page_element(route: &Route, visit: &PageRequest, content: Result<Content>) -> Markup {
     let (content, live) = match content {
         Ok(Content::Fixed(content)) => (content, None),
         Ok(Content::Live(content, link)) => (content, Some(link)),

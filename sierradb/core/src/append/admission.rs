@@ -81,7 +81,7 @@ pub(crate) struct Admission {
     /// The frames of the in-flight entries that the writer has not taken yet.
     outbox: WriteQueue,
     /// The number of frames in the outbox at which the writer is woken.
-    enough: usize,
+    wake_at: usize,
     /// The commit progress, shared with the callers that wait for in-flight entries.
     commits: Arc<CommitTracker>,
     pub(super) leading: Leadership,
@@ -96,13 +96,13 @@ pub(crate) struct Admission {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
     /// A rejection is sent before the entry that it depends on is committed.
-    tells_early: MutantFlag,
+    rejects_early: MutantFlag,
     /// An append with an unknown outcome is reported as rejected.
-    hides_doubt: MutantFlag,
+    hides_unknown: MutantFlag,
     /// A retry of an in-flight append is not recognized.
-    is_forgetful: MutantFlag,
+    misses_retry: MutantFlag,
     /// A deposed leader acknowledges its uncommitted entries.
-    denies_defeat: MutantFlag,
+    acks_deposed: MutantFlag,
     /// An append is accepted even if its sender expected a different leader term.
     ignores_term: MutantFlag,
     /// While the disk is full, even the internal log records that would free space, such as retention rules, are
@@ -113,10 +113,10 @@ pub(crate) struct Bugs {
 impl Bugs {
     pub(crate) fn from_io(io: &Io) -> Self {
         Self {
-            tells_early: mutant_flag!(io, wrongver_from_tail),
-            hides_doubt: mutant_flag!(io, unknown_as_refused),
-            is_forgetful: mutant_flag!(io, retry_in_flight_refused),
-            denies_defeat: mutant_flag!(io, deposed_leader_acks),
+            rejects_early: mutant_flag!(io, wrongver_from_tail),
+            hides_unknown: mutant_flag!(io, unknown_as_refused),
+            misses_retry: mutant_flag!(io, retry_in_flight_refused),
+            acks_deposed: mutant_flag!(io, deposed_leader_acks),
             ignores_term: mutant_flag!(io, old_term_accepted),
             refuses_notes: mutant_flag!(io, full_disk_refuses_rules),
         }
@@ -162,7 +162,7 @@ impl Admission {
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             outbox: WriteQueue::default(),
-            enough: 1,
+            wake_at: 1,
             leading: Leadership::Standalone,
             begun_index: 0,
             waiting: VecDeque::new(),
@@ -192,8 +192,8 @@ impl Admission {
     /// Returns true if at least `count` entries (minimum 1) are queued for the writer. Otherwise the writer is woken
     /// once that many are queued.
     pub(crate) fn has_queued(&mut self, count: usize) -> bool {
-        self.enough = count.max(1);
-        self.outbox.len() >= self.enough
+        self.wake_at = count.max(1);
+        self.outbox.len() >= self.wake_at
     }
 
     pub(crate) fn waiting_count(&self) -> usize {
@@ -227,18 +227,18 @@ impl Admission {
                 let commits = Arc::clone(&self.commits);
                 let pending =
                     PendingAppend::awaiting_commit(commits, planned.index, job.begun, result);
-                (pending, self.queue_for_writer(planned, job.transaction))
+                (pending, self.queue_write(planned, job.transaction))
             }
             Err(PlanOutcome::Reply(answer)) => (PendingAppend::ready(answer), Wakeups::default()),
             Err(PlanOutcome::NeedsLookup(need)) => self.enqueue(job, Some(need), view),
             Err(PlanOutcome::AfterCommit) => self.enqueue(job, None, view),
             Err(PlanOutcome::RetryOf { index }) => {
-                match self.reply_for_retry(&job.transaction, index) {
+                match self.retry_reply(&job.transaction, index) {
                     Ok(answer) => (self.defer_reply(index, answer, job.begun), Wakeups::default()),
                     Err(BeingIndexed) => self.enqueue(job, None, view),
                 }
             }
-            Err(PlanOutcome::Held { error, .. }) if self.bugs.tells_early.is_on() => {
+            Err(PlanOutcome::Held { error, .. }) if self.bugs.rejects_early.is_on() => {
                 (PendingAppend::ready(Err(error)), Wakeups::default())
             }
             Err(PlanOutcome::Held { index, error }) => {
@@ -259,20 +259,16 @@ impl Admission {
     }
 
     /// Queues a planned entry for the writer. Keeps only the parts of the transaction needed to recognize a retry.
-    fn queue_for_writer(
-        &mut self,
-        mut planned: PlannedEntry,
-        mut transaction: Transaction,
-    ) -> Wakeups {
+    fn queue_write(&mut self, mut planned: PlannedEntry, mut transaction: Transaction) -> Wakeups {
         self.outbox.push(&planned, |body| planned.put_body(&transaction.events, body));
         if transaction.has_client_ids() {
             transaction.unshare_buffers();
-            planned.given = transaction.events;
+            planned.drafts = transaction.events;
         }
         self.in_flight_bytes += planned.frame_len();
         self.in_flight.push_back(planned);
         // Wake the writer only when the queue reaches the threshold. Above the threshold it is already awake.
-        Wakeups { writer: self.outbox.len() == self.enough, reader: false }
+        Wakeups { writer: self.outbox.len() == self.wake_at, reader: false }
     }
 
     fn hold_reply(&mut self, index: u64, held: HeldReply) {
@@ -281,7 +277,7 @@ impl Admission {
 
     /// Returns the reply for a transaction that shares an event id with entry `index`, to be sent once that entry
     /// commits. A retry gets the original result, and any other transaction is rejected as a duplicate.
-    fn reply_for_retry(
+    fn retry_reply(
         &self,
         transaction: &Transaction,
         index: u64,
@@ -290,7 +286,7 @@ impl Admission {
         let (entry, bugs) = (planned.to_log_entry(), self.planner.bugs.identity);
         let same = idempotency::compare_in_flight(transaction, &entry, index, bugs);
         if let Ok(RetryMatch::Same(result)) = same
-            && !self.bugs.is_forgetful.is_on()
+            && !self.bugs.misses_retry.is_on()
         {
             return Ok(Ok(result));
         }
@@ -371,18 +367,18 @@ impl Drop for Admission {
 /// Replies to send and tasks to wake after the admission lock is released.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyBatch {
-    pub(super) given: Vec<(ReplySender, AppendReply)>,
+    pub(super) replies: Vec<(ReplySender, AppendReply)>,
     pub(super) wakers: Vec<Waker>,
 }
 
 impl ReplyBatch {
     pub(super) fn push(&mut self, waiter: ReplySender, answer: AppendReply) {
-        self.given.push((waiter, answer));
+        self.replies.push((waiter, answer));
     }
 
     pub(crate) fn send(mut self) {
         self.wake_all();
-        for (waiter, answer) in std::mem::take(&mut self.given) {
+        for (waiter, answer) in std::mem::take(&mut self.replies) {
             waiter.send(answer);
         }
     }

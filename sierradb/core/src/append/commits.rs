@@ -33,12 +33,12 @@ pub(crate) struct CommitTracker {
 #[derive(Debug, Default)]
 struct TrackerState {
     /// The waiting callers, keyed by the index of their entry.
-    calls: BTreeMap<u64, CommitWaiter>,
+    waiters: BTreeMap<u64, CommitWaiter>,
     /// Pairs of a log index and the failure that applies to all entries after that index. The first matching pair is
     /// used.
-    endings: Vec<(u64, CommitFailure)>,
+    failures: Vec<(u64, CommitFailure)>,
     /// The time of the last check for timeouts.
-    looked_at: Option<Mono>,
+    checked_at: Option<Mono>,
 }
 
 #[derive(Debug)]
@@ -96,18 +96,18 @@ impl CommitTracker {
         if let Some(error) = self.error_for(&state, index, begun) {
             return Poll::Ready(Err(error));
         }
-        match state.calls.get_mut(&index) {
+        match state.waiters.get_mut(&index) {
             Some(call) => call.waker.clone_from(context.waker()),
             None => {
                 let call = CommitWaiter { begun, waker: context.waker().clone() };
-                state.calls.insert(index, call);
+                state.waiters.insert(index, call);
             }
         }
         Poll::Pending
     }
 
     fn error_for(&self, state: &TrackerState, index: u64, begun: Mono) -> Option<AppendError> {
-        match state.endings.iter().find(|(after, _)| index > *after).map(|(_, ending)| ending) {
+        match state.failures.iter().find(|(after, _)| index > *after).map(|(_, ending)| ending) {
             Some(CommitFailure::Poisoned { begun_index, cause, at }) if index <= *begun_index => {
                 Some(self.unknown_outcome(at.since(begun), cause))
             }
@@ -119,7 +119,7 @@ impl CommitTracker {
                 Some(self.unknown_outcome(Duration::ZERO, "the database was stopped"))
             }
             None => {
-                let waited = state.looked_at?.since(begun);
+                let waited = state.checked_at?.since(begun);
                 let is_late = waited >= self.timeout;
                 is_late.then(|| self.unknown_outcome(waited, "timed out waiting for the commit"))
             }
@@ -134,23 +134,23 @@ impl CommitTracker {
     pub(crate) fn commit(&self, index: u64, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         self.committed_index.store(index, Ordering::Release);
-        while let Some(first) = state.calls.first_entry().filter(|first| *first.key() <= index) {
+        while let Some(first) = state.waiters.first_entry().filter(|first| *first.key() <= index) {
             wakers.push(first.remove().waker);
         }
     }
 
     pub(crate) fn fail_after(&self, after: u64, ending: CommitFailure, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
-        state.endings.push((after, ending));
-        let ended = state.calls.split_off(&after.saturating_add(1));
+        state.failures.push((after, ending));
+        let ended = state.waiters.split_off(&after.saturating_add(1));
         wakers.extend(ended.into_values().map(|call| call.waker));
     }
 
     pub(crate) fn expire_overdue(&self, now: Mono, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
-        state.looked_at = state.looked_at.max(Some(now));
+        state.checked_at = state.checked_at.max(Some(now));
         let is_late = |call: &CommitWaiter| now.since(call.begun) >= self.timeout;
-        let late = state.calls.extract_if(.., |_, call| is_late(call));
+        let late = state.waiters.extract_if(.., |_, call| is_late(call));
         wakers.extend(late.map(|(_, call)| call.waker));
     }
 }

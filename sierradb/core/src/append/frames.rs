@@ -303,7 +303,7 @@ pub(crate) struct Batch {
     frames: PendingFrames,
     place: BatchPosition,
     /// Zero padding that is written after the frames.
-    filling: Bytes,
+    padding: Bytes,
 }
 
 /// Consecutive frames that have been written and synced.
@@ -316,7 +316,7 @@ pub(crate) struct WrittenFrames {
     /// The header checksum of the last frame.
     pub(crate) chain: u32,
     /// The buffers that hold consecutive small frames, each with its file offset.
-    pub(crate) stretches: Vec<(u64, Bytes)>,
+    pub(crate) buffers: Vec<(u64, Bytes)>,
     /// The stream ids that indexing needs: one per event, omitting entries whose streams are all
     /// [known](PlannedEntry::indexed_segment) to be in the segment's index.
     pub(crate) names: StreamIdList,
@@ -325,8 +325,8 @@ pub(crate) struct WrittenFrames {
 impl WrittenFrames {
     /// Returns the buffered bytes starting at file `offset`, if one of `stretches` contains it.
     pub(crate) fn bytes_from(&self, offset: u64) -> Option<Bytes> {
-        let later = self.stretches.partition_point(|(start, _)| *start <= offset);
-        let (start, bytes) = self.stretches.get(later.checked_sub(1)?)?;
+        let later = self.buffers.partition_point(|(start, _)| *start <= offset);
+        let (start, bytes) = self.buffers.get(later.checked_sub(1)?)?;
         let skip = usize::try_from(offset - start).ok().filter(|skip| *skip < bytes.len())?;
         Some(bytes.slice(skip..))
     }
@@ -352,11 +352,11 @@ impl Batch {
         // Usually all frames fit.
         let overflows = fitting < frames.len();
         let behind = if overflows { frames.split_off(fitting) } else { PendingFrames::default() };
-        Self { frames: std::mem::replace(frames, behind), place, filling: Bytes::new() }
+        Self { frames: std::mem::replace(frames, behind), place, padding: Bytes::new() }
     }
 
     pub(crate) fn set_padding(&mut self, zeros: Bytes) {
-        self.filling = zeros;
+        self.padding = zeros;
     }
 
     pub(crate) fn offset(&self) -> u64 {
@@ -392,20 +392,26 @@ impl Batch {
         assert_eq!(end.end_offset, end_offset, "frames longer than announced");
         let first_index = before.end().next_index;
         let stretches = Vec::with_capacity(pieces.len());
-        let mut written =
-            WrittenFrames { first_index, offsets, end_offset, chain: end.chain, stretches, names };
+        let mut written = WrittenFrames {
+            first_index,
+            offsets,
+            end_offset,
+            chain: end.chain,
+            buffers: stretches,
+            names,
+        };
         let mut buffers = Vec::with_capacity(pieces.len() + 2);
         if !has_header {
             buffers.push(before.header().encode());
         }
         for (offset, bytes, is_joined) in pieces {
             if is_joined {
-                written.stretches.push((offset, bytes.clone()));
+                written.buffers.push((offset, bytes.clone()));
             }
             buffers.push(bytes);
         }
-        if !self.filling.is_empty() {
-            buffers.push(self.filling);
+        if !self.padding.is_empty() {
+            buffers.push(self.padding);
         }
         FinalizedBatch { buffers, written, after }
     }

@@ -33,7 +33,7 @@ pub(crate) struct PlannedEntry {
     pub(crate) body_len: u32,
     pub(crate) salt: Option<Salt>,
     /// The events, for comparison with a retry. Empty unless the caller supplied an event id.
-    pub(crate) given: Vec<EventDraft>,
+    pub(crate) drafts: Vec<EventDraft>,
 }
 
 /// The assigned version and index data of an event, kept until it commits.
@@ -81,7 +81,7 @@ impl PlannedEntry {
     /// no event id.
     pub(crate) fn to_log_entry(&self) -> LogEntry {
         let mut body = Vec::with_capacity(usize::try_from(self.body_len).unwrap_or(0));
-        self.put_body(&self.given, &mut body);
+        self.put_body(&self.drafts, &mut body);
         LogEntry::new(self.fields, Bytes::from(body))
     }
 
@@ -110,7 +110,7 @@ impl PlannedEntry {
 
     /// Returns the event ids that the caller supplied, which a retry may repeat.
     pub(crate) fn client_ids(&self) -> impl Iterator<Item = Uuid> {
-        let given = self.given.iter().filter(|draft| draft.id_origin == IdOrigin::Given);
+        let given = self.drafts.iter().filter(|draft| draft.id_origin == IdOrigin::Given);
         given.map(|draft| draft.event_id)
     }
 

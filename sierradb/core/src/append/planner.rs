@@ -168,7 +168,7 @@ pub(crate) struct Bugs {
     pub(crate) identity: idempotency::Bugs,
     pub(crate) conditions: conditions::Bugs,
     /// Eviction from the overlay also removes the heads of in-flight entries.
-    pub(crate) tidies_open: MutantFlag,
+    pub(crate) evicts_in_flight: MutantFlag,
 }
 
 /// Where the committed log of a bucket ends.
@@ -503,7 +503,7 @@ impl Planner {
                 self.overlay.release_id(planned.fields.partition, event_id);
             }
         }
-        let is_open_too = self.bugs.tidies_open.is_on();
+        let is_open_too = self.bugs.evicts_in_flight.is_on();
         self.overlay.evict_committed(if is_open_too { u64::MAX } else { self.committed_index });
     }
 
@@ -629,7 +629,7 @@ impl Planner {
             events,
             body_len,
             salt,
-            given: Vec::new(),
+            drafts: Vec::new(),
         }
     }
 

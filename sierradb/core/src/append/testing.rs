@@ -15,19 +15,19 @@ use crate::index::memory::streams::StreamRef;
 pub(super) const PLACE: StreamLocation = StreamLocation { segment: 4, stream: StreamRef(9) };
 
 /// A fake committed state with at most one stream, which is in an unsealed segment. By default the stream's partition
-/// key is `key(1)`. `looks` counts the stream lookups.
+/// key is `key(1)`. `lookups` counts the stream lookups.
 #[derive(Default)]
 pub(super) struct FakeView {
     /// The stream's next version, or 0 if there is no stream.
     pub(super) next_version: u64,
     /// Overrides the stream's partition key.
     pub(super) key: Option<StreamKey>,
-    pub(super) looks: Cell<u32>,
+    pub(super) lookups: Cell<u32>,
 }
 
 impl CommittedView for FakeView {
     fn live_stream(&self, _name: StreamName<'_>) -> Option<FoundStream> {
-        self.looks.set(self.looks.get() + 1);
+        self.lookups.set(self.lookups.get() + 1);
         let key = self.key.unwrap_or(StreamKey::Chosen(key(1)));
         let found = FoundStream { next_version: self.next_version, key, place: PLACE };
         (self.next_version > 0).then_some(found)

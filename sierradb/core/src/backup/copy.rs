@@ -211,7 +211,7 @@ impl<'a> LogWriter<'a> {
                 return Err(place.no_frame_error("the snapshot ends inside this transaction"));
             }
             log.segment
-                .advance_checked(&header, place.offset)
+                .try_advance(&header, place.offset)
                 .map_err(|cause| place.no_frame_error(cause))?;
             log.last_frame_offset = place.offset;
             self.needs.add(&frame, partition_count);

@@ -69,7 +69,7 @@ impl Tombstones {
 
 impl<O: Origin> BackupRun<'_, O> {
     /// Applies all unapplied tombstones. `old_snapshot` has the ends of the logs at the previous snapshot.
-    pub(super) async fn apply_tombstones(
+    pub(super) async fn apply_erasures(
         &mut self,
         old_snapshot: &[CopyEnd],
     ) -> Result<(), BackupError> {

@@ -395,7 +395,7 @@ pub(super) fn advance_past_frames(
         let header = frame::decode_header(bytes.get(len..).unwrap_or_default());
         let followed = header.map_err(|cause| cause.to_string()).and_then(|header| {
             let offset = segment.end().end_offset;
-            let advanced = segment.advance_checked(&header, offset);
+            let advanced = segment.try_advance(&header, offset);
             advanced.map(|()| header).map_err(|cause| cause.to_string())
         });
         match followed {

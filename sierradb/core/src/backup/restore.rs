@@ -379,7 +379,7 @@ async fn finish_committed(
     let not_empty = || BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.into() };
     let fork = Fork::load(io, dir).await.filter(|fork| fork.parent == moment.database);
     let fork = fork.ok_or_else(not_empty)?;
-    let database = match open_database(io, dir, sizes).await {
+    let database = match open_db(io, dir, sizes).await {
         Err(OpenError::Fixed { .. }) => return Err(not_empty()),
         database => database?,
     };
@@ -410,11 +410,7 @@ async fn read_user_notes(database: &Database) -> Option<Vec<EventRecord>> {
     Some(database.with_notes().read_stream(partition, &stream, range).await.ok()?.events)
 }
 
-async fn open_database(
-    io: &Io,
-    dir: &Path,
-    sizes: &DatabaseOptions,
-) -> Result<Database, OpenError> {
+async fn open_db(io: &Io, dir: &Path, sizes: &DatabaseOptions) -> Result<Database, OpenError> {
     let options =
         DatabaseOptions { preallocate: Preallocate::Reserve, min_free_bytes: 0, ..*sizes };
     Database::open_with(io.clone(), dir, options).await
@@ -428,7 +424,7 @@ async fn open_indexed(
     on_report: OnReport<'_>,
 ) -> Result<Database, OpenError> {
     let opened = async {
-        let database = open_database(io, dir, sizes).await?;
+        let database = open_db(io, dir, sizes).await?;
         // Startup leaves the newest full segments to be sealed in the background. If that fails, as on a full disk, the
         // server seals them later.
         let is_at_work = |bucket: &Bucket| {

@@ -168,7 +168,7 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         if self.has_new_suspects || self.objects.is_some() {
             self.repair_suspects().await?;
         }
-        self.apply_tombstones(&old_snapshot).await?;
+        self.apply_erasures(&old_snapshot).await?;
         let elapsed_ms = previous_ms.map_or(0, |it| moment.time_ms.saturating_sub(it));
         self.reverify_old(&old_ends, elapsed_ms).await?;
         if let Some(keep) = self.keep {
@@ -187,7 +187,7 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         for (log, events) in self.catalog.logs.clone().into_iter().zip(moment.events.clone()) {
             let bucket_id = log.position().bucket_id;
             if let Some(point) = self.catalog.resume_point(bucket_id) {
-                match self.is_prefix_of_origin(&point, events).await {
+                match self.matches_origin(&point, events).await {
                     Ok(true) => {
                         resumed_events += point.events.saturating_sub(log.events);
                         continue;
@@ -198,7 +198,7 @@ impl<'a, O: Origin> BackupRun<'a, O> {
                     Err(error) => return Err(error),
                 }
             }
-            if !self.is_prefix_of_origin(&log, events).await? {
+            if !self.matches_origin(&log, events).await? {
                 return Err(BackupError::Diverged { dir: self.dir.to_owned(), bucket_id });
             }
         }
@@ -210,11 +210,7 @@ impl<'a, O: Origin> BackupRun<'a, O> {
 
     /// Returns true if the source database's log, which has `events` events, starts with the backed-up `log`. Comparing
     /// the last frame is enough, because its checksum covers all earlier frames.
-    async fn is_prefix_of_origin(
-        &mut self,
-        log: &CopyEnd,
-        events: u64,
-    ) -> Result<bool, BackupError> {
+    async fn matches_origin(&mut self, log: &CopyEnd, events: u64) -> Result<bool, BackupError> {
         if log.events > events || !log.has_frames() {
             return Ok(log.events <= events);
         }

@@ -77,7 +77,7 @@ pub(super) async fn copy_rest(
     for number in good.position().segment..=last {
         let path = dir.join(SegmentFile::Log.name(number));
         io.remove_if_present(&path).await?;
-        let Some(mut window) = open_window(source, number).await? else { continue };
+        let Some(mut window) = open_scan(source, number).await? else { continue };
         let len = window.len().min(if number == last { end.end().end_offset } else { u64::MAX });
         let (mut file, mut offset) = (FileWriter::create(io, &path).await?, 0);
         while offset < len {
@@ -199,7 +199,7 @@ async fn visit_frames(
 ) -> Result<ScanPosition, BackupError> {
     let (first, first_offset) = (step.segment.header().number, step.segment.end().end_offset);
     for number in first..=source.end.last_segment() {
-        let Some(mut window) = open_window(source, number).await? else { continue };
+        let Some(mut window) = open_scan(source, number).await? else { continue };
         let mut offset = if number == first { first_offset } else { FIRST_FRAME_OFFSET };
         while offset < source.used_len(number, window.len()) {
             window.load(offset, FRAME_HEADER_LEN).await?;
@@ -242,10 +242,7 @@ async fn visit_frames(
 }
 
 /// Opens a segment, treating unreadable sectors as corruption. Returns `None` if the file is missing.
-async fn open_window(
-    source: &LogFiles<'_>,
-    number: u64,
-) -> Result<Option<ScanBuffer>, BackupError> {
+async fn open_scan(source: &LogFiles<'_>, number: u64) -> Result<Option<ScanBuffer>, BackupError> {
     let Some(file) = source.open(number).await? else { return Ok(None) };
     Ok(Some(ScanBuffer::open(file).await?.on_unreadable(OnUnreadable::Corrupt)))
 }

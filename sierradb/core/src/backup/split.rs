@@ -159,7 +159,7 @@ impl<'a, 'b> SplitWriter<'a, 'b> {
             for frame in frame::decode_all(&frames.bytes) {
                 let (place, count) = (LogPlace::end_of(&segment), frame.header.event_count.into());
                 segment
-                    .advance_checked(&frame.header, place.offset)
+                    .try_advance(&frame.header, place.offset)
                     .map_err(|it| place.no_frame_error(it))?;
                 events = events.checked_sub(count).ok_or_else(|| {
                     place.no_frame_error("the snapshot ends inside this transaction")

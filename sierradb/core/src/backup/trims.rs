@@ -83,7 +83,7 @@ impl TrimReplay {
                 if self.events < events {
                     let place = LogPlace::end_of(segment);
                     segment
-                        .advance_checked(&frame.header, place.offset)
+                        .try_advance(&frame.header, place.offset)
                         .map_err(|it| place.no_frame_error(it))?;
                     self.add(log, &frame);
                     visit(place.segment, &frame);

@@ -9,7 +9,7 @@
 //! | 0x05 | record hash: algorithm u8, bytes | | | |
 //!
 //! Texts, ids, keys, hashes and nonces have 1 to 255 bytes. Only tags may repeat. A reader keeps a type it does
-//! not know and goes on, unless [`MUST_KNOW`] is set in it: then the event cannot be read, the log still can.
+//! not know and goes on, unless [`REQUIRED`] is set in it: then the event cannot be read, the log still can.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
@@ -17,7 +17,7 @@ use uuid::Uuid;
 use crate::base::limits::{MAX_EXTENSION_VALUE_LEN, MAX_EXTENSIONS_LEN, MAX_TAGS};
 
 /// Marks an extension type as required: a release that does not know the type must not return the event.
-const MUST_KNOW: u16 = 0x4000;
+const REQUIRED: u16 = 0x4000;
 
 const TAG: u16 = 0x01;
 const CORRELATION_ID: u16 = 0x02;
@@ -145,7 +145,7 @@ impl Extension {
             TAG | CORRELATION_ID | CAUSATION_ID | SUBJECT_ID | IDEMPOTENCY_KEY => {
                 1..=MAX_EXTENSION_VALUE_LEN
             }
-            _ if kind & MUST_KNOW != 0 => return Err(ExtensionError::MustKnow { kind }),
+            _ if kind & REQUIRED != 0 => return Err(ExtensionError::MustKnow { kind }),
             _ => return Ok(Self::Unknown { kind, value }),
         };
         if !allowed.contains(&len) {
@@ -286,7 +286,7 @@ pub(crate) fn check_writable(extensions: &Bytes, position: usize) -> Result<(), 
 pub(crate) fn check_readable(extensions: &[u8]) -> Result<(), ExtensionError> {
     for entry in entries(extensions) {
         let kind = entry?.kind;
-        if kind & MUST_KNOW != 0 && kind != ENCRYPTION {
+        if kind & REQUIRED != 0 && kind != ENCRYPTION {
             return Err(ExtensionError::MustKnow { kind });
         }
     }

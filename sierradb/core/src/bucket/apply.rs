@@ -161,7 +161,7 @@ impl Bucket {
             self.feed.raise_watermark(*partition, *next_sequence);
         }
         let mut spare = None;
-        for (offset, bytes) in &written.stretches {
+        for (offset, bytes) in &written.buffers {
             spare = recent.push(segment, *offset, bytes.clone()).or(spare);
         }
         active.file.data.raise_stable_end(active.used_len);

@@ -219,7 +219,7 @@ impl<'a> EntryCollector<'a> {
         if hole.lost.is_empty() {
             // The frame itself is intact. Only the read-ahead beyond it hit unreadable data.
             let Some(frame) = hole.next else { return Ok(false) };
-            let fits = self.position.advance_checked(&frame.header, frame.offset).is_ok();
+            let fits = self.position.try_advance(&frame.header, frame.offset).is_ok();
             if fits {
                 self.index_frame(&frame.header, frame.offset, &frame.body)?;
             }

@@ -266,7 +266,7 @@ impl LogWriter {
         self.bucket.io.mark(site!("segment.roll"));
         let header = self.log.active.roll().next_header();
         let space = loop {
-            match self.log.space.switch_to_next(header.number).await {
+            match self.log.space.roll(header.number).await {
                 Ok(space) => break space.ok_or(WriteFailure::Poisoned)?,
                 Err(error) => self.wait_before_retry(error).await?,
             }

@@ -37,8 +37,7 @@ impl Bucket {
             )
             .await
             {
-                Err(error) if Box::pin(self.wait_for_index_repair(&error, &mut attempts)).await => {
-                }
+                Err(error) if Box::pin(self.await_rebuild(&error, &mut attempts)).await => {}
                 outcome => return outcome,
             }
         }

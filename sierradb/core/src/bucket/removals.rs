@@ -74,7 +74,7 @@ impl Bucket {
         let Some((hidden, watermark)) = self.unloaded_removals() else { return Ok(()) };
         let mut attempts = 0;
         while let Err(error) = self.load_notes(hidden).await {
-            if !self.wait_for_index_repair(&error, &mut attempts).await {
+            if !self.await_rebuild(&error, &mut attempts).await {
                 return Err(error);
             }
         }

@@ -373,7 +373,7 @@ impl Bucket {
         let mut attempts = 0;
         loop {
             match self.segment_set.find_event(wanted, event_id).await {
-                Err(error) if self.wait_for_index_repair(&error, &mut attempts).await => {}
+                Err(error) if self.await_rebuild(&error, &mut attempts).await => {}
                 outcome => return outcome,
             }
         }
@@ -381,11 +381,7 @@ impl Bucket {
 
     /// If `error` was caused by a corrupt index page, waits for the index to be rebuilt. Returns whether the caller
     /// should retry its read. `attempts` tracks the number of retries of that read.
-    pub(crate) async fn wait_for_index_repair(
-        &self,
-        error: &ReadError,
-        attempts: &mut u32,
-    ) -> bool {
+    pub(crate) async fn await_rebuild(&self, error: &ReadError, attempts: &mut u32) -> bool {
         let ReadError::Damaged { segment, .. } = error else { return false };
         *attempts += 1;
         let repairs = &self.segment_set.repairs;
@@ -479,7 +475,7 @@ impl Bucket {
         loop {
             let sealed = self.segment_set.read().sealed.clone();
             match self.segment_set.sealed_head(&sealed, wanted).await {
-                Err(error) if self.wait_for_index_repair(&error, &mut attempts).await => {}
+                Err(error) if self.await_rebuild(&error, &mut attempts).await => {}
                 outcome => return outcome,
             }
         }

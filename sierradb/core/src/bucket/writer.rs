@@ -42,9 +42,9 @@ pub(crate) struct Writer {
 struct PlannedWrite {
     bucket: Arc<Bucket>,
     batch: Option<Batch>,
-    made: Option<FinalizedBatch>,
+    finalized: Option<FinalizedBatch>,
     applied: Option<AppliedBatch>,
-    tell: Option<oneshot::Sender<StoredBatch>>,
+    sender: Option<oneshot::Sender<StoredBatch>>,
 }
 
 /// A batch that is durable, and visible unless the bucket was poisoned meanwhile.
@@ -171,8 +171,13 @@ impl Writer {
     ) -> Result<StoredBatch, WriteFailure> {
         let offset = batch.offset();
         let bucket = Arc::clone(&self.bucket);
-        let mut write =
-            PlannedWrite { bucket, batch: Some(batch), made: None, applied: None, tell: None };
+        let mut write = PlannedWrite {
+            bucket,
+            batch: Some(batch),
+            finalized: None,
+            applied: None,
+            sender: None,
+        };
         if is_lone || !self.io.spawner().syncs_share_thread() {
             self.writer.write_and_sync(write.make(), offset).await?;
             write.stored();
@@ -180,7 +185,7 @@ impl Writer {
         }
         self.io.mark(site!("append.sync_aside"));
         let (tell, mut told) = oneshot::channel();
-        write.tell = Some(tell);
+        write.sender = Some(tell);
         let stored = self.writer.log.file.begin_durable_write(Box::new(write), offset).await;
         if let Err(error) = stored {
             self.writer.check_not_poisoned()?;
@@ -242,12 +247,12 @@ impl DurableWrite for PlannedWrite {
         if mutant!(self.bucket.io, index_before_data) {
             self.applied = self.bucket.apply(&made.written);
         }
-        self.made = Some(made);
+        self.finalized = Some(made);
         buffers
     }
 
     fn stored(&mut self) {
-        if let Some(made) = self.made.as_ref().filter(|_| self.applied.is_none()) {
+        if let Some(made) = self.finalized.as_ref().filter(|_| self.applied.is_none()) {
             self.applied = self.bucket.apply(&made.written);
         }
     }
@@ -255,14 +260,14 @@ impl DurableWrite for PlannedWrite {
 
 impl PlannedWrite {
     fn take_result(&mut self) -> Option<StoredBatch> {
-        let made = self.made.take()?;
+        let made = self.finalized.take()?;
         Some(StoredBatch { active: made.after, applied: self.applied.take() })
     }
 }
 
 impl Drop for PlannedWrite {
     fn drop(&mut self) {
-        if let Some(tell) = self.tell.take()
+        if let Some(tell) = self.sender.take()
             && let Some(stored) = self.take_result()
         {
             drop(tell.send(stored)); // fails harmlessly if the writer was cancelled

@@ -87,7 +87,7 @@ pub(crate) struct BlockCache {
     /// Incremented whenever a file is invalidated, so that `offer` can reject data that was read earlier.
     epoch: AtomicU64,
     /// A separate cache of parsed frames, for frames that are too long for the block cache or slow to scan.
-    pub(super) opened: ParsedFrameCache,
+    pub(super) parsed: ParsedFrameCache,
     /// Limits concurrent long reads that bypass the cache. A read allocates its buffer only once it has a permit.
     pub(super) long_reads: Semaphore,
     /// The bytes that one permit of `long_reads` stands for.
@@ -104,11 +104,11 @@ impl BlockCache {
         let share = options.capacity_bytes / count;
         let shards = (0..count).map(|_| Mutex::new(Shard::new(share))).collect();
         let (next_file, long_reads) = (AtomicU64::new(0), Semaphore::new(LONG_READS.get()));
-        let (epoch, opened) =
+        let (epoch, parsed) =
             (AtomicU64::new(0), ParsedFrameCache::for_block_cache(options.capacity_bytes));
         let long_read_permit_bytes =
             (options.capacity_bytes / 2).max(LONG_READS_MIN_BYTES) / LONG_READS.get() as u64;
-        Self { shards, block_len, next_file, epoch, opened, long_reads, long_read_permit_bytes }
+        Self { shards, block_len, next_file, epoch, parsed, long_reads, long_read_permit_bytes }
     }
 
     /// Waits until there is memory for a long read. One that exceeds the whole budget runs alone.
@@ -211,7 +211,7 @@ impl BlockCache {
         for shard in &self.shards {
             lock(shard).invalidate(file);
         }
-        self.opened.remove_file(file);
+        self.parsed.remove_file(file);
     }
 
     pub(crate) fn stats(&self) -> CacheStats {

@@ -136,7 +136,7 @@ impl CachedFile {
     ) -> Option<Bytes> {
         match self.cached_frames(&starts).or_else(|| self.try_frames(&starts, keep)) {
             Some(bytes) => Some(bytes),
-            None => Box::pin(self.frames_from_disk(&starts, keep)).await,
+            None => Box::pin(self.load_frames(&starts, keep)).await,
         }
     }
 
@@ -165,11 +165,7 @@ impl CachedFile {
 
     /// Reads the frames from disk. With `CacheFill::Yes`, concurrent readers share one read, and the frames are cached
     /// even if that evicts other blocks.
-    async fn frames_from_disk(
-        &self,
-        starts: &RangeInclusive<u64>,
-        keep: CacheFill,
-    ) -> Option<Bytes> {
+    async fn load_frames(&self, starts: &RangeInclusive<u64>, keep: CacheFill) -> Option<Bytes> {
         if let Some(read) = DecodedRead::new(&self.cache, self.id, &self.file, starts) {
             return read.run().await;
         }
@@ -204,11 +200,11 @@ impl CachedFile {
         offset: u64,
         header: &FrameHeader,
     ) -> Option<Arc<ParsedFrame>> {
-        self.cache.opened.get((self.id, offset), header)
+        self.cache.parsed.get((self.id, offset), header)
     }
 
     pub(crate) fn cache_parsed(&self, offset: u64, opened: &Arc<ParsedFrame>) {
-        self.cache.opened.insert((self.id, offset), opened);
+        self.cache.parsed.insert((self.id, offset), opened);
     }
 
     /// Returns the cache's invalidation counter.
@@ -219,7 +215,7 @@ impl CachedFile {
     /// Drops the file's parsed frames if the counter has changed. A frame read before a redaction holds erased bytes.
     pub(crate) fn drop_stale_parsed(&self, epoch: u64) {
         if self.epoch() != epoch {
-            self.cache.opened.remove_file(self.id);
+            self.cache.parsed.remove_file(self.id);
         }
     }
 

@@ -192,11 +192,7 @@ impl ParsedFrame {
 
     /// Returns the event of a stream with this version. Versions are consecutive, so its position follows from the
     /// stream's first event. A linear search is the fallback for streams whose hashes collide.
-    pub(crate) fn event_by_version(
-        &self,
-        stream_id: &[u8],
-        version: u64,
-    ) -> Option<DecodedEvent<'_>> {
+    pub(crate) fn find_version(&self, stream_id: &[u8], version: u64) -> Option<DecodedEvent<'_>> {
         let entries = self.stream_entries(stream_id);
         let is_it = |event: &DecodedEvent<'_>| {
             event.stream_version == version && event.stream_id == stream_id
@@ -250,7 +246,7 @@ fn event_position(entry: u64) -> u16 {
 #[derive(Debug)]
 pub(crate) struct ParsedFrameCache {
     pub(super) max_bytes: usize,
-    pub(super) kept: Mutex<LruState>,
+    pub(super) state: Mutex<LruState>,
 }
 
 #[derive(Debug, Default)]
@@ -267,7 +263,7 @@ impl ParsedFrameCache {
     pub(crate) fn for_block_cache(capacity_bytes: u64) -> Self {
         let share = usize::try_from(capacity_bytes / 8).unwrap_or(usize::MAX);
         let max_bytes = share.clamp(OPENED_FRAMES_BYTES.get() / 8, OPENED_FRAMES_BYTES.get());
-        Self { max_bytes, kept: Mutex::default() }
+        Self { max_bytes, state: Mutex::default() }
     }
 
     /// Returns the cached frame at this file and offset, if it has this header.
@@ -309,7 +305,7 @@ impl ParsedFrameCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, LruState> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

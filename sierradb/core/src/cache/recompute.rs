@@ -20,10 +20,10 @@ impl<K: Hash + Eq> ClockMap<K> {
 impl BlockCache {
     pub(crate) fn recompute(&self) {
         self.shards.iter().flat_map(|it| it.lock()).for_each(|it| it.blocks.recompute());
-        let Ok(kept) = self.opened.kept.lock() else { return };
+        let Ok(kept) = self.parsed.state.lock() else { return };
         let bytes: usize = kept.frames.values().map(|(_, it)| it.memory_bytes()).sum();
         assert_eq!(kept.bytes, bytes, "recomputed size of the parsed frames");
-        let fits = bytes <= self.opened.max_bytes || kept.frames.len() == 1;
+        let fits = bytes <= self.parsed.max_bytes || kept.frames.len() == 1;
         assert!(fits, "recomputed size of the parsed frames: {bytes} is above its limit");
     }
 }

@@ -72,11 +72,7 @@ pub(crate) async fn lock(io: &Io, dir: &Path) -> Result<DirLock, DiskError> {
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(crate) async fn lock_buckets_dir(
-    io: &Io,
-    dir: &Path,
-    lock: DirLock,
-) -> Result<DirLock, DiskError> {
+pub(crate) async fn lock_buckets(io: &Io, dir: &Path, lock: DirLock) -> Result<DirLock, DiskError> {
     match io.disk().hold_dir(&dir.join(BUCKETS_NAME)).await {
         Ok(held) => Ok(DirLock::new(Box::new((held, lock)))),
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(lock), // this node has no buckets

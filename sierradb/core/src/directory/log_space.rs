@@ -216,10 +216,7 @@ impl LogSpace {
     ///
     /// # Errors
     /// Fails on a disk error, leaving the active segment unchanged.
-    pub(crate) async fn switch_to_next(
-        &self,
-        number: u64,
-    ) -> Result<Option<SegmentSpace>, DiskError> {
+    pub(crate) async fn roll(&self, number: u64) -> Result<Option<SegmentSpace>, DiskError> {
         let mut spaces = self.spaces.lock().await;
         if self.stop.is_set() {
             return Ok(None);
@@ -242,10 +239,7 @@ impl LogSpace {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub(crate) async fn switch_back_to(
-        &self,
-        number: u64,
-    ) -> Result<Option<SegmentSpace>, DiskError> {
+    pub(crate) async fn rewind_to(&self, number: u64) -> Result<Option<SegmentSpace>, DiskError> {
         let mut spaces = self.spaces.lock().await;
         if self.stop.is_set() {
             return Ok(None);
@@ -442,7 +436,7 @@ mod tests {
             log_space.stop();
             log_space.preallocate_step().await.unwrap();
             assert!(!log_space.preallocate_to(SEGMENT_SIZE_BYTES).await.unwrap());
-            assert!(log_space.switch_to_next(2).await.unwrap().is_none());
+            assert!(log_space.roll(2).await.unwrap().is_none());
             let names = io.disk().list(&dir).await.unwrap();
             assert_eq!((names.len(), names[0].len), (1, 0), "{names:?}");
         });

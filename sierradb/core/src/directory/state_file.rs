@@ -336,7 +336,10 @@ impl StateFile {
 
 impl std::fmt::Debug for StateFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StateFile").field("path", &self.path).field("current", &self.current).finish()
+        f.debug_struct("StateFile")
+            .field("path", &self.path)
+            .field("current", &self.current)
+            .finish()
     }
 }
 

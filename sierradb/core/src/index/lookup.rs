@@ -116,7 +116,7 @@ pub(crate) struct Bugs {
 impl Bugs {
     fn from_io(io: &Io) -> Self {
         Self {
-            frame: frame::Bugs::of(io),
+            frame: frame::Bugs::from_io(io),
             ignores_check_word: mutant_flag!(io, check_word_ignored),
             passes_failed_run: mutant_flag!(io, failed_run_passed),
             skips_frame: mutant_flag!(io, window_skips_frame),
@@ -204,10 +204,7 @@ impl SegmentSet {
 
     /// Returns the watermark of a partition, and the corruption at the end of the log (if any) that may hide later
     /// events.
-    pub(crate) fn end_of_partition(
-        &self,
-        partition: PartitionId,
-    ) -> (u64, Option<CorruptLocation>) {
+    pub(crate) fn partition_end(&self, partition: PartitionId) -> (u64, Option<CorruptLocation>) {
         let segments = self.read();
         (self.feed.watermark(partition), segments.corruption.clone())
     }

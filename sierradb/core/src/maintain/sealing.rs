@@ -47,7 +47,7 @@ struct TrackedBucket {
 #[derive(Default)]
 struct GrowthMeter {
     /// The start time of the current measurement, and the log's end at that time.
-    watched: Option<(Mono, LogEnd)>,
+    sample: Option<(Mono, LogEnd)>,
 }
 
 /// Where a log ends: segment and offset.
@@ -191,16 +191,16 @@ impl Maintenance {
 impl GrowthMeter {
     /// Returns whether a log that now ends at `end` is growing fast, or has not been measured for long enough.
     fn may_be_burst(&mut self, now: Mono, end: LogEnd) -> bool {
-        match self.watched {
+        match self.sample {
             Some((since, _)) if now.since(since) < SEAL_WATCH_INTERVAL => true,
             Some((since, before)) => {
-                self.watched = Some((now, end));
+                self.sample = Some((now, end));
                 let grown = if before.0 == end.0 { end.1.saturating_sub(before.1) } else { end.1 };
                 let millis = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
                 grown.saturating_mul(1000) / millis.max(1) >= SEAL_BURST_BYTES_PER_SECOND.get()
             }
             None => {
-                self.watched = Some((now, end));
+                self.sample = Some((now, end));
                 true
             }
         }

@@ -182,13 +182,13 @@ enum IndexQuery {
 
 /// An index query and its last result.
 struct QueryCursor {
-    question: IndexQuery,
+    query: IndexQuery,
     known: Range<u64>,
 }
 
 impl QueryCursor {
-    fn new(question: IndexQuery) -> Self {
-        Self { question, known: 0..0 }
+    fn new(query: IndexQuery) -> Self {
+        Self { query, known: 0..0 }
     }
 
     async fn next_step(
@@ -199,7 +199,7 @@ impl QueryCursor {
         work: &mut WorkBudget,
     ) -> ScanStep {
         if position >= self.known.end {
-            self.known = self.question.look_up(segment_set, partition, position).await;
+            self.known = self.query.look_up(segment_set, partition, position).await;
             work.spend(1).await;
         }
         ScanStep::from_candidates(&self.known, position)

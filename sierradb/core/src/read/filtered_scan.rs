@@ -32,7 +32,7 @@ pub(crate) async fn search(
     range: ReadRange,
     work: u64,
 ) -> Result<Matches, ReadError> {
-    let (watermark, corruption) = segment_set.end_of_partition(partition);
+    let (watermark, corruption) = segment_set.partition_end(partition);
     let end = watermark.min(range.end.saturating_add(1));
     // If the readable log ends at corruption, more events may exist beyond it. A search that reaches the corruption
     // must not be reported as complete.
@@ -129,7 +129,7 @@ async fn read_range(
         let part = ReadRange::from(found.matches.next, SCAN_CHUNK_EVENTS.get());
         let part = ReadRange { end: end - 1, max_bytes: SCAN_TURN_BYTES.get(), ..part };
         let source = ScanSource::Partition { partition: partition.get(), is_scattered };
-        let partition_end = segment_set.end_of_partition(partition);
+        let partition_end = segment_set.partition_end(partition);
         let visited = scan(segment_set, source, partition_end, part, visibility, found).await?;
         if !visited.has_more && !found.is_full {
             found.matches.next = end; // the last events may be trimmed

@@ -43,7 +43,7 @@ pub(crate) async fn sequences_in_frame(
     let Some(place) = locate_version(segment_set, stream, version).await? else {
         return Ok(None);
     };
-    let (end, _) = segment_set.end_of_partition(PartitionId::new(stream.partition));
+    let (end, _) = segment_set.partition_end(PartitionId::new(stream.partition));
     positions_in_frame(place, end, |it| locate_sequence(segment_set, stream.partition, it)).await
 }
 

@@ -47,7 +47,7 @@ pub(crate) async fn visit_partition(
     visibility: &Visibility,
     visitor: &mut dyn EventVisitor,
 ) -> Result<Visited, ReadError> {
-    let end = segment_set.end_of_partition(partition);
+    let end = segment_set.partition_end(partition);
     let source = ScanSource::Partition { partition: partition.get(), is_scattered: false };
     scan(segment_set, source, end, range, visibility, visitor).await
 }

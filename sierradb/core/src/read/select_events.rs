@@ -97,7 +97,7 @@ fn find_event<'a>(
             opened.event(u16::try_from(position.checked_sub(header.first_sequence)?).ok()?)
         }
         ScanSource::Stream(&StreamQuery { partition, id, .. }) if partition == header.partition => {
-            opened.event_by_version(id.as_bytes(), position)
+            opened.find_version(id.as_bytes(), position)
         }
         ScanSource::Partition { .. } | ScanSource::Stream(_) => None,
     }

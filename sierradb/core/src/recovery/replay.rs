@@ -70,7 +70,7 @@ pub(super) struct Replay<'a> {
     /// The end of the last replayed segment.
     end: Option<LogEnd>,
     /// The frames of the last replayed segment that may not have reached the disk.
-    unproven: Option<UnsyncedFrames>,
+    unsynced: Option<UnsyncedFrames>,
     /// The event indexes loaded from checkpoints whose frames are missing or corrupt. Only `ReplayMode::ReadOnly`
     /// collects them.
     pub(super) unused: Vec<LiveIndex>,
@@ -111,7 +111,7 @@ impl<'a> Replay<'a> {
             last_append_time_ns: 0,
             last_index: state.base_index,
             end: None,
-            unproven: None,
+            unsynced: None,
             unused: Vec::new(),
             mode,
             unreadable,
@@ -143,7 +143,7 @@ impl<'a> Replay<'a> {
                 None if self.tail.is_some() => return self.make_writable(candidate).await,
                 None => break,
             };
-            self.unproven = None; // earlier segments were synced before this one began
+            self.unsynced = None; // earlier segments were synced before this one began
             let end = match self.load_sealed(candidate, header, later).await? {
                 Some(end) => Some(end),
                 None => {
@@ -400,11 +400,11 @@ impl<'a> Replay<'a> {
         live: &mut LiveSegment,
     ) -> Result<(ActiveSegment, Option<crate::segment::reader::BadFrame>), OpenError> {
         let reader = FrameReader::open(candidate.scanned.clone(), position).await?;
-        let mut reader = reader.with_bugs(Bugs::of(self.io)).on_unreadable(self.unreadable);
+        let mut reader = reader.with_bugs(Bugs::from_io(self.io)).on_unreadable(self.unreadable);
         let header = *position.header();
         let segment = Arc::new(TailSegment { header, file: live.file.clone() });
         if self.mode == ReplayMode::Repair {
-            self.unproven = Some(UnsyncedFrames::new(candidate.file.clone(), &position));
+            self.unsynced = Some(UnsyncedFrames::new(candidate.file.clone(), &position));
         }
         loop {
             let term_before = reader.segment().end().last_term;
@@ -412,7 +412,7 @@ impl<'a> Replay<'a> {
                 Ok(None) => return Ok((*reader.segment(), None)),
                 Ok(Some(frame)) => {
                     let offset = frame.offset;
-                    if let Some(unproven) = &mut self.unproven {
+                    if let Some(unproven) = &mut self.unsynced {
                         let is_alone = self.tail.is_none();
                         let hint = if is_alone { frame.header.commit_hint } else { 0 };
                         let bytes = reader.stored_bytes(&frame);

@@ -225,14 +225,14 @@ impl<'a> HoleAnalysis<'a> {
                 && remains.open.as_ref().is_some_and(|it| !it.has_corrected);
             let (index, offset, is_taken) = match found {
                 Fragment::Frame { frame, .. } => {
-                    let is_taken = case.ledger.record_intact_frame(&frame, max_lost).await?;
+                    let is_taken = case.ledger.add_intact_frame(&frame, max_lost).await?;
                     (frame.header.index, frame.offset, is_taken)
                 }
                 Fragment::Corrupt { header, offset, body, is_torn } => {
                     // As in recovery, a torn frame that is not known to be durable was never acknowledged.
                     let was_stored = !is_torn || header.index <= before.durable_index;
                     let is_taken =
-                        was_stored && case.ledger.record_lost_frame(&header, &body, max_lost);
+                        was_stored && case.ledger.add_lost_frame(&header, &body, max_lost);
                     (header.index, offset, is_taken)
                 }
                 Fragment::Bytes(len) => {
@@ -369,7 +369,7 @@ impl<'a> HoleAnalysis<'a> {
             segment_size_bytes: self.before.segment.header().segment_size_bytes,
             open: None,
             number: 0,
-            log: LogState { end, lost_bytes: 0, is_credulous: false },
+            log: LogState { end, lost_bytes: 0, skips_checks: false },
             lost_bytes: 0,
             lost_before: 0,
         }

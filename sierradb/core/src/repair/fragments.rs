@@ -36,7 +36,7 @@ pub(super) struct LogState {
     /// The number of log bytes after `end` that may be missing from earlier segment files.
     pub(super) lost_bytes: u64,
     /// Whether to accept any valid header with a later index, without checking that it fits the log.
-    pub(super) is_credulous: bool,
+    pub(super) skips_checks: bool,
 }
 
 /// A piece of non-zero data found in a segment.
@@ -126,7 +126,7 @@ impl FragmentScanner {
         let bytes = self.window.read_at_least(offset, want).await?;
         let found = if let Ok(frame) = frame::decode_body(header, bytes.clone(), offset) {
             Fragment::Frame { frame, is_corrected: false }
-        } else if !self.log.is_credulous
+        } else if !self.log.skips_checks
             && !self.is_next(&header)
             && !self.has_successor(&header, end_offset).await?
         {
@@ -153,10 +153,10 @@ impl FragmentScanner {
     /// Returns whether `header` could belong to this log at the current offset. In particular, the log entries that its
     /// index skips must fit into the bytes lost since the last frame.
     fn is_plausible(&self, header: &FrameHeader) -> bool {
-        let LogState { end, lost_bytes, is_credulous } = self.log;
+        let LogState { end, lost_bytes, skips_checks } = self.log;
         let lost_bytes = lost_bytes.saturating_add(self.offset.saturating_sub(end.end_offset));
         let missing = header.index.checked_sub(end.next_index);
-        missing.is_some_and(|missing| is_credulous || missing <= lost_bytes / MIN_FRAME_LEN)
+        missing.is_some_and(|missing| skips_checks || missing <= lost_bytes / MIN_FRAME_LEN)
             && header.term >= end.last_term
             && header.commit_hint < header.index
     }
@@ -198,7 +198,7 @@ pub(crate) async fn visit_readable_frames(
         read_segment_header(file.as_ref()).await.ok().map(|it| ActiveSegment::new(it).end());
     let unknown = LogEnd { next_index: 0, last_term: 0, chain: 0, end_offset: FIRST_FRAME_OFFSET };
     let log =
-        LogState { end: start.unwrap_or(unknown), lost_bytes: 0, is_credulous: start.is_none() };
+        LogState { end: start.unwrap_or(unknown), lost_bytes: 0, skips_checks: start.is_none() };
     let mut remains = FragmentScanner::open(file, FIRST_FRAME_OFFSET, log).await?;
     while remains.offset() < end
         && let Some(found) = remains.next().await?

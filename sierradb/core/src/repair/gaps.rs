@@ -137,7 +137,7 @@ impl<'a> LossTracker<'a> {
 
     /// Records the events of a frame with a corrupt body as lost. Returns false if the frame cannot continue the log,
     /// given that at most `max_lost` events can be missing in total.
-    pub(super) fn record_lost_frame(
+    pub(super) fn add_lost_frame(
         &mut self,
         header: &FrameHeader,
         body: &[u8],
@@ -336,7 +336,7 @@ impl<'a> LossTracker<'a> {
     ///
     /// # Errors
     /// Fails if a stream cannot be looked up, or if the frame skips more stream versions than events were lost.
-    pub(super) async fn record_intact_frame(
+    pub(super) async fn add_intact_frame(
         &mut self,
         frame: &Frame,
         max_lost: u64,
@@ -558,7 +558,7 @@ mod tests {
         let mut ledger = LossTracker::new(&segment_set, 1, &[(0, 0)]);
         let mut log = TestSegment::first(1 << 20);
         let mut takes = |first_sequence, versions| {
-            poll_once(ledger.record_intact_frame(&frame(&mut log, first_sequence, versions), 10))
+            poll_once(ledger.add_intact_frame(&frame(&mut log, first_sequence, versions), 10))
                 .unwrap()
         };
         assert!(takes(0, 0..2));

@@ -36,7 +36,7 @@ impl LostFrameScan {
     ) -> Result<u64, DiskError> {
         let next_index = self.next_index;
         let end = LogEnd { next_index, last_term: 0, chain: 0, end_offset: start };
-        let log = LogState { end, lost_bytes: 0, is_credulous: true };
+        let log = LogState { end, lost_bytes: 0, skips_checks: true };
         let mut remains = FragmentScanner::open(file, start, log).await?;
         let mut nonzero_end = start;
         while let Some(found) = remains.next().await? {

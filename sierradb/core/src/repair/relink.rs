@@ -56,7 +56,7 @@ impl RemainingFrames {
         let file = open_segment(io, &path, OpenOptions::READ).await?;
         let end =
             LogEnd { next_index: self.index, last_term: 0, chain: 0, end_offset: self.offset };
-        let known = LogState { end, lost_bytes: 0, is_credulous: false };
+        let known = LogState { end, lost_bytes: 0, skips_checks: false };
         let mut remains = FragmentScanner::open(file, self.offset, known).await?;
         while self.index < self.end_index && log.segment_number() == current {
             match remains.next().await? {

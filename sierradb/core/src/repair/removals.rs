@@ -44,9 +44,9 @@ pub(super) struct RemovalReplay<'a> {
     /// The number of removal log records that the `removals` file reflects.
     saved_notes: u64,
     /// The state that the repaired log must produce: the `removals` file plus the later log records, with placeholders
-    /// for lost records. `unharmed` is the same, except that it ignores lost records.
+    /// for lost records. `lossless` is the same, except that it ignores lost records.
     goal: RemovalState,
-    unharmed: RemovalState,
+    lossless: RemovalState,
     /// The state replayed from the log alone, treating the lost records that the `removals` file reflects as no-ops.
     /// `plain` is the same, except that it treats all lost records as placeholders.
     blanked: RemovalState,
@@ -67,13 +67,13 @@ impl<'a> RemovalReplay<'a> {
     pub(super) fn new(manifest: &'a Manifest, saved: RemovalState) -> Self {
         let (blanked, plain) = Default::default();
         let saved_notes = saved.notes;
-        Self { manifest, saved_notes, unharmed: saved.clone(), goal: saved, blanked, plain }
+        Self { manifest, saved_notes, lossless: saved.clone(), goal: saved, blanked, plain }
     }
 
     /// Returns the four removal states, each with the stream version below which it treats lost log records as no-ops.
     fn states_mut(&mut self) -> [(&mut RemovalState, u64); 4] {
-        let Self { goal, unharmed, blanked, plain, saved_notes, .. } = self;
-        [(goal, 0), (unharmed, u64::MAX), (blanked, *saved_notes), (plain, 0)]
+        let Self { goal, lossless, blanked, plain, saved_notes, .. } = self;
+        [(goal, 0), (lossless, u64::MAX), (blanked, *saved_notes), (plain, 0)]
     }
 
     /// Applies the erase and trim records of the next surviving frame to all four removal states.
@@ -100,7 +100,7 @@ impl<'a> RemovalReplay<'a> {
                 state.skip_lost_notes(run.first_version + run.count, blank_below);
             }
         }
-        let mut undone = self.unharmed.collect_events(|it| it.trimmed.clone());
+        let mut undone = self.lossless.collect_events(|it| it.trimmed.clone());
         undone.subtract(&self.goal.collect_events(|it| it.trimmed.clone()));
         loss.undone_events = undone.len();
         // If a lost record undid a trim, replacing that record with a no-op could wrongly make the trim permanent,

@@ -58,9 +58,9 @@ pub(crate) struct SharedLog {
     members: Membership,
     state: Mutex<ReplicaLogState>,
     /// Notified when a write request is queued.
-    pub(super) ordered: Notify,
+    pub(super) queued: Notify,
     /// Notified when a write request has completed or the writer has failed.
-    pub(super) carried_out: Notify,
+    pub(super) completed: Notify,
 }
 
 #[derive(Debug)]
@@ -117,9 +117,9 @@ impl ReplicaLog {
             marks,
             start: Some(start),
         };
-        let (ordered, carried_out) = (Notify::new(), Notify::new());
+        let (queued, completed) = (Notify::new(), Notify::new());
         let state = Mutex::new(state);
-        Self { shared: Arc::new(SharedLog { bucket, files, members, state, ordered, carried_out }) }
+        Self { shared: Arc::new(SharedLog { bucket, files, members, state, queued, completed }) }
     }
 
     /// Returns the id of this log's bucket.
@@ -169,13 +169,13 @@ impl ReplicaLog {
         }
         let packed = PackedEntries::new(std::mem::take(&mut order.entries));
         self.shared.lock().orders.push_back((order, packed));
-        self.shared.ordered.notify_one();
+        self.shared.queued.notify_one();
     }
 
     /// Wakes the writer after the bucket was closed. The writer completes the queued requests, as far as disk space
     /// allows, and exits.
     pub(crate) fn close(&self) {
-        self.shared.ordered.notify_one();
+        self.shared.queued.notify_one();
     }
 
     /// Restarts the numbering of write requests at 1, for a new owner of the log.
@@ -195,7 +195,7 @@ impl ReplicaLog {
     /// Fails after a disk error. Nothing more is stored until the process restarts.
     pub async fn stored(&self, ticket: u64) -> Result<u64, String> {
         loop {
-            let told = self.shared.carried_out.notified();
+            let told = self.shared.completed.notified();
             {
                 let state = self.shared.lock();
                 if let Some(cause) = &state.failure {

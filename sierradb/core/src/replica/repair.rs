@@ -31,7 +31,7 @@ pub struct Mender {
     log: ReplicaLog,
     file: Arc<DataFile>,
     /// The position up to which the segment is intact on disk.
-    whole: ActiveSegment,
+    intact: ActiveSegment,
     /// The position after the frames in `pending`, which are not written yet.
     segment: ActiveSegment,
     pending: Vec<u8>,
@@ -84,7 +84,7 @@ impl ReplicaLog {
         let (file, end) = self.segment_file(segment)?;
         let segment = ActiveSegment::new(read_segment_header(file.raw.as_ref()).await.ok()?);
         let (log, pending) = (self.clone(), Vec::new());
-        Some(Mender { log, file, whole: segment, segment, pending, end, is_dry_run: false })
+        Some(Mender { log, file, intact: segment, segment, pending, end, is_dry_run: false })
     }
 }
 
@@ -116,15 +116,15 @@ impl Mender {
         }
         let bucket = &self.log.shared.bucket;
         let disk = |source| ReadError::Disk { bucket_id: bucket.id, source };
-        let reader = FrameReader::open(self.file.raw.clone(), self.whole).await;
+        let reader = FrameReader::open(self.file.raw.clone(), self.intact).await;
         let mut reader = reader.map_err(disk)?.on_unreadable(OnUnreadable::Corrupt);
-        while self.whole.end().end_offset < self.end {
+        while self.intact.end().end_offset < self.end {
             let read = reader.next().await;
-            self.whole = *reader.segment();
-            self.segment = self.whole;
+            self.intact = *reader.segment();
+            self.segment = self.intact;
             match read {
                 Ok(Some(_)) => {}
-                Ok(None) => return Ok(Some(self.whole.end().next_index)),
+                Ok(None) => return Ok(Some(self.intact.end().next_index)),
                 Err(ScanError::Bad(bad)) => return Ok(Some(bad.index)),
                 Err(ScanError::Disk(source)) => return Err(disk(source)),
             }
@@ -162,7 +162,7 @@ impl Mender {
                 None | Some(_) => {}
             }
         }
-        self.segment = self.whole;
+        self.segment = self.intact;
         self.pending.clear();
         Err(MendError::Misfit { segment: self.file.number, index: entry.index })
     }
@@ -199,12 +199,12 @@ impl Mender {
     async fn write_pending(&mut self, pad: u64) -> Result<(), MendError> {
         if self.is_dry_run {
             self.pending.clear();
-            self.whole = self.segment;
+            self.intact = self.segment;
             return Ok(());
         }
         let shared = &self.log.shared;
         let (io, file) = (&shared.bucket.io, &self.file.raw);
-        let (start, end) = (self.whole.end().end_offset, self.segment.end().end_offset);
+        let (start, end) = (self.intact.end().end_offset, self.segment.end().end_offset);
         // Ignore errors: if an erase record is unreadable, its events are redacted later, once that record is repaired.
         shared.bucket.load_removals().await.unwrap_or_default();
         let _turn = self.file.lock_for_rewrite().await;
@@ -230,7 +230,7 @@ impl Mender {
         }
         file.sync_data().await?;
         self.file.data.invalidate();
-        self.whole = self.segment;
+        self.intact = self.segment;
         io.mark(site!("log.mended"));
         Ok(())
     }

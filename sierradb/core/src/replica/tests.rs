@@ -13,8 +13,8 @@ use crate::verify::report::{Soundness, VerifyOptions};
 use crate::verify::run::verify;
 use crate::{AppendError, Arrival, Database, DatabaseOptions, NewEvent, ReadRange, Transaction};
 
-mod aside;
 mod changes;
+mod divergence;
 mod erased;
 mod pages;
 mod reserve;

@@ -97,7 +97,7 @@ impl ReplicaWriter {
     async fn next_requests(&mut self) -> Option<Vec<(Order, PackedEntries)>> {
         let shared = Arc::clone(&self.shared);
         loop {
-            let woken = shared.ordered.notified();
+            let woken = shared.queued.notified();
             {
                 let mut state = shared.lock();
                 if !state.orders.is_empty() {
@@ -166,7 +166,7 @@ impl ReplicaWriter {
 
     fn report_stored(&self, ticket: u64) {
         self.shared.lock().stored = ticket;
-        self.shared.carried_out.notify_waiters();
+        self.shared.completed.notify_waiters();
     }
 
     /// Writes and syncs entries at the end of the log, in as many batches as needed.
@@ -378,7 +378,7 @@ impl ReplicaWriter {
         if header.number != self.writer.log.active.header().number {
             self.io.mark(site!("replica.cut_across_segments"));
             let space = loop {
-                match self.writer.log.space.switch_back_to(header.number).await {
+                match self.writer.log.space.rewind_to(header.number).await {
                     Ok(space) => break space.ok_or(WriteFailure::Poisoned)?,
                     Err(error) => self.writer.wait_before_retry(error).await?,
                 }
@@ -408,7 +408,7 @@ impl ReplicaWriter {
         };
         let known = || self.shared.bucket.admission().health().cause();
         self.shared.lock().failure = Some(cause.unwrap_or_else(known));
-        self.shared.carried_out.notify_waiters();
+        self.shared.completed.notify_waiters();
     }
 
     /// Records at a clean shutdown how far the log is committed and durable.

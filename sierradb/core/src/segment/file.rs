@@ -276,7 +276,7 @@ impl ActiveSegment {
     /// # Errors
     /// [`LinkError`] if the frame does not continue this log: it has the wrong index, a lower term or a broken chain,
     /// or it crosses the size limit.
-    pub(crate) fn advance_checked(
+    pub(crate) fn try_advance(
         &mut self,
         header: &FrameHeader,
         offset: u64,

@@ -470,7 +470,7 @@ pub(crate) struct Bugs {
 }
 
 impl Bugs {
-    pub(crate) fn of(io: &Io) -> Self {
+    pub(crate) fn from_io(io: &Io) -> Self {
         Self {
             no_header_crc: mutant_flag!(io, no_header_crc),
             no_body_crc: mutant_flag!(io, no_body_crc),

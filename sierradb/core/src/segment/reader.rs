@@ -66,7 +66,7 @@ impl FrameReader {
         let frame =
             frame.map_err(|cause| self.bad_range_error(header.frame_len(), cause.into()))?;
         self.segment
-            .advance_checked(&frame.header, offset)
+            .try_advance(&frame.header, offset)
             .map_err(|cause| self.bad_frame_error(cause.into()))?;
         Ok(Some(frame))
     }
@@ -115,7 +115,7 @@ impl FrameReader {
         let Some(header) = self.load().await? else { return Ok(None) };
         let offset = self.segment.end().end_offset;
         self.segment
-            .advance_checked(&header, offset)
+            .try_advance(&header, offset)
             .map_err(|cause| self.bad_frame_error(cause.into()))?;
         Ok(Some(header))
     }
@@ -137,7 +137,7 @@ impl FrameReader {
         }
         let body = frame::checked_body(&header, bytes, self.bugs);
         let body = body.map_err(|cause| self.bad_range_error(header.frame_len(), cause.into()))?;
-        if let Err(cause) = self.segment.advance_checked(&header, offset) {
+        if let Err(cause) = self.segment.try_advance(&header, offset) {
             return Err(self.bad_frame_error(cause.into()));
         }
         Ok(Some(LoadedFrame { header, offset, body }))

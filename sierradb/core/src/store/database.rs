@@ -241,7 +241,7 @@ impl Database {
         loop {
             let set = &bucket.segment_set;
             match scan::visit_stream(set, partition, stream_id, range, &visibility, visitor).await {
-                Err(error) if bucket.wait_for_index_repair(&error, &mut attempts).await => {}
+                Err(error) if bucket.await_rebuild(&error, &mut attempts).await => {}
                 outcome => return outcome,
             }
         }
@@ -277,7 +277,7 @@ impl Database {
             match scan::visit_partition(&bucket.segment_set, partition, range, &visibility, visitor)
                 .await
             {
-                Err(error) if bucket.wait_for_index_repair(&error, &mut attempts).await => {}
+                Err(error) if bucket.await_rebuild(&error, &mut attempts).await => {}
                 outcome => return outcome,
             }
         }
@@ -296,7 +296,7 @@ impl Database {
         let mut attempts = 0;
         let end = loop {
             match bucket.segment_set.end_of_stream(partition.get(), stream_id, false).await {
-                Err(error) if bucket.wait_for_index_repair(&error, &mut attempts).await => {}
+                Err(error) if bucket.await_rebuild(&error, &mut attempts).await => {}
                 outcome => break outcome?,
             }
         };
@@ -320,7 +320,7 @@ impl Database {
     /// [`ReadError::NoSuchPartition`], or [`ReadError::Damaged`] if corruption may hide later events.
     pub fn partition_sequence(&self, partition: PartitionId) -> Result<Option<u64>, ReadError> {
         let bucket = self.bucket_or_error(partition)?;
-        match bucket.segment_set.end_of_partition(partition) {
+        match bucket.segment_set.partition_end(partition) {
             (_, Some(corruption)) => Err(bucket.segment_set.corruption_error(&corruption)),
             (next, None) => Ok(next.checked_sub(1)),
         }

@@ -166,7 +166,7 @@ impl Database {
         if self.is_recorded(feature).await? {
             return Ok(());
         }
-        let _turn = self.store.feature_turn.lock().await;
+        let _turn = self.store.feature_lock.lock().await;
         if !self.is_recorded(feature).await? {
             let note = note::enabled(&self.store.io, feature, ExpectedVersion::Any);
             self.append_events(note).await?;
@@ -225,7 +225,7 @@ impl Database {
             return Ok(());
         }
         // The mutex guard moves to the writing thread, which continues even if this future is dropped.
-        let turn = Arc::clone(&store.manifest_turn).lock_owned().await;
+        let turn = Arc::clone(&store.manifest_lock).lock_owned().await;
         let requires = self.features().union(features);
         if requires == self.features() {
             return Ok(());

@@ -107,7 +107,7 @@ impl BucketLauncher {
         planner.bugs.identity.ignores_rest = mutant_flag!(io, rest_not_compared);
         planner.bugs.identity.compares_salt = mutant_flag!(io, salt_compared);
         planner.bugs.conditions = crate::append::planner::conditions::Bugs::from_io(io);
-        planner.bugs.tidies_open = mutant_flag!(io, open_heads_forgotten);
+        planner.bugs.evicts_in_flight = mutant_flag!(io, open_heads_forgotten);
         planner
     }
 }

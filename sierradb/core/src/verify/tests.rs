@@ -220,7 +220,7 @@ fn torn_last_frame_is_repairable_but_a_flipped_bit_in_it_is_data_loss() {
 }
 
 /// Returns the file and byte range of each record that proves the last frame durable.
-fn proofs(number: u64) -> [(PathBuf, Range<u64>); 4] {
+fn durability_records(number: u64) -> [(PathBuf, Range<u64>); 4] {
     let state = Path::new(DIR).join("buckets/00000/state");
     let checkpoint = || file_of(SegmentFile::Checkpoint, number);
     [
@@ -250,7 +250,7 @@ fn lost_last_frame_is_detected_if_any_file_records_it_as_durable() {
             let frames = image.chunks(8).zip((0_u64..).step_by(8));
             let (_, last) = frames.filter(|(step, _)| step.starts_with(b"SFR1")).last().unwrap();
             wipe(&host, &log, &(last..segment.end().end_offset));
-            for (nth, (path, bytes)) in proofs(number).iter().enumerate() {
+            for (nth, (path, bytes)) in durability_records(number).iter().enumerate() {
                 if kept != Some(nth) {
                     wipe(&host, path, bytes);
                 }
@@ -270,7 +270,7 @@ fn zeroed_last_segment_is_detected_if_any_file_records_it_as_durable() {
             let io = filled(&host).await;
             let (number, _) = last_segment(&io).await;
             wipe(&host, &file_of(SegmentFile::Log, number), &(0..u64::MAX));
-            for (nth, (path, bytes)) in proofs(number).iter().enumerate() {
+            for (nth, (path, bytes)) in durability_records(number).iter().enumerate() {
                 if kept != Some(nth) {
                     wipe(&host, path, bytes);
                 }

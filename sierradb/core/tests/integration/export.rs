@@ -81,7 +81,7 @@ fn contains(bytes: &[u8], text: &[u8]) -> bool {
 }
 
 /// Summarizes a verification report, omitting checksum values.
-fn gist(report: &VerifyReport) -> Vec<String> {
+fn summarize(report: &VerifyReport) -> Vec<String> {
     let findings = report.findings.iter().map(|finding| {
         let text = finding.to_string();
         let words = text
@@ -116,7 +116,7 @@ fn full_export_keeps_all_events_but_replaces_their_payloads() {
         database.close().await;
         copy(&io, ExportDepth::Full).await;
         let (original, copied) = (verify_dir(&io, DIR).await, verify_dir(&io, COPY).await);
-        assert_eq!(gist(&original), gist(&copied));
+        assert_eq!(summarize(&original), summarize(&copied));
         assert_eq!(copied.findings, []);
         let database = Database::open_with(io, Path::new(COPY), options()).await.unwrap();
         let copies = events(&database).await;
@@ -171,11 +171,11 @@ fn export_preserves_the_location_and_kind_of_corruption() {
         sim::run(seed, async |host| {
             let io = host.boot();
             fill(&io).await.close().await;
-            damage(&io, &mut Prng::new(seed)).await;
+            corrupt_range(&io, &mut Prng::new(seed)).await;
             copy(&io, ExportDepth::Full).await;
             let (original, copied) = (verify_dir(&io, DIR).await, verify_dir(&io, COPY).await);
             assert!(!original.findings.is_empty());
-            assert_eq!(gist(&original), gist(&copied), "seed {seed}");
+            assert_eq!(summarize(&original), summarize(&copied), "seed {seed}");
         });
     }
 }
@@ -205,7 +205,7 @@ fn export_keeps_a_write_torn_if_only_the_sector_with_its_padding_is_missing() {
 }
 
 /// Corrupts a random range of a random segment.
-async fn damage(io: &Io, prng: &mut Prng) {
+async fn corrupt_range(io: &Io, prng: &mut Prng) {
     let dir = format!("{DIR}/buckets/0000{}", prng.below(2));
     let names = io.disk().list(Path::new(&dir)).await.unwrap();
     let names: Vec<_> = names.iter().filter(|entry| entry.name.ends_with(".seg")).collect();

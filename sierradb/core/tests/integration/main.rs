@@ -2,25 +2,25 @@
 //!
 //! They are modules of one binary, because each further binary must be compiled and linked.
 
-mod aside;
 mod burst;
 mod cold;
+mod corrupt_frames;
 mod creation;
-mod damage;
+mod durable_end;
 mod embedded;
-mod evidence;
 mod export;
+mod failed_sync;
+mod file_corruption;
 mod missing;
 mod model;
 mod notes;
 mod removal;
-mod rot;
 mod runs;
+mod scattered_stream;
 mod scrub;
 mod search;
-mod spread;
 mod stopped;
 mod successor;
 mod support;
+mod sync_offload;
 mod times;
-mod unproven;

@@ -62,7 +62,7 @@ fn bucket(number: u16) -> PathBuf {
 }
 
 /// Removes the files of bucket 1 that match `is_left_out`, and returns their paths and contents.
-fn leave_out(host: &SimHost, is_left_out: impl Fn(&str) -> bool) -> Vec<(PathBuf, Vec<u8>)> {
+fn remove_files(host: &SimHost, is_left_out: impl Fn(&str) -> bool) -> Vec<(PathBuf, Vec<u8>)> {
     let mut left_out = Vec::new();
     for (path, _) in host.files() {
         let name = path.file_name().unwrap().to_str().unwrap();
@@ -96,7 +96,7 @@ async fn missing_segments(host: &SimHost) -> Vec<u64> {
 
 /// Checks that startup fails with an error that states where the log used to end, changes no files, and succeeds once
 /// the `left_out` files are restored.
-async fn is_refused_until_it_is_whole(host: &SimHost, left_out: Vec<(PathBuf, Vec<u8>)>) {
+async fn check_refused_until_restored(host: &SimHost, left_out: Vec<(PathBuf, Vec<u8>)>) {
     let before = host.files();
     let refused = open(host).await.unwrap_err();
     let OpenError::Incomplete { bucket_id: 1, noted, .. } = &refused else {
@@ -120,9 +120,10 @@ fn startup_fails_if_the_newest_segment_of_a_bucket_is_missing() {
     run(1, |host| async move {
         filled(&host).await;
         // Remove the state file too, so that only the `ends` file can reveal that the segment is missing.
-        let left_out = leave_out(&host, |name| name.starts_with("0000000002") || name == "state");
+        let left_out =
+            remove_files(&host, |name| name.starts_with("0000000002") || name == "state");
         assert_eq!(missing_segments(&host).await, [2]);
-        is_refused_until_it_is_whole(&host, left_out).await;
+        check_refused_until_restored(&host, left_out).await;
     });
 }
 
@@ -130,9 +131,9 @@ fn startup_fails_if_the_newest_segment_of_a_bucket_is_missing() {
 fn startup_fails_if_all_files_of_a_bucket_are_missing() {
     run(2, |host| async move {
         filled(&host).await;
-        let left_out = leave_out(&host, |_| true);
+        let left_out = remove_files(&host, |_| true);
         assert_eq!(missing_segments(&host).await, [1, 2]);
-        is_refused_until_it_is_whole(&host, left_out).await;
+        check_refused_until_restored(&host, left_out).await;
     });
 }
 
@@ -140,7 +141,7 @@ fn startup_fails_if_all_files_of_a_bucket_are_missing() {
 fn startup_fails_if_the_files_of_a_buckets_only_replica_are_missing() {
     run(2, |host| async move {
         filled(&host).await;
-        leave_out(&host, |_| true);
+        remove_files(&host, |_| true);
         let members = Members { own: 1, voters: [(1, vec![1])].into() };
         let opened = Database::open_replicas(host.boot(), Path::new(DIR), options(), members).await;
         assert!(matches!(opened, Err(OpenError::Incomplete { bucket_id: 1, .. })));
@@ -152,7 +153,7 @@ fn startup_detects_an_emptied_bucket_even_without_saved_log_end_positions() {
     run(3, |host| async move {
         filled(&host).await;
         assert!(host.remove_file(Path::new(DIR).join("ends")));
-        leave_out(&host, |_| true);
+        remove_files(&host, |_| true);
         let refused = open(&host).await.unwrap_err();
         assert!(matches!(refused, OpenError::Incomplete { bucket_id: 1, .. }), "{refused}");
     });
@@ -166,7 +167,7 @@ fn log_end_positions_are_saved_while_idle_and_survive_a_kill() {
         io.sleep(Duration::from_secs(11)).await;
         drop(db);
         host.kill();
-        leave_out(&host, |name| name.starts_with("0000000002") || name == "state");
+        remove_files(&host, |name| name.starts_with("0000000002") || name == "state");
         assert!(matches!(open(&host).await, Err(OpenError::Incomplete { .. })));
     });
 }
@@ -176,7 +177,9 @@ fn missing_segments_are_no_longer_reported_after_a_repair() {
     for way in 0..3 {
         run(5, |host| async move {
             filled(&host).await;
-            leave_out(&host, |name| way == 0 || name.starts_with("0000000002") || name == "state");
+            remove_files(&host, |name| {
+                way == 0 || name.starts_with("0000000002") || name == "state"
+            });
             let (io, dir) = (host.boot(), Path::new(DIR));
             if way == 2 {
                 let loss = find_hole_loss(&io, dir, 1).await.unwrap();
@@ -279,7 +282,7 @@ fn replica_whose_files_were_deleted_is_marked_as_having_lost_its_votes() {
         let crc = crc32c::crc32c(notes.as_bytes());
         let notes = format!("{notes}crc32c = {crc:08x}\n");
         host.put_file(Path::new(DIR).join("ends"), notes.as_bytes());
-        leave_out(&host, |_| true);
+        remove_files(&host, |_| true);
         // `Standing::Forgotten` must persist across restarts, because other nodes may rely on a vote that the replica
         // has lost.
         for _ in 0..2 {
@@ -288,7 +291,7 @@ fn replica_whose_files_were_deleted_is_marked_as_having_lost_its_votes() {
     });
 }
 
-fn damaged(db: &Database) -> Vec<(u64, u64)> {
+fn corruptions(db: &Database) -> Vec<(u64, u64)> {
     let stats = db.stats();
     let bucket = &stats.buckets[1];
     assert_eq!(bucket.damaged_ranges, bucket.damaged.len() as u64);
@@ -302,26 +305,26 @@ fn corrupt_range_is_reported_across_restarts_until_it_is_readable_again() {
         let segment = bucket(1).join("0000000001.seg");
         assert!(host.flip_bit(&segment, 30_000, 3));
         let db = open(&host).await.unwrap();
-        assert_eq!(damaged(&db), []);
+        assert_eq!(corruptions(&db), []);
         assert!(count(&db, 1).await < 100);
-        let known = damaged(&db);
+        let known = corruptions(&db);
         assert_eq!(known.len(), 1);
         db.close().await;
         host.kill();
         let io = host.boot();
         for _ in 0..2 {
             let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
-            assert_eq!(damaged(&db), known);
+            assert_eq!(corruptions(&db), known);
             io.sleep(Duration::from_secs(30)).await;
-            assert_eq!(damaged(&db), known, "it was read again, and is as it was");
+            assert_eq!(corruptions(&db), known, "it was read again, and is as it was");
             db.close().await;
         }
         host.kill();
         assert!(host.flip_bit(&segment, 30_000, 3));
         let (io, db) = boot_and_open(&host, options()).await;
-        assert_eq!(damaged(&db), known);
+        assert_eq!(corruptions(&db), known);
         io.sleep(Duration::from_secs(30)).await;
-        assert_eq!(damaged(&db), []);
+        assert_eq!(corruptions(&db), []);
         assert_eq!(count(&db, 1).await, 100);
         db.close().await;
         host.kill();
@@ -340,7 +343,7 @@ fn corruption_list_survives_a_kill_and_is_cleared_by_repair() {
         drop(db);
         host.kill();
         let db = open(&host).await.unwrap();
-        assert_eq!(damaged(&db).len(), 1);
+        assert_eq!(corruptions(&db).len(), 1);
         db.close().await;
         host.kill();
         let (io, dir) = (host.boot(), Path::new(DIR));
@@ -348,7 +351,7 @@ fn corruption_list_survives_a_kill_and_is_cleared_by_repair() {
         accept_hole(&io, dir, &loss).await.unwrap();
         host.kill();
         let db = open(&host).await.unwrap();
-        assert_eq!((damaged(&db), count(&db, 1).await), (vec![], 100));
+        assert_eq!((corruptions(&db), count(&db, 1).await), (vec![], 100));
         db.close().await;
     });
 }

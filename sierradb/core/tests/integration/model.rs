@@ -327,7 +327,7 @@ fn check_batch(
     }
 }
 
-fn play(seed: u64, steps: usize) -> SimHost {
+fn run_model(seed: u64, steps: usize) -> SimHost {
     let config = SimConfig { cache_miss_permille: 300, ..SimConfig::default() };
     run_with(seed, config, |host| async move {
         let mut world = World::new(seed, host.clone()).await;
@@ -348,7 +348,7 @@ fn play(seed: u64, steps: usize) -> SimHost {
 fn database_matches_an_in_memory_model() {
     let (mut sealed, mut cold) = (0, 0);
     for seed in SEEDS {
-        let host = play(seed, STEPS);
+        let host = run_model(seed, STEPS);
         sealed += host.mark_hits("segment.sealed");
         cold += host.mark_hits("append.cold_read");
     }

@@ -248,7 +248,7 @@ fn erasure_is_pending_while_a_corrupt_frame_or_repair_leftover_may_contain_the_d
         assert!(world.host.flip_bit(file("0000000001.seg"), 4096 + 70, 1));
         world.remove(Removal::Erase, |_| true).await;
         assert!(!world.is_redacted().await);
-        assert_eq!(world.words_on_disk(), [0], "the other events are redacted");
+        assert_eq!(world.secrets_on_disk(), [0], "the other events are redacted");
         assert!(world.host.flip_bit(file("0000000001.seg"), 4096 + 70, 1));
         assert!(world.is_redacted().await);
         for name in ["damaged/0000000001.seg", "damaged/0000000001-4096.bin"] {

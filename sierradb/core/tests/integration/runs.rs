@@ -31,11 +31,11 @@ async fn open(host: &SimHost) -> (Io, Database) {
     let options = DatabaseOptions { cache_capacity_bytes: 0, ..no_reserve_options() };
     let io = host.boot();
     let db = Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap();
-    settle(&io).await;
+    wait_for_merges(&io).await;
     (io, db)
 }
 
-async fn settle(io: &Io) {
+async fn wait_for_merges(io: &Io) {
     io.sleep(Duration::from_secs(30)).await;
 }
 
@@ -61,7 +61,7 @@ async fn append(io: &Io, db: &Database, ids: Range<u64>) {
         let result = db.append_events(event(id, id % STREAMS, KEY)).await.unwrap();
         assert_eq!((result.events[0].stream_version, result.duplicate), (id / STREAMS, false));
     }
-    settle(io).await;
+    wait_for_merges(io).await;
 }
 
 async fn sequences(db: &Database, number: u64, direction: Direction) -> Vec<u64> {
@@ -70,7 +70,7 @@ async fn sequences(db: &Database, number: u64, direction: Direction) -> Vec<u64>
     batch.events.iter().map(|event| event.partition_sequence).collect()
 }
 
-async fn assert_whole(db: &Database, events: u64) {
+async fn assert_readable(db: &Database, events: u64) {
     for number in 0..STREAMS {
         let expected = (0..events).filter(|id| id % STREAMS == number);
         assert!(expected.clone().eq(sequences(db, number, Direction::Forward).await));
@@ -119,7 +119,7 @@ fn lookups_need_few_reads_with_hundreds_of_segments() {
         assert_eq!(reads(&db, db.append_events(event(9_001, 101, KEY))).await, 1, "a page");
 
         db.set_filter_memory(stats.filter_bytes - 1);
-        settle(&io).await;
+        wait_for_merges(&io).await;
         assert_eq!(reads(&db, unknown()).await, 1, "the oldest filter of ids has gone");
         let new_id = uuid_v7_with_partition_hash_from(1 << 40, 1, 2, 3);
         assert_eq!(reads(&db, db.read_event(new_id)).await, 0, "its time rules it out");
@@ -133,7 +133,7 @@ fn reads_are_correct_with_the_filter_and_stream_head_caches_disabled() {
         db.set_filter_memory(0);
         db.set_head_memory(0);
         append(&io, &db, 0..EVENTS).await;
-        assert_whole(&db, EVENTS).await;
+        assert_readable(&db, EVENTS).await;
         let stats = db.index_stats();
         assert_eq!((stats.runs, stats.filter_bytes, stats.head_bytes), (1, 0, 0));
     });
@@ -168,8 +168,8 @@ fn corrupt_merged_index_is_detected_and_rebuilt_without_affecting_reads() {
             let found = problems(&host.boot()).await;
             assert!(matches!(found[..], [Problem::MergedIndex { .. }]), "{found:?}");
             let (io, db) = open(&host).await;
-            assert_whole(&db, EVENTS).await;
-            settle(&io).await;
+            assert_readable(&db, EVENTS).await;
+            wait_for_merges(&io).await;
             assert!(host.durable_image(RUN).unwrap() == sound, "page {page}");
             db.close().await;
         }
@@ -184,7 +184,7 @@ fn index_merge_triggers_the_rebuild_of_a_corrupt_segment_index() {
         assert!(host.flip_bit("/data/buckets/00000/0000000002.idx", 9, 1));
         append(&io, &db, 40..EVENTS).await;
         assert_eq!((host.mark_hits("index.rebuilt_while_serving"), db.index_stats().runs), (1, 1));
-        assert_whole(&db, EVENTS).await;
+        assert_readable(&db, EVENTS).await;
     });
 }
 
@@ -202,7 +202,7 @@ fn stalled_or_failed_index_merge_does_not_block_requests_and_completes_later() {
             let target = Target::Path(format!("{RUN}.tmp").into());
             host.inject(Fault::On { op, target, after: 0, fault });
             append(&io, &db, 0..100).await;
-            assert_whole(&db, 100).await;
+            assert_readable(&db, 100).await;
             assert!(host.sim_time() < long);
             assert_eq!(db.index_stats().runs, host.mark_hits("index.merge_failed"));
             io.sleep(long).await;
@@ -222,7 +222,7 @@ fn index_merge_waits_while_disk_space_is_low() {
         let (io, db) = open(&host).await;
         assert_eq!((db.index_stats().merged_bytes, db.index_stats().merges_due), (0, 1));
         host.inject(Fault::Free);
-        settle(&io).await;
+        wait_for_merges(&io).await;
         assert_eq!(db.index_stats().runs, 1);
     });
 }
@@ -238,8 +238,8 @@ fn transient_error_does_not_discard_a_merged_index() {
             host.inject(Fault::On { op, target, after: 0, fault: OpFault::Eio });
         }
         let (io, db) = open(&host).await;
-        assert_whole(&db, EVENTS).await;
-        settle(&io).await;
+        assert_readable(&db, EVENTS).await;
+        wait_for_merges(&io).await;
         assert_eq!((db.index_stats().runs, db.index_stats().merged_bytes), (1, 0));
     });
 }
@@ -265,7 +265,7 @@ fn index_lookup_distinguishes_streams_whose_hashes_collide() {
             for (id, number) in (0..).zip([0, 1, 1, 1, 2]) {
                 db.append_events(event(id, number, KEY)).await.unwrap();
             }
-            settle(&io).await;
+            wait_for_merges(&io).await;
             db.close().await;
             // Give the second stream entry the hash of the first, and swap the two for odd seeds.
             let path = "/data/buckets/00000/0000000001.idx";

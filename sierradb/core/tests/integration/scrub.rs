@@ -39,7 +39,7 @@ async fn fill(io: &Io, db: &Database) {
     assert_eq!(db.scrub_stats().segments, 5);
 }
 
-fn damaged_segments(db: &Database) -> Vec<u64> {
+fn corrupt_segments(db: &Database) -> Vec<u64> {
     db.damaged_places().into_iter().map(|(_, place)| place.segment).collect()
 }
 
@@ -50,7 +50,7 @@ fn scrub_detects_corrupt_frames_segment_headers_and_index_files() {
         let db = filled(&io).await;
         db.scrub_now();
         io.sleep(SECOND).await;
-        assert_eq!((db.scrub_stats().passes, damaged_segments(&db)), (1, vec![]));
+        assert_eq!((db.scrub_stats().passes, corrupt_segments(&db)), (1, vec![]));
         let index = host.current_image(file(2, "idx")).unwrap();
         assert!(host.flip_bit(file(1, "seg"), 20, 0));
         assert!(host.flip_bit(file(2, "idx"), 20, 0));
@@ -59,7 +59,7 @@ fn scrub_detects_corrupt_frames_segment_headers_and_index_files() {
         db.scrub_now();
         assert!(db.scrub_stats().is_hurried);
         io.sleep(SECOND).await;
-        assert_eq!(damaged_segments(&db), [1, 3, 5]);
+        assert_eq!(corrupt_segments(&db), [1, 3, 5]);
         assert_eq!(host.current_image(file(2, "idx")).unwrap(), index, "built again");
         assert_eq!((db.scrub_stats().passes, db.scrub_stats().is_hurried), (2, false));
         db.close().await;
@@ -94,7 +94,7 @@ fn scrub_pass_completes_despite_frequent_restarts() {
             io.sleep(700 * SECOND).await;
             let stats = db.scrub_stats();
             assert_eq!((stats.segments_read, stats.passes), (life % 5, life / 5));
-            assert_eq!(damaged_segments(&db), if life < 4 { vec![] } else { vec![4] });
+            assert_eq!(corrupt_segments(&db), if life < 4 { vec![] } else { vec![4] });
             db.close().await;
         }
     });

@@ -33,7 +33,7 @@ impl Store {
         Self { io, db, draws: Prng::new(seed) }
     }
 
-    async fn settle(&self) {
+    async fn wait_for_indexes(&self) {
         self.io.sleep(Duration::from_secs(30)).await;
     }
 
@@ -190,7 +190,7 @@ fn search_results_match_a_full_scan_with_and_without_the_secondary_index() {
     run(1, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.fill(8_000, 0).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         assert!(store.db.stats().buckets[0].sealed > 16);
         store.check_searches(60).await;
         store.db.close().await;
@@ -202,7 +202,7 @@ fn search_results_match_a_full_scan_with_and_without_the_secondary_index() {
         files.iter().for_each(|path| assert!(host.remove_file(path)));
         let mut store = Store::open(&host, 2).await;
         store.check_searches(10).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         let rebuilt = files.iter().map(|path| host.durable_image(path));
         assert!(rebuilt.eq(images), "a scan builds the same files");
         store.fill(20, 0).await;
@@ -266,7 +266,7 @@ fn all_conditions_of_a_write_are_checked_in_one_pass() {
     run(8, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.fill(150, 3_000).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         let end = store.all().await.len() as u64;
         // The secondary index cannot tell these prefixes from the stream `SCHOOL`.
         let unindexed = |nth: u64, from| Condition::Absent {
@@ -298,7 +298,7 @@ fn append_fails_with_a_slow_conditions_error_if_its_condition_check_times_out() 
     run(9, |host| async move {
         let mut store = Store::open(&host, 1).await;
         store.fill(60, 3_000).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         let key = key(SCHOOL).uuid();
         let write = |id| Transaction::new(key, key, [event(id, SCHOOL, 9)]).unwrap();
         let unindexed =
@@ -310,7 +310,7 @@ fn append_fails_with_a_slow_conditions_error_if_its_condition_check_times_out() 
         );
         let slow = Err(AppendError::SlowConditions { partition_id: 0 });
         assert_eq!((checked, behind), (slow.clone(), slow));
-        store.settle().await;
+        store.wait_for_indexes().await;
         let retried = store.db.append_events(write(1).with_conditions(&unindexed).unwrap()).await;
         assert!(!retried.unwrap().duplicate);
     });
@@ -338,7 +338,7 @@ fn search_for_a_rare_name_tag_or_key_does_not_scan_the_log() {
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
         store.fill(300, 3_000).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         let sealed = store.db.stats().buckets[0].sealed;
         assert!((17..32).contains(&sealed), "{sealed}");
         let by_key = Search::new(Filter::default()).with_key(key("users"));
@@ -357,7 +357,7 @@ fn search_for_a_rare_prefix_does_not_scan_the_log() {
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
         store.fill(100, 3_000).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         for (prefix, expected) in [("u", &[0][..]), ("user-1", &[0]), ("order-2", &[]), ("d", &[])]
         {
             let search = Search::new(Selector::new().prefix(prefix));
@@ -377,7 +377,7 @@ fn search_finds_many_scattered_matches() {
             let transaction = Transaction::new(key, key, events).unwrap();
             store.db.append_events(tagged(transaction, 0, "first")).await.unwrap();
         }
-        store.settle().await;
+        store.wait_for_indexes().await;
         let search = Search::new(Selector::new().tag("first"));
         assert_eq!(store.found(&search, ReadRange::from(0, 100)).await.unwrap(), firsts);
     });
@@ -389,7 +389,7 @@ fn corrupt_secondary_index_is_detected_and_rebuilt_without_affecting_searches() 
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
         store.fill(300, 3_000).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         store.db.close().await;
         for name in ["0000000001.sdx", "0000000001-0000000016.sdx"] {
             let path = format!("{DIR}/{name}");
@@ -409,7 +409,7 @@ fn corrupt_secondary_index_is_detected_and_rebuilt_without_affecting_searches() 
                 );
                 store.check_searches(3).await;
                 store.db.scrub_now();
-                store.settle().await;
+                store.wait_for_indexes().await;
                 assert!(host.durable_image(&path).unwrap() == intact, "{name}, page {page}");
                 store.db.close().await;
             }
@@ -423,7 +423,7 @@ fn secondary_index_file_built_from_another_segment_is_ignored() {
         let path = format!("{DIR}/0000000001.sdx");
         let mut store = Store::open(&host, 1).await;
         store.fill(30, 3_000).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         store.db.close().await;
         let stale = host.durable_image(&path).unwrap();
         host.files().iter().for_each(|(path, _)| assert!(host.remove_file(path)));
@@ -431,7 +431,7 @@ fn secondary_index_file_built_from_another_segment_is_ignored() {
         let mut store = Store::open(&host, 2).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
         store.fill(30, 3_000).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         store.db.close().await;
         host.put_file(&path, &stale);
         assert_eq!(problems(&host).await, []);
@@ -455,7 +455,7 @@ fn secondary_index_of_the_active_segment_is_reloaded_after_a_restart() {
         let mut store = Store::open(&host, 2).await;
         store.db.append_events(claim(2, "bob")).await.unwrap();
         store.fill(60, 0).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         store.db.close().await;
         let whole = host.durable_image(UNSEALED).unwrap();
         assert_eq!(host.mark_hits("secondary.loaded"), 1);
@@ -466,7 +466,7 @@ fn secondary_index_of_the_active_segment_is_reloaded_after_a_restart() {
         for (file, loads) in [(&older, 2), (&corrupt, 2)] {
             host.put_file(UNSEALED, file);
             let mut store = Store::open(&host, 3).await;
-            store.settle().await;
+            store.wait_for_indexes().await;
             assert_eq!(store.db.stats().buckets[0].sealed, 0);
             assert_eq!(host.mark_hits("secondary.loaded"), loads);
             for tag in ["ada", "bob"] {
@@ -494,7 +494,7 @@ fn active_segment_ignores_a_saved_secondary_index_from_another_database() {
         store.db.close().await;
         host.put_file(UNSEALED, &stale);
         let store = Store::open(&host, 3).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         let refused = store.db.append_events(claim(2, "ada")).await;
         assert!(matches!(refused, Err(AppendError::ConditionFailed { .. })), "{refused:?}");
         assert_eq!(host.mark_hits("secondary.loaded"), 0);
@@ -507,7 +507,7 @@ fn conditional_write_reports_corruption_only_if_the_corrupt_event_could_match() 
         let mut store = Store::open(&host, 1).await;
         store.db.append_events(claim(1, "ada")).await.unwrap();
         store.fill(30, 3_000).await;
-        store.settle().await;
+        store.wait_for_indexes().await;
         let segment = format!("{DIR}/0000000001.seg");
         let image = host.durable_image(&segment).unwrap();
         let first_frame =

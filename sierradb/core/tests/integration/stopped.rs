@@ -35,7 +35,7 @@ async fn count(db: &Database) -> u64 {
 
 /// Appends until `fault` occurs. The affected append may have an unknown outcome, and later ones must be refused until
 /// a restart.
-async fn stops_when_struck(host: &SimHost, fault: Fault) {
+async fn check_stop_on_fault(host: &SimHost, fault: Fault) {
     let db = open(host).await;
     host.inject(fault);
     let mut stored = 0;
@@ -67,7 +67,7 @@ fn failed_truncation_during_a_seal_makes_the_bucket_read_only() {
     run(1, |host| async move {
         let target = Target::Path(segment(1));
         let fault = Fault::On { op: DiskOp::SetLen, target, after: 0, fault: OpFault::Eio };
-        stops_when_struck(&host, fault).await;
+        check_stop_on_fault(&host, fault).await;
         assert!(host.mark_hits("segment.seal_sync_failed") > 0);
     });
 }
@@ -99,7 +99,7 @@ fn failed_preallocation_sync_makes_the_bucket_read_only() {
     run(2, |host| async move {
         let target = Target::Path(segment(2));
         let fault = Fault::On { op: DiskOp::Sync, target, after: 0, fault: OpFault::Eio };
-        stops_when_struck(&host, fault).await;
+        check_stop_on_fault(&host, fault).await;
         assert!(host.mark_hits("space.sync_failed") > 0);
     });
 }
@@ -143,7 +143,7 @@ async fn open_two(io: &Io, segment_size_bytes: u64) -> (Database, [Uuid; 2]) {
 }
 
 /// Asserts that several consecutive batches of appends to `key` are acknowledged promptly.
-async fn goes_on(io: &Io, db: &Database, key: Uuid) {
+async fn assert_appends(io: &Io, db: &Database, key: Uuid) {
     for batch in 0..4u64 {
         let number = |nth: u64| 5_000 + 10 * batch + nth;
         let append = |nth| db.begin_append(one_event(key, number(nth), 100));
@@ -171,7 +171,7 @@ fn bucket_waiting_for_a_seal_does_not_block_other_buckets() {
             drop(db.begin_append(one_event(keys[0], number, 1000)));
             io.sleep(Duration::from_millis(1)).await;
         }
-        goes_on(&io, &db, keys[1]).await;
+        assert_appends(&io, &db, keys[1]).await;
         let last = db.append_events(one_event(keys[0], 6_000, 1000));
         let begun = host.sim_time();
         assert!(last.await.is_ok());
@@ -201,7 +201,7 @@ fn bucket_waiting_for_space_does_not_block_other_buckets() {
         }
         let last = db.append_events(one_event(keys[0], 6_000, 1000));
         let begun = host.sim_time();
-        goes_on(&io, &db, keys[1]).await;
+        assert_appends(&io, &db, keys[1]).await;
         assert!(last.await.is_ok());
         assert!(host.sim_time() - begun > Duration::from_secs(2), "it did wait");
         db.close().await;
@@ -223,7 +223,7 @@ fn bucket_that_outruns_preallocation_does_not_block_other_buckets() {
         }
         let last = db.append_events(one_event(keys[0], 6_000, 1000));
         let begun = host.sim_time();
-        goes_on(&io, &db, keys[1]).await;
+        assert_appends(&io, &db, keys[1]).await;
         assert!(last.await.is_ok());
         assert!(host.sim_time() - begun > Duration::from_secs(1), "it did wait");
         db.close().await;

@@ -58,7 +58,7 @@ impl EAppend {
         let event_name = parse_event_name(args, &stream_id)?;
         let mut options = EventOptions::default();
         let mut partition_key = None;
-        let mut place = ArgPosition::BehindEventName(&stream_id, &event_name);
+        let mut place = ArgPosition::AfterEventName(&stream_id, &event_name);
         while let Some(word) = args.next_word() {
             match Keyword::parse(&word) {
                 Some(Keyword::PartitionKey) => take_key(&mut partition_key, &word, args)?,

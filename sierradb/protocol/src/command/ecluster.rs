@@ -126,7 +126,7 @@ pub(super) const SPEC: Spec = Spec {
             arity: 3,
             summary: "Returns the bucket and the nodes that hold a partition.",
             arguments: &[Argument::new("partition", Kind::String)],
-            parse: ECluster::parse_place,
+            parse: ECluster::parse_where,
             ..COMMON
         },
     ],
@@ -196,7 +196,7 @@ impl ECluster {
         Ok(Command::ECluster(Self::Partitions(selected)))
     }
 
-    pub(crate) fn parse_place(args: &mut Args<'_>) -> Result<Command, ParseError> {
+    pub(crate) fn parse_where(args: &mut Args<'_>) -> Result<Command, ParseError> {
         Ok(Command::ECluster(Self::Where(parse_partition(args)?)))
     }
 

@@ -9,7 +9,7 @@ use crate::stream_id::{EventName, StreamId};
 pub(crate) enum ArgPosition<'a> {
     /// Directly after the stream id and event name. The user may have forgotten to quote a name with spaces, or passed
     /// two arguments for the stream.
-    BehindEventName(&'a StreamId, &'a EventName),
+    AfterEventName(&'a StreamId, &'a EventName),
     Elsewhere,
 }
 
@@ -34,10 +34,10 @@ pub(crate) fn unknown_option_at(
         // suggestion.
         _ if misplaced::hint(command, word).is_some() => OptionNote::None,
         (Some(option), _) => OptionNote::DidYouMean(option),
-        (None, ArgPosition::BehindEventName(..)) if !could_be_name(word) => {
+        (None, ArgPosition::AfterEventName(..)) if !could_be_name(word) => {
             OptionNote::Payload(Quoted::new(word))
         }
-        (None, ArgPosition::BehindEventName(stream_id, event_name)) => {
+        (None, ArgPosition::AfterEventName(stream_id, event_name)) => {
             let [stream, name, word] =
                 [stream_id.as_bytes(), event_name.as_bytes(), word].map(Quoted::new);
             OptionNote::OneWordTooMany { stream, name, word }

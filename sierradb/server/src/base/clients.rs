@@ -62,7 +62,7 @@ pub(crate) struct ClientAttributes {
     /// transaction. Cleared once all of those operations have ended.
     pub(crate) long_lived_users: BTreeSet<String>,
     /// Whether the connection has ever subscribed or waited for events in a blocking read.
-    pub(crate) has_followed: bool,
+    pub(crate) has_subscribed: bool,
     pub(crate) resp: u64,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct ClientSelector {
     pub(crate) is_pubsub: Option<bool>,
     pub(crate) user: Option<String>,
     /// Makes the filter match nothing, for client types that SierraDB does not have.
-    pub(crate) nobody: bool,
+    pub(crate) matches_none: bool,
     pub(crate) except: Option<u64>,
 }
 
@@ -129,7 +129,7 @@ impl Clients {
     /// requests are validated again.
     pub(crate) fn kill_subscribers(&self) {
         let clients = self.matching(&ClientSelector::default()).into_iter();
-        let followers = clients.filter(|client| client.with_attributes(|it| it.has_followed));
+        let followers = clients.filter(|client| client.with_attributes(|it| it.has_subscribed));
         followers.for_each(|client| client.kill.cancel());
     }
 
@@ -266,7 +266,7 @@ impl ClientSelector {
             wanted.as_ref().is_none_or(|wanted| *wanted == addr.to_string())
         };
         let is_user = |user: &String| client.with_attributes(|it| it.user == *user);
-        !self.nobody
+        !self.matches_none
             && self.except != Some(client.id)
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && self.user.as_ref().is_none_or(is_user)
@@ -291,12 +291,12 @@ pub(crate) struct SubscriptionCounts {
 }
 
 impl SubscriptionCounts {
-    pub(crate) fn pub_sub(self) -> usize {
+    pub(crate) fn pubsub_count(self) -> usize {
         self.channels + self.patterns
     }
 
     pub(crate) fn total(self) -> usize {
-        self.events + self.pub_sub()
+        self.events + self.pubsub_count()
     }
 }
 
@@ -351,7 +351,9 @@ mod tests {
             ..ClientSelector::default()
         };
         assert_eq!(ids(&mixed), [1]);
-        assert!(ids(&ClientSelector { nobody: true, ..ClientSelector::default() }).is_empty());
+        assert!(
+            ids(&ClientSelector { matches_none: true, ..ClientSelector::default() }).is_empty()
+        );
         clients.unregister(1);
         assert_eq!((clients.subscription_count(), clients.subscribed_count()), (1, 1));
     }

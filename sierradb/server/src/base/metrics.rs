@@ -113,26 +113,26 @@ impl RequestOutcome {
 #[derive(Debug)]
 pub(crate) struct OutcomeBatch {
     now: Mono,
-    alike: Option<RequestOutcome>,
+    current: Option<RequestOutcome>,
     requests: u64,
 }
 
 impl OutcomeBatch {
     pub(crate) fn new(now: Mono) -> Self {
-        Self { now, alike: None, requests: 0 }
+        Self { now, current: None, requests: 0 }
     }
 
     /// Adds an outcome, first flushing the current batch if the outcome differs from it.
     pub(crate) fn add(&mut self, metrics: &Metrics, outcome: RequestOutcome) {
-        if self.alike.is_none_or(|alike| !alike.has_same_counters(&outcome)) {
+        if self.current.is_none_or(|alike| !alike.has_same_counters(&outcome)) {
             self.flush(metrics);
-            self.alike = Some(outcome);
+            self.current = Some(outcome);
         }
         self.requests += 1;
     }
 
     pub(crate) fn flush(&mut self, metrics: &Metrics) {
-        if let Some(outcome) = self.alike.take() {
+        if let Some(outcome) = self.current.take() {
             metrics.record(outcome, self.now, std::mem::take(&mut self.requests));
         }
     }

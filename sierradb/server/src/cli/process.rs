@@ -55,12 +55,12 @@ const HUGE_PAGES_MIN_BYTES: u64 = 1 << 30;
 
 struct ServeError {
     text: String,
-    is_of_settings: bool,
+    is_config_error: bool,
 }
 
 impl From<String> for ServeError {
     fn from(text: String) -> Self {
-        Self { text, is_of_settings: false }
+        Self { text, is_config_error: false }
     }
 }
 
@@ -80,7 +80,8 @@ pub fn main() -> ExitCode {
         Some(Command::Serve(serve)) => serve,
         Some(command) => return run_subcommand(command),
     };
-    let wrong = |error| ServeError { text: format!("config error: {error}"), is_of_settings: true };
+    let wrong =
+        |error| ServeError { text: format!("config error: {error}"), is_config_error: true };
     let Err(failure) =
         configure(serve_flags).map_err(wrong).and_then(|config| serve(config, serve_flags))
     else {
@@ -88,7 +89,7 @@ pub fn main() -> ExitCode {
     };
     logging::log_fatal(&failure.text);
     let is_managed = manager_socket().is_some();
-    ExitCode::from(if failure.is_of_settings && is_managed { EXIT_BAD_CONFIG } else { 1 })
+    ExitCode::from(if failure.is_config_error && is_managed { EXIT_BAD_CONFIG } else { 1 })
 }
 
 /// Runs a subcommand other than `serve`. If stdout is closed, it exits early without a message.
@@ -189,7 +190,7 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), ServeError> {
         let served = run_with_ready_hook(io, config, stop, ready).await;
         served.map_err(|error| ServeError {
             text: error.to_string(),
-            is_of_settings: error.is_config_error(),
+            is_config_error: error.is_config_error(),
         })
     })
 }

@@ -17,29 +17,29 @@ pub(crate) struct ClientPort {
     address: SocketAddr,
     /// The address as configured, for error messages.
     name: String,
-    held: Mutex<Option<Box<dyn Listener>>>,
+    bound: Mutex<Option<Box<dyn Listener>>>,
 }
 
 impl ClientPort {
     pub(crate) fn new(io: &Io, address: SocketAddr, name: &str) -> Self {
-        Self { io: io.clone(), address, name: name.to_owned(), held: Mutex::new(None) }
+        Self { io: io.clone(), address, name: name.to_owned(), bound: Mutex::new(None) }
     }
 
     /// Binds the port and keeps the listener. Connections queue until the server starts accepting them.
     pub(crate) async fn bind_early(&self) -> Result<(), StartError> {
         let listener = self.take_or_bind().await?;
-        *lock(&self.held) = Some(listener);
+        *lock(&self.bound) = Some(listener);
         Ok(())
     }
 
     /// Closes the listener that `bind_early` has bound, if any.
     pub(crate) fn release(&self) {
-        *lock(&self.held) = None;
+        *lock(&self.bound) = None;
     }
 
     /// Returns the listener that `bind_early` has bound, or else binds a new listener.
     pub(crate) async fn take_or_bind(&self) -> Result<Box<dyn Listener>, StartError> {
-        let held = lock(&self.held).take();
+        let held = lock(&self.bound).take();
         let failed = |source| StartError::Listen { address: self.name.clone(), source };
         match held {
             Some(listener) => Ok(listener),

@@ -33,7 +33,7 @@ pub(crate) enum RespError {
     #[error("the connection to {address} failed: {cause}")]
     Broken { address: String, cause: String },
     #[error("no reply from {address} within {} s", timeout.as_secs())]
-    Silent { address: String, timeout: Duration },
+    Timeout { address: String, timeout: Duration },
     #[error("{address} requires a password: use --password or set SIERRA_AUTH_PASSWORD")]
     PasswordMissing { address: String },
     #[error(
@@ -49,12 +49,12 @@ pub(crate) enum RespError {
 impl RespError {
     /// A subcommand should not retry after a timeout, because it has already waited for [`REPLY_TIMEOUT`].
     pub(crate) fn is_timeout(&self) -> bool {
-        matches!(self, Self::Silent { .. })
+        matches!(self, Self::Timeout { .. })
     }
 
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            Self::Unreachable { .. } | Self::Broken { .. } | Self::Silent { .. } => true,
+            Self::Unreachable { .. } | Self::Broken { .. } | Self::Timeout { .. } => true,
             Self::PasswordMissing { .. } | Self::PasswordWrong { .. } | Self::Tls { .. } => false,
             Self::Refused { code, .. } => {
                 matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout)
@@ -172,7 +172,7 @@ impl RespClient {
         match io.timeout(timeout, self.flush_and_read()).await {
             Some(Ok(Value::Error { code, text })) => Err(RespError::Refused { code, text }),
             Some(answer) => answer,
-            None => Err(RespError::Silent { address: self.address.clone(), timeout }),
+            None => Err(RespError::Timeout { address: self.address.clone(), timeout }),
         }
     }
 

@@ -30,11 +30,11 @@ pub(crate) async fn run_sampler(shared: Arc<Shared>) {
             }
             let refusing = shared.database.refusal_reasons(&stats);
             match (outage.observe(refusing.len()), refusing.first()) {
-                (Some(OutageEvent::Begun), Some(cause)) => {
+                (Some(OutageEvent::Started), Some(cause)) => {
                     let count = refusing.len();
                     tracing::warn!(target: "sierradb", "{count} of {all} buckets are refusing appends: {cause}; see `sierradb cluster status`");
                 }
-                (Some(OutageEvent::Over), _) => {
+                (Some(OutageEvent::Ended), _) => {
                     tracing::info!(target: "sierradb", "all buckets accept appends again");
                 }
                 _ => {}
@@ -108,25 +108,25 @@ impl LastSample {
 #[derive(Default)]
 struct OutageDetector {
     /// The number of consecutive samples in which some bucket refused appends.
-    looks: u32,
+    samples: u32,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum OutageEvent {
-    Begun,
-    Over,
+    Started,
+    Ended,
 }
 
 impl OutageDetector {
     /// Records a sample in which `refusing` buckets refuse appends. Reports the start and end of an outage only if it
     /// lasts longer than an election.
     fn observe(&mut self, refusing: usize) -> Option<OutageEvent> {
-        let looks = if refusing == 0 { 0 } else { self.looks.saturating_add(1) };
-        let before = std::mem::replace(&mut self.looks, looks);
+        let looks = if refusing == 0 { 0 } else { self.samples.saturating_add(1) };
+        let before = std::mem::replace(&mut self.samples, looks);
         if looks == OUTAGE_MIN_SAMPLES {
-            return Some(OutageEvent::Begun);
+            return Some(OutageEvent::Started);
         }
-        (looks == 0 && before >= OUTAGE_MIN_SAMPLES).then_some(OutageEvent::Over)
+        (looks == 0 && before >= OUTAGE_MIN_SAMPLES).then_some(OutageEvent::Ended)
     }
 }
 
@@ -181,9 +181,9 @@ mod tests {
         };
         assert_eq!(news(4, OUTAGE_MIN_SAMPLES - 1), []);
         assert_eq!(news(0, 3), [], "an election");
-        assert_eq!(news(4, 3 * OUTAGE_MIN_SAMPLES), [OutageEvent::Begun]);
+        assert_eq!(news(4, 3 * OUTAGE_MIN_SAMPLES), [OutageEvent::Started]);
         assert_eq!(news(1, 3), [], "not over yet");
-        assert_eq!(news(0, 3), [OutageEvent::Over]);
+        assert_eq!(news(0, 3), [OutageEvent::Ended]);
     }
 
     #[test]

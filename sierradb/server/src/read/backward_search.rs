@@ -25,7 +25,7 @@ pub(super) struct BackwardSearch<'a> {
     /// The length of the next span, or `None` before the first.
     span: Option<u64>,
     /// The start of the last span that one search could not finish.
-    crowded: u64,
+    dense_from: u64,
     /// The number of trimmed events in the finished spans.
     trimmed: u64,
 }
@@ -45,7 +45,7 @@ impl<'a> BackwardSearch<'a> {
             searched: end,
             matches: Vec::new(),
             span: None,
-            crowded: end,
+            dense_from: end,
             trimmed: 0,
         }
     }
@@ -75,13 +75,13 @@ impl<'a> BackwardSearch<'a> {
             }
             // Bisection also finds the readable events that are newer than a corrupt one.
             Ok(_) | Err(ReadError::Damaged { .. }) if len > 1 => {
-                (self.crowded, self.span) = (start, Some(len / 2));
+                (self.dense_from, self.span) = (start, Some(len / 2));
                 return Ok(());
             }
             Ok(_) => return Err(self.reader.database.log_replaced_error(self.partition)),
             Err(error) => return Err(error),
         };
-        let longest = match start.saturating_sub(self.crowded) {
+        let longest = match start.saturating_sub(self.dense_from) {
             0 => len.saturating_mul(SPAN_GROWTH),
             left => (left / 2).max(len.min(wanted)),
         };

@@ -36,7 +36,7 @@ struct PartitionBuffer {
     /// The events that have been read but not yet returned, starting at sequence `next`.
     events: VecDeque<TimedEvent>,
     /// The number of events that the last read of this partition requested.
-    asked: usize,
+    requested: usize,
     /// Whether the next event, or the next transaction of a read with `WHOLE`, is larger than `share_bytes`. If so, only
     /// its append time is buffered, and it is read again when it is next in the merged order.
     is_large: bool,
@@ -63,7 +63,7 @@ impl Merge {
             read_to: next,
             end,
             events: VecDeque::new(),
-            asked: 0,
+            requested: 0,
             is_large: false,
         };
         let partitions: Vec<_> = next.zip(&horizon.ends).map(begin).collect();
@@ -105,9 +105,9 @@ impl Merge {
         let partition = self.partition(id);
         // Double the read size each time, because a partition that has to be read again is supplying more than an
         // average share of the merged events.
-        partition.asked =
-            count.max(2 * partition.asked).min(wanted).min(SUBSCRIPTION_BATCH_EVENTS.get());
-        let range = ReadRange::from(partition.next, partition.asked);
+        partition.requested =
+            count.max(2 * partition.requested).min(wanted).min(SUBSCRIPTION_BATCH_EVENTS.get());
+        let range = ReadRange::from(partition.next, partition.requested);
         (PartitionId::new(id), ReadRange { end: partition.end - 1, max_bytes, ..range })
     }
 

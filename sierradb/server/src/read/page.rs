@@ -23,12 +23,18 @@ pub(super) struct Page {
     /// The number of trimmed events that the read has skipped.
     pub(super) trimmed: u64,
     /// The length of `bytes` when the task last yielded.
-    turn: usize,
+    yield_len: usize,
 }
 
 impl Page {
     pub(super) fn new(dialect: Dialect) -> Self {
-        Self { bytes: BytesMut::zeroed(HEAD_ROOM), dialect, items: 0, trimmed: 0, turn: HEAD_ROOM }
+        Self {
+            bytes: BytesMut::zeroed(HEAD_ROOM),
+            dialect,
+            items: 0,
+            trimmed: 0,
+            yield_len: HEAD_ROOM,
+        }
     }
 
     pub(super) fn item_count(&self) -> usize {
@@ -79,8 +85,8 @@ impl Page {
 
     /// Yields to other tasks if at least `PAGE_TURN_BYTES` were written since the last yield.
     pub(super) async fn maybe_yield(&mut self) {
-        if self.bytes.len() - self.turn >= PAGE_TURN_BYTES.get() {
-            self.turn = self.bytes.len();
+        if self.bytes.len() - self.yield_len >= PAGE_TURN_BYTES.get() {
+            self.yield_len = self.bytes.len();
             tokio::task::yield_now().await;
         }
     }

@@ -25,7 +25,7 @@ pub(crate) struct ReplyBudget {
     /// Whether this is a retried read that has already waited for its memory. Such a read may exceed its lease, because
     /// its reply can only have grown by the few events that were appended during the wait.
     has_waited: bool,
-    is_short: bool,
+    is_exhausted: bool,
 }
 
 impl ReplyBudget {
@@ -33,13 +33,13 @@ impl ReplyBudget {
         let allowed = lease.as_ref().map_or(0, OutputLease::bytes).max(UNBUDGETED_OUTPUT_BYTES);
         let has_waited = lease.is_some();
         let leases = lease.into_iter().collect();
-        Self { budget, leases, allowed, needed: 0, has_waited, is_short: false }
+        Self { budget, leases, allowed, needed: 0, has_waited, is_exhausted: false }
     }
 
     /// Returns whether the reply may grow to `bytes`, leasing more output memory if necessary.
     #[inline]
     pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
-        (bytes <= self.allowed && !self.is_short) || self.try_grow(bytes)
+        (bytes <= self.allowed && !self.is_exhausted) || self.try_grow(bytes)
     }
 
     /// Returns the size that the reply may reach without another lease.
@@ -63,12 +63,12 @@ impl ReplyBudget {
     }
 
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.is_short
+        self.is_exhausted
     }
 
     fn try_grow(&mut self, bytes: usize) -> bool {
         self.needed = self.needed.max(bytes);
-        if self.is_short || self.has_waited {
+        if self.is_exhausted || self.has_waited {
             return self.has_waited;
         }
         let step = (bytes - self.allowed).max(self.allowed.saturating_mul(OUTPUT_GROWTH));
@@ -78,10 +78,10 @@ impl ReplyBudget {
                 self.leases.push(lease);
             }
             None => {
-                self.is_short = true;
+                self.is_exhausted = true;
                 self.leases.clear();
             }
         }
-        !self.is_short
+        !self.is_exhausted
     }
 }

@@ -36,7 +36,7 @@ struct StreamLister<'a> {
     stopped_at: Option<usize>,
     /// Enables a deliberate bug for the simulator to detect: streams that do not fit in this page are skipped instead
     /// of being left for the next page.
-    passes_over: MutantFlag,
+    skips_streams: MutantFlag,
 }
 
 impl<'a> StreamLister<'a> {
@@ -50,7 +50,7 @@ impl<'a> StreamLister<'a> {
             next: 0,
             scanned_bytes: 0,
             stopped_at: None,
-            passes_over: MutantFlag::default(),
+            skips_streams: MutantFlag::default(),
         }
     }
 
@@ -92,7 +92,7 @@ impl EventVisitor for StreamLister<'_> {
 
     fn event(&mut self, event: &EventRef<'_>) {
         if self.is_full() {
-            if self.passes_over.is_on() {
+            if self.skips_streams.is_on() {
                 self.next = event.partition_sequence + 1;
             }
             return; // the next page starts with this event
@@ -126,7 +126,7 @@ pub(crate) async fn list_streams(
     let selector = text.map(|it| Selector::new().prefix(it)).filter(|it| it.check().is_ok());
     let search = selector.map(|it| Search::new(Filter::from(it).without_payload()));
     let mut listing = StreamLister::new(prefix.unwrap_or_default(), count, &mut page);
-    listing.passes_over = mutant_flag!(reader.io, listed_stream_lost);
+    listing.skips_streams = mutant_flag!(reader.io, listed_stream_lost);
     let (mut cut, mut meter) = (None, ReplyBudget::new(reader.output.clone(), None));
     for (turn, next) in next.iter_mut().enumerate().skip(first) {
         let partition = PartitionId::new(u16::try_from(turn).unwrap_or(u16::MAX));

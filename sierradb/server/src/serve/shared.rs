@@ -64,9 +64,9 @@ pub(crate) struct Shared {
     /// The memory budget for unsent output.
     pub(crate) output: OutputBudget,
     /// The scheduler for subscriptions that have events to read.
-    pub(crate) turns: ReadScheduler,
+    pub(crate) scheduler: ReadScheduler,
     /// The positions of subscriptions, for lag metrics.
-    pub(crate) positions: LagRegistry,
+    pub(crate) lags: LagRegistry,
     pub(crate) tls: Option<Arc<Tls>>,
     /// The recorder of requests and events for debug bundles.
     pub(crate) debug: DebugLogs,

@@ -33,18 +33,18 @@ enum ActiveFault {
 pub(super) struct FaultInjector {
     /// Pending faults in descending time order, so the next one is last.
     plan: Vec<ScheduledAct>,
-    lasting: Vec<(u64, ActiveFault)>,
+    active: Vec<(u64, ActiveFault)>,
     clients: Vec<String>,
     nodes: usize,
     /// Number of faults injected so far.
-    pub(super) struck: u64,
+    pub(super) injected: u64,
 }
 
 impl FaultInjector {
     pub(super) fn new(plan: &[ScheduledAct], clients: &[String], nodes: usize) -> Self {
         let mut plan = plan.to_vec();
         plan.sort_by_key(|it| std::cmp::Reverse(it.at_ms));
-        Self { plan, lasting: Vec::new(), clients: clients.to_vec(), nodes, struck: 0 }
+        Self { plan, active: Vec::new(), clients: clients.to_vec(), nodes, injected: 0 }
     }
 
     /// Ends expired faults and injects those that are due.
@@ -66,7 +66,7 @@ impl FaultInjector {
             fields.extend(next.act.clock_jump());
             let kind = format!("fault.{}", next.act.name());
             ctx.trace.borrow_mut().record(now_ms * 1_000, Actor::World, &kind, &fields);
-            self.struck += 1;
+            self.injected += 1;
             self.record_fault_end(node, ctx, now_ms, &next.act);
             self.inject(sim, node, ctx, now_ms, &next.act);
         }
@@ -139,8 +139,8 @@ impl FaultInjector {
     fn end_expired(&mut self, sim: &Sim<'_>, nodes: &[Node], ctx: &RunContext, now_ms: u64) {
         let is_over = |(until, _): &(u64, ActiveFault)| *until <= now_ms;
         let over: Vec<ActiveFault> =
-            self.lasting.iter().filter(|it| is_over(it)).map(|it| it.1).collect();
-        self.lasting.retain(|it| !is_over(it));
+            self.active.iter().filter(|it| is_over(it)).map(|it| it.1).collect();
+        self.active.retain(|it| !is_over(it));
         for end in over {
             self.end_one(sim, nodes, ctx, end);
         }
@@ -198,7 +198,7 @@ impl FaultInjector {
     fn has_link_fault(&self, node: u8, client: u8) -> bool {
         let count = self.clients.len().max(1);
         let same = |other: u8| usize::from(other) % count == usize::from(client) % count;
-        self.lasting.iter().any(|(_, it)| match it {
+        self.active.iter().any(|(_, it)| match it {
             ActiveFault::Cut(n, c, _) | ActiveFault::Hold(n, c) => *n == node && same(*c),
             ActiveFault::Pause(_) | ActiveFault::Part(..) | ActiveFault::Fill(_) => false,
         })
@@ -210,7 +210,7 @@ impl FaultInjector {
         let place = |number: u8| usize::from(number) % self.nodes.max(1);
         let ends = |a: u8, b: u8| (place(a).min(place(b)), place(a).max(place(b)));
         let is_taken = |it: &ActiveFault| matches!(it, ActiveFault::Part(a, b, _) if ends(*a, *b) == ends(node, peer));
-        place(node) != place(peer) && !self.lasting.iter().any(|(_, it)| is_taken(it))
+        place(node) != place(peer) && !self.active.iter().any(|(_, it)| is_taken(it))
     }
 
     fn inject(
@@ -227,7 +227,7 @@ impl FaultInjector {
             Act::Power { down_ms, .. } => node.crash(sim, CrashKind::Power, now_ms + down_ms),
             Act::Stop { down_ms, .. } => node.stop(*down_ms),
             Act::Crash { power, down_ms, .. } => {
-                node.armed = (kind(*power), *down_ms);
+                node.next_crash = (kind(*power), *down_ms);
                 machine::inject(&node.host, act);
             }
             Act::StallBucket { bucket, for_ms, .. } => {
@@ -255,7 +255,7 @@ impl FaultInjector {
         let env = ActorEnv::new(Rc::clone(&node.ctx), self.clients.len(), node.host.clone());
         let machine = node.number;
         let index = node.ctx.world.disks.node_on(machine).unwrap_or(machine);
-        sim.client(format!("transfer{}", self.struck), async move {
+        sim.client(format!("transfer{}", self.injected), async move {
             if let Some(mut link) = env.connect(machine).await
                 && let Some(Value::Simple(_)) =
                     link.request_line(&format!("ECLUSTER TRANSFER {bucket} {index}")).await
@@ -322,7 +322,7 @@ impl FaultInjector {
             }
             _ => return,
         };
-        self.lasting.push((now_ms + act.duration_ms(), ends));
+        self.active.push((now_ms + act.duration_ms(), ends));
     }
 }
 
@@ -348,9 +348,9 @@ fn inject_bit_rot(node: &Node, ctx: &RunContext, back: u64, byte: u64, bit: u8) 
     // the data.
     let is_flipped = node.host.flip_bit(path, offset, bit % 8);
     if is_flipped {
-        node.machine().has_rot.set(true);
+        node.machine().has_bit_rot.set(true);
         let unsound = ctx.world.disks.node_on(node.number);
-        ctx.world.disks.with_members(|members| members.unsound = unsound);
+        ctx.world.disks.with_members(|members| members.faulty = unsound);
     }
     if is_flipped && ctx.world.disks.is_unreplicated() {
         ctx.world.corruption.borrow_mut().insert(place.bucket);

@@ -4,7 +4,7 @@
 //! executes the requests before the next step, as a service manager would. The harness also records here which machines
 //! are up and free of faults.
 //!
-//! A role that stops, wipes or adds servers first acquires the lock [`Fleet::turn`], so that two roles never take down
+//! A role that stops, wipes or adds servers first acquires the lock [`Fleet::servers_lock`], so that two roles never take down
 //! a majority together.
 
 use std::cell::{Cell, RefCell};
@@ -85,12 +85,12 @@ pub struct Machine {
     /// When the server last started on this disk without a users file, and so had to read the users from the log.
     pub bare_start_ms: Cell<u64>,
     /// Whether the log has suffered bit rot.
-    pub has_rot: Cell<bool>,
+    pub has_bit_rot: Cell<bool>,
     /// Whether the harness should keep this machine's server running, restarting it after crashes.
-    pub(super) is_wanted: Cell<bool>,
+    pub(super) should_run: Cell<bool>,
     /// Whether restarts are disabled after the next start.
     pub(super) starts_once: Cell<bool>,
-    pub(super) halt: Cell<Option<StopMode>>,
+    pub(super) stop_request: Cell<Option<StopMode>>,
     pub(super) is_running: Cell<bool>,
     pub(super) is_serving: Arc<AtomicBool>,
     /// The last time at which the server was not serving.
@@ -116,7 +116,7 @@ pub struct Fleet {
     pub(super) cut_until_ms: RefCell<BTreeMap<usize, u64>>,
     /// When the last membership change was seen to be complete. It is `u64::MAX` during a change, and 0 before the first.
     settled_ms: Cell<u64>,
-    turn: Mutex<()>,
+    servers_lock: Mutex<()>,
 }
 
 impl Machine {
@@ -147,7 +147,7 @@ impl Machine {
 
     /// Asks the harness to start the server and to restart it after every crash.
     pub fn start(&self) {
-        self.is_wanted.set(true);
+        self.should_run.set(true);
         self.starts_once.set(false);
     }
 
@@ -163,12 +163,12 @@ impl Machine {
     }
 
     fn request_stop(&self, how: StopMode) {
-        self.is_wanted.set(false);
-        self.halt.set(Some(how));
+        self.should_run.set(false);
+        self.stop_request.set(Some(how));
     }
 
     async fn wait_until_stopped(&self) {
-        while self.halt.get().is_some() {
+        while self.stop_request.get().is_some() {
             sleep_ms(POLL_MS).await;
         }
     }
@@ -191,10 +191,10 @@ impl Fleet {
             exits: RefCell::default(),
             disk_changes: Cell::new(0),
             bare_start_ms: Cell::new(0),
-            has_rot: Cell::new(false),
-            is_wanted: Cell::new(number < founders),
+            has_bit_rot: Cell::new(false),
+            should_run: Cell::new(number < founders),
             starts_once: Cell::new(false),
-            halt: Cell::new(None),
+            stop_request: Cell::new(None),
             is_running: Cell::new(false),
             is_serving: Arc::default(),
             down_until_ms: Cell::new(0),
@@ -208,7 +208,7 @@ impl Fleet {
             parted_since_ms: RefCell::default(),
             cut_until_ms: RefCell::default(),
             settled_ms: Cell::new(0),
-            turn: Mutex::new(()),
+            servers_lock: Mutex::new(()),
         };
         (0..founders).for_each(|machine| fleet.install_files(machine));
         fleet
@@ -237,7 +237,7 @@ impl Fleet {
 
     /// Acquires the lock that lets only one simulated operator at a time stop, wipe or add servers.
     pub async fn lock_servers(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().await
+        self.servers_lock.lock().await
     }
 
     /// Whether any membership change was ever started, or the database was restored or recovered.
@@ -283,7 +283,7 @@ impl Fleet {
     /// Returns `None` during a fault or a membership change.
     ///
     /// Elections and reconnects may continue for a few seconds after the returned time. Bit rot does not count as a
-    /// fault here; see [`Machine::has_rot`].
+    /// fault here; see [`Machine::has_bit_rot`].
     pub fn stable_since_ms(&self) -> Option<u64> {
         Some(self.fault_free_since_ms()?.max(self.settled_ms.get())).filter(|it| *it <= now_ms())
     }
@@ -299,7 +299,7 @@ impl Fleet {
 
     /// Kills all servers. Returns the machines whose servers the harness was keeping running before the call.
     pub(crate) async fn kill_all(&self) -> Vec<usize> {
-        let is_wanted = |number: &usize| self.machine(*number).is_wanted.get();
+        let is_wanted = |number: &usize| self.machine(*number).should_run.get();
         let wanted = (0..self.machines.len()).filter(is_wanted).collect();
         self.machines.iter().for_each(|machine| machine.request_stop(StopMode::Kill));
         for machine in &self.machines {

@@ -32,11 +32,11 @@ pub(super) struct Node {
     /// The earliest restart time, if the server is down.
     up_at_ms: Option<u64>,
     /// The kind of the scheduled crash, and the downtime after it in milliseconds.
-    pub(super) armed: (CrashKind, u64),
+    pub(super) next_crash: (CrashKind, u64),
     /// Whether the machine's connections hang because it lost power.
     hangs: bool,
     /// Whether the server has been stopped permanently.
-    is_last: bool,
+    stays_down: bool,
 }
 
 /// State shared between the server's task and the harness.
@@ -124,11 +124,11 @@ impl Node {
             losses,
             process,
             up_at_ms: Some(0),
-            armed: (CrashKind::Kill, 0),
+            next_crash: (CrashKind::Kill, 0),
             hangs: false,
-            is_last: false,
+            stays_down: false,
         };
-        if machine.is_wanted.get() {
+        if machine.should_run.get() {
             node.prepare_start()?;
         }
         sim.host(node.name.as_str(), software);
@@ -173,14 +173,14 @@ impl Node {
     }
 
     pub(super) fn stop(&mut self, down_ms: u64) {
-        self.armed.1 = down_ms;
+        self.next_crash.1 = down_ms;
         self.machine().is_serving.store(false, Ordering::Relaxed);
         self.process.stop.borrow().cancel();
     }
 
     /// Stops the server permanently, and keeps its remaining tasks and resources for inspection.
     pub(super) fn stop_permanently(&mut self) {
-        self.is_last = true;
+        self.stays_down = true;
         self.stop(0);
     }
 
@@ -197,22 +197,22 @@ impl Node {
         now_ms: u64,
         others: &[String],
     ) -> CheckResult<Option<String>> {
-        if self.is_last {
+        if self.stays_down {
             return Ok(None);
         }
         let failure = self.handle_exit(sim, now_ms);
-        match self.machine().halt.get() {
+        match self.machine().stop_request.get() {
             Some(StopMode::Shutdown) if self.is_up() => self.stop(0),
             Some(_) => {
                 self.crash(sim, CrashKind::Kill, now_ms);
                 self.drop_sockets(sim, others);
                 self.host.resume();
                 self.end_downtime();
-                self.machine().halt.set(None);
+                self.machine().stop_request.set(None);
             }
             None => {}
         }
-        if self.up_at_ms.is_some_and(|at| now_ms >= at) && self.machine().is_wanted.get() {
+        if self.up_at_ms.is_some_and(|at| now_ms >= at) && self.machine().should_run.get() {
             self.drop_sockets(sim, others);
             self.prepare_start()?;
             let has = |name| self.host.current_image(format!("{DIR}/{name}")).is_some();
@@ -232,7 +232,7 @@ impl Node {
         if let Some(result) = self.process.ended.take() {
             self.host.kill();
             sim.crash(self.name.as_str());
-            self.set_down(now_ms + self.armed.1.max(RESTART_DELAY_MS));
+            self.set_down(now_ms + self.next_crash.1.max(RESTART_DELAY_MS));
             let machine = self.machine();
             if result.is_ok() && self.process.stop.borrow().is_cancelled() {
                 return None;
@@ -240,14 +240,14 @@ impl Node {
             machine.exits.borrow_mut().push(result.clone());
             // Only a removed node exits without an error, and a service manager does not restart it.
             if result.is_ok() {
-                machine.is_wanted.set(false);
+                machine.should_run.set(false);
             }
             let failure = result.err().unwrap_or_else(|| "it exited as a removed node".to_owned());
             return Some(failure).filter(|_| machine.status.get() == MemberStatus::Member);
         }
         if self.is_up() && self.process.has_booted.get() && !self.host.is_up() {
             // The host went down by itself, so its scheduled crash point was reached.
-            let (kind, down_ms) = self.armed;
+            let (kind, down_ms) = self.next_crash;
             match kind {
                 CrashKind::Kill => sim.crash(self.name.as_str()),
                 CrashKind::Power => self.hangs = true,
@@ -285,7 +285,7 @@ impl Node {
         self.up_at_ms = None;
         self.machine().is_serving.store(false, Ordering::Relaxed);
         self.machine().is_running.set(true);
-        self.machine().is_wanted.set(!self.machine().starts_once.get());
+        self.machine().should_run.set(!self.machine().starts_once.get());
         Ok(())
     }
 }

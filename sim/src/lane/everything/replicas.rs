@@ -24,7 +24,7 @@ const EQUAL_WITHIN_S: u64 = 30;
 /// Fails if the replicas do not converge in time.
 pub(super) async fn compare(ctx: &RunContext) -> CheckResult {
     let (fleet, members) = (&ctx.fleet, ctx.fleet.with_status(MemberStatus::Member));
-    for machine in members.iter().filter(|it| fleet.machine(**it).has_rot.get()) {
+    for machine in members.iter().filter(|it| fleet.machine(**it).has_bit_rot.get()) {
         let mut client = AuditClient::connect_to(ctx, *machine).await?;
         client.request(Command::ECluster(ECluster::ScrubNow)).await?;
     }

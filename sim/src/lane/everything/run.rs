@@ -345,7 +345,7 @@ impl Simulation<'_> {
     ) -> CheckResult {
         while self.now_ms < self.spec.settings.faults_ms {
             nemesis.tick(sim, nodes, &self.ctx, self.now_ms);
-            self.acts = nemesis.struck;
+            self.acts = nemesis.injected;
             self.step(sim, nodes)?;
         }
         Ok(())
@@ -461,7 +461,7 @@ impl Simulation<'_> {
         let until = self.now_ms + limit_ms + events * per_event_ms;
         while !self.step(sim, nodes)? {
             if self.now_ms > until {
-                let doing = self.ctx.doing.borrow().join("; ");
+                let doing = self.ctx.activities.borrow().join("; ");
                 return Err(Violation::new("liveness", "stuck", doing));
             }
         }

@@ -87,7 +87,7 @@ pub(super) fn needs_restart(env: &NodeEnv, node: &Node, observed: &Observations)
 /// Flips a bit in the oldest log entry of this node's bucket 0, which clients rarely read. Does so only after the fault
 /// phase, and only if no disk has been corrupted yet.
 pub(super) fn corrupt_oldest_entry(env: &NodeEnv, observed: &mut Observations) {
-    if !env.calm.is_cancelled() || observed.is_scarred || observed.rotten.is_some() {
+    if !env.calm.is_cancelled() || observed.has_old_bit_rot || observed.bit_rot.is_some() {
         return;
     }
     let own = usize::try_from(env.link.local().0 - 1).unwrap_or(usize::MAX);
@@ -96,7 +96,7 @@ pub(super) fn corrupt_oldest_entry(env: &NodeEnv, observed: &mut Observations) {
     let Some(frame) = read_frames(machine, &dir).into_iter().next() else { return };
     let path = format!("{dir}/{}", segment_name(frame.segment));
     machine.flip_bit(&path, frame.offset + frame.len / 2, 3);
-    observed.is_scarred = true;
+    observed.has_old_bit_rot = true;
     observed.count("unread rot");
 }
 
@@ -124,7 +124,7 @@ fn corrupt_segment(
         offset = if is_sealed { offset.max(PAGE_BYTES) } else { offset };
         machine.inject(Fault::LatentSector { path: path.clone(), offset });
         observed.borrow_mut().count(if is_sealed { "lost sealed sectors" } else { "lost sectors" });
-        observed.borrow_mut().is_scarred |= is_sealed;
+        observed.borrow_mut().has_old_bit_rot |= is_sealed;
     } else {
         machine.flip_bit(path, offset, 3);
     }
@@ -137,7 +137,7 @@ fn corrupt_segment(
 /// peers know the victim's latest boot count, because otherwise they could not detect it.
 fn roll_back_disk(machines: &[SimHost], victim: usize, observed: &mut Observations) {
     let Some(machine) = machines.get(victim) else { return };
-    let Some(last) = read_boot_count(machine, None).filter(|_| observed.outsider.is_none()) else {
+    let Some(last) = read_boot_count(machine, None).filter(|_| observed.lost_disk.is_none()) else {
         return;
     };
     let Some((boots, copy)) = observed.copy.take() else {

@@ -38,7 +38,7 @@ pub(super) struct DatabaseAccess<'a> {
     pub(super) boot: &'a dyn Fn(&SimHost) -> Io,
     pub(super) server: ServerArgs,
     /// The time after which the operator kills a backup.
-    pub(super) patience_ms: Option<u64>,
+    pub(super) timeout_ms: Option<u64>,
     /// Returns whether a fault of the database explains a failure.
     pub(super) excuses: &'a dyn Fn(&Output) -> bool,
 }
@@ -114,7 +114,7 @@ impl Archive {
         host.clear_faults();
         self.store.iter().for_each(|it| it.state().requests_left = None);
         let breach =
-            self.store.as_ref().and_then(|it| it.state().breach.take()).or(host.panics().pop());
+            self.store.as_ref().and_then(|it| it.state().violation.take()).or(host.panics().pop());
         require(breach.is_none(), "backup", "archive/broken", || breach.unwrap_or_default())
     }
 
@@ -129,7 +129,7 @@ impl Archive {
         let keep_ms = pick(rng, &[None, Some(0), Some(3_000), Some(6_000), Some(6_000)]);
         let (io, args) = ((access.boot)(&host), self.args(access, keep_ms));
         let (began_ms, completions) = (io.clock().wall().0, host.disk_op_count());
-        let (mut patience_ms, mut rival_ms) = (access.patience_ms, None);
+        let (mut patience_ms, mut rival_ms) = (access.timeout_ms, None);
         match (&self.store, rng.below(4)) {
             _ if !is_troubled => {}
             (None, _) => pick(rng, &FAULTS).arm(&host, self.operations, rng),
@@ -208,7 +208,7 @@ impl Archive {
         let beside = self.args(access, pick(rng, &[None, Some(0)]));
         let backup = async {
             delay_ms?;
-            Some(self.run_backup(&io, &beside, access.patience_ms.unwrap_or(LIMIT_MS)).await)
+            Some(self.run_backup(&io, &beside, access.timeout_ms.unwrap_or(LIMIT_MS)).await)
         };
         let restore = async |console: &OutputCapture| {
             sleep_ms(delay_ms.unwrap_or(0)).await;

@@ -28,7 +28,7 @@ const TIMEOUT_MS: u64 = 4_000;
 struct PreBackupState {
     start: FaultBaseline,
     floors: Vec<u64>,
-    survey: BackupHealth,
+    health: BackupHealth,
     /// The segments that were corrupt, in the page cache or on the device.
     corrupt: BTreeSet<(u16, u64)>,
     marked: BTreeSet<(u16, u64)>,
@@ -38,11 +38,7 @@ struct PreBackupState {
 
 impl Operator<'_> {
     /// Runs one backup. Returns whether it has succeeded.
-    pub(super) async fn back_up(
-        &mut self,
-        tool_fault: ToolFault,
-        rng: &mut Prng,
-    ) -> CheckResult<bool> {
+    pub(super) async fn back_up(&mut self, fault: ToolFault, rng: &mut Prng) -> CheckResult<bool> {
         let (env, mirror) = (self.env, self.mirror.clone());
         if mirror.file_names().is_empty() && rng.chance(1, 3) {
             add_foreign_entries(&mirror, rng);
@@ -50,10 +46,10 @@ impl Operator<'_> {
         let before = self.capture_state().await;
         let (args, completions) = (self.backup_args(&mirror, rng), env.host.disk_op_count());
         let conditions = RunConditions {
-            tool_fault,
+            fault,
             operations: self.operations.0,
             reread_bytes: rng.pick(&[None, Some(1), Some(1), Some(150_000)]).copied().flatten(),
-            patience_ms: (!before.start.was_calm && rng.chance(49, 50)).then_some(TIMEOUT_MS),
+            timeout_ms: (!before.start.was_stable && rng.chance(49, 50)).then_some(TIMEOUT_MS),
         };
         let tool = async |io: &Io, console: &OutputCapture| run_backup_on(io, &args, console).await;
         let run = machine::run(env, &mirror, conditions, rng, tool).await?;
@@ -76,7 +72,7 @@ impl Operator<'_> {
         }
         if is_refused || !is_same_era {
             self.replace_mirror();
-        } else if run.struck == ToolFault::NoDirectorySync {
+        } else if run.triggered == ToolFault::NoDirectorySync {
             env.host.power_loss(); // the next run must cope with whatever this removes
         }
         Ok(output.is_success() && is_same_era)
@@ -90,7 +86,7 @@ impl Operator<'_> {
         let access = DatabaseAccess {
             boot: &|host| env.boot(host),
             server: self.backup_args(&self.mirror, rng).server,
-            patience_ms: (!start.was_calm).then_some(TIMEOUT_MS),
+            timeout_ms: (!start.was_stable).then_some(TIMEOUT_MS),
             excuses: &|output| start.era != env.ctx.era() || start.explains_failure(env, output),
         };
         let floors = snapshot::min_event_counts(world);
@@ -126,38 +122,38 @@ impl Operator<'_> {
 
     async fn capture_state(&self) -> PreBackupState {
         let (env, mirror) = (self.env, &self.mirror);
-        let (survey, durable) =
+        let (health, durable) =
             (self.inspect_backup(mirror), self.inspect_backup(&mirror.durable()));
         let has_buckets = async |io: &Io| io.disk().list(&mirror.dir.join("buckets")).await.is_ok();
         let is_old =
             |it: &Catalog| self.eras.get(&it.database).is_some_and(|it| *it < env.ctx.era());
-        let refusal = if survey.catalogs.are_all_corrupt() {
+        let refusal = if health.catalogs.are_all_corrupt() {
             Some((2, "is corrupt"))
-        } else if survey.catalogs.usable.is_none() {
+        } else if health.catalogs.usable.is_none() {
             let is_used =
                 mirror.has_file("backup.spare.tmp") || machine::with_io(env, has_buckets).await;
             is_used.then_some((3, "is not empty"))
         } else {
-            let catalog = survey.catalogs.with_snapshots();
+            let catalog = health.catalogs.with_snapshots();
             catalog.is_some_and(is_old).then_some((3, "of another database"))
         };
-        let files = survey.catalogs.usable.iter().flat_map(|catalog| segments(&catalog.ends));
-        let corrupt = survey.all_corrupt.iter().chain(&durable.all_corrupt);
+        let files = health.catalogs.usable.iter().flat_map(|catalog| segments(&catalog.ends));
+        let corrupt = health.all_corrupt.iter().chain(&durable.all_corrupt);
         PreBackupState {
             start: FaultBaseline::now(env),
             floors: snapshot::min_event_counts(&env.ctx.world),
             corrupt: corrupt.map(|it| it.file).collect(),
             marked: files.filter(|file| is_marked_corrupt(mirror, *file)).collect(),
-            survey,
+            health,
             refusal,
         }
     }
 
     /// Checks that the backup run, even if it failed, lost no snapshots and added no corruption to the mirror.
     fn check_nothing_lost(&mut self, before: &PreBackupState, run: &ToolRun) -> CheckResult {
-        let (old, now) = (&before.survey.catalogs, self.inspect_backup(&self.mirror));
+        let (old, now) = (&before.health.catalogs, self.inspect_backup(&self.mirror));
         // After a failed read of the catalog, the tool rightly falls back to the spare copy.
-        if let Some(old) = old.with_snapshots().filter(|_| run.struck != ToolFault::ReadError) {
+        if let Some(old) = old.with_snapshots().filter(|_| run.triggered != ToolFault::ReadError) {
             let kept = now.catalogs.with_snapshots().map_or(&[][..], |it| &it.snapshots);
             let lost = old.snapshots.iter().filter(|it| !kept.contains(it)).count();
             // A power loss may undo the unsynced catalog rename of an earlier backup that was killed.
@@ -167,7 +163,7 @@ impl Operator<'_> {
             })?;
         }
         let mut surveys = vec![now];
-        if run.struck != ToolFault::NoDirectorySync {
+        if run.triggered != ToolFault::NoDirectorySync {
             surveys.push(self.inspect_backup(&self.mirror.durable()));
         }
         for survey in &surveys {
@@ -196,7 +192,7 @@ impl Operator<'_> {
         reread_bytes: Option<u64>,
     ) -> CheckResult {
         let (output, mirror, world) = (&run.output, self.mirror.clone(), &self.env.ctx.world);
-        let is_synced = run.struck != ToolFault::NoDirectorySync;
+        let is_synced = run.triggered != ToolFault::NoDirectorySync;
         let device = if is_synced { mirror.durable() } else { mirror.clone() };
         let copies = [(&mirror, MAIN), (&device, MAIN), (&device, SPARE)];
         let [Some(catalog), Some(durable), Some(spare)] =
@@ -230,7 +226,7 @@ impl Operator<'_> {
         output.require(has_warned != is_synced, "warning", || format!("synced: {is_synced}"))?;
         // A read error on the operator's machine or on the server makes the backup fetch more than predicted, so skip
         // the exact checks.
-        if run.struck == ToolFault::ReadError
+        if run.triggered == ToolFault::ReadError
             || (has_bad_disks(self.env) && !self.has_resumed_fully(before, output))
         {
             return Ok(());
@@ -242,7 +238,7 @@ impl Operator<'_> {
     /// Returns whether the backup's `Resumed` report counts exactly the events that an earlier, interrupted backup had
     /// copied. If there are no such events, there must be no such report.
     fn has_resumed_fully(&self, before: &PreBackupState, output: &Output) -> bool {
-        let old = before.survey.catalogs.usable.as_ref().filter(|it| self.is_current(it));
+        let old = before.health.catalogs.usable.as_ref().filter(|it| self.is_current(it));
         let listed = |it: &Catalog| it.logs.iter().map(|end| end.events).sum::<u64>();
         let events = old.map_or(0, |it| it.copied_events() - listed(it));
         match events {
@@ -258,10 +254,10 @@ impl Operator<'_> {
         catalog: &Catalog,
     ) -> CheckResult {
         let old =
-            before.survey.catalogs.usable.as_ref().filter(|it| it.database == catalog.database);
+            before.health.catalogs.usable.as_ref().filter(|it| it.database == catalog.database);
         output.require(self.has_resumed_fully(before, output), "resumed", || format!("{old:?}"))?;
         let used_spare = output.has_report(|it| matches!(it, Report::SpareCatalogUsed(_)));
-        let is_spare = before.survey.catalogs.is_spare;
+        let is_spare = before.health.catalogs.is_spare;
         output
             .require(used_spare == is_spare, "warning", || format!("spare catalog: {is_spare}"))?;
         let counts: Vec<u64> = catalog.logs.iter().map(|end| end.events).collect();
@@ -295,10 +291,10 @@ impl Operator<'_> {
         reread_bytes: Option<u64>,
     ) -> CheckResult {
         let old =
-            before.survey.catalogs.usable.as_ref().filter(|it| it.database == catalog.database);
+            before.health.catalogs.usable.as_ref().filter(|it| it.database == catalog.database);
         let Some(old) = old else { return Ok(()) };
         let (mirror, reference) = (&self.mirror, self.reference_logs(&catalog.database));
-        let (corrupt, left) = (&before.survey.all_corrupt, self.inspect_backup(mirror).all_corrupt);
+        let (corrupt, left) = (&before.health.all_corrupt, self.inspect_backup(mirror).all_corrupt);
         // With a catalog written by 0.5.0, the backup scans all segments for tombstones, and records their lengths as
         // it does so.
         let is_known = |it: &(u16, u64)| {
@@ -371,7 +367,7 @@ fn check_rate_limit(run: &ToolRun, rate: u64) -> CheckResult {
         let old = earlier.find(|(it, _)| it.at + Duration::from_secs(1) <= previous.at);
         let Some(((first, _), (_, old))) = reports.first().zip(old) else { continue };
         let is_saved = next.saved_events >= first.saved_events + old.events;
-        let can_resume = is_saved || run.struck == ToolFault::NoDirectorySync;
+        let can_resume = is_saved || run.triggered == ToolFault::NoDirectorySync;
         require(can_resume, "backup", "no-resume-point", || {
             format!("{old:?} was not saved after more than a second")
         })?;

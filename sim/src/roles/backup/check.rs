@@ -30,12 +30,11 @@ pub(super) fn require_no_backup(survey: &BackupHealth, output: &Output) -> Check
 }
 
 impl Operator<'_> {
-    pub(super) async fn run_check(&self, tool_fault: ToolFault, rng: &mut Prng) -> CheckResult {
+    pub(super) async fn run_check(&self, fault: ToolFault, rng: &mut Prng) -> CheckResult {
         let (mirror, args) = (&self.mirror, check_args(&self.mirror));
         let (survey, contents) = (self.inspect_backup(mirror), mirror.contents());
-        let tool_fault =
-            if tool_fault == ToolFault::NoDirectorySync { ToolFault::None } else { tool_fault };
-        let conditions = RunConditions { tool_fault, operations: 40, ..RunConditions::default() };
+        let fault = if fault == ToolFault::NoDirectorySync { ToolFault::None } else { fault };
+        let conditions = RunConditions { fault, operations: 40, ..RunConditions::default() };
         let tool = async |io: &Io, console: &OutputCapture| run_backup_on(io, &args, console).await;
         let run = machine::run(self.env, mirror, conditions, rng, tool).await?;
         let output = &run.output;

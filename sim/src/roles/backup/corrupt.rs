@@ -176,7 +176,7 @@ fn file_len(mirror: &DirView, path: &std::path::Path) -> u64 {
 }
 
 /// Files that file systems and file managers create, and that the tools must ignore and keep.
-pub(super) const FOREIGN: [&str; 7] = [
+pub(super) const FOREIGN_FILES: [&str; 7] = [
     ".snapshot/hourly.0",
     ".DS_Store",
     "@eaDir/index",
@@ -187,7 +187,7 @@ pub(super) const FOREIGN: [&str; 7] = [
 ];
 
 pub(super) fn add_foreign_entries(dir: &DirView, rng: &mut Prng) {
-    for name in FOREIGN.into_iter().filter(|_| rng.chance(1, 2)) {
+    for name in FOREIGN_FILES.into_iter().filter(|_| rng.chance(1, 2)) {
         dir.write_file(name, b"not a part of the backup");
     }
 }

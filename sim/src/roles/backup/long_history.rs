@@ -66,7 +66,7 @@ async fn run(host: SimHost, mut rng: Prng) -> CheckResult {
     let access = DatabaseAccess {
         boot: &|machine| machine.boot().with_net(Arc::new(host.net())),
         server: ServerArgs { server: Some(format!("127.0.0.1:{PORT}")), ..ServerArgs::default() },
-        patience_ms: None,
+        timeout_ms: None,
         excuses: &|_| false,
     };
     let mut archive = Archive::new(&host, &mut rng);
@@ -100,7 +100,7 @@ async fn run(host: SimHost, mut rng: Prng) -> CheckResult {
 
 impl History {
     async fn request(&mut self, line: &str) -> CheckResult<Value> {
-        let (reply, open) = (self.client.ask(line).await?, self.host.open_handles());
+        let (reply, open) = (self.client.request(line).await?, self.host.open_handles());
         require(open <= MAX_OPEN_FILES, "resources", "open-files", || {
             format!("{open} files are open")
         })?;

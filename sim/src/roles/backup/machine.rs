@@ -41,20 +41,20 @@ pub enum ToolFault {
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RunConditions {
-    pub(super) tool_fault: ToolFault,
+    pub(super) fault: ToolFault,
     /// The estimated number of disk operations that the tool performs, used to choose when the fault occurs.
     pub(super) operations: u64,
     /// How many bytes of previously copied segments a backup re-reads to verify them. `None` keeps the default of 64
     /// MiB.
     pub(super) reread_bytes: Option<u64>,
     /// The time after which the operator kills the tool.
-    pub(super) patience_ms: Option<u64>,
+    pub(super) timeout_ms: Option<u64>,
 }
 
 pub(super) struct ToolRun {
     pub(super) output: Output,
     /// The fault that was actually triggered.
-    pub(super) struck: ToolFault,
+    pub(super) triggered: ToolFault,
 }
 
 impl ToolFault {
@@ -125,7 +125,7 @@ impl ToolRun {
     /// Returns whether the tool crashed or hit an injected disk fault, in which case it is allowed to fail.
     pub(super) fn has_hit_fault(&self) -> bool {
         use ToolFault::{DiskError, FullDisk, ReadError};
-        self.output.code.is_none() || matches!(self.struck, DiskError | ReadError | FullDisk)
+        self.output.code.is_none() || matches!(self.triggered, DiskError | ReadError | FullDisk)
     }
 }
 
@@ -137,22 +137,22 @@ pub(super) async fn run(
     rng: &mut Prng,
     tool: impl AsyncFnOnce(&Io, &OutputCapture) -> std::io::Result<u8>,
 ) -> CheckResult<ToolRun> {
-    let RunConditions { tool_fault, operations, reread_bytes, patience_ms } = conditions;
+    let RunConditions { fault, operations, reread_bytes, timeout_ms } = conditions;
     syncs::check_unfinished(&env.host)?;
     let (host, io) = (&env.host, env.boot(&env.host));
     let io = io.clone().with_probe(Arc::new(KnobOverride { io, reread_bytes }));
     let faults = host.fault_counts();
-    tool_fault.arm(host, operations, rng);
+    fault.arm(host, operations, rng);
     let capture = OutputCapture::new(&io, mirror);
     let running = Box::pin(host.until_crash(tool(&io, &capture)));
-    let ended = timeout_after(patience_ms.unwrap_or(LIMIT_MS), running).await;
+    let ended = timeout_after(timeout_ms.unwrap_or(LIMIT_MS), running).await;
     env.shut_down(host);
     host.clear_faults();
-    let is_overdue = ended.is_none() && patience_ms.is_none();
+    let is_overdue = ended.is_none() && timeout_ms.is_none();
     let output = capture.finish(ended.flatten().and_then(Result::ok));
     env.trace_event("backup.exit", &[("code", output.code.map_or(255, u64::from))]);
-    output.require(!is_overdue, "hangs", || format!("the tool to end despite {tool_fault:?}"))?;
-    let struck = if host.fault_counts() == faults { ToolFault::None } else { tool_fault };
+    output.require(!is_overdue, "hangs", || format!("the tool to end despite {fault:?}"))?;
+    let triggered = if host.fault_counts() == faults { ToolFault::None } else { fault };
     if output.code.is_some() {
         output.check_stderr()?;
     }
@@ -160,7 +160,7 @@ pub(super) async fn run(
         Some(0) => syncs::check(host)?,
         _ => syncs::check_unfinished(host)?,
     }
-    Ok(ToolRun { output, struck })
+    Ok(ToolRun { output, triggered })
 }
 
 /// Runs `body` as a new process on a healthy machine.

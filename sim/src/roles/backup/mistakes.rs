@@ -117,8 +117,7 @@ impl Operator<'_> {
                 false => run_backup_on(io, &backup, console).await,
             }
         };
-        let conditions =
-            RunConditions { patience_ms: Some(TIMEOUT_MS), ..RunConditions::default() };
+        let conditions = RunConditions { timeout_ms: Some(TIMEOUT_MS), ..RunConditions::default() };
         let start = FaultBaseline::now(env);
         let output = machine::run(env, &dir, conditions, rng, tool).await?.output;
         let is_excused = output.code.is_none()
@@ -153,8 +152,7 @@ impl Operator<'_> {
             outputs = futures_util::future::join_all(runs).await;
             Ok(0)
         };
-        let conditions =
-            RunConditions { patience_ms: Some(TIMEOUT_MS), ..RunConditions::default() };
+        let conditions = RunConditions { timeout_ms: Some(TIMEOUT_MS), ..RunConditions::default() };
         machine::run(env, &mirror, conditions, rng, tools).await?;
         self.extend_reference()?;
         if start.era != env.ctx.era() {

@@ -30,7 +30,7 @@ pub(super) struct StoreState {
     /// The objects that the simulator has deleted.
     pub(super) lost: BTreeSet<String>,
     /// The first breach of an invariant.
-    pub(super) breach: Option<String>,
+    pub(super) violation: Option<String>,
     pub(super) seed: u64,
 }
 
@@ -99,19 +99,20 @@ impl StoreState {
             let epoch = self.epoch();
             self.objects.insert(key.to_owned(), bytes.clone());
             if self.epoch() < epoch {
-                self.breach.get_or_insert_with(|| "a superseded run wrote the catalog".to_owned());
+                self.violation
+                    .get_or_insert_with(|| "a superseded run wrote the catalog".to_owned());
             }
-            self.check_listed();
+            self.check_pieces_exist();
             Revision { tag: etag_of(bytes), is_versioned: self.is_versioned }
         })
     }
 
-    fn check_listed(&mut self) {
+    fn check_pieces_exist(&mut self) {
         let mut keys =
             [MAIN, SPARE].into_iter().flat_map(|it| self.listed_keys(it).into_values()).flatten();
         if let Some(key) = keys.find(|it| !self.objects.contains_key(it) && !self.lost.contains(it))
         {
-            self.breach.get_or_insert(format!("a catalog lists {key}, which does not exist"));
+            self.violation.get_or_insert(format!("a catalog lists {key}, which does not exist"));
         }
     }
 
@@ -176,7 +177,7 @@ impl Objects for Connection {
     fn delete<'a>(&'a self, key: &'a str) -> ObjectFut<'a, ()> {
         self.request(move |stored| {
             if stored.objects.remove(key).is_some() {
-                stored.check_listed();
+                stored.check_pieces_exist();
             }
         })
     }

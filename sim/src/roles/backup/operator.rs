@@ -48,20 +48,20 @@ pub(super) struct FaultBaseline {
     pub(super) era: usize,
     /// The logical time (`Ledger::logical_time`) at which the request or tool started.
     pub(super) tick: u64,
-    pub(super) was_calm: bool,
+    pub(super) was_stable: bool,
     at_ms: u64,
 }
 
 impl FaultBaseline {
     pub(super) fn now(env: &ActorEnv) -> Self {
         let tick = env.ctx.world.ledger.borrow().logical_time();
-        Self { era: env.ctx.era(), tick, was_calm: env.is_stable(), at_ms: now_ms() }
+        Self { era: env.ctx.era(), tick, was_stable: env.is_stable(), at_ms: now_ms() }
     }
 
     pub(super) fn has_stayed_healthy(&self, env: &ActorEnv) -> bool {
         let since = env.fleet().stable_since_ms();
         let cut_until_ms = env.fleet().client_cut_until_ms(env.number);
-        self.was_calm
+        self.was_stable
             && env.is_stable()
             && since.is_some_and(|it| it.max(cut_until_ms) < self.at_ms)
     }

@@ -12,7 +12,7 @@ use sierradb_server::tool::{RestoreArgs, parse_time, run_restore_on};
 use super::catalog::{Catalog, Snapshot};
 use super::check::require_no_backup;
 use super::console::{Output, OutputCapture, describes_snapshot};
-use super::corrupt::{FOREIGN, add_foreign_entries};
+use super::corrupt::{FOREIGN_FILES, add_foreign_entries};
 use super::erasures;
 use super::machine::{self, RunConditions, ToolFault, ToolRun};
 use super::operator::{BackupHealth, Operator};
@@ -30,7 +30,7 @@ const ERASURES_HIDDEN: &str = "Corruption in the backup may hide erasures";
 pub(super) struct RestoreJob<'a> {
     pub(super) args: &'a RestoreArgs,
     pub(super) target: &'a DirView,
-    pub(super) survey: &'a BackupHealth,
+    pub(super) health: &'a BackupHealth,
     pub(super) catalog: &'a Catalog,
     pub(super) snapshot: &'a Snapshot,
 }
@@ -58,7 +58,7 @@ impl Operator<'_> {
             if tool_fault == ToolFault::NoDirectorySync { ToolFault::Kill } else { tool_fault };
         let foreign = target.contents();
         let is_complete = self.restore_until_done(&args, &target, tool_fault, rng).await?;
-        let kept = FOREIGN.iter().filter(|name| target.has_file(name)).count();
+        let kept = FOREIGN_FILES.iter().filter(|name| target.has_file(name)).count();
         require(kept == foreign.len(), "backup", "foreign-files", || {
             format!("{:?}", target.file_names())
         })?;
@@ -111,11 +111,11 @@ impl Operator<'_> {
     async fn run_restore(
         &self,
         args: &RestoreArgs,
-        tool_fault: ToolFault,
+        fault: ToolFault,
         rng: &mut Prng,
     ) -> CheckResult<ToolRun> {
         let conditions =
-            RunConditions { tool_fault, operations: self.operations.1, ..RunConditions::default() };
+            RunConditions { fault, operations: self.operations.1, ..RunConditions::default() };
         let tool = async |io: &Io, console: &OutputCapture| run_restore_on(io, args, console).await;
         machine::run(self.env, &DirView::new(&self.env.host, "/none"), conditions, rng, tool).await
     }
@@ -136,7 +136,7 @@ impl Operator<'_> {
             let (output, operations) = (&run.output, self.env.host.disk_op_count() - completions);
             let is_unchanged = output.code.is_none() || self.mirror.contents() == contents;
             output.require(is_unchanged, "mirror-changed", || "an unchanged mirror".to_owned())?;
-            if run.struck == ToolFault::ReadError
+            if run.triggered == ToolFault::ReadError
                 && (args.accept_hole || output.has_report(is_spare_catalog_used))
             {
                 return Ok(false); // unreadable data counts as corrupt, so any part may be lost
@@ -150,7 +150,7 @@ impl Operator<'_> {
                 }
                 return Ok(false);
             };
-            let job = RestoreJob { args, target, survey: &survey, catalog, snapshot };
+            let job = RestoreJob { args, target, health: &survey, catalog, snapshot };
             if output.is_success() {
                 self.operations.1 = operations;
                 self.check_restored(&job, Some(&run)).await?;
@@ -192,7 +192,7 @@ impl Operator<'_> {
     /// Checks a restore that failed without an injected fault: corruption in the mirror must explain the error.
     fn check_failure(&self, job: &RestoreJob<'_>, output: &Output) -> CheckResult {
         let reference = self.reference_logs(&job.catalog.database);
-        let Some(fault) = reference.blocking_corruption(&job.survey.corrupt, &job.snapshot.events)
+        let Some(fault) = reference.blocking_corruption(&job.health.corrupt, &job.snapshot.events)
         else {
             return Err(output.violation("not-restored", "success"));
         };
@@ -204,7 +204,7 @@ impl Operator<'_> {
             false => {
                 let next = (fault.file.0, fault.file.1 + 1);
                 let is_next_bad =
-                    job.survey.corrupt.iter().any(|it| it.file == next && it.has_bad_header);
+                    job.health.corrupt.iter().any(|it| it.file == next && it.has_bad_header);
                 let is_named =
                     |file| output.failed_with(2, &self.mirror.segment_path(file).to_string_lossy());
                 (is_named(fault.file) || (is_next_bad && is_named(next)))
@@ -212,27 +212,27 @@ impl Operator<'_> {
             }
         };
         output.require(is_right, "not-restored", || {
-            format!("{:?} of {:?}", job.snapshot, job.survey.corrupt)
+            format!("{:?} of {:?}", job.snapshot, job.health.corrupt)
         })
     }
 
     /// Checks a restored directory that has its final manifest. Also checks the tool's output if the restore succeeded
     /// (`run` is `Some`).
     async fn check_restored(&mut self, job: &RestoreJob<'_>, run: Option<&ToolRun>) -> CheckResult {
-        let RestoreJob { catalog, snapshot, survey, .. } = *job;
+        let RestoreJob { catalog, snapshot, health, .. } = *job;
         let target = if run.is_some() { job.target.durable() } else { job.target.clone() };
         let reference = self.reference_logs(&catalog.database);
-        let is_bad = reference.blocking_corruption(&survey.corrupt, &snapshot.events).is_some();
+        let is_bad = reference.blocking_corruption(&health.corrupt, &snapshot.events).is_some();
         require(!is_bad || job.args.accept_hole, "backup", "corruption-restored", || {
-            format!("{:?}", survey.corrupt)
+            format!("{:?}", health.corrupt)
         })?;
         // An interrupted restore has no output to check, so assume that it warned if the mirror is corrupt.
         let is_warned =
-            run.map_or(!survey.corrupt.is_empty(), |it| it.output.out.contains(ERASURES_HIDDEN));
+            run.map_or(!health.corrupt.is_empty(), |it| it.output.out.contains(ERASURES_HIDDEN));
         let may_warn =
-            run.is_none_or(|it| it.struck == ToolFault::ReadError) || may_hide_tombstones(job);
+            run.is_none_or(|it| it.triggered == ToolFault::ReadError) || may_hide_tombstones(job);
         require(may_warn || !is_warned, "backup", "output/erasures", || {
-            format!("a needless warning for {:?}", survey.corrupt)
+            format!("a needless warning for {:?}", health.corrupt)
         })?;
         erasures::check(&self.env.ctx, "restored", &target, reference, &catalog.logs, is_warned)?;
         let mut loss = if is_bad {
@@ -358,8 +358,8 @@ pub(super) fn database_options(catalog: &Catalog) -> DatabaseOptions {
 
 /// Returns whether a corrupt segment may contain tombstones that have not been applied. A catalog written by 0.5.0 does
 /// not track unapplied tombstones, so any segment may contain some.
-fn may_hide_tombstones(RestoreJob { catalog, survey, .. }: &RestoreJob<'_>) -> bool {
-    survey.corrupt.iter().map(|it| it.file).any(|(bucket, segment)| {
+fn may_hide_tombstones(RestoreJob { catalog, health, .. }: &RestoreJob<'_>) -> bool {
+    health.corrupt.iter().map(|it| it.file).any(|(bucket, segment)| {
         let first = parse_numbers(&catalog.fields, &format!("unapplied.{bucket}"));
         !catalog.fields.contains_key("removals")
             || first.is_some_and(|it| it.first() <= Some(&segment))
@@ -441,7 +441,7 @@ fn check_output(job: &RestoreJob<'_>, output: &Output, loss: &salvage::LostEvent
         && rest.contains("Trims and retention rules continue") == loss.flags.contains("trim")
         && rest.contains("New events will reuse the sequences and versions after this snapshot")
         && until == job.args.until
-        && output.has_report(is_spare_catalog_used) == job.survey.catalogs.is_spare
+        && output.has_report(is_spare_catalog_used) == job.health.catalogs.is_spare
         && !output.has_report(|it| *it == Report::DirectoriesNotSynced);
     output.require(is_right, "output/restore", || {
         format!("{:?}{suffix} for {:?}", job.snapshot, job.args)

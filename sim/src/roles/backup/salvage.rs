@@ -82,7 +82,7 @@ pub(super) fn may_lack_snapshot_end(job: &RestoreJob<'_>, reference: &ReferenceL
     let ends = job.catalog.logs.iter().zip(&job.snapshot.events);
     (0..).zip(ends).any(|(bucket, (end, events))| {
         let corrupt: Vec<_> =
-            job.survey.corrupt.iter().filter(|it| it.file.0 == bucket).cloned().collect();
+            job.health.corrupt.iter().filter(|it| it.file.0 == bucket).cloned().collect();
         *events < end.events
             && reference.blocking_corruption(&corrupt, &job.snapshot.events).is_some()
     })
@@ -103,7 +103,7 @@ pub(super) fn check(
     let partitions = loss.next_sequences.len();
     loss.next_sequences = vec![0; partitions + reference.logs.len()];
     let mut notes = Vec::new();
-    let context = || format!("{:?} with {:?}", job.snapshot, job.survey.corrupt);
+    let context = || format!("{:?} with {:?}", job.snapshot, job.health.corrupt);
     for ((bucket, log), events) in (0..).zip(&reference.logs).zip(&job.snapshot.events) {
         for seen in target.events(bucket) {
             let (original, is_placeholder) =

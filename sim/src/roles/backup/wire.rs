@@ -16,7 +16,7 @@ use crate::violation::{CheckResult, Violation, require};
 use crate::workload::context::{now_ms, sleep_ms};
 
 /// The maximum duration in milliseconds, and the maximum number of appends, of a race between snapshots and appends.
-const RACE: (u64, u32) = (1_500, 40);
+const RACE_LIMITS: (u64, u32) = (1_500, 40);
 
 /// Maximum size of an `EBACKUP READ` reply, unless the reply consists of a single larger frame.
 const MAX_READ_BYTES: usize = 512 << 10;
@@ -42,9 +42,9 @@ pub(super) async fn race_snapshots(
     let (writer, reader) = (random_member(env, rng), random_member(env, rng));
     let links = env.connect(writer).await.zip(env.connect(reader).await);
     let Some((mut writer, mut reader)) = links else { return Ok(Vec::new()) };
-    let (end_ms, mut moments) = (now_ms() + RACE.0, Vec::new());
+    let (end_ms, mut moments) = (now_ms() + RACE_LIMITS.0, Vec::new());
     let appends = async {
-        for (_, key) in (0..RACE.1).zip(keys.iter().cycle()) {
+        for (_, key) in (0..RACE_LIMITS.1).zip(keys.iter().cycle()) {
             if now_ms() < end_ms && writer.is_open() && !is_over.get() {
                 env.append(&mut writer, *key, 0).await?;
             }
@@ -117,7 +117,7 @@ impl Operator<'_> {
     }
 
     /// Sends `EBACKUP READ` for known frames, for positions at which no frame starts, and with invalid arguments.
-    pub(super) async fn read_frames(&self, rng: &mut Prng) -> CheckResult {
+    pub(super) async fn test_frame_reads(&self, rng: &mut Prng) -> CheckResult {
         let (env, buckets) = (self.env, self.env.ctx.world.buckets);
         let Some(mut link) = env.connect(random_member(env, rng)).await else { return Ok(()) };
         let mut refused = vec![

@@ -178,7 +178,7 @@ impl Client<'_> {
         let partition = PartitionId::of_key(key, self.world.partitions).get();
         events.iter().all(|event| {
             let stream = (partition, event.stream_id.as_str().to_owned());
-            let is_own = stream.1.starts_with(&self.samples.own_prefix());
+            let is_own = stream.1.starts_with(&self.args.own_prefix());
             let own_key = is_own.then(|| default_partition_key(stream.1.as_bytes()));
             own_key.or_else(|| self.world.keyspace.key_of(&stream)) == Some(key)
                 || self.world.ledger.borrow().version_floor(&stream) > 0

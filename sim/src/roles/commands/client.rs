@@ -41,7 +41,7 @@ pub(super) struct PendingRequest {
     pub(super) append: Option<Append>,
     /// The data for checking the reply against the user's ACL rules, if a user with restricted permissions sent the
     /// request.
-    pub(super) ticket: Option<PendingAclCheck>,
+    pub(super) acl_check: Option<PendingAclCheck>,
     /// For `EACK`, the number of events that the subscription had delivered when the request was sent.
     pub(super) received: u64,
     pub(super) is_muted: bool,
@@ -53,7 +53,7 @@ pub(super) struct PendingRequest {
 pub(super) struct Client<'a> {
     pub(super) env: &'a ActorEnv,
     pub(super) world: &'a Oracle,
-    pub(super) samples: ArgGenerator<'a>,
+    pub(super) args: ArgGenerator<'a>,
     pub(super) link: Option<Link>,
     pub(super) session: Session,
     pub(super) pending: VecDeque<PendingRequest>,
@@ -61,10 +61,10 @@ pub(super) struct Client<'a> {
     pub(super) output: Vec<u8>,
     /// Earlier appends that are safe to retry.
     pub(super) retries: Vec<(Vec<Bytes>, Append)>,
-    /// The number of connections opened so far. `first_named` maps each channel to the number of the first connection
+    /// The number of connections opened so far. `first_subscriber` maps each channel to the number of the first connection
     /// that subscribed to it.
     pub(super) connections: u64,
-    pub(super) first_named: BTreeMap<Bytes, u64>,
+    pub(super) first_subscriber: BTreeMap<Bytes, u64>,
     /// If set, new connections go to this machine instead of a random member.
     pub(super) machine: Option<usize>,
     /// The settings of the connected server.
@@ -77,14 +77,14 @@ impl<'a> Client<'a> {
         Self {
             env,
             world: &env.ctx.world,
-            samples: ArgGenerator::new(env),
+            args: ArgGenerator::new(env),
             link: None,
             session: Session::default(),
             pending: VecDeque::new(),
             output: Vec::new(),
             retries: Vec::new(),
             connections: 0,
-            first_named: BTreeMap::new(),
+            first_subscriber: BTreeMap::new(),
             machine: None,
             settings: BTreeMap::new(),
             era: 0,
@@ -101,7 +101,7 @@ impl<'a> Client<'a> {
         let machine = self.machine.unwrap_or_else(|| fleet.member(rng.next_u64()));
         let Some(mut link) = self.env.dial(machine).await else { return Ok(()) };
         if std::mem::replace(&mut self.era, ctx.era()) != ctx.era() {
-            (self.samples.database_id, self.samples.cursors) = (None, Vec::new());
+            (self.args.database_id, self.args.cursors) = (None, Vec::new());
             self.retries.clear();
         }
         self.settings = self.env.spec().server_settings();
@@ -136,7 +136,7 @@ impl<'a> Client<'a> {
     pub(super) fn default_dialect(&self) -> Dialect {
         match self.setting("network.default_protocol") {
             Some(3) => Dialect::Resp3,
-            _ => Dialect::Unasked,
+            _ => Dialect::Implicit,
         }
     }
 
@@ -153,8 +153,8 @@ impl<'a> Client<'a> {
         let command = AnyCommand::from_args(&request);
         let user = self.session.user.as_ref().filter(|_| command.is_ok());
         let pending = PendingRequest {
-            ticket: user.map(|user| ctx.acl.begin_request(ctx, machine, user, &request)),
-            received: command.as_ref().map_or(0, |it| self.before_sending(it)),
+            acl_check: user.map(|user| ctx.acl.begin_request(ctx, machine, user, &request)),
+            received: command.as_ref().map_or(0, |it| self.track_request(it)),
             request,
             command,
             sent_ms: now_ms(),
@@ -190,7 +190,7 @@ impl<'a> Client<'a> {
             if self.session.is_closing {
                 return self.expect_close(None).await;
             }
-            if self.pending.is_empty() || !self.receive_unless("reply", |_| false).await? {
+            if self.pending.is_empty() || !self.receive_next("reply", |_| false).await? {
                 return Ok(());
             }
         }
@@ -198,7 +198,7 @@ impl<'a> Client<'a> {
 
     /// Receives and checks the next reply or frame. A timeout is tolerated if `is_void` reports that the value is no
     /// longer expected. Returns false if the connection was dropped.
-    pub(super) async fn receive_unless(
+    pub(super) async fn receive_next(
         &mut self,
         what: &str,
         is_void: impl Fn(&Self) -> bool,

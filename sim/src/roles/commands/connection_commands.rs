@@ -67,7 +67,7 @@ impl Client<'_> {
         with_layout: bool,
         reply: Reply<'_>,
     ) -> CheckResult {
-        if let (Some(expected), Some(found)) = (expected, self.samples.database_id)
+        if let (Some(expected), Some(found)) = (expected, self.args.database_id)
             && expected != found
         {
             self.session.is_closing = true;
@@ -83,7 +83,7 @@ impl Client<'_> {
         }
         let dialect = self.session.dialect;
         let database_id =
-            *self.samples.database_id.get_or_insert(reply.parse_field("database_id", Value::uuid)?);
+            *self.args.database_id.get_or_insert(reply.parse_field("database_id", Value::uuid)?);
         let fields = [
             ("server", bulk("sierradb")),
             ("version", bulk(env!("CARGO_PKG_VERSION"))),

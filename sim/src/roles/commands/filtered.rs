@@ -46,7 +46,7 @@ impl Client<'_> {
         self.check_ahead(&starts, &ahead, &bounds)?;
         let (count, trimmed) = (command.count(), reply.trimmed_count());
         let found = FilteredReply { events, next, has_more, count, bytes: command.bytes, trimmed };
-        self.check_found(&wanted, &starts, &bounds, &found)?;
+        self.check_filtered_page(&wanted, &starts, &bounds, &found)?;
         let block_ms = command.block_ms.filter(|_| found.must_wait());
         self.check_waited(pending, block_ms, !ahead.is_empty())
     }
@@ -66,7 +66,7 @@ impl Client<'_> {
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
         let (count, trimmed) = (command.all.count(), reply.trimmed_count());
         let found = FilteredReply { events, next, has_more, count, bytes: command.bytes, trimmed };
-        let spans = self.check_found(&wanted, &starts, &bounds, &found)?;
+        let spans = self.check_filtered_page(&wanted, &starts, &bounds, &found)?;
         if command.is_ordered {
             wanted.check_order(self.world, &spans, &found.events)?;
         }
@@ -75,7 +75,7 @@ impl Client<'_> {
 
     /// Checks the reply to a filtered `EREAD` or `EALL`, and returns the sequence range that it covers in each
     /// partition.
-    fn check_found(
+    fn check_filtered_page(
         &self,
         wanted: &ReadFilter,
         starts: &StartPositions,

@@ -184,7 +184,7 @@ impl Client<'_> {
         bounds: &LogBounds,
         reply: Reply<'_>,
     ) -> CheckResult<Option<StartPositions>> {
-        let (count, id) = (self.world.partitions, self.samples.database_id.unwrap_or_default());
+        let (count, id) = (self.world.partitions, self.args.database_id.unwrap_or_default());
         let next = match cursor.positions(id, count) {
             Ok(next) => next.iter().copied().chain(std::iter::repeat(0)),
             Err(fault) => {
@@ -219,7 +219,7 @@ impl Client<'_> {
         let text = reply.parse_field("cursor", Value::text)?;
         let has_more = reply.parse_field("has_more", Value::boolean)?;
         let cursor = Cursor::from_word(text.as_bytes()).ok_or_else(|| reply.format_violation())?;
-        let id = self.samples.database_id.unwrap_or_default();
+        let id = self.args.database_id.unwrap_or_default();
         let next = cursor.positions(id, self.world.partitions);
         let next = next.map_err(|_| reply.format_violation())?.to_vec();
         let sealed = Cursor::sealed(cursor.turn, next.clone(), id).to_string();
@@ -227,7 +227,7 @@ impl Client<'_> {
         let fields = head.into_iter().chain([items(self, &next)]).chain(reply.trimmed_entry());
         reply.require("page", map(fields))?;
         let turn = cursor.turn;
-        self.samples.cursors = vec![cursor];
+        self.args.cursors = vec![cursor];
         Ok((Cursor { turn, next }, has_more))
     }
 

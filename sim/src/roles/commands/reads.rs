@@ -253,7 +253,7 @@ impl Client<'_> {
         let (mut positions, is_cut) = self.expected_scan(source, scan, end);
         let mut machines = self.env.fleet().machines.iter();
         let may_end_early =
-            machines.any(|it| it.has_rot.get() || it.host.mark_hits("read.cut_by_time") > 0);
+            machines.any(|it| it.has_bit_rot.get() || it.host.mark_hits("read.cut_by_time") > 0);
         if may_end_early && has_more && (1..positions.len()).contains(&len) {
             positions.truncate(len);
             return (positions, true);

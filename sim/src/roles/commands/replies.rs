@@ -20,7 +20,7 @@ type Positions = Vec<(Bytes, u64)>;
 pub(super) enum Dialect {
     /// RESP2 by default, because the client has not chosen a version with `HELLO`.
     #[default]
-    Unasked,
+    Implicit,
     Resp2,
     Resp3,
 }

@@ -37,7 +37,7 @@ pub(super) struct Session {
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
     commands: Vec<Command>,
-    tickets: Vec<PendingAclCheck>,
+    acl_checks: Vec<PendingAclCheck>,
     key: Option<Uuid>,
     bytes: u64,
     /// The error that `EXEC` must return because a command was rejected while queuing.
@@ -48,7 +48,7 @@ impl Session {
     pub(super) fn is_subscriber(&self) -> bool {
         match self.dialect {
             Dialect::Resp2 => !self.subscriptions.is_empty(),
-            Dialect::Unasked => self.channel_count() > 0,
+            Dialect::Implicit => self.channel_count() > 0,
             Dialect::Resp3 => false,
         }
     }
@@ -182,9 +182,11 @@ impl Client<'_> {
         if self.has_lost_login(reply) {
             return Ok(true);
         }
-        if let Some(ticket) = pending.ticket.as_ref().filter(|_| pending.confirmations.is_empty()) {
+        if let Some(ticket) =
+            pending.acl_check.as_ref().filter(|_| pending.confirmations.is_empty())
+        {
             let transaction = self.session.transaction.as_ref().filter(|_| name == Some("EXEC"));
-            let queued = transaction.map_or(&[][..], |it| &it.tickets);
+            let queued = transaction.map_or(&[][..], |it| &it.acl_checks);
             self.env.ctx.acl.check_reply(&self.env.ctx, ticket, queued, reply.value)?;
             if let Value::Error { code, text } = reply.value
                 && (*code == ErrorCode::NoPerm || text.contains("because of: NOPERM"))
@@ -227,7 +229,7 @@ impl Client<'_> {
                 Refusal::TooManyQueued
             }
             Ok(()) => {
-                transaction.tickets.extend(pending.ticket.clone());
+                transaction.acl_checks.extend(pending.acl_check.clone());
                 return reply.require("queued", simple_string("QUEUED"));
             }
             Err(refusal) => refusal,

@@ -113,10 +113,10 @@ impl Client<'_> {
     /// Generates a random request for `entry`, which is sometimes deliberately malformed.
     fn random_request(&mut self, rng: &mut Prng, entry: CommandEntry) -> Vec<Bytes> {
         let subscriptions = &self.session.subscriptions;
-        self.samples.subscriptions =
+        self.args.subscriptions =
             subscriptions.iter().filter_map(|it| Some((it.id?, it.received))).collect();
-        self.samples.channels = subscriptions.iter().filter_map(|it| it.name().cloned()).collect();
-        let mut request = self.samples.random_request(rng, entry);
+        self.args.channels = subscriptions.iter().filter_map(|it| it.name().cloned()).collect();
+        let mut request = self.args.random_request(rng, entry);
         let mut garbled = request.clone();
         encoding::mutate_request(rng, &mut garbled);
         if rng.chance(1, 10) && AnyCommand::from_args(&garbled).is_err() {
@@ -176,7 +176,7 @@ impl Client<'_> {
             Ok(
                 AnyCommand::CheckedHello(CheckedHello { database_id: id, .. })
                 | AnyCommand::LayoutHello(LayoutHello { database_id: Some(id), .. }),
-            ) if Some(id) != self.samples.database_id => {
+            ) if Some(id) != self.args.database_id => {
                 self.close_with(rng, request).await?;
             }
             Ok(AnyCommand::Base(command)) if events_of(&command).is_some() => {
@@ -231,7 +231,7 @@ impl Client<'_> {
     /// Adds an append to the output without recording it in the ledger of submitted appends, so that the simulation
     /// fails if the server stores it.
     fn add_forbidden_append(&mut self) {
-        let request = format!("EAPPEND {}0 AfterTheEnd", self.samples.own_prefix());
+        let request = format!("EAPPEND {}0 AfterTheEnd", self.args.own_prefix());
         encoding::write_array(&split_args(&request), &mut self.output);
     }
 
@@ -302,10 +302,10 @@ impl Client<'_> {
 
     /// Generates requests to send after `MULTI`. Most of them can be queued, and none ends the transaction.
     fn queued_requests(&mut self, rng: &mut Prng) -> Vec<Vec<Bytes>> {
-        let key = self.samples.choose_key(rng);
+        let key = self.args.choose_key(rng);
         let mut requests = Vec::new();
         for _ in 0..rng.below(6) {
-            self.samples.keeps_key = rng.chance(29, 30);
+            self.args.keeps_key = rng.chance(29, 30);
             let entry = match rng.below(20) {
                 0 => random_command(rng, |it| {
                     !matches!(it.command.name, "EXEC" | "DISCARD" | "RESET" | "QUIT")
@@ -316,7 +316,7 @@ impl Client<'_> {
             };
             requests.push(self.random_request(rng, entry));
         }
-        self.samples.keeps_key = false;
+        self.args.keeps_key = false;
         if rng.chance(1, 40) {
             requests.push(self.huge_append(rng, key));
         }
@@ -335,7 +335,7 @@ impl Client<'_> {
         }
         // Do not pick an event that may get erased, because the server cannot compare a duplicate's content with an
         // erased event.
-        let seen = self.samples.random_stored_event(rng);
+        let seen = self.args.random_stored_event(rng);
         let Some(seen) = seen.filter(|it| !it.is_removable()) else { return Ok(()) };
         let is_whole = {
             let ledger = self.world.ledger.borrow();
@@ -439,7 +439,7 @@ impl Client<'_> {
             };
             let (true, Some(subscription_id)) = (behind.is_window_full(), behind.id) else {
                 // Stop expecting the frame if its event is trimmed during the wait.
-                self.receive_unless("frame", |it| {
+                self.receive_next("frame", |it| {
                     let behind = it.session.subscriptions.get(at);
                     behind.is_some_and(|behind| !behind.is_behind(it.world, &floors))
                 })
@@ -480,12 +480,12 @@ impl Client<'_> {
     /// Builds an `EMAPPEND` with so many events that the server parses and stores it on another thread.
     fn huge_append(&mut self, rng: &mut Prng, key: Uuid) -> Vec<Bytes> {
         let (stream, mut request) =
-            (self.samples.current_stream(), split_args(&format!("EMAPPEND {key}")));
+            (self.args.current_stream(), split_args(&format!("EMAPPEND {key}")));
         let has_ids = rng.chance(1, 2);
         for nth in 0..rng.between(1_024, 1_026) {
             let option = match has_ids || nth == 1 {
-                true => ["EVENT_ID".to_owned(), self.samples.new_event_id(rng).to_string()],
-                false => ["METADATA".to_owned(), self.samples.unique_string()],
+                true => ["EVENT_ID".to_owned(), self.args.new_event_id(rng).to_string()],
+                false => ["METADATA".to_owned(), self.args.unique_string()],
             };
             let event = [stream.clone(), "Many".to_owned()].into_iter().chain(option);
             request.extend(event.map(Bytes::from));
@@ -494,11 +494,11 @@ impl Client<'_> {
     }
 
     async fn test_large_requests(&mut self, rng: &mut Prng) -> CheckResult {
-        let (key, limit) = (self.samples.choose_key(rng), self.transaction_limit());
-        let stream = self.samples.current_stream();
+        let (key, limit) = (self.args.choose_key(rng), self.transaction_limit());
+        let stream = self.args.current_stream();
         let is_fast = self.env.spec().machine.chunk_bytes == 0;
         match rng.below(12) {
-            0 if !self.samples.has_many_events() => {
+            0 if !self.args.has_many_events() => {
                 let request = self.huge_append(rng, key);
                 self.submit(rng, request).await?;
             }
@@ -516,7 +516,7 @@ impl Client<'_> {
                 drop(self.queue_request(rng, vec!["ECHO".into(), vec![7; 70_000].into()]))
             }
             4..9 if is_fast && limit <= 256 << 10 => {
-                let id = self.samples.new_event_id(rng);
+                let id = self.args.new_event_id(rng);
                 let mut request =
                     split_args(&format!("EMAPPEND {key} {stream} Large EVENT_ID {id} PAYLOAD x"));
                 let Ok(Command::EMAppend(small)) = Command::from_args(&request) else {

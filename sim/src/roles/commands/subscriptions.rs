@@ -48,12 +48,12 @@ pub(super) struct Subscription {
     pub(super) id: Option<Uuid>,
     pub(super) received: u64,
     pub(super) acknowledged: u64,
-    form: SubscriptionKind,
+    kind: SubscriptionKind,
     window: Option<u64>,
     positions: Vec<PositionRange>,
     /// The subscription count expected in the initial `subscribe` frame. `None` once that frame has arrived.
     greeting: Option<u64>,
-    has_told_ahead: bool,
+    has_sent_ahead: bool,
     /// The messages that a pattern subscription must still deliver for its latest event, one per matching channel, as
     /// (channel, event id) pairs.
     repeats: VecDeque<(Bytes, u128)>,
@@ -98,7 +98,7 @@ impl SubscriptionKind {
 impl Subscription {
     fn new(
         world: &Oracle,
-        form: SubscriptionKind,
+        kind: SubscriptionKind,
         starts: StartPositions,
         bounds: LogBounds,
     ) -> Self {
@@ -111,11 +111,11 @@ impl Subscription {
             id: None,
             received: 0,
             acknowledged: 0,
-            form,
+            kind,
             window: None,
             positions: starts.iter().map(position).collect(),
             greeting: None,
-            has_told_ahead: false,
+            has_sent_ahead: false,
             repeats: VecDeque::new(),
             starts,
             bounds,
@@ -123,11 +123,11 @@ impl Subscription {
     }
 
     pub(super) fn name(&self) -> Option<&Bytes> {
-        self.form.name()
+        self.kind.name()
     }
 
     pub(super) fn is_channel(&self) -> bool {
-        matches!(self.form, SubscriptionKind::Channel(_))
+        matches!(self.kind, SubscriptionKind::Channel(_))
     }
 
     pub(super) fn is_window_full(&self) -> bool {
@@ -140,14 +140,14 @@ impl Subscription {
         let is_ahead = |(source, start): &(Source, Option<u64>)| {
             *start > Some(source.end(world, &ceilings) + 100)
         };
-        let owes_ahead = self.name().is_none() && self.bounds.is_complete && !self.has_told_ahead;
+        let owes_ahead = self.name().is_none() && self.bounds.is_complete && !self.has_sent_ahead;
         self.greeting.is_some()
             || !self.repeats.is_empty()
             || (owes_ahead && self.starts.iter().any(is_ahead))
             || self
                 .positions
                 .iter()
-                .any(|it| self.form.has_undelivered(world, it, it.source.end(world, floors)))
+                .any(|it| self.kind.has_undelivered(world, it, it.source.end(world, floors)))
     }
 
     /// Checks that a delivered event is in order and within the flow-control window. `permitted` is one past the
@@ -158,7 +158,7 @@ impl Subscription {
         {
             world.read_disks()?;
         }
-        let form = &self.form;
+        let form = &self.kind;
         let fitting = self.positions.iter_mut().filter_map(|it| {
             let at = it.source.position(seen)?;
             (at >= it.least && !form.has_undelivered(world, it, at)).then_some((at, it))
@@ -167,7 +167,7 @@ impl Subscription {
             let (partition, sequence, version) = (seen.partition, seen.sequence, seen.version);
             let detail = format!(
                 "{:?}: got {partition}/{sequence}, version {version}, at {:?}",
-                self.form, self.positions
+                self.kind, self.positions
             );
             return Err(Violation::new("commands", "subscription-order", detail));
         };
@@ -192,7 +192,7 @@ impl Session {
     }
 
     pub(super) fn pattern_count(&self) -> usize {
-        self.subscriptions.iter().filter(|it| it.form.is_pattern()).count()
+        self.subscriptions.iter().filter(|it| it.kind.is_pattern()).count()
     }
 
     fn find_subscription(&mut self, id: Uuid) -> Option<&mut Subscription> {
@@ -201,7 +201,7 @@ impl Session {
 
     fn find_channel(&self, name: &Bytes, is_pattern: bool) -> Option<usize> {
         let mut all = self.subscriptions.iter();
-        all.position(|it| it.name() == Some(name) && it.form.is_pattern() == is_pattern)
+        all.position(|it| it.name() == Some(name) && it.kind.is_pattern() == is_pattern)
     }
 }
 
@@ -259,11 +259,11 @@ impl Client<'_> {
         let stray = || Violation::new("commands", "stray-frame", short_debug(frame));
         let subscription = self.session.find_subscription(id).ok_or_else(stray)?;
         let head = frame.items().unwrap_or_default().get(..3).unwrap_or_default();
-        let has_events = matches!(subscription.form, SubscriptionKind::Frames(PushKind::Event, _));
+        let has_events = matches!(subscription.kind, SubscriptionKind::Frames(PushKind::Event, _));
         let (due_kind, count) = match (subscription.greeting.take(), kind) {
             (_, "end" | "error") => (kind, subscription.received),
             (Some(count), _) => ("subscribe", count),
-            (None, "ahead") if !subscription.has_told_ahead => (kind, subscription.received),
+            (None, "ahead") if !subscription.has_sent_ahead => (kind, subscription.received),
             (None, "trimmed") if has_events && world.has_removals => (kind, subscription.received),
             (None, _) if has_events => ("event", subscription.received),
             (None, _) => ("message", subscription.received),
@@ -279,7 +279,7 @@ impl Client<'_> {
                 .map(drop)
                 .ok_or_else(stray),
             ("ahead", Some(body)) => {
-                subscription.has_told_ahead = true;
+                subscription.has_sent_ahead = true;
                 world.read_disks()?;
                 let (starts, floors) =
                     (subscription.starts.clone(), subscription.bounds.floors.clone());
@@ -292,7 +292,7 @@ impl Client<'_> {
                 self.handle_end_frame(kind, &String::from_utf8_lossy(text))
             }
             ("event" | "message", Some(body)) => {
-                let SubscriptionKind::Frames(_, wanted) = &subscription.form else {
+                let SubscriptionKind::Frames(_, wanted) = &subscription.kind else {
                     return Err(stray());
                 };
                 let is_map = matches!(body, Value::Map(_));
@@ -352,7 +352,7 @@ impl Client<'_> {
         ensure(is_right, "message", || short_debug(frame))?;
         if subscription.repeats.is_empty() {
             subscription.check_delivery(self.world, &seen, permitted)?;
-            let channels = subscription.form.matching_channels(&seen).unwrap_or_default();
+            let channels = subscription.kind.matching_channels(&seen).unwrap_or_default();
             subscription.repeats = channels.into_iter().map(|it| (it, seen.id)).collect();
         }
         let expected = subscription.repeats.pop_front();

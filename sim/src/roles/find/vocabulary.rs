@@ -31,7 +31,7 @@ pub(super) struct KeyGroup {
 #[derive(Debug)]
 pub(super) struct Vocabulary<'a> {
     pub(super) env: &'a ActorEnv,
-    pub(super) topics: Vec<KeyGroup>,
+    pub(super) key_groups: Vec<KeyGroup>,
 }
 
 pub(super) fn stream_id(name: &str) -> StreamId {
@@ -58,15 +58,15 @@ impl<'a> Vocabulary<'a> {
             let name = format!("t{number}");
             topic(Some(name.clone()), &name, keys::default_key(env.spec(), &name))
         });
-        let mut topics: Vec<KeyGroup> = named.by_ref().take(2).collect();
-        let first = topics.first().map(|it| it.partition);
-        topics.extend(named.find(|it| Some(it.partition) == first));
-        topics.push(topic(None, "home", world.keyspace.key_at(0).key));
-        Self { env, topics }
+        let mut key_groups: Vec<KeyGroup> = named.by_ref().take(2).collect();
+        let first = key_groups.first().map(|it| it.partition);
+        key_groups.extend(named.find(|it| Some(it.partition) == first));
+        key_groups.push(topic(None, "home", world.keyspace.key_at(0).key));
+        Self { env, key_groups }
     }
 
     pub(super) fn random_key_group(&self, rng: &mut Prng) -> &KeyGroup {
-        rng.pick(&self.topics).expect("there are topics")
+        rng.pick(&self.key_groups).expect("there are topics")
     }
 
     pub(super) fn maps_to_key(&self, topic: &KeyGroup, stream: &str) -> bool {

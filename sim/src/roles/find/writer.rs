@@ -48,7 +48,7 @@ struct Write {
 /// A unique tag, event name or stream that concurrent writes compete for. Only the first write may store it.
 #[derive(Debug, Clone, Copy)]
 struct ContestedValue<'a> {
-    topic: &'a KeyGroup,
+    key_group: &'a KeyGroup,
     kind: u64,
     number: u64,
 }
@@ -73,27 +73,31 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) async fn race_writes(&self, rng: &mut Prng) -> CheckResult {
-        let topic = self.words.random_key_group(rng);
-        let prize = ContestedValue { topic, kind: rng.below(4), number: self.next_serial() };
+        let key_group = self.words.random_key_group(rng);
+        let prize = ContestedValue { key_group, kind: rng.below(4), number: self.next_serial() };
         let pipelines = (0..rng.between(1, 3)).map(|_| self.send(prize, Prng::new(rng.next_u64())));
         futures_util::future::try_join_all(pipelines).await.map(drop)
     }
 
     /// Checks that a healthy cluster decides a conditional write through `machine`. Any single write may get a
     /// temporary error, so the other checks would accept a node that never stores one.
-    pub(super) async fn require_decision(&self, machine: usize, rng: &mut Prng) -> CheckResult {
+    pub(super) async fn require_write_decided(
+        &self,
+        machine: usize,
+        rng: &mut Prng,
+    ) -> CheckResult {
         let (env, since_ms) = (self.words.env, self.words.env.healthy_since_ms());
         let mut errors = Vec::new();
         while errors.len() <= TEMPORARY_ERRORS_MAX {
             let Some(mut link) = env.connect(machine).await else { return Ok(()) };
-            let topic = self.words.random_key_group(rng);
-            let mut event = self.random_event(topic, rng);
-            let selector = ContestedValue { topic, kind: 2, number: self.next_serial() }
-                .claim(topic, &mut event);
+            let key_group = self.words.random_key_group(rng);
+            let mut event = self.random_event(key_group, rng);
+            let selector = ContestedValue { key_group, kind: 2, number: self.next_serial() }
+                .claim(key_group, &mut event);
             let conditions = vec![Condition::Absent { selector, from: 0 }];
-            let key = self.words.random_key_form(topic, rng);
+            let key = self.words.random_key_form(key_group, rng);
             let request = EWrite::new(None, Some(key), conditions, vec![event]);
-            let write = self.register(request, topic.key, false);
+            let write = self.register(request, key_group.key, false);
             self.writes.borrow_mut().push(write.clone());
             match self.send_pipeline(&mut link, since_ms, vec![self.begin_attempt(write)]).await? {
                 Some(Value::Error {
@@ -206,7 +210,8 @@ impl<'a> Writer<'a> {
     }
 
     fn random_write(&self, prize: ContestedValue<'_>, rng: &mut Prng) -> Write {
-        let topic = if rng.chance(2, 3) { prize.topic } else { self.words.random_key_group(rng) };
+        let topic =
+            if rng.chance(2, 3) { prize.key_group } else { self.words.random_key_group(rng) };
         let mut events: Vec<_> =
             (0..rng.between(1, 3)).map(|_| self.random_event(topic, rng)).collect();
         let count = pick(rng, &[0, 0, 1, 1, 2]);

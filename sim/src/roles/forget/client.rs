@@ -48,7 +48,7 @@ pub(super) struct RoleState<'a> {
 }
 
 pub(super) struct Client<'a> {
-    pub(super) app: &'a RoleState<'a>,
+    pub(super) state: &'a RoleState<'a>,
     pub(super) env: &'a ActorEnv,
     pub(super) world: &'a Oracle,
     pub(super) link: Option<Link>,
@@ -129,8 +129,14 @@ impl Stream {
 }
 
 impl<'a> Client<'a> {
-    pub(super) fn new(app: &'a RoleState<'a>) -> Self {
-        Self { app, env: app.env, world: &app.env.ctx.world, link: None, last_error: String::new() }
+    pub(super) fn new(state: &'a RoleState<'a>) -> Self {
+        Self {
+            state,
+            env: state.env,
+            world: &state.env.ctx.world,
+            link: None,
+            last_error: String::new(),
+        }
     }
 
     /// Keeps the connection or connects to a random member. Returns whether the client is connected.
@@ -138,7 +144,7 @@ impl<'a> Client<'a> {
         if !self.is_connected() || rng.chance(1, 3) {
             self.link = self.env.connect_any(rng).await;
         }
-        self.app.sync_era();
+        self.state.sync_era();
         self.is_connected()
     }
 

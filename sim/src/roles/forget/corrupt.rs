@@ -57,7 +57,7 @@ impl RetentionTest {
         self.server.host.overwrite(&path, offset, b"ROTTEN");
 
         let (limit, kept) = pick(rng, &[("AGE 1", 0), ("COUNT 1", 1)]);
-        self.server.ask(&format!("ERETAIN SET t {limit}")).await?;
+        self.server.request(&format!("ERETAIN SET t {limit}")).await?;
         // Trimming must stop before a corrupt transaction if that transaction also has an event of the stream `kept`,
         // which the retention rule does not cover.
         let least_first = |(stream, len): (&&'static str, &u64)| match *stream {
@@ -76,11 +76,11 @@ impl RetentionTest {
             sleep_ms(POLL_MS).await;
         }
         sleep_ms(3 * POLL_MS).await;
-        self.server.ask("ERETAIN DELETE t").await?;
+        self.server.request("ERETAIN DELETE t").await?;
 
         self.server.host.overwrite(&path, offset, MARKER);
         for stream in STREAMS {
-            let reply = self.server.ask(&format!("ESCAN {stream} - + {KEY}")).await?;
+            let reply = self.server.request(&format!("ESCAN {stream} - + {KEY}")).await?;
             let visible =
                 field(&reply, "events").items().map_err(parse_violation(&reply))?.len() as u64;
             let wanted = self.lens.get(stream).zip(expected.get(stream)).map(|(len, it)| len - it);
@@ -124,11 +124,11 @@ impl RetentionTest {
             line += &format!(" EVENT {stream} E PAYLOAD {payload}");
             *self.lens.entry(stream).or_default() += 1;
         }
-        self.server.ask(&line).await.map(drop)
+        self.server.request(&line).await.map(drop)
     }
 
     async fn trimmed_count(&mut self) -> CheckResult<u64> {
-        let reply = self.server.ask("INFO persistence").await?;
+        let reply = self.server.request("INFO persistence").await?;
         info_value(&reply, "trimmed_events:")
             .ok_or_else(|| scratch_violation("INFO lacks trimmed_events"))
     }

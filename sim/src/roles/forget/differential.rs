@@ -233,7 +233,7 @@ impl TwinServer {
                 self.host
                     .crash_at(point, pick(&mut self.rng, &[CrashKind::Kill, CrashKind::Power]));
             }
-            let reply = self.host.until_crash(client.ask(line)).await;
+            let reply = self.host.until_crash(client.request(line)).await;
             self.host.clear_faults();
             self.paths.extend(self.host.files().into_iter().map(|it| it.0));
             self.record.schedule.push((self.host.sim_time(), self.host.disk_op_count()));
@@ -255,7 +255,7 @@ impl TwinServer {
         let config = load_config(&self.settings)?;
         let server = Server::start(io.clone(), config).await.map_err(scratch_violation)?;
         let mut client = Client::connect(&io).await?;
-        client.ask("HELLO 3").await?;
+        client.request("HELLO 3").await?;
         Ok((server, client))
     }
 

@@ -89,7 +89,7 @@ impl Client<'_> {
         check_audit(&disk_log.removals, &records)?;
         let listed: BTreeSet<_> = records.iter().map(position).collect();
         let window = disk_log.removals.window_since(&floors);
-        let events = self.app.streams.iter().flat_map(|it| it.stored_events(self.world));
+        let events = self.state.streams.iter().flat_map(|it| it.stored_events(self.world));
         let mut unlisted = events.map(|it| it.position()).filter(|at| !listed.contains(at));
         let missing = unlisted.find(|at| !window.allows(*at, |it| !it.is_erased));
         require(missing.is_none(), "erased", "list", || format!("the list lacks {missing:?}"))

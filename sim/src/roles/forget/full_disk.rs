@@ -21,7 +21,7 @@ pub(super) async fn check(like: &SimHost, seed: u64) -> CheckResult {
 }
 
 async fn run(server: &mut ScratchServer, rng: &mut Prng) -> CheckResult {
-    server.ask("EAPPEND customer Moved PAYLOAD somewhere").await?;
+    server.request("EAPPEND customer Moved PAYLOAD somewhere").await?;
     let free_bytes = RESERVE_BYTES + rng.between(800_000, 1_200_000);
     server.host.inject(Fault::Fill { free_bytes });
     let append = format!("EAPPEND sensor E PAYLOAD {}", "x".repeat(pick(rng, &[9_000, 25_000])));
@@ -33,7 +33,7 @@ async fn run(server: &mut ScratchServer, rng: &mut Prng) -> CheckResult {
         format!("appends have left {left_bytes} bytes of the reserve")
     })?;
     for line in ["EERASE STREAM customer", "ETRIM customer BEFORE 1", "ERETAIN SET sensor AGE 1"] {
-        server.ask(line).await?;
+        server.request(line).await?;
     }
     let deadline_ms = now_ms() + TIMEOUT_MS;
     while !try_append(server, &append).await? {
@@ -47,7 +47,7 @@ async fn run(server: &mut ScratchServer, rng: &mut Prng) -> CheckResult {
 
 /// Sends an append, which must succeed unless the disk is full.
 async fn try_append(server: &mut ScratchServer, append: &str) -> CheckResult<bool> {
-    match server.client.ask(append).await? {
+    match server.client.request(append).await? {
         Value::Error { code: ErrorCode::MisConf, .. } => Ok(false),
         Value::Error { code, text } => {
             Err(scratch_violation(format!("an append got {code} {text}")))

@@ -30,11 +30,11 @@ impl Client<'_> {
     /// Removes or restores events, and reads their stream through another connection right after the reply.
     pub(super) async fn remove_and_read(&mut self, action: Action, rng: &mut Prng) -> CheckResult {
         let stream = if action == Action::Erase {
-            self.app.random_stream(rng)
+            self.state.random_stream(rng)
         } else {
-            self.app.stream_without_rule(rng)
+            self.state.stream_without_rule(rng)
         };
-        let (events, mut witness) = (stream.committed_events(self.world), Client::new(self.app));
+        let (events, mut witness) = (stream.committed_events(self.world), Client::new(self.state));
         let (end, mut details) = (events.len() as u64, Prng::new(rng.next_u64()));
         if events.is_empty() {
             return Ok(());
@@ -53,7 +53,7 @@ impl Client<'_> {
                 }
                 Action::Erase => {
                     let mut targets = vec![pick(rng, &events), pick(rng, &events)];
-                    let others = self.app.random_stream(rng).committed_events(self.world);
+                    let others = self.state.random_stream(rng).committed_events(self.world);
                     targets.extend(rng.pick(&others).cloned());
                     // Also erase an event whose payload has many consecutive zeros, which makes the store XOR-mask its
                     // frame. This tests that redaction keeps the mask even though the replacement bytes need none.
@@ -79,7 +79,8 @@ impl Client<'_> {
     }
 
     pub(super) async fn race_compaction(&mut self, rng: &mut Prng) -> CheckResult {
-        let ([large, _, small, ..], Some(link)) = (self.app.streams.as_slice(), &self.link) else {
+        let ([large, _, small, ..], Some(link)) = (self.state.streams.as_slice(), &self.link)
+        else {
             return Ok(());
         };
         let host = &self.env.fleet().machine(link.machine).host;
@@ -170,7 +171,7 @@ impl Client<'_> {
             line += &format!(" PARTITION_KEY {}", Uuid::from_u128(key));
         }
         line += pick(rng, &["", " REASON ticket-17"]);
-        self.app.files.borrow_mut().remember_names(self.env);
+        self.state.files.borrow_mut().remember_names(self.env);
         let (sent_ms, healthy_ms) = (now_ms(), self.env.healthy_since_ms());
         let Some(reply) = self.send_removal(&line, permit).await? else { return Ok(None) };
         let outcome = Erased::read(&reply).map_err(parse_violation(&reply))?;
@@ -201,7 +202,7 @@ impl Client<'_> {
         self.env.ctx.count("forget: erasures");
         if pending == 0 {
             self.env.ctx.count("forget: purges");
-            self.app.files.borrow_mut().check_purged(self.env, &covered)?;
+            self.state.files.borrow_mut().check_purged(self.env, &covered)?;
         }
         Ok(Some(pending))
     }

@@ -51,7 +51,7 @@ impl Client<'_> {
         if self.env.spec().grace_ms() < DAY_MS {
             self.wait_for_goal(Goal::Final, rng).await?;
         }
-        for stream in &self.app.streams {
+        for stream in &self.state.streams {
             self.connect(rng).await;
             self.read_from_start(stream).await?;
         }
@@ -91,7 +91,7 @@ impl Client<'_> {
 
     fn events_where(&self, holds: impl Fn(EventState) -> bool) -> Vec<SeenEvent> {
         let disk_log = self.world.disk_log.borrow();
-        let events = self.app.streams.iter().flat_map(|it| it.stored_events(self.world));
+        let events = self.state.streams.iter().flat_map(|it| it.stored_events(self.world));
         events.filter(|it| holds(disk_log.removals.state(it.position(), u64::MAX))).collect()
     }
 
@@ -126,7 +126,7 @@ impl Client<'_> {
     /// Deletes all retention rules, because the final audit needs stable data. Returns whether all are gone.
     async fn delete_rules(&mut self) -> CheckResult<bool> {
         for rule in rules::all_rules() {
-            let may_exist = self.app.rules.borrow().exists(&rule) != Some(false);
+            let may_exist = self.state.rules.borrow().exists(&rule) != Some(false);
             if may_exist && !self.delete_rule(&rule, false).await? {
                 return Ok(false);
             }
@@ -141,7 +141,7 @@ impl Client<'_> {
         let expired = self.events_where(|it| it.is_final);
         let sizes: BTreeMap<_, _> = expired.iter().map(|it| (it.id, content_bytes(it))).collect();
         let is_due = sizes.values().sum::<u64>() >= least;
-        let Some(stream) = self.app.streams.first().filter(|_| is_due) else { return true };
+        let Some(stream) = self.state.streams.first().filter(|_| is_due) else { return true };
         let bucket = stream.partition % self.world.buckets;
         for machine in self.env.members().into_iter().map(|it| fleet.machine(it)) {
             let (image, mut reader) =

@@ -43,10 +43,10 @@ enum ReadKind {
 /// A read request, with the model's state at the time it was sent.
 #[derive(Debug)]
 struct Query<'a> {
-    form: ReadKind,
+    kind: ReadKind,
     stream: &'a Stream,
     /// The stream id, or `None` if the read covers the whole partition.
-    only: Option<&'a Bytes>,
+    stream_id: Option<&'a Bytes>,
     /// The event that the read looks for or starts at.
     event: SeenEvent,
     /// The positions that a scan asks for.
@@ -65,17 +65,17 @@ impl Query<'_> {
             (self.stream, self.range.start, self.count);
         let (stream, last) = (format!("{name} PARTITION_KEY {key}"), self.range.end - 1);
         let cursor = Cursor { turn: 0, next: self.cursor.clone() };
-        let scan = |rest: &str| match self.only {
+        let scan = |rest: &str| match self.stream_id {
             Some(_) => {
                 format!("ESCAN {name} {start} {last} PARTITION_KEY {key} COUNT {count}{rest}")
             }
             None => format!("EPSCAN {partition} {start} {last} COUNT {count}{rest}"),
         };
-        match self.form {
+        match self.kind {
             Scan => scan(""),
             Reversed => scan(" REV"),
             Rows => scan(" FIELDS 4 stream_version payload metadata tags"),
-            Pull if self.only.is_some() => {
+            Pull if self.stream_id.is_some() => {
                 format!("EREAD STREAMS {stream} FROM {start} COUNT {count}")
             }
             Pull => format!("EREAD PARTITIONS {partition} FROM {start} COUNT {count}"),
@@ -129,7 +129,7 @@ impl Client<'_> {
 
     fn build_query<'s>(
         &self,
-        form: ReadKind,
+        kind: ReadKind,
         stream: &'s Stream,
         is_stream: bool,
         event: SeenEvent,
@@ -142,9 +142,9 @@ impl Client<'_> {
         };
         let cursor = (0..self.world.partitions).map(position).collect();
         let floors = self.world.acknowledged_removals();
-        let only = is_stream.then_some(&stream.id);
+        let stream_id = is_stream.then_some(&stream.id);
         let range = start..1_000_000;
-        Query { form, stream, only, event, range, count: 1_000, floors, least, cursor }
+        Query { kind, stream, stream_id, event, range, count: 1_000, floors, least, cursor }
     }
 
     async fn run_queries(&mut self, queries: &[Query<'_>]) -> CheckResult {
@@ -152,7 +152,7 @@ impl Client<'_> {
             .await;
         for query in queries {
             let Some(reply) = self.next_outcome().await? else { continue };
-            let judged = match query.form {
+            let judged = match query.kind {
                 Scan | Reversed | Rows => self.check_scan(query, &reply),
                 Pull | All | Ordered => self.check_page(query, &reply),
                 Tagged => self.check_tagged(query, &reply),
@@ -170,8 +170,8 @@ impl Client<'_> {
     }
 
     fn check_scan(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
-        let (is_reversed, partition) = (query.form == Reversed, query.stream.partition);
-        let (events, has_more) = match query.form {
+        let (is_reversed, partition) = (query.kind == Reversed, query.stream.partition);
+        let (events, has_more) = match query.kind {
             Rows => {
                 match_rows(&query.stream.stored_events(self.world), reply).ok_or_else(|| {
                     Violation::new("erased", "rows", format!("{:.400}", format!("{reply:?}")))
@@ -179,21 +179,21 @@ impl Client<'_> {
             }
             _ => replies::parse_scan(reply, is_reversed)?,
         };
-        if query.form != Rows {
+        if query.kind != Rows {
             events.iter().try_for_each(|it| self.world.check_event(it).map(drop))?;
         }
         let is_right = events.len() as u64 <= query.count && !(events.is_empty() && has_more);
         require_reply(is_right, "trimmed", "it", reply)?;
         let disk_log = &self.world.disk_log.borrow();
-        let ends = (query.least, disk_log.event_ids(partition, query.only).len() as u64);
+        let ends = (query.least, disk_log.event_ids(partition, query.stream_id).len() as u64);
         let trimmed = read_trimmed(reply).map_err(parse_violation(reply))?;
         let scan = ScanSummary { range: query.range.clone(), is_reversed, ends, has_more, trimmed };
-        ReadChecker { disk_log, floors: &query.floors, partition, stream: query.only }
+        ReadChecker { disk_log, floors: &query.floors, partition, stream: query.stream_id }
             .check_scan(&scan, &events)
     }
 
     fn check_page(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
-        let (events, spans, has_more): (_, Vec<_>, _) = if query.form == Pull {
+        let (events, spans, has_more): (_, Vec<_>, _) = if query.kind == Pull {
             let page = FoundEvents::read(reply).map_err(parse_violation(reply))?;
             let spans =
                 page.next.iter().map(|it| (query.stream.partition, query.range.start..it.1));
@@ -209,7 +209,7 @@ impl Client<'_> {
             spans.iter().any(|it| it.0 == query.stream.partition && it.1.end >= query.least);
         for (partition, range) in spans {
             let read =
-                ReadChecker { disk_log, floors: &query.floors, partition, stream: query.only };
+                ReadChecker { disk_log, floors: &query.floors, partition, stream: query.stream_id };
             passed +=
                 read.check_span(range, events.iter().filter(|it| it.partition == partition))?;
         }
@@ -244,9 +244,9 @@ impl Client<'_> {
     fn check_lookup(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
         let (fault, stream) = (parse_violation(reply), query.stream);
         let mut found = Vec::new();
-        if query.form == Get && *reply != Value::Null {
+        if query.kind == Get && *reply != Value::Null {
             found = self.check_events(&[TaggedEvent::read(reply).map_err(fault)?])?;
-        } else if query.form == Info {
+        } else if query.kind == Info {
             let info = StreamInfo::read(reply).map_err(fault)?;
             let place = (stream.partition, stream.name.clone());
             self.world.check_stream_info(&place, info.as_ref(), query.least)?;
@@ -255,7 +255,7 @@ impl Client<'_> {
             (self.world.disk_log.borrow(), stream.stored_events(self.world));
         let window = disk_log.removals.window_since(&query.floors);
         found.iter().try_for_each(|it| window.check(it))?;
-        let first = match query.form {
+        let first = match query.kind {
             Info => {
                 let last =
                     StreamInfo::read(reply).map_err(fault)?.map_or(0, |it| it.stream_version);

@@ -61,7 +61,7 @@ impl<'a> Client<'a> {
     pub(super) async fn change_rule(&mut self, rng: &mut Prng) -> CheckResult {
         for _ in 0..2 {
             let rule = pick(rng, &all_rules());
-            let exists = self.app.rules.borrow().exists(&rule).unwrap_or(rng.chance(1, 2));
+            let exists = self.state.rules.borrow().exists(&rule).unwrap_or(rng.chance(1, 2));
             match rng.below(6) {
                 _ if !self.is_connected() => {}
                 0 => self.check_dry_run(&rule).await?,
@@ -73,16 +73,16 @@ impl<'a> Client<'a> {
     }
 
     pub(super) fn streams_of(&self, rule: &RetentionRule) -> Vec<&'a Stream> {
-        self.app.streams.iter().filter(|it| it.name.starts_with(&rule.prefix)).collect()
+        self.state.streams.iter().filter(|it| it.name.starts_with(&rule.prefix)).collect()
     }
 
     async fn set_rule(&mut self, rule: &RetentionRule) -> CheckResult {
-        if self.app.rules.borrow().exists(rule) != Some(true) {
+        if self.state.rules.borrow().exists(rule) != Some(true) {
             self.env.ctx.permits.borrow_mut().grant(RemovalPermit::Retain(rule.clone()));
         }
         let line = set_request(rule);
         let reply = self.request(&line).await?;
-        self.app.rules.borrow_mut().record(rule, reply.as_ref().map(|_| true));
+        self.state.rules.borrow_mut().record(rule, reply.as_ref().map(|_| true));
         let Some(reply) = reply else { return Ok(()) };
         self.env.ctx.count("forget: rules");
         require_reply(reply.text() == Ok("OK"), "retention", &line, &reply)
@@ -101,8 +101,8 @@ impl<'a> Client<'a> {
             }
             false => self.request(&line).await?,
         };
-        let existed = self.app.rules.borrow().exists(rule);
-        self.app.rules.borrow_mut().record(rule, reply.as_ref().map(|_| false));
+        let existed = self.state.rules.borrow().exists(rule);
+        self.state.rules.borrow_mut().record(rule, reply.as_ref().map(|_| false));
         let Some(reply) = reply else { return Ok(false) };
         let is_unknown = matches!(reply, Value::Error { code: ErrorCode::NotFound, .. });
         let mut is_right = reply.text() == Ok("OK") || (is_unknown && existed != Some(true));
@@ -184,7 +184,7 @@ impl<'a> Client<'a> {
     pub(super) async fn list_rules(&mut self) -> CheckResult<Option<Vec<ListedRule>>> {
         let Some(reply) = self.request("ERETAIN LIST").await? else { return Ok(None) };
         let listed = ListedRule::read_all(&reply).map_err(parse_violation(&reply))?;
-        let rules = self.app.rules.borrow();
+        let rules = self.state.rules.borrow();
         let is_listed = |rule: &RetentionRule| listed.iter().any(|it| it.rule == *rule);
         let is_right = all_rules()
             .iter()

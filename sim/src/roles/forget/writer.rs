@@ -31,7 +31,7 @@ pub(super) struct Write {
     op: OpId,
     request: Vec<Bytes>,
     /// If set, the write is conditional: it may succeed only if this earlier event's unique tag is no longer visible.
-    rival: Option<SeenEvent>,
+    tag_owner: Option<SeenEvent>,
 }
 
 pub(super) fn tag_of(id: u128) -> String {
@@ -40,10 +40,10 @@ pub(super) fn tag_of(id: u128) -> String {
 
 impl Client<'_> {
     pub(super) async fn write(&mut self, rng: &mut Prng) -> CheckResult {
-        let mut writes = Vec::from_iter(rng.pick(&self.app.writes.borrow()).cloned());
+        let mut writes = Vec::from_iter(rng.pick(&self.state.writes.borrow()).cloned());
         for _ in 0..2 {
-            let (first, mut events) = (self.app.random_stream(rng), Vec::new());
-            let others: Vec<_> = (0..rng.below(5)).map(|_| self.app.random_stream(rng)).collect();
+            let (first, mut events) = (self.state.random_stream(rng), Vec::new());
+            let others: Vec<_> = (0..rng.below(5)).map(|_| self.state.random_stream(rng)).collect();
             for stream in [first].into_iter().chain(others).filter(|it| it.key == first.key) {
                 let len = pick(rng, &[0, 2, 24, 24, 61, 1_300, 1_300]);
                 events.push(self.new_event(stream, len, rng));
@@ -58,7 +58,7 @@ impl Client<'_> {
     /// Appends half a segment of large events to the first stream. Each transaction also has a small event for another
     /// stream.
     pub(super) async fn fill_segment(&mut self, rng: &mut Prng) -> CheckResult {
-        let [large, _, small, ..] = self.app.streams.as_slice() else { return Ok(()) };
+        let [large, _, small, ..] = self.state.streams.as_slice() else { return Ok(()) };
         for _ in 0..2 {
             let writes = [0; 2].map(|_| {
                 let events = [(large, 8_500), (small, NEIGHBOUR_BYTES), (large, 8_500)];
@@ -88,7 +88,7 @@ impl Client<'_> {
     }
 
     fn new_event(&self, stream: &Stream, len: usize, rng: &mut Prng) -> SubmittedEvent {
-        let serial = self.app.serial.replace(self.app.serial.get() + 1);
+        let serial = self.state.serial.replace(self.state.serial.get() + 1);
         let id = Uuid::from_u64_pair(rng.next_u64(), (rng.next_u64() << 16) | u64::from(serial))
             .as_u128();
         self.new_event_with_id(id, stream, len, rng)
@@ -123,11 +123,13 @@ impl Client<'_> {
         &self,
         stream: &Stream,
         events: Vec<SubmittedEvent>,
-        rival: Option<SeenEvent>,
+        tag_owner: Option<SeenEvent>,
     ) -> Write {
         let mut request = split_args(&format!("EWRITE * PARTITION_KEY {}", stream.key));
         request.extend(
-            rival.iter().flat_map(|it| split_args(&format!("CHECK TAG {} FROM 0", tag_of(it.id)))),
+            tag_owner
+                .iter()
+                .flat_map(|it| split_args(&format!("CHECK TAG {} FROM 0", tag_of(it.id)))),
         );
         for SubmittedEvent { id, stream, name, timestamp_ns, payload, metadata, tags, .. } in
             &events
@@ -143,8 +145,9 @@ impl Client<'_> {
         }
         let submission =
             Submission { partition: stream.partition, partition_key: stream.key.as_u128(), events };
-        let write = Write { op: self.world.ledger.borrow_mut().submit(submission), request, rival };
-        self.app.writes.borrow_mut().extend(write.rival.is_none().then(|| write.clone()));
+        let write =
+            Write { op: self.world.ledger.borrow_mut().submit(submission), request, tag_owner };
+        self.state.writes.borrow_mut().extend(write.tag_owner.is_none().then(|| write.clone()));
         write
     }
 
@@ -174,7 +177,7 @@ impl Client<'_> {
         floors: &RemovalCounts,
         reply: &Value,
     ) -> CheckResult {
-        let (world, rival) = (self.world, write.rival.as_ref().map(SeenEvent::position));
+        let (world, rival) = (self.world, write.tag_owner.as_ref().map(SeenEvent::position));
         world.read_disks()?;
         let (may_be_free, may_be_taken) = rival.map_or((true, false), |at| {
             let disk_log = world.disk_log.borrow();

@@ -22,7 +22,7 @@ pub(super) struct Client<'a> {
     /// it redelivers a batch.
     pub(super) count: usize,
     /// A batch that the worker has neither acknowledged nor released.
-    pub(super) kept: Option<Batch>,
+    pub(super) held_batch: Option<Batch>,
     /// The last error that was tolerated as the result of an injected fault.
     pub(super) last_error: String,
     /// The era (number of restores and recoveries so far) when the current step began. The step stops sending requests
@@ -34,14 +34,14 @@ impl<'a> Client<'a> {
     pub(super) fn new(group: &'a Group<'a>, count: usize) -> Self {
         let (env, consumer) = (group.env, group.new_consumer());
         let last_error = String::new();
-        Self { env, group, link: None, consumer, count, kept: None, last_error, era: 0 }
+        Self { env, group, link: None, consumer, count, held_batch: None, last_error, era: 0 }
     }
 
     /// Begins a step: connects, and creates the group if necessary. Returns whether the group exists.
     pub(super) async fn ensure_group(&mut self, rng: &mut Prng) -> CheckResult<bool> {
         let era = self.group.sync_era();
         if std::mem::replace(&mut self.era, era) != era {
-            self.kept = None;
+            self.held_batch = None;
         }
         if rng.chance(1, 5) {
             self.link = None;

@@ -27,7 +27,7 @@ impl Client<'_> {
             options = WHOLE;
         }
         let batch = self.read_batch(options).await?;
-        if let Some(old) = self.kept.take() {
+        if let Some(old) = self.held_batch.take() {
             self.finish_batch("ACK", &old, old.next, rng).await?;
         }
         let Some(batch) = batch else { return Ok(()) };
@@ -36,7 +36,7 @@ impl Client<'_> {
             0 => return self.finish_batch("RELEASE", &batch, event.sequence, rng).await.map(drop),
             1..3 => return self.park(&batch, &event, rng).await,
             3 => {
-                self.kept = Some(batch);
+                self.held_batch = Some(batch);
                 return Ok(());
             }
             4 => sleep_ms(lease_ms + rng.below(600)).await,

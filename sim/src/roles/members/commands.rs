@@ -20,7 +20,7 @@ const STEADY_MS: u64 = 6_000;
 
 /// How long the leaders of a fault-free cluster need to learn of `ECLUSTER MOVES PAUSE` and finish their in-flight
 /// membership changes.
-const PAUSE_SPREADS_MS: u64 = 2_000;
+const PAUSE_DELAY_MS: u64 = 2_000;
 
 impl TargetState {
     fn request_line(self, node: usize) -> String {
@@ -38,12 +38,15 @@ impl TargetState {
 fn is_stable(operator: &Operator<'_>, since_ms: u64) -> bool {
     let (fleet, env) = (operator.env.fleet(), operator.env);
     let since = fleet.fault_free_since_ms().map(|it| it.max(fleet.client_cut_until_ms(env.number)));
-    let is_sound = fleet.machines.iter().all(|machine| !machine.has_rot.get());
+    let is_sound = fleet.machines.iter().all(|machine| !machine.has_bit_rot.get());
     is_sound && since.is_some_and(|it| it + STEADY_MS <= since_ms)
 }
 
 /// Sends membership commands concurrently, skipping any that conflict with another or with an unanswered command.
-pub(super) async fn issue(operator: &mut Operator<'_>, orders: &[NodeCommand]) -> CheckResult {
+pub(super) async fn send_compatible(
+    operator: &mut Operator<'_>,
+    orders: &[NodeCommand],
+) -> CheckResult {
     let (fleet, mut chosen) = (operator.env.fleet(), Vec::new());
     for order in orders {
         let machine = fleet.member(order.node.into());
@@ -68,7 +71,7 @@ pub(super) async fn send(
         lines.push((*via, verb.request_line(operator.node_number(*machine).await?)));
     }
     let is_safe = match orders {
-        [(machine, verb, via)] => is_safe(operator, *machine, *verb, *via).await,
+        [(machine, verb, via)] => leaves_enough_nodes(operator, *machine, *verb, *via).await,
         _ => None,
     };
     let leaving = || orders.iter().filter(|it| it.1 == TargetState::Remove).map(|it| it.0);
@@ -98,14 +101,14 @@ fn record_outcome(
             require(is_safe != Some(false), "members", "unsafe-order", || {
                 format!("{line} was acknowledged although too few nodes remain")
             })?;
-            wish.verb = verb;
+            wish.target = verb;
         }
         // Another attempt has removed the node already.
         Some(text) if verb == TargetState::Remove && text.contains("does not exist") => {
-            wish.verb = verb
+            wish.target = verb
         }
         // The removal finished before it could be cancelled.
-        Some(text) if wish.verb == TargetState::Remove && text.contains("does not exist") => {}
+        Some(text) if wish.target == TargetState::Remove && text.contains("does not exist") => {}
         Some(text) => {
             let is_explained = text.contains("nodes would remain") && verb != TargetState::Keep;
             let is_justified = is_explained && is_safe != Some(true);
@@ -115,7 +118,8 @@ fn record_outcome(
     wish.in_doubt = wish.in_doubt.or(is_in_doubt.then_some(verb));
     // Decide from `wish`, which reflects all replies so far, and not from this reply alone. Of two concurrent commands
     // to remove a node, one may be rejected and the other acknowledged.
-    let is_leaving = wish.verb == TargetState::Remove || wish.in_doubt == Some(TargetState::Remove);
+    let is_leaving =
+        wish.target == TargetState::Remove || wish.in_doubt == Some(TargetState::Remove);
     if operator.dead != Some(machine) {
         let standing = if is_leaving { MemberStatus::Changing } else { MemberStatus::Member };
         operator.env.fleet().machine(machine).status.set(standing);
@@ -125,7 +129,7 @@ fn record_outcome(
 
 /// Returns whether applying `verb` to `machine` leaves enough active nodes, or `None` if the number of active nodes is
 /// uncertain.
-async fn is_safe(
+async fn leaves_enough_nodes(
     operator: &Operator<'_>,
     machine: usize,
     verb: TargetState,
@@ -190,9 +194,9 @@ pub(super) async fn test_paused_moves(
     operator.begin_changes().await?;
     let (began_ms, was_in_doubt) = (now_ms(), operator.may_pause);
     set_paused(operator, order.via, "PAUSE").await?;
-    sleep_ms(PAUSE_SPREADS_MS).await;
+    sleep_ms(PAUSE_DELAY_MS).await;
     let before = replica_ids(operator)?;
-    issue(operator, &[order]).await?;
+    send_compatible(operator, &[order]).await?;
     sleep_ms(for_ms).await;
     let after = replica_ids(operator)?;
     let status = operator.request(operator.env.fleet().member(0), "ECLUSTER STATUS").await;

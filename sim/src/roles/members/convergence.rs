@@ -12,7 +12,7 @@ use crate::roles::reply;
 use crate::violation::{CheckResult, Violation, require};
 use crate::workload::context::{now_ms, sleep_ms};
 
-const SETTLES_WITHIN_MS: u64 = 60_000;
+const CONVERGENCE_MS: u64 = 60_000;
 
 /// Once the faults have ended, an unanswered membership command takes effect or times out within this time.
 const IN_DOUBT_MS: u64 = 11_000;
@@ -29,7 +29,7 @@ pub(super) async fn run(operator: &mut Operator<'_>) -> CheckResult {
     for machine in fleet.with_status(MemberStatus::Member) {
         operator.node_number(machine).await?;
     }
-    let until_ms = now_ms() + SETTLES_WITHIN_MS;
+    let until_ms = now_ms() + CONVERGENCE_MS;
     while let Err(difference) = compare_cluster(operator).await {
         if now_ms() > until_ms {
             return Err(difference);
@@ -37,7 +37,7 @@ pub(super) async fn run(operator: &mut Operator<'_>) -> CheckResult {
         sleep_ms(500).await;
     }
     let removed: Vec<_> =
-        operator.requested.extract_if(.., |_, it| it.verb == TargetState::Remove).collect();
+        operator.requested.extract_if(.., |_, it| it.target == TargetState::Remove).collect();
     for (machine, _) in removed {
         operator.dead.take_if(|dead| *dead == machine);
         joins::reset_to_spare(operator, machine).await;
@@ -57,7 +57,7 @@ fn is_short_of_nodes(operator: &Operator<'_>) -> bool {
 /// Cancels the removals that may wait forever, because no healthy voter leaves a bucket that has a dead one.
 async fn cancel_stuck_removals(operator: &mut Operator<'_>) -> CheckResult {
     for (machine, wish) in operator.requested.clone() {
-        if wish.verb == TargetState::Remove && is_short_of_nodes(operator) {
+        if wish.target == TargetState::Remove && is_short_of_nodes(operator) {
             commands::send(operator, &[(machine, TargetState::Keep, 0)]).await?;
         }
     }
@@ -78,7 +78,7 @@ async fn resend_unanswered(operator: &mut Operator<'_>) -> CheckResult {
             commands::send(operator, &[order]).await?;
             let wish = operator.requested.entry(order.0).or_default();
             wish.in_doubt = None;
-            if wish.verb != TargetState::Remove && operator.dead != Some(order.0) {
+            if wish.target != TargetState::Remove && operator.dead != Some(order.0) {
                 operator.env.fleet().machine(order.0).status.set(MemberStatus::Member);
             }
         }
@@ -92,7 +92,7 @@ async fn resend_unanswered(operator: &mut Operator<'_>) -> CheckResult {
 async fn compare_cluster(operator: &Operator<'_>) -> CheckResult {
     let fleet = operator.env.fleet();
     let verb =
-        |machine: &usize| operator.requested.get(machine).map_or(TargetState::Keep, |it| it.verb);
+        |machine: &usize| operator.requested.get(machine).map_or(TargetState::Keep, |it| it.target);
     let mut states = NodeStates::new();
     for (machine, number) in &operator.numbers {
         let exits = fleet.machine(*machine).exits.borrow();

@@ -17,10 +17,10 @@ use crate::violation::{CheckResult, Violation, require};
 use crate::workload::context::{now_ms, sleep_ms};
 
 /// How long a server is left running on an outdated directory.
-const REFUSED_FOR_MS: u64 = 3_000;
+const OUTDATED_RUN_MS: u64 = 3_000;
 
 /// How long a node may take to find that its log has diverged.
-const COMPARED_WITHIN_MS: u64 = 5_000;
+const DIVERGENCE_TIMEOUT_MS: u64 = 5_000;
 
 /// The id of the first event that only the diverged replica has.
 const FORKED_ID: u128 = 0xf0f0_0000_0000_4000_8000_0000_0000_0000;
@@ -114,7 +114,7 @@ pub(super) async fn start_on_copy(
 pub(super) async fn run_outdated_copy(operator: &mut Operator<'_>, spare: usize) -> CheckResult {
     operator.begin_changes().await?;
     operator.env.fleet().machine(spare).start();
-    let until_ms = now_ms() + REFUSED_FOR_MS;
+    let until_ms = now_ms() + OUTDATED_RUN_MS;
     while now_ms() < until_ms {
         sleep_ms(RETRY_MS).await;
         require_no_stale_read(operator, spare).await?;
@@ -142,7 +142,7 @@ pub(super) async fn test_divergence(
     key: u32,
 ) -> CheckResult {
     let (fleet, world) = (operator.env.fleet(), &operator.env.ctx.world);
-    let is_kept = operator.requested.values().all(|wish| wish.verb == TargetState::Keep);
+    let is_kept = operator.requested.values().all(|wish| wish.target == TargetState::Keep);
     let is_three = fleet.with_status(MemberStatus::Member).len() == 3 && fleet.factor.get() == 3;
     if !is_three || !is_kept || operator.dead.is_some() || world.trouble == FaultClass::Rot {
         return Ok(());
@@ -165,7 +165,7 @@ pub(super) async fn test_divergence(
     install_files(fleet.machine(rolled_back), &before);
     [away, rolled_back].into_iter().for_each(|it| fleet.machine(it).start());
     wait_for_leaders(operator, away).await?;
-    world.disks.with_members(|it| (it.unsound, it.undisturbed) = (Some(number), None));
+    world.disks.with_members(|it| (it.faulty, it.undisturbed) = (Some(number), None));
     world.disks.set_frozen(false);
     append(operator, away, key).await?;
     fleet.machine(forked).start();
@@ -175,7 +175,7 @@ pub(super) async fn test_divergence(
     };
     // Wait for the diverged log to be set aside, because the cluster already looks settled while the node is still
     // comparing logs with the leader.
-    let until_ms = now_ms() + COMPARED_WITHIN_MS;
+    let until_ms = now_ms() + DIVERGENCE_TIMEOUT_MS;
     while now_ms() < until_ms && !fleet.machine(forked).host.files().iter().any(is_set_aside) {
         require_fork_hidden(operator, forked, key).await?;
     }

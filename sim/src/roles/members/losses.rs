@@ -24,14 +24,14 @@ async fn stop_victim(operator: &mut Operator<'_>, node: u8) -> CheckResult<Optio
     let (fleet, world) = (operator.env.fleet(), &operator.env.ctx.world);
     let machine = fleet.member(node.into());
     let mut requested = operator.requested.values();
-    let do_all_stay = requested.all(|it| it.verb != TargetState::Remove && it.in_doubt.is_none());
+    let do_all_stay = requested.all(|it| it.target != TargetState::Remove && it.in_doubt.is_none());
     let is_fragile = world.trouble == FaultClass::Rot || fleet.factor.get() < 3;
     if is_fragile || !do_all_stay || operator.dead.is_some() {
         return Ok(None);
     }
     let number = operator.node_number(machine).await?;
     operator.begin_changes().await?;
-    let is_bearable = || world.disks.with_members(|it| it.unsound.is_none() && it.is_redundant());
+    let is_bearable = || world.disks.with_members(|it| it.faulty.is_none() && it.is_redundant());
     let until_ms = now_ms() + REDUNDANT_WITHIN_MS;
     while is_bearable() != Some(true) {
         if now_ms() > until_ms {
@@ -45,7 +45,7 @@ async fn stop_victim(operator: &mut Operator<'_>, node: u8) -> CheckResult<Optio
         fleet.machine(machine).start();
         return Ok(None);
     }
-    world.disks.with_members(|it| (it.unsound, it.undisturbed) = (Some(number), None));
+    world.disks.with_members(|it| (it.faulty, it.undisturbed) = (Some(number), None));
     operator.env.trace_event("op.loss", &[("n", machine as u64 + 1)]);
     Ok(Some((machine, number)))
 }
@@ -125,7 +125,7 @@ pub(super) async fn destroy_replica(
 /// Permanently powers off a member, provided that enough members remain for the replication factor.
 pub(super) async fn destroy_machine(operator: &mut Operator<'_>, node: u8, via: u8) -> CheckResult {
     let fleet = operator.env.fleet();
-    let is_kept = operator.requested.values().all(|wish| wish.verb == TargetState::Keep);
+    let is_kept = operator.requested.values().all(|wish| wish.target == TargetState::Keep);
     if !is_kept || fleet.with_status(MemberStatus::Member).len() <= fleet.factor.get().into() {
         return Ok(());
     }
@@ -141,7 +141,7 @@ pub(super) async fn destroy_machine(operator: &mut Operator<'_>, node: u8, via: 
     loop {
         commands::send(operator, &[(victim, TargetState::Remove, via)]).await?;
         fleet.machine(victim).status.set(MemberStatus::Dead);
-        if operator.requested.get(&victim).is_some_and(|wish| wish.verb == TargetState::Remove) {
+        if operator.requested.get(&victim).is_some_and(|wish| wish.target == TargetState::Remove) {
             return Ok(());
         }
         operator.wait_before_retry(began_ms, "the removal of the dead node").await?;

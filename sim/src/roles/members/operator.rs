@@ -28,7 +28,7 @@ const LOCK_TIMEOUT_MS: u64 = 5_000;
 /// The state that the operator last requested for a node.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RequestedState {
-    pub(super) verb: TargetState,
+    pub(super) target: TargetState,
     /// An unanswered command that may still take effect. No other command is sent for this node until the cluster has
     /// settled.
     pub(super) in_doubt: Option<TargetState>,
@@ -48,7 +48,7 @@ pub(super) struct Operator<'a> {
     pub(super) env: &'a ActorEnv,
     era: usize,
     /// Whether the cluster may have changed since it last settled.
-    is_unsettled: bool,
+    has_changes: bool,
     /// The node number of each machine, as far as it is known.
     pub(super) numbers: BTreeMap<usize, usize>,
     /// The requested state of each machine. The default is `Keep`.
@@ -70,7 +70,7 @@ impl<'a> Operator<'a> {
         Self {
             env,
             era: env.ctx.era(),
-            is_unsettled: false,
+            has_changes: false,
             numbers: BTreeMap::new(),
             requested: BTreeMap::new(),
             dead: None,
@@ -107,9 +107,9 @@ impl<'a> Operator<'a> {
             sleep_ms(RETRY_MS).await;
         }
         self.sync_era();
-        if self.is_unsettled {
+        if self.has_changes {
             convergence::run(self).await?;
-            self.is_unsettled = false;
+            self.has_changes = false;
             self.env.fleet().set_changing(false);
         }
         Ok(())
@@ -131,7 +131,7 @@ impl<'a> Operator<'a> {
     }
 
     pub(super) fn is_kept(&self, machine: usize) -> bool {
-        self.requested.get(&machine).is_none_or(|it| it.verb == TargetState::Keep)
+        self.requested.get(&machine).is_none_or(|it| it.target == TargetState::Keep)
     }
 
     pub(super) fn kept_members(&self) -> Vec<usize> {
@@ -154,7 +154,7 @@ impl<'a> Operator<'a> {
                 None => self.wait_before_retry(began_ms, "the first start of the cluster").await?,
             }
         }
-        let rotten = fleet.machines.iter().position(|machine| machine.has_rot.get());
+        let rotten = fleet.machines.iter().position(|machine| machine.has_bit_rot.get());
         let rotten = rotten.and_then(|machine| disks.node_on(machine));
         // Treat the run as fault-free only if this is the only role, because other roles also stop servers.
         let spec = self.env.spec();
@@ -164,11 +164,11 @@ impl<'a> Operator<'a> {
             && !self.has_killed;
         let undisturbed = is_undisturbed.then(|| fleet.factor.get().into());
         disks.with_members(|members| {
-            members.unsound = members.unsound.or(rotten);
+            members.faulty = members.faulty.or(rotten);
             members.undisturbed =
-                undisturbed.filter(|_| members.unsound.is_none() && self.dead.is_none());
+                undisturbed.filter(|_| members.faulty.is_none() && self.dead.is_none());
         });
-        self.is_unsettled = true;
+        self.has_changes = true;
         fleet.set_changing(true);
         Ok(())
     }

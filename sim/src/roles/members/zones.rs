@@ -21,7 +21,7 @@ use crate::workload::keyspace::Keyspace;
 const FAILOVER_MS: u64 = 8_000;
 
 /// How long a zone stays cut off at least. This covers the failover, and then the replacement of absent nodes.
-const LOST_MS: u64 = 12_000;
+const OUTAGE_MS: u64 = 12_000;
 
 /// The most partition keys that a run gets so that each bucket has one.
 const MAX_KEYS: u32 = 64;
@@ -144,7 +144,7 @@ pub(super) async fn test_outage(operator: &mut Operator<'_>, node: u8) -> CheckR
     operator.begin_changes().await?;
     env.trace_event("op.lose_zone", &[("n", fleet.member(node.into()) as u64 + 1)]);
     links().for_each(|(one, other)| turmoil::partition(one, other));
-    let until_ms = now_ms() + LOST_MS;
+    let until_ms = now_ms() + OUTAGE_MS;
     sleep_ms(FAILOVER_MS).await;
     let keys = keys_by_bucket(&world.keyspace, world.buckets).into_values();
     for (key, via) in keys.zip(others.iter().cycle()) {

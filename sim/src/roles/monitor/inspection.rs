@@ -119,7 +119,7 @@ impl Inspection<'_> {
             let mut link = self.connect(machine).await?;
             let status = request(&mut link, "ECLUSTER STATUS").await?;
             is_cluster |= field(&status, "cluster_id") != "0000000000000000";
-            if fleet.machine(machine).has_rot.get() {
+            if fleet.machine(machine).has_bit_rot.get() {
                 request(&mut link, "ECLUSTER SCRUB NOW").await?;
             }
             if buckets.is_empty() {
@@ -157,7 +157,7 @@ impl Inspection<'_> {
             let mut holdings = DiskContents::new(DIR, 0..world.buckets);
             holdings.refresh(&machine.host);
             (!self.machines.contains_key(&node))
-                .then_some((node, (!machine.has_rot.get()).then_some(holdings)))
+                .then_some((node, (!machine.has_bit_rot.get()).then_some(holdings)))
         };
         fleet.with_status(MemberStatus::Dead).into_iter().filter_map(read).collect()
     }
@@ -235,7 +235,8 @@ impl Inspection<'_> {
         layout.check_status(node, [&status, &nodes, &moves])?;
         layout.check_stats(node, &nodes, info, metrics)?;
         metrics.expect_value("sierradb_buckets_moving", items(&moves).len())?;
-        expect_reply(link, "cluster/leaders", "ECLUSTER LEADERS", layout.leaders()).await?;
+        expect_reply(link, "cluster/leaders", "ECLUSTER LEADERS", layout.expected_leaders())
+            .await?;
         if !fleet.has_changed() {
             let factor = u64::from(fleet.factor.get());
             let found = (number(&status, "factor"), number(&status, "voters"), items(&nodes).len());

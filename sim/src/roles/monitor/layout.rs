@@ -131,7 +131,7 @@ impl ClusterLayout {
     }
 
     /// Returns the expected reply to `ECLUSTER LEADERS`.
-    pub(super) fn leaders(&self) -> Json {
+    pub(super) fn expected_leaders(&self) -> Json {
         let address = |it: &Bucket| {
             it.leader.and_then(|node| self.members.get(&node)).map_or("", |it| &it.address)
         };

@@ -106,7 +106,8 @@ impl Poller {
         // clients have seen.
         let is_complete = is_single && info.number("segments.quarantined")? == 0;
         info.expect_between("partitions.events", if is_complete { seen } else { 0 }, most)?;
-        if world.trouble != FaultClass::Errors && !fleet.machines.iter().any(|it| it.has_rot.get())
+        if world.trouble != FaultClass::Errors
+            && !fleet.machines.iter().any(|it| it.has_bit_rot.get())
         {
             info.expect_value("segments.quarantined", 0)?;
         }
@@ -158,7 +159,7 @@ async fn check_tools(env: &ActorEnv, machine: usize) -> CheckResult {
     }
     let since_ms = fleet.stable_since_ms();
     let is_calm = || {
-        let is_sound = fleet.machines.iter().all(|it| !it.has_rot.get())
+        let is_sound = fleet.machines.iter().all(|it| !it.has_bit_rot.get())
             && env.ctx.world.trouble != FaultClass::Errors;
         is_sound
             && env.is_stable()

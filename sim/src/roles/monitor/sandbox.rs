@@ -82,7 +82,7 @@ pub(super) struct Sandbox {
     host: SimHost,
     clock: std::sync::Arc<ManualClock>,
     io: Io,
-    setup: SandboxSettings,
+    settings: SandboxSettings,
     server: Option<Server>,
     process: ProcessModel,
     connections: BTreeMap<u64, Connection>,
@@ -128,7 +128,7 @@ async fn run_until_idle() {
 
 impl Sandbox {
     pub(super) async fn step(&mut self, action: Action, rng: &mut Prng) -> CheckResult {
-        if self.setup.has_periodic_scrub() && self.uptime_us() > UPTIME_BEFORE_SCRUB_US {
+        if self.settings.has_periodic_scrub() && self.uptime_us() > UPTIME_BEFORE_SCRUB_US {
             self.restart(rng).await?;
         }
         let mut result = Box::pin(self.run_action(action, rng)).await;
@@ -175,7 +175,7 @@ impl Sandbox {
         if rng.chance(1, 4) {
             self.clock.jump_wall_clock(pick(rng, &[-5_000, -1_000, -999, 999, 1_000, 60_000]));
         }
-        let longest = if self.setup.has_periodic_scrub() { 70 } else { 100_000 };
+        let longest = if self.settings.has_periodic_scrub() { 70 } else { 100_000 };
         let to_sample = self.until_sample_us();
         let anything = rng.below(3 * SECOND);
         let choices =

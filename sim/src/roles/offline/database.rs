@@ -24,10 +24,10 @@ use crate::workload::convert;
 pub(super) const SECRET: &str = "top secret!";
 
 /// Time for the store to seal its segments and merge their index files.
-const SETTLE: Duration = Duration::from_millis(300);
+const SEAL_TIME: Duration = Duration::from_millis(300);
 
 /// The time within which an idle store writes its checkpoints and its `ends` file (the recorded end of each log).
-const IDLE: Duration = Duration::from_secs(6);
+const CHECKPOINT_TIME: Duration = Duration::from_secs(6);
 
 /// The maximum number of streams per bucket that are looked up individually.
 const CHECKED_STREAMS: usize = 12;
@@ -67,7 +67,7 @@ pub(super) async fn populate(
     let is_killed = bench.rng.chance(1, 4);
     for left in (0..count).rev() {
         if is_killed && left == 3 {
-            bench.io.sleep(IDLE).await;
+            bench.io.sleep(CHECKPOINT_TIME).await;
         }
         let key = bench.rng.pick(&busy).copied().unwrap_or_default();
         append(bench, &database, "", key, max_len).await?;
@@ -75,7 +75,7 @@ pub(super) async fn populate(
             resize_caches(bench, &database)?;
         }
     }
-    bench.io.sleep(SETTLE).await;
+    bench.io.sleep(SEAL_TIME).await;
     if !is_killed {
         database.close().await;
     }

@@ -14,9 +14,9 @@ use super::verify;
 use crate::violation::CheckResult;
 
 /// The byte offset of the first event within a transaction frame.
-const EVENT: u64 = FRAME_HEADER + 24;
+const EVENT_OFFSET: u64 = FRAME_HEADER + 24;
 
-const EVENT_FIELDS: u64 = 46;
+const EVENT_HEADER_LEN: u64 = 46;
 
 /// The name, offset and length of each segment header field that `verify` can cross-check against the rest of the
 /// directory.
@@ -147,7 +147,7 @@ fn random_forgery(
         1 => {
             let (expected, found) = (event.version, wrong(bench, event.version));
             let problem = Problem::Version { partition_id, stream_id, expected, found };
-            (EVENT + 16, bytes(found), problem)
+            (EVENT_OFFSET + 16, bytes(found), problem)
         }
         2 if event.version > 0 => {
             let [expected, found] = [0, 1].map(|it| Uuid::from_u128(event.partition_key ^ it));
@@ -165,14 +165,18 @@ fn random_forgery(
         4 | 5 => {
             let other = bench.rng.pick(earlier)?.events.first()?;
             let event_id = (other.partition == partition_id).then(|| Uuid::from_u128(other.id))?;
-            (EVENT, event_id.as_bytes().to_vec(), Problem::RepeatedId { partition_id, event_id })
+            (
+                EVENT_OFFSET,
+                event_id.as_bytes().to_vec(),
+                Problem::RepeatedId { partition_id, event_id },
+            )
         }
         6 if ManifestSizes::read(copy).buckets > 1 => {
             let partition_id = partition_id + 1;
             (20, partition_id.to_le_bytes().to_vec(), Problem::ForeignPartition { partition_id })
         }
-        7 => (EVENT + EVENT_FIELDS, vec![*bench.rng.pick(&[0, 0xff])?], malformed),
-        8 => (EVENT + EVENT_FIELDS + to_u64(event.stream.len()), vec![0xff], malformed),
+        7 => (EVENT_OFFSET + EVENT_HEADER_LEN, vec![*bench.rng.pick(&[0, 0xff])?], malformed),
+        8 => (EVENT_OFFSET + EVENT_HEADER_LEN + to_u64(event.stream.len()), vec![0xff], malformed),
         _ => (22, vec![u8::try_from(frame.events.len() + 1).ok()?], malformed),
     })
 }

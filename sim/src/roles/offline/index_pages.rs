@@ -36,12 +36,12 @@ pub(super) async fn run(bench: &mut TestBench, original: &Directory, logs: &[Log
             copy.edit(name, |file| flip_bit(file, at, bit));
         }
         bench.load(&copy);
-        load_streams(bench, ManifestSizes::read(original), logs).await?;
+        check_reads(bench, ManifestSizes::read(original), logs).await?;
     }
     Ok(())
 }
 
-async fn load_streams(bench: &mut TestBench, sizes: ManifestSizes, logs: &[Log]) -> CheckResult {
+async fn check_reads(bench: &mut TestBench, sizes: ManifestSizes, logs: &[Log]) -> CheckResult {
     let mut streams: BTreeMap<_, Vec<SeenEvent>> = BTreeMap::new();
     for event in logs.iter().flat_map(Log::visible_events) {
         streams.entry((event.partition, &event.stream)).or_default().push(event.clone());

@@ -28,7 +28,7 @@ use crate::violation::CheckResult;
 #[derive(Debug)]
 pub(super) struct Report {
     pub(super) warnings: Vec<String>,
-    pub(super) salvage: Vec<BucketRecovery>,
+    pub(super) plan: Vec<BucketRecovery>,
     pub(super) integrity: IntegrityReport,
     /// The new database id, unless this was a preview.
     identity: Option<Uuid>,
@@ -38,7 +38,7 @@ pub(super) struct Report {
 impl Report {
     /// Whether the log of a bucket is kept in full. Otherwise the operator must accept a loss.
     pub(super) fn is_complete(&self, bucket: u16) -> bool {
-        let salvage = self.salvage.get(usize::from(bucket));
+        let salvage = self.plan.get(usize::from(bucket));
         salvage.is_some_and(|it| it.source.is_some() && it.reached.is_none())
             && self.integrity.unrepairable.iter().all(|it| it.bucket != bucket)
     }
@@ -73,7 +73,7 @@ async fn run_with(
     on_accept: Option<impl FnOnce()>,
 ) -> Result<Report, RecoveryError> {
     let recovery = QuorumRecovery::open(io, dir(), others).await?;
-    let (warnings, salvage) = (recovery.warnings(), recovery.plan());
+    let (warnings, plan) = (recovery.warnings(), recovery.plan());
     let (mut done_bytes, mut is_progress_valid) = (0, true);
     let mut on_progress = |now: RecoveryProgress| {
         is_progress_valid &= (done_bytes..=now.total_bytes).contains(&now.done_bytes);
@@ -90,7 +90,7 @@ async fn run_with(
             (verified?, None)
         }
     };
-    Ok(Report { warnings, salvage, integrity, identity, is_progress_valid })
+    Ok(Report { warnings, plan, integrity, identity, is_progress_valid })
 }
 
 /// Runs `recover` on the first of the intact `nodes`, with the rest as sources. Returns the recovered directory, or
@@ -101,12 +101,18 @@ pub(super) async fn test_recovery(
     corrupts: bool,
 ) -> CheckResult<Option<Directory>> {
     let mut directories: Vec<Directory> = nodes.iter().map(|it| it.directory.clone()).collect();
-    let mut model =
-        RecoveryModel { replicas: nodes.iter().map(NodeCopy::replicas).collect(), victim: None };
+    let mut model = RecoveryModel {
+        replicas: nodes.iter().map(NodeCopy::replicas).collect(),
+        corrupt_frame: None,
+    };
     if corrupts {
-        model.victim = corrupt(bench, &model, &mut directories);
+        model.corrupt_frame = corrupt(bench, &model, &mut directories);
     }
-    bench.actions.push(format!("recover {} directories with {:?}", nodes.len(), model.victim));
+    bench.actions.push(format!(
+        "recover {} directories with {:?}",
+        nodes.len(),
+        model.corrupt_frame
+    ));
     let Some(first) = directories.first() else { return Ok(None) };
     let others = load(bench, &directories);
     let before = bench.host.disk_op_count();
@@ -120,7 +126,7 @@ pub(super) async fn test_recovery(
     let fork = model.check_history(bench, first, &report).await?;
     let is_complete =
         (0..ManifestSizes::read(first).buckets).all(|bucket| report.is_complete(bucket));
-    if (is_complete || model.victim.is_none()) && bench.rng.chance(2, 3) {
+    if (is_complete || model.corrupt_frame.is_none()) && bench.rng.chance(2, 3) {
         model.check_logs(&bench.snapshot(), &report)?;
         load(bench, &directories);
         report.identity = interrupt(bench, first, &others, operations).await?;
@@ -221,9 +227,9 @@ async fn check_result(
 ) -> CheckResult<Directory> {
     let sizes = ManifestSizes::read(first);
     model.check_logs(&bench.snapshot(), report)?;
-    let cut_short = report.salvage.iter().filter(|it| it.ends_in_corruption).map(|it| it.bucket);
+    let cut_short = report.plan.iter().filter(|it| it.ends_in_corruption).map(|it| it.bucket);
     for bucket in cut_short.chain(report.integrity.unrepairable.iter().map(|it| it.bucket)) {
-        repair::finish(bench, &mut Operator::new(bucket, sizes, false)).await?;
+        repair::run_to_end(bench, &mut Operator::new(bucket, sizes, false)).await?;
     }
     let directory = bench.snapshot();
     ensure!(!directory.has_file("cluster"), "recover/still-member", "the file `cluster` exists");

@@ -23,7 +23,7 @@ pub(super) struct CorruptFrame {
 pub(super) struct RecoveryModel {
     /// The replicas, indexed by directory and then by bucket.
     pub(super) replicas: Vec<Vec<Option<Replica>>>,
-    pub(super) victim: Option<CorruptFrame>,
+    pub(super) corrupt_frame: Option<CorruptFrame>,
 }
 
 pub(super) fn frame_at(replica: &Replica, index: u64) -> Option<&Frame> {
@@ -37,7 +37,7 @@ impl RecoveryModel {
     }
 
     fn corrupt_frame_in(&self, bucket: u16) -> Option<&CorruptFrame> {
-        self.victim.as_ref().filter(|it| it.bucket == bucket)
+        self.corrupt_frame.as_ref().filter(|it| it.bucket == bucket)
     }
 
     /// Returns the replicas that have an intact copy of the corrupted frame and record it as committed.
@@ -50,9 +50,10 @@ impl RecoveryModel {
 
     pub(super) fn explains_error(&self, error: &RecoveryError) -> bool {
         match error {
-            RecoveryError::CorruptSource { .. } => {
-                self.victim.as_ref().is_some_and(|it| self.repair_sources(it).next().is_none())
-            }
+            RecoveryError::CorruptSource { .. } => self
+                .corrupt_frame
+                .as_ref()
+                .is_some_and(|it| self.repair_sources(it).next().is_none()),
             RecoveryError::Diverged { bucket, index, .. } => {
                 let frames =
                     || self.replicas_of(*bucket).filter_map(|(_, it)| frame_at(it, *index));
@@ -79,14 +80,14 @@ impl RecoveryModel {
     pub(super) fn check_report(&self, report: &Report) -> CheckResult {
         ensure!(report.is_progress_valid, "recover/progress", "the progress went back or too far");
         let buckets = self.replicas.first().map_or(0, Vec::len);
-        ensure_eq("recover/buckets", report.salvage.len(), buckets)?;
-        for (bucket, salvage) in (0..).zip(&report.salvage) {
+        ensure_eq("recover/buckets", report.plan.len(), buckets)?;
+        for (bucket, salvage) in (0..).zip(&report.plan) {
             match self.corrupt_frame_in(bucket) {
-                None => self.check_salvage(bucket, salvage)?,
+                None => self.check_bucket_plan(bucket, salvage)?,
                 Some(victim) => self.check_corruption(victim, report)?,
             }
         }
-        let own = self.victim.iter().flat_map(|victim| {
+        let own = self.corrupt_frame.iter().flat_map(|victim| {
             let places = victim.places.iter().filter(|(nth, ..)| *nth == 0);
             places.map(|(_, segment, offset)| Corruption {
                 dir: DIR.into(),
@@ -101,12 +102,12 @@ impl RecoveryModel {
         let is_false = |warning: &&String| {
             let texts = ["no readable state", "recovery of", "was refused"];
             texts.iter().any(|text| warning.contains(text))
-                || (self.victim.is_none() && warning.contains("unreadable after"))
+                || (self.corrupt_frame.is_none() && warning.contains("unreadable after"))
         };
         ensure_eq("recover/warning/false", report.warnings.iter().find(is_false), None)
     }
 
-    fn check_salvage(&self, bucket: u16, found: &BucketRecovery) -> CheckResult {
+    fn check_bucket_plan(&self, bucket: u16, found: &BucketRecovery) -> CheckResult {
         let committed = self.replicas_of(bucket).map(|(_, it)| it.committed).max().unwrap_or(1);
         let best = self.best_replica(bucket, committed);
         let last = best.map_or(1, |(_, it)| it.log.last_index());
@@ -154,7 +155,7 @@ impl RecoveryModel {
 
     /// Checks that each bucket recovered without loss has the same entries as the source log named in the report.
     pub(super) fn check_logs(&self, result: &Directory, report: &Report) -> CheckResult {
-        for (bucket, salvage) in (0..).zip(&report.salvage) {
+        for (bucket, salvage) in (0..).zip(&report.plan) {
             if self.corrupt_frame_in(bucket).is_some() && !report.is_complete(bucket) {
                 continue;
             }

@@ -73,7 +73,7 @@ pub(super) async fn test_repair(bench: &mut TestBench, original: &Directory) -> 
     let mut regions = regions::list(original, log);
     regions.retain(|it| !it.frames.is_empty());
     let hits = regions::corrupt(bench, original, &regions, 1);
-    repair::finish(bench, &mut Operator::new(log.bucket, sizes, false)).await?;
+    repair::run_to_end(bench, &mut Operator::new(log.bucket, sizes, false)).await?;
     check_repaired(bench, sizes, &regions::intact_events(log, &hits)).await
 }
 
@@ -117,7 +117,7 @@ pub(super) async fn test_region_repair(bench: &mut TestBench, sizes: ManifestSiz
         let report = verify::run(bench, VerifyOptions::default()).await?;
         ensure!(report.soundness == expected, "verify/regions", "{:?}", report.findings);
         let mut operator = Operator::new(0, sizes, false);
-        repair::finish(bench, &mut operator).await?;
+        repair::run_to_end(bench, &mut operator).await?;
 
         let database = ensure_ok("read-back/open", database::open(bench, sizes).await)?;
         database.scrub_now();

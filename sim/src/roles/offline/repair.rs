@@ -108,7 +108,7 @@ pub(super) async fn test_repair(
     bench.actions.push(format!("repair of bucket {bucket}, cutting the tail: {cuts_tail}"));
     let mut operator = Operator::new(bucket, sizes, cuts_tail);
     let before = bench.host.disk_op_count();
-    finish(bench, &mut operator).await?;
+    run_to_end(bench, &mut operator).await?;
     let operations = bench.host.disk_op_count() - before;
     let has_repaired = operator.cut.is_some() || !operator.holes.is_empty();
     if has_repaired && bench.rng.chance(1, 2) {
@@ -133,7 +133,7 @@ pub(super) async fn test_repair(
 }
 
 /// Runs the repair to completion without injected faults, then simulates a power loss to expose unsynced changes.
-pub(super) async fn finish(bench: &mut TestBench, operator: &mut Operator) -> CheckResult {
+pub(super) async fn run_to_end(bench: &mut TestBench, operator: &mut Operator) -> CheckResult {
     let is_done = ensure_ok("repair/failed", operator.repair(&bench.io).await)?;
     ensure!(is_done, "repair/endless", "the bucket is corrupt after {MAX_REPAIRS} repairs");
     bench.power_cycle();
@@ -160,7 +160,7 @@ async fn interrupt(bench: &mut TestBench, operator: &mut Operator, operations: u
         ensure_eq("repair/not-resumed", ensure_ok("repair/resume", finished)?, true)?;
         bench.count("offline-resumed");
     }
-    finish(bench, operator).await
+    run_to_end(bench, operator).await
 }
 
 /// Compares the files of the repaired directory with the model, and returns them.

@@ -88,7 +88,7 @@ pub(super) async fn poll_idle(reader: &mut Reader<'_>, rng: &mut Prng) -> CheckR
     let (Some((before, first)), Some((after, last))) = (counts.first(), counts.last()) else {
         return Ok(());
     };
-    let is_excused = before != after || fleet.machines.iter().any(|it| it.has_rot.get());
+    let is_excused = before != after || fleet.machines.iter().any(|it| it.has_bit_rot.get());
     reader.env.ctx.count("order: idle polls");
     require(first == last || is_excused, "notes", "idle-ticks", || {
         format!("polls of an idle cluster have raised the number of notes from {first} to {last}")
@@ -105,7 +105,7 @@ pub(super) async fn test_one_node_down(reader: &mut Reader<'_>, rng: &mut Prng) 
         && members.len() >= 3
         && env.ctx.world.disks.with_members(|it| it.is_redundant()).unwrap_or(true)
         && fleet.with_status(MemberStatus::Dead).is_empty()
-        && fleet.machines.iter().all(|it| !it.has_rot.get());
+        && fleet.machines.iter().all(|it| !it.has_bit_rot.get());
     // Skip the outage if the cluster would automatically replace the stopped node.
     let stays = !env.has_fast_replacement();
     if !is_redundant || !stays || !reader.is_enabled() {

@@ -34,7 +34,7 @@ struct SentRequest {
     /// The number of events that clients had seen in each partition.
     floors: Vec<u64>,
     /// The start of the fault-free period, or `None` if a fault could excuse an error.
-    calm_since_ms: Option<u64>,
+    healthy_since_ms: Option<u64>,
     /// Whether the node should already know that all nodes have enabled ordered reads.
     is_enabled: bool,
 }
@@ -130,7 +130,7 @@ impl<'a> Reader<'a> {
         let host = &self.env.fleet().machine(link.machine).host;
         let sent = SentRequest {
             floors: self.env.observed_ends(),
-            calm_since_ms: self.healthy_since_ms(),
+            healthy_since_ms: self.healthy_since_ms(),
             is_enabled: self.is_enabled() && notes::manifest_flags(host, DIR).contains("order"),
         };
         let count = pick(rng, &[1, 2, 7, 40, 300]);
@@ -152,7 +152,7 @@ impl<'a> Reader<'a> {
         let is_unconfirmed = text.contains("did not confirm");
         require(!(is_unconfirmed && sent.is_enabled), "notes", "enabled-again", detail)?;
         let has_stayed_calm =
-            sent.calm_since_ms.is_some_and(|it| self.healthy_since_ms() == Some(it));
+            sent.healthy_since_ms.is_some_and(|it| self.healthy_since_ms() == Some(it));
         let is_explained = self.env.allows_read_error(code, text, has_stayed_calm)?;
         require(is_explained, "order", "refused", detail)
     }

@@ -36,7 +36,7 @@ use crate::workload::context::now_ms;
 #[derive(Debug)]
 pub(super) struct Admin<'a> {
     pub(super) env: &'a ActorEnv,
-    pub(super) setup: Rc<AuthSettings>,
+    pub(super) settings: Rc<AuthSettings>,
     pub(super) is_shared: bool,
     /// The machine through which the current step changes shared users.
     pub(super) via: Cell<Option<usize>>,
@@ -54,7 +54,7 @@ impl<'a> Admin<'a> {
     pub(super) fn new(env: &'a ActorEnv) -> Self {
         Self {
             env,
-            setup: env.ctx.acl.init(&env.ctx),
+            settings: env.ctx.acl.init(&env.ctx),
             is_shared: env.spec().has_shared_users(),
             via: Cell::new(None),
             unanswered: Cell::new(None),
@@ -187,9 +187,9 @@ impl<'a> Admin<'a> {
     ) -> bool {
         let ctx = &self.env.ctx;
         let Some(known) = ctx.acl.stored_file(ctx, visit.client.machine) else { return false };
-        let Ok((stored, _)) = self.setup.apply(&known, file, change) else { return true };
+        let Ok((stored, _)) = self.settings.apply(&known, file, change) else { return true };
         let (before, after) =
-            (self.setup.effective_users(&known), self.setup.effective_users(&stored));
+            (self.settings.effective_users(&known), self.settings.effective_users(&stored));
         let trusted = ctx.login.as_ref().map_or("default", |(user, _)| user);
         after.get(trusted).is_some_and(|it| it.is_on && it.is_unlimited())
             && [ROOT, JOINER].iter().all(|name| before.get(*name) == after.get(*name))
@@ -282,7 +282,7 @@ impl<'a> Admin<'a> {
         if let (Acknowledged, Ok((stored, _))) = (ending, &pending.expected) {
             ctx.count("users: changes");
             // With `auth.password`, `ACL LIST` does not reveal whether the shared users define `default`.
-            let knows_default = !self.is_shared || self.setup.password.is_none();
+            let knows_default = !self.is_shared || self.settings.password.is_none();
             if is_calm && knows_default && self.is_same_boot(connection) {
                 self.check_marker(number, stored, had_marker)?;
             }
@@ -334,7 +334,7 @@ impl<'a> Admin<'a> {
     /// the file's creation or removal is durable.
     fn check_marker(&self, number: usize, stored: &UsersFile, had_marker: bool) -> CheckResult {
         let (host, is_due) =
-            (&self.env.fleet().machine(number).host, self.setup.is_restricted(stored));
+            (&self.env.fleet().machine(number).host, self.settings.is_restricted(stored));
         let image = match had_marker == is_due {
             true => host.current_image(marker_path()),
             false => host.durable_image(marker_path()),

@@ -40,7 +40,7 @@ pub(super) struct AnonymousClient<'a> {
 #[derive(Debug)]
 struct Probe {
     link: Link,
-    watch: HistoryCursor,
+    acl_cursor: HistoryCursor,
     request: Vec<Bytes>,
 }
 
@@ -65,12 +65,13 @@ impl<'a> AnonymousClient<'a> {
             if !machine.host.is_up() {
                 continue;
             }
-            let (watch, request) = (ctx.acl.cursor(ctx, number), self.random_request(rng, number));
+            let (acl_cursor, request) =
+                (ctx.acl.cursor(ctx, number), self.random_request(rng, number));
             if let Some(mut link) = self.env.dial(number).await {
-                let is_same_boot = ctx.acl.possible_tables(ctx, watch).is_some();
+                let is_same_boot = ctx.acl.possible_tables(ctx, acl_cursor).is_some();
                 if is_same_boot || requests::is_harmless(&request) {
                     link.send(std::slice::from_ref(&request)).await;
-                    self.probes.insert(number, Probe { link, watch, request });
+                    self.probes.insert(number, Probe { link, acl_cursor, request });
                 }
             }
         }
@@ -114,7 +115,11 @@ impl<'a> AnonymousClient<'a> {
         }
     }
 
-    fn check_reply(&self, Probe { watch, request, .. }: &Probe, mut reply: Value) -> CheckResult {
+    fn check_reply(
+        &self,
+        Probe { acl_cursor, request, .. }: &Probe,
+        mut reply: Value,
+    ) -> CheckResult {
         let is_too_large =
             request.len() > MAX_ARGUMENTS || request.iter().any(|it| it.len() > MAX_ARGUMENT_BYTES);
         let is_cut_off = text(&reply).starts_with("Protocol error: unauthenticated");
@@ -127,6 +132,6 @@ impl<'a> AnonymousClient<'a> {
             reply = Value::Error { code: ErrorCode::NoAuth, text: text(&reply) };
         }
         let ctx = &self.env.ctx;
-        ctx.acl.check_anonymous_reply(ctx, *watch, request, &reply)
+        ctx.acl.check_anonymous_reply(ctx, *acl_cursor, request, &reply)
     }
 }

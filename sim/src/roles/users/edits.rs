@@ -22,7 +22,7 @@ const SAFE_DOWN_MS: u64 = 30;
 pub(super) fn write_users_file(admin: &Admin<'_>, visit: &Connection, bytes: &[u8]) -> StepResult {
     let (ctx, machine) = (&admin.env.ctx, visit.client.machine);
     admin.users(visit)?;
-    ctx.fleet.machine(machine).host.put_file(&admin.setup.path, bytes);
+    ctx.fleet.machine(machine).host.put_file(&admin.settings.path, bytes);
     ctx.acl.record_edit(ctx, machine, false);
     // Only this node can apply the edit.
     admin.via.set(None);
@@ -45,13 +45,14 @@ pub(super) async fn edit(admin: &Admin<'_>, rng: &mut Prng, machine: usize) -> S
     let mut visit = admin.connect_and_sync(machine).await?;
     let mut lines = lines_of(admin.file(&visit).as_deref());
     for _ in 0..rng.between(1, 3) {
-        edit_line(rng, &admin.setup, &mut lines);
+        edit_line(rng, &admin.settings, &mut lines);
     }
     let (start, separator) =
         (pick(rng, &["", "", "\u{feff}"]), pick(rng, &["\n", "\n", "\r\n", "\r"]));
     let text = format!("{start}{}{}", lines.join(separator), pick(rng, &[separator, ""]));
     let (file, change) = (Some(text.as_bytes()), next_change(rng));
-    if admin.setup.load_file(file).is_err() || !admin.is_safe_change(&visit, file, &AclChange::Load)
+    if admin.settings.load_file(file).is_err()
+        || !admin.is_safe_change(&visit, file, &AclChange::Load)
     {
         return Err(StepError::Interrupted);
     }
@@ -123,13 +124,14 @@ pub(super) async fn test_corrupt_file(
     rng: &mut Prng,
     machine: usize,
 ) -> StepResult {
-    let (ctx, path) = (&admin.env.ctx, &admin.setup.path);
+    let (ctx, path) = (&admin.env.ctx, &admin.settings.path);
     let mut visit = admin.connect_and_sync(machine).await?;
     // Take the fleet lock, so that no other role copies or restarts the machine while its users file is broken.
     let turn = timeout_after(1, ctx.fleet.lock_servers()).await.ok_or(StepError::Interrupted)?;
     admin.users(&visit)?;
     let old = admin.file(&visit);
-    let (new, change) = (corrupt_users_file(rng, &admin.setup, old.as_deref()), next_change(rng));
+    let (new, change) =
+        (corrupt_users_file(rng, &admin.settings, old.as_deref()), next_change(rng));
     if restarts_quickly(admin.env) || !admin.is_safe_change(&visit, new.as_deref(), &change) {
         return Err(StepError::Interrupted);
     }

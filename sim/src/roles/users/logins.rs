@@ -27,7 +27,7 @@ const MAX_DELAY_MS: u64 = 2_000;
 
 /// The time after a wrong password during which the server is certain not to have reset its login delay. It is safely
 /// below the one minute after which the reset happens.
-const REMEMBERED_MS: u64 = 50_000;
+const DELAY_KEPT_MS: u64 = 50_000;
 
 /// The extra time that a correct login may take compared with another request, excluding network latency.
 const VALID_LOGIN_MS: u64 = 1_000;
@@ -111,7 +111,7 @@ impl<'a> LoginClient<'a> {
             return Ok(());
         }
         let (count, last_ms) = self.failures.entry((machine, boot)).or_default();
-        let earlier = if now_ms() < *last_ms + REMEMBERED_MS { *count } else { 0 };
+        let earlier = if now_ms() < *last_ms + DELAY_KEPT_MS { *count } else { 0 };
         (*count, *last_ms) = (earlier + 1, sent_ms);
         let (least_ms, took_ms) =
             ((FIRST_DELAY_MS << earlier.min(6)).min(MAX_DELAY_MS), now_ms() - sent_ms);

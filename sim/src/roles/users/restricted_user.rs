@@ -44,16 +44,16 @@ pub(super) fn stored_event(env: &ActorEnv, rng: &mut Prng) -> Option<StoredEvent
 }
 
 pub(super) async fn run(admin: &Admin<'_>, rng: &mut Prng, machine: usize) -> StepResult {
-    let mut visit = admin.connect_and_sync(machine).await?;
+    let mut admin_link = admin.connect_and_sync(machine).await?;
     let name = if rng.chance(1, 8) { VIEWER } else { pick(rng, &USERS) };
     let can_log_in = |user: &User| user.is_on && (user.has_nopass || !user.hashes.is_empty());
-    if name != VIEWER && !admin.users(&visit)?.get(name).is_some_and(can_log_in) {
+    if name != VIEWER && !admin.users(&admin_link)?.get(name).is_some_and(can_log_in) {
         let change = AclChange::Set(name.to_owned(), rules::random_definition(rng));
-        admin.change_users(&mut visit, &change).await?;
+        admin.change_users(&mut admin_link, &change).await?;
     }
-    let connection = admin.log_in(&visit, name).await?;
+    let connection = admin.log_in(&admin_link, name).await?;
     let user = user_of(admin, &connection)?;
-    let mut session = Session { admin, visit, connection, user };
+    let mut session = Session { admin, admin_link, connection, user };
     session.run_transaction(rng).await?;
     send_random(admin, rng, &mut session.connection).await?;
     session.get_events(rng).await?;
@@ -112,7 +112,7 @@ pub(super) async fn send_random(
 /// Two connections to the same server: one as a user with restricted permissions, and one as the administrator.
 struct Session<'a> {
     admin: &'a Admin<'a>,
-    visit: Connection,
+    admin_link: Connection,
     connection: Connection,
     user: User,
 }
@@ -179,14 +179,15 @@ impl Session<'_> {
     /// Checks that `EPSEEK` never returns the position of an event that the user may not read. Uses the administrator's
     /// connection to fetch that event.
     async fn check_epseek(&mut self, rng: &mut Prng) -> StepResult {
-        let Self { admin, visit, connection, user } = self;
+        let Self { admin, admin_link, connection, user } = self;
         let Some(StoredEvent { partition_key, .. }) = stored_event(admin.env, rng) else {
             return Ok(());
         };
         let request = split_args(&format!("EPSEEK {partition_key} TIME 0"));
         let replies = request_and_check(admin, connection, &[request]).await?;
         let [Value::Integer(sequence)] = replies.as_slice() else { return Ok(()) };
-        let page = visit.request(&format!("EPSCAN {partition_key} {sequence} {sequence}")).await?;
+        let page =
+            admin_link.request(&format!("EPSCAN {partition_key} {sequence} {sequence}")).await?;
         let Value::Array(events) = field(&page, "events") else { return Ok(()) };
         let Some(stream) = events.first().map(|it| text(field(it, "stream_id"))) else {
             return Ok(());
@@ -214,11 +215,11 @@ impl Session<'_> {
 
     /// Uses a consumer group, which requires the read permissions for the group's filter.
     async fn use_group(&mut self, rng: &mut Prng) -> StepResult {
-        let Self { admin, visit, connection, user } = self;
+        let Self { admin, admin_link, connection, user } = self;
         let prefix = pick(rng, &PREFIXES);
         let group = format!("{GROUP_OF_PREFIX}{prefix}");
         let create = format!("EGROUP CREATE {group} FROM 0 LEASE 100 PREFIX {prefix}");
-        if visit.request(&create).await? != ok() {
+        if admin_link.request(&create).await? != ok() {
             return Ok(());
         }
         let lines = [

@@ -45,7 +45,7 @@ pub(super) async fn test_invalid_file(
     rng: &mut Prng,
     machine: usize,
 ) -> StepResult {
-    let (env, setup) = (admin.env, &admin.setup);
+    let (env, setup) = (admin.env, &admin.settings);
     let member = &env.fleet().machine(machine).host;
     let known = env.ctx.acl.stored_file(&env.ctx, machine).ok_or(StepError::Interrupted)?;
     let marker = member.current_image(marker_path());
@@ -91,9 +91,9 @@ pub(super) async fn test_shared_event_id(env: &ActorEnv, rng: &mut Prng) -> Step
 
 async fn check_same_id(rng: &mut Prng, client: &mut Client) -> StepResult {
     let (id, mut streams) = (Uuid::from_u64_pair(rng.next_u64(), rng.next_u64()), Vec::new());
-    client.ask("HELLO 3").await?;
+    client.request("HELLO 3").await?;
     for stream in (0..4).map(|_| format!("s{}", rng.below(1_000))) {
-        let reply = client.ask(&format!("EAPPEND {stream} Event EVENT_ID {id}")).await?;
+        let reply = client.request(&format!("EAPPEND {stream} Event EVENT_ID {id}")).await?;
         if matches!(reply, Value::Map(_)) {
             streams.push(stream);
         }
@@ -101,10 +101,10 @@ async fn check_same_id(rng: &mut Prng, client: &mut Client) -> StepResult {
     for _ in 0..4 {
         let readable: Vec<&String> = streams.iter().filter(|_| rng.chance(2, 5)).collect();
         let patterns: String = readable.iter().map(|stream| format!(" %R~{stream}")).collect();
-        client.ask("AUTH default any").await?;
-        client.ask(&format!("ACL SETUSER reader reset on nopass +eget{patterns}")).await?;
-        client.ask("AUTH reader any").await?;
-        let reply = client.ask(&format!("EGET {id}")).await?;
+        client.request("AUTH default any").await?;
+        client.request(&format!("ACL SETUSER reader reset on nopass +eget{patterns}")).await?;
+        client.request("AUTH reader any").await?;
+        let reply = client.request(&format!("EGET {id}")).await?;
         let is_found = readable.contains(&&text(field(&reply, "stream_id")));
         let is_expected = is_found || (readable.is_empty() && reply == Value::Null);
         require(is_expected, "rights", "found", || {
@@ -119,11 +119,11 @@ async fn check_same_id(rng: &mut Prng, client: &mut Client) -> StepResult {
 /// Checks that, as in Redis, `ACL LOAD` allows access without a login if the users file defines other users but not
 /// `default`.
 async fn check_implicit_default(env: &ActorEnv, io: &Io, client: &mut Client) -> StepResult {
-    client.ask("AUTH default any").await?;
-    client.ask("ACL SETUSER default off").await?;
+    client.request("AUTH default any").await?;
+    client.request("ACL SETUSER default off").await?;
     env.host.put_file(format!("{DIR}/users.acl"), b"user reader off\n");
-    let loaded = client.ask("ACL LOAD").await?;
-    let pong = Client::connect(io).await?.ask("PING").await?;
+    let loaded = client.request("ACL LOAD").await?;
+    let pong = Client::connect(io).await?.request("PING").await?;
     let marker = env.host.durable_image(marker_path());
     let is_open = loaded == ok() && text(&pong) == "PONG" && marker.is_none();
     Ok(require(is_open, "rights", "reopened", || {
@@ -159,7 +159,8 @@ async fn check_lock(env: &ActorEnv, io: &Io, client: &mut Client, held_ms: u64) 
         env.host.put_file(SHARED_FILE, b"user other\n");
         drop(lock);
     };
-    let (reply, ()) = futures_util::future::join(client.ask("ACL SETUSER own"), other_node).await;
+    let (reply, ()) =
+        futures_util::future::join(client.request("ACL SETUSER own"), other_node).await;
     match held_ms < LOCK_TIMEOUT_MS {
         true => expect_file(env, &reply?, "OK", "user other\nuser own off -@all\n"),
         false => expect_file(env, &reply?, "another process is changing", "user other\n"),
@@ -180,7 +181,7 @@ async fn check_concurrent_edit(env: &ActorEnv, client: &mut Client) -> StepResul
             sleep_ms(1).await;
         }
     };
-    let (reply, ()) = futures_util::future::join(client.ask("ACL SETUSER late"), editor).await;
+    let (reply, ()) = futures_util::future::join(client.request("ACL SETUSER late"), editor).await;
     expect_file(env, &reply?, "another process is changing", "user edited\n")
 }
 

@@ -16,7 +16,7 @@ impl Replica {
         if planning.is_some() || applied == log.last_index() {
             assert_eq!(planning, may_plan, "recomputed term in which appends are accepted");
         }
-        let slot = self.slots.timeout_ticks(&self.members.voters, raft.id, raft.term);
+        let slot = self.timeouts.timeout_ticks(&self.members.voters, raft.id, raft.term);
         assert_eq!(raft.randomized_election_timeout() as u64, slot, "recomputed election timeout");
     }
 

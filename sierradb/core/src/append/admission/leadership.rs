@@ -70,7 +70,7 @@ impl Admission {
         let refusal = AppendError::NotLeader { bucket_id };
         let cause = "this node no longer leads the bucket".to_owned();
         let unknown = AppendError::OutcomeUnknown { bucket_id, waited: Duration::ZERO, cause };
-        if self.bugs.denies_defeat.is_on() {
+        if self.bugs.acks_deposed.is_on() {
             let last = self.in_flight.back().map_or(0, |last| last.index);
             self.commits.commit(last, &mut answers.wakers);
         }

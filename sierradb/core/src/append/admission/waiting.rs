@@ -27,7 +27,7 @@ pub(super) struct WaitingAppend {
     need: Option<LookupRequest>,
     /// Whether the read for `need` is in progress or finished.
     is_read: bool,
-    facts: Option<LookupResults>,
+    results: Option<LookupResults>,
     /// The last sealed segment at the time `need` was determined.
     last_sealed: u64,
 }
@@ -40,7 +40,7 @@ impl WaitingAppend {
     /// Whether the append waits for a log search that checks its conditions.
     pub(super) fn awaits_search(&self) -> bool {
         !self.is_for_room
-            && self.facts.is_none()
+            && self.results.is_none()
             && self.need.as_ref().is_some_and(|need| !need.searches.is_empty())
     }
 
@@ -50,17 +50,17 @@ impl WaitingAppend {
         let is_much = |need: &LookupRequest| {
             !need.ids.is_empty() || !need.searches.is_empty() || need.streams.len() > 1
         };
-        self.facts.is_none() && self.need.as_ref().is_some_and(is_much)
+        self.results.is_none() && self.need.as_ref().is_some_and(is_much)
     }
 
     /// Requests a disk read for `need` plus all data that this append requested earlier. If each request replaced the
     /// previous one, two requests could alternate forever without both being satisfied.
     fn request_lookup(&mut self, need: LookupRequest) {
-        if let (Some(earlier), Some(facts)) = (&mut self.need, &self.facts) {
+        if let (Some(earlier), Some(facts)) = (&mut self.need, &self.results) {
             earlier.skip_searched(facts);
         }
         let all = Some(self.need.iter().cloned().fold(need, LookupRequest::merge));
-        self.is_read &= self.facts.take().is_none() && all == self.need;
+        self.is_read &= self.results.take().is_none() && all == self.need;
         self.need = all;
     }
 
@@ -69,14 +69,14 @@ impl WaitingAppend {
     /// were recomputed.
     fn refresh_lookup(&mut self, planner: &Planner, view: &dyn CommittedView, may: bool) -> bool {
         let last_sealed = view.last_sealed();
-        if self.facts.take_if(|facts| facts.through_segment < last_sealed).is_some() {
+        if self.results.take_if(|facts| facts.through_segment < last_sealed).is_some() {
             self.is_read = false;
         }
         if !may || self.last_sealed == last_sealed {
             return false;
         }
         self.last_sealed = last_sealed;
-        if self.facts.is_none()
+        if self.results.is_none()
             && let Some(need) =
                 planner.predict_lookups(&self.job.transaction, self.job.partition, view)
         {
@@ -124,7 +124,7 @@ impl Admission {
             is_for_room,
             need,
             is_read: false,
-            facts: None,
+            results: None,
             last_sealed: view.last_sealed(),
         });
         (pending, wakes)
@@ -189,7 +189,7 @@ impl Admission {
         let (index, reply) = match self.planner.plan(
             &job.transaction,
             job.partition,
-            waiting.facts.as_ref(),
+            waiting.results.as_ref(),
             view,
             now_ns,
         ) {
@@ -197,7 +197,7 @@ impl Admission {
                 let reply = Ok(planned.result(&job.transaction.events));
                 let WaitingAppend { job, waiter, .. } = waiting;
                 self.hold_reply(planned.index, HeldReply { waiter, reply, begun: job.begun });
-                return Ok(self.queue_for_writer(planned, job.transaction));
+                return Ok(self.queue_write(planned, job.transaction));
             }
             Err(PlanOutcome::Reply(reply)) => {
                 answers.push(waiting.waiter, reply);
@@ -205,10 +205,10 @@ impl Admission {
             }
             Err(PlanOutcome::Held { index, error }) => (index, Err(error)),
             Err(PlanOutcome::RetryOf { index }) => {
-                match self.reply_for_retry(&job.transaction, index) {
+                match self.retry_reply(&job.transaction, index) {
                     Ok(reply) => (index, reply),
                     Err(BeingIndexed) => {
-                        (waiting.need, waiting.is_read, waiting.facts) = (None, false, None);
+                        (waiting.need, waiting.is_read, waiting.results) = (None, false, None);
                         return Err(Box::new(waiting));
                     }
                 }
@@ -249,7 +249,7 @@ impl Admission {
     ) {
         let found = self.waiting.iter().position(|waiting| {
             waiting.is_read
-                && waiting.facts.is_none()
+                && waiting.results.is_none()
                 && waiting.job.begun == begun
                 && waiting.job.partition == partition
                 && waiting.need.as_ref() == Some(&need)
@@ -258,7 +258,7 @@ impl Admission {
         match facts {
             Ok(facts) => {
                 if let Some(waiting) = self.waiting.get_mut(position) {
-                    waiting.facts = Some(facts);
+                    waiting.results = Some(facts);
                 }
             }
             Err(error) => {

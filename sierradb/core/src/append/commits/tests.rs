@@ -160,7 +160,7 @@ fn a_commit_on_another_thread_never_loses_a_wakeup() {
         }
         std::thread::yield_now();
         let call = CommitWaiter { begun: Mono(0), waker: context.waker().clone() };
-        commits.lock().calls.insert(index, call);
+        commits.lock().waiters.insert(index, call);
         Poll::Pending
     };
     assert!(woken(ROUNDS, Duration::from_millis(200), hasty) < ROUNDS, "the test sees nothing");

@@ -43,7 +43,7 @@ fn push(outbox: &mut WriteQueue, index: u64, byte: u8, payload_len: u64, known_i
             place
         }],
         terms: crate::index::secondary::terms::IndexTerms::default(),
-        given: Vec::new(),
+        drafts: Vec::new(),
     };
     outbox.push(&planned, |body| planned.put_body(&drafts, body));
     planned.frame_len()
@@ -103,7 +103,7 @@ fn retained_buffers_match_the_written_bytes_at_their_offsets() {
             let bytes = Bytes::from(batch.buffers.concat());
             let at = |offset: u64| usize::try_from(offset - start).unwrap();
             assert_eq!(at(active.end().end_offset), bytes.len(), "{lens:?}");
-            for (offset, kept) in &batch.written.stretches {
+            for (offset, kept) in &batch.written.buffers {
                 assert_eq!(bytes[at(*offset)..][..kept.len()], kept[..], "{lens:?}");
             }
             assert_eq!(batch.written.offsets.len(), lens.len());
@@ -114,7 +114,7 @@ fn retained_buffers_match_the_written_bytes_at_their_offsets() {
                 let frame = decode(bytes.slice(at(*offset)..), *offset).unwrap();
                 let payload = decode_events(&frame).unwrap().1.next().unwrap().unwrap().payload;
                 assert_eq!(payload, vec![byte; usize::try_from(*len).unwrap()], "{lens:?}");
-                let mut buffers = batch.written.stretches.iter();
+                let mut buffers = batch.written.buffers.iter();
                 let is_kept = buffers
                     .any(|(start, kept)| (*start..*start + kept.len() as u64).contains(offset));
                 assert_eq!(is_kept, *len < long, "{lens:?}");

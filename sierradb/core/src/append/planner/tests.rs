@@ -56,10 +56,10 @@ fn version(planned: &PlannedEntry) -> u64 {
 fn an_append_matching_the_in_flight_head_needs_no_index_lookup() {
     let mut bench = PlannerFixture::new(3);
     assert_eq!(version(&bench.planned(ExpectedVersion::Exact(2))), 3);
-    assert_eq!(bench.view.looks.get(), 1);
+    assert_eq!(bench.view.lookups.get(), 1);
     assert_eq!(version(&bench.planned(ExpectedVersion::Exact(3))), 4);
     assert_eq!(version(&bench.planned(ExpectedVersion::Any)), 5);
-    assert_eq!(bench.view.looks.get(), 1);
+    assert_eq!(bench.view.lookups.get(), 1);
 }
 
 #[test]
@@ -73,10 +73,10 @@ fn a_committed_head_stays_cached_until_the_segment_changes() {
     };
     assert_eq!(current, CurrentVersion::Current(3));
     let second = bench.planned(ExpectedVersion::Exact(3));
-    assert_eq!((version(&second), bench.view.looks.get()), (4, 1));
+    assert_eq!((version(&second), bench.view.lookups.get()), (4, 1));
     bench.planner.release_applied(&[second], PLACE.segment + 1);
     bench.planned(ExpectedVersion::Any);
-    assert_eq!(bench.view.looks.get(), 2, "that segment numbers its streams anew");
+    assert_eq!(bench.view.lookups.get(), 2, "that segment numbers its streams anew");
 }
 
 #[test]

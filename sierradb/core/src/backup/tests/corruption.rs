@@ -38,7 +38,7 @@ fn repaired(reports: &[Report]) -> Vec<PathBuf> {
 }
 
 /// Returns a configuration in which each backup run re-reads only one segment.
-fn small_share() -> SimConfig {
+fn min_reread_config() -> SimConfig {
     SimConfig { least_knobs: &["backup.reread_bytes"], ..SimConfig::default() }
 }
 
@@ -58,7 +58,7 @@ fn a_backup_run_repairs_segment_files_that_are_missing_or_have_the_wrong_length(
         |host| (1..=4).for_each(|number| assert!(host.remove_file(segment(number)))),
     ];
     for (seed, harm) in (0..).zip(harms) {
-        run_with(seed, small_share(), |host| async move {
+        run_with(seed, min_reread_config(), |host| async move {
             let (io, database, _) = backed_up_database(&host).await;
             let good = segments(&host);
             harm(&host);
@@ -73,7 +73,7 @@ fn a_backup_run_repairs_segment_files_that_are_missing_or_have_the_wrong_length(
 
 #[test]
 fn successive_backups_verify_and_repair_old_segments_in_round_robin_order() {
-    run_with(1, small_share(), |host| async move {
+    run_with(1, min_reread_config(), |host| async move {
         let (io, database, _) = backed_up_database(&host).await;
         let good = segments(&host);
         (1..=4).for_each(|number| assert!(host.flip_bit(segment(number), 9_000, 1)));
@@ -87,7 +87,7 @@ fn successive_backups_verify_and_repair_old_segments_in_round_robin_order() {
 
 #[test]
 fn a_check_lists_corrupt_files_and_the_next_backup_repairs_them() {
-    run_with(2, small_share(), |host| async move {
+    run_with(2, min_reread_config(), |host| async move {
         let (io, database, [first, second]) = backed_up_database(&host).await;
         let good = segments(&host);
         host.flip_bit(segment(3), 9_000, 1);
@@ -107,7 +107,7 @@ fn a_check_lists_corrupt_files_and_the_next_backup_repairs_them() {
 
 #[test]
 fn backups_fail_while_the_same_frame_is_corrupt_in_the_backup_and_the_source() {
-    run_with(3, small_share(), |host| async move {
+    run_with(3, min_reread_config(), |host| async move {
         let (io, database, _) = backed_up_database(&host).await;
         let (good, at_origin) = (segments(&host), "/data/buckets/00000/0000000002.seg");
         host.flip_bit(SEGMENT, 9_000, 1);

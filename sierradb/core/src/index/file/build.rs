@@ -250,10 +250,10 @@ impl IndexBuilder {
         note(Section::Events, self.put_events(&mut writer, &mut fences, &mut event_hashes));
         let (lists, stream_lists) = self.put_stream_postings(&mut writer)?;
         note(Section::StreamPostings, lists);
-        let mut stream_hashes = Vec::with_capacity(self.streams.facts.len());
+        let mut stream_hashes = Vec::with_capacity(self.streams.streams.len());
         let streams = self.put_streams(&mut writer, &stream_lists, &mut fences, &mut stream_hashes);
         note(Section::Streams, streams);
-        drop((stream_lists, std::mem::take(&mut self.streams.facts)));
+        drop((stream_lists, std::mem::take(&mut self.streams.streams)));
         let (lists, partition_lists) = self.put_partition_postings(&mut writer)?;
         note(Section::PartitionPostings, lists);
         note(Section::Log, self.put_log(&mut writer, &mut fences));
@@ -356,10 +356,10 @@ impl IndexBuilder {
         &mut self,
         writer: &mut PageWriter,
     ) -> Result<(Extent, Vec<(u32, u32)>), BuildError> {
-        let counts: Vec<u32> = self.streams.facts.iter().map(|stream| stream.count).collect();
+        let counts: Vec<u32> = self.streams.streams.iter().map(|stream| stream.count).collect();
         let groups = std::mem::take(&mut self.streams.of_events);
         let lists = OffsetLists::new(&counts, groups.into_iter(), &self.offsets);
-        let mut order = sorted_by_hash(self.streams.facts.iter().map(|it| it.hash).zip(0..));
+        let mut order = sorted_by_hash(self.streams.streams.iter().map(|it| it.hash).zip(0..));
         for equal in order.chunk_by_mut(|a, b| a.0 == b.0) {
             equal.sort_unstable_by_key(|(_, number)| {
                 self.streams.get(*number).map(|it| (it.partition, it.first_offset, it.second))

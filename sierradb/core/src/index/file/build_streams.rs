@@ -18,7 +18,7 @@ const GROUP_LEN: usize = 64;
 /// Assigns the events of a segment to their streams while the index is built.
 pub(crate) struct StreamCollector {
     /// The streams, in order of first appearance.
-    pub(crate) facts: Vec<StreamSummary>,
+    pub(crate) streams: Vec<StreamSummary>,
     /// For each event in log order, the index of its stream in `facts`.
     pub(crate) of_events: Vec<u32>,
     by_hash: StreamTable,
@@ -79,7 +79,7 @@ impl StreamCollector {
         Self {
             // Allocate for the worst case of one stream per event. Unused capacity costs no physical memory, whereas
             // growing the vector would leave old allocations behind.
-            facts: Vec::with_capacity(expected_events),
+            streams: Vec::with_capacity(expected_events),
             of_events: Vec::with_capacity(expected_events),
             by_hash: StreamTable::default(),
             waiting: Vec::with_capacity(GROUP_LEN),
@@ -123,11 +123,11 @@ impl StreamCollector {
     fn add_to_stream(&mut self, event: &StreamEvent) -> Result<u32, BuildError> {
         let StreamEvent { hash, second, version: found, frame_offset: offset, .. } = *event;
         let partition = event.partition;
-        let facts = &self.facts;
+        let facts = &self.streams;
         let known = self.by_hash.find(hash, |number| {
             stream_at(facts, number).is_some_and(|stream| stream.second == second)
         });
-        let stream = known.and_then(|number| self.facts.get_mut(usize::try_from(number).ok()?));
+        let stream = known.and_then(|number| self.streams.get_mut(usize::try_from(number).ok()?));
         if let (Some(number), Some(stream)) = (known, stream) {
             let expected = stream.first_version.saturating_add(u64::from(stream.count));
             if found != expected {
@@ -139,9 +139,9 @@ impl StreamCollector {
             return Ok(number);
         }
         let bad_id = BuildError::StreamId { offset, len: event.id_len };
-        let number = u32::try_from(self.facts.len());
+        let number = u32::try_from(self.streams.len());
         let number = number.map_err(|_| BuildError::TooMany { what: "streams" })?;
-        self.facts.push(StreamSummary {
+        self.streams.push(StreamSummary {
             hash,
             second,
             first_version: found,
@@ -156,7 +156,7 @@ impl StreamCollector {
     }
 
     pub(crate) fn get(&self, number: u32) -> Option<&StreamSummary> {
-        stream_at(&self.facts, number)
+        stream_at(&self.streams, number)
     }
 
     /// Frees the hash table once all events have been assigned.

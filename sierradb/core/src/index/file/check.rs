@@ -46,7 +46,7 @@ impl SealedIndex {
             }
             if entries != extent.entries {
                 let what = "entry count differs from the footer";
-                return Err(IndexError::invalid_content(section, extent.first_page, what));
+                return Err(IndexError::invalid(section, extent.first_page, what));
             }
         }
         self.pages.entries_uncached(Section::Footer, self.pages.page_count() - 1).await.map(drop)
@@ -57,7 +57,7 @@ impl SealedIndex {
         let mask = (1_u64 << self.footer.offset_bits) - 1;
         let mut last = 0;
         for (page, fence) in (extent.first_page..).zip(&self.event_fences) {
-            let wrong = |what| IndexError::invalid_content(Section::Events, page, what);
+            let wrong = |what| IndexError::invalid(Section::Events, page, what);
             let body = self.pages.entries_uncached(Section::Events, page).await?;
             let entries = body.as_chunks::<8>().0;
             if entries.first().map(|entry| hash_prefix(u64::from_le_bytes(*entry))) != Some(*fence)
@@ -81,7 +81,7 @@ impl SealedIndex {
         let filter = self.read_filter(KeyKind::Streams).await?;
         let (mut last, mut events) = (0, 0);
         for (page, fence) in (extent.first_page..).zip(&self.stream_fences) {
-            let wrong = |what| IndexError::invalid_content(Section::Streams, page, what);
+            let wrong = |what| IndexError::invalid(Section::Streams, page, what);
             let body = self.pages.entries_uncached(Section::Streams, page).await?;
             let entries = body.as_chunks::<32>().0;
             if entries.first().map(|entry| hash_prefix(entry_key(entry))) != Some(*fence) {
@@ -103,12 +103,12 @@ impl SealedIndex {
             return Ok(());
         }
         let what = "stream event counts do not add up to the total";
-        Err(IndexError::invalid_content(Section::Streams, extent.first_page, what))
+        Err(IndexError::invalid(Section::Streams, extent.first_page, what))
     }
 
     async fn check_partitions(&self) -> Result<(), IndexError> {
         let page = self.footer.extent(Section::Partitions).first_page;
-        let wrong = |what| IndexError::invalid_content(Section::Partitions, page, what);
+        let wrong = |what| IndexError::invalid(Section::Partitions, page, what);
         if !self.partitions.is_sorted_by(|a, b| a.partition < b.partition) {
             return Err(wrong("entries out of order"));
         }
@@ -133,7 +133,7 @@ impl SealedIndex {
                 if last.is_some_and(|last| *offset < last) {
                     let page = self.footer.extent(list.section).first_page;
                     let what = "unsorted offsets";
-                    return Err(IndexError::invalid_content(list.section, page, what));
+                    return Err(IndexError::invalid(list.section, page, what));
                 }
                 last = Some(*offset);
             }
@@ -150,7 +150,7 @@ impl SealedIndex {
             if jumped.first() != walked.last() {
                 let page = self.footer.extent(list.section).first_page;
                 let what = "a skip entry points to the wrong position";
-                return Err(IndexError::invalid_content(list.section, page, what));
+                return Err(IndexError::invalid(list.section, page, what));
             }
             nth = nth.saturating_add(super::postings::SKIP_EVERY);
         }
@@ -161,7 +161,7 @@ impl SealedIndex {
         let extent = self.footer.extent(Section::Log);
         let mut last = None;
         for (page, fence) in (extent.first_page..).zip(&self.log_fences) {
-            let wrong = |what| IndexError::invalid_content(Section::Log, page, what);
+            let wrong = |what| IndexError::invalid(Section::Log, page, what);
             let body = self.pages.entries_uncached(Section::Log, page).await?;
             let positions = body.as_chunks::<24>().0.iter().map(decode_log_position);
             let first = positions.clone().next().map(|position| position.index);

@@ -52,7 +52,7 @@ impl ReadFailure for IndexError {
 
 impl IndexError {
     /// Builds the error for a page with a valid checksum but impossible content.
-    pub(crate) fn invalid_content(section: Section, page: u32, what: &'static str) -> Self {
+    pub(crate) fn invalid(section: Section, page: u32, what: &'static str) -> Self {
         Self::Corrupt { section, page, fault: PageError::Content { what } }
     }
 }
@@ -71,7 +71,7 @@ pub(crate) struct PageReader {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Bugs {
     /// Injected bug: page checksums are not verified.
-    trusts: MutantFlag,
+    skips_checksum: MutantFlag,
     /// Injected bug: non-blocking reads do not verify page checksums.
     trusts_prefetched: MutantFlag,
     /// Injected bug: lookups miss about one key in 1,000.
@@ -83,7 +83,7 @@ pub(super) struct Bugs {
 impl Bugs {
     pub(super) fn from_io(io: &Io) -> Self {
         Self {
-            trusts: mutant_flag!(io, no_index_crc),
+            skips_checksum: mutant_flag!(io, no_index_crc),
             trusts_prefetched: mutant_flag!(io, early_page_unverified),
             misses: mutant_flag!(io, filter_miss),
             ends_early: mutant_flag!(io, later_pages_missed),
@@ -183,7 +183,7 @@ impl PageReader {
 
     fn verify(&self, page: u32, bytes: &[u8]) -> Result<(), PageError> {
         let place = PageId { segment_number: self.segment_number, page };
-        if self.bugs.trusts.is_on() { Ok(()) } else { place.verify(bytes) }
+        if self.bugs.skips_checksum.is_on() { Ok(()) } else { place.verify(bytes) }
     }
 }
 
@@ -241,7 +241,8 @@ impl SectionReader {
         for page in self.left.by_ref().take(count) {
             let bytes = pages.next().unwrap_or_default(); // a missing page fails verification as too short
             let place = PageId { segment_number: self.segment_number, page };
-            let verified = if self.bugs.trusts.is_on() { Ok(()) } else { place.verify(bytes) };
+            let verified =
+                if self.bugs.skips_checksum.is_on() { Ok(()) } else { place.verify(bytes) };
             let found = verified.and_then(|()| entries(bytes, section));
             let found = found.map_err(|fault| IndexError::Corrupt { section, page, fault })?;
             out.extend_from_slice(found);

@@ -150,7 +150,7 @@ impl SealedIndex {
         let extent = self.footer.extent(keys.filter_section());
         let fingerprints = self.pages.read_section(keys.filter_section(), extent).await?;
         let what = "fingerprint count differs from the footer";
-        let invalid = IndexError::invalid_content(keys.filter_section(), extent.first_page, what);
+        let invalid = IndexError::invalid(keys.filter_section(), extent.first_page, what);
         Filter::new([shape], fingerprints, 0).ok_or(invalid)
     }
 
@@ -296,7 +296,7 @@ impl SealedIndex {
             let (page, skip) = extent.locate(position);
             let body = self.list_page(list.section, page).await?;
             let bytes = body.get(skip..).unwrap_or_default();
-            let corrupt = |what| IndexError::invalid_content(list.section, page, what);
+            let corrupt = |what| IndexError::invalid(list.section, page, what);
             if bytes.is_empty() {
                 return Err(corrupt("list out of bounds"));
             }
@@ -324,7 +324,7 @@ impl SealedIndex {
     async fn seek_list(&self, list: OffsetList, nth: u32) -> Result<(u32, u32, u32), IndexError> {
         let extent = self.footer.extent(list.section);
         let (page, _) = extent.locate(list.start);
-        let corrupt = || IndexError::invalid_content(list.section, page, "list too long");
+        let corrupt = || IndexError::invalid(list.section, page, "list too long");
         let deltas = list.start.checked_add(skip_entries(list.count) * SKIP_LEN);
         let deltas = deltas.ok_or_else(corrupt)?;
         let Some(entry) = (nth / SKIP_EVERY).checked_sub(1) else {
@@ -340,7 +340,7 @@ impl SealedIndex {
             let more = body.get(skip..).unwrap_or_default();
             if more.is_empty() {
                 let what = "skip table out of bounds";
-                return Err(IndexError::invalid_content(list.section, page, what));
+                return Err(IndexError::invalid(list.section, page, what));
             }
             bytes.extend(more.iter().take(8 - bytes.len()));
         }
@@ -355,7 +355,7 @@ impl SealedIndex {
     async fn list_page(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
         let extent = self.footer.extent(section);
         if page >= extent.first_page.saturating_add(extent.pages) {
-            return Err(IndexError::invalid_content(section, page, "list out of bounds"));
+            return Err(IndexError::invalid(section, page, "list out of bounds"));
         }
         self.pages.entries(section, page).await
     }
@@ -373,7 +373,7 @@ impl SealedIndex {
         page: u32,
         unit: u64,
     ) -> Result<u64, IndexError> {
-        self.to_byte_offset(unit).map_err(|what| IndexError::invalid_content(section, page, what))
+        self.to_byte_offset(unit).map_err(|what| IndexError::invalid(section, page, what))
     }
 }
 

@@ -34,7 +34,7 @@ impl SortedPages<'_> {
             let page = self.extent.first_page.saturating_add(nth);
             let body = self.pages.entries(self.section, page).await?;
             let shown = self.matching_entries(nth, &body, &keys).try_for_each(&mut each);
-            shown.map_err(|what| IndexError::invalid_content(self.section, page, what))?;
+            shown.map_err(|what| IndexError::invalid(self.section, page, what))?;
         }
         Ok(())
     }

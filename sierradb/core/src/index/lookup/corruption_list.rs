@@ -15,9 +15,9 @@ use crate::base::stats::DamagedPlace;
 
 #[derive(Debug, Default)]
 pub(crate) struct CorruptionList {
-    noted: Mutex<ListState>,
+    state: Mutex<ListState>,
     /// Notified when a segment needs repair.
-    came: Notify,
+    queued: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl CorruptionList {
         noted.to_repair.insert(segment);
         noted.mark_changed();
         drop(noted);
-        self.came.notify_waiters();
+        self.queued.notify_waiters();
         true
     }
 
@@ -67,7 +67,7 @@ impl CorruptionList {
             noted.to_repair.insert(segment);
         }
         drop(noted);
-        self.came.notify_waiters();
+        self.queued.notify_waiters();
     }
 
     /// Restores the locations that were saved before the restart.
@@ -78,7 +78,7 @@ impl CorruptionList {
             noted.to_repair.insert(segment);
         }
         drop(noted);
-        self.came.notify_waiters();
+        self.queued.notify_waiters();
     }
 
     pub(crate) fn register_saver(&self, keeper: Arc<Notify>) {
@@ -117,7 +117,7 @@ impl CorruptionList {
     /// Waits for the next segment to repair. Cancel-safe.
     pub(crate) async fn next_to_repair(&self) -> u64 {
         loop {
-            let came = self.came.notified();
+            let came = self.queued.notified();
             if let Some(segment) = self.lock().to_repair.pop_first() {
                 return segment;
             }
@@ -156,7 +156,7 @@ impl CorruptionList {
     }
 
     fn lock(&self) -> MutexGuard<'_, ListState> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

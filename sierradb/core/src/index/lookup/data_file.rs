@@ -21,8 +21,8 @@ pub(crate) struct DataFile {
     pub(crate) view: Arc<SegmentView>,
     /// Whether the file is a compacted segment in which one of the two copies of its header or block table is corrupt.
     pub(crate) lacks_copy: AtomicBool,
-    turn: Mutex<()>,
-    is_turn_wanted: AtomicBool,
+    rewrite_lock: Mutex<()>,
+    has_waiter: AtomicBool,
 }
 
 impl DataFile {
@@ -41,23 +41,23 @@ impl DataFile {
             raw,
             view,
             lacks_copy: AtomicBool::new(false),
-            turn: Mutex::new(()),
-            is_turn_wanted: AtomicBool::new(false),
+            rewrite_lock: Mutex::new(()),
+            has_waiter: AtomicBool::new(false),
         })
     }
 
     /// Takes the lock for changing committed frames, which redaction, compaction and repair need. Reads and appends
     /// never wait for it.
     pub(crate) async fn lock_for_rewrite(&self) -> MutexGuard<'_, ()> {
-        self.is_turn_wanted.store(true, Ordering::Release);
-        let turn = self.turn.lock().await;
-        self.is_turn_wanted.store(false, Ordering::Release);
+        self.has_waiter.store(true, Ordering::Release);
+        let turn = self.rewrite_lock.lock().await;
+        self.has_waiter.store(false, Ordering::Release);
         turn
     }
 
     /// Whether another task has requested the rewrite lock since it was last acquired.
     pub(crate) fn has_rewrite_waiter(&self) -> bool {
-        self.is_turn_wanted.load(Ordering::Acquire)
+        self.has_waiter.load(Ordering::Acquire)
     }
 }
 

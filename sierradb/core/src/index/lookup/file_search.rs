@@ -42,7 +42,7 @@ pub(crate) struct FileSearch<'a> {
     sources: slice::Iter<'a, IndexSource>,
     /// The segments that remain to be searched individually because their merged index is unusable.
     segments: slice::Iter<'a, Arc<SealedSegment>>,
-    asked: u32,
+    searched: u32,
 }
 
 enum NextIndex<'a> {
@@ -53,7 +53,7 @@ enum NextIndex<'a> {
 impl<'a> FileSearch<'a> {
     pub(crate) fn new(segment_set: &'a SegmentSet, sealed: &'a SealedSegments) -> Self {
         let sources = sealed.sources().iter();
-        Self { segment_set, sealed, sources, segments: [].iter(), asked: 0 }
+        Self { segment_set, sealed, sources, segments: [].iter(), searched: 0 }
     }
 
     /// Returns the entries for a stream hash in the next index, or `None` after the oldest one.
@@ -163,8 +163,8 @@ impl<'a> FileSearch<'a> {
     /// Yields to other tasks periodically. If no merged indexes or filters are available, a search may read thousands
     /// of cached pages, none of which would yield.
     async fn maybe_yield(&mut self) {
-        self.asked += 1;
-        if self.asked.is_multiple_of(SEARCH_TURN_SOURCES.get()) {
+        self.searched += 1;
+        if self.searched.is_multiple_of(SEARCH_TURN_SOURCES.get()) {
             yield_now().await;
         }
     }

@@ -36,16 +36,16 @@ struct RepairsState {
     rebuilt: BTreeSet<u64>,
     /// The number of consecutive failed rebuilds, by segment.
     failed: BTreeMap<u64, u32>,
-    hopeless: BTreeSet<u64>,
+    given_up: BTreeSet<u64>,
     /// Whether the task that rebuilds indexes has stopped.
-    is_over: bool,
+    is_closed: bool,
 }
 
 impl IndexRepairs {
     /// Requests a rebuild of this segment's index, unless rebuilding it has been given up.
     pub(crate) fn request(&self, segment: u64) {
         let mut state = self.state();
-        if !state.is_over && !state.hopeless.contains(&segment) {
+        if !state.is_closed && !state.given_up.contains(&segment) {
             state.wanted.insert(segment);
         }
     }
@@ -55,7 +55,7 @@ impl IndexRepairs {
     pub(crate) fn should_retry(&self, segment: u64) -> bool {
         let state = self.state();
         let was_tried = state.rebuilt.contains(&segment) || state.failed.contains_key(&segment);
-        state.wanted.contains(&segment) || (was_tried && !state.hopeless.contains(&segment))
+        state.wanted.contains(&segment) || (was_tried && !state.given_up.contains(&segment))
     }
 
     pub(crate) fn is_requested(&self, segment: u64) -> bool {
@@ -79,12 +79,12 @@ impl IndexRepairs {
                 let attempts = state.failed.entry(segment).or_default();
                 *attempts += 1;
                 if *attempts >= INDEX_REBUILD_ATTEMPTS {
-                    state.hopeless.insert(segment);
+                    state.given_up.insert(segment);
                 }
             }
             RebuildOutcome::Shortage => {}
             RebuildOutcome::Unrepairable => {
-                state.hopeless.insert(segment);
+                state.given_up.insert(segment);
             }
         }
         drop(state);
@@ -96,14 +96,14 @@ impl IndexRepairs {
     pub(crate) fn allow_again(&self, segment: u64) -> bool {
         let mut state = self.state();
         state.failed.remove(&segment);
-        state.hopeless.remove(&segment)
+        state.given_up.remove(&segment)
     }
 
     /// Cancels all pending and future rebuilds. Waiting readers are woken and get their errors.
     pub(crate) fn close(&self) {
         let mut state = self.state();
         state.wanted.clear();
-        state.is_over = true;
+        state.is_closed = true;
         drop(state);
         self.changed.notify_waiters();
     }

@@ -13,7 +13,7 @@ use crate::base::knobs::{RECENT_FRAMES_BYTES, UNREAD_FRAMES_BYTES};
 /// A size-limited queue of the most recently committed frames, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct RecentFrames {
-    stretches: VecDeque<FrameChunk>,
+    chunks: VecDeque<FrameChunk>,
     bytes: usize,
     /// Whether a reader has requested a frame since the last push.
     is_wanted: AtomicBool,
@@ -40,12 +40,12 @@ impl RecentFrames {
         } else {
             self.followed_bytes.saturating_sub(bytes.len())
         };
-        self.stretches.push_back(FrameChunk { segment, offset, bytes });
+        self.chunks.push_back(FrameChunk { segment, offset, bytes });
         let is_followed = self.followed_bytes > 0;
         let most = if is_followed { RECENT_FRAMES_BYTES.get() } else { UNREAD_FRAMES_BYTES.get() };
         let mut left = None;
         while self.bytes > most
-            && let Some(oldest) = self.stretches.pop_front()
+            && let Some(oldest) = self.chunks.pop_front()
         {
             self.bytes -= oldest.bytes.len();
             left = Some(oldest.bytes);
@@ -57,8 +57,8 @@ impl RecentFrames {
     pub(crate) fn get(&self, segment: u64, offset: u64) -> Option<Bytes> {
         self.is_wanted.store(true, Ordering::Relaxed); // the flag guards no other memory
         let key = (segment, offset);
-        let behind = self.stretches.partition_point(|it| (it.segment, it.offset) <= key);
-        let stretch = self.stretches.get(behind.checked_sub(1)?)?;
+        let behind = self.chunks.partition_point(|it| (it.segment, it.offset) <= key);
+        let stretch = self.chunks.get(behind.checked_sub(1)?)?;
         if stretch.segment != segment {
             return None;
         }
@@ -113,7 +113,7 @@ mod tests {
         let mut recent = RecentFrames::default();
         let len = UNREAD_FRAMES_BYTES.get() / 4;
         let fitting = RECENT_FRAMES_BYTES.get() / UNREAD_FRAMES_BYTES.get() * 4;
-        let kept = |recent: &RecentFrames| recent.stretches.len();
+        let kept = |recent: &RecentFrames| recent.chunks.len();
         let end = push_many(&mut recent, 0, len, 9).len() as u64 * len as u64;
         assert_eq!(kept(&recent), 4);
         assert!(recent.get(1, end - len as u64).is_some());

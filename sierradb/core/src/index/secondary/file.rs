@@ -129,9 +129,7 @@ impl SecondaryFile {
         let bytes = self.pages.entries(Section::Rows, page).await?;
         match bytes.as_chunks().0.get(chunk % per_page..) {
             Some(chunks @ [_, ..]) => Ok(test.candidates(chunks, first, next..end)),
-            Some([]) | None => {
-                Err(IndexError::invalid_content(Section::Rows, page, "rows are missing"))
-            }
+            Some([]) | None => Err(IndexError::invalid(Section::Rows, page, "rows are missing")),
         }
     }
 
@@ -143,8 +141,7 @@ impl SecondaryFile {
         let covered = self.directory.partitions.get(&partition);
         let covered = covered.filter(|it| it.sequences.contains(&sequence));
         let page = self.footer.directory.first_page;
-        let missing =
-            IndexError::invalid_content(Section::Directory, page, "a sequence is not covered");
+        let missing = IndexError::invalid(Section::Directory, page, "a sequence is not covered");
         covered.map(|it| (it.sequences.clone(), it.first_chunk)).ok_or(missing)
     }
 

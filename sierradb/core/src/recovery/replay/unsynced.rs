@@ -89,7 +89,7 @@ impl Replay<'_> {
     /// # Errors
     /// Fails on a disk error.
     pub(in crate::recovery) async fn rewrite_unsynced(&mut self) -> Result<(), OpenError> {
-        let Some(mut unproven) = self.unproven.take() else { return Ok(()) };
+        let Some(mut unproven) = self.unsynced.take() else { return Ok(()) };
         unproven.drop_synced(self.durable_index);
         if (unproven.len == 0 && !unproven.is_begun) || mutant!(self.io, unsynced_trusted) {
             return Ok(());

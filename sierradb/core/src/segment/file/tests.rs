@@ -119,24 +119,24 @@ fn segment_rejects_frames_that_do_not_continue_its_log() {
     let second = append(&mut writer, &entry(1), 2);
     let mut reader = ActiveSegment::new(SegmentHeader::first(1, 8192, 32));
     let before = reader;
-    let outcome = reader.advance_checked(&second.header, second.offset);
+    let outcome = reader.try_advance(&second.header, second.offset);
     assert_eq!(outcome, Err(LinkError::Index { expected: 2, found: 3 }));
-    reader.advance_checked(&first.header, first.offset).unwrap();
-    let outcome = reader.advance_checked(&first.header, first.offset);
+    reader.try_advance(&first.header, first.offset).unwrap();
+    let outcome = reader.try_advance(&first.header, first.offset);
     assert!(matches!(outcome, Err(LinkError::Index { expected: 3, found: 2 })));
-    reader.advance_checked(&second.header, second.offset).unwrap();
+    reader.try_advance(&second.header, second.offset).unwrap();
     assert_eq!(reader, writer);
 
     let chained = SegmentHeader { chain: 1, ..*before.header() };
     let expected = LinkError::Chain { expected: 1, found: 0 };
-    let outcome = ActiveSegment::new(chained).advance_checked(&first.header, first.offset);
+    let outcome = ActiveSegment::new(chained).try_advance(&first.header, first.offset);
     assert_eq!(outcome, Err(expected));
     let later = SegmentHeader { prev_term: 9, ..*before.header() };
     let expected = LinkError::Term { last: 9, found: 2 };
-    let outcome = ActiveSegment::new(later).advance_checked(&first.header, first.offset);
+    let outcome = ActiveSegment::new(later).try_advance(&first.header, first.offset);
     assert_eq!(outcome, Err(expected));
     let small = SegmentHeader { segment_size_bytes: 4100, ..*before.header() };
-    let outcome = ActiveSegment::new(small).advance_checked(&first.header, first.offset);
+    let outcome = ActiveSegment::new(small).try_advance(&first.header, first.offset);
     assert!(matches!(outcome, Err(LinkError::Place { .. })));
 }
 

@@ -97,7 +97,7 @@ fn transaction_without_events_panics() {
 }
 
 /// Returns a frame with `change` applied and its header checksum recomputed.
-fn resealed(change: impl FnOnce(&mut [u8])) -> Vec<u8> {
+fn edited_frame(change: impl FnOnce(&mut [u8])) -> Vec<u8> {
     let mut bytes = encode(&entry(b"body"), place(8));
     change(&mut bytes);
     let crc = crc32c::crc32c(&bytes[8..64]);
@@ -107,7 +107,7 @@ fn resealed(change: impl FnOnce(&mut [u8])) -> Vec<u8> {
 
 #[test]
 fn unsupported_header_fields_are_rejected_with_specific_errors() {
-    let refused = |change: fn(&mut [u8])| decode_header(&resealed(change)).unwrap_err();
+    let refused = |change: fn(&mut [u8])| decode_header(&edited_frame(change)).unwrap_err();
     assert_eq!(refused(|b| b[63] = 2), FrameError::Version { found: 2 });
     assert_eq!(refused(|b| b[62] = 9), FrameError::Kind { found: 9 });
     assert_eq!(refused(|b| b[61] = 8), FrameError::Mask { found: 8 });

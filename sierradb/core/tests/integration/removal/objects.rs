@@ -21,7 +21,7 @@ use super::simulated;
 use super::world::World;
 
 #[derive(Debug, Clone, Default)]
-struct Memory {
+struct MemoryStore {
     objects: Arc<Mutex<BTreeMap<String, Bytes>>>,
     /// Whether the upload of a piece never gets a reply.
     stalls: bool,
@@ -39,7 +39,7 @@ fn reply<'a, T: Send + 'a>(value: T) -> ObjectFut<'a, T> {
     })
 }
 
-impl Objects for Memory {
+impl Objects for MemoryStore {
     fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> ObjectFut<'a, Option<Object>> {
         let Range { start, end } = range.unwrap_or(0..u64::MAX);
         reply(self.all().get(key).map(|all| {
@@ -79,7 +79,7 @@ impl Objects for Memory {
     }
 }
 
-impl Memory {
+impl MemoryStore {
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
         self.objects.lock().unwrap()
     }
@@ -117,7 +117,7 @@ fn repairs(reports: &[Report]) -> usize {
 #[test]
 fn a_folder_marker_and_the_test_object_of_a_killed_run_count_as_an_empty_prefix() {
     simulated(1, async |mut world| {
-        let store = Memory::default();
+        let store = MemoryStore::default();
         store.all().extend([("folder".into(), Bytes::new()), ("write-test".into(), "test".into())]);
         append_text(&mut world, 1).await;
         store.back_up(&world, None).await;
@@ -128,7 +128,7 @@ fn a_folder_marker_and_the_test_object_of_a_killed_run_count_as_an_empty_prefix(
 #[test]
 fn frequent_runs_leave_few_pieces_and_a_full_segment_becomes_one() {
     simulated(1, async |mut world| {
-        let store = Memory::default();
+        let store = MemoryStore::default();
         for (events, pieces) in [(1, 1), (1, 1), (6, 1), (1, 2), (1, 2), (3, 1), (3, 2)] {
             append_text(&mut world, events).await;
             assert_eq!(repairs(&store.back_up(&world, None).await), 0);
@@ -142,7 +142,7 @@ fn frequent_runs_leave_few_pieces_and_a_full_segment_becomes_one() {
 fn a_corrupt_piece_that_a_merge_finds_is_repaired_in_the_same_run() {
     let config = SimConfig { least_knobs: &["backup.reread_bytes"], ..SimConfig::default() };
     sierradb_io::sim::run_with(1, config, |host| async move {
-        let (mut world, store) = (World::new(host, 1).await, Memory::default());
+        let (mut world, store) = (World::new(host, 1).await, MemoryStore::default());
         append_text(&mut world, 46).await;
         store.back_up(&world, None).await;
         let key = store.pieces().pop().unwrap();
@@ -158,7 +158,7 @@ fn a_corrupt_piece_that_a_merge_finds_is_repaired_in_the_same_run() {
 #[test]
 fn a_superseded_run_deletes_its_uploads() {
     simulated(1, async |mut world| {
-        let store = Memory::default();
+        let store = MemoryStore::default();
         append_text(&mut world, 50).await;
         let mut slow = pin!(store.back_up_slowly(&world));
         assert!(world.io.timeout(Duration::from_millis(100), &mut slow).await.is_none());
@@ -172,7 +172,7 @@ fn a_superseded_run_deletes_its_uploads() {
 #[test]
 fn a_check_continues_with_the_pieces_that_a_run_has_replaced_meanwhile() {
     simulated(1, async |mut world| {
-        let (store, started, io) = (Memory::default(), Notify::new(), world.io.clone());
+        let (store, started, io) = (MemoryStore::default(), Notify::new(), world.io.clone());
         world.fill(90).await;
         store.back_up(&world, None).await;
         let check =
@@ -189,7 +189,7 @@ fn a_check_continues_with_the_pieces_that_a_run_has_replaced_meanwhile() {
 #[test]
 fn pruning_is_completed_after_a_kill_that_follows_its_last_write_of_the_state() {
     simulated(1, async |mut world| {
-        let store = Memory::default();
+        let store = MemoryStore::default();
         world.fill(90).await;
         store.back_up(&world, None).await;
         trim_all(&mut world).await;
@@ -213,7 +213,7 @@ fn pruning_is_completed_after_a_kill_that_follows_its_last_write_of_the_state() 
 fn frames_of_an_interrupted_run_are_dropped_if_the_database_has_lost_them() {
     let config = SimConfig { least_knobs: &["backup.save_ms"], ..SimConfig::default() };
     sierradb_io::sim::run_with(1, config, |host| async move {
-        let (mut world, store) = (World::new(host, 1).await, Memory::default());
+        let (mut world, store) = (World::new(host, 1).await, MemoryStore::default());
         append_text(&mut world, 2).await;
         store.back_up(&world, None).await;
         let saved = world.copy_files();
@@ -232,7 +232,7 @@ fn frames_of_an_interrupted_run_are_dropped_if_the_database_has_lost_them() {
 fn a_segment_above_the_size_limit_of_a_piece_is_split() {
     Knobs::Least.apply_during(|| {
         simulated(1, async |mut world| {
-            let store = Memory::default();
+            let store = MemoryStore::default();
             append_text(&mut world, 12).await;
             store.back_up(&world, None).await;
             assert_eq!(store.pieces().len(), 2);
@@ -244,7 +244,7 @@ fn a_segment_above_the_size_limit_of_a_piece_is_split() {
 #[test]
 fn at_most_three_uploads_are_in_flight() {
     simulated(1, async |mut world| {
-        let store = Memory { stalls: true, ..Memory::default() };
+        let store = MemoryStore { stalls: true, ..MemoryStore::default() };
         append_text(&mut world, 100).await;
         let run = world.io.timeout(Duration::from_secs(5), store.back_up(&world, None));
         assert!(run.await.is_none());

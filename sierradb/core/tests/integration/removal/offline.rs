@@ -99,7 +99,7 @@ fn export_omits_erased_content_after_an_interrupted_erasure() {
         assert!(dump(&world, 1).await.contains(&DumpItem::Redacted { is_trimmed: false }));
         let has_erased = |world: &World| {
             world
-                .words_on_disk()
+                .secrets_on_disk()
                 .into_iter()
                 .any(|it| world.events[usize::try_from(it).unwrap()].is_erased)
         };

@@ -159,7 +159,7 @@ impl World {
     }
 
     /// Returns the sequences whose `<secret N>` marker is durably stored in some file, unmasked and uncompressed.
-    pub(super) fn words_on_disk(&self) -> Vec<u64> {
+    pub(super) fn secrets_on_disk(&self) -> Vec<u64> {
         let images =
             self.host.files().into_iter().filter_map(|(path, _)| self.host.durable_image(path));
         let mut found = Vec::new();
@@ -179,7 +179,7 @@ impl World {
     pub(super) async fn check_all(&mut self) {
         self.check_reads().await;
         assert!(self.is_redacted().await);
-        for sequence in self.words_on_disk() {
+        for sequence in self.secrets_on_disk() {
             let is_erased = self.events[usize::try_from(sequence).unwrap()].is_erased;
             assert!(!is_erased, "event {sequence} is on disk");
         }

@@ -31,17 +31,17 @@ pub(crate) const FORMAT: u64 = 1;
 
 /// The write handle of a ring: a size-bounded log that alternates between two files.
 pub(crate) struct RingLog {
-    lines: Arc<RingState>,
+    state: Arc<RingState>,
     writer: Task,
 }
 
 struct RingState {
     /// The ring's files. This lock is taken before `pending`, and held while lines are written.
-    halves: tokio::sync::Mutex<RingFiles>,
+    files: tokio::sync::Mutex<RingFiles>,
     pending: Mutex<PendingLines>,
     max_pending_bytes: usize,
     /// Wakes the writer when lines are pending, or the ring is cleared or closed.
-    is_due: Notify,
+    wake: Notify,
     /// Signalled once the writer has opened the current log file, or has failed to open it.
     opened: Shutdown,
 }
@@ -71,32 +71,32 @@ impl RingLog {
             dir: dir.join(DIR_NAME),
             name,
             max_bytes: max_bytes / 2,
-            number: 0,
+            generation: 0,
             offset: 0,
             is_removed: false,
         };
-        let lines = Arc::new(RingState {
-            halves: halves.into(),
+        let state = Arc::new(RingState {
+            files: halves.into(),
             pending: Mutex::default(),
             max_pending_bytes: max_pending_bytes.min(DEBUG_PENDING_BYTES),
-            is_due: Notify::new(),
+            wake: Notify::new(),
             opened: Shutdown::new(),
         });
-        let body = run_writer(io.clone(), Arc::clone(&lines));
+        let body = run_writer(io.clone(), Arc::clone(&state));
         let writer = io.spawner().dedicated(TaskName { role: name, key: 0 }, Box::pin(body));
-        Self { lines, writer }
+        Self { state, writer }
     }
 
     /// Waits until the writer has opened the current log file or has failed to, for at most `DEBUG_OPEN_TIMEOUT`.
     pub(crate) async fn wait_until_open(&self, io: &Io) {
-        io.timeout(DEBUG_OPEN_TIMEOUT, self.lines.opened.cancelled()).await.unwrap_or_default();
+        io.timeout(DEBUG_OPEN_TIMEOUT, self.state.opened.cancelled()).await.unwrap_or_default();
     }
 
     /// Buffers a line of JSON, without waiting for the disk.
     pub(crate) fn push(&self, line: &str) {
-        let mut pending = self.lines.lock_pending();
+        let mut pending = self.state.lock_pending();
         let len = pending.text.len() + line.len();
-        if pending.is_closed || len >= self.lines.max_pending_bytes {
+        if pending.is_closed || len >= self.state.max_pending_bytes {
             pending.dropped += 1;
             return;
         }
@@ -105,23 +105,23 @@ impl RingLog {
         pending.text.push(b'\n');
         drop(pending);
         if was_empty {
-            self.lines.is_due.notify_one();
+            self.state.wake.notify_one();
         }
     }
 
     /// Durably deletes all buffered and written lines, even if a disk error has stopped the ring's writer.
     pub(super) async fn clear(&self) -> Result<(), DiskError> {
-        let mut halves = self.lines.halves.lock().await;
-        self.lines.lock_pending().text.clear();
+        let mut halves = self.state.files.lock().await;
+        self.state.lock_pending().text.clear();
         halves.is_removed = true;
-        self.lines.is_due.notify_one();
+        self.state.wake.notify_one();
         remove(&halves.io, &halves.dir, halves.name).await
     }
 
     /// Flushes the pending lines and stops accepting new ones.
     pub(crate) async fn close(&self, io: &Io) {
-        self.lines.lock_pending().is_closed = true;
-        self.lines.is_due.notify_one();
+        self.state.lock_pending().is_closed = true;
+        self.state.wake.notify_one();
         if io.timeout(DEBUG_CLOSE_TIMEOUT, self.writer.finished()).await.is_none() {
             tracing::warn!(
                 target: "sierradb_server::debug::ring",
@@ -140,16 +140,16 @@ async fn run_writer(io: Io, lines: Arc<RingState>) {
 }
 
 async fn write_until_closed(io: &Io, lines: &RingState) -> Result<(), DiskError> {
-    let file = lines.halves.lock().await.reopen_newest().await;
+    let file = lines.files.lock().await.reopen_newest().await;
     lines.opened.cancel();
     let mut file = file?;
     let mut is_closed = false;
     while !is_closed {
-        lines.is_due.notified().await;
+        lines.wake.notified().await;
         if !lines.lock_pending().is_closed {
             io.sleep(DEBUG_FLUSH_DELAY).await; // one write for many lines
         }
-        let mut halves = lines.halves.lock().await;
+        let mut halves = lines.files.lock().await;
         if halves.is_removed {
             file = halves.rotate().await?;
         }
@@ -174,7 +174,7 @@ struct RingFiles {
     /// The size limit of each file.
     max_bytes: u64,
     /// The generation number to write in the header of the next file that the ring starts.
-    number: u64,
+    generation: u64,
     offset: u64,
     /// Whether the open file was deleted, so that the writer must start a new file.
     is_removed: bool,
@@ -214,7 +214,7 @@ impl RingFiles {
             }
         }
         let Some((number, file)) = newest else { return self.rotate().await };
-        (self.number, self.offset) = (number + 1, file.len().await?);
+        (self.generation, self.offset) = (number + 1, file.len().await?);
         // Start a new line, because a crash may have left the last line incomplete.
         file.write_all_at(vec![Bytes::from_static(b"\n")], self.offset).await?;
         self.offset += 1;
@@ -223,13 +223,13 @@ impl RingFiles {
 
     /// Truncates the older of the ring's two files, and writes a header with the next generation number to it.
     async fn rotate(&mut self) -> Result<Arc<dyn File>, DiskError> {
-        let path = file_path(&self.dir, self.name, self.number % 2);
+        let path = file_path(&self.dir, self.name, self.generation % 2);
         let file = self.io.disk().open(&path, OpenOptions::OPEN_OR_CREATE).await?;
         file.set_len(0).await?;
-        let head = format!("{{\"format\":{FORMAT},\"half\":{}}}\n", self.number);
+        let head = format!("{{\"format\":{FORMAT},\"half\":{}}}\n", self.generation);
         self.offset = to_u64(head.len());
         file.write_all_at(vec![head.into()], 0).await?;
-        self.number += 1;
+        self.generation += 1;
         self.is_removed = false;
         Ok(file)
     }
@@ -270,13 +270,13 @@ fn parse_generation(head: &[u8]) -> Option<u64> {
 
 pub(crate) struct RingContents {
     /// The contents of the two files, older first.
-    halves: Vec<Vec<u8>>,
+    files: Vec<Vec<u8>>,
 }
 
 impl RingContents {
     /// Returns the lines, oldest first. Skips invalid JSON, such as a line torn by a crash.
     pub(crate) fn lines(&self) -> impl Iterator<Item = Json> {
-        let lines = self.halves.iter().flat_map(|text| text.split(|byte| *byte == b'\n'));
+        let lines = self.files.iter().flat_map(|text| text.split(|byte| *byte == b'\n'));
         let lines = lines.filter_map(|line| serde_json::from_slice::<Json>(line).ok());
         lines.filter(|line| line.get("half").is_none())
     }
@@ -288,20 +288,20 @@ impl RingContents {
 /// # Errors
 /// Fails on a disk error, or with `NotFound` if neither file exists.
 pub(crate) async fn read(io: &Io, dir: &Path, name: &str) -> Result<RingContents, DiskError> {
-    let mut halves = Vec::new();
+    let mut files = Vec::new();
     let mut missing = None;
     for half in [0, 1] {
         match read_file(io, &file_path(&dir.join(DIR_NAME), name, half)).await {
-            Ok(text) => halves.push(text),
+            Ok(text) => files.push(text),
             Err(error) if error.kind == DiskErrorKind::NotFound => missing = Some(error),
             Err(error) => return Err(error),
         }
     }
-    if let (true, Some(error)) = (halves.is_empty(), missing) {
+    if let (true, Some(error)) = (files.is_empty(), missing) {
         return Err(error);
     }
-    cold_sort_by_key(&mut halves, |text| parse_generation(text));
-    Ok(RingContents { halves })
+    cold_sort_by_key(&mut files, |text| parse_generation(text));
+    Ok(RingContents { files })
 }
 
 pub(super) async fn read_file(io: &Io, path: &Path) -> Result<Vec<u8>, DiskError> {

@@ -14,14 +14,14 @@ pub(super) const FORMAT: u64 = 1;
 pub(super) struct BundleContents {
     archive: Archive,
     parts: Vec<Json>,
-    unread: Vec<Json>,
+    omitted: Vec<Json>,
     /// A human-readable listing, with one line per member.
     pub(super) list: String,
 }
 
 impl BundleContents {
     pub(super) fn new(archive: Archive) -> Self {
-        Self { archive, parts: Vec::new(), unread: Vec::new(), list: String::new() }
+        Self { archive, parts: Vec::new(), omitted: Vec::new(), list: String::new() }
     }
 
     /// Adds a file to the archive, and records its length and hash for `bundle.json`.
@@ -54,7 +54,7 @@ impl BundleContents {
 
     pub(super) fn record_omission(&mut self, what: &str, cause: &str) {
         self.add_listing_line(&format!("left out {what}: {cause}"));
-        self.unread.push(json!({ "what": what, "cause": cause }));
+        self.omitted.push(json!({ "what": what, "cause": cause }));
     }
 
     /// Adds a part of the data directory, reading its bytes from `export`.
@@ -98,7 +98,7 @@ impl BundleContents {
         if let Some(about) = about.as_object_mut() {
             about.insert("format".to_owned(), FORMAT.into());
             about.insert("parts".to_owned(), self.parts.into());
-            about.insert("unread".to_owned(), self.unread.into());
+            about.insert("unread".to_owned(), self.omitted.into());
         }
         self.archive.add("bundle.json", format!("{about:#}\n").as_bytes()).await?;
         self.archive.finish().await

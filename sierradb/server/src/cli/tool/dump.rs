@@ -126,7 +126,7 @@ async fn dump(
         selector,
         bar,
         out,
-        left_out: 0,
+        skipped: 0,
         has_trimmed: false,
         remarks: Vec::new(),
         last_position: None,
@@ -143,7 +143,7 @@ async fn dump(
     reader.remarks.extend(reader.last_position.map(|it| format!("last position: {it}")));
     reader.remarks.iter().for_each(|line| print_above_bar(&reader.bar, line));
     reader.bar.finish_and_clear();
-    Ok(reader.left_out)
+    Ok(reader.skipped)
 }
 
 /// Returns the non-empty streams or partitions to dump, each with its last position. All positions are fetched up
@@ -182,7 +182,7 @@ struct Dumper<'a> {
     selector: Selector,
     bar: ProgressBar,
     out: &'a mut Printer,
-    left_out: u64,
+    skipped: u64,
     has_trimmed: bool,
     /// The lines for stderr that follow a successful dump.
     remarks: Vec<String>,
@@ -352,7 +352,7 @@ impl Dumper<'_> {
     /// the count of skipped events.
     fn report_gap(&mut self, source: &Source, gap: Option<(u64, RespError)>, next: u64) {
         let Some((first, error)) = gap else { return };
-        self.left_out += next - first;
+        self.skipped += next - first;
         print_above_bar(&self.bar, &format!("skipped {source} {first} to {}: {error}", next - 1));
     }
 }

@@ -99,9 +99,9 @@ warning: the input has no events. If you expected some, check the program that w
 #[derive(Debug, thiserror::Error)]
 enum ImportError {
     #[error(transparent)]
-    Intake(#[from] InputError),
+    Input(#[from] InputError),
     #[error("{0}")]
-    Settle(#[from] WriteError),
+    Write(#[from] WriteError),
     #[error(transparent)]
     Removal(#[from] RemovalError),
     #[error(transparent)]
@@ -115,7 +115,7 @@ struct ImportReport {
     /// The counts of stored events. `None` until the file is open and the server has replied.
     stored: Option<StoredCounts>,
     /// Whether any input line had no `event_id`, so that an id was generated for it.
-    has_made_ids: bool,
+    has_derived_ids: bool,
     /// The number of erasure notices (events that the server appends after an `EERASE`) in the input, which are not
     /// imported.
     notices: u64,
@@ -148,7 +148,7 @@ impl ImportReport {
         // sequence.
         let has_other_ends = stored.new > 0 && stored.placeholders + self.notices > 0;
         let texts = [
-            (stored.before > 0 && self.has_made_ids, GENERATED_IDS_HINT),
+            (stored.before > 0 && self.has_derived_ids, GENERATED_IDS_HINT),
             (has_moved || has_other_ends, POSITIONS_WARNING),
             (is_renumbered, VERSIONS_WARNING),
             (is_reordered, ORDER_WARNING),
@@ -179,7 +179,7 @@ pub async fn run_import(io: &Io, args: &ImportArgs) -> std::io::Result<u8> {
             Ok(()) => {}
             Err(_) if outcome.is_unverified && !is_empty => writeln!(err, "{UNVERIFIED_WARNING}")?,
             // The same input would fail in the same way, and has no line to correct.
-            Err(ImportError::Intake(InputError::File { .. })) => {}
+            Err(ImportError::Input(InputError::File { .. })) => {}
             Err(_) => writeln!(err, "{RESUME_HINT}")?,
         }
     }
@@ -199,7 +199,7 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut ImportReport) -> Resul
     if !source.is_stdin() && !args.dry_run {
         integrity::check_file(&mut source).await?;
     }
-    let versions = if args.renumber { VersionPolicy::New } else { VersionPolicy::Held };
+    let versions = if args.renumber { VersionPolicy::Renumber } else { VersionPolicy::Keep };
     let mut peer = RespClient::connect(io, &args.server).await?;
     let server = ServerInfo::fetch(&mut peer).await?;
     let transaction_bytes = server.number("max_transaction_bytes");
@@ -239,7 +239,7 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut ImportReport) -> Resul
     let mut told = io.clock().now();
     loop {
         let batch = batches.recv().await.ok_or(ImportError::NoEnd)??;
-        outcome.has_made_ids |= batch.has_made_ids;
+        outcome.has_derived_ids |= batch.has_derived_ids;
         outcome.notices += batch.notices;
         outcome.is_unverified = batch.is_unverified;
         batch.warnings.iter().for_each(|warning| tell(warning));

@@ -15,9 +15,9 @@ use crate::data::resp_client::RespError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VersionPolicy {
     /// Each event must be stored at the `stream_version` given in the input. Otherwise it is refused.
-    Held,
+    Keep,
     /// Each event gets the next version of its stream (`--renumber`).
-    New,
+    Renumber,
 }
 
 /// Streams by partition key and id.
@@ -30,7 +30,7 @@ pub(super) struct StreamState {
     pub(super) next: u64,
     /// Whether the import has sent events for versions that this stream already has, and the server has not yet
     /// confirmed that they are duplicates of the stored events.
-    pub(super) is_in_question: bool,
+    pub(super) is_unconfirmed: bool,
 }
 
 /// The range of untrimmed versions of each stream, by partition key and stream id. A stream is absent if the user may
@@ -56,12 +56,12 @@ pub(super) enum EventPresence {
 #[derive(Debug)]
 pub(super) enum AppendFailure {
     /// The append was not sent, or got no reply.
-    Open,
+    NoReply,
     Refused(RespError),
     /// Some events were already stored and have been removed from the append.
-    Shrunk,
+    Partial,
     /// A permanent conflict: an event with this id is stored, but it differs from the input line.
-    Other {
+    Conflict {
         line: u64,
         cause: String,
     },
@@ -109,7 +109,7 @@ impl AppendFailure {
 impl VersionPolicy {
     /// Returns the stream version at which the event of `line` must be stored, or `None` if any version is acceptable.
     pub(super) fn required_version(self, line: &EventLine) -> Option<u64> {
-        line.version.filter(|_| self == Self::Held || line.is_placeholder())
+        line.version.filter(|_| self == Self::Keep || line.is_placeholder())
     }
 
     /// Returns whether any event of `append` must be stored at a stream version that already exists. Such an append is
@@ -141,7 +141,7 @@ impl VersionPolicy {
             let stream = streams.entry((partition_key, event.stream_id.clone())).or_default();
             let version = self.required_version(line).unwrap_or(stream.next);
             is_old |= version < stream.next;
-            waits |= stream.is_in_question;
+            waits |= stream.is_unconfirmed;
             stream.next = stream.next.max(version.saturating_add(1));
             event.expected_version =
                 version.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact);
@@ -150,7 +150,7 @@ impl VersionPolicy {
         if is_old {
             for line in &append.lines {
                 let stream = streams.entry((partition_key, line.event.stream_id.clone()));
-                stream.or_default().is_in_question = true;
+                stream.or_default().is_unconfirmed = true;
             }
         } else if waits {
             return None;
@@ -167,7 +167,7 @@ impl VersionPolicy {
     ) -> Result<AppendLocation, AppendFailure> {
         let answer = answer.map_err(AppendFailure::Refused)?;
         let (partition, first_sequence, versions) =
-            decode_append_reply(append, &answer).map_err(|error| AppendFailure::Other {
+            decode_append_reply(append, &answer).map_err(|error| AppendFailure::Conflict {
                 line: append.line_number(),
                 cause: format!("the server sent an unexpected reply to an append: {error}"),
             })?;
@@ -209,7 +209,7 @@ impl VersionPolicy {
                     "an event with the same event_id but a different {field} is already stored"
                 ),
             };
-            return Err(AppendFailure::Other { line: line.number, cause });
+            return Err(AppendFailure::Conflict { line: line.number, cause });
         }
         match self.required_version(line) {
             Some(expected) if expected != event.stream_version => {
@@ -222,10 +222,10 @@ impl VersionPolicy {
     /// Decides how to handle a failed append, given that all earlier appends are stored.
     pub(super) fn decide_retry(self, append: &Append, failure: &AppendFailure) -> RetryDecision {
         let error = match failure {
-            AppendFailure::Other { line, cause } => {
+            AppendFailure::Conflict { line, cause } => {
                 return RetryDecision::Never { line: *line, cause: cause.clone() };
             }
-            AppendFailure::Open | AppendFailure::Shrunk => return RetryDecision::AtOnce(None),
+            AppendFailure::NoReply | AppendFailure::Partial => return RetryDecision::AtOnce(None),
             AppendFailure::Refused(error) => error.clone(),
         };
         let line = append.line_number();
@@ -344,7 +344,7 @@ fn version_mismatch(line: &EventLine, expected: u64, found: u64) -> AppendFailur
         "the event is already stored as version {found} of stream {stream}, not as version {expected}; use \
          --renumber to accept the stored version"
     );
-    AppendFailure::Other { line: line.number, cause }
+    AppendFailure::Conflict { line: line.number, cause }
 }
 
 fn differing_field(line: &EventLine, stored: &TaggedEvent) -> Option<&'static str> {
@@ -390,11 +390,11 @@ mod tests {
 
     /// Returns the expected versions sent for lines with `versions`, when the stream's next version is `next`.
     fn expected_versions(next: u64, versions: [Option<u64>; 2]) -> [Option<ExpectedVersion>; 2] {
-        let stream = StreamState { next, is_in_question: false };
+        let stream = StreamState { next, is_unconfirmed: false };
         let mut streams =
             StreamStates::from([((Uuid::nil(), StreamId::new("s").unwrap()), stream)]);
         versions.map(|version| {
-            match VersionPolicy::Held.build_command(&append(version), &mut streams)? {
+            match VersionPolicy::Keep.build_command(&append(version), &mut streams)? {
                 AnyCommand::Base(Command::EAppend(one)) => Some(one.event.expected_version),
                 other => panic!("{other:?}"),
             }

@@ -169,12 +169,13 @@ impl<'a> ImportWriter<'a> {
 
     /// Makes one attempt to store `appends`. Returns the failure of each append, or `None` if it is stored.
     async fn try_write(&mut self, appends: &[Append]) -> Vec<Option<AppendFailure>> {
-        let mut failures: Vec<_> = appends.iter().map(|_| Some(AppendFailure::Open)).collect();
+        let mut failures: Vec<_> = appends.iter().map(|_| Some(AppendFailure::NoReply)).collect();
         if let Err(error) = self.send_appends(appends, &mut failures).await {
             // Unanswered appends may or may not have been stored. Retry them on a new connection; event ids prevent
             // duplicates.
             self.peer = None;
-            for failure in failures.iter_mut().filter(|it| matches!(it, Some(AppendFailure::Open)))
+            for failure in
+                failures.iter_mut().filter(|it| matches!(it, Some(AppendFailure::NoReply)))
             {
                 *failure = Some(AppendFailure::Refused(error.clone()));
             }
@@ -378,7 +379,7 @@ impl<'a> ImportWriter<'a> {
             }
         }
         let parts = rest.chunks(if is_split { 1 } else { usize::MAX });
-        parts.map(|lines| (Append::new(lines.to_vec()), AppendFailure::Shrunk)).collect()
+        parts.map(|lines| (Append::new(lines.to_vec()), AppendFailure::Partial)).collect()
     }
 
     /// Fetches the range of untrimmed versions of each stream in `append`. The result only improves an error message,

@@ -19,7 +19,7 @@ use super::{to_node_id, with_cluster_sizes};
 use crate::base::config::{ClusterConfig, Config};
 use crate::base::start_error::StartError;
 use crate::data::client_port::ClientPort;
-use crate::data::member::join::{ClusterPreview, ContactNode, JoinError};
+use crate::data::member::join::{ClusterPreview, ContactNode, JoinFailure};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -231,7 +231,7 @@ impl<'a> Bootstrapper<'a> {
         let (mut links, mut told) =
             (self.port.non_member_links(Links::UNASSIGNED, 0, &[])?, String::new());
         loop {
-            let (JoinError { cause, is_transient }, may_be_called) =
+            let (JoinFailure { cause, is_transient }, may_be_called) =
                 match host.fetch_preview(self.incarnation).await {
                     Ok(preview) => match self.request_admission(&host, preview, &links).await? {
                         Ok(welcome) => return Ok(welcome),
@@ -269,7 +269,7 @@ impl<'a> Bootstrapper<'a> {
         host: &ContactNode<'_>,
         preview: ClusterPreview,
         links: &Links,
-    ) -> Result<Result<JoinInfo, JoinError>, StartError> {
+    ) -> Result<Result<JoinInfo, JoinFailure>, StartError> {
         let number = match self.own_node_index(&preview, links).await {
             Ok(number) => number,
             Err(refused) => return Ok(Err(refused)),
@@ -307,7 +307,7 @@ impl<'a> Bootstrapper<'a> {
         &self,
         preview: &ClusterPreview,
         links: &Links,
-    ) -> Result<Option<u16>, JoinError> {
+    ) -> Result<Option<u16>, JoinFailure> {
         let ClusterPreview { welcome, name, may_lack_member } = preview;
         let (at, own_cluster) = (&welcome.address, welcome.charter().cluster.as_u128());
         let own_address =
@@ -333,7 +333,7 @@ impl<'a> Bootstrapper<'a> {
                 Some(ForeignDial::ForMember { node, .. }) => return Ok(node.and_then(index_of)),
                 Some(ForeignDial::Unidentified) => {
                     let cause = "a node is down and the cluster expects it at this address, so this server may be that node with an empty data directory. The contacted node runs an older version and cannot identify it; pass --node-index with the index of the node that `sierradb cluster status` shows as down";
-                    return Err(JoinError { cause: cause.to_owned(), is_transient: false });
+                    return Err(JoinFailure { cause: cause.to_owned(), is_transient: false });
                 }
                 None => {}
             }
@@ -343,14 +343,14 @@ impl<'a> Bootstrapper<'a> {
     }
 
     /// Compares a cluster's name with `cluster.name`, if that is configured. Otherwise this node adopts the name.
-    fn check_cluster_name(&self, name: Option<&str>) -> Result<(), JoinError> {
+    fn check_cluster_name(&self, name: Option<&str>) -> Result<(), JoinFailure> {
         let own = &self.cluster.name;
         let is_checked = self.cluster.is_name_chosen && !mutant!(self.io, other_name_joins);
         if let Some(theirs) = name.filter(|it| is_checked && *it != own) {
             let cause = format!(
                 "WRONG_CLUSTER: its cluster is named {theirs:?}, but cluster.name is {own:?} here. Correct cluster.name or the address"
             );
-            return Err(JoinError { cause, is_transient: false });
+            return Err(JoinFailure { cause, is_transient: false });
         }
         Ok(())
     }
@@ -365,7 +365,7 @@ fn admission_error(address: &str, cause: String) -> StartError {
     StartError::NotAdmitted { address: address.to_owned(), cause }
 }
 
-fn unreachable_error(address: &str, error: &ProbeError) -> JoinError {
+fn unreachable_error(address: &str, error: &ProbeError) -> JoinFailure {
     let cause = format!("failed to connect to its cluster address {address}: {error}");
-    JoinError { cause, is_transient: matches!(error, ProbeError::Unreachable(_)) }
+    JoinFailure { cause, is_transient: matches!(error, ProbeError::Unreachable(_)) }
 }

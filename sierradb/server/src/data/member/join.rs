@@ -34,19 +34,19 @@ pub(crate) struct ClusterPreview {
     pub(crate) may_lack_member: bool,
 }
 
-pub(crate) struct JoinError {
+pub(crate) struct JoinFailure {
     pub(crate) cause: String,
     /// Whether another attempt may succeed without a change of settings.
     pub(crate) is_transient: bool,
 }
 
-impl From<RespError> for JoinError {
+impl From<RespError> for JoinFailure {
     fn from(error: RespError) -> Self {
         let cause = match &error {
             RespError::PasswordMissing { .. } | RespError::PasswordWrong { .. } => {
                 "the node requires a valid login: set cluster.join_password, and cluster.join_user for a user other than default".to_owned()
             }
-            RespError::Unreachable { .. } | RespError::Broken { .. } | RespError::Silent { .. } => {
+            RespError::Unreachable { .. } | RespError::Broken { .. } | RespError::Timeout { .. } => {
                 format!("{error}; cluster.join must be the client address of a running node")
             }
             _ => error.to_string(),
@@ -77,7 +77,7 @@ impl<'a> ContactNode<'a> {
     pub(crate) async fn fetch_preview(
         &self,
         incarnation: Uuid,
-    ) -> Result<ClusterPreview, JoinError> {
+    ) -> Result<ClusterPreview, JoinFailure> {
         let mut peer = RespClient::connect(self.io, &self.server).await?;
         let status = match peer.request(&Command::ECluster(ECluster::Status)).await {
             Err(RespError::Refused { code: ErrorCode::NoPerm, .. }) => None,
@@ -108,7 +108,7 @@ impl<'a> ContactNode<'a> {
         &self,
         incarnation: Uuid,
         node: Option<u16>,
-    ) -> Result<JoinInfo, JoinError> {
+    ) -> Result<JoinInfo, JoinFailure> {
         let mut peer = RespClient::connect(self.io, &self.server).await?;
         send_join(self, &mut peer, ECluster::Join { incarnation, node })
             .await?
@@ -138,8 +138,8 @@ pub(crate) async fn allows_anonymous(io: &Io, address: &str) -> Option<bool> {
     }
 }
 
-fn unexpected_reply() -> JoinError {
-    JoinError {
+fn unexpected_reply() -> JoinFailure {
+    JoinFailure {
         cause: "the node sent an unexpected reply; check that it runs a compatible version"
             .to_owned(),
         is_transient: false,

@@ -12,12 +12,12 @@ use std::task::{Context, Poll, Wake, Waker};
 /// Wraps a future, and polls it again only after it has woken the task.
 pub(crate) struct LazySignal {
     signal: Pin<Box<dyn Future<Output = ()> + Send>>,
-    bell: Option<Arc<SignalWaker>>,
+    signal_waker: Option<Arc<SignalWaker>>,
 }
 
 /// A waker that records that the signal fired, and then wakes the task.
 struct SignalWaker {
-    has_rung: AtomicBool,
+    has_fired: AtomicBool,
     task: Waker,
 }
 
@@ -27,29 +27,29 @@ impl Wake for SignalWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.has_rung.store(true, Ordering::Release);
+        self.has_fired.store(true, Ordering::Release);
         self.task.wake_by_ref();
     }
 }
 
 impl LazySignal {
     pub(crate) fn new(signal: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self { signal: Box::pin(signal), bell: None }
+        Self { signal: Box::pin(signal), signal_waker: None }
     }
 
     /// Returns `Ready` once the signal has fired. Must not be called again after that.
     pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<()> {
-        let bell = match &self.bell {
+        let bell = match &self.signal_waker {
             Some(bell) if bell.task.will_wake(context.waker()) => {
-                if !bell.has_rung.swap(false, Ordering::Acquire) {
+                if !bell.has_fired.swap(false, Ordering::Acquire) {
                     return Poll::Pending;
                 }
                 Arc::clone(bell)
             }
             _ => {
                 let task = context.waker().clone();
-                let bell = Arc::new(SignalWaker { has_rung: AtomicBool::new(false), task });
-                self.bell = Some(Arc::clone(&bell));
+                let bell = Arc::new(SignalWaker { has_fired: AtomicBool::new(false), task });
+                self.signal_waker = Some(Arc::clone(&bell));
                 bell
             }
         };

@@ -39,7 +39,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: 
         append_bytes: 0,
         upload: Upload::default(),
         is_uploaded: false,
-        gather: WriteCoalescer::default(),
+        coalescer: WriteCoalescer::default(),
         freed: None,
         was_refused: false,
         shared,
@@ -50,7 +50,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: 
     if !mutant!(task.shared.io, subscription_leaked) {
         task.session.end_subscriptions();
     }
-    if ended == CloseReason::AfterAnswer {
+    if ended == CloseReason::AfterReply {
         task.linger().await;
     }
     task.record_traffic();
@@ -67,7 +67,7 @@ enum CloseReason {
     /// The client is gone, was killed or timed out, so the socket can be dropped at once.
     Gone,
     /// The server closes the connection after a final reply. The client may still be sending.
-    AfterAnswer,
+    AfterReply,
 }
 
 struct ConnectionTask {
@@ -91,7 +91,7 @@ struct ConnectionTask {
     upload: Upload,
     /// Whether the request for which the connection took a large upload slot is complete.
     is_uploaded: bool,
-    gather: WriteCoalescer,
+    coalescer: WriteCoalescer,
     /// A future that resolves when some of the node's append budget is freed. Set only while that budget is exhausted.
     freed: Option<Pin<Box<OwnedNotified>>>,
     /// Whether buffered requests may have been left unprocessed because the append budget was exhausted.
@@ -110,7 +110,7 @@ impl ConnectionTask {
             self.end_subscriptions();
             self.update_budget(self.session.append_bytes());
             let unsent = self.connection.outgoing().unsent_reply_bytes();
-            if self.gather.should_yield(context, unsent, self.append_bytes) {
+            if self.coalescer.should_yield(context, unsent, self.append_bytes) {
                 return Poll::Pending;
             }
             let was_held_back = self.connection.outgoing().is_over_budget();
@@ -317,7 +317,7 @@ impl ConnectionTask {
             return Poll::Pending;
         }
         let ended =
-            if self.session.is_closing() { CloseReason::AfterAnswer } else { CloseReason::Gone };
+            if self.session.is_closing() { CloseReason::AfterReply } else { CloseReason::Gone };
         Poll::Ready(ended)
     }
 

@@ -32,7 +32,7 @@ struct AcceptorState {
     /// The PEM data that `acceptor` was built from.
     pems: PemFiles,
     acceptor: Arc<TlsAcceptor>,
-    next_told: Mono,
+    next_log: Mono,
     /// The last warning logged about the TLS files, kept so that the periodic check does not repeat it.
     warned: Option<String>,
 }
@@ -50,7 +50,7 @@ impl Tls {
         let pems = config.files.read(io).await?;
         let acceptor = Arc::new(TlsAcceptor::new(&pems)?);
         acceptor.warnings().iter().for_each(|it| tracing::warn!(target: "sierradb", "{it}"));
-        let state = Mutex::new(AcceptorState { pems, acceptor, next_told: Mono(0), warned: None });
+        let state = Mutex::new(AcceptorState { pems, acceptor, next_log: Mono(0), warned: None });
         let tls =
             Self { io: io.clone(), config: config.clone(), state, refused: Counter::default() };
         // Only warn about an expired or not yet valid certificate: local clients can still connect, and a renewed
@@ -170,8 +170,8 @@ impl Tls {
     fn count_refusal(&self, peer: std::net::SocketAddr, cause: &str) {
         self.refused.add(1);
         let (now, mut state) = (self.io.clock().now(), lock(&self.state));
-        if now >= state.next_told {
-            state.next_told = now + REFUSAL_LOG_INTERVAL;
+        if now >= state.next_log {
+            state.next_log = now + REFUSAL_LOG_INTERVAL;
             drop(state);
             let count = self.refused.get();
             tracing::warn!(target: "sierradb", count, "refused a connection from {peer}: {cause}");

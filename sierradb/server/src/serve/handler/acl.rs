@@ -28,16 +28,16 @@ pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
         Acl::Load => return change_users(caller, AclChange::Load),
         Acl::Save => return change_users(caller, AclChange::Write(FileEdit::Save)),
         Acl::GetUser(name) => {
-            Reply::Tree(shared.users.get(&name).map_or(Value::Null, |it| describe_user(&it)))
+            Reply::Value(shared.users.get(&name).map_or(Value::Null, |it| describe_user(&it)))
         }
-        Acl::List => Reply::Tree(texts(shared.users.all().values().map(|user| user.acl_line()))),
-        Acl::Users => Reply::Tree(texts(shared.users.all().keys())),
+        Acl::List => Reply::Value(texts(shared.users.all().values().map(|user| user.acl_line()))),
+        Acl::Users => Reply::Value(texts(shared.users.all().keys())),
         Acl::WhoAmI => Reply::bulk(caller.client.with_attributes(|named| named.user.clone())),
-        Acl::Cat(None) => Reply::Tree(texts(ALL_CATEGORIES.iter())),
+        Acl::Cat(None) => Reply::Value(texts(ALL_CATEGORIES.iter())),
         Acl::Cat(Some(name)) => list_category(&name),
         Acl::Log(count) => {
             let entries = shared.denials.newest(usize::try_from(count).unwrap_or(usize::MAX));
-            Reply::Tree(Value::Array(
+            Reply::Value(Value::Array(
                 entries.iter().map(|it| describe_denial(caller, it)).collect(),
             ))
         }
@@ -60,14 +60,14 @@ fn change_users(caller: &Caller<'_>, change: AclChange) -> Work {
             Err(error) => Refusal::from(error).into(),
         }
     };
-    Work::Alone { future: Box::pin(future) }
+    Work::Exclusive { future: Box::pin(future) }
 }
 
 /// Runs `ACL SHARE`. No other request of this connection runs concurrently.
 pub(crate) fn run_share(caller: &Caller<'_>) -> Work {
     let shared = share_users(&caller.shared.user_service, caller.client);
     let future = async { shared.await.map_or_else(|it| Refusal::from(it).into(), |()| Reply::OK) };
-    Work::Alone { future: Box::pin(future) }
+    Work::Exclusive { future: Box::pin(future) }
 }
 
 /// Runs `ACL GENPASS`, which returns random hexadecimal digits.
@@ -114,7 +114,7 @@ fn command_entry(spec: &'static Spec, first: Option<&Bytes>) -> Entry {
 fn list_category(name: &[u8]) -> Reply {
     let wanted = String::from_utf8_lossy(name.strip_prefix(b"@").unwrap_or(name)).to_lowercase();
     match find_category(&wanted) {
-        Some(entries) => Reply::Tree(texts(entries.map(Entry::name))),
+        Some(entries) => Reply::Value(texts(entries.map(Entry::name))),
         None => Refusal::NoSuchCategory { category: Quoted::new(name) }.into(),
     }
 }

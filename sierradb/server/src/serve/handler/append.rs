@@ -19,7 +19,7 @@ use crate::serve::shared::Shared;
 #[derive(Debug, Clone)]
 pub(crate) enum AppendKey {
     /// A key that the client supplied, or that the key rule derived from part of the stream id.
-    Chosen(Uuid),
+    Explicit(Uuid),
     /// The default key, derived from the whole stream id.
     Default(DefaultKey),
 }
@@ -28,13 +28,13 @@ impl AppendKey {
     pub(crate) fn for_stream(rule: KeyRule, name: &StreamId) -> Self {
         match rule.text(name.as_bytes()) {
             text if text.len() == name.as_bytes().len() => Self::Default(DefaultKey::of(name)),
-            text => Self::Chosen(id::default_partition_key(text)),
+            text => Self::Explicit(id::default_partition_key(text)),
         }
     }
 
     pub(crate) fn partition_key(&self) -> Uuid {
         match self {
-            Self::Chosen(key) => *key,
+            Self::Explicit(key) => *key,
             Self::Default(key) => key.partition_key(),
         }
     }
@@ -44,7 +44,7 @@ impl AppendKey {
         drafts: Vec<EventDraft>,
     ) -> Result<Transaction, InvalidTransaction> {
         match self {
-            Self::Chosen(key) => Transaction::from_drafts(*key, *key, drafts),
+            Self::Explicit(key) => Transaction::from_drafts(*key, *key, drafts),
             Self::Default(key) => Transaction::with_default_key(key, drafts),
         }
     }
@@ -69,7 +69,7 @@ pub(crate) fn eappend(
 }
 
 pub(crate) fn emappend(caller: &mut Caller<'_>, partition: PartitionId, command: EMAppend) -> Work {
-    let key = AppendKey::Chosen(command.partition_key);
+    let key = AppendKey::Explicit(command.partition_key);
     if large_append::is_large(&command.events) {
         return large_append::append(caller, key, partition, command.events, None);
     }

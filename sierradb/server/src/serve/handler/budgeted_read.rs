@@ -66,7 +66,7 @@ pub(super) fn reserve_reply(meter: &mut ReplyBudget, reply: Result<Reply, Refusa
 pub(super) fn attach_leases(meter: ReplyBudget, reply: Reply) -> Reply {
     match reply {
         Reply::Encoded(bytes) if !meter.leases.is_empty() => {
-            Reply::Long(Box::new(LeasedReply { bytes, leases: meter.leases }))
+            Reply::Leased(Box::new(LeasedReply { bytes, leases: meter.leases }))
         }
         other => other,
     }
@@ -99,7 +99,9 @@ mod tests {
         let read = |bytes| -> Fut<'static, Reply> {
             Box::pin(run_within_budget(budget.clone(), Zeros(bytes)))
         };
-        let Poll::Ready(Reply::Long(first)) = poll(&mut read(1 << 20)) else { panic!("no reply") };
+        let Poll::Ready(Reply::Leased(first)) = poll(&mut read(1 << 20)) else {
+            panic!("no reply")
+        };
         assert_eq!(first.bytes.len(), 1 << 20);
         assert!(matches!(poll(&mut read(UNBUDGETED_OUTPUT_BYTES)), Poll::Ready(Reply::Encoded(_))));
         let mut waits = [0; 2].map(|_| {
@@ -108,10 +110,10 @@ mod tests {
             };
             again.0
         });
-        let Poll::Ready(Reply::Long(second)) = poll(&mut waits[0]) else { panic!("its turn") };
+        let Poll::Ready(Reply::Leased(second)) = poll(&mut waits[0]) else { panic!("its turn") };
         assert!(poll(&mut waits[1]).is_pending());
         drop((first, second));
-        assert!(matches!(poll(&mut waits[1]), Poll::Ready(Reply::Long(_))));
+        assert!(matches!(poll(&mut waits[1]), Poll::Ready(Reply::Leased(_))));
         assert_eq!(budget.used_bytes(), 0);
     }
 }

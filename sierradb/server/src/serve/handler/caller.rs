@@ -24,7 +24,7 @@ pub(crate) struct Caller<'a> {
     /// The cached result of the last call to `Caller::arrival`.
     pub(crate) arrival: &'a mut Option<Arrival>,
     /// Set by a command after which the connection is closed.
-    pub(crate) asks_close: bool,
+    pub(crate) must_close: bool,
 }
 
 impl Caller<'_> {

@@ -44,8 +44,9 @@ fn subscribe_all(caller: &mut Caller<'_>, channels: Vec<(PushFormat, Channel)>) 
     for (form, channel) in channels {
         let is_new = !caller.subscriptions.is_subscribed(&form)
             && !wanted.iter().any(|(_, it, _)| *it == form);
-        let count =
-            caller.subscriptions.counts_by_kind().pub_sub() + wanted.len() + usize::from(is_new);
+        let count = caller.subscriptions.counts_by_kind().pubsub_count()
+            + wanted.len()
+            + usize::from(is_new);
         frames.push(confirmation_frame("subscribe", &form, Some(channel.name.clone()), count));
         if is_new {
             wanted.push((caller.ids.subscription_id(), form, channel));
@@ -68,9 +69,9 @@ fn subscribe_all(caller: &mut Caller<'_>, channels: Vec<(PushFormat, Channel)>) 
             }
             prepared.push(PendingSubscription::new(id, sources, window, form));
         }
-        Reply::Joined(frames, prepared)
+        Reply::PubSub(frames, prepared)
     });
-    Work::Alone { future }
+    Work::Exclusive { future }
 }
 
 /// Resolves a pub/sub channel to its sources and start positions. It uses the equivalent `ESUB` or `EPSUB`, so that a
@@ -139,14 +140,14 @@ fn unsubscribe_names(
     let mut frames = Vec::new();
     for name in names {
         caller.subscriptions.end_channel(&form(name.clone()));
-        let count = caller.subscriptions.counts_by_kind().pub_sub();
+        let count = caller.subscriptions.counts_by_kind().pubsub_count();
         frames.push(confirmation_frame("unsubscribe", &any, Some(name), count));
     }
     if frames.is_empty() {
-        let count = caller.subscriptions.counts_by_kind().pub_sub();
+        let count = caller.subscriptions.counts_by_kind().pubsub_count();
         frames.push(confirmation_frame("unsubscribe", &any, None, count));
     }
-    Reply::Joined(frames, Vec::new())
+    Reply::PubSub(frames, Vec::new())
 }
 
 fn confirmation_frame(word: &str, form: &PushFormat, name: Option<Bytes>, count: usize) -> Value {
@@ -164,15 +165,15 @@ pub(crate) fn pubsub(caller: &Caller<'_>, query: &PubSub) -> Reply {
     match query {
         PubSub::Channels(glob) => {
             let names = bridge.channels(glob.as_ref()).into_iter().map(Value::Bulk);
-            Reply::Tree(Value::Array(names.collect()))
+            Reply::Value(Value::Array(names.collect()))
         }
         PubSub::NumSub(names) => {
             let counted = names.iter().flat_map(|name| {
                 [Value::Bulk(name.clone()), number(bridge.subscriber_count(name))]
             });
-            Reply::Tree(Value::Array(counted.collect()))
+            Reply::Value(Value::Array(counted.collect()))
         }
-        PubSub::NumPat => Reply::Tree(number(bridge.pattern_count())),
+        PubSub::NumPat => Reply::Value(number(bridge.pattern_count())),
         PubSub::Help => Reply::Help("PUBSUB"),
     }
 }

@@ -18,7 +18,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: ClientCommand) -> Reply {
         ClientCommand::Id => Reply::integer(caller.client.id),
         ClientCommand::GetName => {
             let name = caller.client.with_attributes(|named| named.name.clone());
-            if name.is_empty() { Reply::Tree(Value::Null) } else { Reply::bulk(name) }
+            if name.is_empty() { Reply::Value(Value::Null) } else { Reply::bulk(name) }
         }
         ClientCommand::SetName(name) => {
             caller.client.with_attributes(|named| named.name = text(&name));
@@ -65,7 +65,7 @@ fn filter_by_kind(filter: &mut ClientSelector, kind: Option<ClientKind>) {
         None => {}
         Some(ClientKind::Normal) => filter.is_pubsub = Some(false),
         Some(ClientKind::PubSub) => filter.is_pubsub = Some(true),
-        Some(ClientKind::Master | ClientKind::Replica) => filter.nobody = true,
+        Some(ClientKind::Master | ClientKind::Replica) => filter.matches_none = true,
     }
 }
 
@@ -96,7 +96,7 @@ fn kill_matching(caller: &mut Caller<'_>, filter: &ClientSelector) -> u64 {
     let clients = caller.shared.clients.matching(filter);
     for client in &clients {
         if client.id == caller.client.id {
-            caller.asks_close = true;
+            caller.must_close = true;
         } else {
             client.kill.cancel();
         }

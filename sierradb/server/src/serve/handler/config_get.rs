@@ -16,7 +16,7 @@ pub(crate) fn get(caller: &Caller<'_>, patterns: &[Bytes]) -> Reply {
         .filter(|(name, _)| patterns.iter().any(|pattern| glob_matches(pattern, name.as_bytes())));
     let bulk = |text: String| Value::Bulk(text.into());
     let entries = wanted.map(|(name, value)| (bulk(name.to_owned()), bulk(value)));
-    Reply::Tree(Value::Map(entries.collect()))
+    Reply::Value(Value::Map(entries.collect()))
 }
 
 pub(crate) fn is_known_setting(shared: &Shared, name: &str) -> bool {

@@ -22,9 +22,9 @@ pub(crate) fn slowlog(caller: &Caller<'_>, query: SlowLog) -> Reply {
         SlowLog::Get(count) => {
             let count = usize::try_from(count).unwrap_or(usize::MAX); // −1 means all entries
             let requests = slow.requests(count).into_iter().map(|it| slowlog_entry(caller, it));
-            Reply::Tree(Value::Array(requests.collect()))
+            Reply::Value(Value::Array(requests.collect()))
         }
-        SlowLog::Len => Reply::Tree(number(slow.len())),
+        SlowLog::Len => Reply::Value(number(slow.len())),
         SlowLog::Reset => {
             slow.clear_requests();
             Reply::OK
@@ -59,18 +59,18 @@ pub(crate) fn latency(caller: &Caller<'_>, query: &Latency) -> Reply {
                 let name = Value::Bulk(Bytes::from_static(LATENCY_EVENT.as_bytes()));
                 Value::Array(vec![name, number(*at_secs), number(*millis), number(worst)])
             });
-            Reply::Tree(Value::Array(latest.into_iter().collect()))
+            Reply::Value(Value::Array(latest.into_iter().collect()))
         }
         Latency::History(event) if is_command(event) => {
             let pair = |spike: LatencySpike| {
                 Value::Array(vec![number(spike.at_secs), number(spike.millis)])
             };
-            Reply::Tree(Value::Array(slow.spikes().0.into_iter().map(pair).collect()))
+            Reply::Value(Value::Array(slow.spikes().0.into_iter().map(pair).collect()))
         }
-        Latency::History(_) => Reply::Tree(Value::Array(Vec::new())),
+        Latency::History(_) => Reply::Value(Value::Array(Vec::new())),
         Latency::Reset(events) => {
             let is_meant = events.is_empty() || events.iter().any(is_command);
-            Reply::Tree(number(usize::from(is_meant && slow.clear_spikes())))
+            Reply::Value(number(usize::from(is_meant && slow.clear_spikes())))
         }
         Latency::Histogram(commands) => latency_histogram(caller, commands),
         Latency::Help => Reply::Help("LATENCY"),
@@ -92,7 +92,7 @@ fn latency_histogram(caller: &Caller<'_>, commands: &[Bytes]) -> Reply {
         ];
         (bulk(&stats.name.to_ascii_lowercase()), Value::Map(about))
     });
-    Reply::Tree(Value::Map(entries.collect()))
+    Reply::Value(Value::Map(entries.collect()))
 }
 
 pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
@@ -111,7 +111,7 @@ pub(crate) fn memory_stats(caller: &Caller<'_>) -> Work {
         let entry = |name: &'static str, value: u64| {
             (Value::Bulk(Bytes::from_static(name.as_bytes())), number(value))
         };
-        Reply::Tree(Value::Map(vec![
+        Reply::Value(Value::Map(vec![
             entry("peak.allocated", usage.peak_bytes),
             entry("total.allocated", usage.memory_bytes),
             entry("resident.bytes", usage.resident_bytes),

@@ -66,7 +66,7 @@ pub(crate) fn resolve_target(shared: &Shared, command: &AnyCommand) -> Target {
     };
     match Profile::of(command).scope {
         Scope::AppendToStream(id) => append(AppendKey::for_stream(database.key_rule(), id)),
-        Scope::AppendToKey(key) => append(AppendKey::Chosen(key)),
+        Scope::AppendToKey(key) => append(AppendKey::Explicit(key)),
         Scope::Write(it) => write::resolve_target(shared, it).unwrap_or_else(Target::Refused),
         Scope::Stream(id, key) => {
             let (rule, mut name) = (database.key_rule(), id.as_bytes());
@@ -227,7 +227,7 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::Command(query) => Work::Done(Reply::Commands(query)),
         Command::Config(query) => Work::Done(run_config(caller, query)),
         Command::Role => Work::Done(system::role()),
-        Command::Module(ModuleQuery::List) => Work::Done(Reply::Tree(Value::Array(vec![]))),
+        Command::Module(ModuleQuery::List) => Work::Done(Reply::Value(Value::Array(vec![]))),
         Command::Module(ModuleQuery::Help) => Work::Done(Reply::Help("MODULE")),
         Command::Cluster(_) => Work::Done(Refusal::NoClusterSupport.into()),
         Command::ReadOnly => system::read_only(caller),

@@ -77,7 +77,7 @@ fn snapshot_reply(moment: &Moment) -> Reply {
     ];
     let entry =
         |(key, value): (&'static str, _)| (Value::Bulk(Bytes::from_static(key.as_bytes())), value);
-    Reply::Tree(Value::Map(entries.into_iter().map(entry).collect()))
+    Reply::Value(Value::Map(entries.into_iter().map(entry).collect()))
 }
 
 fn error_reply(error: BackupError) -> Reply {

@@ -31,32 +31,32 @@ pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
     let shared = caller.shared;
     let cluster = ClusterSnapshot::new(shared);
     Work::Done(match query {
-        ECluster::Status => Reply::Tree(cluster.status()),
-        ECluster::Nodes => Reply::Tree(cluster.nodes()),
-        ECluster::Leaders => Reply::Tree(cluster.leaders()),
+        ECluster::Status => Reply::Value(cluster.status()),
+        ECluster::Nodes => Reply::Value(cluster.nodes()),
+        ECluster::Leaders => Reply::Value(cluster.leaders()),
         ECluster::Partitions(None) => {
             let describe =
                 |it: &BucketView| describe_bucket(&shared.database, it, &BTreeMap::new());
             let buckets = cluster.buckets.iter().map(describe);
-            Reply::Tree(Value::Array(buckets.collect()))
+            Reply::Value(Value::Array(buckets.collect()))
         }
         ECluster::Partitions(Some(selected)) => match cluster.find_partition(selected) {
             Ok((_, bucket)) => return check_bucket(shared.database.clone(), bucket.clone()),
             Err(refusal) => refusal.into(),
         },
         ECluster::Where(selected) => match cluster.find_partition(selected) {
-            Ok((partition, bucket)) => Reply::Tree(cluster.describe_partition(partition, bucket)),
+            Ok((partition, bucket)) => Reply::Value(cluster.describe_partition(partition, bucket)),
             Err(refusal) => refusal.into(),
         },
         ECluster::Transfer { bucket, node } => return transfer_leadership(shared, bucket, node),
-        ECluster::Scrub => Reply::Tree(scrub_status(shared.database.local())),
+        ECluster::Scrub => Reply::Value(scrub_status(shared.database.local())),
         ECluster::ScrubNow => {
             shared.database.local().scrub_now();
             Reply::OK
         }
         ECluster::Moves => {
             let moves = shared.database.node().map(Node::moves).unwrap_or_default();
-            Reply::Tree(Value::Array(
+            Reply::Value(Value::Array(
                 moves.into_iter().map(|it| cluster.describe_move(it)).collect(),
             ))
         }
@@ -120,7 +120,7 @@ async fn apply_member_change(member: &Node, query: ECluster) -> Result<Reply, Ta
                 None => member.admit_node(incarnation).await?,
             };
             let address = member.listen_address().map(multiaddr).unwrap_or_default();
-            return Ok(Reply::Tree(map([
+            return Ok(Reply::Value(map([
                 ("node_id", node_index(welcome.node())),
                 ("cluster_address", simple_string(&address)),
                 ("ticket", Value::Bulk(welcome.encode().into())),
@@ -144,7 +144,7 @@ fn check_bucket(store: Store, view: BucketView) -> Work {
             Some(node) => node.caught_up_voters(view.bucket).await,
             None => BTreeMap::from([(to_node_id(0), true)]),
         };
-        Reply::Tree(Value::Array(vec![describe_bucket(&store, &view, &caught_up)]))
+        Reply::Value(Value::Array(vec![describe_bucket(&store, &view, &caught_up)]))
     });
     Work::Read { future, partition: None }
 }

@@ -59,7 +59,7 @@ impl BudgetedRead for WriteLookup {
         let Self { ref shared, ref user, key, first_id, with_position, dialect } = *self;
         let write = match find_write(&shared.database, key, first_id, meter).await {
             Ok(Some(write)) if may_read_streams(user, &write) => write,
-            Ok(_) => return Reply::Tree(Value::Null),
+            Ok(_) => return Reply::Value(Value::Null),
             Err(refusal) => return refusal.into(),
         };
         let mut position = None;
@@ -67,7 +67,7 @@ impl BudgetedRead for WriteLookup {
             match position_at(&shared.database, write.partition_id, write.last_partition_sequence)
                 .await
             {
-                Ok(None) => return Reply::Tree(Value::Null), // it has just been trimmed
+                Ok(None) => return Reply::Value(Value::Null), // it has just been trimmed
                 Ok(found) => position = found,
                 Err(error) => return errors::read_refusal(error).into(),
             }

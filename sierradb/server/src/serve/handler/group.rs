@@ -31,7 +31,7 @@ pub(super) fn run(caller: &Caller<'_>, command: EGroup, target: &Target) -> Work
         let future = Box::pin(run_within_budget(caller.shared.output.clone(), request));
         return Work::Read { future, partition: None };
     }
-    Work::Alone {
+    Work::Exclusive {
         future: Box::pin(async move { request.execute().await.unwrap_or_else(Reply::from) }),
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn run(caller: &Caller<'_>, command: AnyCommand) -> Work {
             refusal.into()
         })
     };
-    Work::Alone { future: Box::pin(future) }
+    Work::Exclusive { future: Box::pin(future) }
 }
 
 async fn execute(
@@ -35,16 +35,16 @@ async fn execute(
     match command {
         AnyCommand::EErase(command) => {
             let (erased, keys) = Box::pin(erase::run(service, user, command)).await?;
-            Ok(Reply::Tree(Value::collect(|sink| erased.write_with_keys(&keys, sink))))
+            Ok(Reply::Value(Value::collect(|sink| erased.write_with_keys(&keys, sink))))
         }
         AnyCommand::EErasure(EErasure::Help) => Ok(Reply::Help("EERASURE")),
         AnyCommand::EErasure(EErasure::Find { tag, cursor }) => {
             let page = Box::pin(tag_search::run(service, tag, *cursor)).await?;
-            Ok(Reply::Tree(Value::collect(|sink| page.write_to(sink))))
+            Ok(Reply::Value(Value::collect(|sink| page.write_to(sink))))
         }
         AnyCommand::EErasure(EErasure::List(cursor)) => {
             let page = Box::pin(history::run(service, *cursor)).await?;
-            Ok(Reply::Tree(Value::collect(|sink| page.write_to(sink))))
+            Ok(Reply::Value(Value::collect(|sink| page.write_to(sink))))
         }
         AnyCommand::ETrim(command) => {
             Ok(Reply::Position(Some(Box::pin(trim::run(service, user, command)).await?)))
@@ -66,11 +66,11 @@ async fn run_eretain(
         ERetain::Undo(prefix) => rules::undo(service, user, prefix).await.map(|()| Reply::OK),
         ERetain::DryRun(rule) => {
             let estimate = retention::dry_run(service, rule).await?;
-            Ok(Reply::Tree(Value::collect(|sink| estimate.write_to(sink))))
+            Ok(Reply::Value(Value::collect(|sink| estimate.write_to(sink))))
         }
         ERetain::List => {
             let rules = rules::list(service, user).await?;
-            Ok(Reply::Tree(Value::collect(|sink| {
+            Ok(Reply::Value(Value::collect(|sink| {
                 sink.array(rules.len());
                 rules.iter().for_each(|rule| rule.write_to(sink));
             })))

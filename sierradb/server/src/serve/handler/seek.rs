@@ -51,7 +51,7 @@ fn seek(
     let future = Box::pin(async move {
         match find_by_time(&shared, searched, time_ms, reader).await {
             Ok(Some(place)) => Reply::integer(place),
-            Ok(None) => Reply::Tree(Value::Null),
+            Ok(None) => Reply::Value(Value::Null),
             Err(error) => errors::read_refusal(error).into(),
         }
     });

@@ -128,7 +128,7 @@ fn into_read_work(
 ) -> Work {
     let future = Box::pin(async move {
         match body.await {
-            Ok(value) => Reply::Tree(value),
+            Ok(value) => Reply::Value(value),
             Err(error) => errors::read_refusal(error).into(),
         }
     });

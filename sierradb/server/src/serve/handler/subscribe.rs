@@ -48,7 +48,7 @@ pub(crate) fn esub(caller: &mut Caller<'_>, command: ESub) -> Work {
             Err(refusal) => refusal.into(),
         }
     });
-    Work::Alone { future }
+    Work::Exclusive { future }
 }
 
 /// Runs `EPSUB`. With a `search`, only matching events are sent.
@@ -73,7 +73,7 @@ pub(crate) fn epsub(
             Err(refusal) => refusal.into(),
         }
     });
-    Work::Alone { future }
+    Work::Exclusive { future }
 }
 
 fn check_subscription_limit(caller: &mut Caller<'_>) -> Result<(), Refusal> {

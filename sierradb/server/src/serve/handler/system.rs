@@ -21,7 +21,7 @@ use crate::services::users::Access;
 pub(crate) fn ping(caller: &mut Caller<'_>, message: Option<Bytes>) -> Reply {
     if caller.state.is_subscriber(caller.subscriptions) {
         let pong = Value::Bulk(Bytes::from_static(b"pong"));
-        return Reply::Tree(Value::Array(vec![pong, Value::Bulk(message.unwrap_or_default())]));
+        return Reply::Value(Value::Array(vec![pong, Value::Bulk(message.unwrap_or_default())]));
     }
     message.map_or(Reply::Word("PONG"), Reply::bulk)
 }
@@ -29,7 +29,7 @@ pub(crate) fn ping(caller: &mut Caller<'_>, message: Option<Bytes>) -> Reply {
 pub(crate) fn time(caller: &Caller<'_>) -> Reply {
     let micros = caller.shared.io.clock().wall_ns() / 1_000;
     let part = |number: u64| Value::Bulk(number.to_string().into());
-    Reply::Tree(Value::Array(vec![part(micros / 1_000_000), part(micros % 1_000_000)]))
+    Reply::Value(Value::Array(vec![part(micros / 1_000_000), part(micros % 1_000_000)]))
 }
 
 pub(crate) fn auth(caller: &mut Caller<'_>, auth: &Auth) -> Work {
@@ -91,7 +91,7 @@ pub(crate) fn hello(
     let prefixes: Vec<_> = user.prefixes(access).map(Bytes::copy_from_slice).collect();
     let found = caller.shared.database.database_id();
     if let Some(expected) = expected.filter(|expected| *expected != found) {
-        caller.asks_close = !mutant!(caller.shared.io, wrong_database_served);
+        caller.must_close = !mutant!(caller.shared.io, wrong_database_served);
         return Work::Done(Refusal::WrongDatabaseId { expected, found }.into());
     }
     if let Some(version) = hello.version {
@@ -129,7 +129,7 @@ pub(crate) fn hello(
             entries.push((Value::Bulk("read_prefixes".into()), prefixes));
         }
     }
-    Work::Done(Reply::Tree(reply))
+    Work::Done(Reply::Value(reply))
 }
 
 /// Runs `RESET`, which restores the state of a new connection. Subscriptions end without a notification.
@@ -159,7 +159,7 @@ pub(crate) fn read_only(caller: &mut Caller<'_>) -> Work {
         node.prepare_local_reads().await;
         Reply::OK
     };
-    Work::Alone { future: Box::pin(future) }
+    Work::Exclusive { future: Box::pin(future) }
 }
 
 /// Runs `READWRITE`, which makes reads linearizable again.
@@ -171,12 +171,12 @@ pub(crate) fn read_write(caller: &mut Caller<'_>) -> Reply {
 }
 
 pub(crate) fn quit(caller: &mut Caller<'_>) -> Reply {
-    caller.asks_close = true;
+    caller.must_close = true;
     Reply::OK
 }
 
 /// Replies to `ROLE` like a Redis server without replicas.
 pub(crate) fn role() -> Reply {
     let master = Value::Bulk(Bytes::from_static(b"master"));
-    Reply::Tree(Value::Array(vec![master, Value::Integer(0), Value::Array(vec![])]))
+    Reply::Value(Value::Array(vec![master, Value::Integer(0), Value::Array(vec![])]))
 }

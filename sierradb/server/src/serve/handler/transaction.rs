@@ -68,13 +68,13 @@ pub(crate) fn execute(
     };
     let events = std::mem::take(&mut multi.events);
     if is_large(&events) {
-        let key = AppendKey::Chosen(key);
+        let key = AppendKey::Explicit(key);
         let format = Some(ReplyFormat::Parts(parts));
         return large_append::append(caller, key, partition, events, format);
     }
     let given =
         SubmittedEvents::from_append(caller.shared, caller.state.user.as_ref(), key, &events);
-    let key = AppendKey::Chosen(key);
+    let key = AppendKey::Explicit(key);
     let answer = ReplyFormat::Parts(parts);
     match build_transaction(caller, &key, events.into_iter()) {
         Ok(transaction) => queue(caller, partition, transaction, answer, given),

@@ -37,7 +37,7 @@ pub(super) fn resolve_target(shared: &Shared, command: &EWrite) -> Result<Target
 /// default key.
 fn resolve_key(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refusal> {
     match &command.key {
-        Some(Key::Uuid(key)) => return Ok(AppendKey::Chosen(*key)),
+        Some(Key::Uuid(key)) => return Ok(AppendKey::Explicit(*key)),
         Some(Key::Name(name)) => return Ok(AppendKey::for_stream(rule, name)),
         None => {}
     }

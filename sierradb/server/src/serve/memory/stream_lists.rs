@@ -34,7 +34,9 @@ impl StreamListBudget {
         if streams <= SHORT_LIST_STREAMS {
             return work;
         }
-        let (Work::Read { future, .. } | Work::Alone { future }) = &mut work else { return work };
+        let (Work::Read { future, .. } | Work::Exclusive { future }) = &mut work else {
+            return work;
+        };
         let Ok(permit) = Arc::clone(&self.free)
             .try_acquire_many_owned(u32::try_from(streams).unwrap_or(u32::MAX))
         else {

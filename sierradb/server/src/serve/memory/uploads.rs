@@ -90,14 +90,14 @@ impl UploadSlots {
 #[derive(Default)]
 pub(crate) struct Upload {
     size: SizeClass,
-    place: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
     /// If the connection is waiting for a larger upload slot, that slot's size class and the future that acquires it.
-    asked: Option<(SizeClass, Fut<'static, OwnedSemaphorePermit>)>,
+    pending: Option<(SizeClass, Fut<'static, OwnedSemaphorePermit>)>,
 }
 
 impl Upload {
     pub(crate) fn has_slot(&self) -> bool {
-        self.place.is_some()
+        self.permit.is_some()
     }
 
     /// Returns whether the connection has a slot or a reservation for a large request.
@@ -107,7 +107,7 @@ impl Upload {
 
     /// Leaves the queue for a slot, so that a slot is never granted to a connection that no longer polls for it.
     pub(crate) fn stop_waiting(&mut self) {
-        self.asked = None;
+        self.pending = None;
     }
 
     /// Polls for permission to receive a request that is known to have at least `bytes`. If pending, `context` is woken
@@ -126,15 +126,15 @@ impl Upload {
         if size <= self.size || size == SizeClass::Large && self.reserve(uploads, bytes) {
             return Poll::Ready(());
         }
-        if self.asked.as_ref().is_none_or(|(asked, _)| *asked < size) {
-            self.asked = Some((size, uploads.acquire(size)));
+        if self.pending.as_ref().is_none_or(|(asked, _)| *asked < size) {
+            self.pending = Some((size, uploads.acquire(size)));
         }
-        let Some((size, place)) = &mut self.asked else { return Poll::Ready(()) };
+        let Some((size, place)) = &mut self.pending else { return Poll::Ready(()) };
         let Poll::Ready(place) = place.as_mut().poll(context) else {
             io.mark(site!("uploads.waits"));
             return Poll::Pending;
         };
-        *self = Self { size: *size, place: Some(place), asked: None };
+        *self = Self { size: *size, permit: Some(place), pending: None };
         Poll::Ready(())
     }
 
@@ -150,10 +150,10 @@ impl Upload {
         let Ok(mut place) = Arc::clone(&uploads.pool).try_acquire_many_owned(missing) else {
             return false;
         };
-        if let Some(earlier) = self.place.take().filter(|_| held > 0) {
+        if let Some(earlier) = self.permit.take().filter(|_| held > 0) {
             place.merge(earlier);
         }
-        *self = Self { size: SizeClass::Reserved(wanted), place: Some(place), asked: None };
+        *self = Self { size: SizeClass::Reserved(wanted), permit: Some(place), pending: None };
         true
     }
 }

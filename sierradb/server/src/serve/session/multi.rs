@@ -26,7 +26,7 @@ pub(crate) struct Multi {
     pub(crate) events: Vec<AppendEvent>,
     pub(crate) queued: Vec<QueuedCommand>,
     /// The error that `EXEC` will return, if any.
-    fault: Option<Refusal>,
+    error: Option<Refusal>,
     place: QueueGuard,
 }
 
@@ -59,12 +59,12 @@ impl Multi {
         client.set_queued(Some(0));
         let (shared, client) = (Arc::clone(shared), Arc::clone(client));
         let place = QueueGuard { shared, client, bytes: 0 };
-        Self { key: None, events: Vec::new(), queued: Vec::new(), fault: None, place }
+        Self { key: None, events: Vec::new(), queued: Vec::new(), error: None, place }
     }
 
     /// Queues a command. A command that cannot be queued aborts the transaction.
     pub(crate) fn queue(&mut self, command: AnyCommand) -> Result<(), Refusal> {
-        if self.fault.is_some() {
+        if self.error.is_some() {
             return Ok(()); // reply QUEUED as Redis does; EXEC reports the error
         }
         let added = self.try_queue(command);
@@ -76,14 +76,14 @@ impl Multi {
 
     /// Aborts the transaction. `EXEC` will return `fault`, unless there was an earlier error.
     pub(crate) fn abort(&mut self, fault: Refusal) {
-        self.fault.get_or_insert(fault);
+        self.error.get_or_insert(fault);
         self.events = Vec::new();
         self.queued = Vec::new();
         self.place.release();
     }
 
     pub(crate) fn take_error(&mut self) -> Option<Refusal> {
-        self.fault.take()
+        self.error.take()
     }
 
     /// Returns the partition that the transaction writes, or `None` if it has no appends.

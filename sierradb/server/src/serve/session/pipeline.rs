@@ -50,15 +50,15 @@ pub(crate) struct Session {
     /// A parsed request that must wait for earlier requests to finish.
     waiting: Option<WaitingRequest>,
     /// Whether exclusive work, such as creating a subscription or changing users, is blocking later requests.
-    is_alone: bool,
+    is_exclusive: bool,
     /// Whether the connection is closing and accepts no further requests.
     is_closing: bool,
     /// The position in the reply queue of the latest long-lived request: a subscription, blocking read or transaction.
     /// The client's [`long_lived_users`](crate::base::clients::ClientAttributes::long_lived_users) set, which names the users who started such
     /// requests, is not cleared before this request is answered. `None` once that set is cleared.
-    last_lasting: Option<u64>,
+    last_long_lived: Option<u64>,
     /// The most recently started command.
-    ran: Option<&'static Spec>,
+    last_command: Option<&'static Spec>,
     /// The request log for debug bundles, if enabled.
     request_log: Option<RequestLogger>,
 }
@@ -87,10 +87,10 @@ impl Session {
             replies: ReplyQueue::default(),
             offloaded: None,
             waiting: None,
-            is_alone: false,
+            is_exclusive: false,
             is_closing: false,
-            last_lasting: None,
-            ran: None,
+            last_long_lived: None,
+            last_command: None,
             request_log: shared.debug.ops.clone().map(|log| RequestLogger::new(log, client.id)),
             shared,
             client,
@@ -111,7 +111,7 @@ impl Session {
 
     /// Whether a further request may be given to [`Session::accept_request`].
     pub(crate) fn can_accept(&self) -> bool {
-        let is_open = !self.is_closing && !self.is_alone && self.offloaded.is_none();
+        let is_open = !self.is_closing && !self.is_exclusive && self.offloaded.is_none();
         is_open && self.waiting.is_none() && self.replies.can_start(DataAccess::Nothing)
     }
 
@@ -271,23 +271,23 @@ impl Session {
         // Record the user of a long-lived request before checking its permissions. A concurrent ACL change then either
         // finds this connection in order to close it, or is visible to the permission check below.
         if Profile::of(command).lasts && self.is_authenticated() {
-            self.last_lasting = Some(self.replies.next_slot_number());
+            self.last_long_lived = Some(self.replies.next_slot_number());
             self.client.with_attributes(|named| {
                 named.long_lived_users.insert(named.user.clone());
-                named.has_followed |= !matches!(command, AnyCommand::Base(Command::Multi));
+                named.has_subscribed |= !matches!(command, AnyCommand::Base(Command::Multi));
             });
         } else if self.state.multi.is_some() {
             // Keep the transaction's user in `long_lived_users` until this request is answered, so that an ACL change can still
             // close the connection. An `EXEC` may wait behind other requests, and does not recheck the permissions of
             // its queued commands.
-            self.last_lasting = Some(self.replies.next_slot_number());
+            self.last_long_lived = Some(self.replies.next_slot_number());
         }
         self.refresh_user();
         let Shared { io, denials, .. } = &*self.shared;
         match self.state.user.as_ref().map(|user| permissions::check(io, user, command)) {
             None if !spec.runs_before_login() => return Some(Refusal::NotLoggedIn),
             Some(Err(refusal)) => {
-                self.ran = Some(spec);
+                self.last_command = Some(spec);
                 self.client.record_command(spec.name);
                 denials.record_request(io, &self.client, spec, &refusal);
                 return Some(refusal);
@@ -304,12 +304,12 @@ impl Session {
     /// Clears the set of users with long-lived requests (`long_lived_users`) once the connection has no subscription, blocking
     /// read or transaction left. From then on, reducing those users' permissions does not close the connection.
     fn clear_long_lived_users(&mut self) {
-        if self.last_lasting.is_some_and(|number| self.replies.is_answered(number))
+        if self.last_long_lived.is_some_and(|number| self.replies.is_answered(number))
             && self.state.multi.is_none()
             && !self.subscriptions.has_open()
             && !mutant!(self.shared.io, ended_request_lasts)
         {
-            self.last_lasting = None;
+            self.last_long_lived = None;
             self.client.with_attributes(|named| named.long_lived_users.clear());
         }
     }
@@ -418,19 +418,19 @@ impl Session {
             subscriptions: &mut self.subscriptions,
             now,
             arrival: &mut self.arrival,
-            asks_close: false,
+            must_close: false,
         };
-        if self.ran.is_none_or(|ran| !std::ptr::eq(ran, spec)) {
-            self.ran = Some(spec);
+        if self.last_command.is_none_or(|ran| !std::ptr::eq(ran, spec)) {
+            self.last_command = Some(spec);
             caller.client.record_command(spec.name);
         }
-        self.is_alone |= matches!(target, Target::StrictAppend(..));
+        self.is_exclusive |= matches!(target, Target::StrictAppend(..));
         let work = handler::run(&mut caller, command, target);
-        self.is_closing |= caller.asks_close;
+        self.is_closing |= caller.must_close;
         if self.client.subscription_count() > 0 {
             self.client.set_subscriptions(self.subscriptions.counts_by_kind());
         }
-        self.is_alone |= matches!(work, Work::Alone { .. });
+        self.is_exclusive |= matches!(work, Work::Exclusive { .. });
         // The reply to `HELLO` uses the new protocol version, and the reply to `CLIENT REPLY` follows the new reply
         // mode.
         let is_muted = if self.state.replies == replies_before && !sets_replies {
@@ -491,22 +491,24 @@ impl Session {
                 mutant!(self.shared.io, refusal_lost) && matches!(reply, Reply::Failed(..));
             // As in Redis, the confirmations of `SUBSCRIBE` and `UNSUBSCRIBE` count as push frames, so they are never
             // suppressed.
-            if (!is_muted || matches!(reply, Reply::Joined(..))) && !is_lost {
+            if (!is_muted || matches!(reply, Reply::PubSub(..))) && !is_lost {
                 reply.write(replies.encoder(dialect));
             }
-            if std::mem::take(&mut self.is_alone) {
+            if std::mem::take(&mut self.is_exclusive) {
                 self.refresh_user();
             }
             match reply {
                 // Drop a suppressed reply's memory leases now. Leases passed to `hold_lease` are released only by a socket
                 // write, and this reply causes none.
-                Reply::Long(_) if is_muted => {}
-                Reply::Long(long) => long.leases.into_iter().for_each(|it| replies.hold_lease(it)),
+                Reply::Leased(_) if is_muted => {}
+                Reply::Leased(long) => {
+                    long.leases.into_iter().for_each(|it| replies.hold_lease(it))
+                }
                 Reply::Subscribed(prepared) => {
                     subscribed.push(*prepared);
                     break;
                 }
-                Reply::Joined(_, mut prepared) => {
+                Reply::PubSub(_, mut prepared) => {
                     subscribed.append(&mut prepared);
                     break;
                 }

@@ -36,7 +36,7 @@ impl ReplyQueue {
             match work {
                 Work::Done(reply) => held_bytes += reply.held_bytes(),
                 Work::Append { .. } => {}
-                Work::LargeAppend { .. } | Work::Read { .. } | Work::Alone { .. } => {
+                Work::LargeAppend { .. } | Work::Read { .. } | Work::Exclusive { .. } => {
                     reads.push(number)
                 }
             }

@@ -25,7 +25,7 @@ pub(crate) enum Reply {
     /// A simple string such as `OK`.
     Word(&'static str),
     /// Any small RESP value.
-    Tree(Value),
+    Value(Value),
     /// A command that ran and failed.
     Failed(ErrorCode, String),
     /// A request that was refused before it ran.
@@ -47,7 +47,7 @@ pub(crate) enum Reply {
     /// One value that is already encoded in the request's dialect, as for `ESCAN` and `EPSCAN`.
     Encoded(BytesMut),
     /// A large encoded value, whose memory is reserved in the server's output budget.
-    Long(Box<LeasedReply>),
+    Leased(Box<LeasedReply>),
     /// A read that must be retried because there was no memory for its reply. This variant is never written.
     Postponed(PostponedRead),
     /// The version or sequence that `ESVER` or `EPSEQ` returns.
@@ -56,7 +56,7 @@ pub(crate) enum Reply {
     Subscribed(Box<PendingSubscription>),
     /// The reply to `SUBSCRIBE` or `UNSUBSCRIBE`: a confirmation for each channel, and the new subscriptions to start
     /// afterwards.
-    Joined(Vec<Value>, Vec<PendingSubscription>),
+    PubSub(Vec<Value>, Vec<PendingSubscription>),
     /// The reply to `COMMAND`.
     Commands(CommandQuery),
     /// The help text of the named command.
@@ -135,12 +135,12 @@ impl Reply {
     }
 
     pub(crate) fn bulk(bytes: impl Into<Bytes>) -> Self {
-        Self::Tree(Value::Bulk(bytes.into()))
+        Self::Value(Value::Bulk(bytes.into()))
     }
 
     /// Creates an integer reply, saturating at `i64::MAX`.
     pub(crate) fn integer(number: u64) -> Self {
-        Self::Tree(Value::Integer(i64::try_from(number).unwrap_or(i64::MAX)))
+        Self::Value(Value::Integer(i64::try_from(number).unwrap_or(i64::MAX)))
     }
 
     pub(crate) fn status(&self) -> RequestStatus {
@@ -156,8 +156,8 @@ impl Reply {
         match self {
             Self::Event(Some(event)) => event.data_len(),
             Self::Encoded(bytes) => bytes.len(),
-            Self::Tree(Value::Bulk(bytes)) => bytes.len(),
-            Self::Long(long) => long.bytes.len(),
+            Self::Value(Value::Bulk(bytes)) => bytes.len(),
+            Self::Leased(long) => long.bytes.len(),
             Self::AppendedLong(appended) => appended.1.len(),
             _ => 0,
         }
@@ -167,11 +167,11 @@ impl Reply {
     pub(crate) fn write(&mut self, sink: &mut Encoder<'_>) {
         match self {
             Self::Encoded(bytes) => sink.put_encoded(std::mem::take(bytes)),
-            Self::Long(long) => sink.put_encoded(std::mem::take(&mut long.bytes)),
+            Self::Leased(long) => sink.put_encoded(std::mem::take(&mut long.bytes)),
             Self::AppendedLong(appended) => sink.put_encoded(std::mem::take(&mut appended.1)),
             Self::Postponed(_) => unreachable!("it is carried out before its turn to be written"),
             Self::Word(word) => sink.word(word),
-            Self::Tree(value) => value.write_to(sink),
+            Self::Value(value) => value.write_to(sink),
             Self::Failed(code, text) | Self::Rejected(code, text) => sink.error(*code, text),
             Self::Appended(result) => write_appended(sink, result, 0),
             Self::AppendedMany(result, streams) => {
@@ -184,7 +184,7 @@ impl Reply {
             Self::Event(None) => sink.null(),
             Self::Position(position) => write_position(sink, *position),
             Self::Subscribed(prepared) => sink.uuid(prepared.id),
-            Self::Joined(frames, _) => frames.iter().for_each(|frame| frame.write_to(sink)),
+            Self::PubSub(frames, _) => frames.iter().for_each(|frame| frame.write_to(sink)),
             Self::Commands(query) => write_command_reply(sink, query),
             Self::Help(command) => write_help(sink, command),
         }

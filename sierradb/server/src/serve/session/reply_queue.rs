@@ -74,7 +74,7 @@ pub(crate) enum Work {
         partition: Option<PartitionId>,
     },
     /// Exclusive work whose effect later requests must see, such as creating a subscription or changing users.
-    Alone {
+    Exclusive {
         future: Fut<'static, Reply>,
     },
 }
@@ -181,7 +181,7 @@ impl ReplyQueue {
                 self.append_bytes += size_bytes;
                 self.reads.push(number);
             }
-            Work::Read { .. } | Work::Alone { .. } => self.reads.push(number),
+            Work::Read { .. } | Work::Exclusive { .. } => self.reads.push(number),
         }
         self.slots.push_back(Slot { info, work, is_postponed: false });
     }
@@ -220,7 +220,7 @@ impl ReplyQueue {
                     (result, format) => reply_to_append(result, format),
                 }
             }
-            Work::Read { .. } | Work::Alone { .. } | Work::LargeAppend { .. } => return None,
+            Work::Read { .. } | Work::Exclusive { .. } | Work::LargeAppend { .. } => return None,
             Work::Done(reply) => {
                 let reply = std::mem::replace(reply, Reply::OK);
                 self.held_bytes = self.held_bytes.saturating_sub(reply.held_bytes());
@@ -271,7 +271,7 @@ impl ReplyQueue {
             let slot = usize::try_from(number - first).ok().and_then(|at| slots.get_mut(at));
             let Some(slot) = slot else { return false };
             let (future, append_bytes) = match &mut slot.work {
-                Work::Read { future, .. } | Work::Alone { future } => (future, None),
+                Work::Read { future, .. } | Work::Exclusive { future } => (future, None),
                 Work::LargeAppend { future, size_bytes, .. } => (future, Some(*size_bytes)),
                 Work::Append { .. } | Work::Done(_) => return false,
             };
@@ -320,7 +320,7 @@ impl Work {
         match self {
             Self::Read { partition, .. } => partition.is_none_or(|it| it == of),
             Self::LargeAppend { partition, .. } => *partition == of,
-            Self::Append { .. } | Self::Alone { .. } | Self::Done(_) => false,
+            Self::Append { .. } | Self::Exclusive { .. } | Self::Done(_) => false,
         }
     }
 
@@ -329,7 +329,7 @@ impl Work {
             Self::Append { partition, .. } | Self::LargeAppend { partition, .. } => {
                 *partition == to
             }
-            Self::Read { .. } | Self::Alone { .. } | Self::Done(_) => false,
+            Self::Read { .. } | Self::Exclusive { .. } | Self::Done(_) => false,
         }
     }
 }

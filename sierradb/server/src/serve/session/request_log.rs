@@ -23,22 +23,22 @@ use crate::serve::session::Reply;
 pub(crate) struct RequestLogger {
     log: Arc<OpLog>,
     client: u64,
-    asked: VecDeque<(Mono, JsonLine)>,
+    pending: VecDeque<(Mono, JsonLine)>,
 }
 
 impl RequestLogger {
     pub(crate) fn new(log: Arc<OpLog>, client: u64) -> Self {
-        Self { log, client, asked: VecDeque::new() }
+        Self { log, client, pending: VecDeque::new() }
     }
 
     /// Keeps the log line of a new request until the request is answered. `line` comes from [`request_line`] or [`rejection_line`].
     pub(crate) fn record_request(&mut self, line: JsonLine, now: Mono) {
-        self.asked.push_back((now, line));
+        self.pending.push_back((now, line));
     }
 
     /// Logs the oldest unanswered request with the outcome of `reply`.
     pub(crate) fn record_reply(&mut self, reply: &Reply, dialect: Dialect, now: Mono) {
-        let Some((started, mut line)) = self.asked.pop_front() else { return };
+        let Some((started, mut line)) = self.pending.pop_front() else { return };
         line.number("took_us", now.since(started).as_micros());
         put_outcome(&mut line, reply, dialect);
         self.log.write(self.client, started, line);
@@ -48,7 +48,7 @@ impl RequestLogger {
 impl Drop for RequestLogger {
     /// Logs the remaining requests as unanswered: the connection closed before the client learned their outcome.
     fn drop(&mut self) {
-        for (started, mut line) in std::mem::take(&mut self.asked) {
+        for (started, mut line) in std::mem::take(&mut self.pending) {
             line.text("outcome", "unanswered");
             self.log.write(self.client, started, line);
         }
@@ -111,7 +111,7 @@ fn put_outcome(line: &mut JsonLine, reply: &Reply, dialect: Dialect) {
         Reply::Position(None) => line.null("position"),
         Reply::Subscribed(prepared) => line.id("subscription", Some(prepared.id)),
         Reply::Encoded(bytes) => put_encoded(line, bytes, dialect),
-        Reply::Long(long) => put_encoded(line, &long.bytes, dialect),
+        Reply::Leased(long) => put_encoded(line, &long.bytes, dialect),
         _ => {}
     }
 }

@@ -62,7 +62,7 @@ impl SessionState {
     pub(crate) fn is_subscriber(&self, subscriptions: &mut Subscriptions) -> bool {
         match self.dialect {
             Dialect::Resp2 => subscriptions.count() > 0,
-            Dialect::Resp2Unasked => subscriptions.counts_by_kind().pub_sub() > 0,
+            Dialect::Resp2Unasked => subscriptions.counts_by_kind().pubsub_count() > 0,
             Dialect::Resp3 => false,
         }
     }

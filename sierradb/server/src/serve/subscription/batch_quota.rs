@@ -20,9 +20,9 @@ use crate::serve::subscription::handle::Subscription;
 #[derive(Debug)]
 pub(super) enum BatchQuota {
     /// A full-size batch, reduced if necessary to fit in free output memory.
-    Usual,
+    Full,
     /// A small batch within the connection's own allowance (`UNBUDGETED_OUTPUT_BYTES`), read after all pending output is sent.
-    Little,
+    Small,
     /// A single event of this many bytes, for which output memory must be reserved first.
     Event(usize),
     /// A single event, for which output memory has been reserved.
@@ -46,7 +46,7 @@ impl BatchQuota {
         shared: &Shared,
         subscription: &Subscription,
     ) -> Result<Self, PushClosed> {
-        if let Self::Little | Self::Event(_) = &self {
+        if let Self::Small | Self::Event(_) = &self {
             shared.metrics.throttled.add(1);
             subscription.sender.wait_drained().await?;
         }
@@ -63,14 +63,14 @@ impl BatchQuota {
     /// Returns the event and byte limits of the next read. The first event is read regardless of its size.
     pub(super) fn read_limits(&self, output: &OutputBudget, max_events: usize) -> (usize, usize) {
         match self {
-            Self::Usual if !output.is_low() => {
+            Self::Full if !output.is_low() => {
                 // Read only as much as fits in free output memory. A larger batch would get no memory lease, and would
                 // be discarded and read again repeatedly.
                 let half = output.available_bytes() / 2;
                 let events = (half / FRAME_BYTES).clamp(1, max_events);
                 (events, half.min(SUBSCRIPTION_BATCH_BYTES.get()))
             }
-            Self::Usual | Self::Little => (SMALL_BATCH_EVENTS, UNBUDGETED_OUTPUT_BYTES / 4),
+            Self::Full | Self::Small => (SMALL_BATCH_EVENTS, UNBUDGETED_OUTPUT_BYTES / 4),
             Self::Event(_) | Self::Leased(_) => (1, 1),
         }
     }
@@ -91,9 +91,9 @@ impl BatchQuota {
             return Ok(Some(Arc::clone(lease)));
         }
         let waiting = subscription.sender.waiting_bytes();
-        // With `BatchQuota::Little`, the subscription has already waited for the connection's output to drain. So ignore the
+        // With `BatchQuota::Small`, the subscription has already waited for the connection's output to drain. So ignore the
         // few bytes that other subscriptions have queued in the meantime.
-        let others = if matches!(self, Self::Little) { 0 } else { waiting };
+        let others = if matches!(self, Self::Small) { 0 } else { waiting };
         if others + bytes <= UNBUDGETED_OUTPUT_BYTES {
             return Ok(None);
         }
@@ -106,7 +106,7 @@ impl BatchQuota {
         }
         shared.io.mark(site!("subscription.no_memory"));
         let is_large = events.len() == 1 && bytes > UNBUDGETED_OUTPUT_BYTES;
-        Err(if is_large { Self::Event(bytes) } else { Self::Little })
+        Err(if is_large { Self::Event(bytes) } else { Self::Small })
     }
 }
 
@@ -117,10 +117,10 @@ mod tests {
     #[test]
     fn subscription_batch_size_is_limited_by_free_output_memory() {
         let output = OutputBudget::new(64 << 10);
-        let (events, bytes) = BatchQuota::Usual.read_limits(&output, 256);
+        let (events, bytes) = BatchQuota::Full.read_limits(&output, 256);
         assert!(events > SMALL_BATCH_EVENTS);
         assert!(output.try_reserve(events * FRAME_BYTES + bytes).is_some());
         let whole = (256, SUBSCRIPTION_BATCH_BYTES.get());
-        assert_eq!(BatchQuota::Usual.read_limits(&OutputBudget::default(), 256), whole);
+        assert_eq!(BatchQuota::Full.read_limits(&OutputBudget::default(), 256), whole);
     }
 }

@@ -44,7 +44,7 @@ pub(crate) struct Subscription {
     /// subscription's final frame reports.
     queued: AtomicU64,
     /// Whether the subscription has ended and will queue no more frames.
-    is_over: AtomicBool,
+    has_ended: AtomicBool,
 }
 
 impl PushContext {
@@ -88,17 +88,17 @@ impl Subscription {
             window: Mutex::new(window),
             acknowledged: Notify::new(),
             queued: AtomicU64::new(0),
-            is_over: AtomicBool::new(false),
+            has_ended: AtomicBool::new(false),
         }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        self.is_over.load(Ordering::Acquire)
+        self.has_ended.load(Ordering::Acquire)
     }
 
     /// Marks the subscription as ended. Its final frame, if it needs one, must already be queued.
     pub(crate) fn mark_ended(&self) {
-        self.is_over.store(true, Ordering::Release);
+        self.has_ended.store(true, Ordering::Release);
         self.push_context.closing.wake();
     }
 

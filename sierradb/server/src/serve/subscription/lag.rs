@@ -87,10 +87,10 @@ impl<'a> LagTracker<'a> {
             Mutex::new(Progress { sources, next_cursor: 0, batches: SentBatches::default() });
         let (id, subscription) = (subscription.id, Arc::clone(subscription));
         let tracked = Arc::new(TrackedSubscription { subscription, client, progress });
-        let mut all = lock(&shared.positions.0);
+        let mut all = lock(&shared.lags.0);
         (all.len() < LAG_SUBSCRIPTIONS).then(|| {
             all.insert(id, Arc::clone(&tracked));
-            Self { all: &shared.positions, tracked }
+            Self { all: &shared.lags, tracked }
         })
     }
 
@@ -141,7 +141,7 @@ impl SentBatches {
 /// Measures the lag of each tracked subscription. Subscriptions that are not reached within [`LAG_TIMEOUT`] are
 /// omitted.
 pub(crate) async fn measure(shared: &Shared) -> Vec<Lag> {
-    let all = lock(&shared.positions.0).clone();
+    let all = lock(&shared.lags.0).clone();
     let mut lags = Vec::new();
     let each = async {
         for tracked in all.values() {

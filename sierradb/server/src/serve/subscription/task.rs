@@ -65,7 +65,7 @@ async fn run_and_send_end(
     }
     let next = subscription.next_cursor();
     let (end, reason) = match ended {
-        EndReason::Unread => return subscription.mark_ended(),
+        EndReason::Closed => return subscription.mark_ended(),
         EndReason::ByServer(reason) => (FrameEnd::End, reason),
         EndReason::Failed(reason) => (FrameEnd::Error, reason),
     };
@@ -110,14 +110,14 @@ async fn end_channel(shared: &Shared, subscription: &Subscription, ended: EndRea
 
 enum EndReason {
     /// The connection no longer accepts the subscription's frames.
-    Unread,
+    Closed,
     ByServer(Refusal),
     Failed(Refusal),
 }
 
 impl From<PushClosed> for EndReason {
     fn from(_: PushClosed) -> Self {
-        Self::Unread
+        Self::Closed
     }
 }
 
@@ -156,7 +156,7 @@ async fn deliver(
     let feed = shared.database.local().watch_all();
     sources.skips_overtaken = mutant_flag!(shared.io, handover_gap);
     let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
-    let (mut is_caught_up, mut share) = (false, BatchQuota::Usual);
+    let (mut is_caught_up, mut share) = (false, BatchQuota::Full);
     let watch = watch_sources(&shared.database, sources);
     let mut prefetcher = Prefetcher::new(&shared.reader, search);
     loop {
@@ -186,8 +186,8 @@ async fn deliver(
         wait_for_room(shared, subscription).await?;
         share = share.wait_for_memory(shared, subscription).await?;
         let readers = &subscription.push_context.readers;
-        let _reader = readers.acquire().await.map_err(|_closed| EndReason::Unread)?;
-        if matches!(share, BatchQuota::Usual) {
+        let _reader = readers.acquire().await.map_err(|_closed| EndReason::Closed)?;
+        if matches!(share, BatchQuota::Full) {
             prefetcher.start(sources, usize::try_from(subscription.credit()).unwrap_or(usize::MAX));
         }
         let Some(turn) = sources.next_turn(&feed) else {
@@ -216,7 +216,7 @@ async fn deliver(
                 continue;
             }
         };
-        share = BatchQuota::Usual;
+        share = BatchQuota::Full;
         let first_cursor = subscription.next_cursor();
         if batch.trimmed > 0 && subscription.form == PushFormat::Push(PushKind::Event) {
             let name = past_end::source_name(turn.source());
@@ -335,7 +335,7 @@ async fn read_with_retry(
     loop {
         let room = usize::try_from(subscription.credit()).unwrap_or(usize::MAX);
         let events = room.min(events);
-        shared.turns.acquire().await;
+        shared.scheduler.acquire().await;
         match prefetcher.read(source, events, bytes).await {
             Err(ReadError::NoLeader { .. }) => shared.io.sleep(LEADER_WAIT).await,
             other => return other,

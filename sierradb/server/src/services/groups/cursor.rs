@@ -432,7 +432,7 @@ impl Cursor {
             self.position =
                 Position { failures: 1, has_failed_alone: false, alone_end: 0, ..self.position };
         }
-        (self.unparked, self.searched, self.turns.needs_room) = (self.unparked + 1, 0, None);
+        (self.unparked, self.searched, self.turns.unparkable) = (self.unparked + 1, 0, None);
         self.parks.remove(stream);
         self.changed.insert(stream.to_owned());
     }

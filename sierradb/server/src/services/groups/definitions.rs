@@ -174,7 +174,7 @@ impl Definition {
 pub(crate) struct Definitions {
     cache: Mutex<DefinitionCache>,
     /// Serializes the changes made through this node, so that they do not cause version conflicts with each other.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(super) change_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]

@@ -58,9 +58,9 @@ struct PlannedEvents {
 
 enum LeaseOutcome {
     /// The events are leased under this delivery number.
-    Done(u64),
+    Leased(u64),
     /// There is nothing to deliver.
-    Passed,
+    Empty,
     NeedsClaim,
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn lease_next_batch(
             Box::pin(lead.claim_group(service, group)).await?;
             leasing = plan.lease(read.consumer.as_str(), &mut found)?;
         }
-        if let LeaseOutcome::Done(number) = leasing {
+        if let LeaseOutcome::Leased(number) = leasing {
             let head = GroupBatchView {
                 delivery: Delivery { partition: plan.partition, number },
                 next: found.batch.end,
@@ -251,7 +251,7 @@ impl BatchPlan<'_> {
         // Discard the batch if, during the read, the group was paused or a skip changed the position.
         if settings.is_paused || *cursor.position_mut(found.batch.parked_stream()) != self.position
         {
-            return Ok(LeaseOutcome::Passed);
+            return Ok(LeaseOutcome::Empty);
         }
         cursor.delayed_ns = found.delayed_ns.filter(|_| found.events.is_empty());
         cursor.due_estimate = match found.delayed_ns {
@@ -268,7 +268,7 @@ impl BatchPlan<'_> {
             if self.skip_empty_range(cursor, found) {
                 state.progress.mark_dirty(group.id);
             }
-            return Ok(LeaseOutcome::Passed);
+            return Ok(LeaseOutcome::Empty);
         };
         let sequence = first.partition_sequence;
         (found.batch.first, found.batch.events) = (Some(sequence), found.events.len());
@@ -289,12 +289,12 @@ impl BatchPlan<'_> {
             self.warn_of_failures(cursor, first);
             group_state.was_active = true;
             state.progress.counter = counter;
-            return Ok(LeaseOutcome::Done(number));
+            return Ok(LeaseOutcome::Leased(number));
         } else {
             return Ok(LeaseOutcome::NeedsClaim);
         }
         state.progress.mark_dirty(group.id);
-        Ok(LeaseOutcome::Passed)
+        Ok(LeaseOutcome::Empty)
     }
 
     /// Logs an event that keeps failing, and again whenever its failures have grown tenfold. The reason of a failure can

@@ -148,7 +148,7 @@ impl GroupService {
         feature: Option<Feature>,
         decide: impl Fn(&DefinitionCache) -> PlannedNote,
     ) -> Result<bool, Refusal> {
-        let _turn = self.definitions.turn.lock().await;
+        let _turn = self.definitions.change_lock.lock().await;
         for _ in 0..GROUP_CHANGE_ATTEMPTS {
             self.definitions.refresh(self).await?;
             let note = {

@@ -44,11 +44,11 @@ pub(super) struct RuleCursor {
     /// `oldest..measured`.
     measured: u64,
     bytes: u64,
-    /// All events before this sequence are trimmed, except possibly events at or after `unread`.
+    /// All events before this sequence are trimmed, except possibly events at or after `unreadable`.
     oldest: u64,
     /// The sequence of the first unreadable event. From here on, the cursor may have skipped events without trimming
     /// them.
-    unread: Option<u64>,
+    unreadable: Option<u64>,
     /// Whether `bytes` must be recomputed, because it may still include an unreadable event that the `oldest` position
     /// has skipped.
     is_sum_stale: bool,
@@ -72,7 +72,7 @@ impl RuleCursor {
     }
 
     fn mark_unreadable(&mut self, sequence: u64) {
-        self.unread = Some(sequence.min(self.unread.unwrap_or(u64::MAX)));
+        self.unreadable = Some(sequence.min(self.unreadable.unwrap_or(u64::MAX)));
     }
 }
 
@@ -259,11 +259,11 @@ impl<'a> ExpiryScan<'a> {
 
     /// Rewinds the cursor if the unreadable event that it skipped has since been trimmed or repaired.
     async fn recheck_unreadable(&self, cursor: &mut RuleCursor) -> Result<(), StepError> {
-        let Some(sequence) = cursor.unread else { return Ok(()) };
+        let Some(sequence) = cursor.unreadable else { return Ok(()) };
         let range = self.leader.step_range(sequence, sequence);
         match self.leader.database().read_partition(self.partition, range).await {
             Ok(page) if page.events.is_empty() => {
-                (cursor.counted, cursor.unread) = (cursor.counted.min(sequence), None);
+                (cursor.counted, cursor.unreadable) = (cursor.counted.min(sequence), None);
                 cursor.oldest = cursor.oldest.min(sequence);
                 cursor.reset_byte_total();
             }
@@ -362,7 +362,7 @@ impl<'a> ExpiryScan<'a> {
             }
             // This scan skipped an unreadable event, which may be an earlier event of this stream. Streams are trimmed
             // oldest first, so add the stream's older events before this one.
-            if cursor.unread.is_some_and(|it| it < cursor.oldest)
+            if cursor.unreadable.is_some_and(|it| it < cursor.oldest)
                 && streams.insert(event.stream_id.clone())
             {
                 if streams.len() > 1 && clock.now() >= deadline {
@@ -374,7 +374,7 @@ impl<'a> ExpiryScan<'a> {
                     AddOlderOutcome::Blocked => drop(blocked.insert(event.stream_id.clone())),
                     AddOlderOutcome::Partial | AddOlderOutcome::Held(_) => return Ok(slice),
                     AddOlderOutcome::Unblocked => {
-                        *cursor = RuleCursor { unread: cursor.unread, ..first };
+                        *cursor = RuleCursor { unreadable: cursor.unreadable, ..first };
                         return Ok(slice);
                     }
                 }

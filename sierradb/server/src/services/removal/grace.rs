@@ -35,7 +35,7 @@ pub(crate) fn local_grace_reply(service: &RemovalService) -> TrailingField<Durat
 /// node's.
 async fn fetch_peer_graces(service: &RemovalService) -> PeerGraces {
     let Some(node) = service.database.node() else { return PeerGraces::new() };
-    let (mut last, clock) = (service.survey.0.lock().await, service.io.clock());
+    let (mut last, clock) = (service.graces.0.lock().await, service.io.clock());
     if let Some((_, replies)) = last.as_ref().filter(|(at, _)| clock.now() < *at + REMOVAL_TICK) {
         return replies.clone();
     }

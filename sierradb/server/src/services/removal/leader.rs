@@ -43,7 +43,7 @@ pub(crate) struct RemovalService {
     /// Held while retention pauses, so that the pauses of different buckets do not overlap. Otherwise more buckets
     /// would give retention a larger share of the server's time.
     pub(super) pause: tokio::sync::Mutex<()>,
-    pub(super) survey: PeerGraceCache,
+    pub(super) graces: PeerGraceCache,
     pub(super) warnings: WarningThrottle,
 }
 
@@ -81,7 +81,7 @@ impl RemovalService {
             buckets: (0..database.bucket_count()).map(|_| BucketState::default()).collect(),
             clock: SteadyClock::new(Arrival::now(&io)),
             pause: tokio::sync::Mutex::default(),
-            survey: PeerGraceCache::default(),
+            graces: PeerGraceCache::default(),
             warnings: WarningThrottle::default(),
             io,
             database,

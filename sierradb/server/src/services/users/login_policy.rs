@@ -39,7 +39,7 @@ struct LocalLoginPolicy {
 enum StartupAction {
     Wait,
     Serve,
-    CloseLike(NodeId),
+    CopyFrom(NodeId),
 }
 
 /// Waits until this node may serve clients, and publishes its login policy to the other nodes.
@@ -108,10 +108,10 @@ async fn find_stricter_peer(
         }
         match choose_action(own, &peers, waited) {
             StartupAction::Serve => return None,
-            StartupAction::CloseLike(peer) if let Some(lines) = node.users_of(peer) => {
+            StartupAction::CopyFrom(peer) if let Some(lines) = node.users_of(peer) => {
                 return Some((peer, lines));
             }
-            StartupAction::CloseLike(_) | StartupAction::Wait => {}
+            StartupAction::CopyFrom(_) | StartupAction::Wait => {}
         }
         if waited >= PEER_POLICY_TIMEOUT && !std::mem::replace(&mut is_told, true) {
             tracing::warn!(
@@ -130,7 +130,7 @@ fn choose_action(
 ) -> StartupAction {
     let told = || peers.iter().filter_map(|(peer, anonymous)| Some(((*anonymous)?, *peer)));
     match told().min_by_key(|(anonymous, peer)| (std::cmp::Reverse(*anonymous), *peer)) {
-        Some((anonymous, peer)) if anonymous > own => StartupAction::CloseLike(peer),
+        Some((anonymous, peer)) if anonymous > own => StartupAction::CopyFrom(peer),
         _ if own == AnonymousAccess::Refused || told().count() == peers.len() => {
             StartupAction::Serve
         }
@@ -245,10 +245,10 @@ mod tests {
             (Unlimited, [Some(Unlimited), None], now, StartupAction::Wait),
             (Unlimited, [Some(Unlimited), None], late, StartupAction::Serve),
             (Unlimited, [Some(Unlimited), Some(Unlimited)], now, StartupAction::Serve),
-            (Unlimited, [Some(Unlimited), Some(Refused)], now, StartupAction::CloseLike(NodeId(2))),
-            (Unlimited, [Some(Limited), None], now, StartupAction::CloseLike(NodeId(1))),
+            (Unlimited, [Some(Unlimited), Some(Refused)], now, StartupAction::CopyFrom(NodeId(2))),
+            (Unlimited, [Some(Limited), None], now, StartupAction::CopyFrom(NodeId(1))),
             (Limited, [Some(Limited), Some(Limited)], now, StartupAction::Serve),
-            (Limited, [Some(Refused), Some(Refused)], now, StartupAction::CloseLike(NodeId(1))),
+            (Limited, [Some(Refused), Some(Refused)], now, StartupAction::CopyFrom(NodeId(1))),
             (Refused, [None, None], now, StartupAction::Serve),
         ];
         for (own, [first, second], waited, expected) in cases {

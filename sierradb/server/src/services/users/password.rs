@@ -25,9 +25,9 @@ pub(super) struct Password {
 
 /// Cached results that allow checking a password without a slow hash.
 enum VerifyCache {
-    Is(Digest),
+    Known(Digest),
     /// The latest wrong guesses, newest last.
-    IsNot(VecDeque<Digest>),
+    Wrong(VecDeque<Digest>),
 }
 
 /// The SHA-256 of a password that a client has supplied.
@@ -42,23 +42,23 @@ impl PasswordDigest {
 impl Password {
     pub(super) fn from_setting(text: &str) -> Self {
         let PasswordDigest(digest) = PasswordDigest::new(text.as_bytes());
-        Self { hash: None, cache: Arc::new(Mutex::new(VerifyCache::Is(digest))) }
+        Self { hash: None, cache: Arc::new(Mutex::new(VerifyCache::Known(digest))) }
     }
 
     /// Hashes a clear-text password. This is slow.
     pub(super) fn new(io: &Io, text: &[u8]) -> Self {
         let PasswordDigest(digest) = PasswordDigest::new(text);
         let hash = slow::hash(io, text).unwrap_or_else(|| encode_hex(&digest));
-        Self { hash: Some(hash), cache: Arc::new(Mutex::new(VerifyCache::Is(digest))) }
+        Self { hash: Some(hash), cache: Arc::new(Mutex::new(VerifyCache::Known(digest))) }
     }
 
     /// Creates a password from a stored hash. Returns `None` if the hash is invalid or unsupported.
     pub(super) fn from_hash(hash: &str) -> Option<Self> {
         let (hash, known) = match decode_hex(hash) {
-            Some(digest) => (encode_hex(&digest), VerifyCache::Is(digest)),
+            Some(digest) => (encode_hex(&digest), VerifyCache::Known(digest)),
             None => (
                 slow::is_supported_hash(hash).then(|| hash.to_owned())?,
-                VerifyCache::IsNot(VecDeque::new()),
+                VerifyCache::Wrong(VecDeque::new()),
             ),
         };
         Some(Self { hash: Some(hash), cache: Arc::new(Mutex::new(known)) })
@@ -86,14 +86,14 @@ impl Password {
 
     fn known_digest(&self) -> Option<PasswordDigest> {
         match &*lock(&self.cache) {
-            VerifyCache::Is(digest) => Some(PasswordDigest(*digest)),
-            VerifyCache::IsNot(_) => None,
+            VerifyCache::Known(digest) => Some(PasswordDigest(*digest)),
+            VerifyCache::Wrong(_) => None,
         }
     }
 
     /// Whether [`Self::verify_and_cache`] must run before [`Self::matches`] can check this guess.
     pub(super) fn needs_hash(&self, PasswordDigest(given): &PasswordDigest) -> bool {
-        matches!(&*lock(&self.cache), VerifyCache::IsNot(wrong) if !wrong.contains(given))
+        matches!(&*lock(&self.cache), VerifyCache::Wrong(wrong) if !wrong.contains(given))
     }
 
     /// Verifies `text` against the stored hash, and caches the result. This is slow.
@@ -104,21 +104,21 @@ impl Password {
         }
         let is_right = self.hash().is_some_and(|hash| slow::verify_hash(hash, text));
         match &mut *lock(&self.cache) {
-            known if is_right => *known = VerifyCache::Is(guess.0),
-            VerifyCache::IsNot(wrong) => {
+            known if is_right => *known = VerifyCache::Known(guess.0),
+            VerifyCache::Wrong(wrong) => {
                 if wrong.len() == WRONG_GUESSES_KEPT.get() {
                     wrong.pop_front();
                 }
                 wrong.push_back(guess.0);
             }
-            VerifyCache::Is(_) => {}
+            VerifyCache::Known(_) => {}
         }
     }
 
     /// Compares a guess with the cached digest in constant time.
     pub(super) fn matches(&self, PasswordDigest(given): &PasswordDigest) -> bool {
         let differs = |own: &Digest| own.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b));
-        matches!(&*lock(&self.cache), VerifyCache::Is(own) if differs(own) == 0)
+        matches!(&*lock(&self.cache), VerifyCache::Known(own) if differs(own) == 0)
     }
 }
 

@@ -33,7 +33,7 @@ use crate::data::store::Store;
 
 pub(super) struct UserSyncState {
     /// Held while comparing the shared users in the log with the users file, or while changing either.
-    turn: Mutex<()>,
+    change_lock: Mutex<()>,
     /// The number of changes that have succeeded through this node of a cluster.
     changes: AtomicU64,
     /// Whether the users file is a symbolic link or is set by `auth.users_file`. If so, the node does not share users.
@@ -52,7 +52,7 @@ impl UserSyncState {
     pub(super) async fn new(sources: &UserSources, stored: &AclDocument, has_file: bool) -> Self {
         let is_external = sources.is_external().await;
         Self {
-            turn: Mutex::new(()),
+            change_lock: Mutex::new(()),
             changes: 0.into(),
             is_external,
             has_file: has_file.into(),
@@ -404,7 +404,7 @@ impl<'a> UserSync<'a> {
     /// That ends, because the lock is fair.
     async fn lock_changes(self) -> Result<MutexGuard<'a, ()>, Refusal> {
         let changes = || self.state().changes.load(Ordering::Relaxed);
-        let mut lock = pin!(self.state().turn.lock());
+        let mut lock = pin!(self.state().change_lock.lock());
         loop {
             let before = changes();
             match self.notes().io.timeout(USERS_CHANGE_TIMEOUT, &mut lock).await {

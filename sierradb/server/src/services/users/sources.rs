@@ -35,7 +35,7 @@ pub(super) struct UserSources {
     pub(super) dir: PathBuf,
     pub(super) path: PathBuf,
     /// Whether `path` was set explicitly with `auth.users_file`, in which case the file must exist.
-    is_named: bool,
+    is_explicit: bool,
     /// The users that are defined in the `auth.users` setting.
     fixed: UserTable,
     /// The value of `auth.password`.
@@ -100,7 +100,7 @@ impl UserSources {
             io: io.clone(),
             dir: config.dir.clone(),
             path: config.users_file.clone().unwrap_or_else(|| config.dir.join(FILE_NAME)),
-            is_named: config.users_file.is_some(),
+            is_explicit: config.users_file.is_some(),
             fixed: AclDocument::parse(io, "auth.users", fixed, &AclDocument::default())?.table(),
             password: config.password.clone(),
             database: Mutex::default(),
@@ -109,7 +109,7 @@ impl UserSources {
 
     /// Reads the users file at startup. Also returns whether that file exists.
     pub(super) async fn read_at_startup(&self) -> Result<(AclDocument, bool), UsersError> {
-        let text = match self.is_named {
+        let text = match self.is_explicit {
             true => Some(file::read(&self.io, &self.path).await?),
             false => file::read_if_present(&self.io, &self.path).await?,
         };
@@ -131,7 +131,7 @@ impl UserSources {
     /// Returns whether the users file is set by `auth.users_file` or is a symbolic link. Such a file is never
     /// overwritten with the shared users.
     pub(super) async fn is_external(&self) -> bool {
-        self.is_named || self.io.disk().read_link(&self.path).await.is_ok_and(|it| it.is_some())
+        self.is_explicit || self.io.disk().read_link(&self.path).await.is_ok_and(|it| it.is_some())
     }
 
     /// Merges the users of `stored` with those of the settings.
@@ -182,7 +182,7 @@ impl UserSources {
     ) -> Result<ChangeOutcome, UsersError> {
         let AclChange::Write(edit) = change else { return self.plan_change(known, change).await };
         let path = file::follow_links(&self.io, &self.path).await?;
-        let may_be_shared = self.is_named || path != self.path;
+        let may_be_shared = self.is_explicit || path != self.path;
         let _lock = if may_be_shared { Some(file::lock(&self.io, &path).await?) } else { None };
         let old = file::read_if_present(&self.io, &path).await?;
         let is_skipped = matches!(edit, FileEdit::Save) && mutant!(self.io, users_not_saved);
@@ -204,7 +204,7 @@ impl UserSources {
                 let old = file::read_if_present(&self.io, &self.path).await?;
                 return self.apply_edit(known, &self.path, old.as_deref(), edit);
             }
-            AclChange::Reload if !self.is_named && known.users().next().is_none() => {
+            AclChange::Reload if !self.is_explicit && known.users().next().is_none() => {
                 file::read_if_present(&self.io, &self.path).await?
             }
             AclChange::Load | AclChange::Reload => Some(file::read(&self.io, &self.path).await?),
@@ -229,7 +229,7 @@ impl UserSources {
             Some(_) if mutant!(self.io, users_edit_lost) => known.clone(),
             Some(text) => self.parse(text, known)?,
             // Recreating a shared file from memory could undo changes that another node has made.
-            None if self.is_named && !is_save => {
+            None if self.is_explicit && !is_save => {
                 return Err(UsersError::Missing { path: path.to_owned() });
             }
             None => known.clone(),

@@ -110,7 +110,7 @@ impl MembershipRun {
                 }
             };
             let is_rotten =
-                observed.rotten.is_some_and(|(it, _)| it == machine(node)) && wish.contains(node);
+                observed.bit_rot.is_some_and(|(it, _)| it == machine(node)) && wish.contains(node);
             require(is_right || is_rotten, "members", "misplaced", || {
                 format!("bucket {bucket} should be on {wish:?}, but {node:?} has {held:x?}")
             })

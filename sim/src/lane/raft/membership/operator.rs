@@ -36,7 +36,7 @@ pub(super) struct Operator {
     /// For each joining node, the index of its join command and its admission reply.
     pub(super) welcomes: BTreeMap<NodeId, (usize, JoinInfo)>,
     /// The cluster's admission reply for the empty disk that replaces the lost disk.
-    pub(super) stand_in: Option<JoinInfo>,
+    pub(super) replacement: Option<JoinInfo>,
     pub(super) failure_stage: FailureStage,
 }
 
@@ -153,7 +153,7 @@ impl MembershipRun {
         };
         let told = node.admit_replacement(victim, Uuid::from_u64_pair(0xd2, 0));
         match told {
-            Ok(welcome) => self.operator.borrow_mut().stand_in = Some(welcome),
+            Ok(welcome) => self.operator.borrow_mut().replacement = Some(welcome),
             // The node whose disk was wiped has been removed from the cluster in the meantime.
             Err(_) if self.has_left_all_views(victim) => {
                 return self.operator.borrow_mut().failure_stage = FailureStage::Dead;
@@ -229,7 +229,7 @@ impl MembershipRun {
         blow: MachineFailure,
     ) -> FailureStage {
         let mut observed = self.observed.borrow_mut();
-        observed.members.iter_mut().for_each(|members| members.unsound = Some(number));
+        observed.members.iter_mut().for_each(|members| members.faulty = Some(number));
         match blow {
             MachineFailure::Death => {
                 observed.count("died");

@@ -9,7 +9,7 @@ use crate::lane::replica::ReplicaSpec;
 use crate::link::queue::NetConditions;
 use crate::nemesis::act::{Act, CrashTrigger, MEMBERSHIP_MARKS, ScheduledAct};
 use crate::nemesis::recipe::{RecipeParams, error_in_greeting};
-use crate::nemesis::replicas::{random_bit_rot_play, random_play};
+use crate::nemesis::replicas::{bit_rot_scenario, random_scenario};
 
 /// The delay before an unreachable node's replicas are reassigned, in simulations that enable automatic replacement.
 const REPLACE_AFTER: Duration = Duration::from_secs(3);
@@ -123,8 +123,8 @@ impl Scenario {
         if machines >= 3 {
             let is_rotten = can_bear_loss && self.failure.is_none() && rng.chance(1, 3);
             spec.nemesis.extend(match is_rotten {
-                true => random_bit_rot_play(rng, machines, self.sizes.factor),
-                false => random_play(rng, machines),
+                true => bit_rot_scenario(rng, machines, self.sizes.factor),
+                false => random_scenario(rng, machines),
             });
         }
         for _ in 0..rng.below(5) {

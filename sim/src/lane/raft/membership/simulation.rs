@@ -43,8 +43,8 @@ pub(super) struct MembershipRun {
     /// All nodes that any node has ever listed as cluster members.
     known: RefCell<BTreeSet<NodeId>>,
     /// The simulated time at which the membership checker last read the disks.
-    looked_ms: Cell<u64>,
-    lives: Cell<u64>,
+    checked_ms: Cell<u64>,
+    boots: Cell<u64>,
     machines: RefCell<Vec<SimHost>>,
 }
 
@@ -63,8 +63,8 @@ pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
         operator: RefCell::default(),
         views: RefCell::default(),
         known: RefCell::default(),
-        looked_ms: Cell::new(0),
-        lives: Cell::new(0),
+        checked_ms: Cell::new(0),
+        boots: Cell::new(0),
         machines: RefCell::default(),
     };
     let outcome = replica::run(
@@ -95,7 +95,7 @@ impl ClusterHooks for MembershipRun {
 
     fn inject_bit_rot(&self, number: usize, machine: &SimHost, back: u64, byte: u64, bit: u8) {
         if self.is_redundant(&self.machines.borrow()) {
-            self.observed.borrow_mut().members.iter_mut().for_each(|it| it.unsound = Some(number));
+            self.observed.borrow_mut().members.iter_mut().for_each(|it| it.faulty = Some(number));
             self.observed.inject_bit_rot(number, machine, back, byte, bit);
         }
     }
@@ -143,7 +143,7 @@ impl MembershipRun {
     }
 
     async fn run_boot(&self, env: NodeEnv) {
-        let life = self.lives.replace(self.lives.get() + 1);
+        let life = self.boots.replace(self.boots.get() + 1);
         self.machines.replace(env.machines.clone());
         self.advance_failure(&env);
         let restart = async {
@@ -244,7 +244,7 @@ impl MembershipRun {
                 let cluster = u128::from(spec.seed) << 64;
                 return Some(BootstrapMode::Together { nodes: *founders, factor, cluster });
             }
-            Some(FailureStage::Emptied(_)) if !is_member => operator.stand_in.as_ref(),
+            Some(FailureStage::Emptied(_)) if !is_member => operator.replacement.as_ref(),
             _ if is_member || is_founder => return Some(BootstrapMode::Alone { factor }),
             _ => operator.welcomes.get(&own).map(|(_, welcome)| welcome),
         };
@@ -298,8 +298,8 @@ impl MembershipRun {
             self.known.borrow_mut().extend(view.states.keys());
             self.views.borrow_mut().insert(node.id(), view);
             let now_ms = now_ms(env);
-            if u128::from(now_ms - self.looked_ms.get()) >= POLL_INTERVAL.as_millis() {
-                self.looked_ms.set(now_ms);
+            if u128::from(now_ms - self.checked_ms.get()) >= POLL_INTERVAL.as_millis() {
+                self.checked_ms.set(now_ms);
                 self.check_disks(&env.machines);
             }
             env.io.sleep(POLL_INTERVAL).await;
@@ -348,7 +348,7 @@ impl MembershipRun {
     fn check_removed(&self, env: &NodeEnv) -> CheckResult {
         self.check_disks(&env.machines);
         let (observed, own) = (self.observed.borrow(), machine_of(env.link.local().0.into()));
-        let Some(members) = observed.members.as_ref().filter(|it| it.unsound != Some(own)) else {
+        let Some(members) = observed.members.as_ref().filter(|it| it.faulty != Some(own)) else {
             return Ok(());
         };
         (0..self.scenario.sizes.buckets).try_for_each(|bucket| {

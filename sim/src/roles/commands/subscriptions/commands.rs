@@ -22,7 +22,7 @@ const MAX_SUBSCRIPTIONS: usize = 1_024;
 impl Client<'_> {
     /// For `SUBSCRIBE`, records which connection first requested each channel. For `EACK`, returns the number of events
     /// that the subscription has received so far. Returns 0 for all commands but `EACK`.
-    pub(in crate::roles::commands) fn before_sending(&mut self, command: &AnyCommand) -> u64 {
+    pub(in crate::roles::commands) fn track_request(&mut self, command: &AnyCommand) -> u64 {
         match command.as_base() {
             Some(Command::EAck(ack)) => {
                 let subscription = self.session.find_subscription(ack.subscription_id);
@@ -30,7 +30,7 @@ impl Client<'_> {
             }
             Some(Command::Subscribe(channels)) => {
                 for channel in channels {
-                    self.first_named.entry(channel.name.clone()).or_insert(self.connections);
+                    self.first_subscriber.entry(channel.name.clone()).or_insert(self.connections);
                 }
             }
             _ => {}
@@ -236,7 +236,7 @@ impl Client<'_> {
     ) -> CheckResult<bool> {
         let any_left = |client: &Self| {
             let mut all =
-                client.session.subscriptions.iter().filter(|it| it.form.is_pattern() == is_pattern);
+                client.session.subscriptions.iter().filter(|it| it.kind.is_pattern() == is_pattern);
             all.find_map(|it| it.name().cloned())
         };
         // If the request names no channels, the server may unsubscribe them in any order.
@@ -263,11 +263,11 @@ impl Client<'_> {
         reply: Reply<'_>,
     ) -> CheckResult {
         let items = reply.value.items().unwrap_or_default();
-        let prefix = format!("es:stream:{}", self.samples.own_prefix());
+        let prefix = format!("es:stream:{}", self.args.own_prefix());
         let has = |name: &Bytes| self.session.find_channel(name, false).is_some();
         let is_private = |name: &Bytes| {
             name.starts_with(prefix.as_bytes())
-                && self.first_named.get(name).is_none_or(|it| *it == self.connections)
+                && self.first_subscriber.get(name).is_none_or(|it| *it == self.connections)
         };
         let is_right = match query {
             PubSub::Channels(glob) => {

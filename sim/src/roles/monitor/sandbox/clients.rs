@@ -55,7 +55,7 @@ impl Sandbox {
     }
 
     pub(super) async fn test_client_limit(&mut self, rng: &mut Prng) -> CheckResult {
-        while (self.connections.len() as u64) < self.setup.max_clients {
+        while (self.connections.len() as u64) < self.settings.max_clients {
             self.connect().await?;
         }
         for _ in 0..rng.between(1, 3) {

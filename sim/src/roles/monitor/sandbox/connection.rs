@@ -101,7 +101,7 @@ impl Sandbox {
 
     /// Closes the newest connection if the server has no room for another one.
     pub(super) async fn free_client_slot(&mut self) {
-        if self.connections.len() as u64 >= self.setup.max_clients {
+        if self.connections.len() as u64 >= self.settings.max_clients {
             self.connections.pop_last();
             run_until_idle().await;
         }

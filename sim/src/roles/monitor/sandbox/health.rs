@@ -96,7 +96,7 @@ impl Sandbox {
         let info = self.info("persistence").await?;
         let cause = info.get("persistence.append_refusing_cause").unwrap_or_default();
         let expected =
-            Readiness::predict(self.process.refusing, self.setup.buckets().into(), cause);
+            Readiness::predict(self.process.refusing, self.settings.buckets().into(), cause);
         expected.check(&self.http_request("GET /readyz", "").await?)?;
         self.expect_http("GET /livez", "200", "alive").await?;
         let http = format!("127.0.0.1:{HTTP_PORT}");
@@ -137,7 +137,7 @@ impl Sandbox {
         }
         let exit = self.run_tool(pick(rng, &["cluster status", "cluster wait"]), None).await?;
         exit.expect(0, "")?;
-        let buckets = self.setup.buckets();
+        let buckets = self.settings.buckets();
         let table = format!(
             "node  status   state     holds  leads  clients\n   0  up       active    {buckets:>5}  {buckets:>5}  127.0.0.1:{PORT}\n"
         );
@@ -188,7 +188,7 @@ impl Sandbox {
         self.process.refusing = buckets.len();
         let lines = self.sampled_events("bucket").await?;
         let last_of = |bucket| lines.iter().rfind(|line| number(line, "bucket") == bucket).cloned();
-        let last: Vec<Json> = (0..self.setup.buckets().into()).filter_map(last_of).collect();
+        let last: Vec<Json> = (0..self.settings.buckets().into()).filter_map(last_of).collect();
         for bucket in buckets {
             let mut own = last.iter().filter(|it| number(it, "bucket") == *bucket);
             let is_told = own.any(|it| field(it, "refusing").is_string());
@@ -207,7 +207,7 @@ impl Sandbox {
     /// Fills the disk and frees it again. Checks that appends are refused until the free space exceeds
     /// `storage.min_free_bytes` by one segment.
     pub(super) async fn fill_disk(&mut self, rng: &mut Prng) -> CheckResult {
-        let (all, stream) = (Vec::from_iter(0..self.setup.buckets().into()), random_stream(rng));
+        let (all, stream) = (Vec::from_iter(0..self.settings.buckets().into()), random_stream(rng));
         for free_bytes in [MIN_FREE_BYTES - 1, MIN_FREE_BYTES + SEGMENT_BYTES - 1] {
             self.host.inject(Fault::Free);
             self.host.inject(Fault::Fill { free_bytes });
@@ -245,10 +245,11 @@ impl Sandbox {
             return self.await_ack(in_flight, &first, false).await;
         }
         let second = self.send_append(other, &Append::unconditional(rng, stream)).await?;
-        let has_slot = self.setup.number("replication.buffer_size") > 1;
+        let has_slot = self.settings.number("replication.buffer_size") > 1;
         let codes = ["TIMEOUT", if has_slot { "TIMEOUT" } else { "TRYAGAIN" }];
         self.drain_connections().await?;
-        self.advance_clock(self.setup.number("replication.buffer_timeout_ms") * MILLI - 1).await?;
+        self.advance_clock(self.settings.number("replication.buffer_timeout_ms") * MILLI - 1)
+            .await?;
         for id in [CONTROL, other] {
             let reply = self.connection(id).replies.front();
             ensure_eq("sandbox/deadline", "an early reply", reply, None)?;
@@ -266,7 +267,7 @@ impl Sandbox {
     /// Fails the fsync of an append, after which one bucket refuses appends until the server restarts.
     pub(super) async fn fail_disk(&mut self, rng: &mut Prng) -> CheckResult {
         let stream = random_stream(rng);
-        let bucket = self.partition_of(stream) % u64::from(self.setup.buckets());
+        let bucket = self.partition_of(stream) % u64::from(self.settings.buckets());
         self.inject_fault(DiskOp::Sync, OpFault::Eio);
         self.expect_append_error(rng, stream, &["TIMEOUT", "WRITEERR"]).await?;
         self.expect_append_error(rng, stream, &["WRITEERR"]).await?;

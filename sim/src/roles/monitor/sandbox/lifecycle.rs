@@ -38,7 +38,7 @@ type SettingValues = BTreeMap<&'static str, String>;
 
 #[derive(Debug)]
 pub(super) struct SandboxSettings {
-    chosen: SettingValues,
+    values: SettingValues,
     /// The server's open file limit, and the number of file descriptors in use after startup recovery.
     open_files: (u64, u64),
     /// The effective `network.max_clients`, after the server has lowered it to fit the open file limit.
@@ -63,8 +63,8 @@ fn config_sources(chosen: &SettingValues) -> Sources {
 impl SandboxSettings {
     /// Returns the `chosen` settings, and an open file limit high enough not to restrict the number of
     /// clients.
-    pub(super) fn from_values(chosen: SettingValues) -> Self {
-        Self { chosen, open_files: (400, 0), max_clients: u64::MAX }
+    pub(super) fn from_values(values: SettingValues) -> Self {
+        Self { values, open_files: (400, 0), max_clients: u64::MAX }
     }
 
     fn generate(rng: &mut Prng) -> Self {
@@ -81,21 +81,21 @@ impl SandboxSettings {
             ("scrub.bytes_per_second", rng.between(1, 4) << 20),
         ];
 
-        let mut chosen =
+        let mut values =
             SettingValues::from(numbers.map(|(name, number)| (name, number.to_string())));
-        chosen.insert("segment.preallocate", pick(rng, &["zero", "reserve"]).to_owned());
+        values.insert("segment.preallocate", pick(rng, &["zero", "reserve"]).to_owned());
         // The server reserves file handles for new data files: an eighth of the limit, but at least 16 plus two per
         // bucket.
         let (limit, in_use) = (pick(rng, &[40, 400]), rng.between(1, 9));
         let reserved = (limit / 8).max(16 + 2 * buckets);
         let left = rng.between(4, 9).min(limit - reserved - in_use);
         let open_files = (limit, limit - reserved - left);
-        Self { chosen, open_files, max_clients: max_clients.min(left) }
+        Self { values, open_files, max_clients: max_clients.min(left) }
     }
 
     /// Returns the value of the numeric setting `name`, or 0 if it is not set.
     pub(super) fn number(&self, name: &str) -> u64 {
-        self.chosen.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
+        self.values.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
     }
 
     pub(super) fn buckets(&self) -> u16 {
@@ -130,17 +130,17 @@ impl Sandbox {
         Self::start_on(SimHost::new(seed, config), SandboxSettings::generate(&mut rng)).await
     }
 
-    pub(super) async fn start_on(host: SimHost, setup: SandboxSettings) -> CheckResult<Self> {
+    pub(super) async fn start_on(host: SimHost, settings: SandboxSettings) -> CheckResult<Self> {
         host.make_dir(DIR);
         host.put_file("/proc/self/status", STATUS.as_bytes());
         host.put_file("/proc/self/stat", STAT.as_bytes());
-        (0..setup.open_files.1).for_each(|it| host.put_file(format!("/proc/self/fd/{it}"), &[]));
+        (0..settings.open_files.1).for_each(|it| host.put_file(format!("/proc/self/fd/{it}"), &[]));
         let mut sandbox = Self {
             io: host.boot(),
             host,
             clock: Arc::new(ManualClock::new()),
-            contents: DiskContents::new(DIR, 0..setup.buckets()),
-            setup,
+            contents: DiskContents::new(DIR, 0..settings.buckets()),
+            settings,
             server: None,
             process: ProcessModel::default(),
             connections: Default::default(),
@@ -159,7 +159,7 @@ impl Sandbox {
         clock: Arc<ManualClock>,
     ) -> CheckResult<Result<Server, String>> {
         let io = self.io.clone().with_clock(clock.clone());
-        let started = clock.run_advancing(Server::start(io, self.setup.config(sources)?)).await;
+        let started = clock.run_advancing(Server::start(io, self.settings.config(sources)?)).await;
         let started = started.ok_or_else(|| violation("sandbox/start", "the startup hangs"))?;
         Ok(started.map_err(|error| error.to_string()))
     }
@@ -168,7 +168,7 @@ impl Sandbox {
     pub(super) async fn boot(&mut self) -> CheckResult {
         self.io = self.host.boot().with_clock(self.clock.clone());
         let server =
-            self.try_start(&config_sources(&self.setup.chosen), self.clock.clone()).await?;
+            self.try_start(&config_sources(&self.settings.values), self.clock.clone()).await?;
         self.server = Some(server.map_err(|error| violation("sandbox/start", error))?);
         let (started_us, started_wall_us) = (self.clock.now_us(), self.clock.wall_us());
         let sampled_us = (started_us, started_wall_us);
@@ -189,8 +189,8 @@ impl Sandbox {
             "version": env!("CARGO_PKG_VERSION"),
             "run_id": run_id,
             "address": format!("127.0.0.1:{PORT}"),
-            "buckets": self.setup.buckets(),
-            "partitions": self.setup.number("partition.count"),
+            "buckets": self.settings.buckets(),
+            "partitions": self.settings.number("partition.count"),
         });
         self.expect_event("start", start);
         Ok(())
@@ -228,7 +228,7 @@ impl Sandbox {
     /// differs, file handles run out, or the config file is empty.
     pub(super) async fn test_startup_error(&mut self, rng: &mut Prng) -> CheckResult {
         let in_use = |port| format!("cannot listen on 127.0.0.1:{port}: Address already in use");
-        let partitions = self.setup.number("partition.count");
+        let partitions = self.settings.number("partition.count");
         let free_http = ("http.address", "127.0.0.1:9191".to_owned());
         let kind = rng.below(6);
         let (changes, expected) = match kind {
@@ -245,7 +245,7 @@ impl Sandbox {
             4 => (vec![], self.file_limit_error()),
             _ => (vec![], "config error: config file empty.toml is empty, so anyone".to_owned()),
         };
-        let mut chosen = self.setup.chosen.clone();
+        let mut chosen = self.settings.values.clone();
         chosen.extend(changes);
         let mut sources = config_sources(&chosen);
         if kind >= 3 {
@@ -277,8 +277,8 @@ impl Sandbox {
     fn file_limit_error(&self) -> String {
         format!(
             "too few open files: the data needs about {}, and this process may have {}; raise that (ulimit -n)",
-            40 + 8 * usize::from(self.setup.buckets()),
-            self.setup.open_files.0
+            40 + 8 * usize::from(self.settings.buckets()),
+            self.settings.open_files.0
         )
     }
 }

@@ -60,7 +60,7 @@ impl Sandbox {
     /// early.
     async fn advance_past_read(&mut self, bytes: u64, at: usize, is_hurried: bool) -> CheckResult {
         self.process.scrub_bytes += bytes;
-        self.advance_clock(bytes * SECOND / self.setup.number("scrub.bytes_per_second") - 1)
+        self.advance_clock(bytes * SECOND / self.settings.number("scrub.bytes_per_second") - 1)
             .await?;
         self.expect_scrub(at, is_hurried).await?;
         // Advancing the clock also lets index merges run, which may have changed the secondary index files.
@@ -135,12 +135,12 @@ impl Sandbox {
         self.host.remove_file(format!("{DIR}/scrub"));
         self.boot().await?;
         let segments: Vec<Segment> = self.contents.segments.values().cloned().collect();
-        if !self.setup.has_periodic_scrub() || segments.is_empty() {
+        if !self.settings.has_periodic_scrub() || segments.is_empty() {
             self.advance_clock(if segments.is_empty() { SECOND } else { 1_000_000 * SECOND })
                 .await?;
             return self.expect_scrub(0, false).await;
         }
-        let interval_us = self.setup.number("scrub.interval_hours") * 3_600 * SECOND;
+        let interval_us = self.settings.number("scrub.interval_hours") * 3_600 * SECOND;
         let share_us = interval_us.div_ceil(segments.len() as u64);
         let (mut due_us, mut shown) = (self.clock.now_us() + FIRST_PAUSE_US, 0);
         for (at, segment) in segments.iter().enumerate().take(4) {

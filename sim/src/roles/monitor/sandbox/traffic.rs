@@ -82,7 +82,7 @@ impl Append {
 impl Sandbox {
     pub(super) fn partition_of(&self, stream: &str) -> u64 {
         let hash = (default_partition_key(stream.as_bytes()).as_u128() >> 46) & 0xffff;
-        u64::try_from(hash).unwrap_or(0) % self.setup.number("partition.count")
+        u64::try_from(hash).unwrap_or(0) % self.settings.number("partition.count")
     }
 
     /// Generates a random append whose expected versions are correct, so that it must succeed.

@@ -30,12 +30,12 @@ impl Sandbox {
         ids.iter().zip(&self.identity).try_for_each(|(name, id)| info.expect_value(name, id))?;
         info.expect_all(&[
             ("server.uptime_in_seconds", self.uptime_us() / SECOND),
-            ("clients.maxclients", self.setup.max_clients),
+            ("clients.maxclients", self.settings.max_clients),
             ("clients.connected_clients", self.connections.len() as u64),
             ("memory.output_buffer_bytes", 0),
             ("memory.append_buffer_bytes", 0),
             ("partitions.append_in_flight", 0),
-            ("partitions.led", self.setup.number("partition.count")),
+            ("partitions.led", self.settings.number("partition.count")),
         ])?;
         let process = &self.process;
         metrics.expect_value("sierradb_scrub_read_bytes_total", process.scrub_bytes)?;

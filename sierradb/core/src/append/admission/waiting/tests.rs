@@ -216,7 +216,7 @@ fn a_condition_that_needs_no_further_search_does_not_hold_back_the_others() {
     let waiting = &mut admission.waiting[0];
     waiting.request_lookup(need(&[0, 1], 0));
     let searches = [0, 1].map(|nth| (nth, SearchOutcome::ClearUntil(50))).into();
-    waiting.facts = Some(LookupResults { searches, ..LookupResults::default() });
+    waiting.results = Some(LookupResults { searches, ..LookupResults::default() });
     // The tags in memory have ruled out the remaining events for condition 0.
     waiting.request_lookup(need(&[1], 50));
     assert_eq!(admission.take_lookups(1)[0].2.searches, need(&[0, 1], 50).searches);

@@ -128,9 +128,8 @@ impl Run {
         let stored = self.pages.read_section(Section::FilterShapes, shapes).await?;
         let stored = stored.chunks(SHAPE_LEN).map(|mut it| FilterShape::decode(&mut it).flatten());
         let fingerprints = self.pages.read_section(keys.filter_section(), fingerprints).await?;
-        Filter::new(stored, fingerprints, keys.offset_bits(self.footer.offset_bits)).ok_or(
-            IndexError::invalid_content(Section::FilterShapes, shapes.first_page, "invalid filter"),
-        )
+        Filter::new(stored, fingerprints, keys.offset_bits(self.footer.offset_bits))
+            .ok_or(IndexError::invalid(Section::FilterShapes, shapes.first_page, "invalid filter"))
     }
 
     fn sections(&self, keys: KeyKind) -> KeySections {
@@ -146,7 +145,7 @@ async fn read_fences(pages: &PageReader, sections: KeySections) -> Result<Box<[u
     let fences: Box<[u32]> = bytes.as_chunks().0.iter().map(|it| u32::from_le_bytes(*it)).collect();
     if u32::try_from(fences.len()) != Ok(sections.entries.pages) {
         let page = sections.fences.first_page;
-        return Err(IndexError::invalid_content(Section::Fences, page, "wrong number of fences"));
+        return Err(IndexError::invalid(Section::Fences, page, "wrong number of fences"));
     }
     Ok(fences)
 }

@@ -54,7 +54,7 @@ impl<'a> RemoteSource<'a> {
         let reply = io.timeout(REPLY_TIMEOUT, attempts).await;
         reply.unwrap_or_else(|| {
             let address = self.server.address().to_owned();
-            Err(last_error.unwrap_or(RespError::Silent { address, timeout: REPLY_TIMEOUT }))
+            Err(last_error.unwrap_or(RespError::Timeout { address, timeout: REPLY_TIMEOUT }))
         })
     }
 

@@ -26,13 +26,13 @@ pub(super) fn check_zone(view: &ClusterView, zone: &str) -> Result<String, ToolE
     if let Some(node) = nodes_in(None).find(|it| view.is_up(*it) && view.has_replica(*it)) {
         let reason =
             format!("node {node} has no zone, so it may stop too. Start it with node.zone");
-        return Err(ToolError::Needed { subject, reason });
+        return Err(ToolError::Unsafe { subject, reason });
     }
     check_nodes(view, &nodes, subject)
 }
 
 fn check_nodes(view: &ClusterView, nodes: &[u64], subject: String) -> Result<String, ToolError> {
-    let needed = |reason| Err(ToolError::Needed { subject: subject.clone(), reason });
+    let needed = |reason| Err(ToolError::Unsafe { subject: subject.clone(), reason });
     if view.is_single {
         return needed(
             "it is a single-node server, so no other node can serve its clients".to_owned(),
@@ -64,7 +64,7 @@ fn check_nodes(view: &ClusterView, nodes: &[u64], subject: String) -> Result<Str
             return needed(explain_quorum_loss(view, bucket, &missing));
         }
         if 2 * (left - unchecked.len()) <= voters {
-            unknown = Some(ToolError::CannotTell {
+            unknown = Some(ToolError::Unchecked {
                 subject: subject.clone(),
                 voters: messages::nodes_with_verb(&unchecked),
             });

@@ -40,9 +40,9 @@ pub(super) enum ToolError {
     #[error("{}", .0.join("; "))]
     Unavailable(Vec<String>),
     #[error("{subject} cannot be stopped safely: {reason}")]
-    Needed { subject: String, reason: String },
+    Unsafe { subject: String, reason: String },
     #[error(
         "cannot tell whether {subject} can be stopped safely: an earlier version does not report whether {voters} caught up. Connect to an upgraded node with --server, or compare `commit` in ECLUSTER PARTITIONS on each node"
     )]
-    CannotTell { subject: String, voters: String },
+    Unchecked { subject: String, voters: String },
 }

@@ -124,7 +124,7 @@ impl Goal {
         if self == Self::Settled && view.nodes.len() == 1 && view.factor > 1 && !view.is_single {
             problems.push(format!(
                 "no other node has joined node {}, so each event has only one copy: see the logs of the nodes that should join",
-                view.own
+                view.own_id
             ));
         }
         // During an outage, report only the outage: it is the reason why the moves are stalled.

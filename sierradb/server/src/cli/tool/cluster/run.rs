@@ -37,7 +37,7 @@ pub async fn run_cluster_on(
     match run_action(io, args.action.clone(), console).await {
         Ok(()) => Ok(0),
         Err(ToolError::Output(error)) => Err(error),
-        Err(refusal @ ToolError::Needed { .. }) => fail(console, refusal),
+        Err(refusal @ ToolError::Unsafe { .. }) => fail(console, refusal),
         Err(error) => fail(console, error).map(|_| args.action.error_code()),
     }
 }
@@ -96,7 +96,7 @@ async fn change_node(
 ) -> Result<(), ToolError> {
     let flags = args.wait.server.format_flags();
     let (node, before) = (args.node, ClusterView::fetch(peer, &flags).await?);
-    if goal == Goal::Removed(before.own) && !args.no_wait && !before.is_single {
+    if goal == Goal::Removed(before.own_id) && !args.no_wait && !before.is_single {
         return Err(ToolError::RemovesItself(node));
     }
     // Refuse before changing anything. While replica moves are paused, the change would take effect, but waiting for
@@ -113,10 +113,10 @@ async fn change_node(
         writeln!(console.stderr(), "warning: {reason}")?;
     }
     match (send_change(peer, order, |view| goal.is_in_node_table(view)).await?, goal) {
-        (ChangeOutcome::Needless, Goal::Replaced(_)) => {
+        (ChangeOutcome::NoOp, Goal::Replaced(_)) => {
             print_line(console, &format!("nothing to replace: node {node} is up"))?
         }
-        (ChangeOutcome::Needless, Goal::Removed(id)) if before.node(id).is_none() => {
+        (ChangeOutcome::NoOp, Goal::Removed(id)) if before.node(id).is_none() => {
             print_line(console, &format!("nothing to remove: node {node} is not a member"))?;
         }
         _ if args.no_wait => print_line(console, "OK")?,
@@ -131,9 +131,9 @@ async fn change_node(
 }
 
 enum ChangeOutcome {
-    Made,
+    Applied,
     /// The server rejected the command, but the cluster is already in the requested state.
-    Needless,
+    NoOp,
 }
 
 /// Sends a command that changes the cluster. If the server rejects it as invalid, but the predicate `holds` shows that
@@ -144,12 +144,12 @@ async fn send_change(
     holds: impl Fn(&ClusterView) -> bool,
 ) -> Result<ChangeOutcome, ToolError> {
     match peer.request(&Command::ECluster(order)).await {
-        Ok(_) => Ok(ChangeOutcome::Made),
+        Ok(_) => Ok(ChangeOutcome::Applied),
         // Check the cluster's state only after `INVALIDARG`. After another error, such as `CLUSTERDOWN`, the node may
         // report an outdated state.
         Err(refusal @ RespError::Refused { code: ErrorCode::InvalidArg, .. }) => {
             if holds(&ClusterView::fetch(peer, "").await?) {
-                Ok(ChangeOutcome::Needless)
+                Ok(ChangeOutcome::NoOp)
             } else {
                 Err(refusal.into())
             }

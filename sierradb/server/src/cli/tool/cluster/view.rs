@@ -15,7 +15,7 @@ pub(super) struct ClusterView {
     /// The connection flags to include in suggested commands.
     pub(super) flags: String,
     /// The id of the node that the tool is connected to.
-    pub(super) own: u64,
+    pub(super) own_id: u64,
     /// Whether the connected node is a single-node server rather than a cluster member.
     pub(super) is_single: bool,
     pub(super) is_paused: bool,
@@ -84,7 +84,7 @@ impl ClusterView {
         let warnings = field(&status, "warnings").map(items).unwrap_or_default();
         Ok(Self {
             flags: flags.to_owned(),
-            own: number(&status, "node_id").unwrap_or(0),
+            own_id: number(&status, "node_id").unwrap_or(0),
             is_single: text(&status, "cluster_id").bytes().all(|digit| digit == b'0'),
             factor: number(&status, "factor").unwrap_or(1),
             is_paused: boolean(&status, "paused") == Some(true),
@@ -158,7 +158,7 @@ impl ClusterView {
         let ids = |is_it: &dyn Fn(&Member) -> bool| -> Vec<u64> {
             self.nodes.iter().filter(|node| is_it(node)).map(|node| node.id).collect()
         };
-        let own = self.node(self.own).and_then(|node| node.users_digest);
+        let own = self.node(self.own_id).and_then(|node| node.users_digest);
         let differing = ids(&|node| own.zip(node.users_digest).is_some_and(|(own, it)| own != it));
         let open = ids(&|node| ["unlimited", "limited"].contains(&node.anonymous.as_str()));
         let closed = ids(&|node| node.anonymous == "refused");
@@ -167,7 +167,7 @@ impl ClusterView {
             warnings.push(format!(
                 "the users of {} differ from those of node {}: compare ACL LIST on each",
                 messages::format_id_list("node", &differing),
-                self.own
+                self.own_id
             ));
         }
         if !open.is_empty() && !closed.is_empty() {

@@ -62,7 +62,7 @@ pub(in crate::cli::tool) struct Batch {
     pub(in crate::cli::tool) position: u64,
     pub(in crate::cli::tool) is_last: bool,
     /// Whether any event in the batch has a generated id.
-    pub(in crate::cli::tool) has_made_ids: bool,
+    pub(in crate::cli::tool) has_derived_ids: bool,
     /// The number of erasure notices (events that the server appends after an `EERASE`) that were left out of this
     /// batch.
     pub(in crate::cli::tool) notices: u64,
@@ -243,7 +243,7 @@ impl Batcher {
 
     fn add_line(&mut self, line: EventLine) -> Result<(), String> {
         let bytes = line.size_bytes();
-        self.batch.has_made_ids |= line.has_derived_id;
+        self.batch.has_derived_ids |= line.has_derived_id;
         match &mut self.open {
             Some(append) if append.is_same_transaction(&line) => {
                 append.bytes += bytes;

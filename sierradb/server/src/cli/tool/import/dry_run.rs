@@ -166,8 +166,8 @@ impl DryRun {
             return Ok(false);
         }
         let ranges = VersionRanges::new();
-        match self.versions.check_presence((line, stored), &AppendFailure::Open, &ranges) {
-            Err(AppendFailure::Other { cause, .. }) => Err(cause),
+        match self.versions.check_presence((line, stored), &AppendFailure::NoReply, &ranges) {
+            Err(AppendFailure::Conflict { cause, .. }) => Err(cause),
             _ => Ok(true),
         }
     }

@@ -28,7 +28,7 @@ enum WarningKind {
 /// Tracks which kinds of import warning were already printed, and the most recent input line of each stream.
 pub(super) struct Warnings {
     versions: VersionPolicy,
-    given: BTreeSet<WarningKind>,
+    printed: BTreeSet<WarningKind>,
     /// The version and timestamp of each stream's most recent input line, keyed by a hash of the stream's partition key
     /// and id.
     last: BTreeMap<u64, (Option<u64>, Option<u64>)>,
@@ -36,7 +36,7 @@ pub(super) struct Warnings {
 
 impl Warnings {
     pub(super) fn new(versions: VersionPolicy) -> Self {
-        Self { versions, given: BTreeSet::new(), last: BTreeMap::new() }
+        Self { versions, printed: BTreeSet::new(), last: BTreeMap::new() }
     }
 
     /// Adds warnings about `line` to `out`, except for kinds that were already given. `text` is the line's raw JSON.
@@ -51,7 +51,7 @@ impl Warnings {
             [WarningKind::Key, WarningKind::HashedId, WarningKind::OutOfOrder, WarningKind::Escapes]
         {
             let warning = match subject {
-                _ if self.given.contains(&subject) => None,
+                _ if self.printed.contains(&subject) => None,
                 WarningKind::Key => {
                     keys.mismatch_warning(&line.event.stream_id, line.partition_key)
                 }
@@ -62,7 +62,7 @@ impl Warnings {
                 WarningKind::Escapes => format_hints::escaping_warning(text, &line.event.payload),
             };
             if let Some(warning) = warning {
-                self.given.insert(subject);
+                self.printed.insert(subject);
                 out.push(format!("warning: line {}: {warning}", line.number));
             }
         }

@@ -31,7 +31,7 @@ pub(super) struct TrackScheduler {
     /// Whether the main track keeps its turn after a delivery.
     catches_up: bool,
     /// The sequence of the last event whose stream could not be parked.
-    pub(super) needs_room: Option<u64>,
+    pub(super) unparkable: Option<u64>,
 }
 
 impl Backoff {
@@ -117,12 +117,12 @@ impl Cursor {
     /// Returns whether another stream can be parked. If not, records that the event at `sequence` waits for room.
     pub(in crate::services::groups) fn request_park_slot(&mut self, sequence: u64) -> bool {
         let has_room = self.parks.len() < LANE_PARKED_MAX.get();
-        self.turns.needs_room = (!has_room).then_some(sequence);
+        self.turns.unparkable = (!has_room).then_some(sequence);
         has_room
     }
 
     /// Returns whether the main track is held up by an event whose stream could not be parked.
     pub(in crate::services::groups) fn awaits_park_slot(&self) -> bool {
-        self.turns.needs_room >= Some(self.position.next)
+        self.turns.unparkable >= Some(self.position.next)
     }
 }

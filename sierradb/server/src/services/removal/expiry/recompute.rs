@@ -30,7 +30,7 @@ impl RuleCursors {
         for (partition, (rule, cursor)) in all {
             let end =
                 log.iter().rfind(|it| it.partition == partition).map_or(0, |it| it.sequence + 1);
-            if cursor.unread.is_none() && !cursor.is_sum_stale && cursor.measured <= end {
+            if cursor.unreadable.is_none() && !cursor.is_sum_stale && cursor.measured <= end {
                 let events = visible
                     .iter()
                     .filter(|(it, _)| it.partition == partition && rule.covers(&it.stream_id));

@@ -43,7 +43,7 @@ pub async fn check_users_file(io: &Io, dir: &Path, input: UsersInput<'_>) -> boo
         io: io.clone(),
         dir: dir.to_owned(),
         path: dir.join(FILE_NAME),
-        is_named: false,
+        is_explicit: false,
         fixed: fixed.table(),
         password: password.map(str::to_owned),
         database: Default::default(),

@@ -68,7 +68,7 @@ fn frames(host: &SimHost, number: u64) -> Vec<u64> {
 }
 
 /// Flips a bit in the body of a frame.
-fn rot(host: &SimHost, number: u64, offset: u64) {
+fn corrupt_frame(host: &SimHost, number: u64, offset: u64) {
     assert!(host.flip_bit(segment(number), offset + 200, 3));
 }
 
@@ -97,7 +97,7 @@ async fn scan(db: &Database, end: u64) -> (Vec<u64>, Vec<u64>) {
 }
 
 /// Waits until every rolled segment is sealed.
-async fn settle(io: &Io, db: &Database) {
+async fn wait_sealed(io: &Io, db: &Database) {
     for _ in 0..100 {
         let stats = db.stats();
         if stats.buckets[0].sealed + 1 == stats.buckets[0].segments {
@@ -112,14 +112,14 @@ fn later_events_of_a_stream_are_readable_if_its_first_frame_is_corrupt() {
     run(1, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..100).await;
-        settle(&io, &db).await;
+        wait_sealed(&io, &db).await;
         db.close().await;
         let places = frames(&host, 1);
         // Corrupt the first frame of stream `a`, and the first and last frames of stream `b`.
         let back = if places.len().is_multiple_of(2) { 1 } else { 2 };
         let last_of_b = places.len() - back;
         for nth in [0, 1, last_of_b] {
-            rot(&host, 1, places[nth]);
+            corrupt_frame(&host, 1, places[nth]);
         }
         let (_, db) = open(&host).await;
         let read = async |name: u64, range| db.read_stream(PARTITION, &stream(name), range).await;
@@ -156,28 +156,28 @@ fn sealing_and_appends_continue_despite_bit_rot_in_a_full_segment() {
         // Corrupt these frames before the segment rolls, so that the seal runs into them.
         let places = frames(&host, 1);
         for nth in [0, 7, 8, 20] {
-            rot(&host, 1, places[nth]);
+            corrupt_frame(&host, 1, places[nth]);
         }
         append(&db, 30..400).await;
-        settle(&io, &db).await;
+        wait_sealed(&io, &db).await;
         assert_eq!(host.mark_hits("segment.sealed_around_damage"), 1);
         let stats = db.stats();
         assert_eq!(stats.buckets[0].sealed + 1, stats.buckets[0].segments);
         assert_eq!(stats.buckets[0].refusing, None);
         assert!(stats.buckets[0].damaged.iter().any(|it| it.offset == places[7]));
-        check_around_damage(&db, &[0, 7, 8, 20], 400).await;
+        check_survivors(&db, &[0, 7, 8, 20], 400).await;
         db.close().await;
         // Reopen, to check that the index file that sealing built from memory lets the database serve all intact
         // events.
         let (_, db) = open(&host).await;
-        check_around_damage(&db, &[0, 7, 8, 20], 400).await;
+        check_survivors(&db, &[0, 7, 8, 20], 400).await;
         append(&db, 400..450).await;
         db.close().await;
     });
 }
 
 /// Checks that all events except `lost` are readable by sequence and by id, and that no retry is stored twice.
-async fn check_around_damage(db: &Database, lost: &[u64], end: u64) {
+async fn check_survivors(db: &Database, lost: &[u64], end: u64) {
     let (found, corrupt) = scan(db, end).await;
     assert_eq!(corrupt, lost);
     assert_eq!(found.len() + corrupt.len(), usize::try_from(end).unwrap());
@@ -221,7 +221,7 @@ fn seal_fails_if_a_misplaced_valid_frame_follows_corruption() {
         let (_, db) = open(&host).await;
         append(&db, 0..30).await;
         let places = frames(&host, 1);
-        rot(&host, 1, places[8]);
+        corrupt_frame(&host, 1, places[8]);
         let [from, to] = [places[11], places[12]].map(|at| usize::try_from(at).unwrap());
         let other = host.current_image(segment(1)).unwrap()[from..to].to_vec();
         assert!(host.overwrite(segment(1), places[9], &other));
@@ -240,7 +240,7 @@ fn segment_is_sealed_despite_unreadable_sectors() {
         let places = frames(&host, 1);
         host.inject(Fault::LatentSector { path: segment(1), offset: places[9] + 600 });
         append(&db, 30..400).await;
-        settle(&io, &db).await;
+        wait_sealed(&io, &db).await;
         let stats = db.stats();
         assert_eq!(stats.buckets[0].sealed + 1, stats.buckets[0].segments);
         assert!(stats.buckets[0].damaged_ranges > 0);
@@ -267,10 +267,10 @@ fn startup_detects_corruption_in_an_unindexed_segment_despite_a_stale_checkpoint
         io.sleep(Duration::from_secs(6)).await;
         let checkpoint = host.current_image(segment(1).with_extension("ckp")).unwrap();
         append(&db, 30..150).await;
-        settle(&io, &db).await;
+        wait_sealed(&io, &db).await;
         db.close().await;
         // Combine bit rot, a lost index file, and a checkpoint that the seal failed to delete.
-        rot(&host, 1, frames(&host, 1)[5]);
+        corrupt_frame(&host, 1, frames(&host, 1)[5]);
         assert!(host.remove_file(segment(1).with_extension("idx")));
         host.put_file(segment(1).with_extension("ckp"), &checkpoint);
         let (_, db) = open(&host).await;
@@ -300,8 +300,8 @@ fn bit_rot_in_checkpointed_frames_is_detected_by_reads_and_offline_checks() {
         append(&db, 0..40).await;
         db.close().await;
         let places = frames(&host, 1);
-        rot(&host, 1, places[10]);
-        rot(&host, 1, places[20]);
+        corrupt_frame(&host, 1, places[10]);
+        corrupt_frame(&host, 1, places[20]);
         assert!(host.flip_bit(segment(1), places[21] + 30, 0), "a header");
         let lost = [10, 20, 21];
         let all_lost = lost.map(|n| places[usize::try_from(n).unwrap()]);
@@ -316,7 +316,7 @@ fn bit_rot_in_checkpointed_frames_is_detected_by_reads_and_offline_checks() {
                 at_start, remembered,
                 "a start reads less than that, and remembers what was met"
             );
-            check_around_damage(&db, &lost, end).await;
+            check_survivors(&db, &lost, end).await;
             let met: Vec<u64> = known(&db);
             assert_eq!(met, all_lost);
             // Keep appending after the corruption, eventually into the next segment.
@@ -342,7 +342,7 @@ fn corrupt_last_frame_makes_the_bucket_read_only_until_truncated() {
         append(&db, 0..40).await;
         db.close().await;
         let last = *frames(&host, 1).last().unwrap();
-        rot(&host, 1, last);
+        corrupt_frame(&host, 1, last);
         let (io, db) = open(&host).await;
         let refused = db.append_events(transaction(40)).await;
         assert!(matches!(refused, Err(AppendError::ReadOnly { .. })), "39 could be used twice");
@@ -366,11 +366,11 @@ fn bit_rot_in_sealed_segments_is_found_offline() {
     run(8, |host| async move {
         let (io, db) = open(&host).await;
         append(&db, 0..200).await;
-        settle(&io, &db).await;
+        wait_sealed(&io, &db).await;
         db.close().await;
         drop(db);
-        rot(&host, 1, frames(&host, 1)[0]);
-        rot(&host, 2, *frames(&host, 2).last().unwrap());
+        corrupt_frame(&host, 1, frames(&host, 1)[0]);
+        corrupt_frame(&host, 2, *frames(&host, 2).last().unwrap());
         let io = host.boot();
         let (bucket, found) = check_offline(&io).await;
         assert_eq!((bucket.ending, found.hole_count), (LogEnding::Holed, 2));
@@ -391,11 +391,11 @@ fn corrupt_last_checkpointed_frame_is_skipped_if_valid_frames_follow() {
         append(&db, 30..40).await;
         host.kill();
         drop(db);
-        rot(&host, 1, frames(&host, 1)[29]);
+        corrupt_frame(&host, 1, frames(&host, 1)[29]);
         let (_, db) = open(&host).await;
-        check_around_damage(&db, &[29], 40).await;
+        check_survivors(&db, &[29], 40).await;
         append(&db, 40..200).await;
-        check_around_damage(&db, &[29], 200).await;
+        check_survivors(&db, &[29], 200).await;
         db.close().await;
     });
 }

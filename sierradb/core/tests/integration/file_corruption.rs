@@ -32,7 +32,7 @@ fn wait<T: Send>(future: impl Future<Output = T> + Send) -> T {
     sierradb_io::os::wait(future)
 }
 
-fn small() -> DatabaseOptions {
+fn options() -> DatabaseOptions {
     DatabaseOptions {
         segment_size_bytes: 128 << 10,
         bucket_count: 2,
@@ -44,7 +44,7 @@ fn small() -> DatabaseOptions {
 
 /// The expected contents of the database.
 #[derive(Clone, Default)]
-struct Known {
+struct ExpectedData {
     streams: BTreeMap<(PartitionId, String), Vec<EventRecord>>,
     partitions: BTreeMap<PartitionId, Vec<EventRecord>>,
     appends: Vec<(Transaction, AppendResult)>,
@@ -78,7 +78,7 @@ fn event_of(prng: &mut Prng, stream: u64, expected: ExpectedVersion) -> NewEvent
     }
 }
 
-impl Known {
+impl ExpectedData {
     fn next_version(&self, partition: PartitionId, stream: u64) -> u64 {
         let events = self.streams.get(&(partition, format!("stream-{stream}")));
         events.map_or(0, |events| events.len() as u64)
@@ -92,7 +92,7 @@ impl Known {
     }
 
     /// Returns a random transaction for one stream or, sometimes, for two streams with the same partition key.
-    fn draw(&self, db: &Database, prng: &mut Prng) -> Transaction {
+    fn random_append(&self, db: &Database, prng: &mut Prng) -> Transaction {
         let first = prng.below(STREAMS);
         let key = key_of(first);
         let partition = db.partition_of_key(key);
@@ -105,7 +105,7 @@ impl Known {
     }
 
     /// Records an acknowledged append, and checks that it continues the known sequences and versions.
-    fn take(&mut self, db: &Database, sent: Transaction, result: AppendResult) -> Check {
+    fn record_ack(&mut self, db: &Database, sent: Transaction, result: AppendResult) -> Check {
         let partition = result.partition_id;
         let next = self.partitions.get(&partition).map_or(0, |events| events.len() as u64);
         if result.first_partition_sequence != next || result.duplicate {
@@ -130,11 +130,11 @@ impl Known {
 type Check = Result<(), String>;
 
 /// Two copies of one database: one closed cleanly, and one as a crash would leave it.
-struct Origin {
+struct Baseline {
     _dir: tempfile::TempDir,
     closed: PathBuf,
     crashed: PathBuf,
-    known: Known,
+    known: ExpectedData,
 }
 
 /// Creates a temporary directory, in memory if possible. Syncs are irrelevant here and would dominate the run time.
@@ -142,16 +142,16 @@ fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
-fn build() -> Origin {
+fn build() -> Baseline {
     let dir = scratch();
     let (closed, crashed) = (dir.path().join("closed"), dir.path().join("crashed"));
-    let db = small().open(&closed).unwrap();
+    let db = options().open(&closed).unwrap();
     let mut prng = Prng::new(1);
-    let mut known = Known::default();
+    let mut known = ExpectedData::default();
     for _ in 0..TRANSACTIONS {
-        let transaction = known.draw(&db, &mut prng);
+        let transaction = known.random_append(&db, &mut prng);
         let result = wait(db.append_events(transaction.clone())).unwrap();
-        known.take(&db, transaction, result).unwrap();
+        known.record_ack(&db, transaction, result).unwrap();
     }
     // Wait until all rolled segments are sealed, because a copy taken during a seal would not be a valid crash image.
     let is_settled = |bucket: &sierradb::BucketStats| bucket.sealed + 1 == bucket.segments;
@@ -162,7 +162,7 @@ fn build() -> Origin {
     copy(&closed, &crashed);
     wait(db.close());
     drop(db);
-    Origin { _dir: dir, closed, crashed, known }
+    Baseline { _dir: dir, closed, crashed, known }
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -201,7 +201,7 @@ fn is_side_file(name: &str) -> bool {
 }
 
 /// Flips one random bit in a segment, an auxiliary file or, occasionally, the manifest.
-fn flip(dir: &Path, prng: &mut Prng) -> String {
+fn flip_random_bit(dir: &Path, prng: &mut Prng) -> String {
     let wanted: &dyn Fn(&str) -> bool = match prng.below(10) {
         0..=4 => &|name| name.ends_with(".seg"),
         5..=6 => &|name| name.ends_with(".idx"),
@@ -230,7 +230,7 @@ fn flip(dir: &Path, prng: &mut Prng) -> String {
 }
 
 /// Empties, truncates or deletes a random auxiliary file.
-fn lose(dir: &Path, prng: &mut Prng) -> String {
+fn lose_file(dir: &Path, prng: &mut Prng) -> String {
     let files = files(dir, &is_side_file);
     let path = prng.pick(&files).unwrap();
     let bytes = std::fs::read(path).unwrap();
@@ -262,14 +262,18 @@ struct Tally {
     appended: u64,
 }
 
-fn campaign(origin: &Origin, flips: u64, side_files: u64) -> Tally {
+fn run_rounds(origin: &Baseline, flips: u64, side_files: u64) -> Tally {
     let mut tally = Tally::default();
     for round in 0..flips + side_files {
         let mut prng = Prng::new(0xda3a_0000 + round);
         let work = scratch();
         let dir = work.path().join("db");
         copy(if prng.chance(1, 2) { &origin.closed } else { &origin.crashed }, &dir);
-        let what = if round < flips { flip(&dir, &mut prng) } else { lose(&dir, &mut prng) };
+        let what = if round < flips {
+            flip_random_bit(&dir, &mut prng)
+        } else {
+            lose_file(&dir, &mut prng)
+        };
         if let Err(error) = one_round(&dir, &what, origin.known.clone(), &mut prng, &mut tally) {
             let kept = work.keep();
             panic!("round {round}, {what}: {error}\nfiles kept in {}", kept.display());
@@ -282,11 +286,11 @@ fn campaign(origin: &Origin, flips: u64, side_files: u64) -> Tally {
 fn one_round(
     dir: &Path,
     what: &str,
-    mut known: Known,
+    mut known: ExpectedData,
     prng: &mut Prng,
     tally: &mut Tally,
 ) -> Check {
-    let db = match small().open(dir) {
+    let db = match options().open(dir) {
         Ok(db) => db,
         Err(error @ OpenError::Manifest { .. }) if what.ends_with("manifest") => {
             tally.refused_manifest += 1;
@@ -306,7 +310,7 @@ fn one_round(
     wait(db.close());
     drop(db);
     if is_damaged || prng.chance(1, 3) {
-        let db = small().open(dir).map_err(|error| format!("second open: {error}"))?;
+        let db = options().open(dir).map_err(|error| format!("second open: {error}"))?;
         check(&db, &known, prng, tally).map_err(|error| format!("second open: {error}"))?;
         append(&db, &mut known, prng, tally)
             .map_err(|error| format!("append at second open: {error}"))?;
@@ -317,7 +321,7 @@ fn one_round(
 }
 
 /// Compares all readable data with the expected contents.
-fn check(db: &Database, known: &Known, prng: &mut Prng, tally: &mut Tally) -> Check {
+fn check(db: &Database, known: &ExpectedData, prng: &mut Prng, tally: &mut Tally) -> Check {
     for ((partition, stream), events) in &known.streams {
         let id = StreamId::new(stream.as_str()).unwrap();
         let read = |range| wait(db.read_stream(*partition, &id, range));
@@ -339,14 +343,14 @@ fn check(db: &Database, known: &Known, prng: &mut Prng, tally: &mut Tally) -> Ch
             match wait(db.read_event(event.event_id)) {
                 Ok(Some(found)) if found == *event => {}
                 Ok(other) => return Err(format!("event {}: {other:?}", event.event_id)),
-                Err(error) => damaged(error, tally)?,
+                Err(error) => count_corrupt(error, tally)?,
             }
         }
     }
     Ok(())
 }
 
-fn damaged(error: ReadError, tally: &mut Tally) -> Check {
+fn count_corrupt(error: ReadError, tally: &mut Tally) -> Check {
     match error {
         ReadError::Damaged { .. } => {
             tally.damaged_reads += 1;
@@ -364,7 +368,7 @@ fn check_head(
     match head {
         Ok(head) if head == (events.len() as u64).checked_sub(1) => Ok(()),
         Ok(head) => Err(format!("head {head:?} with {} events", events.len())),
-        Err(error) => damaged(error, tally),
+        Err(error) => count_corrupt(error, tally),
     }
 }
 
@@ -377,7 +381,7 @@ fn forward(events: &[EventRecord], read: Read<'_>, tally: &mut Tally) -> Check {
         let batch = match read(ReadRange::from(next as u64, 300)) {
             Ok(batch) => batch,
             Err(error) => {
-                damaged(error, tally)?;
+                count_corrupt(error, tally)?;
                 next += 1;
                 continue;
             }
@@ -394,7 +398,7 @@ fn forward(events: &[EventRecord], read: Read<'_>, tally: &mut Tally) -> Check {
     match read(ReadRange::from(next as u64, 1)) {
         Ok(batch) if batch.events.is_empty() && !batch.has_more => Ok(()),
         Ok(batch) => Err(format!("more than is known: {batch:?}")),
-        Err(error) => damaged(error, tally),
+        Err(error) => count_corrupt(error, tally),
     }
 }
 
@@ -406,7 +410,7 @@ fn backward(events: &[EventRecord], read: Read<'_>, tally: &mut Tally) -> Check 
         let batch = match read(range) {
             Ok(batch) => batch,
             Err(error) => {
-                damaged(error, tally)?;
+                count_corrupt(error, tally)?;
                 end -= 1;
                 continue;
             }
@@ -428,27 +432,27 @@ fn backward(events: &[EventRecord], read: Read<'_>, tally: &mut Tally) -> Check 
 
 /// Makes random appends and retries. Each append must either fail because of the corruption or get the next sequences
 /// and versions, and no retry may be stored twice.
-fn append(db: &Database, known: &mut Known, prng: &mut Prng, tally: &mut Tally) -> Check {
+fn append(db: &Database, known: &mut ExpectedData, prng: &mut Prng, tally: &mut Tally) -> Check {
     for _ in 0..STREAMS {
-        let transaction = known.draw(db, prng);
+        let transaction = known.random_append(db, prng);
         match wait(db.append_events(transaction.clone())) {
             Ok(result) => {
-                known.take(db, transaction, result)?;
+                known.record_ack(db, transaction, result)?;
                 tally.appended += 1;
             }
-            Err(error) => refused(error, tally)?,
+            Err(error) => count_refusal(error, tally)?,
         }
         let (again, first) = prng.pick(&known.appends).unwrap();
         match wait(db.append_events(again.clone())) {
             Ok(result) if result == (AppendResult { duplicate: true, ..first.clone() }) => {}
             Ok(result) => return Err(format!("a retry got {result:?}, first {first:?}")),
-            Err(error) => refused(error, tally)?,
+            Err(error) => count_refusal(error, tally)?,
         }
     }
     Ok(())
 }
 
-fn refused(error: AppendError, tally: &mut Tally) -> Check {
+fn count_refusal(error: AppendError, tally: &mut Tally) -> Check {
     match error {
         AppendError::ReadOnly { .. } => tally.read_only += 1,
         AppendError::Read(ReadError::Damaged { .. }) => {}
@@ -460,7 +464,7 @@ fn refused(error: AppendError, tally: &mut Tally) -> Check {
 #[test]
 fn corruption_never_silently_loses_or_changes_events() {
     let origin = build();
-    let tally = campaign(&origin, search_size(40, FLIPS), search_size(15, SIDE_FILES));
+    let tally = run_rounds(&origin, search_size(40, FLIPS), search_size(15, SIDE_FILES));
     println!("{tally:?}");
     assert!(tally.refused_manifest > 0 && tally.read_only > 0 && tally.appended > 0, "{tally:?}");
     assert!(tally.rounds_with_damage > search_size(2, 10), "{tally:?}");

@@ -27,7 +27,7 @@ fn repeated_seal_failures_make_the_bucket_read_only_with_a_clear_cause() {
         // The unacknowledged appends were not written, and sealing is retried after the restart.
         let (io, db) = open(&host).await;
         append(&db, n..n + 100).await;
-        settle(&io, &db).await;
+        wait_sealed(&io, &db).await;
         assert_eq!(db.stats().buckets[0].sealed + 1, db.stats().buckets[0].segments);
         db.close().await;
     });

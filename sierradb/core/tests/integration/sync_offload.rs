@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::support::one_event;
 
 /// Returns the number of offloaded syncs after sequential appends, and the total after concurrent ones.
-fn syncs_aside(syncs_share_thread: bool) -> (u64, u64) {
+fn offloaded_syncs(syncs_share_thread: bool) -> (u64, u64) {
     let (tell, told) = std::sync::mpsc::sync_channel(1);
     let config = SimConfig { syncs_share_thread, ..SimConfig::default() };
     run_with(1, config, move |host| async move {
@@ -33,12 +33,12 @@ fn syncs_aside(syncs_share_thread: bool) -> (u64, u64) {
 
 #[test]
 fn writer_on_a_shared_thread_syncs_inline_only_for_a_single_append() {
-    let (one_by_one, together) = syncs_aside(true);
+    let (one_by_one, together) = offloaded_syncs(true);
     assert_eq!(one_by_one, 0);
     assert!(together > 0);
 }
 
 #[test]
 fn writer_on_a_dedicated_thread_always_syncs_inline() {
-    assert_eq!(syncs_aside(false), (0, 0));
+    assert_eq!(offloaded_syncs(false), (0, 0));
 }

@@ -110,7 +110,7 @@ impl LinkContext {
             );
         }
         let mut out = FrameQueue::new(usize::MAX);
-        holder.rejection.into_iter().for_each(|body| out.push(Kind::Of(Class::Rpc), body));
+        holder.rejection.into_iter().for_each(|body| out.push(Kind::Message(Class::Rpc), body));
         let linger = async {
             if out.has_remaining() {
                 stream.write_all_buf(&mut out).await?;

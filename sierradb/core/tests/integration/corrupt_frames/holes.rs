@@ -13,9 +13,9 @@ use crate::support::{new_event, verify_dir};
 
 const PARTITIONS: u16 = 4;
 
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     fn below(&mut self, end: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -31,9 +31,9 @@ async fn open_wide(host: &SimHost) -> (Io, Database) {
 }
 
 /// Returns a transaction with one to three random events, spread over up to three streams of one partition.
-fn random_transaction(dice: &mut Dice) -> Transaction {
+fn random_transaction(dice: &mut TestRng) -> Transaction {
     let key = Uuid::from_u128(u128::from(dice.below(12)) << 46 | 7);
-    let event = |dice: &mut Dice| NewEvent {
+    let event = |dice: &mut TestRng| NewEvent {
         event_id: Uuid::from_u128(u128::from(dice.below(1 << 30)) << 64 | u128::from(dice.0)),
         stream_id: StreamId::new(format!("{key}-{}", dice.below(3))).unwrap(),
         stream_version: ExpectedVersion::Any,
@@ -61,7 +61,13 @@ async fn all_events(db: &Database) -> Vec<Vec<EventRecord>> {
 }
 
 /// Corrupts a random range between `from` and `to`, and returns that range.
-fn damage(host: &SimHost, dice: &mut Dice, path: &Path, from: u64, to: u64) -> Range<u64> {
+fn corrupt_range(
+    host: &SimHost,
+    dice: &mut TestRng,
+    path: &Path,
+    from: u64,
+    to: u64,
+) -> Range<u64> {
     let at = from + dice.below(to - from);
     match dice.below(4) {
         0 => {
@@ -84,14 +90,14 @@ fn damage(host: &SimHost, dice: &mut Dice, path: &Path, from: u64, to: u64) -> R
 }
 
 /// The file position of a frame, and the partition and sequences of its events.
-struct Framed {
+struct FrameSpan {
     segment: u64,
     bytes: Range<u64>,
     partition: usize,
     sequences: Range<usize>,
 }
 
-fn log(host: &SimHost) -> Vec<Framed> {
+fn log(host: &SimHost) -> Vec<FrameSpan> {
     let mut log = Vec::new();
     for number in 1.. {
         let Some(image) = host.current_image(segment(number)) else { return log };
@@ -102,7 +108,7 @@ fn log(host: &SimHost) -> Vec<Framed> {
                 bytes.fold(0, |value, byte| value << 8 | usize::from(*byte))
             };
             let first = field(24, 8);
-            log.push(Framed {
+            log.push(FrameSpan {
                 segment: number,
                 bytes: offset..offset + u64::try_from(64 + field(12, 4) + 8).unwrap(),
                 partition: field(20, 2),
@@ -115,7 +121,7 @@ fn log(host: &SimHost) -> Vec<Framed> {
 
 /// Repairs the first hole, sometimes with a power failure partway through. Returns `None` if there is no hole, and
 /// otherwise whether unidentifiable data was lost.
-async fn accept(host: &SimHost, dice: &mut Dice) -> Option<bool> {
+async fn repair_hole(host: &SimHost, dice: &mut TestRng) -> Option<bool> {
     let io = host.boot();
     let dir = Path::new(DIR);
     finish_repair(&io, dir, 0).await.unwrap();
@@ -142,7 +148,7 @@ async fn accept(host: &SimHost, dice: &mut Dice) -> Option<bool> {
 }
 
 /// Corrupts the log, repairs it, and checks the remaining events.
-async fn damage_and_accept(host: &SimHost, dice: &mut Dice, before: &[Vec<EventRecord>]) {
+async fn corrupt_and_repair(host: &SimHost, dice: &mut TestRng, before: &[Vec<EventRecord>]) {
     let log = log(host);
     let last = log.last().unwrap().segment;
     for number in 1..=last {
@@ -158,11 +164,11 @@ async fn damage_and_accept(host: &SimHost, dice: &mut Dice, before: &[Vec<EventR
         let number = 1 + dice.below(last);
         let end = log.iter().rfind(|frame| frame.segment == number).unwrap().bytes.end;
         let start = if dice.below(8) == 0 { 0 } else { 4096 };
-        corrupt.push((number, damage(host, dice, &segment(number), start, end - 9)));
+        corrupt.push((number, corrupt_range(host, dice, &segment(number), start, end - 9)));
     }
     let mut is_uncounted = false;
     let mut attempts = 0;
-    while let Some(is_more) = accept(host, dice).await {
+    while let Some(is_more) = repair_hole(host, dice).await {
         is_uncounted |= is_more;
         attempts += 1;
         assert!(attempts < 100, "damage that stays");
@@ -213,10 +219,10 @@ async fn filled(host: &SimHost) -> Vec<EventRecord> {
 }
 
 /// Creates a log of 150 events in several segments, and returns the events.
-async fn filled_two(host: &SimHost) -> Vec<EventRecord> {
+async fn fill_segments(host: &SimHost) -> Vec<EventRecord> {
     let (io, db) = open(host).await;
     append(&db, 0..150).await;
-    settle(&io, &db).await;
+    wait_sealed(&io, &db).await;
     let before = db.read_partition(PARTITION, ReadRange::from(0, 200)).await.unwrap().events;
     db.close().await;
     assert!(host.current_image(segment(2)).is_some());
@@ -224,7 +230,7 @@ async fn filled_two(host: &SimHost) -> Vec<EventRecord> {
 }
 
 /// Repairs the hole and appends more events. Returns the reported loss, and the events right after the repair.
-async fn filled_again(host: &SimHost) -> (HoleLoss, Vec<EventRecord>) {
+async fn repair_and_append(host: &SimHost) -> (HoleLoss, Vec<EventRecord>) {
     let io = host.boot();
     let loss = find_hole_loss(&io, Path::new(DIR), 0).await.unwrap();
     accept_hole(&io, Path::new(DIR), &loss).await.unwrap();
@@ -240,10 +246,10 @@ fn repair_corrects_single_flipped_bits() {
     run(20, |host| async move {
         let before = filled(&host).await;
         for nth in [3, 39] {
-            rot(&host, 1, frames(&host, 1)[nth]);
+            corrupt_frame(&host, 1, frames(&host, 1)[nth]);
         }
         assert!(host.flip_bit(segment(1), frames(&host, 1)[17] + 30, 6), "in a header");
-        let (loss, after) = filled_again(&host).await;
+        let (loss, after) = repair_and_append(&host).await;
         assert_eq!((loss.kept_events, loss.partitions, after), (40, vec![], before));
     });
 }
@@ -256,7 +262,7 @@ fn lost_event_gets_a_placeholder_even_at_the_end_of_the_log() {
             let payload = frames(&host, 1)[nth] + 300;
             assert!(host.overwrite(segment(1), payload, &[1, 2, 3]));
         }
-        let (loss, after) = filled_again(&host).await;
+        let (loss, after) = repair_and_append(&host).await;
         assert_eq!(loss.kept_events, 38);
         let lost = &loss.partitions[0];
         assert_eq!((lost.first_sequence, lost.last_sequence, lost.events), (5, 39, 2));
@@ -279,7 +285,7 @@ fn repair_identifies_lost_trailing_events_from_the_checkpoint() {
         for offset in [last, last + 1_000] {
             host.inject(Fault::LatentSector { path: segment(1), offset });
         }
-        let (loss, after) = filled_again(&host).await;
+        let (loss, after) = repair_and_append(&host).await;
         assert!((34..40).contains(&loss.kept_events), "{loss:?}");
         assert_eq!((loss.unknown_streams, after.len()), (0, 40));
         for (sequence, event) in (0..).zip(&after) {
@@ -308,7 +314,7 @@ fn repair_recovers_the_length_of_a_stream_from_the_index_file() {
         for n in 10..150 {
             db.append_events(transaction(n)).await.unwrap();
         }
-        settle(&io, &db).await;
+        wait_sealed(&io, &db).await;
         db.close().await;
         let places = frames(&host, 1);
         let whole = vec![9; usize::try_from(places[12] - places[11]).unwrap()];
@@ -326,7 +332,7 @@ fn repair_recovers_the_length_of_a_stream_from_the_index_file() {
 /// Cuts the power at `point` during a repair, repeats the repair, and checks the events. Returns whether the first
 /// attempt finished.
 async fn repaired_until_power_is_lost(host: SimHost, point: CrashPoint, segments: u64) -> bool {
-    let before = if segments == 1 { filled(&host).await } else { filled_two(&host).await };
+    let before = if segments == 1 { filled(&host).await } else { fill_segments(&host).await };
     assert!(host.overwrite(segment(1), frames(&host, 1)[20] + 300, &[1, 2, 3]));
     let io = host.boot();
     let dir = Path::new(DIR);
@@ -360,7 +366,7 @@ async fn repaired_until_power_is_lost(host: SimHost, point: CrashPoint, segments
     is_done
 }
 
-fn loose() -> SimConfig {
+fn loose_config() -> SimConfig {
     SimConfig { metadata: MetadataOrder::Loose, ..SimConfig::default() }
 }
 
@@ -369,7 +375,7 @@ fn hole_repair_survives_a_power_failure_at_any_point() {
     for seed in 0..search_size(1, 4) {
         let is_done = |operation: &u64| {
             let (seed, point) = (seed * 1_000 + operation, CrashPoint::Completion(*operation));
-            run_with(seed, loose(), move |host| repaired_until_power_is_lost(host, point, 1))
+            run_with(seed, loose_config(), move |host| repaired_until_power_is_lost(host, point, 1))
         };
         let last = (1..1_000).find(is_done).unwrap();
         assert!(last > 30, "a repair takes more operations than {last}");
@@ -381,7 +387,7 @@ fn repair_makes_new_segments_durable_before_replacing_the_old_segments() {
     for seed in 0..search_size(10, 40) {
         let point = CrashPoint::Mark("repair.begun", 1);
         let repaired = move |host| repaired_until_power_is_lost(host, point, 2);
-        assert!(!run_with(seed, loose(), repaired), "seed {seed}: the power stayed");
+        assert!(!run_with(seed, loose_config(), repaired), "seed {seed}: the power stayed");
     }
 }
 
@@ -391,7 +397,7 @@ fn repair_keeps_all_readable_events_after_random_corruption() {
         let metadata =
             [MetadataOrder::Journal, MetadataOrder::Loose][usize::try_from(seed % 2).unwrap()];
         run_with(seed, SimConfig { metadata, ..SimConfig::default() }, move |host| async move {
-            let mut dice = Dice(seed);
+            let mut dice = TestRng(seed);
             for _ in 0..2 {
                 let (_, db) = open_wide(&host).await;
                 for _ in 0..40 + dice.below(100) {
@@ -399,7 +405,7 @@ fn repair_keeps_all_readable_events_after_random_corruption() {
                 }
                 let before = all_events(&db).await;
                 db.close().await;
-                damage_and_accept(&host, &mut dice, &before).await;
+                corrupt_and_repair(&host, &mut dice, &before).await;
             }
         });
     }

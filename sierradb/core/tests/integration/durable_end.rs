@@ -28,7 +28,7 @@ async fn append(db: &Database, n: u64) -> Result<u64, AppendError> {
     Ok(result.first_partition_sequence)
 }
 
-async fn assert_damaged(db: &Database) {
+async fn assert_corrupt(db: &Database) {
     assert!(matches!(append(db, 999).await, Err(AppendError::ReadOnly { .. })));
     assert!(matches!(db.partition_sequence(PARTITION), Err(ReadError::Damaged { .. })));
     assert_eq!(db.stats().buckets[0].damaged_ranges, 1);
@@ -67,7 +67,7 @@ fn corrupt_last_frame_is_still_reported_after_clean_restarts() {
         // Restart several times, to check that a clean shutdown preserves the record that the lost frame was durable.
         for _ in 0..3 {
             let (_, db) = open(&host).await;
-            assert_damaged(&db).await;
+            assert_corrupt(&db).await;
             db.close().await;
         }
         assert_eq!(host.mark_hits("recovery.torn_tail_zeroed"), 0);
@@ -116,7 +116,7 @@ fn preallocation_leaves_the_segments_of_a_corrupt_bucket_unchanged() {
         assert!(host.flip_bit(file("0000000002.seg"), 20, 3));
         let before = segments(&host);
         let (io, db) = open(&host).await;
-        assert_damaged(&db).await;
+        assert_corrupt(&db).await;
         io.sleep(Duration::from_secs(5)).await;
         db.close().await;
         assert!(segments(&host) == before, "what cannot be read may still be rescued");
@@ -141,7 +141,7 @@ fn bucket_whose_segment_files_are_deleted_is_reported_as_corrupt() {
         assert!(host.remove_file(Path::new(DIR).join("ends")));
         for _ in 0..2 {
             let (_, db) = open(&host).await;
-            assert_damaged(&db).await;
+            assert_corrupt(&db).await;
             db.close().await;
         }
     });
@@ -160,7 +160,7 @@ fn zeroed_segment_header_is_reported_as_corruption_if_it_was_recorded_as_synced(
         assert!(host.overwrite(file("0000000001.seg"), 0, &[0; 512]));
         let before = segments(&host);
         let (_, db) = open(&host).await;
-        assert_damaged(&db).await;
+        assert_corrupt(&db).await;
         assert_eq!(host.mark_hits("recovery.torn_tail_zeroed"), 0);
         db.close().await;
         assert!(segments(&host) == before, "damage is never cut");
@@ -182,7 +182,7 @@ fn closing_a_corrupt_bucket_keeps_its_checkpoint() {
         assert!(host.flip_bit(file("0000000001.seg"), u64::try_from(last + 200).unwrap(), 1));
         let before = host.current_image(file("0000000001.ckp")).unwrap();
         let (io, db) = open(&host).await;
-        assert_damaged(&db).await;
+        assert_corrupt(&db).await;
         io.sleep(Duration::from_secs(6)).await;
         db.close().await;
         let after = host.current_image(file("0000000001.ckp")).unwrap();

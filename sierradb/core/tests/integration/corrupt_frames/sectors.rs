@@ -9,7 +9,7 @@ async fn close(host: &SimHost, db: Database) {
     host.remove_file(segment(1).with_extension("ckp"));
 }
 
-fn spoil(host: &SimHost, offset: u64) {
+fn break_sector(host: &SimHost, offset: u64) {
     host.inject(Fault::LatentSector { path: segment(1), offset });
 }
 
@@ -19,7 +19,7 @@ fn log_is_readable_up_to_a_bad_sector_and_can_be_truncated_there() {
         let (_, db) = open(&host).await;
         append(&db, 0..40).await;
         close(&host, db).await;
-        spoil(&host, frames(&host, 1)[20] + 100);
+        break_sector(&host, frames(&host, 1)[20] + 100);
         let (_, db) = open(&host).await;
         let refused = db.append_events(transaction(40)).await.unwrap_err().to_string();
         assert!(refused.contains("input/output error"), "{refused}");
@@ -47,8 +47,8 @@ fn unreadable_sector_in_unused_space_is_rewritten_before_use() {
         append(&db, 0..10).await;
         close(&host, db).await;
         let end = frames(&host, 1)[9] + 1_200;
-        spoil(&host, end + 4_096);
-        spoil(&host, end + 20_000);
+        break_sector(&host, end + 4_096);
+        break_sector(&host, end + 20_000);
         let (_, db) = open(&host).await;
         assert_eq!(host.mark_hits("recovery.unreadable_space_renewed"), 1);
         append(&db, 10..45).await;
@@ -133,7 +133,7 @@ fn unreadable_one_page_segment_does_not_prevent_startup() {
         close(&host, db).await;
         // Simulate a segment whose entries were all truncated, so that only the header's page is left.
         host.put_file(segment(1), &[0; 4_096]);
-        spoil(&host, 0);
+        break_sector(&host, 0);
         let (_, db) = open(&host).await;
         append(&db, 0..5).await;
         assert_eq!(scan(&db, 5).await, ((0..5).collect(), vec![]));
@@ -147,7 +147,7 @@ fn log_whose_only_page_of_frames_is_unreadable_can_be_truncated() {
         let (_, db) = open(&host).await;
         append(&db, 0..2).await;
         close(&host, db).await;
-        spoil(&host, 4_096);
+        break_sector(&host, 4_096);
         let (_, db) = open(&host).await;
         let refused = db.append_events(transaction(2)).await;
         assert!(matches!(refused, Err(AppendError::ReadOnly { .. })));
