@@ -321,7 +321,9 @@ mod tests {
 
     #[test]
     fn random_scripts_exercise_segment_sealing_torn_write_recovery_and_index_rebuilds() {
-        let hosts: Vec<_> = (0..60).map(|seed| run_script(&script(seed))).collect();
+        let hosts: Vec<_> = (0..sierradb_io::sim::search_size(20, 60))
+            .map(|seed| run_script(&script(seed)))
+            .collect();
         for mark in ["segment.sealed", "recovery.torn_tail_zeroed", "recovery.index_rebuilt"] {
             let hits: u64 = hosts.iter().map(|host| host.mark_hits(mark)).sum();
             assert!(hits > 0, "no script reaches {mark}");

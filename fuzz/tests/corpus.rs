@@ -36,7 +36,7 @@ fn every_target_passes_on_mutations_of_its_corpus() {
     for (name, run) in TARGETS {
         let files = corpus(name);
         let count = if RUNS.contains(&name) { DERIVED_RUNS } else { DERIVED_INPUTS };
-        for seed in (0..).take(search_size(count / 10, count)) {
+        for seed in (0..).take(search_size(count / 20, count)) {
             let bytes = Mutator::new(seed).input(&files);
             // Catch the panic to report the seed, which reproduces the input.
             let outcome = std::panic::catch_unwind(|| run(&bytes));

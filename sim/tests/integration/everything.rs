@@ -36,6 +36,9 @@ const EVIDENCE: [(&str, &str, usize); 14] = [
 /// fault.
 const SEEDS: u64 = 8;
 
+/// Larger repro files could not be shrunk and take long, so only the long test mode replays them.
+const SHORT_REPRO_BYTES: usize = 12_000;
+
 fn loud() -> Options {
     Options { keeps_events: true, ..Options::default() }
 }
@@ -105,7 +108,8 @@ fn trace_hash_detects_nondeterminism_from_real_clocks_and_hash_map_order() {
 
 #[test]
 fn serialised_repro_file_replays_the_simulation_with_the_same_trace_hash() {
-    let run = RunSpec::generate(3);
+    let run =
+        RunSpec::generate_with(3, &search_size(Overrides::single_server(), Overrides::default()));
     let mut outcome = everything::run(&run, &Options::default());
     assert_eq!(Repro::new(run.clone(), &outcome, Vec::new()), None, "nothing is broken");
     let hash = outcome.trace_hash;
@@ -126,6 +130,9 @@ fn every_repro_file_in_the_regression_corpus_replays_with_its_expected_result() 
     let failed = Cell::new(0);
     for path in files {
         let text = files::read(&path, sim::repro::MAX_BYTES).expect("it can be read");
+        if text.len() > search_size(SHORT_REPRO_BYTES, usize::MAX) {
+            continue;
+        }
         let repro =
             Repro::parse(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         if let Some(wrong) = repro.check_regression() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sierradb::{AppendError, AppendResult, Arrival, PartitionId, ReadRange, Transaction};
 use sierradb_cluster::Node;
-use sierradb_io::sim::Fault;
+use sierradb_io::sim::{Fault, search_size};
 use sierradb_io::{Io, NodeId};
 use sim::lane::replica::{NodeEnv, ReplicaSpec};
 use uuid::Uuid;
@@ -123,7 +123,7 @@ async fn succession(env: NodeEnv, ctx: &Cell<u64>) {
 
 #[test]
 fn leader_with_a_full_disk_transfers_leadership_to_a_reachable_node() {
-    for seed in 0..5 {
+    for seed in 0..search_size(1, 5) {
         run_to(&ReplicaSpec { faults_ms: 15_000, ..spec(seed) }, 2, succession);
     }
 }

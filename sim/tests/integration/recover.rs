@@ -10,7 +10,7 @@ use sierradb::replica::{Members, Membership};
 use sierradb::{Database, DatabaseOptions, PartitionId, ReadRange, Transaction};
 use sierradb_cluster::{BootstrapMode, IntegrityReport, Node, NodeOptions, QuorumRecovery};
 use sierradb_io::Io;
-use sierradb_io::sim::{CrashKind, CrashPoint, SimHost};
+use sierradb_io::sim::{CrashKind, CrashPoint, SimHost, search_size};
 use sim::lane::replica::{NodeEnv, ReplicaSpec, run};
 use sim::nemesis::act::{Act, PartitionKind, ScheduledAct};
 use uuid::Uuid;
@@ -107,7 +107,7 @@ async fn read_all(database: &Database) -> Events {
 #[test]
 fn recovery_from_a_majority_keeps_all_acknowledged_events_despite_crashes() {
     let mut interrupted = 0;
-    for seed in 0..3 {
+    for seed in 0..search_size(1, 3) {
         let (answered, disks) = cluster(seed);
         assert!(answered.len() > 50, "seed {seed}: {} events", answered.len());
         let (answered, disks) = (&answered, &disks);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use sierradb_io::sim::SimHost;
+use sierradb_io::sim::{SimHost, search_size};
 use sierradb_io::{Class, File, LinkEvent, OpenOptions};
 use sim::lane::replica::{NodeEnv, Outcome, ReplicaSpec, run};
 use sim::violation::{CheckResult, require};
@@ -155,7 +155,8 @@ fn outcome(seed: u64, bug: Bug) -> Outcome {
 #[test]
 fn toy_gossip_protocol_converges_deterministically_under_simulated_faults() {
     let (mut lost, mut repeated, mut boots) = (0, 0, 0);
-    for seed in 0..100 {
+    let seeds = search_size(8, 100);
+    for seed in 0..seeds {
         let first = outcome(seed, Bug::None);
         assert_eq!(first.result, Ok(()), "seed {seed}");
         assert_eq!(first, outcome(seed, Bug::None), "seed {seed}");
@@ -163,8 +164,8 @@ fn toy_gossip_protocol_converges_deterministically_under_simulated_faults() {
         repeated += first.traffic.repeated;
         boots += first.boots;
     }
-    assert!(lost > 1_000 && repeated > 500, "the weather was too fair: {lost}, {repeated}");
-    assert!(boots > 500, "too few crashes: {boots} boots");
+    assert!(lost > 10 * seeds && repeated > 5 * seeds, "too few faults: {lost}, {repeated}");
+    assert!(boots > 5 * seeds, "too few crashes: {boots} boots");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use sim::cli::parse_seed;
 use sim::roles::command_table::{self, CommandEntry};
 
 /// The number of seeds for the embedded-store simulation (`Lane::Disk`) in the long test mode. The short mode runs
-/// three seeds of each lane. `cargo ci sim` runs more seeds, in a release build.
+/// one seed of each lane. `cargo ci sim` runs more seeds, in a release build.
 const SEEDS: u64 = 100;
 const EVERYTHING_SEEDS: u64 = 50;
 /// The number of seeds for the replication simulation, which is slower than the disk simulation and so gets fewer.
@@ -86,7 +86,7 @@ fn seeds(long: u64) -> (u64, u64) {
     }
     let count =
         std::env::var("SIM_SEEDS").map(|count| parse_seed(&count).expect("SIM_SEEDS is a number"));
-    (0, count.unwrap_or(search_size(3, long)))
+    (0, count.unwrap_or(search_size(1, long)))
 }
 
 /// Returns a random seed from the operating system's entropy source.
@@ -138,7 +138,9 @@ fn regression_seeds_pass() {
     let of_replicas = FIXED_REPLICAS.map(|(seed, bug)| (Lane::Replica, seed, bug));
     let of_members = FIXED_MEMBERS.map(|(seed, bug)| (Lane::Members, seed, bug));
     let of_servers = FIXED_SERVERS.map(|(seed, bug)| (Lane::Everything, seed, bug));
-    for (lane, seed, bug) in [&of_disks[..], &of_replicas, &of_members, &of_servers].concat() {
+    // Full servers are too slow for the short mode, which is not optimised.
+    let of_servers = search_size(&[][..], &of_servers);
+    for (lane, seed, bug) in [&of_disks[..], &of_replicas, &of_members, of_servers].concat() {
         let campaign = Campaign::new(lane, seed, seed + 1);
         let lines = failures(&campaign, &run(&campaign, &|| true));
         assert!(lines.is_empty(), "{bug}: {}", lines.join("\n"));

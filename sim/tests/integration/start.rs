@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use sierradb::{Arrival, DatabaseOptions, PendingAppend, Transaction};
 use sierradb_cluster::Node;
+use sierradb_io::sim::search_size;
 use sim::lane::replica::{NodeEnv, ReplicaSpec};
 use uuid::Uuid;
 
@@ -46,7 +47,7 @@ async fn append_from_the_start(env: NodeEnv, appended: &Cell<u64>) {
 
 #[test]
 fn appends_before_the_first_election_are_all_stored_in_order() {
-    for seed in 0..5 {
+    for seed in 0..search_size(1, 5) {
         let spec = ReplicaSpec { quiet_ms: 7_000, ..spec(seed) };
         let outcome = run_to(&spec, 3 * APPENDS, append_from_the_start);
         let early = outcome.marks.iter().find(|(site, _)| site.name() == "append.before_lead");

@@ -13,7 +13,7 @@ mod world;
 use sierradb::backup::LogPlace;
 use sierradb::removal::Removal;
 use sierradb::{AppendError, ReadError, ReadRange, Transaction};
-use sierradb_io::sim::{CrashKind, CrashPoint, Fault, SimConfig};
+use sierradb_io::sim::{CrashKind, CrashPoint, Fault, SimConfig, search_size};
 use uuid::Uuid;
 
 use self::world::{GRACE, PARTITION, STREAMS, World, event, file, stream};
@@ -78,7 +78,7 @@ fn compaction_waits_three_minutes_for_a_recent_trim_and_keeps_its_events_restora
 
 #[test]
 fn reads_match_a_model_after_random_erasures_trims_and_restarts() {
-    for seed in 0..12 {
+    for seed in 0..search_size(4, 12) {
         simulated(seed, async |mut world| {
             world.db.set_salting(seed % 2 == 0);
             world.fill(40).await;

@@ -8,7 +8,7 @@ use sierradb::{
     AppendError, Condition, Database, DatabaseOptions, EventRecord, Extension, Filter, Key,
     NewEvent, PartitionId, Problem, ReadError, ReadRange, Search, Selector, StreamId, Transaction,
 };
-use sierradb_io::sim::{Fault, SimHost, run};
+use sierradb_io::sim::{Fault, SimHost, run, search_size};
 use sierradb_io::{Io, Prng};
 
 use crate::support::{boot_and_open, new_event, no_reserve_options, verify_dir};
@@ -192,7 +192,7 @@ fn search_results_match_a_full_scan_with_and_without_the_secondary_index() {
         store.fill(8_000, 0).await;
         store.wait_for_indexes().await;
         assert!(store.db.stats().buckets[0].sealed > 16);
-        store.check_searches(60).await;
+        store.check_searches(search_size(15, 60)).await;
         store.db.close().await;
         assert_eq!(problems(&host).await, []);
 
@@ -201,12 +201,12 @@ fn search_results_match_a_full_scan_with_and_without_the_secondary_index() {
         let images: Vec<_> = files.iter().map(|path| host.durable_image(path)).collect();
         files.iter().for_each(|path| assert!(host.remove_file(path)));
         let mut store = Store::open(&host, 2).await;
-        store.check_searches(10).await;
+        store.check_searches(search_size(3, 10)).await;
         store.wait_for_indexes().await;
         let rebuilt = files.iter().map(|path| host.durable_image(path));
         assert!(rebuilt.eq(images), "a scan builds the same files");
         store.fill(20, 0).await;
-        store.check_searches(30).await;
+        store.check_searches(search_size(8, 30)).await;
     });
 }
 

@@ -215,10 +215,12 @@ fn low_bits(hash: u64) -> u32 {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use sierradb_io::sim::search_size;
 
     use super::*;
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(search_size(32, 256)))]
         #[test]
         fn sorted_by_hash_sorts_correctly_for_any_hash_distribution(
             entries in prop::collection::vec(

@@ -1,4 +1,5 @@
 use proptest::prelude::*;
+use sierradb_io::sim::search_size;
 
 use super::*;
 use crate::recovery::tail_scan::{FrameRun, scan_tail};
@@ -239,6 +240,7 @@ fn start_up(crash: &Crash, durable_index: u64) -> (LogEnd, TailVerdict) {
 
 // The nightly run sets `PROPTEST_CASES` to check 20,000 images per test.
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(search_size(64, 256)))]
     #[test]
     fn power_failure_never_looks_corrupt_or_truncates_synced_frames(seed: u64) {
         let mut draw = TestRng(seed);

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
+use sierradb_io::sim::search_size;
+
 use crate::kill::fleet::{FIRST, Site, start_node};
 use crate::kill::follower::{Follower, Goal};
 use crate::kill::raw::{Connection, ask};
@@ -31,7 +33,7 @@ fn while_writing<T>(writers: &mut [Writer], at: SocketAddr, meanwhile: impl FnOn
         let is_over = &is_over;
         let counter = scope.spawn(move || {
             let goes_on = |(): &()| {
-                std::thread::sleep(Duration::from_millis(5)); // leave CPU time for the servers
+                std::thread::sleep(Duration::from_millis(search_size(25, 5))); // leave CPU time for the servers
                 !is_over.load(Ordering::Relaxed)
             };
             receiver.iter().take_while(goes_on).count()

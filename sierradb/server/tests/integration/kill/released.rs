@@ -19,6 +19,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
+use sierradb_io::sim::search_size;
 
 use crate::kill::cluster::Cluster;
 use crate::kill::fleet::{Site, multiaddr, start_node};
@@ -314,12 +315,12 @@ fn grown_cluster_serves_all_events(release: &str) {
         site.begin(node, &[&settings, zone.as_slice()].concat())
     };
     let nodes = [0, 1, 2].map(start).map(Process::ready);
-    nodes.iter().for_each(|node| has_all(release, node.addr));
+    nodes.iter().rev().take(search_size(1, 3)).for_each(|node| has_all(release, node.addr));
 }
 
 #[test]
 fn released_backups_can_be_restored_with_more_buckets() {
-    for release in [SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE] {
+    for release in &[FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE][..search_size(1, 3)] {
         let dir = &TestDir::new();
         unpack(release, "backup.tar.zst", dir);
         run(dir, "restore backup 3 --buckets 3").exits(3).says("only these counts: 2, 4, 8.");
@@ -334,7 +335,7 @@ fn released_backups_can_be_restored_with_more_buckets() {
             let requests = ["EGROUP PARKED mailer", "ERETAIN LIST", "EERASURE LIST", "ACL LIST"];
             let replies = requests.map(|it| client.ask(it));
             let has_park = matches!(&replies[0], Reply::List(it) if it.len() == 1);
-            assert_eq!(has_park, release != SECOND_RELEASE);
+            assert_eq!(has_park, *release != SECOND_RELEASE);
             let lag = has_park.then(|| client.ask("EGROUP INFO mailer").number("lag"));
             (replies, lag, dump(process.addr))
         });

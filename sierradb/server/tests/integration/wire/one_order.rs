@@ -198,7 +198,7 @@ fn invalid_options_are_named_and_change_nothing() {
 fn backward_pages_equal_the_reversed_forward_read() {
     let (_server, mut client) = connected();
     let all = fill(&mut client);
-    for (at, event) in all.iter().enumerate().step_by(7) {
+    for (at, event) in all.iter().enumerate().step_by(search_size(37, 7)) {
         let found = pages(
             &mut client,
             "EALL $ ORDERED REV WITHPOSITION COUNT 9",

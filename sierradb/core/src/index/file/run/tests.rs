@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use proptest::prelude::*;
+use sierradb_io::sim::search_size;
 use sierradb_io::{File, Io, Prng};
 
 use super::footer::RunFooter;
@@ -110,7 +111,7 @@ fn look_up_all(samples: &[Sample], sealed: &SealedSegments, step: usize) -> Look
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(32) })]
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(search_size(8, 32)) })]
     #[test]
     fn merging_in_stages_preserves_lookups_and_gives_the_same_file_as_one_merge(seed: u64, frames in 0_u64..200) {
         let (samples, mut sealed) = segments(seed, 5, Shape { frames, ..SMALL });

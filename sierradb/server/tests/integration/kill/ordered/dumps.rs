@@ -45,7 +45,7 @@ fn successful(dump: Outcome) -> Option<Outcome> {
 
 fn check_continued_dumps(units: &mut [Unit]) {
     let addrs: Vec<_> = units.iter().map(|unit| unit.client).collect();
-    let (dumps, mut prng) = (search_size(10, 100), Prng::new(7));
+    let (dumps, mut prng) = (search_size(6, 100), Prng::new(7));
     let (mut line, mut joined) = ("dump --ordered".to_owned(), String::new());
     let dump = |addr, line: &str| eventually(line, || successful(run_at(addr, line)));
     let acknowledged: Vec<_> = std::thread::scope(|scope| {

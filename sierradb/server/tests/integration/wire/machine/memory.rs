@@ -8,7 +8,7 @@ use sierradb_protocol::command::table::COMMANDS;
 use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind, Spec};
 use sierradb_protocol::{ErrorCode, Value};
 
-use crate::process::{Process, SERVE, TestDir, command, until};
+use crate::process::{Process, SERVE, TestDir, command, eventually, until};
 use crate::resp::{Client, Fields, request};
 
 const PEAK_MAX_MIB: u64 = 384;
@@ -325,7 +325,13 @@ fn readers_of_a_large_event_through_another_node_stay_within_the_memory_limit() 
     // Only one of the nodes has the stream.
     for node in &nodes {
         node.concurrently(search_size(40, 100), |_, mut client| {
-            assert_eq!(client.call("ESCAN s - + FIELDS 1 event_id").list("events").len(), 1);
+            // Large reads take turns, so on a busy machine the last ones time out and must be retried.
+            let reply =
+                eventually("a reply", || match client.call("ESCAN s - + FIELDS 1 event_id") {
+                    Value::Error { code: ErrorCode::ClusterDown, .. } => None,
+                    reply => Some(reply),
+                });
+            assert_eq!(reply.list("events").len(), 1);
         });
     }
     nodes.iter().for_each(|it| it.check_peak("ESCAN"));
