@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::{Site, sim};
 
 use crate::config::{DiskSpec, LimitMode};
-use crate::lane::{disk, everything, raft};
+use crate::lane::{consensus, disk, everything};
 use crate::modes::ModeCoverage;
 use crate::roles::RoleKind;
 use crate::roles::command_table::CommandForm;
@@ -186,8 +186,8 @@ impl Campaign {
         };
         let settings = match self.lane {
             Lane::Disk => format!("{:?}", DiskSpec::new(seed, &self.mutants)),
-            Lane::Replica => format!("{:?}", raft::generate_spec(seed)),
-            Lane::Members => raft::membership::describe_settings(seed),
+            Lane::Replica => format!("{:?}", consensus::generate_spec(seed)),
+            Lane::Members => consensus::membership::describe_settings(seed),
             Lane::Everything => format!("{:?}", self.spec(seed).settings),
         };
         format!("{limits:?} limits, {settings}")
@@ -198,8 +198,10 @@ impl Campaign {
         let limits = LimitMode::for_small_lane(seed);
         match self.lane {
             Lane::Disk => limits.run_with(seed, || run_disk(seed, &self.mutants, self.trace_lines)),
-            Lane::Replica => limits.run_with(seed, || raft::run(seed, &self.mutants)),
-            Lane::Members => limits.run_with(seed, || raft::membership::run(seed, &self.mutants)),
+            Lane::Replica => limits.run_with(seed, || consensus::run(seed, &self.mutants)),
+            Lane::Members => {
+                limits.run_with(seed, || consensus::membership::run(seed, &self.mutants))
+            }
             Lane::Everything => run_everything(&self.spec(seed), &self.mutants, self.trace_lines),
         }
     }

@@ -178,7 +178,7 @@ impl OpRunner {
         if !state.is_running(self.boot) {
             return None;
         }
-        let due: Option<CrashKind> = plan.crash.or(state.crash_after_op(plan.op));
+        let due: Option<CrashKind> = plan.crash.or(state.complete_op(plan.op));
         let takes_effect = plan.crash.is_none() && hash_below(mix_seed(plan.key, 0x6372), 2) == 0;
         if due.is_none() || takes_effect {
             let result = apply(&mut state, plan);

@@ -257,7 +257,7 @@ impl DiskState {
     }
 
     /// Counts a completed operation, and returns the crash that it triggers, if any.
-    pub(crate) fn crash_after_op(&mut self, op: DiskOp) -> Option<CrashKind> {
+    pub(crate) fn complete_op(&mut self, op: DiskOp) -> Option<CrashKind> {
         self.completions += 1;
         self.count_down_crashes(|point| match point {
             CrashPoint::Completion(left) => Some(left),

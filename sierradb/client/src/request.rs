@@ -100,7 +100,7 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EScanRequest<'c, C> {
     fn into_scan(self) -> Result<EScan, ClientError> {
         Ok(EScan {
             stream_id: StreamId::new(self.stream_id)?,
-            range: Range { start: self.start.to_range_start()?, end: self.end },
+            range: Range { start: self.start.into_range_start()?, end: self.end },
             is_reversed: self.is_reversed,
             partition_key: self.partition_key,
             count: self.count,
@@ -183,14 +183,14 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EPScanRequest<'c, C> {
     }
 
     fn into_scan(self) -> Result<EPScan, ClientError> {
-        let range = Range { start: self.start.to_range_start()?, end: self.end };
+        let range = Range { start: self.start.into_range_start()?, end: self.end };
         let (partition, is_reversed, count) = (self.partition, self.is_reversed, self.count);
         Ok(EPScan { partition, range, is_reversed, count })
     }
 }
 
 impl ScanStart {
-    fn to_range_start(self) -> Result<RangeStart, ClientError> {
+    fn into_range_start(self) -> Result<RangeStart, ClientError> {
         self.0.map_err(|word| ClientError::ScanStart { word })
     }
 }

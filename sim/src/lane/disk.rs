@@ -343,7 +343,7 @@ impl<'a> DiskRun<'a> {
             self.check_after_shutdown()?;
             // Open and verify again: the writes of the first recovery must not change the result of the second.
             if attempt + 1 < FINAL_OPEN_ATTEMPTS && self.spec.trouble == FaultClass::Crashes {
-                fallbacks::check_indexed(&self.world.host)?;
+                fallbacks::check_index_files_exist(&self.world.host)?;
                 let active = fallbacks::active_segments(&self.world.host);
                 fallbacks::check_saved(&self.world.host, &active)?;
                 let marks = self.world.host.marks();

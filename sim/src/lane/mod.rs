@@ -5,18 +5,18 @@
 //! |---|---|---|
 //! | `everything` | [`everything`] | real servers, clients and operators over simulated TCP |
 //! | `disk` | [`disk`] | one embedded store that crashes and recovers repeatedly |
-//! | `replica` | [`raft`], on the harness in [`replica`] | cluster nodes linked by unreliable queues |
-//! | `members` | `raft::membership` | the replica lane while nodes join, leave and are replaced |
+//! | `replica` | [`consensus`], on the harness in [`replica`] | cluster nodes linked by unreliable queues |
+//! | `members` | `consensus::membership` | the replica lane while nodes join, leave and are replaced |
 //!
 //! Invariants:
 //! - A lane builds all its state for each run and takes all its randomness from the seed.
 //! - Liveness is required only after the faults have ended. Safety is required throughout.
 
+pub mod consensus;
 pub mod disk;
 mod disk_faults;
 pub mod everything;
 mod missing_bucket;
-pub mod raft;
 pub mod replica;
 mod sleep;
 pub mod verify;

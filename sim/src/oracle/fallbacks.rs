@@ -99,7 +99,7 @@ pub fn check_explained(marks: &BTreeMap<Site, u64>, causes: &[Cause]) -> CheckRe
 ///
 /// # Errors
 /// Fails if a full segment lacks one of its index files.
-pub fn check_indexed(host: &SimHost) -> CheckResult {
+pub fn check_index_files_exist(host: &SimHost) -> CheckResult {
     let logs = segment_paths(host, HEADER_BYTES);
     let full = logs.iter().flat_map(|log| log.iter().rev().skip(1));
     full.flat_map(|it| ["idx", "sdx"].map(|kind| it.with_extension(kind)))

@@ -7,7 +7,7 @@ use super::error::Error;
 pub(super) type Arguments = Vec<Vec<u8>>;
 
 /// Returns the arguments for a read or a group.
-pub(super) fn to_arguments(filter: &Filter) -> Result<Arguments, Error> {
+pub(super) fn into_arguments(filter: &Filter) -> Result<Arguments, Error> {
     if filter.omits_payload {
         return Err(Error::invalid(
             "a store decodes payloads: remove without_payload from the filter",

@@ -47,8 +47,8 @@ impl<E> Group<E> {
                 info => return info.map(|_| group),
             }
         }
-        let filter = filter::to_arguments(&filter.unwrap_or_default())?;
-        let start = start.unwrap_or(Start::Earliest).to_arguments();
+        let filter = filter::into_arguments(&filter.unwrap_or_default())?;
+        let start = start.unwrap_or(Start::Earliest).into_arguments();
         match group.send("CREATE", (start, settings.0, filter)).await {
             Err(Error::Denied { message, code }) => Err(Error::Denied {
                 message: message + "; to open an existing group, pass no options",
@@ -195,9 +195,9 @@ impl<E> Group<E> {
         filter: Option<Filter>,
         lanes: Option<u32>,
     ) -> Result<(), Error> {
-        let filter = filter.as_ref().map(filter::to_arguments).transpose()?;
+        let filter = filter.as_ref().map(filter::into_arguments).transpose()?;
         let all = filter.as_ref().is_some_and(Vec::is_empty).then_some("ALL");
-        self.send("SEEK", (to.to_arguments(), lanes.map(|it| ("LANES", it)), all, filter))
+        self.send("SEEK", (to.into_arguments(), lanes.map(|it| ("LANES", it)), all, filter))
             .await
             .map(drop)
     }
@@ -277,7 +277,7 @@ pub enum Start {
 }
 
 impl Start {
-    fn to_arguments(self) -> (&'static str, &'static str, Vec<String>) {
+    fn into_arguments(self) -> (&'static str, &'static str, Vec<String>) {
         match self {
             Self::Earliest => ("FROM", "0", Vec::new()),
             Self::Latest => ("FROM", "LATEST", Vec::new()),

@@ -265,7 +265,7 @@ impl ReadCursor {
         let (start, order) = if self.is_backward { ("LATEST", "REV") } else { ("0", "WHOLE") };
         let cursor = self.cursor.as_deref().unwrap_or(start);
         let mut words = words!["EALL", cursor, "ORDERED", "WITHPOSITION", order];
-        words.arg((filter::to_arguments(filter)?, "COUNT", PAGE_EVENTS));
+        words.arg((filter::into_arguments(filter)?, "COUNT", PAGE_EVENTS));
         let mut how = SendOptions::default();
         // The first request never blocks, because its retry would give `LATEST` another meaning.
         if self.is_at_end {

@@ -60,7 +60,7 @@ impl<E> Transaction<E> {
     pub async fn query(&self, filter: impl Into<Filter>) -> Result<Vec<Event<E>>, Error> {
         let filter = filter.into();
         let (conditions, arguments) =
-            (filter::to_conditions(&filter)?, filter::to_arguments(&filter)?);
+            (filter::to_conditions(&filter)?, filter::into_arguments(&filter)?);
         let (events, end) = search(&self.store.scope, &arguments, 0)
             .await
             .inspect_err(|error| self.record_outage(error))?;

@@ -248,7 +248,7 @@ impl Admission {
     }
 
     fn defer_reply(&mut self, index: u64, reply: AppendReply, begun: Mono) -> PendingAppend {
-        let (waiter, pending) = PendingAppend::channel(self.bucket_id);
+        let (waiter, pending) = PendingAppend::with_sender(self.bucket_id);
         self.hold_reply(index, HeldReply { waiter, reply, begun });
         pending
     }

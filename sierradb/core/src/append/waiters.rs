@@ -124,12 +124,12 @@ impl PendingAppend {
     }
 
     pub(crate) fn ready(answer: AppendReply) -> Self {
-        let (waiter, pending) = Self::channel(0);
+        let (waiter, pending) = Self::with_sender(0);
         waiter.send(answer);
         pending
     }
 
-    pub(crate) fn channel(bucket_id: u16) -> (ReplySender, Self) {
+    pub(crate) fn with_sender(bucket_id: u16) -> (ReplySender, Self) {
         let slot = Arc::new(ReplySlot::default());
         (ReplySender(Some(slot.clone())), Self(PendingState::Slot { slot, bucket_id }))
     }
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn an_append_result_wakes_the_latest_waker_and_is_delivered_once() {
-        let (waiter, mut pending) = PendingAppend::channel(3);
+        let (waiter, mut pending) = PendingAppend::with_sender(3);
         let (first, second) = (Arc::new(Woken::default()), Arc::new(Woken::default()));
         assert!(poll(&mut pending, &first).is_pending());
         assert!(poll(&mut pending, &second).is_pending());
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn an_append_whose_result_sender_is_dropped_has_an_unknown_outcome() {
-        let (waiter, mut pending) = PendingAppend::channel(3);
+        let (waiter, mut pending) = PendingAppend::with_sender(3);
         let woken = Arc::new(Woken::default());
         assert!(poll(&mut pending, &woken).is_pending());
         drop(waiter);
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn sending_a_result_to_a_dropped_append_future_does_not_panic() {
-        let (waiter, pending) = PendingAppend::channel(0);
+        let (waiter, pending) = PendingAppend::with_sender(0);
         drop(pending);
         waiter.send(Err(AppendError::Closing));
         let woken = Arc::new(Woken::default());

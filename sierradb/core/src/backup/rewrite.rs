@@ -140,7 +140,7 @@ pub(super) async fn compact_segment(
     removed: &RemovalState,
 ) -> Result<(), BackupError> {
     let name = SegmentFile::Log.name(number);
-    let flags_of = |partition, sequence| removed.final_flags(partition, sequence);
+    let flags_of = |partition, sequence| removed.permanent_flags(partition, sequence);
     let outcome = compact_file(io, dir, &name, number, flags_of).await;
     io.mark(site!("backup.segment_compacted"));
     outcome.map_err(|error| to_backup_error(&dir.join(name), error))
@@ -156,7 +156,7 @@ pub(super) async fn prune_segment(
     removed: &RemovalState,
 ) -> Result<(), BackupError> {
     let place = LogPlace { segment: number, offset: 0, ..log.end.position() };
-    let flags_of = |partition, sequence| removed.final_flags(partition, sequence);
+    let flags_of = |partition, sequence| removed.permanent_flags(partition, sequence);
     if let Some(objects) = &log.objects {
         let prune = |_, frames: &Bytes| {
             let mut pruned = frames.to_vec();

@@ -145,7 +145,7 @@ impl Bucket {
         let partition = PartitionId::new(frame.header.partition);
         let removed = self.visibility(partition, ReadMode::Stored).await?.removed;
         let redacted = removed
-            .and_then(|it| redact(frame, |sequence| it.final_flags(sequence)).ok().flatten());
+            .and_then(|it| redact(frame, |sequence| it.permanent_flags(sequence)).ok().flatten());
         Ok(redacted.map_or_else(|| frame.clone(), |it| it.frame))
     }
 }

@@ -279,7 +279,7 @@ impl CompactionJob<'_> {
         let (OpenBucket { bucket, dir, stop, .. }, file) = (self.open, &self.segment.file);
         let (io, reserve) = (&bucket.io, &bucket.reserve);
         let flags_of = |partition, sequence| {
-            self.removed.get(&partition).map_or(EventFlags::NONE, |it| it.final_flags(sequence))
+            self.removed.get(&partition).map_or(EventFlags::NONE, |it| it.permanent_flags(sequence))
         };
         let step_bytes = COMPACTION_STEP_BYTES.get().min(reserve.segment_size_bytes());
         let mut compactor = Compactor::begin(io, dir, file.number, Arc::clone(&file.raw)).await?;

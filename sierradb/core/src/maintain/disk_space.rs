@@ -78,7 +78,7 @@ impl SpaceMonitor {
                 }
                 let prepared = space.preallocate_step().await;
                 is_behind |= matches!(prepared, Ok(true));
-                self.handle_result(bucket, space, prepared.map(drop));
+                self.handle_preallocation(bucket, space, prepared.map(drop));
             }
             let begins = quiet.idle_deadline(self.io.clock().now(), self.grown_bytes());
             let has_more = is_behind
@@ -110,7 +110,7 @@ impl SpaceMonitor {
             }
             let prepared = space.preallocate_for_burst(spare_bytes).await;
             has_more |= matches!(prepared, Ok(true));
-            self.handle_result(bucket, space, prepared.map(drop));
+            self.handle_preallocation(bucket, space, prepared.map(drop));
         }
         has_more
     }
@@ -126,7 +126,12 @@ impl SpaceMonitor {
     }
 
     /// Handles the result of a preallocation. A fatal error poisons the bucket.
-    fn handle_result(&self, bucket: &Bucket, space: &LogSpace, prepared: Result<(), DiskError>) {
+    fn handle_preallocation(
+        &self,
+        bucket: &Bucket,
+        space: &LogSpace,
+        prepared: Result<(), DiskError>,
+    ) {
         let Err(error) = prepared else { return };
         if is_fatal(&error) {
             self.io.mark(site!("space.sync_failed"));

@@ -298,7 +298,7 @@ impl Simulation<'_> {
         self.run_quiet_phase(sim, nodes, &mut nemesis)?;
         audit::run(self, sim, nodes)?;
         let until = self.now_ms + INDEX_LIMIT_MS;
-        while let Err(violation) = self.check_members(fallbacks::check_indexed) {
+        while let Err(violation) = self.check_members(fallbacks::check_index_files_exist) {
             if self.now_ms > until {
                 return Err(violation);
             }

@@ -513,7 +513,7 @@ impl Client<'_> {
                 self.queue_request(rng, request);
             }
             3 if is_fast => {
-                drop(self.queue_request(rng, vec!["ECHO".into(), vec![7; 70_000].into()]))
+                self.queue_request(rng, vec!["ECHO".into(), vec![7; 70_000].into()]);
             }
             4..9 if is_fast && limit <= 256 << 10 => {
                 let id = self.args.new_event_id(rng);

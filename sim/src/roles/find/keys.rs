@@ -60,7 +60,7 @@ pub(super) async fn check_key_rule(
         world.read_disks()?;
         let most =
             world.disk_log.borrow().event_ids(stream.0, Some(&name.clone().into())).len() as u64;
-        require((floor..=most).contains(&reported_len(&reply)), "keys", "stream", || {
+        require((floor..=most).contains(&reported_stream_len(&reply)), "keys", "stream", || {
             let reply = format!("{reply:?}");
             format!("{line} to n{} got {reply:.300}; it has {floor} to {most} events", machine + 1)
         })?;
@@ -70,7 +70,7 @@ pub(super) async fn check_key_rule(
 }
 
 /// Returns the stream length that a reply implies: its stream version plus one, or 0 if it has no version.
-fn reported_len(reply: &Value) -> u64 {
+fn reported_stream_len(reply: &Value) -> u64 {
     let events = TaggedBatch::read(reply).map(|it| it.events);
     let version = match events.or_else(|_| FoundEvents::read(reply).map(|it| it.events)) {
         Ok(events) => events.first().map(|it| it.stream_version),

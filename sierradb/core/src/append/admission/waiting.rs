@@ -117,7 +117,7 @@ impl Admission {
         job.transaction.unshare_buffers();
         let wakes = Wakeups { reader: need.is_some(), writer: false };
         let is_for_room = !self.has_capacity();
-        let (waiter, pending) = PendingAppend::channel(self.bucket_id);
+        let (waiter, pending) = PendingAppend::with_sender(self.bucket_id);
         self.waiting.push_back(WaitingAppend {
             job,
             waiter,

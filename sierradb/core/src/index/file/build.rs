@@ -163,7 +163,7 @@ impl IndexBuilder {
 
     fn try_add_lost_event(&mut self, event: LostEventInfo<'_>) -> Result<(), BuildError> {
         self.is_coarse = true;
-        self.id_times = IdTimeRanges::unbounded();
+        self.id_times = IdTimeRanges::all_times();
         let mut hashes = event.hashes.iter().map(|hash| u64::from(*hash) << 32);
         let first = hashes.next().ok_or(BuildError::UnknownId { version: event.stream_version })?;
         self.record_event(event.stream_id, None, event.stream_version, first)?;
@@ -226,7 +226,7 @@ impl IndexBuilder {
         u16::try_from(*place - 1).map_err(|_| too_many)
     }
 
-    /// Lays out the file and returns its bytes in chunks, for [`write`].
+    /// Lays out the file and returns its bytes in chunks, for [``].
     ///
     /// # Errors
     /// Fails with the first inconsistency within the input, or between the input and `end`.

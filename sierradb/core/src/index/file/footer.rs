@@ -169,7 +169,7 @@ impl Footer {
                 sections
             },
             id_times: match format {
-                Format::V1 => IdTimeRanges::unbounded(),
+                Format::V1 => IdTimeRanges::all_times(),
                 Format::V2 => IdTimeRanges::decode(body)?,
             },
         })
@@ -235,7 +235,7 @@ mod tests {
         sections[5] = Extent { first_page: 2, pages: 1, entries: 12 };
         Footer {
             format: Format::V1,
-            id_times: IdTimeRanges::unbounded(),
+            id_times: IdTimeRanges::all_times(),
             offset_bits: 25,
             segment_number: 7,
             hash_seed: 0x5eed,

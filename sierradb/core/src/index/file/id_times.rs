@@ -18,7 +18,7 @@ pub(crate) struct IdTimeRanges(pub(super) SmallVec<[(u64, u64); MAX_INTERVALS + 
 
 impl IdTimeRanges {
     /// Returns intervals that cover all times, for use when the ids are unknown.
-    pub(crate) fn unbounded() -> Self {
+    pub(crate) fn all_times() -> Self {
         Self(SmallVec::from_slice(&[(0, u64::MAX)]))
     }
 

@@ -106,8 +106,8 @@ impl RemovalState {
 
     /// Returns the flags to set on an event: `COMPACTED` if it is permanently trimmed, otherwise `REDACTED` if it is
     /// erased.
-    pub(crate) fn final_flags(&self, partition: u16, sequence: u64) -> EventFlags {
-        self.partitions.get(&partition).map_or(EventFlags::NONE, |it| it.final_flags(sequence))
+    pub(crate) fn permanent_flags(&self, partition: u16, sequence: u64) -> EventFlags {
+        self.partitions.get(&partition).map_or(EventFlags::NONE, |it| it.permanent_flags(sequence))
     }
 
     pub(crate) fn has_final_trim(&self, header: &FrameHeader) -> bool {

@@ -102,7 +102,7 @@ impl RemovedEvents {
 
     /// Returns the flags to set on the event at `sequence`: `COMPACTED` if it is permanently trimmed, otherwise
     /// `REDACTED` if it is erased.
-    pub(crate) fn final_flags(&self, sequence: u64) -> EventFlags {
+    pub(crate) fn permanent_flags(&self, sequence: u64) -> EventFlags {
         let is_final = self.trimmed.contains(sequence) && !self.undoable.contains(sequence);
         if is_final { EventFlags::COMPACTED } else { self.erasure_flags(sequence) }
     }

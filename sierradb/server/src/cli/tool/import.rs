@@ -2,10 +2,10 @@
 //!
 //! A reader thread prepares the next batch while the current one is stored. `source` reads the bytes, `decoder` decompresses
 //! and decodes them, `json_splitter` finds the JSON objects, `line` parses each into an event, `keys` chooses its partition key, and
-//! `gather` groups events into appends and appends into batches. The sibling module `settle` pipelines a batch to the server
+//! `batcher` groups events into appends and appends into batches. The sibling module `import_writer` pipelines a batch to the server
 //! and retries it, and `import_policy` interprets the replies. After each batch, `removal` trims and erases what the file marks so.
 //! `warnings` and `format_hints` explain input that is probably not what its user meant. `integrity` checks a file before all this,
-//! `leftovers` finds content that should be erased, and `dry_run` takes the place of `settle` for `--dry-run`.
+//! `missed_erasures` finds content that should be erased, and `dry_run` takes the place of `import_writer` for `--dry-run`.
 //!
 //! Invariants:
 //!

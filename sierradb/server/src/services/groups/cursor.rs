@@ -2,7 +2,7 @@
 //!
 //! Events reach a worker on two kinds of *track*, each with its own position. The main track moves through all events
 //! of the lane, but skips the events of parked streams. Each parked stream has its own track, which delivers those
-//! skipped events after `EGROUP RETRY`, until it has caught up with the main track. `turns` chooses among the tracks.
+//! skipped events after `EGROUP RETRY`, until it has caught up with the main track. `scheduler` chooses among the tracks.
 
 #[cfg(feature = "recompute")]
 mod recompute;

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::scenario::{MachineFailure, OperatorCommand};
 use super::simulation::MembershipRun;
-use crate::lane::raft::DIR;
+use crate::lane::consensus::DIR;
 use crate::lane::replica::NodeEnv;
 use crate::violation::{CheckResult, require};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sierradb_io::{NodeId, Prng};
 
-use crate::lane::raft::params::RunParams;
+use crate::lane::consensus::params::RunParams;
 use crate::lane::replica::ReplicaSpec;
 use crate::link::queue::NetConditions;
 use crate::nemesis::act::{Act, CrashTrigger, MEMBERSHIP_MARKS, ScheduledAct};
