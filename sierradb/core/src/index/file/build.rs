@@ -226,7 +226,7 @@ impl IndexBuilder {
         u16::try_from(*place - 1).map_err(|_| too_many)
     }
 
-    /// Lays out the file and returns its bytes in chunks, for [``].
+    /// Lays out the file and returns its bytes in chunks.
     ///
     /// # Errors
     /// Fails with the first inconsistency within the input, or between the input and `end`.
