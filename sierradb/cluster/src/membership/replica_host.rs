@@ -176,9 +176,9 @@ impl ReplicaHost {
         self.replicas.add(Arc::clone(&handle));
         let renew = Arc::clone(&self.reads).renew_read_index(Arc::clone(&handle));
         self.cx.spawn_until_stop("fresh", key, renew);
-        let mend = Arc::clone(&self.repairs).run_replica_tasks(Arc::clone(&handle));
-        let mend = async move { retired.run_until_cancelled(mend).await.unwrap_or(()) };
-        self.cx.spawn_until_stop("mend", key, mend);
+        let tasks = Arc::clone(&self.repairs).run_replica_tasks(Arc::clone(&handle));
+        let tasks = async move { retired.run_until_cancelled(tasks).await.unwrap_or(()) };
+        self.cx.spawn_until_stop("mend", key, tasks);
         let body = Arc::clone(self).repair_and_drive(handle, start);
         self.cx.io.spawner().spawn(TaskName { role: "replica", key }, Box::pin(body));
     }
