@@ -101,6 +101,9 @@ pub struct Settings {
     /// they behave like an upgraded database, in which each node has its own users.
     #[serde(default)]
     pub is_new_database: bool,
+    /// Whether the run concentrates on one or two roles, which then prefer their rare options.
+    #[serde(default)]
+    pub is_focused: bool,
     /// Additional settings for every server, as dotted keys with TOML values. They override the settings derived from
     /// this struct's other fields.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -182,6 +182,7 @@ fn random_settings(rng: &mut Prng, trouble: FaultClass) -> Settings {
         zones: 0,
         listens_at_first: false,
         is_new_database: true,
+        is_focused: false,
         extra: BTreeMap::new(),
         files: BTreeMap::new(),
         login: None,

@@ -302,6 +302,7 @@ fn build_settings(
         zones: 0,
         listens_at_first: false,
         is_new_database: false,
+        is_focused: false,
         extra: BTreeMap::new(),
         files: BTreeMap::new(),
         login: None,
