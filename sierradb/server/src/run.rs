@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 use crate::base::clients::Clients;
 use crate::base::config::Config;
 use crate::base::debug::DebugLogs;
-use crate::base::limits::{DRAIN_TIMEOUT, OUTPUT_LEAST_BYTES};
+use crate::base::limits::{DRAIN_TIMEOUT, OUTPUT_LEAST_BYTES, STARTUP_STOP_TIMEOUT};
 use crate::base::metrics::Metrics;
 use crate::base::path_checks::{self, DATABASE_FILES};
 use crate::base::process_usage;
@@ -82,11 +82,20 @@ impl Server {
     /// # Errors
     /// Fails with a [`StartError`] if any step of startup fails. Nothing is left running.
     pub fn start(io: Io, config: Config) -> Fut<'static, Result<Self, StartError>> {
-        // The future is boxed, so that other crates do not compile it again.
-        Box::pin(Self::open(io, config))
+        Self::start_until(io, config, Shutdown::new())
     }
 
-    async fn open(io: Io, mut config: Config) -> Result<Self, StartError> {
+    /// Like `start`, but fails and closes the store at the next opportunity once `stop` is cancelled.
+    fn start_until(
+        io: Io,
+        config: Config,
+        stop: Shutdown,
+    ) -> Fut<'static, Result<Self, StartError>> {
+        // The future is boxed, so that other crates do not compile it again.
+        Box::pin(Self::open(io, config, stop))
+    }
+
+    async fn open(io: Io, mut config: Config, stop: Shutdown) -> Result<Self, StartError> {
         let checked =
             path_checks::check(&io, "the data directory", &config.dir, DATABASE_FILES).await;
         config.warnings.extend(checked.map_err(|text| StartError::Config { text })?);
@@ -111,7 +120,7 @@ impl Server {
             None => None,
         };
         let port = ClientPort::new(&io, address, &config.network.client_address);
-        let opened = open_store(&io, &mut config, &port, &users).await;
+        let opened = open_store(&io, &mut config, &port, &users, &stop).await;
         let (database, peer_id) = match opened {
             Ok(opened) => opened,
             Err(error) => return Err(process_usage::explain_fd_limit(&config, error)),
@@ -323,10 +332,19 @@ pub(crate) async fn run_with_ready_hook(
     stop: Shutdown,
     ready: impl FnOnce(&Arc<Shared>),
 ) -> Result<(), StartError> {
+    let mut startup = Server::start_until(io.clone(), config, stop.clone());
     let server = tokio::select! {
-        biased; // allow a stop during startup, which may wait long for other nodes
-        () = stop.cancelled() => return Ok(()),
-        server = Server::start(io, config) => server?,
+        biased; // allow a stop during startup, which may take long
+        () = stop.cancelled() => {
+            if let Some(Ok(server)) = io.timeout(STARTUP_STOP_TIMEOUT, startup).await {
+                server.stop().await;
+            }
+            return Ok(());
+        }
+        started = &mut startup => match started {
+            Err(_) if stop.is_cancelled() => return Ok(()),
+            started => started?,
+        },
     };
     ready(&server.shared);
     let excluded = async {
@@ -355,13 +373,17 @@ async fn open_store(
     config: &mut Config,
     port: &ClientPort,
     users: &Arc<Users>,
+    stop: &Shutdown,
 ) -> Result<(Store, String), StartError> {
+    let check_stop = || if stop.is_cancelled() { Err(StartError::Interrupted) } else { Ok(()) };
+    check_stop()?;
     key_rule::adopt_single_rule(io, config).await?;
-    let (store, peer_id) = match member::start(io, config, port).await? {
+    let (store, peer_id) = match member::start(io, config, port, stop).await? {
         Some((node, peer_id)) => (node.into(), peer_id),
         None => open_standalone(io, config).await?,
     };
     let settled = async {
+        check_stop()?;
         users::sync_task::sync_at_startup(users, &store).await?;
         users::login_policy::check_access(io, config, &store, users).await
     };

@@ -1,9 +1,10 @@
-//! Cancels the first startup of a server at each of its steps, as a stop signal does.
+//! Cancels the first startup of a server at each of its steps, or stops it with a signal.
 
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+use sierradb_io::Shutdown;
 use sierradb_io::sim::{DiskAction, Latency, SimConfig, run_with};
 use sierradb_server::Server;
 use sierradb_server::config::{self, Config, ConfigFile, MachineInfo, Sources};
@@ -62,5 +63,24 @@ fn a_cancelled_startup_writes_nothing_after_it_has_unlocked_the_directory() {
     for extra in ["", "cluster.allow_join = true"] {
         let polls = (1..2_000).find(|polls| cancel_after(*polls, extra));
         assert!(polls > Some(3), "{extra}: {polls:?}");
+    }
+}
+
+#[test]
+fn a_stopped_startup_leaves_nothing_unsynced() {
+    let latency = Some(Latency { base_us: 2_000, per_mib_us: 0, tail_us: 0 });
+    for extra in ["", "node.count = 3\nnode.index = 0"] {
+        for stop_ms in (0..300).step_by(3) {
+            run_with(1, SimConfig { latency, ..SimConfig::default() }, async |host| {
+                let stop = Shutdown::new();
+                let signal = async {
+                    sleep_ms(stop_ms).await;
+                    stop.cancel();
+                };
+                let served = sierradb_server::run(host.boot(), config(extra), stop.clone());
+                futures_util::future::join(served, signal).await.0.expect("a stop is no error");
+                assert_eq!(sim::oracle::syncs::check(&host), Ok(()), "{extra}: {stop_ms} ms");
+            });
+        }
     }
 }

@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use sierradb::Database;
-use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, LinkEvent, Mono, NodeId, mutant, site};
+use sierradb_io::{
+    Class, ClusterLink, Io, LinkEpoch, LinkEvent, Mono, NodeId, Shutdown, mutant, site,
+};
 use uuid::Uuid;
 
 use super::{BootstrapMode, NodeOptions};
@@ -97,14 +99,15 @@ struct DiscoveredPeers {
 
 impl JoiningNode<'_> {
     /// Waits until a node table lists this directory. Returns the table and, if this node founded the cluster, the
-    /// greetings of the other founders.
+    /// greetings of the other founders. Returns `None` once `stop` is cancelled.
     ///
     /// # Errors
     /// Fails with [`JoinError::WrongDirectory`] or [`JoinError::NothingToReplace`] if an existing cluster cannot accept this
     /// directory.
     pub(crate) async fn wait_for_membership(
         mut self,
-    ) -> Result<(NodeTable, PeerGreetings), JoinError> {
+        stop: &Shutdown,
+    ) -> Result<Option<(NodeTable, PeerGreetings)>, JoinError> {
         let (own, mut heard) = (self.link.local(), DiscoveredPeers::default());
         let mut next_greeting = self.io.clock().now();
         let (mut next_line, earliest) =
@@ -127,7 +130,7 @@ impl JoiningNode<'_> {
                     "all {} nodes have met: the cluster begins",
                     heard.founders.len() + 1
                 );
-                return Ok((initial_table(self.charter, &directories), heard.founders));
+                return Ok(Some((initial_table(self.charter, &directories), heard.founders)));
             }
             if now >= next_line {
                 next_line = now + WAIT_LOG_INTERVAL;
@@ -139,6 +142,7 @@ impl JoiningNode<'_> {
             }
             let event = tokio::select! {
                 biased;
+                () = stop.cancelled() => return Ok(None),
                 () = self.io.clock().sleep_until(next_greeting) => continue,
                 event = self.link.recv() => event,
             };
@@ -155,7 +159,7 @@ impl JoiningNode<'_> {
                                 self.handle_member_greeting(peer, &greeting).await?
                             {
                                 self.link.set_waiting(false);
-                                return Ok((table, PeerGreetings::new()));
+                                return Ok(Some((table, PeerGreetings::new())));
                             }
                             let member =
                                 reachable_client_address(&greeting, self.link.address_of(peer));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use sierradb::replica::{Members, ReplicaLog};
 use sierradb::{Database, DatabaseOptions, Feature, OpenError};
-use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId, mutant};
+use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId, Shutdown, mutant};
 use uuid::Uuid;
 
 use super::bootstrap::{JoinError, JoiningNode, initial_table, record_founders};
@@ -176,14 +176,26 @@ impl OpenNode {
     ///
     /// # Errors
     /// Fails with a [`StartError`], after releasing the directory lock.
-    pub async fn join(mut self, link: Arc<dyn ClusterLink>) -> Result<Node, StartError> {
+    pub async fn join(self, link: Arc<dyn ClusterLink>) -> Result<Node, StartError> {
+        self.join_until(link, &Shutdown::new()).await
+    }
+
+    /// Like [`join`](Self::join), but waits for other nodes only until `stop` is cancelled.
+    ///
+    /// # Errors
+    /// Fails with [`OpenError::Interrupted`] in that case, after closing the database.
+    pub async fn join_until(
+        mut self,
+        link: Arc<dyn ClusterLink>,
+        stop: &Shutdown,
+    ) -> Result<Node, StartError> {
         // Release 0.4.0 stores no table. Derive one, but do not save it yet: the settings of this startup may be wrong.
         let is_table_derived = self.record.has_cluster() && self.record.table.is_none();
         if is_table_derived {
             self.record.set_table(initial_table(&self.charter, &self.record.incarnations()));
         }
         link.set_peers(&self.peers());
-        let trusted = match self.wait_for_membership(link.as_ref()).await {
+        let trusted = match self.wait_for_membership(link.as_ref(), stop).await {
             Ok(trusted) => trusted,
             Err(error) => {
                 self.database.close().await;
@@ -297,6 +309,7 @@ impl OpenNode {
     async fn wait_for_membership(
         &mut self,
         link: &dyn ClusterLink,
+        stop: &Shutdown,
     ) -> Result<BTreeMap<NodeId, LinkEpoch>, StartError> {
         if self.record.table.is_some() {
             return Ok(BTreeMap::new());
@@ -311,7 +324,8 @@ impl OpenNode {
             has_entries: self.has_entries(),
             record: &mut self.record,
         };
-        let (table, met) = applicant.wait_for_membership().await?;
+        let (table, met) =
+            applicant.wait_for_membership(stop).await?.ok_or(OpenError::Interrupted)?;
         self.adopt_table(table).await?;
         let trusted = record_founders(&mut self.record, met);
         self.save_cluster_file().await?;

@@ -206,6 +206,9 @@ pub const OUTPUT_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum of `network.output_max_bytes`, which is enough for two replies of the default maximum size.
 pub const OUTPUT_MIN_BYTES: u64 = 32 << 20;
 
+/// How long a stop waits for a startup to finish its disk operations. A longer recovery is abandoned, as in a crash.
+pub(crate) const STARTUP_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long a stopping server waits for in-flight requests.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 

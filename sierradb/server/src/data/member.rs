@@ -25,7 +25,7 @@ use sierradb_cluster::{
     BootstrapMode, ClusterSpec, JoinError, JoinInfo, Node, NodeOptions, StoredMembership,
     with_key_rule,
 };
-use sierradb_io::{Io, NodeId, TaskName};
+use sierradb_io::{Io, NodeId, Shutdown, TaskName};
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -41,11 +41,12 @@ use crate::data::node_key::{self, IdentityError};
 /// `None` for a single-node server.
 ///
 /// At a cluster's first start, this waits for all of its nodes. If an empty data directory is to replace a member, this
-/// waits until an operator approves the replacement.
+/// waits until an operator approves the replacement. `stop` ends both waits with an error.
 pub(crate) async fn start(
     io: &Io,
     config: &mut Config,
     client_port: &ClientPort,
+    stop: &Shutdown,
 ) -> Result<Option<(Node, String)>, StartError> {
     let known = Node::stored_membership(io, &config.dir).await?;
     let has_peers = known.as_ref().is_some_and(|known| known.has_peers);
@@ -72,7 +73,7 @@ pub(crate) async fn start(
         client_port.take_or_bind().await?; // a node that cannot serve should not wait for the others first
     }
     let started = loop {
-        match start_on_port(io, config, &mut cluster, &port, client_port).await {
+        match start_on_port(io, config, &mut cluster, &port, client_port, stop).await {
             // This node was going to replace a member that has since been removed from the cluster, so retry joining as
             // a new node.
             Err(StartError::Join(JoinError::NothingToReplace { .. }))
@@ -93,14 +94,17 @@ async fn start_on_port(
     cluster: &mut ClusterConfig,
     port: &ClusterPort,
     client_port: &ClientPort,
+    stop: &Shutdown,
 ) -> Result<Option<(Node, String)>, StartError> {
     let known = Node::stored_membership(io, &config.dir).await?;
     let member = known.as_ref().filter(|known| known.is_member);
     let welcome = match member {
         None => {
-            Bootstrapper::new(io, config, cluster, port, client_port, known.as_ref())
-                .find_cluster()
-                .await?
+            let bootstrapper =
+                Bootstrapper::new(io, config, cluster, port, client_port, known.as_ref());
+            stop.run_until_cancelled(Box::pin(bootstrapper.find_cluster()))
+                .await
+                .ok_or(StartError::Interrupted)??
         }
         Some(_) => None,
     };
@@ -153,11 +157,21 @@ async fn start_on_port(
         ..NodeOptions::new(config.dir.clone(), config.database.clone(), beginning)
     };
     let opened = Node::open(io.clone(), own, options).await?;
-    mark_if_new(io, &config.dir, opened.database()).await?;
-    let is_new = is_new_database(io, &config.dir).await?;
-    let (secret, peer_id) = load_identity(io, &config.dir, opened.database().clone()).await?;
-    let links = port.member_links(cluster, own, opened.cluster_id(), secret)?;
-    let node = opened.join(io.net().wrap_link(Arc::new(links))).await?;
+    let prepared = async {
+        mark_if_new(io, &config.dir, opened.database()).await?;
+        let is_new = is_new_database(io, &config.dir).await?;
+        let (secret, peer_id) = load_identity(io, &config.dir, opened.database().clone()).await?;
+        let links = port.member_links(cluster, own, opened.cluster_id(), secret)?;
+        Ok::<_, StartError>((is_new, peer_id, links))
+    };
+    let (is_new, peer_id, links) = match prepared.await {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            opened.database().close().await;
+            return Err(error);
+        }
+    };
+    let node = opened.join_until(io.net().wrap_link(Arc::new(links)), stop).await?;
     key_rule::apply_to_node(config, &node, has_own_rule).await?;
     if is_new && node.is_founder() {
         Box::pin(features::enable_initial(io, &node)).await;
