@@ -61,6 +61,8 @@ pub(crate) struct ClientAttributes {
     /// The users that the connection was logged in as when it subscribed, started a blocking read or began a
     /// transaction. Cleared once all of those operations have ended.
     pub(crate) long_lived_users: BTreeSet<String>,
+    /// Whether this connection's own ACL change has taken permissions from one of those users.
+    pub(crate) has_revoked_itself: bool,
     /// Whether the connection has ever subscribed or waited for events in a blocking read.
     pub(crate) has_subscribed: bool,
     pub(crate) resp: u64,

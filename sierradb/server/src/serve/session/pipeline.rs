@@ -496,6 +496,10 @@ impl Session {
             }
             if std::mem::take(&mut self.is_exclusive) {
                 self.refresh_user();
+                // A subscription may belong to an earlier login, which `refresh_user` does not check.
+                self.is_closing |=
+                    self.client.with_attributes(|it| std::mem::take(&mut it.has_revoked_itself))
+                        && self.subscriptions.count() > 0;
             }
             match reply {
                 // Drop a suppressed reply's memory leases now. Leases passed to `hold_lease` are released only by a socket

@@ -108,13 +108,13 @@ impl ChangeEffects {
         let is_ignored =
             own.is_none() && mutant!(service.coordinator.io, remote_revocation_ignored);
         let losers: Vec<_> = names.into_iter().filter(|it| has_lost(it) && !is_ignored).collect();
-        for client in
-            service.clients.matching(&ClientSelector { except: own, ..ClientSelector::default() })
-        {
+        for client in service.clients.matching(&ClientSelector::default()) {
             let is_over = client.with_attributes(|it| {
                 is_gone(&it.user) || losers.iter().any(|name| it.long_lived_users.contains(*name))
             });
-            if is_over && !mutant!(service.coordinator.io, subscription_outlives_right) {
+            if own == Some(client.id) {
+                client.with_attributes(|it| it.has_revoked_itself |= is_over);
+            } else if is_over && !mutant!(service.coordinator.io, subscription_outlives_right) {
                 client.kill.cancel();
             }
         }

@@ -359,3 +359,14 @@ fn a_correct_login_does_not_wait_for_all_queued_wrong_passwords() {
     let login = server.cpu_ticks() - start - five_hashes;
     assert!(login < five_hashes * 6 + 100, "{login} and {five_hashes} ticks");
 }
+
+#[test]
+fn a_connection_that_revokes_the_user_of_its_subscription_is_closed() {
+    let server = TestServer::start();
+    let mut client = server.resp3();
+    client.ok("ACL SETUSER reader on nopass ~* +@all");
+    client.ok("AUTH reader any");
+    assert!(!matches!(client.call("ESUB orders"), Value::Error { .. }));
+    client.raw(b"AUTH default any\r\nACL DELUSER reader\r\n");
+    assert!(client.rest().ends_with(b"+OK\r\n:1\r\n"));
+}
