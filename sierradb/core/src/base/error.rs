@@ -176,8 +176,8 @@ impl AppendError {
 #[expect(missing_docs, reason = "the error messages describe the fields")]
 pub enum ReadError {
     /// Stored data is corrupt or missing. Restore a backup or run `sierradb repair`. A cluster repairs it from another
-    /// replica.
-    #[error("{cause} in bucket {bucket_id} segment {segment} at offset {offset}")]
+    /// replica. `segment` is 0 if the location is unknown.
+    #[error("{cause} in bucket {bucket_id}{}", describe_location(*.segment, *.offset))]
     Damaged { bucket_id: u16, segment: u64, offset: u64, cause: String },
     /// The disk failed a read.
     #[error("bucket {bucket_id} could not be read")]
@@ -276,4 +276,8 @@ pub enum OpenError {
     /// A startup task was stopped before it completed, for example because the database was closing.
     #[error("startup was interrupted: a recovery task ended unexpectedly")]
     Interrupted,
+}
+
+fn describe_location(segment: u64, offset: u64) -> String {
+    if segment == 0 { String::new() } else { format!(" segment {segment} at offset {offset}") }
 }
