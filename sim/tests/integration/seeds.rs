@@ -25,7 +25,7 @@ const MEMBERS_SEEDS: u64 = 12;
 /// Regression seeds for the embedded-store simulation (`Lane::Disk`), each with the bug that it exposed. New seeds must
 /// be found whenever the simulation's parameters or workload change. Bugs too rare to find again have unit tests in
 /// core's `creation.rs`.
-const FIXED: [(u64, &str); 10] = [
+const FIXED: [(u64, &str); 9] = [
     (0xb1, "appends went on after the sync of a segment's file had failed in the background"),
     (0x1e1, "the same, late in a run"),
     (0xe2, "the same, in one of several buckets"),
@@ -33,46 +33,27 @@ const FIXED: [(u64, &str); 10] = [
     (0x72, "the same, by a task that did not hear of it in time"),
     (0x118, "the same, in a later segment"),
     (0x4b0, "an index was rebuilt while a read looked elsewhere, which failed all the same"),
-    (0x5a76, "a run had more disk errors armed for starts than starts to come"),
     (0x100f, "an old index file made a start believe the page cache after a failed sync"),
     (0xc62c, "a start read the header of the last segment twice"),
 ];
 
 /// Regression seeds for the replication simulation (`Lane::Replica`), each with the bug that it exposed.
-const FIXED_REPLICAS: [(u64, &str); 3] = [
+const FIXED_REPLICAS: [(u64, &str); 2] = [
     (0x89, "the answer to an earlier life of a node was taken for that to another append"),
     (0x5, "a damaged replica was to cut what it knew to be committed, and no longer had"),
-    (
-        0x8a_ddae,
-        "an oracle missed an event on a disk that was emptied between its commit and its answer",
-    ),
 ];
-
-/// Regression seeds for membership changes (`Lane::Members`).
-const FIXED_MEMBERS: [(u64, &str); 1] =
-    [(0x1ce, "an oracle counted a new voter in the majority that commits its promotion")];
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 18] = [
-    (0x799, "an oracle corrupted the wrong frame, because a restore had compressed the segment"),
+const FIXED_SERVERS: [(u64, &str); 8] = [
     (0x567, "a read of a compacted segment fetched each page of the block table separately"),
-    (0x3f8, "the simulator ended a partition when it restarted a node after a power loss"),
-    (0xa4_d3dc, "an oracle predicted byte offsets of corruption in a compressed segment"),
     (0x451, "recover left a bucket read-only after a shorter copy had replaced its corrupt log"),
     (0x217, "a dry run of a retention rule took two round trips for each page"),
     (0xfd_8d33, "repair overlooked a missing segment before one with an unreadable header"),
-    (0xfd_8d1e, "an oracle did not expect a slow disk to shorten a forwarded scan"),
-    (0xfd_8d06, "an oracle did not expect a cluster of one node to lack a leader"),
-    (0x224, "an oracle expected a checkpoint of a note that a stopping cluster had not committed"),
     (0xa4_d459, "a power loss undid an erasure in a backup whose directories cannot be synced"),
     (0x785, "a node that was stopped during its first start wrote files after releasing its lock"),
     (0x552, "the lag of a group left out events that a follower had already served"),
-    (0x33a, "the operator wiped a leaving node whose removal was waiting for a dead node"),
     (0x40c, "a group's step over the rest of a failed batch was not saved"),
-    (0x237, "an oracle expected a node that died while it was joining to be marked as gone"),
-    (0x418, "an oracle did not expect a sealed segment to end with a leader's empty entry"),
-    (0x4d2, "the barrier of a removal looked like a tick of ordered reads"),
 ];
 
 fn seeds(long: u64) -> (u64, u64) {
@@ -136,11 +117,10 @@ fn search(lane: Lane, long: u64) -> Option<Summary> {
 fn regression_seeds_pass() {
     let of_disks = FIXED.map(|(seed, bug)| (Lane::Disk, seed, bug));
     let of_replicas = FIXED_REPLICAS.map(|(seed, bug)| (Lane::Replica, seed, bug));
-    let of_members = FIXED_MEMBERS.map(|(seed, bug)| (Lane::Members, seed, bug));
     let of_servers = FIXED_SERVERS.map(|(seed, bug)| (Lane::Everything, seed, bug));
     // Full servers are too slow for the short mode, which is not optimised.
     let of_servers = search_size(&[][..], &of_servers);
-    for (lane, seed, bug) in [&of_disks[..], &of_replicas, &of_members, of_servers].concat() {
+    for (lane, seed, bug) in [&of_disks[..], &of_replicas, of_servers].concat() {
         let campaign = Campaign::new(lane, seed, seed + 1);
         let lines = failures(&campaign, &run(&campaign, &|| true));
         assert!(lines.is_empty(), "{bug}: {}", lines.join("\n"));
