@@ -72,6 +72,17 @@ impl Client {
         self.0.send(&[split_args(line)]).await.map_err(scratch_violation)?;
         self.0.next().await.map_err(scratch_violation)
     }
+
+    /// Sends a request that must succeed.
+    pub(super) async fn request_ok(&mut self, line: &str) -> CheckResult<Value> {
+        match self.request(line).await? {
+            Value::Error { code, text } => {
+                let detail = format!("{line:.80} got {code} {text}");
+                Err(Violation::new("retention", "scratch-server", detail))
+            }
+            reply => Ok(reply),
+        }
+    }
 }
 
 impl ScratchServer {
@@ -96,13 +107,7 @@ impl ScratchServer {
 
     /// Sends a request that must succeed.
     pub(super) async fn request(&mut self, line: &str) -> CheckResult<Value> {
-        match self.client.request(line).await? {
-            Value::Error { code, text } => {
-                let detail = format!("{line:.80} got {code} {text}");
-                Err(Violation::new("retention", "scratch-server", detail))
-            }
-            reply => Ok(reply),
-        }
+        self.client.request_ok(line).await
     }
 
     /// Returns `result`, unless the server has panicked.

@@ -100,16 +100,11 @@ async fn run(host: SimHost, mut rng: Prng) -> CheckResult {
 
 impl History {
     async fn request(&mut self, line: &str) -> CheckResult<Value> {
-        let (reply, open) = (self.client.request(line).await?, self.host.open_handles());
+        let (reply, open) = (self.client.request_ok(line).await?, self.host.open_handles());
         require(open <= MAX_OPEN_FILES, "resources", "open-files", || {
             format!("{open} files are open")
         })?;
-        match reply {
-            Value::Error { code, text } => {
-                Err(scratch_violation(format!("{line:.80} got {code} {text}")))
-            }
-            reply => Ok(reply),
-        }
+        Ok(reply)
     }
 
     /// Appends about two segments, removes events of earlier rounds, and reads while the server rewrites its files.
