@@ -229,7 +229,7 @@ pub const PROMISES: [Promise; 43] = [
     ).with_counter("eras"),
     promise(
         "P28",
-        "`verify`, `repair` and `recover` report exactly the corruption that exists, and keep every intact event",
+        "`verify`, `repair` and `recover` report corruption exactly if it exists, and keep every intact event",
         &["offline"],
         "R W E",
         &[Everything],

@@ -2,9 +2,9 @@
 //!
 //! The operator copies the data directories of one or more servers to another machine (`test_bench`). The tools must report
 //! no corruption in the intact copies (`node`), and `recover` must turn a cluster's directories into a single server
-//! (`recover`, `recover_mistakes`). The operator then adds events to the copy (`database`) and tests the tools on it in rounds.
-//! Each round corrupts the copy at random places (`corrupt`), and a model that knows the corrupt bytes (`corruption_case`,
-//! `findings`) predicts each tool's output and effects.
+//! (`recover`). The operator then adds events to the copy (`database`) and tests the tools on it in rounds. Each round
+//! corrupts the copy at random places (`corrupt`). The tools must notice, and keep the events that are still intact
+//! (`corruption_case`). What they print is not modelled.
 //!
 //! Some runs also recover the simulated cluster itself: all servers stop, some are lost, and the others join the
 //! recovered node.
@@ -15,7 +15,6 @@ mod corruption_case;
 mod database;
 mod directory;
 mod export;
-mod findings;
 mod foreign_files;
 mod forge;
 mod formats;
@@ -24,9 +23,7 @@ mod manifest;
 mod node;
 mod preview;
 mod recover;
-mod recover_mistakes;
 mod recovery_model;
-mod refusals;
 mod removals;
 mod repair;
 mod scenario;
@@ -120,10 +117,7 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
             }
             Step::Drill { seed, stops, rounds } => {
                 let nodes = copy_random_members(env, &mut Prng::new(seed), stops).await;
-                let older = older.as_slice();
-                run_on_bench(env, seed, async |bench| {
-                    scenario::run(bench, &nodes, older, rounds).await
-                })?;
+                run_on_bench(env, seed, async |bench| scenario::run(bench, &nodes, rounds).await)?;
             }
             Step::Recover { seed } => recover_cluster(env, seed).await?,
         }

@@ -1,9 +1,7 @@
 //! The model of one bucket of a corrupt copy. It compares the copy with the original, so it knows which frames are intact,
 //! where startup must stop, and what a repair can save.
 
-use super::directory::{
-    Directory, PAGE, clamped_slice, read_le, segment_file, to_u64, to_usize, used_len,
-};
+use super::directory::{Directory, PAGE, clamped_slice, segment_file, to_u64, to_usize, used_len};
 use super::formats::{Checkpoint, FRAME_HEADER, Frame, Log, StateSlot, recorded_end};
 
 /// The maximum length of a frame body in which a repair can correct a single flipped bit.
@@ -33,7 +31,6 @@ pub(super) enum NextSegment {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StopPosition {
     pub(super) segment: u64,
-    pub(super) offset: u64,
     /// The index of the last frame before the corruption.
     pub(super) last_index: u64,
 }
@@ -95,10 +92,6 @@ impl<'a> CorruptionCase<'a> {
         self.flipped_bits(frame.segment, frame.offset, frame.len) == 0
     }
 
-    pub(super) fn is_body_intact(&self, frame: &Frame) -> bool {
-        self.flipped_bits(frame.segment, frame.offset + FRAME_HEADER, frame.len - FRAME_HEADER) == 0
-    }
-
     pub(super) fn has_header(&self, segment: u64) -> bool {
         segment <= self.log.last_segment() && self.flipped_bits(segment, 0, PAGE) == 0
     }
@@ -114,10 +107,6 @@ impl<'a> CorruptionCase<'a> {
             Some(next) if self.has_header(next) => NextSegment::Segment(next),
             Some(_) => NextSegment::CorruptHeader,
         }
-    }
-
-    pub(super) fn last_intact_frames<'f>(&self, frames: &'f [Frame]) -> Option<&'f [Frame]> {
-        frames.rsplit(|frame| !self.is_intact(frame)).find(|run| !run.is_empty())
     }
 
     /// Returns whether startup loads a segment's index file instead of scanning its frames.
@@ -155,7 +144,7 @@ impl<'a> CorruptionCase<'a> {
     /// [`is_provably_durable`](Self::is_provably_durable) is true.
     pub(super) fn stop_position(&self) -> Option<StopPosition> {
         if !self.has_header(1) {
-            return Some(StopPosition { segment: 1, offset: 0, last_index: 1 });
+            return Some(StopPosition { segment: 1, last_index: 1 });
         }
         for segment in 1..=self.log.last_segment() {
             let frames = self.log.segment(segment);
@@ -170,9 +159,9 @@ impl<'a> CorruptionCase<'a> {
             if self.is_zero_from(segment, offset)
                 && self.next_segment(segment) == NextSegment::CorruptHeader
             {
-                return Some(StopPosition { segment: segment + 1, offset: 0, last_index });
+                return Some(StopPosition { segment: segment + 1, last_index });
             }
-            return Some(StopPosition { segment, offset, last_index });
+            return Some(StopPosition { segment, last_index });
         }
         None
     }
@@ -281,10 +270,5 @@ impl<'a> CorruptionCase<'a> {
         self.log.frames.last().is_some_and(|last| {
             self.has_header(last.segment) && self.checkpoint(last.segment).covered == last.end()
         })
-    }
-
-    /// Reads the `len`-byte number at offset `at` of a segment header in the uncorrupted directory.
-    pub(super) fn header_field(&self, segment: u64, at: u64, len: u64) -> u64 {
-        read_le(self.original.bytes(&self.file_name(segment, "seg")), at, len)
     }
 }

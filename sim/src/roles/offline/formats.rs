@@ -1,7 +1,5 @@
 //! Parses the files of a [`Directory`] as specified in `formats.md`, without using the store's code.
 
-use uuid::Uuid;
-
 use super::directory::{
     Directory, PAGE, bucket_file, clamped_slice, read_le, segment_file, to_u64, used_len, write_at,
 };
@@ -153,7 +151,6 @@ pub(super) struct StateSlot {
     pub(super) is_suspended: bool,
     pub(super) durable_index: u64,
     pub(super) replica: u64,
-    pub(super) incarnation: Uuid,
     pub(super) members_index: u64,
     pub(super) voters: Vec<u64>,
     /// The previous voters, if the latest membership change may still be uncommitted.
@@ -171,7 +168,6 @@ impl StateSlot {
             is_suspended: read_le(slot, 14, 2) & 3 != 0,
             durable_index: read_le(slot, 40, 8),
             replica: read_le(slot, 48, 8),
-            incarnation: Uuid::from_slice(clamped_slice(slot, 56, 16)).ok()?,
             members_index: read_le(slot, 72, 8),
             voters: (0..voters).map(id).collect(),
             earlier_voters: (voters..voters + earlier).map(id).collect(),
@@ -210,9 +206,6 @@ pub(super) struct Checkpoint {
     pub(super) synced_index: u64,
     /// The segment offset up to which the checkpoint's index deltas cover the frames, or 0 if it has no deltas.
     pub(super) covered: u64,
-    /// For each sync marker and index delta in the checkpoint, the end offset and header checksum of the frame that it
-    /// refers to.
-    pub(super) links: Vec<(u64, u64)>,
 }
 
 impl Checkpoint {
@@ -227,7 +220,6 @@ impl Checkpoint {
         let markers = clamped_slice(bytes, PAGE, PAGE).chunks(32);
         for marker in markers.filter(|it| ends_in_checksum(it, 32)) {
             found.synced_index = found.synced_index.max(read_le(marker, 0, 8));
-            found.links.push((read_le(marker, 8, 8), read_le(marker, 16, 4)));
         }
         let mut offset = 2 * PAGE;
         loop {
@@ -239,7 +231,6 @@ impl Checkpoint {
                 return found;
             }
             found.covered = 8 * read_le(delta, 16, 4);
-            found.links.push((found.covered, read_le(delta, 20, 4)));
             offset += len;
         }
     }

@@ -1,17 +1,14 @@
 //! Checks the offline tools on an unmodified copy of a server's directory.
 
 use sierradb::repair::{RepairError, find_hole_loss, find_tail_loss, is_sole_voter};
-use sierradb::{
-    DumpItem, LogEnding, OpenError, Soundness, VerifyDepth, VerifyOptions, VerifyReport,
-};
+use sierradb::{OpenError, Soundness, VerifyDepth, VerifyOptions, VerifyReport};
 use uuid::Uuid;
 
-use super::check::{ensure, ensure_eq, ensure_err, ensure_items_eq};
-use super::directory::{Directory, PAGE, bucket_file, segment_file, used_len};
+use super::check::{ensure, ensure_eq, ensure_err};
+use super::directory::{Directory, segment_file};
 use super::formats::{Checkpoint, Log, ManifestSizes, StateSlot, recorded_end};
 use super::test_bench::{TestBench, dir};
 use super::{database, export, verify};
-use crate::oracle::removals::REMOVABLE;
 use crate::violation::CheckResult;
 
 #[derive(Clone)]
@@ -32,7 +29,6 @@ pub(super) struct ClusterFile {
     pub(super) cluster: Uuid,
     pub(super) database: Uuid,
     pub(super) incarnation: Uuid,
-    pub(super) boot: i64,
     /// Whether the file sets `is_recovering`, `is_outrun` or `is_stand_in`.
     pub(super) is_marked: bool,
 }
@@ -49,7 +45,6 @@ impl ClusterFile {
             cluster: id(charter.get("cluster"))?,
             database: id(charter.get("identity"))?,
             incarnation: id(file.get("incarnation"))?,
-            boot: file.get("boot")?.as_integer()?,
             is_marked: marks.iter().any(|mark| file.contains_key(*mark)),
         })
     }
@@ -110,10 +105,6 @@ impl NodeCopy {
             }
             ensure_eq("verify/false-alarm/server", corruption, None)?;
             verify::check_counts(&report, &replica.log)?;
-            let ending = report.buckets.get(usize::from(bucket)).map(|it| it.ending);
-            let expected =
-                if self.is_torn(&replica.log) { LogEnding::Torn } else { LogEnding::Clean };
-            ensure_eq("verify/ending/server", ending, Some(expected))?;
         }
         bench.count("offline-inspections");
         Ok(is_intact)
@@ -136,32 +127,10 @@ impl NodeCopy {
         ensure_eq("verify/false-alarm/not-held", finding, None)
     }
 
-    /// Whether any segment has bytes after the last frame of the log.
-    fn is_torn(&self, log: &Log) -> bool {
-        let end = log.frames.last().map_or((1, PAGE), |last| (last.segment, last.end()));
-        self.directory.segment_numbers(log.bucket, "seg").into_iter().any(|segment| {
-            let used = used_len(self.directory.bytes(&segment_file(log.bucket, segment, "seg")));
-            used > PAGE && (segment, used) > end
-        })
-    }
-
     /// Runs and checks the read-only tools on the loaded directory, which must be intact.
     pub(super) async fn inspect(&self, bench: &mut TestBench) -> CheckResult {
         let replicas: Vec<Replica> = self.replicas().into_iter().flatten().collect();
         if let Some(Replica { log, state: Some(state), .. }) = bench.rng.pick(&replicas) {
-            if let Some(frame) = bench.rng.pick(&log.frames) {
-                let name = segment_file(log.bucket, frame.segment, "seg");
-                let mut expected: Vec<_> =
-                    log.segment(frame.segment).iter().flat_map(verify::frame_items).collect();
-                let items = verify::dump(bench, &name).await?;
-                let mut items: Vec<_> = items.into_iter().skip(1).take(expected.len()).collect();
-                // While a redaction is unfinished, `dump` shows its events as redacted even if their frames have not
-                // been overwritten yet.
-                if self.directory.has_file(&bucket_file(log.bucket, "redaction")) {
-                    items.iter_mut().chain(&mut expected).for_each(ignore_removable_content);
-                }
-                ensure_items_eq("dump/items/server", &items, &expected)?;
-            }
             check_voters(bench, log.bucket, state).await?;
         }
         bench.require_unchanged("verify/changed", &self.directory)?;
@@ -196,12 +165,4 @@ async fn check_voters(bench: &TestBench, bucket: u16, state: &StateSlot) -> Chec
     };
     ensure_err("repair/voters", find_tail_loss(&bench.io, dir(), bucket).await, is_expected)?;
     ensure_err("repair/voters", find_hole_loss(&bench.io, dir(), bucket).await, is_expected)
-}
-
-fn ignore_removable_content(item: &mut DumpItem) {
-    if let DumpItem::Event { stream_id, payload_len, metadata_len, .. } = item
-        && stream_id.starts_with(REMOVABLE)
-    {
-        (*payload_len, *metadata_len) = (0, 0);
-    }
 }

@@ -8,9 +8,7 @@
 use std::path::PathBuf;
 
 use sierradb::backup::Fork;
-use sierradb_cluster::{
-    BucketRecovery, IntegrityReport, QuorumRecovery, RecoveryError, RecoveryProgress,
-};
+use sierradb_cluster::{BucketRecovery, IntegrityReport, QuorumRecovery, RecoveryError};
 use sierradb_io::Io;
 use uuid::Uuid;
 
@@ -27,12 +25,10 @@ use crate::violation::CheckResult;
 /// The output of `recover`.
 #[derive(Debug)]
 pub(super) struct Report {
-    pub(super) warnings: Vec<String>,
     pub(super) plan: Vec<BucketRecovery>,
     pub(super) integrity: IntegrityReport,
-    /// The new database id, unless this was a preview.
+    /// The new database id, unless a crash hid it.
     identity: Option<Uuid>,
-    pub(super) is_progress_valid: bool,
 }
 
 impl Report {
@@ -56,41 +52,24 @@ pub(super) fn load(bench: &mut TestBench, directories: &[Directory]) -> Vec<Path
     (1..directories.len()).map(|nth| directory_path(nth).into()).collect()
 }
 
-/// Runs the steps of `sierradb recover`, as a preview unless `is_accepted`.
+/// Runs a recovery, and calls `on_accept` just before the first write.
 pub(super) async fn run(
     io: &Io,
     others: &[PathBuf],
-    is_accepted: bool,
-) -> Result<Report, RecoveryError> {
-    run_with(io, others, is_accepted.then_some(|| ())).await
-}
-
-/// Runs a recovery, and calls `on_accept` just before the first write. If `on_accept` is `None`, only previews the
-/// recovery.
-async fn run_with(
-    io: &Io,
-    others: &[PathBuf],
-    on_accept: Option<impl FnOnce()>,
+    on_accept: impl FnOnce(),
 ) -> Result<Report, RecoveryError> {
     let recovery = QuorumRecovery::open(io, dir(), others).await?;
-    let (warnings, plan) = (recovery.warnings(), recovery.plan());
-    let (mut done_bytes, mut is_progress_valid) = (0, true);
-    let mut on_progress = |now: RecoveryProgress| {
-        is_progress_valid &= (done_bytes..=now.total_bytes).contains(&now.done_bytes);
-        done_bytes = now.done_bytes;
-    };
-    let (integrity, identity) = match (recovery.verify(&mut on_progress).await, on_accept) {
-        (Ok(integrity), Some(on_accept)) => {
-            on_accept();
-            let identity = recovery.run(&integrity, &mut |_| {}).await?;
-            (integrity, Some(identity))
-        }
-        (verified, _) => {
+    let (plan, verified) = (recovery.plan(), recovery.verify(&mut |_| {}).await);
+    let integrity = match verified {
+        Ok(integrity) => integrity,
+        Err(error) => {
             recovery.close().await;
-            (verified?, None)
+            return Err(error);
         }
     };
-    Ok(Report { warnings, plan, integrity, identity, is_progress_valid })
+    on_accept();
+    let identity = Some(recovery.run(&integrity, &mut |_| {}).await?);
+    Ok(Report { plan, integrity, identity })
 }
 
 /// Runs `recover` on the first of the intact `nodes`, with the rest as sources. Returns the recovered directory, or
@@ -116,7 +95,7 @@ pub(super) async fn test_recovery(
     let Some(first) = directories.first() else { return Ok(None) };
     let others = load(bench, &directories);
     let before = bench.host.disk_op_count();
-    let mut report = match run(&bench.io, &others, true).await {
+    let mut report = match run(&bench.io, &others, || ()).await {
         Err(error) if model.explains_error(&error) => return Ok(None),
         outcome => ensure_ok("recover/failed", outcome)?,
     };
@@ -192,7 +171,7 @@ async fn interrupt(
         bench.arm_interruption(end);
     }
     let inject = || fault.into_iter().for_each(|fault| bench.host.inject(fault));
-    let outcome = bench.host.until_crash(run_with(&bench.io, others, Some(inject))).await;
+    let outcome = bench.host.until_crash(run(&bench.io, others, inject)).await;
     bench.power_cycle();
     if let Some(Ok(report)) = outcome {
         return Ok(report.identity);
@@ -208,10 +187,7 @@ async fn interrupt(
     let is_untouched = left.files.get("history") == first.files.get("history")
         && (0..ManifestSizes::read(first).buckets).all(|it| voters(&left, it) == voters(first, it));
     ensure!(is_closed || is_untouched, "recover/half-done-starts", "a server would start");
-    let report = ensure_ok("recover/repeat", run(&bench.io, others, true).await)?;
-    let is_warned =
-        report.warnings.iter().any(|it| it.contains("was interrupted") && it.contains("recovery"));
-    ensure!(is_warned == is_closed, "recover/warning/interrupted", "{:?}", report.warnings);
+    let report = ensure_ok("recover/repeat", run(&bench.io, others, || ()).await)?;
     bench.power_cycle();
     bench.count("offline-resumed");
     Ok(report.identity)

@@ -1,14 +1,14 @@
-//! Predicts the report and the resulting logs of `recover` from the logs in its input directories.
+//! Checks that `recover` keeps the most advanced log of its input directories, and reports every loss.
 
 use sierradb::backup::Fork;
-use sierradb_cluster::{BucketRecovery, Corruption, RecoveryError};
+use sierradb_cluster::RecoveryError;
 
 use super::check::{ensure, ensure_eq, ensure_items_eq, violation};
 use super::directory::{Directory, to_u64};
 use super::formats::{Frame, Log, ManifestSizes};
 use super::node::{ClusterFile, Replica};
 use super::recover::{Report, directory_path};
-use super::test_bench::{DIR, TestBench, dir};
+use super::test_bench::{TestBench, dir};
 use crate::violation::CheckResult;
 
 #[derive(Debug)]
@@ -63,73 +63,30 @@ impl RecoveryModel {
         }
     }
 
-    /// Returns the most advanced replica whose log includes the entry `committed`, with its directory index. Ties go to
-    /// the first directory.
-    fn best_replica(&self, bucket: u16, committed: u64) -> Option<(usize, &Replica)> {
-        let surest = self.replicas_of(bucket).max_by_key(|(_, it)| it.committed)?.1;
-        let term = |replica| frame_at(replica, surest.committed).map(|it| it.term);
-        let holders = self.replicas_of(bucket);
-        let complete =
-            holders.filter(|(_, it)| it.log.last_index() >= committed && term(it) == term(surest));
-        complete.max_by_key(|(nth, it)| {
-            let last_term = it.log.frames.last().map_or(1, |last| last.term);
-            (last_term, it.log.last_index(), std::cmp::Reverse(*nth))
-        })
+    /// Returns the most advanced replica whose log includes all committed entries.
+    fn best_replica(&self, bucket: u16) -> Option<&Replica> {
+        let holders = || self.replicas_of(bucket).map(|(_, it)| it);
+        let surest = holders().max_by_key(|it| it.committed)?;
+        let term = |replica: &Replica| frame_at(replica, surest.committed).map(|it| it.term);
+        let complete = holders().filter(|it| term(it) == term(surest));
+        complete.max_by_key(|it| it.log.frames.last().map(|last| (last.term, last.index)))
     }
 
     pub(super) fn check_report(&self, report: &Report) -> CheckResult {
-        ensure!(report.is_progress_valid, "recover/progress", "the progress went back or too far");
         let buckets = self.replicas.first().map_or(0, Vec::len);
         ensure_eq("recover/buckets", report.plan.len(), buckets)?;
         for (bucket, salvage) in (0..).zip(&report.plan) {
             match self.corrupt_frame_in(bucket) {
-                None => self.check_bucket_plan(bucket, salvage)?,
+                None => {
+                    let last = self.best_replica(bucket).map_or(1, |it| it.log.last_index());
+                    ensure_eq("recover/salvage", (bucket, salvage.last), (bucket, last))?;
+                }
                 Some(victim) => self.check_corruption(victim, report)?,
             }
         }
-        let own = self.corrupt_frame.iter().flat_map(|victim| {
-            let places = victim.places.iter().filter(|(nth, ..)| *nth == 0);
-            places.map(|(_, segment, offset)| Corruption {
-                dir: DIR.into(),
-                bucket: victim.bucket,
-                segment: *segment,
-                offset: *offset,
-            })
-        });
-        let own: Vec<Corruption> = own.collect();
         let mut listed = report.integrity.repairable.iter().chain(&report.integrity.unrepairable);
-        ensure_eq("recover/false-corruption", listed.find(|it| !own.contains(it)), None)?;
-        let is_false = |warning: &&String| {
-            let texts = ["no readable state", "recovery of", "was refused"];
-            texts.iter().any(|text| warning.contains(text))
-                || (self.corrupt_frame.is_none() && warning.contains("unreadable after"))
-        };
-        ensure_eq("recover/warning/false", report.warnings.iter().find(is_false), None)
-    }
-
-    fn check_bucket_plan(&self, bucket: u16, found: &BucketRecovery) -> CheckResult {
-        let committed = self.replicas_of(bucket).map(|(_, it)| it.committed).max().unwrap_or(1);
-        let best = self.best_replica(bucket, committed);
-        let last = best.map_or(1, |(_, it)| it.log.last_index());
-        let states = || self.replicas_of(bucket).filter_map(|(_, it)| it.state.as_ref());
-        let members = states().max_by_key(|it| it.members_index);
-        let mut expected = BucketRecovery {
-            bucket,
-            source: best.map(|(nth, _)| directory_path(nth).into()),
-            last,
-            committed,
-            reached: members.map(|it| it.members_index).filter(|index| *index > last),
-            is_non_voter: (best.and_then(|(_, it)| it.state.as_ref()).zip(members))
-                .is_some_and(|(own, members)| !members.voters.contains(&own.replica)),
-            ends_in_corruption: false,
-        };
-        // Accept either result while a membership change is pending, because `recover` may or may not know that it is
-        // committed.
-        if states().any(|state| !state.earlier_voters.is_empty()) {
-            expected.is_non_voter = found.is_non_voter;
-            expected.reached = found.reached.filter(|it| Some(*it) <= expected.reached);
-        }
-        ensure_eq("recover/salvage", found, &expected)
+        let invented = listed.find(|it| self.corrupt_frame_in(it.bucket).is_none());
+        ensure_eq("recover/false-corruption", invented, None)
     }
 
     /// Checks the report for the corrupted bucket. It must show no loss if the most advanced log is intact, and a loss

@@ -205,7 +205,7 @@ pub(super) async fn repair_from_older(
     copy.edit(name, |file| flip_bit(file, *at, 7));
     let others = recover::load(bench, &[copy, older.clone()]);
     // Tolerate a failure: the older copy may be corrupt, or have entries that were since replaced.
-    if !recover::run(&bench.io, &others, true).await.is_ok_and(|it| it.is_complete(*bucket)) {
+    if !recover::run(&bench.io, &others, || ()).await.is_ok_and(|it| it.is_complete(*bucket)) {
         return Ok(());
     }
     let database = ensure_ok("read-back/open", database::open(bench, sizes).await)?;

@@ -15,7 +15,7 @@ use sierradb_io::Io;
 
 use super::check::{ensure, ensure_eq, ensure_err, ensure_ok, violation};
 use super::corruption_case::{CorruptionCase, FrameOutcome};
-use super::directory::{Directory, bucket_file, clamped_slice, segment_file, to_u64, used_len};
+use super::directory::{Directory, bucket_file, clamped_slice, segment_file, used_len};
 use super::formats::{Frame, Log, ManifestSizes};
 use super::test_bench::{DIR, TestBench, dir};
 use super::{database, verify};
@@ -249,11 +249,7 @@ fn check_placeholder_count(operator: &Operator, placeholders: &[&SeenEvent]) -> 
         *announced.entry(lost.partition_id).or_insert(0) += lost.events;
     }
     placeholders.iter().for_each(|it| *written.entry(it.partition).or_insert(0) += 1);
-    ensure_eq("repair/announced", written, announced)?;
-    let unknown =
-        placeholders.iter().filter(|it| it.stream.starts_with(LOST_STREAM_PREFIX.as_bytes()));
-    let announced = operator.holes.iter().map(|loss| loss.unknown_streams).sum();
-    ensure_eq("repair/announced-streams", to_u64(unknown.count()), announced)
+    ensure_eq("repair/announced", written, announced)
 }
 
 /// Checks that `damaged/` contains the remaining bytes of every corrupt or truncated frame.

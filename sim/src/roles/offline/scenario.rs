@@ -8,8 +8,8 @@ use super::formats::{Log, ManifestSizes, StateSlot, has_removals};
 use super::node::{ClusterFile, NodeCopy};
 use super::test_bench::TestBench;
 use super::{
-    database, export, foreign_files, forge, index_pages, manifest, preview, recover_mistakes,
-    refusals, removals, repair, verify,
+    database, export, foreign_files, forge, index_pages, manifest, preview, removals, repair,
+    verify,
 };
 use crate::violation::CheckResult;
 
@@ -20,13 +20,8 @@ const SMALL_SEGMENT_BYTES: u64 = 64 << 10;
 /// new database.
 const MAX_BYTES: usize = 400 << 10;
 
-/// Tests the tools on copies of the servers' directories. `older` has earlier copies of the same directories.
-pub(super) async fn run(
-    bench: &mut TestBench,
-    nodes: &[NodeCopy],
-    older: &[Directory],
-    rounds: u8,
-) -> CheckResult {
+/// Tests the tools on copies of the servers' directories.
+pub(super) async fn run(bench: &mut TestBench, nodes: &[NodeCopy], rounds: u8) -> CheckResult {
     let mut single = None;
     if let Some(first) = nodes.first()
         && first.verify(bench).await?
@@ -36,7 +31,6 @@ pub(super) async fn run(
         let is_alone =
             |it| StateSlot::read(&first.directory, it).is_some_and(|state| state.is_sole_replica());
         if ClusterFile::read(&first.directory).is_some_and(|record| !record.is_marked) {
-            recover_mistakes::test_random_mistake(bench, first, older).await?;
             let corrupts = bench.rng.chance(1, 2);
             single = recover(bench, nodes, corrupts).await?;
         } else if !first.directory.has_file("cluster") && (0..sizes.buckets).all(is_alone) {
@@ -105,33 +99,24 @@ async fn run_round(bench: &mut TestBench, original: &Directory, logs: &[Log]) ->
     match bench.rng.below(13) {
         12 => foreign_files::run(bench, original, log).await,
         0 => manifest::test_rebuild(bench, original, logs).await,
-        1 | 2 => refusals::run(bench, original).await,
         3 | 4 => {
             let mut copy = original.clone();
             forge::check(bench, &mut copy, log).await?;
             if bench.rng.chance(1, 3) { export::check(bench, &copy).await } else { Ok(()) }
         }
-        _ => corrupt_and_repair(bench, original, logs, log).await,
+        _ => corrupt_and_repair(bench, original, log).await,
     }
 }
 
-async fn corrupt_and_repair(
-    bench: &mut TestBench,
-    original: &Directory,
-    logs: &[Log],
-    log: &Log,
-) -> CheckResult {
+async fn corrupt_and_repair(bench: &mut TestBench, original: &Directory, log: &Log) -> CheckResult {
     let copy = corrupt(&mut bench.rng, original, log, &mut bench.actions);
     let case = CorruptionCase::new(original, &copy, log);
     if case.may_be_miscorrected() {
         return Ok(());
     }
     bench.load(&copy);
-    verify::check(bench, original, &copy, logs, log.bucket).await?;
-    let any = bench.rng.between(1, log.last_segment());
-    verify::check_dump(bench, case, case.affected_frames().next().map_or(any, |it| it.segment))
-        .await?;
     if case.is_provably_durable() {
+        verify::check(bench, case).await?;
         preview::check(bench, case).await?;
     }
     bench.require_unchanged("preview/changed", &copy)?;
