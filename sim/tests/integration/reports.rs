@@ -1,6 +1,6 @@
 //! Script-driven tests of the statistics and command descriptions that a server reports.
 //!
-//! `sim/src/roles/monitor/sandbox/script.rs` describes the format of the scripts.
+//! `sim/src/roles/monitor/script.rs` describes the format of the scripts.
 
 use std::path::Path;
 
@@ -55,6 +55,16 @@ fn subscription_lag_metrics_count_unsent_and_unacknowledged_events() {
 #[test]
 fn a_single_server_reports_its_settings_and_resources() {
     check(&script("server"));
+}
+
+#[test]
+fn health_checks_report_a_disk_fault_for_as_long_as_it_lasts() {
+    let settings = [
+        ("bucket.count", "1"),
+        ("replication.buffer_size", "1"),
+        ("replication.buffer_timeout_ms", "4000"),
+    ];
+    assert_eq!(sim::roles::run_script(&settings, &script("health")), Ok(()));
 }
 
 #[test]

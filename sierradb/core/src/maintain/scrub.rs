@@ -148,9 +148,7 @@ impl Scrub {
         if stop.run_until_cancelled(first_pause).await.is_none() {
             return;
         }
-        if !mutant!(self.io, scrub_forgets_position) {
-            self.load_position().await;
-        }
+        self.load_position().await;
         loop {
             let begun = self.io.clock().now();
             if stop.run_until_cancelled(self.scrub_next()).await.is_none() {

@@ -27,10 +27,6 @@ pub(super) fn ensure_eq<T: PartialEq + Debug>(
     ensure(found == expected, code, || format!("{what} is {found:?}; expected {expected:?}"))
 }
 
-pub(super) fn ensure_json_eq(code: &str, what: &str, found: &Json, expected: &Json) -> CheckResult {
-    ensure(found == expected, code, || format!("{what} is {found}; expected {expected}"))
-}
-
 /// Converts a RESP reply to JSON. An error becomes `{"error": "<CODE> <text>"}`.
 pub(super) fn to_json(value: &Value) -> Json {
     match value {
@@ -74,12 +70,6 @@ pub(super) fn text(value: &Json) -> &str {
 /// Returns the items of a JSON array, or an empty slice for any other value.
 pub(super) fn items(value: &Json) -> &[Json] {
     value.as_array().map_or(&[], Vec::as_slice)
-}
-
-pub(super) fn extend(object: &mut Json, more: Json) {
-    if let (Some(object), Json::Object(more)) = (object.as_object_mut(), more) {
-        object.extend(more);
-    }
 }
 
 /// Checks that every field of `expected` has the same value in `found`.

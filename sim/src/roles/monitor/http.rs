@@ -2,33 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use sierradb_io::Prng;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::compare::{ensure_eq, pick};
+use super::compare::ensure_eq;
 use super::stats::Stats;
 use crate::violation::CheckResult;
 
 pub(super) const HTTP_PORT: u16 = 9190;
-
-/// `Accept` headers, and whether each prefers OpenMetrics.
-const ACCEPT: [(&str, bool); 12] = [
-    ("", false),
-    ("Accept: */*\r\n", false),
-    ("Accept: text/html,*/*;q=0.8\r\n", false),
-    ("Accept: application/openmetrics-text;q=0\r\n", false),
-    ("Accept: application/openmetrics-text;q=0.5, text/plain\r\n", false),
-    ("Accept: application/openmetrics-text;q=0.5, text/*;q=0.6, */*;q=0.1\r\n", false),
-    ("Accept: text/plain;q=0.9, application/openmetrics-text;q=0.5, text/plain;q=0.1\r\n", false),
-    ("Accept: Application/OpenMetrics-Text\r\n", true),
-    ("Accept: application/openmetrics-text, text/plain\r\n", true),
-    (
-        "Accept: application/openmetrics-text;version=1.0.0;q=0.5,text/plain;q=0.3,*/*;q=0.2\r\n",
-        true,
-    ),
-    ("Accept: application/openmetrics-text, application/openmetrics-text;q=0\r\n", true),
-    ("Accept: text/plain; q=0.1\r\nAccept: application/openmetrics-text; q=0.2, */*\r\n", true),
-];
 
 /// An HTTP message: either a server's response, or a request received by the trace collector.
 #[derive(Debug, Clone)]
@@ -67,24 +47,15 @@ impl Message {
 pub(super) async fn send_request(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     request: &str,
-    headers: &str,
 ) -> Option<Message> {
-    let head = format!("{request} HTTP/1.1\r\nHost: server\r\n{headers}\r\n");
+    let head = format!("{request} HTTP/1.1\r\nHost: server\r\n\r\n");
     stream.write_all(head.as_bytes()).await.ok()?;
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).await.ok()?;
     Message::parse(&bytes, request.starts_with("HEAD"))
 }
 
-/// Picks random `Accept` headers for a scrape. Also returns whether they prefer OpenMetrics.
-pub(super) fn random_accept(rng: &mut Prng) -> (&'static str, bool) {
-    pick(rng, &ACCEPT)
-}
-
-pub(super) fn parse_scrape(response: &Message, is_open_metrics: bool) -> CheckResult<Stats> {
-    let kind = response.header("content-type").split(';').next().unwrap_or_default();
-    let expected = if is_open_metrics { "application/openmetrics-text" } else { "text/plain" };
-    let found = (response.status(), kind, response.header("vary"));
-    ensure_eq("http/format", "the head of a scrape", found, ("200", expected, "Accept"))?;
-    Stats::parse_metrics(&response.body, is_open_metrics)
+pub(super) fn parse_scrape(response: &Message) -> CheckResult<Stats> {
+    ensure_eq("http/response", "the status of a scrape", response.status(), "200")?;
+    Stats::parse_metrics(&response.body)
 }

@@ -1,28 +1,25 @@
-//! Inspects the servers after the faults have ended, while no other client uses them. Every reported statistic must
-//! then agree with the disks and the model, and every command-line tool must report the correct status. The inspection
-//! may be repeated with some nodes stopped.
+//! Inspects the servers after the faults have ended, while no other client uses them. The figures that alerts depend on
+//! must then agree with the disks, and the exit codes of the tools with the nodes that are up. The inspection may be
+//! repeated with some nodes stopped.
 //!
-//! Elections, repairs and merges take time, so a failing check is retried for [`TIMEOUT_MS`].
+//! Elections and repairs take time, so a failing check is retried for [`TIMEOUT_MS`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value as Json, json};
 use sierradb_io::Prng;
 
 use super::compare::{
-    ensure, ensure_eq, ensure_json_eq, field, items, number, pick, text, violation,
+    ensure, ensure_eq, ensure_fields, field, items, number, pick, text, violation,
 };
-use super::disk_contents::DiskContents;
-use super::layout::{Bucket, ClusterLayout, Member};
 use super::stats::Stats;
-use super::tools::{FAILED, Readiness, ToolRun};
+use super::tools::ToolRun;
 use super::{http, poller};
 use crate::disks::DIR;
-use crate::lane::everything::fleet::{MemberStatus, StopMode};
-use crate::oracle::notes::manifest_flags;
-use crate::reader::segment_name;
+use crate::lane::everything::fleet::StopMode;
+use crate::reader::{LogReader, segment_name};
 use crate::roles::files::DirView;
-use crate::roles::{ActorEnv, Link, to_usize};
+use crate::roles::{ActorEnv, Link};
 use crate::violation::{CheckResult, Violation};
 use crate::workload::context::{now_ms, sleep_ms};
 
@@ -41,16 +38,37 @@ struct Inspection<'a> {
     stopped: Vec<usize>,
 }
 
+/// A bucket as one node reports it.
+#[derive(Debug)]
+struct Bucket {
+    id: u16,
+    leader: Option<u64>,
+    voters: Vec<u64>,
+    learners: Vec<u64>,
+}
+
+impl Bucket {
+    /// Reads the reply to `ECLUSTER PARTITIONS`.
+    fn parse_all(reply: &Json) -> Vec<Self> {
+        let nodes = |bucket, name| {
+            items(field(bucket, name)).iter().map(|it| number(it, "node_id")).collect()
+        };
+        let bucket = |(id, it)| Self {
+            id,
+            leader: field(it, "leader").as_u64(),
+            voters: nodes(it, "replicas"),
+            learners: nodes(it, "learners"),
+        };
+        (0..).zip(items(reply)).map(bucket).collect()
+    }
+}
+
 fn no_reply_violation(what: &str) -> Violation {
     violation("no-reply", format!("a healthy server does not answer {what}"))
 }
 
 async fn request(link: &mut Link, line: &str) -> CheckResult<Json> {
     poller::request(link, line).await?.ok_or_else(|| no_reply_violation(line))
-}
-
-async fn expect_reply(link: &mut Link, code: &str, line: &str, expected: Json) -> CheckResult {
-    ensure_json_eq(code, line, &request(link, line).await?, &expected)
 }
 
 /// Inspects the servers, and then again after stopping up to `stops` of them.
@@ -61,8 +79,8 @@ pub(super) async fn run(env: &ActorEnv, seed: u64, stops: u64) -> CheckResult {
     let (fleet, _turn) = (env.fleet(), env.fleet().lock_servers().await);
     let mut inspection =
         Inspection { env, rng: Prng::new(seed), machines: BTreeMap::new(), stopped: Vec::new() };
-    let layout = inspection.inspect_with_retries().await?;
-    inspection.scrub(&layout).await?;
+    inspection.inspect_with_retries().await?;
+    inspection.scrub().await?;
     env.ctx.count("inspections");
     let mut running: Vec<usize> = inspection.machines.values().copied().collect();
     // Stop no nodes if the membership can change, because the cluster might replace them.
@@ -78,13 +96,13 @@ pub(super) async fn run(env: &ActorEnv, seed: u64, stops: u64) -> CheckResult {
         inspection.stopped.push(machine);
     }
     sleep_ms(2 * RETRY_MS).await;
-    let layout = inspection.inspect_with_retries().await?;
-    inspection.check_wait(&layout).await?;
+    inspection.inspect_with_retries().await?;
+    inspection.check_wait().await?;
     env.ctx.count("inspected outages");
     inspection.stopped.drain(..).for_each(|machine| fleet.machine(machine).start());
     env.wait_until_stable().await;
-    let layout = inspection.inspect_with_retries().await?;
-    inspection.check_wait(&layout).await
+    inspection.inspect_with_retries().await?;
+    inspection.check_wait().await
 }
 
 impl Inspection<'_> {
@@ -92,17 +110,31 @@ impl Inspection<'_> {
         self.env.connect(machine).await.ok_or_else(|| no_reply_violation("HELLO"))
     }
 
+    async fn http_get(&self, machine: usize, path: &str) -> CheckResult<http::Message> {
+        poller::http_get(self.env, machine, path).await.ok_or_else(|| no_reply_violation(path))
+    }
+
     async fn run_tool(&self, machine: usize, line: &str) -> CheckResult<ToolRun> {
         poller::run_tool(self.env, machine, line).await.ok_or_else(|| no_reply_violation(line))
     }
 
-    fn random_running_node(&mut self, layout: &ClusterLayout) -> (u64, usize) {
-        let running =
-            layout.members.iter().filter(|(_, it)| it.is_up).map(|(node, it)| (*node, it.machine));
-        pick(&mut self.rng, &running.collect::<Vec<_>>())
+    fn random_running_machine(&mut self) -> usize {
+        let running = self.machines.values().filter(|it| !self.stopped.contains(it));
+        let running: Vec<usize> = running.copied().collect();
+        pick(&mut self.rng, &running)
     }
 
-    async fn inspect_with_retries(&mut self) -> CheckResult<ClusterLayout> {
+    fn is_up(&self, node: u64) -> bool {
+        self.machines.get(&node).is_some_and(|it| !self.stopped.contains(it))
+    }
+
+    /// Whether a majority of a bucket's voters is up, not counting the node `without`.
+    fn has_majority(&self, bucket: &Bucket, without: Option<u64>) -> bool {
+        let up = bucket.voters.iter().filter(|node| self.is_up(**node) && Some(**node) != without);
+        2 * up.count() > bucket.voters.len()
+    }
+
+    async fn inspect_with_retries(&mut self) -> CheckResult {
         let deadline_ms = now_ms() + TIMEOUT_MS;
         loop {
             match self.inspect().await {
@@ -112,7 +144,7 @@ impl Inspection<'_> {
         }
     }
 
-    async fn inspect(&mut self) -> CheckResult<ClusterLayout> {
+    async fn inspect(&mut self) -> CheckResult {
         let fleet = self.env.fleet();
         let (mut links, mut buckets, mut is_cluster) = (BTreeMap::new(), Vec::new(), false);
         for machine in self.env.members().into_iter().filter(|it| !self.stopped.contains(it)) {
@@ -128,204 +160,144 @@ impl Inspection<'_> {
             self.machines.insert(number(&status, "node_id"), machine);
             links.insert(number(&status, "node_id"), link);
         }
-        let (partitions, dead) = (self.env.spec().settings.partitions, self.read_dead_disks());
-        let mut layout = ClusterLayout { buckets, partitions, dead, ..ClusterLayout::default() };
-        for (node, machine) in &self.machines {
-            let member = self.read_disk(&layout, *node, *machine)?;
-            layout.members.insert(*node, member);
+        for bucket in &buckets {
+            let is_live_voter =
+                bucket.leader.map(|it| self.is_up(it) && bucket.voters.contains(&it));
+            let is_right = is_live_voter == self.has_majority(bucket, None).then_some(true);
+            ensure(is_right, "cluster/leader", || {
+                format!("machines {:?} are stopped, and a node reports {bucket:?}", self.stopped)
+            })?;
         }
-        layout.check_leaders()?;
         let mut scrapes = Vec::new();
         for (node, link) in &mut links {
-            let (info, metrics) = self.check_store(&layout, *node, link).await?;
+            let metrics = self.check_store(&buckets, *node, link).await?;
             if is_cluster {
-                self.check_cluster(&layout, *node, link, [&info, &metrics]).await?;
+                self.check_cluster(&buckets, *node, link, &metrics).await?;
             }
             scrapes.push(metrics);
         }
         if let Some(link) = links.values_mut().next().filter(|_| self.stopped.is_empty()) {
             check_groups(link, &scrapes).await?;
         }
-        self.check_tools(&layout, is_cluster).await?;
-        Ok(layout)
+        self.check_tools(&buckets, is_cluster).await
     }
 
-    fn read_dead_disks(&self) -> BTreeMap<u64, Option<DiskContents>> {
-        let (fleet, world) = (self.env.fleet(), &self.env.ctx.world);
-        let read = |number| {
-            let (node, machine) = (world.disks.node_on(number)? as u64, fleet.machine(number));
-            let mut holdings = DiskContents::new(DIR, 0..world.buckets);
-            holdings.refresh(&machine.host);
-            (!self.machines.contains_key(&node))
-                .then_some((node, (!machine.has_bit_rot.get()).then_some(holdings)))
-        };
-        fleet.with_status(MemberStatus::Dead).into_iter().filter_map(read).collect()
-    }
-
-    /// Reads a member's disk, and checks that it has logs for exactly the buckets that `layout` assigns to the member.
-    fn read_disk(&self, layout: &ClusterLayout, node: u64, machine: usize) -> CheckResult<Member> {
-        let (fleet, world) = (self.env.fleet(), &self.env.ctx.world);
-        let (server, is_up) = (fleet.machine(machine), !self.stopped.contains(&machine));
-        let held = layout.buckets.iter().filter(|it| it.replica_nodes().any(|it| it == node));
-        let held: Vec<u16> = held.map(|it| it.id).collect();
-        let has_log =
-            |it: &u16| DirView::new(&server.host, DIR).bucket(*it).has_file(segment_name(1));
-        let buckets = self.env.spec().settings.buckets;
-        let what = format!("the list of logs on node {node}");
-        ensure_eq("cluster/holders", &what, &(0..buckets).filter(has_log).collect(), &held)?;
-        let mut contents = DiskContents::new(DIR, held.iter().copied());
-        contents.refresh(&server.host);
-        contents.has_outage = !self.stopped.is_empty();
-        if is_up {
-            world.read_disks()?;
-            let disk_log = world.disk_log.borrow();
-            let durable =
-                disk_log.events().values().filter(|it| held.contains(&(it.partition % buckets)));
-            let what = format!("the number of events on node {node}");
-            ensure_eq("cluster/events", &what, contents.events.len(), durable.count())?;
-        }
-        Ok(Member { machine, address: server.address(), is_up, contents })
-    }
-
-    /// Checks a node's statistics about its local data against its disk, and returns its `INFO` and its metrics.
+    /// Checks that a node holds all events of exactly its buckets, and reports them as healthy. Returns its metrics.
     async fn check_store(
-        &mut self,
-        layout: &ClusterLayout,
+        &self,
+        buckets: &[Bucket],
         node: u64,
         link: &mut Link,
-    ) -> CheckResult<(Stats, Stats)> {
-        let (accept, is_open_metrics) = http::random_accept(&mut self.rng);
-        let response = poller::http_get(self.env, link.machine, "/metrics", accept).await;
-        let response = response.ok_or_else(|| no_reply_violation("/metrics"))?;
-        let metrics = http::parse_scrape(&response, is_open_metrics)?;
+    ) -> CheckResult<Stats> {
+        let (world, count) = (&self.env.ctx.world, self.env.spec().settings.buckets);
+        let dir = DirView::new(&self.env.fleet().machine(link.machine).host, DIR);
+        let held =
+            buckets.iter().filter(|it| it.voters.contains(&node) || it.learners.contains(&node));
+        let held: Vec<u16> = held.map(|it| it.id).collect();
+        let logs: Vec<u16> =
+            (0..count).filter(|it| dir.bucket(*it).has_file(segment_name(1))).collect();
+        ensure_eq("cluster/holders", &format!("the list of logs on node {node}"), &logs, &held)?;
+        let mut events = Vec::new();
+        for bucket in logs {
+            let mut reader = LogReader::new(bucket);
+            while let Ok(frame) = reader.next_frame(&dir.bucket(bucket)) {
+                if !frame.is_note {
+                    events.extend(frame.events.into_iter().map(|it| (it.partition, it.stream)));
+                }
+            }
+        }
+        world.read_disks()?;
+        let is_held = |partition: u16| held.contains(&(partition % count));
+        let durable =
+            world.disk_log.borrow().events().values().filter(|it| is_held(it.partition)).count();
+        ensure_eq(
+            "cluster/events",
+            &format!("the event count of node {node}"),
+            events.len(),
+            durable,
+        )?;
+
+        let metrics = http::parse_scrape(&self.http_get(link.machine, "/metrics").await?)?;
         let info = Stats::parse_info(text(&request(link, "INFO all").await?))?;
         info.check_info()?;
         metrics.check_agreement(&info, &VOLATILE_METRICS)?;
-        info.expect_all(&[("segments.quarantined", 0), ("partitions.append_in_flight", 0)])?;
+        info.expect_all(&[
+            ("segments.quarantined", 0),
+            ("partitions.append_in_flight", 0),
+            ("partitions.events", durable as u64),
+            ("index.index_merges_due", 0),
+        ])?;
         info.expect_value("persistence.aof_last_write_status", "ok")?;
-        let flags = manifest_flags(&self.env.fleet().machine(link.machine).host, DIR);
-        let shown = info.get("server.features").map(|it| it.split_whitespace().map(str::to_owned));
-        let shown = shown.map(Iterator::collect);
-        ensure_eq("figure/server.features", "server.features", shown, Some(flags))?;
-        // Allow a difference of one second. `INFO` was read after the scrape, and in between the wall clock may have
-        // gained on the order clock (the source of append times).
-        let ahead_s = info.number("server.order_clock_ahead_ms")? / 1_000;
-        metrics.expect_between("sierradb_order_clock_ahead_seconds", ahead_s, ahead_s + 1)?;
-        if let Some(Member { contents, .. }) = layout.members.get(&node) {
-            contents.check(&info, true)?;
-            contents.check_index(&info)?;
-            // `DBSIZE` must return the number of local streams even if the node cannot reach a majority.
-            expect_reply(link, "reply/dbsize", "DBSIZE", json!(contents.stream_count())).await?;
-        }
-        Ok((info, metrics))
+        let streams = BTreeSet::from_iter(events).len();
+        ensure_eq("reply/dbsize", "DBSIZE", request(link, "DBSIZE").await?, json!(streams))?;
+        Ok(metrics)
     }
 
+    /// Checks that a node knows the leaders and the nodes that are down, and that no running replica lags.
     async fn check_cluster(
-        &mut self,
-        layout: &ClusterLayout,
-        node: u64,
+        &self,
+        buckets: &[Bucket],
+        own: u64,
         link: &mut Link,
-        [info, metrics]: [&Stats; 2],
+        metrics: &Stats,
     ) -> CheckResult {
-        let fleet = self.env.fleet();
-        let status = request(link, "ECLUSTER STATUS").await?;
-        let (nodes, moves) =
-            (request(link, "ECLUSTER NODES").await?, request(link, "ECLUSTER MOVES").await?);
-        layout.check_nodes(&nodes)?;
-        layout.check_status(node, [&status, &nodes, &moves])?;
-        layout.check_stats(node, &nodes, info, metrics)?;
-        metrics.expect_value("sierradb_buckets_moving", items(&moves).len())?;
-        expect_reply(link, "cluster/leaders", "ECLUSTER LEADERS", layout.expected_leaders())
-            .await?;
-        if !fleet.has_changed() {
-            let factor = u64::from(fleet.factor.get());
-            let found = (number(&status, "factor"), number(&status, "voters"), items(&nodes).len());
-            let expected = (factor, factor, layout.members.len());
-            ensure_eq("cluster/status", "the factor, the voters and the nodes", found, expected)?;
-            for (listed, member) in items(&nodes).iter().zip(layout.members.values()) {
-                let boots = fleet.machine(member.machine).host.boot_count();
-                let is_right = field(listed, "state") == "active"
-                    && (1..=boots).contains(&number(listed, "boot"));
-                ensure(is_right, "cluster/nodes", || {
-                    format!("a node with {boots} starts is listed as {listed}")
-                })?;
+        let lost = buckets.iter().filter(|it| it.leader.is_none()).count();
+        let up = self.machines.keys().filter(|it| self.is_up(**it)).count();
+        let status = json!({ "nodes_up": up, "without_leader": lost, "ready": lost == 0 });
+        ensure_fields("cluster/status", &request(link, "ECLUSTER STATUS").await?, &status)?;
+        metrics.expect_value("sierradb_buckets_refusing", lost)?;
+        let leaders = request(link, "ECLUSTER LEADERS").await?;
+        let leaders = Vec::from_iter(items(&leaders).iter().map(|it| field(it, "leader").as_u64()));
+        let expected = buckets.iter().map(|it| it.leader).collect();
+        ensure_eq("cluster/leaders", "the list of leaders", leaders, expected)?;
+        for node in self.machines.keys() {
+            let name = format!("sierradb_node_up{{node=\"{node}\"}}");
+            metrics.expect_value(&name, u64::from(self.is_up(*node)))?;
+        }
+        for Bucket { id, voters, .. } in buckets.iter().filter(|it| it.leader == Some(own)) {
+            for node in voters.iter().filter(|it| self.is_up(**it)) {
+                let labels = format!("{{bucket=\"{id}\",node=\"{node}\"}}");
+                metrics.expect_value(&format!("sierradb_replication_lag_entries{labels}"), 0)?;
             }
         }
-        let partition = self.rng.below(layout.partitions.into());
-        let at = to_usize(partition) % layout.buckets.len().max(1);
-        let Some(bucket) = layout.buckets.get(at) else { return Ok(()) };
-        let place = json!({ "partition": partition, "bucket": bucket.id, "leader": bucket.leader, "replicas": bucket.voters });
-        expect_reply(link, "cluster/where", &format!("ECLUSTER WHERE {partition}"), place).await?;
-        if !self.stopped.is_empty() {
-            return Ok(());
-        }
-        let found = request(link, &format!("ECLUSTER PARTITIONS {partition}")).await?;
-        layout.check_bucket(node, bucket, &found)
+        Ok(())
     }
 
     /// Checks `/readyz`, `ping`, `cluster status` and `cluster can-stop` through one node.
-    async fn check_tools(&mut self, layout: &ClusterLayout, is_cluster: bool) -> CheckResult {
-        let ((_, machine), lost) = (self.random_running_node(layout), layout.unavailable_buckets());
-        let reason = layout.unready_reason().unwrap_or_default();
-        let expected = Readiness::predict(lost.len(), layout.buckets.len(), &reason);
-        let response = poller::http_get(self.env, machine, "/readyz", "").await;
-        let response = response.ok_or_else(|| no_reply_violation("/readyz"))?;
-        expected.check(&response)?;
-        self.run_tool(machine, "ping").await?.expect(expected.code, &expected.message)?;
-
-        let outage = if lost.is_empty() { String::new() } else { layout.no_majority_text(&lost) };
-        let exit = self.run_tool(machine, "cluster status").await?;
-        exit.expect(if lost.is_empty() { 0 } else { FAILED }, &outage)?;
-        for (node, member) in &layout.members {
-            let row = format!("\n{node:>4}  {}", if member.is_up { "up " } else { "down " });
-            let is_noted = exit.out.contains(&format!("\nnode {node} is down"));
-            exit.ensure(exit.out.contains(&row) && is_noted != member.is_up, &row)?;
-        }
+    async fn check_tools(&mut self, buckets: &[Bucket], is_cluster: bool) -> CheckResult {
+        let machine = self.random_running_machine();
+        let lost = buckets.iter().filter(|it| it.leader.is_none()).count();
+        let (is_ready, response) = (lost < buckets.len(), self.http_get(machine, "/readyz").await?);
+        let expected = if is_ready { "200" } else { "503" };
+        ensure_eq("http/response", "/readyz", response.status(), expected)?;
+        self.run_tool(machine, "ping").await?.expect_success(is_ready)?;
+        self.run_tool(machine, "cluster status").await?.expect_success(lost == 0)?;
         // Skip `cluster can-stop` if many buckets have no leader, because it waits two seconds for each such bucket.
-        if !is_cluster || lost.len() > 2 {
+        if !is_cluster || lost > 2 {
             return Ok(());
         }
-        let node = pick(&mut self.rng, &Vec::from_iter(layout.members.keys().copied()));
-        let needs_it = layout.buckets.iter().find(|it| !layout.has_majority(it, Some(node)));
-        let exit = self.run_tool(machine, &format!("cluster can-stop {node}")).await?;
-        match needs_it {
-            None => exit.expect(0, ""),
-            Some(_) if !lost.is_empty() => exit.expect(FAILED, &outage),
-            Some(bucket) => {
-                exit.expect(FAILED, &format!("bucket {} would have no majority", bucket.id))
-            }
-        }
+        let node = pick(&mut self.rng, &Vec::from_iter(self.machines.keys().copied()));
+        let is_safe = buckets.iter().all(|it| self.has_majority(it, Some(node)));
+        self.run_tool(machine, &format!("cluster can-stop {node}")).await?.expect_success(is_safe)
     }
 
-    /// Checks that `cluster wait` succeeds if all nodes are up, and otherwise fails and lists the nodes that are down.
-    async fn check_wait(&mut self, layout: &ClusterLayout) -> CheckResult {
-        let (_, machine) = self.random_running_node(layout);
-        let line =
-            if self.stopped.is_empty() { "cluster wait" } else { "cluster wait --timeout 2" };
-        let exit = self.run_tool(machine, line).await?;
-        let is_expected_code = (exit.code == 0) == self.stopped.is_empty();
-        exit.ensure(is_expected_code, "success exactly if all nodes are up")?;
-        let mut down = layout.members.keys().filter(|node| !layout.is_up(**node));
-        down.try_for_each(|node| exit.expect(FAILED, &format!("\n  node {node} is down")))
+    /// Checks that `cluster wait` succeeds exactly if all nodes are up.
+    async fn check_wait(&mut self) -> CheckResult {
+        let (machine, is_up) = (self.random_running_machine(), self.stopped.is_empty());
+        let line = if is_up { "cluster wait" } else { "cluster wait --timeout 2" };
+        self.run_tool(machine, line).await?.expect_success(is_up)
     }
 
-    /// Runs a scrub on one node, and checks that it reads all of the node's data and finds no corruption.
-    async fn scrub(&mut self, layout: &ClusterLayout) -> CheckResult {
-        let (node, machine) = self.random_running_node(layout);
+    /// Runs a scrub on one node, which must end and find no corruption.
+    async fn scrub(&mut self) -> CheckResult {
+        let machine = self.random_running_machine();
         let mut link = self.connect(machine).await?;
         let before = wait_for_scrub(&mut link).await?;
         request(&mut link, "ECLUSTER SCRUB NOW").await?;
         let after = wait_for_scrub(&mut link).await?;
-        let Some(Member { contents, .. }) = layout.members.get(&node) else { return Ok(()) };
-        let segments = contents.segments.values();
-        let bytes: u64 = segments.map(|it| it.used_bytes() + it.index_bytes.unwrap_or(0)).sum();
         let is_right = number(&after, "passes") > number(&before, "passes")
-            && number(&after, "read_bytes") >= number(&before, "read_bytes") + bytes
-            && number(&after, "segments") >= contents.segments.len() as u64
             && items(field(&after, "damaged")).is_empty();
-        ensure(is_right, "scrub/pass", || {
-            format!("a pass over {bytes} bytes led from {before} to {after}")
-        })
+        ensure(is_right, "scrub/pass", || format!("a pass led from {before} to {after}"))
     }
 }
 

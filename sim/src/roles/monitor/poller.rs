@@ -44,16 +44,11 @@ pub(super) async fn request(link: &mut Link, line: &str) -> CheckResult<Option<J
     }
 }
 
-pub(super) async fn http_get(
-    env: &ActorEnv,
-    machine: usize,
-    path: &str,
-    headers: &str,
-) -> Option<Message> {
+pub(super) async fn http_get(env: &ActorEnv, machine: usize, path: &str) -> Option<Message> {
     let exchange = async {
         let stream =
             TurmoilNet::new(0, 0).dial(&env.fleet().machine(machine).name, HTTP_PORT).await;
-        http::send_request(stream.ok()?, &format!("GET {path}"), headers).await
+        http::send_request(stream.ok()?, &format!("GET {path}")).await
     };
     timeout_after(if env.ctx.faults_ended() { TIMEOUT_MS } else { TIMEOUT_MS / 8 }, exchange)
         .await?
@@ -78,7 +73,7 @@ impl Poller {
         let machine = env.fleet().member(rng.next_u64());
         match rng.below(6) {
             0..3 => self.read_info(env, machine, rng.chance(1, 3)).await,
-            3 | 4 => scrape(env, machine, rng).await,
+            3 | 4 => scrape(env, machine).await,
             _ => check_tools(env, machine).await,
         }
     }
@@ -130,17 +125,16 @@ impl Poller {
 
 /// Checks that `/livez` succeeds whenever the HTTP port is open, and that `/metrics` replies `starting` only until the
 /// server accepts clients.
-async fn scrape(env: &ActorEnv, machine: usize, rng: &mut Prng) -> CheckResult {
+async fn scrape(env: &ActorEnv, machine: usize) -> CheckResult {
     let server = env.fleet().machine(machine);
     let since_ms = server.stable_since_ms();
-    let (accept, is_open_metrics) = http::random_accept(rng);
-    if let Some(response) = http_get(env, machine, "/livez", "").await {
+    if let Some(response) = http_get(env, machine, "/livez").await {
         let found = (response.status(), response.body.as_str());
         ensure_eq("http/response", "/livez", found, ("200", "alive\n"))?;
     }
-    let Some(response) = http_get(env, machine, "/metrics", accept).await else { return Ok(()) };
+    let Some(response) = http_get(env, machine, "/metrics").await else { return Ok(()) };
     if (response.status(), response.body.as_str()) != ("503", "starting\n") {
-        return http::parse_scrape(&response, is_open_metrics).map(drop);
+        return http::parse_scrape(&response).map(drop);
     }
     let has_served = since_ms.is_some() && since_ms == server.stable_since_ms();
     ensure(!has_served, "http/starting", || {
@@ -175,5 +169,5 @@ async fn check_tools(env: &ActorEnv, machine: usize) -> CheckResult {
         }
         sleep_ms(700).await;
     }
-    last.filter(|_| is_calm()).map_or(Ok(()), |exit| exit.expect(0, ""))
+    last.filter(|_| is_calm()).map_or(Ok(()), |exit| exit.expect_success(true))
 }

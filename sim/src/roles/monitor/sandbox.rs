@@ -1,196 +1,159 @@
-//! A single-node server that only this role uses, on a machine with in-memory sockets and a [manual clock](clock).
-//!
-//! Nothing happens there unless a step causes it, so every duration and journal line is predictable. After about every
-//! other step, [`verify`] compares `INFO` and `/metrics` with the disk and with the injected faults.
-
-mod clients;
-mod clock;
-mod connection;
-mod health;
-mod journal;
-mod lifecycle;
-mod script;
-mod scrub;
-mod traffic;
-mod verify;
+//! The server of a [script](super::script): a single node with in-memory sockets and a [manual clock](super::clock).
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
-use serde::{Deserialize, Serialize};
+use futures_util::FutureExt;
+use serde_json::Value as Json;
 use sierradb_io::sim::SimHost;
-use sierradb_io::{Io, Prng};
+use sierradb_io::{Io, Stream};
 use sierradb_server::Server;
+use sierradb_server::config::{self, ConfigFile, MachineInfo, Sources};
+use tokio::io::{AsyncRead, ReadBuf};
 
-use self::clock::{ManualClock, SECOND};
-use self::connection::Connection;
-use self::journal::RequestLog;
-use self::lifecycle::SandboxSettings;
-pub use self::script::run_script;
-use super::compare::{ensure, pick};
-use super::disk_contents::DiskContents;
+use super::clock::ManualClock;
+use super::compare::{to_json, violation};
+use super::http::{self, HTTP_PORT, Message};
+use crate::disks::DIR;
+use crate::roles::scratch::{PORT, scratch_violation};
+use crate::roles::split_args;
 use crate::violation::CheckResult;
-use crate::workload::context::sleep_ms;
+use crate::workload::context::{sleep_ms, timeout_after};
+use crate::workload::wire::{RespConnection, WireError};
 
-const PORT: u16 = 9090;
+/// The simulated time in which the server finishes any work that is not stalled.
+pub(super) const WORK_MS: u64 = 100;
 
-/// The id of the control connection: the first connection to each server process. It uses RESP3 and stays open.
-const CONTROL: u64 = 1;
+/// The fake `/proc/self/status`, from which the server reads its memory usage.
+const STATUS: &str = "Name:\tsierradb\nVmHWM:\t  7000 kB\nVmRSS:\t  5000 kB\nRssAnon:\t  3000 kB\n";
 
-/// The uptime after which the sandbox restarts its server. This prevents the periodic scrub, which starts after ten
-/// minutes of uptime, from disturbing other checks.
-const UPTIME_BEFORE_SCRUB_US: u64 = 300 * SECOND;
+/// The fake `/proc/self/stat`: 1.5 s of user time and 0.07 s of system time.
+const STAT: &str = "4711 (sierra) db) S 1 2 3 4 5 6 7 8 9 10 150 7 0 0 20";
 
-/// An action on the sandbox server. Each is described at the method that runs it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Action {
-    Append,
-    FillSegment,
-    SlowAppend,
-    Read,
-    Transaction,
-    BlockingRead,
-    BadRequest,
-    Flood,
-    Administer,
-    Crowd,
-    FailLogin,
-    Wait,
-    RequestHttp,
-    RunTools,
-    FillDisk,
-    FailDisk,
-    StallDisk,
-    Scrub,
-    PeriodicScrub,
-    Restart,
-    Conflict,
-}
-
-/// The sandbox actions, each with its relative probability of being chosen.
-#[rustfmt::skip]
-pub(super) const ACTIONS: [(Action, usize); 21] = {
-    use Action::*;
-    [
-        (Append, 8), (FillSegment, 3), (SlowAppend, 5), (Read, 4), (Transaction, 2), (BlockingRead, 2), (BadRequest, 2),
-        (Flood, 1), (Administer, 2), (Crowd, 1), (FailLogin, 1), (Wait, 5), (RequestHttp, 2), (RunTools, 1),
-        (FillDisk, 1), (FailDisk, 1), (StallDisk, 1), (Scrub, 2), (PeriodicScrub, 1), (Restart, 1), (Conflict, 1),
-    ]
-};
+/// The sandbox's ACL users: `second` has all permissions, `reader` may access only the stream `s0` and may not run
+/// `DBSIZE`, and `mute` has no permissions.
+const USERS: &str = "user second on nopass ~* &* +@all\n\
+                     user reader on nopass ~s0 +@all -dbsize\n\
+                     user mute on nopass -@all";
 
 pub(super) struct Sandbox {
-    host: SimHost,
-    clock: std::sync::Arc<ManualClock>,
-    io: Io,
-    settings: SandboxSettings,
-    server: Option<Server>,
-    process: ProcessModel,
-    connections: BTreeMap<u64, Connection>,
-    contents: DiskContents,
-    requests: RequestLog,
-    /// The expected lines of the `events` ring log, excluding `bucket` and `damage` events.
-    events: Vec<serde_json::Value>,
-    /// The `run_id`, `database_id` and `peer_id` of the running process.
-    identity: [String; 3],
-    /// Sent requests that have not yet been added to the simulation's command coverage.
-    pub(super) sent: Vec<String>,
-}
-
-/// The model of one server process. A restart resets it.
-#[derive(Debug, Default)]
-struct ProcessModel {
-    started_us: u64,
-    started_wall_us: u64,
-    /// The number of accepted connections, which is also the id of the latest one.
-    accepted: u64,
-    /// The number of connections refused since the server last sampled its state.
-    refused: u64,
-    /// The ids of the connections opened by command-line tools.
-    tool_ids: Vec<u64>,
-    /// The monotonic and wall-clock times at which the server last sampled its state for the journal. It samples once a
-    /// second.
-    sampled_us: (u64, u64),
-    /// The number of stored appends. This is also the expected number of fsyncs, because the sandbox sends appends one
-    /// at a time.
-    appends: u64,
-    refusing: usize,
-    /// The bucket, segment and offset of the corrupt frame that the server has found.
-    corrupt: Option<(u16, u64, u64)>,
-    scrub_passes: u64,
-    scrub_bytes: u64,
-}
-
-/// Lets all tasks run until they block. Sleeping achieves this, because simulated time advances only when all tasks are
-/// blocked.
-async fn run_until_idle() {
-    sleep_ms(1).await;
+    pub(super) host: SimHost,
+    pub(super) io: Io,
+    pub(super) clock: Arc<ManualClock>,
+    /// The open connections by id, each with its local address.
+    pub(super) connections: BTreeMap<u64, (String, RespConnection<Box<dyn Stream>>)>,
+    /// The reply to `HELLO 3` on connection 1.
+    pub(super) hello: Json,
+    _server: Server,
 }
 
 impl Sandbox {
-    pub(super) async fn step(&mut self, action: Action, rng: &mut Prng) -> CheckResult {
-        if self.settings.has_periodic_scrub() && self.uptime_us() > UPTIME_BEFORE_SCRUB_US {
-            self.restart(rng).await?;
-        }
-        let mut result = Box::pin(self.run_action(action, rng)).await;
-        if result.is_ok() && rng.chance(1, 2) {
-            result = self.verify(rng).await;
-        }
-        let panics = self.host.panics();
-        ensure(panics.is_empty(), "sandbox/panic", || panics.join("; "))?;
-        result
+    /// Starts a server, which kills any earlier one on `host`, and opens connection 1.
+    pub(super) async fn start(
+        host: SimHost,
+        clock: Arc<ManualClock>,
+        settings: &[(&'static str, &str)],
+    ) -> CheckResult<Self> {
+        host.make_dir(DIR);
+        host.put_file("/proc/self/status", STATUS.as_bytes());
+        host.put_file("/proc/self/stat", STAT.as_bytes());
+        let text = format!(
+            "dir = '{DIR}'
+            auth.users = {USERS:?}
+            segment.size_bytes = 131072
+            storage.min_free_bytes = 1048576
+            debug.op_log_bytes = 1048576
+            network.client_address = '127.0.0.1:{PORT}'
+            http.address = '127.0.0.1:{HTTP_PORT}'"
+        );
+        let file = Some(ConfigFile { name: "monitor.toml".to_owned(), text });
+        let flags = settings.iter().map(|it| ("--flag", it.0, it.1.to_owned())).collect();
+        let machine = MachineInfo { cores: 4, process_id: 4_711, ..MachineInfo::default() };
+        let loaded = config::load(&Sources { file, flags, ..Sources::default() });
+        let mut config =
+            loaded.and_then(|it| config::check(it, &machine)).map_err(scratch_violation)?;
+        config.cap_clients_by_fd_limit(400);
+        let io = host.boot().with_clock(clock.clone());
+        let started = clock.run_advancing(Server::start(io.clone(), config)).await;
+        let started = started.ok_or_else(|| violation("script", "the startup hangs"))?;
+        let (_server, connections) = (started.map_err(scratch_violation)?, BTreeMap::new());
+        let mut sandbox = Self { host, io, clock, connections, hello: Json::Null, _server };
+        sandbox.hello = sandbox.request(1, "HELLO 3").await?.pop().unwrap_or_default();
+        sandbox.request(1, "INFO server").await?;
+        Ok(sandbox)
     }
 
-    async fn run_action(&mut self, action: Action, rng: &mut Prng) -> CheckResult {
-        match action {
-            Action::Append => self.append(rng).await,
-            Action::FillSegment => self.fill_segment(rng).await,
-            Action::SlowAppend => self.slow_append(rng).await,
-            Action::Read => self.read(rng).await,
-            Action::Transaction => self.run_transaction(rng).await,
-            Action::BlockingRead => self.blocking_read(rng).await,
-            Action::BadRequest => self.bad_request(rng).await,
-            Action::Flood => self.flood_request_log(rng).await,
-            Action::Administer => self.send_admin_requests().await,
-            Action::Crowd => self.test_client_limit(rng).await,
-            Action::FailLogin => self.fail_login().await,
-            Action::Wait => self.wait(rng).await,
-            Action::RequestHttp => self.test_http(rng).await,
-            Action::RunTools => self.run_tools(rng).await,
-            Action::FillDisk => self.fill_disk(rng).await,
-            Action::FailDisk => self.fail_disk(rng).await,
-            Action::StallDisk => self.stall_disk(rng).await,
-            Action::Scrub => self.scrub(rng).await,
-            Action::PeriodicScrub => self.periodic_scrub(rng).await,
-            Action::Restart => self.restart(rng).await,
-            Action::Conflict => self.test_startup_error(rng).await,
+    pub(super) async fn dial(&self, port: u16) -> CheckResult<Box<dyn Stream>> {
+        let stream = self.io.net().connect("127.0.0.1", port).await.map_err(scratch_violation)?;
+        sleep_ms(1).await;
+        Ok(stream)
+    }
+
+    /// Sends a request on connection `id`, which opens on first use.
+    pub(super) async fn send(&mut self, id: u64, line: &str) -> CheckResult {
+        let connection = match self.connections.remove(&id) {
+            Some(open) => open,
+            None => self
+                .dial(PORT)
+                .await
+                .map(|it| (it.local_addr().to_string(), RespConnection::new(it)))?,
+        };
+        let (_, wire) = self.connections.entry(id).or_insert(connection);
+        wire.send(&[split_args(line)]).await.map_err(scratch_violation)
+    }
+
+    pub(super) async fn request(&mut self, id: u64, line: &str) -> CheckResult<Vec<Json>> {
+        self.send(id, line).await?;
+        let mut replies = Vec::new();
+        // A long reply arrives in parts, each of which fills the socket's buffer.
+        for _ in 0..10 {
+            sleep_ms(WORK_MS / 10).await;
+            replies.extend(self.read(id)?);
         }
+        Ok(replies)
     }
 
-    fn uptime_us(&self) -> u64 {
-        self.clock.now_us() - self.process.started_us
-    }
-
-    /// Lets time pass, sometimes after a jump of the wall clock.
-    async fn wait(&mut self, rng: &mut Prng) -> CheckResult {
-        if rng.chance(1, 4) {
-            self.clock.jump_wall_clock(pick(rng, &[-5_000, -1_000, -999, 999, 1_000, 60_000]));
+    /// Returns what has arrived on a connection, and `(closed)` if it has ended. No other task runs meanwhile.
+    pub(super) fn read(&mut self, id: u64) -> CheckResult<Vec<Json>> {
+        let mut replies = Vec::new();
+        while let Some((_, wire)) = self.connections.get_mut(&id) {
+            let next = tokio::task::unconstrained(wire.next()).now_or_never();
+            match next {
+                None => break,
+                Some(Ok(value)) => replies.push(to_json(&value)),
+                Some(Err(WireError::Malformed(what))) => return Err(violation("script", what)),
+                Some(Err(WireError::Ended(_))) => {
+                    self.connections.remove(&id);
+                    replies.push("(closed)".into());
+                }
+            }
         }
-        let longest = if self.settings.has_periodic_scrub() { 70 } else { 100_000 };
-        let to_sample = self.until_sample_us();
-        let anything = rng.below(3 * SECOND);
-        let choices =
-            [anything, to_sample, to_sample + 499_999, to_sample + 500_000, longest * SECOND];
-        self.advance_clock(pick(rng, &choices)).await
+        Ok(replies)
     }
 
-    pub(super) async fn shut_down(mut self, rng: &mut Prng) -> CheckResult {
-        self.verify(rng).await?;
-        self.stop(true).await
+    pub(super) async fn http(&self, request: &str) -> CheckResult<Message> {
+        let exchange = http::send_request(self.dial(HTTP_PORT).await?, request);
+        let response = timeout_after(WORK_MS, exchange).await.flatten();
+        response.ok_or_else(|| violation("script", format!("{request} got no response")))
     }
 }
 
-impl Drop for Sandbox {
-    fn drop(&mut self) {
-        self.host.kill();
-    }
+/// Appends the bytes already received on `stream` to `input`, without letting other tasks run. Returns whether the
+/// stream has ended.
+pub(super) fn read_available(stream: &mut Box<dyn Stream>, input: &mut Vec<u8>) -> bool {
+    let mut buffer = [0; 4_096];
+    let read_all = std::future::poll_fn(|_| {
+        loop {
+            let mut part = ReadBuf::new(&mut buffer);
+            let mut context = Context::from_waker(Waker::noop());
+            match Pin::new(&mut *stream).poll_read(&mut context, &mut part) {
+                Poll::Pending => return Poll::Ready(false),
+                Poll::Ready(Ok(())) if !part.filled().is_empty() => input.extend(part.filled()),
+                Poll::Ready(_) => return Poll::Ready(true),
+            }
+        }
+    });
+    tokio::task::unconstrained(read_all).now_or_never().unwrap_or(false)
 }

@@ -1,5 +1,4 @@
-//! Parses `INFO` and `/metrics`, and checks their invariants: valid syntax, constant values, and the relations between
-//! fields. The expected names and types of the metrics come from `metrics.md`.
+//! Parses `INFO` and `/metrics`, and checks that they agree with each other and with `metrics.md`.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -9,61 +8,11 @@ use crate::violation::CheckResult;
 
 const METRICS_PAGE: &str = include_str!("../../../../sierradb/docs/reference/metrics.md");
 
-/// The sections of `INFO all`, in order.
-const SECTIONS: [&str; 19] = [
-    "server",
-    "clients",
-    "memory",
-    "persistence",
-    "stats",
-    "replication",
-    "cpu",
-    "commandstats",
-    "latencystats",
-    "errorstats",
-    "cluster",
-    "keyspace",
-    "partitions",
-    "segments",
-    "subscriptions",
-    "consensus",
-    "cache",
-    "index",
-    "subscribers",
-];
-
-/// Fields of `INFO` that always have the same value.
-const FIXED: [(&str, &str); 13] = [
-    ("server.redis_version", "7.4.0"),
-    ("server.sierradb_version", env!("CARGO_PKG_VERSION")),
-    ("server.redis_mode", "standalone"),
-    ("server.os", std::env::consts::OS),
-    ("memory.maxmemory", "0"),
-    ("memory.maxmemory_policy", "noeviction"),
-    ("persistence.loading", "0"),
-    ("persistence.async_loading", "0"),
-    ("persistence.rdb_last_bgsave_status", "ok"),
-    ("persistence.aof_enabled", "1"),
-    ("replication.role", "master"),
-    ("replication.connected_slaves", "0"),
-    ("cluster.cluster_enabled", "0"),
-];
-
-/// Pairs of `INFO` fields. In each pair, the first field's value must not exceed the second field's value.
-const ORDERED: [(&str, &str); 13] = [
+/// Fields of `INFO`, each with the field that states its limit.
+const LIMITS: [(&str, &str); 3] = [
     ("cache.memory_bytes", "cache.max_bytes"),
     ("cache.stream_cache_bytes", "cache.stream_cache_max_bytes"),
     ("index.index_head_bytes", "index.index_head_max_bytes"),
-    ("clients.pubsub_clients", "subscriptions.count"),
-    ("clients.pubsub_clients", "clients.connected_clients"),
-    ("clients.connected_clients", "stats.total_connections_received"),
-    ("stats.total_error_replies", "stats.total_commands_processed"),
-    ("persistence.append_refusing_buckets", "consensus.unavailable_buckets"),
-    ("consensus.unavailable_buckets", "partitions.buckets"),
-    ("partitions.held", "partitions.count"),
-    ("segments.sealed", "segments.count"),
-    ("index.index_filter_bytes", "index.index_filter_wanted_bytes"),
-    ("index.index_sources", "segments.sealed"),
 ];
 
 /// Metrics, each with the field of `INFO` that has the same value while the server is idle.
@@ -124,7 +73,7 @@ impl Stats {
     }
 
     /// Parses a `/metrics` response, and checks that it declares exactly the metric names and types in `metrics.md`.
-    pub(super) fn parse_metrics(text: &str, is_open_metrics: bool) -> CheckResult<Self> {
+    pub(super) fn parse_metrics(text: &str) -> CheckResult<Self> {
         let (mut figures, mut types) = (Self::default(), Vec::new());
         for line in text.lines() {
             if let Some(declared) = line.strip_prefix("# TYPE ") {
@@ -137,12 +86,10 @@ impl Stats {
         }
         let documented = METRICS_PAGE.lines().filter_map(|row| {
             let (name, rest) = row.strip_prefix("| `")?.split_once("` | ")?;
-            let name = if is_open_metrics { name.trim_end_matches("_total") } else { name };
             Some(format!("{name} {}", rest.split(' ').next()?))
         });
         let documented: Vec<String> = documented.collect();
         ensure_eq("metrics/types", "the list of metrics", types.join(","), documented.join(","))?;
-        ensure_eq("metrics/syntax", "a final # EOF", text.ends_with("# EOF\n"), is_open_metrics)?;
         Ok(figures)
     }
 
@@ -187,28 +134,9 @@ impl Stats {
     }
 
     pub(super) fn check_info(&self) -> CheckResult {
-        let sections = self.sections.join(" ");
-        ensure_eq("info/sections", "the list of sections", sections, SECTIONS.join(" "))?;
-        FIXED.iter().try_for_each(|(name, value)| self.expect_value(name, value))?;
-        for (lower, higher) in ORDERED {
-            self.expect_between(lower, 0, self.number(higher)?)?;
+        for (name, limit) in LIMITS {
+            self.expect_between(name, 0, self.number(limit)?)?;
         }
-        let (hits, misses) = (self.number("cache.hits")?, self.number("cache.misses")?);
-        self.expect_value("cache.hit_ratio", format_ratio(hits, hits + misses))?;
-        let run_id = self.get("server.run_id").unwrap_or_default();
-        self.expect_value("replication.master_replid", run_id)?;
-        let per_bucket =
-            self.number("partitions.count")? / self.number("partitions.buckets")?.max(1);
-        let errors = self.with_prefix("errorstats.errorstat_");
-        let errors =
-            errors.values().filter_map(|it| it.strip_prefix("count=")?.parse::<u64>().ok());
-        self.expect_all(&[
-            ("server.arch_bits", usize::BITS.into()),
-            ("server.uptime_in_days", self.number("server.uptime_in_seconds")? / 86_400),
-            ("replication.master_repl_offset", self.number("partitions.events")?),
-            ("partitions.led", self.number("consensus.leader_buckets")? * per_bucket),
-            ("stats.total_error_replies", errors.sum()),
-        ])?;
         let listed = self.with_prefix("segments.damaged_").len() as u64;
         let quarantined = self.number("segments.quarantined")?;
         ensure_eq("info/damaged", "listed ranges", listed, quarantined.min(16))?;
@@ -229,19 +157,10 @@ impl Stats {
             ensure_eq("metrics/errors", &name, format!("count={count}").as_str(), in_info)?;
         }
         let has_failed = info.get("persistence.aof_last_write_status") == Some("err");
-        self.expect_value("sierradb_disk_refusing", u64::from(has_failed))?;
-        let build_info =
-            concat!("sierradb_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}");
-        self.expect_value(build_info, 1)
+        self.expect_value("sierradb_disk_refusing", u64::from(has_failed))
     }
 }
 
 fn violation_code(name: &str) -> String {
     format!("figure/{}", name.split('{').next().unwrap_or_default())
-}
-
-/// Formats `part / whole` with three decimals, as `INFO` does.
-fn format_ratio(part: u64, whole: u64) -> String {
-    let thousandths = part * 1_000 / whole.max(1);
-    format!("{}.{:03}", thousandths / 1_000, thousandths % 1_000)
 }

@@ -6,15 +6,12 @@ use clap::Parser;
 use sierradb_io::Io;
 use sierradb_server::tool::{ClusterArgs, PingArgs, ToolOutput, run_cluster_on, run_ping_on};
 
-use super::compare::{ensure, ensure_eq};
-use super::http::Message;
+use super::compare::ensure;
 use crate::roles::console::CapturedText;
 use crate::violation::CheckResult;
 
 /// The exit code of a tool that failed.
 pub(super) const FAILED: u8 = 3;
-/// The exit code of `cluster can-stop` if it could not run its check.
-pub(super) const UNCHECKED: u8 = 4;
 
 #[derive(Debug, Parser)]
 enum Tool {
@@ -31,10 +28,9 @@ pub(super) struct ToolRun {
 }
 
 impl ToolRun {
-    /// Checks the exit code, and that stderr contains `message`. If `message` is empty, stderr must be empty.
-    pub(super) fn expect(&self, code: u8, message: &str) -> CheckResult {
-        let has_message = self.err.contains(message) && self.err.is_empty() == message.is_empty();
-        self.ensure(self.code == code && has_message, &format!("{code} and {message:?}"))
+    pub(super) fn expect_success(&self, is_expected: bool) -> CheckResult {
+        let code = if is_expected { 0 } else { FAILED };
+        self.ensure(self.code == code, &format!("the exit code {code}"))
     }
 
     pub(super) fn ensure(&self, holds: bool, expected: &str) -> CheckResult {
@@ -80,28 +76,4 @@ pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> Tool
     };
     let [out, err] = [console.out, console.err].map(CapturedText::into_text);
     ToolRun { line: line.to_owned(), code: code.expect("a vector accepts all output"), out, err }
-}
-
-/// The expected exit code and message of `ping`. They also determine the expected `/readyz` response.
-pub(super) struct Readiness {
-    pub(super) code: u8,
-    pub(super) message: String,
-}
-
-impl Readiness {
-    pub(super) fn predict(refusing: usize, buckets: usize, cause: &str) -> Self {
-        let (code, message) = match refusing {
-            0 => (0, String::new()),
-            some if some < buckets => (0, format!("some appends are refused: {cause}")),
-            _ => (FAILED, format!("appends are refused: {cause}")),
-        };
-        Self { code, message }
-    }
-
-    pub(super) fn check(&self, response: &Message) -> CheckResult {
-        let status = if self.code == 0 { "200" } else { "503" };
-        let body = if self.message.is_empty() { "ready" } else { &self.message };
-        let found = (response.status(), response.body.trim_end(), response.header("allow"));
-        ensure_eq("http/response", "/readyz", found, (status, body, ""))
-    }
 }

@@ -11,7 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
-use sierradb_io::{Io, Listener, Shutdown, Stream, TaskName, mutant};
+use sierradb_io::{Io, Listener, Shutdown, Stream, TaskName};
 use sierradb_net::limits::ACCEPT_PAUSE;
 use tokio::sync::Semaphore;
 
@@ -108,8 +108,6 @@ impl HttpServer {
             let (method, uri) = (request.method().clone(), request.uri().clone());
             let accept = request.headers().get_all(ACCEPT).iter();
             let format = Format::negotiate(accept.filter_map(|value| value.to_str().ok()));
-            let format =
-                if mutant!(self.io, accept_ignored) { Format::OpenMetrics } else { format };
             async move { Ok::<_, Infallible>(self.respond(&method, &uri, format).await) }
         });
         let mut builder = http1::Builder::new();

@@ -347,9 +347,7 @@ impl Session {
             multi.abort(Refusal::Discarded);
         }
         let ticket = self.request_info(command, now);
-        if !mutant!(self.shared.io, request_log_drops_errors) {
-            self.log_request(|| request_log::rejection_line(command), now);
-        }
+        self.log_request(|| request_log::rejection_line(command), now);
         self.replies.push(ticket, Work::Done(Reply::Rejected(code, text)));
     }
 

@@ -8,9 +8,12 @@
 //! |---|---|---|
 //! | `2 PING` | Sends a request on connection 2. Connections open on first use, in order. | All replies and pushes |
 //! | `send 2 PING`, `read 2` | Sends without reading; reads without letting the server run. | The same, for `read` |
-//! | `refused` | Opens a connection that exceeds the limit. | |
+//! | `refused` | Opens a connection that exceeds the limit. | The refusal |
 //! | `wait 500` | Advances the clock by 500 microseconds. | |
 //! | `stall`, `resume` | Blocks the next fsync; lets it finish. | |
+//! | `fail`, `free 500`, `flip FILE 500` | Fails the next fsync; leaves 500 bytes free on the disk; flips a bit of that byte. | |
+//! | `http GET /livez`, `sierradb ping` | Sends an HTTP request; runs a tool. | The status or exit code, and the text |
+//! | `file FILE` | Reads a file of the data directory. | Its lines |
 //! | `restart` | Kills the server and starts it again. | |
 //! | `scrape`, `info` | Fetches the metrics. `info` also sends `INFO all` on connection 1, which must agree. | |
 //! | `get NAME`, `list PREFIX`, `count PREFIX` | Looks up fetched figures. | A value; names and values; their number |
@@ -23,27 +26,27 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use serde_json::Value as Json;
-use sierradb_io::sim::{self, OpFault, SimConfig};
-use sierradb_io::{DiskOp, Listener, Prng};
+use sierradb_io::sim::{self, Fault, OpFault, SimConfig, Target};
+use sierradb_io::{DiskOp, Listener};
 use tokio::io::AsyncWriteExt;
 
-use super::connection::read_available;
-use super::lifecycle::SandboxSettings;
-use super::{Sandbox, run_until_idle};
-use crate::roles::monitor::compare::{ensure, items, text, violation};
-use crate::roles::monitor::http::Message;
-use crate::roles::monitor::stats::Stats;
+use super::clock::ManualClock;
+use super::compare::{ensure, field, items, text, violation};
+use super::http::{HTTP_PORT, Message, parse_scrape};
+use super::sandbox::{Sandbox, WORK_MS, read_available};
+use super::stats::Stats;
+use super::tools;
+use crate::disks::DIR;
+use crate::roles::scratch::PORT;
 use crate::violation::CheckResult;
 use crate::workload::context::sleep_ms;
 
 const COLLECTOR_PORT: u16 = 4_318;
 
-/// How long a script waits after a step, in simulated time. This is enough for the server to finish any work that is
-/// not stalled.
-const WORK_MS: u64 = 100;
 const STALL_MS: u64 = 10_000;
 
-struct Runner {
+struct Runner<'a> {
+    settings: &'a [(&'static str, &'a str)],
     sandbox: Sandbox,
     collector: Option<Box<dyn Listener>>,
     variables: BTreeMap<String, String>,
@@ -56,23 +59,21 @@ struct Runner {
 /// # Errors
 /// Fails with a list of all rows whose output differs, or if a step cannot run.
 pub fn run_script(settings: &[(&'static str, &str)], script: &str) -> CheckResult {
-    let setup =
-        SandboxSettings::from_values(settings.iter().map(|it| (it.0, it.1.to_owned())).collect());
     let config = SimConfig { syncs_share_thread: false, ..SimConfig::default() };
     sim::run_with(1, config, |host| async move {
-        let sandbox = Sandbox::start_on(host, setup).await?;
+        let sandbox = Sandbox::start(host, ManualClock::new().into(), settings).await?;
         let collector = sandbox.io.net().bind(([127, 0, 0, 1], COLLECTOR_PORT).into()).await.ok();
         let variables = BTreeMap::from([
             ("$large".to_owned(), "x".repeat(30_000)),
-            ("$peer".to_owned(), sandbox.identity[2].clone()),
+            ("$peer".to_owned(), text(field(&sandbox.hello, "peer_id")).to_owned()),
             ("$version".to_owned(), env!("CARGO_PKG_VERSION").to_owned()),
         ]);
         let (info, metrics) = Default::default();
-        Runner { sandbox, collector, variables, info, metrics }.run(script).await
+        Runner { settings, sandbox, collector, variables, info, metrics }.run(script).await
     })
 }
 
-impl Runner {
+impl Runner<'_> {
     async fn run(&mut self, script: &str) -> CheckResult {
         let (script, mut failures) = (script.replace("\n    ", " "), String::new());
         for row in script.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
@@ -97,13 +98,15 @@ impl Runner {
 
     fn expand(&self, text: &str) -> String {
         let connections = self.sandbox.connections.iter();
-        let addresses = connections.map(|(id, it)| (format!("$addr{id}"), it.address()));
+        let addresses = connections.map(|(id, it)| (format!("$addr{id}"), it.0.clone()));
         let all = addresses.rev().chain(self.variables.clone());
         all.fold(text.to_owned(), |text, (name, value)| text.replace(&name, &value))
     }
 
     async fn step(&mut self, step: &str) -> CheckResult<String> {
-        let (verb, rest) = step.split_once(' ').unwrap_or((step, ""));
+        let step = step.replace("\"\"", "");
+        let (verb, rest) = step.split_once(' ').unwrap_or((&step, ""));
+        let (first, second) = rest.split_once(' ').unwrap_or_default();
         let sandbox = &mut self.sandbox;
         let figures =
             if self.info.with_prefix(rest).is_empty() { &self.metrics } else { &self.info };
@@ -119,55 +122,66 @@ impl Runner {
                     figures.with_prefix(rest).into_iter().map(|(name, it)| format!("{name} {it}"));
                 return Ok(rows.collect::<Vec<_>>().join(" "));
             }
-            "sections" => return Ok(sandbox.info(rest).await?.sections.join(" ")),
+            "sections" => return Ok(self.read_info(rest).await?.sections.join(" ")),
             "export" => return self.receive_trace_export(rest).await,
-            "read" => return self.read(parse_number(rest)?),
-            "send" => self.send(rest).await?,
-            "refused" => sandbox.connect_over_limit().await?,
+            "read" => return sandbox.read(parse_number(rest)?).map(format_replies),
+            "send" => sandbox.send(parse_number(first)?, second).await?,
+            "refused" => {
+                let mut bytes = Vec::new();
+                let is_closed = read_available(&mut sandbox.dial(PORT).await?, &mut bytes);
+                return Ok(one_line(&bytes) + if is_closed { " (closed)" } else { "" });
+            }
             "wait" => sandbox.clock.advance(parse_number(rest)?),
             "stall" => {
-                sandbox.inject_fault(DiskOp::Sync, OpFault::Stall(Duration::from_millis(STALL_MS)))
+                sandbox.host.inject(on_sync(OpFault::Stall(Duration::from_millis(STALL_MS))))
             }
             "resume" => sleep_ms(STALL_MS).await,
+            "fail" => sandbox.host.inject(on_sync(OpFault::Eio)),
+            "free" => {
+                sandbox.host.inject(Fault::Free);
+                sandbox.host.inject(Fault::Fill { free_bytes: parse_number(rest)? });
+            }
+            "flip" => {
+                sandbox.host.flip_bit(format!("{DIR}/{first}"), parse_number(second)?, 3);
+            }
+            "file" => {
+                let bytes = sandbox.host.current_image(format!("{DIR}/{rest}"));
+                return Ok(one_line(&bytes.unwrap_or_default()));
+            }
+            "http" => {
+                let response = sandbox.http(rest).await?;
+                return Ok(one_line(
+                    format!("{}\n{}", response.status(), response.body).as_bytes(),
+                ));
+            }
+            "sierradb" => {
+                let line = format!("{rest} --server 127.0.0.1:{PORT}");
+                let http = format!("127.0.0.1:{HTTP_PORT}");
+                let exit = Box::pin(tools::run(&sandbox.io, &line, Some(&http))).await;
+                sleep_ms(WORK_MS).await;
+                return Ok(one_line(format!("{}\n{}{}", exit.code, exit.out, exit.err).as_bytes()));
+            }
             "restart" => {
                 sandbox.connections.clear();
-                sandbox.boot().await?;
+                let (host, clock) = (sandbox.host.clone(), sandbox.clock.clone());
+                *sandbox = Sandbox::start(host, clock, self.settings).await?;
             }
-            "scrape" => self.metrics = sandbox.scrape(&mut Prng::new(0)).await?,
+            "scrape" => self.metrics = parse_scrape(&sandbox.http("GET /metrics").await?)?,
             "info" => {
-                self.metrics = sandbox.scrape(&mut Prng::new(0)).await?;
-                self.info = sandbox.info("all").await?;
+                self.metrics = parse_scrape(&sandbox.http("GET /metrics").await?)?;
+                self.info = self.read_info("all").await?;
                 self.info.check_info()?;
                 self.metrics.check_agreement(&self.info, &[])?;
             }
-            id => {
-                self.send(step).await?;
-                sleep_ms(WORK_MS).await;
-                self.sandbox.drain_connections().await?;
-                return self.read(parse_number(id)?);
-            }
+            id => return sandbox.request(parse_number(id)?, rest).await.map(format_replies),
         }
         sleep_ms(WORK_MS).await;
         Ok("done".to_owned())
     }
 
-    async fn send(&mut self, step: &str) -> CheckResult {
-        let (id, request) = step.split_once(' ').unwrap_or_default();
-        if parse_number(id)? > self.sandbox.process.accepted {
-            self.sandbox.connect().await?;
-        }
-        self.sandbox.send(parse_number(id)?, &request.replace("\"\"", "")).await.map(drop)
-    }
-
-    fn read(&mut self, id: u64) -> CheckResult<String> {
-        let connection = self.sandbox.connection(id);
-        connection.receive()?;
-        let mut parts: Vec<_> = connection.replies.drain(..).map(|it| format_reply(it.0)).collect();
-        if connection.is_closed {
-            parts.push("(closed)".to_owned());
-            self.sandbox.connections.remove(&id);
-        }
-        Ok(parts.join(" "))
+    async fn read_info(&mut self, sections: &str) -> CheckResult<Stats> {
+        let replies = self.sandbox.request(1, format!("INFO {sections}").trim_end()).await?;
+        Stats::parse_info(replies.first().map_or("", text))
     }
 
     async fn receive_trace_export(&self, status: &str) -> CheckResult<String> {
@@ -179,7 +193,7 @@ impl Runner {
         let request = Message::parse(&bytes, false).ok_or_else(incomplete)?;
         let response = format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n");
         stream.write_all(response.as_bytes()).await.unwrap_or_default();
-        run_until_idle().await;
+        sleep_ms(1).await;
         let mut body: Json = serde_json::from_str(&request.body).unwrap_or_default();
         let spans = body.pointer_mut("/resourceSpans/0/scopeSpans/0/spans");
         for span in spans.and_then(Json::as_array_mut).into_iter().flatten() {
@@ -194,6 +208,18 @@ impl Runner {
     }
 }
 
+fn on_sync(fault: OpFault) -> Fault {
+    Fault::On { op: DiskOp::Sync, target: Target::Suffix(".seg".to_owned()), after: 0, fault }
+}
+
+fn one_line(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).lines().collect::<Vec<_>>().join(" ")
+}
+
+fn format_replies(replies: Vec<Json>) -> String {
+    replies.into_iter().map(format_reply).collect::<Vec<_>>().join(" ")
+}
+
 fn parse_number(word: &str) -> CheckResult<u64> {
     word.parse().map_err(|_| violation("script", format!("{word:?} is not a step or a number")))
 }
@@ -203,7 +229,7 @@ fn format_reply(mut reply: Json) -> String {
     reply.sort_all_objects();
     match (&reply, reply.get("error")) {
         (_, Some(error)) => format!("-{}", text(error)),
-        (Json::String(text), _) if !text.is_empty() => text.lines().collect::<Vec<_>>().join(" "),
+        (Json::String(text), _) if !text.is_empty() => one_line(text.as_bytes()),
         _ if items(&reply).first().is_some_and(|kind| kind == "event") => "event".to_owned(),
         _ => reply.to_string(),
     }

@@ -1,4 +1,4 @@
-//! A clock that moves only when the role moves it. Every duration that the server reports is therefore known exactly, and
+//! A clock that moves only when a script moves it. Every duration that the server reports is therefore known exactly, and
 //! hours can pass without simulating them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,29 +9,27 @@ use tokio::sync::Notify;
 use crate::workload::context::timeout_after;
 
 /// One millisecond in microseconds, the sandbox's time unit.
-pub(super) const MILLI: u64 = 1_000;
-pub(super) const SECOND: u64 = 1_000_000;
+const MILLI: u64 = 1_000;
+const SECOND: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) struct ManualClock {
     now_us: AtomicU64,
     wall_us: AtomicU64,
-    /// The highest time that the wall clock has shown just before a call to `jump_wall_clock`.
-    before_step_us: AtomicU64,
     moved: Notify,
 }
 
 impl ManualClock {
     pub(super) fn new() -> Self {
         let [now_us, wall_us] = [1_000 * SECOND, 1_767_225_600 * SECOND].map(AtomicU64::new);
-        Self { now_us, wall_us, before_step_us: 0.into(), moved: Notify::new() }
+        Self { now_us, wall_us, moved: Notify::new() }
     }
 
-    pub(super) fn now_us(&self) -> u64 {
+    fn now_us(&self) -> u64 {
         self.now_us.load(Ordering::Relaxed)
     }
 
-    pub(super) fn wall_us(&self) -> u64 {
+    fn wall_us(&self) -> u64 {
         self.wall_us.load(Ordering::Relaxed)
     }
 
@@ -51,16 +49,6 @@ impl ManualClock {
             self.advance(SECOND / 2);
         }
         None
-    }
-
-    /// Returns how far the wall clock is behind the highest time that it reached before a jump.
-    pub(super) fn wall_lag_us(&self) -> u64 {
-        self.before_step_us.load(Ordering::Relaxed).saturating_sub(self.wall_us())
-    }
-
-    pub(super) fn jump_wall_clock(&self, millis: i64) {
-        self.before_step_us.fetch_max(self.wall_us(), Ordering::Relaxed);
-        self.wall_us.store(self.wall_us().saturating_add_signed(millis * 1_000), Ordering::Relaxed);
     }
 }
 
