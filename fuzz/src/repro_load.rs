@@ -13,7 +13,7 @@ const MAX_CLIENTS: usize = 4;
 /// Parses the input as a repro file, and runs it if it is valid and small. Violations that the run finds are ignored.
 pub fn repro_load(bytes: &[u8]) {
     if let Ok(repro) = Repro::parse(bytes) {
-        run_small(&repro.run);
+        repro.run.servers().into_iter().for_each(run_small);
     }
 }
 

@@ -2,20 +2,20 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
-use sierradb_io::{Site, sim};
+use sierradb_io::Site;
 
-use crate::config::{DiskSpec, LimitMode};
-use crate::lane::{consensus, disk, everything};
+use crate::lane::Run;
+use crate::lane::everything::Options;
 use crate::modes::ModeCoverage;
 use crate::roles::RoleKind;
 use crate::roles::command_table::CommandForm;
 use crate::spec::RunSpec;
 use crate::swarm::Overrides;
+use crate::trace::Event;
 use crate::violation::{CheckResult, Violation};
 
 /// A kind of simulated system.
@@ -99,7 +99,7 @@ pub struct Failure {
     /// The violated guarantee.
     pub violation: Violation,
     /// The last lines of the trace, if requested.
-    pub trace: Vec<String>,
+    pub trace: Vec<Event>,
 }
 
 /// Statistics of one or more runs.
@@ -148,8 +148,12 @@ pub struct Outcome {
     pub result: CheckResult<RunStats>,
     /// xxh3-128 hash of the trace; 0 after a panic.
     pub trace_hash: u128,
-    /// The last lines of the trace, if requested.
-    pub trace: Vec<String>,
+    /// The time of the violation or of the run's end, in microseconds.
+    pub end_us: u64,
+    /// The number of planned requests. In the lanes `replica` and `members`, the number of appends that were sent.
+    pub requests: usize,
+    /// The trace events, if requested.
+    pub events: Vec<Event>,
 }
 
 impl Campaign {
@@ -170,77 +174,24 @@ impl Campaign {
         }
     }
 
-    /// Generates the parameters of the whole-system simulation (`Lane::Everything`) for `seed`.
-    pub fn spec(&self, seed: u64) -> RunSpec {
+    /// Generates the run for `seed`.
+    pub fn generate(&self, seed: u64) -> Run {
+        if self.lane != Lane::Everything {
+            return Run::generate(self.lane, seed);
+        }
         let overrides = Overrides { nodes: self.nodes, roles: self.roles.clone() };
         let mut spec = RunSpec::generate_with(seed, &overrides);
         spec.settings.tick_ms = self.tick_ms.unwrap_or(spec.settings.tick_ms);
-        spec
-    }
-
-    /// Describes the settings generated from a seed: sizes, limits and the fault class.
-    pub fn describe_settings(&self, seed: u64) -> String {
-        let limits = match self.lane {
-            Lane::Everything => self.spec(seed).machine.limits,
-            Lane::Disk | Lane::Replica | Lane::Members => LimitMode::for_small_lane(seed),
-        };
-        let settings = match self.lane {
-            Lane::Disk => format!("{:?}", DiskSpec::new(seed, &self.mutants)),
-            Lane::Replica => format!("{:?}", consensus::generate_spec(seed)),
-            Lane::Members => consensus::membership::describe_settings(seed),
-            Lane::Everything => format!("{:?}", self.spec(seed).settings),
-        };
-        format!("{limits:?} limits, {settings}")
+        Run::Everything(spec)
     }
 
     /// Runs one seed once.
     pub fn run_seed(&self, seed: u64) -> Outcome {
-        let limits = LimitMode::for_small_lane(seed);
-        match self.lane {
-            Lane::Disk => limits.run_with(seed, || run_disk(seed, &self.mutants, self.trace_lines)),
-            Lane::Replica => limits.run_with(seed, || consensus::run(seed, &self.mutants)),
-            Lane::Members => {
-                limits.run_with(seed, || consensus::membership::run(seed, &self.mutants))
-            }
-            Lane::Everything => run_everything(&self.spec(seed), &self.mutants, self.trace_lines),
-        }
+        let options = Options { mutants: self.mutants.clone(), keeps_events: self.trace_lines > 0 };
+        let mut outcome = self.generate(seed).execute(&options);
+        outcome.events.drain(..outcome.events.len().saturating_sub(self.trace_lines));
+        outcome
     }
-}
-
-fn run_disk(seed: u64, mutants: &BTreeSet<String>, trace_lines: usize) -> Outcome {
-    let spec = DiskSpec::new(seed, mutants);
-    let mut machine = spec.machine.clone();
-    if trace_lines > 0 {
-        (machine.trace, machine.trace_lines) = (sim::TraceLevel::Disk, trace_lines);
-    }
-    let spec = &spec;
-    let body = move |host: sim::SimHost| async move {
-        let result = disk::run(host.clone(), spec).await.map(disk::Report::into_stats);
-        let trace = host.trace_lines().iter().map(trace_text).collect();
-        Outcome { result, trace_hash: host.trace_hash(), trace }
-    };
-    match catch_unwind(AssertUnwindSafe(|| sim::run_with(seed, machine, body))) {
-        Ok(outcome) => outcome,
-        Err(payload) => {
-            let violation = Violation::new("panic", "core", panic_text(payload.as_ref()));
-            Outcome { result: Err(violation), trace_hash: 0, trace: Vec::new() }
-        }
-    }
-}
-
-fn run_everything(spec: &RunSpec, mutants: &BTreeSet<String>, trace_lines: usize) -> Outcome {
-    let options = everything::Options { mutants: mutants.clone(), keeps_events: trace_lines > 0 };
-    let outcome = everything::run(spec, &options);
-    let first = outcome.events.len().saturating_sub(trace_lines);
-    let trace = outcome.events.iter().skip(first).map(ToString::to_string).collect();
-    let result = match outcome.violation {
-        Some((violation, _)) => Err(violation),
-        None => {
-            let tally = outcome.report.into_stats();
-            Ok(RunStats { modes: ModeCoverage::from_run(spec, &tally.counts), ..tally })
-        }
-    };
-    Outcome { result, trace_hash: outcome.trace_hash, trace }
 }
 
 /// Runs one seed and, if the campaign asks for it, runs it again to check determinism.
@@ -252,7 +203,7 @@ pub fn run_checked(seed: u64, campaign: &Campaign) -> Outcome {
         if first != second {
             let detail = format!("first {first:x?}, then {second:x?}");
             let result = Err(Violation::new("determinism", "trace", detail));
-            return Outcome { result, trace_hash: 0, trace: Vec::new() };
+            return Outcome { result, ..first };
         }
     }
     first
@@ -292,7 +243,9 @@ impl Summary {
         self.seeds += 1;
         match outcome.result {
             Ok(tally) => self.add(&tally),
-            Err(violation) => self.failures.push(Failure { seed, violation, trace: outcome.trace }),
+            Err(violation) => {
+                self.failures.push(Failure { seed, violation, trace: outcome.events })
+            }
         }
     }
 
@@ -350,10 +303,6 @@ fn run_on_threads(jobs: usize, worker: &(dyn Fn() + Sync)) {
         }
         worker();
     });
-}
-
-fn trace_text(line: &sim::TraceLine) -> String {
-    format!("{:>6} {:>10}us {} {}", line.id, line.time_us, line.kind, line.fields)
 }
 
 pub(crate) fn panic_text(payload: &(dyn Any + Send)) -> String {

@@ -2,10 +2,10 @@
 //!
 //! The explanation shows the last faults and restarts, and the last events that are relevant to the failed check.
 
-use crate::lane::everything::Outcome;
+use crate::campaign::Outcome;
+use crate::lane::Run;
 use crate::repro::Repro;
 use crate::roles::Role;
-use crate::spec::RunSpec;
 use crate::timeline::field;
 use crate::trace::Event;
 
@@ -22,7 +22,8 @@ enum EventFilter {
 }
 
 impl EventFilter {
-    fn for_checker(checker: &str, run: &RunSpec) -> Self {
+    fn for_checker(checker: &str, run: &Run) -> Self {
+        let Some(run) = run.servers() else { return Self::Kinds(relevant_kinds(checker)) };
         // Each role runs as a client, whose number follows those of the ordinary clients.
         let roles = run.roles.iter().zip(run.clients.len() + 1..);
         let checked = roles.filter(|(role, _)| role_checkers(role).contains(&checker));
@@ -99,7 +100,7 @@ fn select_events<'a>(
 
 /// Returns the lines that explain a failure, oldest event first.
 pub fn explain_failure(repro: &Repro, outcome: &Outcome) -> Vec<String> {
-    let Some((violation, t_us)) = &outcome.violation else {
+    let (Err(violation), t_us) = (&outcome.result, &outcome.end_us) else {
         return vec!["this run violates no promise".to_owned()];
     };
     let topic = EventFilter::for_checker(violation.checker(), &repro.run);

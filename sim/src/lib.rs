@@ -2,7 +2,7 @@
 //!
 //! A seed is expanded into settings, a client [`workload`] and a schedule of faults ([`nemesis`]). One of four lanes
 //! ([`lane`]) runs them on simulated machines, while the checkers in [`oracle`] compare the replies that clients received
-//! with the durable contents of the disks. A [`campaign`] runs many seeds. A failure in the lane `everything` is minimised
+//! with the durable contents of the disks. A [`campaign`] runs many seeds. A failure is minimised
 //! ([`shrink`]), saved as a [`repro`] file and drawn as a [`timeline`]. Deliberate bugs ([`mutants`]) show that the checkers
 //! can fail. `sierradb/docs/internals/simulation.md` is the manual.
 //!

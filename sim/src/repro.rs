@@ -3,8 +3,10 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::lane::everything::{self, Options, Outcome};
-use crate::spec::{RunSpec, SpecError};
+use crate::campaign::Outcome;
+use crate::lane::Run;
+use crate::lane::everything::Options;
+use crate::spec::SpecError;
 use crate::violation::Violation;
 
 /// The supported version of the file format. Other versions are rejected.
@@ -37,7 +39,7 @@ pub struct Repro {
     /// Hexadecimal hash of the trace. It is stable for the same version and compiler.
     pub trace_hash: String,
     /// The specification of the run.
-    pub run: RunSpec,
+    pub run: Run,
 }
 
 /// The expected result of a replay.
@@ -100,16 +102,15 @@ pub enum ReproError {
 
 impl Repro {
     /// Creates a repro for `run`. Returns `None` if `outcome` has no violation.
-    pub fn new(run: RunSpec, outcome: &Outcome, mutants: Vec<String>) -> Option<Self> {
-        let (violation, t_us) = outcome.violation.clone()?;
-        let Violation { signature, detail } = violation;
+    pub fn new(run: Run, outcome: &Outcome, mutants: Vec<String>) -> Option<Self> {
+        let Violation { signature, detail } = outcome.result.clone().err()?;
         Some(Self {
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             note: String::new(),
             expect: ExpectedResult::Violation,
             mutants,
-            violation: SavedViolation { signature, detail, t_us },
+            violation: SavedViolation { signature, detail, t_us: outcome.end_us },
             shrunk: None,
             trace_hash: format!("{:032x}", outcome.trace_hash),
             run,
@@ -150,15 +151,15 @@ impl Repro {
 
     /// Replays the run.
     pub fn replay(&self, keeps_events: bool) -> Outcome {
-        everything::run(&self.run, &self.options(keeps_events))
+        self.run.execute(&self.options(keeps_events))
     }
 
     /// Replays this repro as a regression test, and describes any unexpected result. The simulation must pass with its
     /// deliberate bugs disabled, and reproduce the recorded violation with them enabled.
     pub fn check_regression(&self) -> Option<String> {
         if self.expect == ExpectedResult::Clean || !self.mutants.is_empty() {
-            let outcome = everything::run(&self.run, &Options::default());
-            if let Some((violation, _)) = outcome.violation {
+            let outcome = self.run.execute(&Options::default());
+            if let Err(violation) = outcome.result {
                 return Some(format!("expected the run to pass, but found {violation}"));
             }
         }
@@ -167,7 +168,7 @@ impl Repro {
         {
             let outcome = self.replay(false);
             if !self.is_as_expected(&outcome) {
-                let (expected, found) = (&self.violation.signature, outcome.violation);
+                let (expected, found) = (&self.violation.signature, outcome.result.err());
                 return Some(format!("expected {expected}, but found {found:?}"));
             }
         }
@@ -176,8 +177,7 @@ impl Repro {
 
     /// Returns whether a replay's outcome matches `expect`.
     pub fn is_as_expected(&self, outcome: &Outcome) -> bool {
-        let signature =
-            outcome.violation.as_ref().map(|(violation, _)| violation.signature.as_str());
+        let signature = outcome.result.as_ref().err().map(|violation| violation.signature.as_str());
         match self.expect {
             ExpectedResult::Violation => signature == Some(self.violation.signature.as_str()),
             ExpectedResult::Clean => signature.is_none(),

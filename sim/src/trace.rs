@@ -1,8 +1,13 @@
 //! The trace of a run: a hash of all events and, on request, the events themselves.
 
 use serde::Serialize;
-use sierradb_io::sim::TraceLine;
+use sierradb_io::sim::{SimConfig, TraceLevel, TraceLine};
 use xxhash_rust::xxh3::Xxh3;
+
+use crate::nemesis::act::Act;
+
+/// Maximum number of trace lines kept per host. Older lines are dropped.
+const HOST_LINES: usize = 1_000_000;
 
 /// The source of a trace event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +46,7 @@ pub struct Event {
     pub who: String,
     /// The event type, such as `op.ack`.
     pub kind: String,
-    /// The event's fields, such as `p=11 seq=212`.
+    /// The event's fields, such as `p=11 seq=212`. Free text may follow after ` | `.
     pub fields: String,
 }
 
@@ -100,6 +105,32 @@ impl Trace {
         }
     }
 
+    /// Adds text that is not hashed to the last event, if events are kept.
+    pub fn annotate(&mut self, text: impl FnOnce() -> String) {
+        if let Some(event) = self.events.last_mut() {
+            event.fields += &text();
+        }
+    }
+
+    /// Records a fault on the node with index `at`. `resolve` maps the act's other node numbers to indexes.
+    pub fn record_act(&mut self, t_us: u64, act: &Act, at: usize, resolve: impl Fn(u8) -> usize) {
+        let mut fields = vec![("n", at as u64 + 1), ("ms", act.duration_ms())];
+        fields.extend(act.client().map(|client| ("c", u64::from(client) + 1)));
+        fields.extend(act.clock_jump());
+        if let Act::Part { peer, .. } = act {
+            fields.push(("peer", resolve(*peer) as u64 + 1));
+        }
+        self.record(t_us, Actor::World, &format!("fault.{}", act.name()), &fields);
+        self.annotate(|| {
+            let json = serde_json::to_value(act).unwrap_or_default();
+            let recorded = ["do", "node", "peer", "client", "for_ms", "down_ms"];
+            let rest = json.as_object().into_iter().flatten();
+            let rest = rest.filter(|(name, _)| !recorded.contains(&name.as_str()));
+            let text: String = rest.map(|(name, value)| format!(" {name}={value}")).collect();
+            if text.is_empty() { text } else { format!(" |{}", text.replace('"', "")) }
+        });
+    }
+
     /// Records a network message that was in flight from `sent_us` to `t_us`. Messages are recorded only on request,
     /// and are not hashed.
     pub fn record_message(&mut self, sent_us: u64, t_us: u64, from: Actor, to: Actor, bytes: u64) {
@@ -118,17 +149,17 @@ impl Trace {
         self.hash.digest128()
     }
 
-    /// Returns the stored events merged with the hosts' traces, sorted by time and renumbered.
+    /// Returns the stored events merged with the hosts' traces, sorted by time and renumbered. A host's line
+    /// that starts with a field such as `by=c1` belongs to that actor.
     pub fn merge_host_traces(&self, hosts: &[Vec<TraceLine>]) -> Vec<Event> {
         let mut events = self.events.clone();
         for (lines, number) in hosts.iter().zip(0..) {
             let who = Actor::Node(number).name();
-            events.extend(lines.iter().map(|line| Event {
-                id: 0,
-                t_us: line.time_us,
-                who: who.clone(),
-                kind: line.kind.to_owned(),
-                fields: line.fields.clone(),
+            events.extend(lines.iter().map(|line| {
+                let other = line.fields.strip_prefix("by=").and_then(|it| it.split_once(' '));
+                let (who, fields) = other.unwrap_or((&who, &line.fields));
+                let [who, kind, fields] = [who, line.kind, fields].map(str::to_owned);
+                Event { id: 0, t_us: line.time_us, who, kind, fields }
             }));
         }
         events.sort_by_key(|event| event.t_us);
@@ -137,4 +168,9 @@ impl Trace {
         }
         events
     }
+}
+
+/// Makes a host keep its trace lines, including those of disk operations.
+pub fn keep_lines(config: &mut SimConfig) {
+    (config.trace, config.trace_lines) = (TraceLevel::Disk, HOST_LINES);
 }

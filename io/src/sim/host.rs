@@ -326,6 +326,9 @@ impl SimHost {
 impl SimHost {
     /// Injects a fault. It takes effect immediately, or at the operation that it specifies.
     pub fn inject(&self, fault: Fault) {
+        if fault != Fault::Free {
+            self.trace_text("host.inject", || format!("{fault:?}"));
+        }
         let now_ns = self.shared.clock.sim_ns();
         self.shared.disk().inject(fault, now_ns);
     }
@@ -353,6 +356,7 @@ impl SimHost {
     /// Replaces the disk by an empty one. A running boot is killed.
     pub fn wipe(&self) {
         self.kill();
+        self.trace_text("host.wipe", String::new);
         let mut disk = self.shared.disk();
         disk.tree = Tree::new();
     }
@@ -419,6 +423,7 @@ impl SimHost {
 
     /// Flips one bit on the device and in the cache; false if there is no such byte.
     pub fn flip_bit(&self, path: impl AsRef<Path>, offset: u64, bit: u8) -> bool {
+        self.trace_corruption(path.as_ref(), offset);
         self.modify_file(path.as_ref(), |file| {
             let flipped = file.flip_bit(offset, bit);
             file.evict(offset, 1);
@@ -426,8 +431,13 @@ impl SimHost {
         })
     }
 
+    fn trace_corruption(&self, path: &Path, offset: u64) {
+        self.trace_text("host.corrupt", || format!("path={} offset={offset}", path.display()));
+    }
+
     /// Durably truncates a file or extends it with zeros. Returns false if it does not exist.
     pub fn truncate_file(&self, path: impl AsRef<Path>, len: u64) -> bool {
+        self.trace_corruption(path.as_ref(), len);
         self.modify_file(path.as_ref(), |file| {
             file.force_len(len);
             true
@@ -437,6 +447,7 @@ impl SimHost {
     /// Overwrites bytes in a file's durable contents. Reads still return any unsynced writes to that range. Returns
     /// false if the file does not exist or the range exceeds its durable length.
     pub fn overwrite(&self, path: impl AsRef<Path>, offset: u64, bytes: &[u8]) -> bool {
+        self.trace_corruption(path.as_ref(), offset);
         let len = super::num::len_u64(bytes);
         self.modify_file(path.as_ref(), |file| {
             if offset.saturating_add(len) > file.durable().len() {

@@ -18,7 +18,7 @@ use crate::{DiskOp, Fut, Prng, Probe, Site};
 /// One line of a trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceLine {
-    /// The event's position in the trace, counting from 1.
+    /// The number of hashed events so far.
     pub id: u64,
     /// The simulated time in microseconds.
     pub time_us: u64,
@@ -48,6 +48,25 @@ struct ProbeState {
 impl std::fmt::Debug for ProbeState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ProbeState").field("events", &self.events).finish_non_exhaustive()
+    }
+}
+
+impl ProbeState {
+    fn keep_line(&mut self, time_us: u64, kind: &'static str, fields: String) {
+        if self.lines.len() == self.keep {
+            self.lines.pop_front();
+        }
+        self.lines.push_back(TraceLine { id: self.events, time_us, kind, fields });
+    }
+}
+
+impl HostState {
+    /// Adds a line that is not hashed to the trace. Calls `text` only if lines are kept.
+    pub(crate) fn trace_text(&self, kind: &'static str, text: impl FnOnce() -> String) {
+        if self.config.trace_lines > 0 {
+            let (time_us, text) = (self.clock.sim_ns() / 1_000, text());
+            self.probe.state().keep_line(time_us, kind, text);
+        }
     }
 }
 
@@ -103,11 +122,7 @@ impl HostProbe {
             // Writing to a string cannot fail.
             write!(text, "{gap}{name}={value}").unwrap_or_default();
         }
-        let line = TraceLine { id: state.events, time_us, kind, fields: text };
-        if state.lines.len() == state.keep {
-            state.lines.pop_front();
-        }
-        state.lines.push_back(line);
+        state.keep_line(time_us, kind, text);
     }
 
     pub(crate) fn traces_disk_ops(&self) -> bool {
@@ -169,6 +184,7 @@ impl Probe for SimProbe {
     fn mark(&self, site: Site) {
         if self.host.is_running(self.boot) {
             self.host.probe.count_mark(site);
+            self.host.trace_text("mark", || site.name().to_owned());
             self.host.trigger_mark(site.name());
         }
     }

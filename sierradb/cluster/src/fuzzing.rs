@@ -5,11 +5,12 @@ mod cluster_file;
 use bytes::Bytes;
 use sierradb::fuzzing::replica_entry;
 use sierradb::{EventDraft, EventName, ExpectedVersion, IdOrigin, StreamId, Transaction};
+use sierradb_io::Class;
 use uuid::Uuid;
 
 pub use cluster_file::{decode_record, decode_table, decode_welcome};
 
-use crate::message::raft::{count_messages, sample_append_frame};
+use crate::message::raft::{count_messages, describe_messages, sample_append_frame};
 use crate::message::{Envelope, ReadRequest, Rpc, WireAppendError, transactions};
 
 /// Decodes the Raft messages in a frame, and returns their number.
@@ -49,6 +50,29 @@ pub fn decode_request(body: &[u8]) -> bool {
 pub fn greeting_of_protocol_0(body: &Bytes) -> Option<Bytes> {
     let Rpc::Greeting(greeting) = Envelope::decode(body).ok()?.content else { return None };
     Some(greeting.into_protocol_0().encode())
+}
+
+/// Describes each message in a frame between nodes, for the simulator's traces.
+pub fn describe_frame(class: Class, body: &Bytes) -> Vec<String> {
+    const MAX_CHARS: usize = 160;
+    if class == Class::Raft {
+        return describe_messages(body.clone());
+    }
+    let Ok(Envelope { number, content }) = Envelope::decode(body) else { return Vec::new() };
+    let text = match content {
+        Rpc::Append { term, after, transactions } => {
+            let all = transactions::decode_all(transactions).unwrap_or_default();
+            let events = all.iter().flat_map(Transaction::events);
+            let ids = Vec::from_iter(events.map(|it| format!("{:x}", it.event_id.as_u128())));
+            format!("Append term={term} after={after:x} op={}", ids.join(","))
+        }
+        Rpc::Appended(replies) => {
+            let replies = Vec::from_iter(replies.into_iter().map(|it| it.map(drop)));
+            format!("Appended {replies:?}")
+        }
+        other => format!("{other:?}").chars().take(MAX_CHARS).collect(),
+    };
+    vec![format!("{text} call={number:x}")]
 }
 
 fn is_valid_batch(bytes: Bytes) -> bool {

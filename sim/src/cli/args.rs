@@ -31,7 +31,7 @@ const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs a range of seeds. A failure in the lane `everything` is shrunk and saved as a repro file and a timeline.
+    /// Runs a range of seeds. A failure is shrunk and saved as a repro file and a timeline.
     Run(run::RunArgs),
     /// Replays a repro file and reports whether it still fails with the same signature.
     Replay(replay::ReplayArgs),

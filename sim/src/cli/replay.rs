@@ -6,10 +6,10 @@ use tracing_subscriber::EnvFilter;
 
 use super::args::{CliError, parse_seeds, print_line, progress_bar};
 use super::log::{parse_filter, print_logs};
+use super::save_failure::shrink_and_report;
 use crate::campaign::{Campaign, Lane};
 use crate::files;
-use crate::repro::{ExpectedResult, MAX_BYTES, Repro, ShrinkReport};
-use crate::shrink::{self, Limits};
+use crate::repro::{ExpectedResult, MAX_BYTES, Repro};
 
 /// Prefix of the line that `sim replay` prints if the simulation violates no guarantee.
 pub(super) const CLEAN_PREFIX: &str = "replay   the run is clean";
@@ -93,15 +93,15 @@ pub(super) fn replay(args: &ReplayArgs) -> Result<u8, CliError> {
     let outcome = repro.replay(false);
     let is_equal = format!("{:032x}", outcome.trace_hash) == repro.trace_hash;
     let trace = if is_equal { "same trace" } else { "different trace" };
-    match (&outcome.violation, repro.is_as_expected(&outcome)) {
-        (Some((violation, t_us)), true) => {
-            let time_s = seconds(*t_us);
+    match (&outcome.result, repro.is_as_expected(&outcome)) {
+        (Err(violation), true) => {
+            let time_s = seconds(outcome.end_us);
             print_line(&format!("replay   reproduced at {time_s:.3} s, {trace}: {violation}"));
         }
-        (Some((violation, _)), false) => {
+        (Err(violation), false) => {
             print_line(&format!("replay   something else ({trace}): {violation}"))
         }
-        (None, _) => {
+        (Ok(_), _) => {
             let (version, signature) = (&repro.version, &repro.violation.signature);
             print_line(&format!(
                 "{CLEAN_PREFIX} ({trace}); it failed in version {version} with {signature}"
@@ -119,7 +119,7 @@ pub(super) fn replay(args: &ReplayArgs) -> Result<u8, CliError> {
             save(path, &lines.collect::<String>())?;
         }
     }
-    Ok(u8::from(outcome.violation.is_some()))
+    Ok(u8::from(outcome.result.is_err()))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the time is only displayed")]
@@ -128,24 +128,15 @@ pub(crate) fn seconds(t_us: u64) -> f64 {
 }
 
 pub(super) fn shrink(args: &ShrinkArgs) -> Result<u8, CliError> {
-    let mut repro = load_repro(&args.file)?;
+    let repro = load_repro(&args.file)?;
     require_mutant_build(&repro)?;
-    let (from_acts, from_requests) = repro.run.size();
-    let limits = Limits { runs: args.runs };
-    let shrunk =
-        shrink::shrink(&repro.run, &repro.violation.signature, &repro.options(false), limits);
-    let Some(smaller) = Repro::new(shrunk.spec, &shrunk.outcome, repro.mutants.clone()) else {
+    let Some(smaller) =
+        shrink_and_report(&repro.run, &repro.options(false), &|runs| runs < args.runs)
+    else {
         print_line("shrink   the run no longer fails");
         return Ok(1);
     };
-    let (acts, requests) = smaller.run.size();
-    let shrink_report = ShrinkReport { from_acts, from_requests, runs: shrunk.runs };
-    repro = Repro { note: repro.note, shrunk: Some(shrink_report), ..smaller };
-    save(&args.file, &repro.to_json())?;
-    print_line(&format!(
-        "shrink   acts {from_acts}→{acts}  requests {from_requests}→{requests}  {} runs",
-        shrunk.runs
-    ));
+    save(&args.file, &Repro { note: repro.note, ..smaller }.to_json())?;
     Ok(0)
 }
 
@@ -179,13 +170,10 @@ pub(super) fn check_determinism(args: &DeterminismArgs) -> u8 {
 fn show_difference(campaign: &Campaign, seed: u64) {
     const CONTEXT_LINES: usize = 20;
     let loud = Campaign { trace_lines: usize::MAX, ..campaign.clone() };
-    let [one, other] = [0, 1].map(|_| loud.run_seed(seed).trace);
+    let [one, other] =
+        [0, 1].map(|_| Vec::from_iter(loud.run_seed(seed).events.iter().map(ToString::to_string)));
     let Some(at) = one.iter().zip(&other).position(|(one, other)| one != other) else {
-        let is_kept = !one.is_empty();
-        print_line(match is_kept {
-            true => "the difference disappears when all events are recorded",
-            false => "this lane records no events to compare",
-        });
+        print_line("the difference disappears when all events are recorded");
         return;
     };
     let context = one.iter().skip(at.saturating_sub(CONTEXT_LINES));

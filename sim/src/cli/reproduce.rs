@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::args::{CliError, parse_mutant, print_line, progress_bar};
 use super::save_failure::shrink_and_save;
@@ -10,6 +11,7 @@ use crate::bundle::load::{Bundle, MAX_PACKED_BYTES};
 use crate::bundle::record::Recording;
 use crate::bundle::{replay, variations};
 use crate::files;
+use crate::lane::Run;
 use crate::lane::everything::{self, Options};
 use crate::violation::CheckResult;
 
@@ -69,7 +71,7 @@ pub(super) fn reproduce(args: &ReproduceArgs) -> Result<u8, CliError> {
         let Some((violation, _)) = outcome.violation else { continue };
         if seen.insert(violation.signature.clone()) {
             print_line(&format!("FAIL     {violation}"));
-            shrink_and_save(&run, &violation.signature, &mutants, &args.out)?;
+            shrink_and_save(&Run::Everything(run), Duration::MAX, &mutants, &args.out)?;
             broken += 1;
         }
         if seen.len() >= 3 {

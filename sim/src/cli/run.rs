@@ -204,18 +204,23 @@ fn report_failures(
 ) -> Result<(), CliError> {
     let mut seen = BTreeSet::new();
     for failure in &summary.failures {
-        failure.trace.iter().for_each(|line| print_line(line));
+        failure.trace.iter().for_each(|event| print_line(&event.to_string()));
         print_line(&format!("FAIL     seed {:#x}  {}", failure.seed, failure.violation));
         let is_new = seen.insert(failure.violation.signature.clone());
         if is_new {
-            print_line(&format!("SETTINGS {}", campaign.describe_settings(failure.seed)));
+            print_line(&format!(
+                "SETTINGS {}",
+                campaign.generate(failure.seed).describe_settings()
+            ));
         }
-        let is_shrunk = campaign.lane == Lane::Everything && is_new && seen.len() <= MAX_SHRUNK;
+        let is_shrunk = is_new && seen.len() <= MAX_SHRUNK;
         let is_kept = match out.filter(|_| is_shrunk) {
-            Some(out) => {
-                let (spec, signature) = (campaign.spec(failure.seed), &failure.violation.signature);
-                shrink_and_save(&spec, signature, &campaign.mutants, out)?
-            }
+            Some(out) => shrink_and_save(
+                &campaign.generate(failure.seed),
+                Duration::MAX,
+                &campaign.mutants,
+                out,
+            )?,
             None => false,
         };
         if !is_kept {

@@ -2,46 +2,57 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
+use super::args::watch::Stopwatch;
 use super::args::{CliError, print_line};
 use crate::campaign::sim_command;
-use crate::lane::everything::{self, Options};
+use crate::lane::Run;
+use crate::lane::everything::Options;
 use crate::repro::{Repro, ShrinkReport};
-use crate::shrink::{Limits, shrink};
-use crate::spec::RunSpec;
+use crate::shrink::shrink;
 use crate::{files, timeline};
 
-/// Shrinks `spec`, which fails with `signature`, and saves the result in `out`. Returns false if the failure does not
-/// recur.
+/// The number of runs after which a new failure is saved as it is. `sim shrink` continues from there.
+const MAX_RUNS: u64 = 600;
+
+/// Shrinks `run` and prints by how much. Returns `None` if it does not fail.
+pub(super) fn shrink_and_report(
+    run: &Run,
+    options: &Options,
+    may_continue: &dyn Fn(u64) -> bool,
+) -> Option<Repro> {
+    let (repro, requests) = shrink(run, options, may_continue)?;
+    let (ShrinkReport { from_acts, from_requests, runs }, acts) =
+        (repro.shrunk?, repro.run.act_count());
+    print_line(&format!(
+        "shrink   acts {from_acts}→{acts}  requests {from_requests}→{requests}  {runs} runs"
+    ));
+    Some(repro)
+}
+
+/// Shrinks `run` for at most `limit`, and saves the result in `out`. Returns false if the failure does not recur.
 pub(super) fn shrink_and_save(
-    spec: &RunSpec,
-    signature: &str,
+    run: &Run,
+    limit: Duration,
     mutants: &BTreeSet<String>,
     out: &Path,
 ) -> Result<bool, CliError> {
     let options = Options { mutants: mutants.clone(), keeps_events: false };
-    let (from_acts, from_requests) = spec.size();
-    let shrunk = shrink(spec, signature, &options, Limits::default());
-    let names: Vec<String> = mutants.iter().cloned().collect();
-    let Some(mut repro) = Repro::new(shrunk.spec, &shrunk.outcome, names) else {
-        return Ok(false);
-    };
-    let (acts, requests) = repro.run.size();
-    print_line(&format!(
-        "shrink   acts {from_acts}→{acts}  requests {from_requests}→{requests}  {} runs",
-        shrunk.runs
-    ));
-    repro.shrunk = Some(ShrinkReport { from_acts, from_requests, runs: shrunk.runs });
+    let clock = Stopwatch::start();
+    let may_continue = |runs| runs < MAX_RUNS && clock.elapsed() < limit;
+    let Some(repro) = shrink_and_report(run, &options, &may_continue) else { return Ok(false) };
     let file = out.join(format!("{}.json", repro.file_name()));
     let page = out.join(format!("{}.html", repro.file_name()));
-    let events = everything::run(&repro.run, &repro.options(true)).events;
+    let events = repro.replay(true).events;
     for (path, text) in [(&file, repro.to_json()), (&page, timeline::render_html(&repro, &events))]
     {
         files::write(path, &text)
             .map_err(|source| CliError::File { path: path.clone(), source })?;
     }
     print_line(&format!("TIMELINE {}", page.display()));
-    let (command, path, seed) = (sim_command(mutants), file.display(), spec.seed);
+    let (command, path, seed) = (sim_command(mutants), file.display(), run.seed());
+    let signature = &repro.violation.signature;
     print_line(&format!("REPRO: {command} replay {path}   # seed {seed:#x} {signature}"));
     Ok(true)
 }

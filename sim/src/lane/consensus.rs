@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use sierradb::{
     AppendError, AppendResult, Arrival, CurrentVersion, EventDraft, EventName, ExpectedVersion,
     IdOrigin, PendingAppend, StreamId, Transaction,
@@ -16,6 +17,7 @@ use uuid::Uuid;
 
 use self::checks::{check_final_logs, check_marks};
 use self::params::RunParams;
+use super::everything::Options;
 use super::replica::{self, ClusterHooks, NodeEnv, ReplicaSpec};
 use crate::campaign::{Outcome, RunStats};
 use crate::nemesis::act::{Act, PartitionKind, ScheduledAct};
@@ -34,6 +36,7 @@ pub mod membership;
 mod params;
 mod pipeline;
 mod reads;
+mod shrink;
 
 const DIR: &str = "/data";
 
@@ -49,6 +52,14 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The event id bit that marks the second append of a pipelined pair.
 const SECOND_APPEND_BIT: u64 = 1 << 63;
+
+/// The specification of a run of this lane.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ConsensusSpec {
+    pub(super) spec: ReplicaSpec,
+    pub(super) sizes: RunParams,
+}
 
 /// The combined observations of all clients in a run.
 #[derive(Default)]
@@ -99,6 +110,18 @@ impl Observations {
         *self.counts.entry(what).or_default() += 1;
     }
 
+    /// Adds the clients' counters to the harness's outcome, and checks the marks that were reached.
+    fn into_outcome(mut self, outcome: replica::Outcome) -> Outcome {
+        let replica::Outcome { result, trace_hash, traffic, boots, marks, end_us, events } =
+            outcome;
+        self.counts.extend([("boots", boots), ("messages", traffic.received)]);
+        self.counts.extend(self.members.map(|members| ("changes", members.change_count())));
+        let result = result.and_then(|()| check_marks(&marks, &self.counts));
+        let result =
+            result.map(|()| RunStats { counts: self.counts, marks, ..RunStats::default() });
+        Outcome { result, trace_hash, end_us, requests: self.submitted.len(), events }
+    }
+
     /// Records that a machine's disk was wiped or rolled back to an older snapshot.
     fn record_disk_loss(&mut self, victim: usize) {
         self.lost_disk = Some(victim);
@@ -142,6 +165,10 @@ impl Observations {
 }
 
 impl ClusterHooks for RefCell<Observations> {
+    fn has_failed(&self) -> bool {
+        self.borrow().violation.is_some()
+    }
+
     fn leader(&self) -> Option<usize> {
         let observed = self.borrow();
         let (_, last) = observed.leaders.range((0, 0)..(1, 0)).next_back()?;
@@ -176,7 +203,7 @@ impl ClusterHooks for RefCell<Observations> {
 }
 
 /// Generates the fault schedule for a seed.
-pub fn generate_spec(seed: u64) -> ReplicaSpec {
+fn generate_spec(seed: u64) -> ReplicaSpec {
     let mut spec = ReplicaSpec::generate(seed);
     let mut rng = Prng::new(seed ^ 0x6772_6f75_7000_0002);
     let sizes = RunParams::generate(seed, spec.nodes);
@@ -213,10 +240,15 @@ pub fn generate_spec(seed: u64) -> ReplicaSpec {
     spec
 }
 
-/// Runs the replication simulation for `seed`.
-pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
-    let spec = ReplicaSpec { mutants: mutants.clone(), ..generate_spec(seed) };
-    run_spec(&spec, &RunParams::generate(seed, spec.nodes))
+impl ConsensusSpec {
+    pub(super) fn generate(seed: u64) -> Self {
+        let spec = generate_spec(seed);
+        Self { sizes: RunParams::generate(seed, spec.nodes), spec }
+    }
+
+    pub(super) fn run(&self, options: &Options) -> Outcome {
+        run_spec(&self.spec.with_options(options), &self.sizes)
+    }
 }
 
 fn run_spec(spec: &ReplicaSpec, sizes: &RunParams) -> Outcome {
@@ -235,12 +267,7 @@ fn run_spec(spec: &ReplicaSpec, sizes: &RunParams) -> Outcome {
             checks::check_disks(machines, &observed)
         },
     );
-    let mut counts = observed.into_inner().counts;
-    counts.insert("boots", outcome.boots);
-    counts.insert("messages", outcome.traffic.received);
-    let result = outcome.result.and_then(|()| check_marks(&outcome.marks, &counts));
-    let result = result.map(|()| RunStats { counts, marks: outcome.marks, ..RunStats::default() });
-    Outcome { result, trace_hash: outcome.trace_hash, trace: Vec::new() }
+    observed.into_inner().into_outcome(outcome)
 }
 
 /// Runs a node and its clients for one boot.
@@ -384,6 +411,9 @@ impl Client<'_> {
                 break; // a new request could still be in flight when the disks are compared
             }
             self.ops += 1;
+            if self.sizes.is_silent(self.env) {
+                continue;
+            }
             match self.rng.chance(1, 5) {
                 true => self.read().await,
                 false if self.sizes.is_unreadable => self.append_pipelined().await,
@@ -464,6 +494,11 @@ impl Client<'_> {
         len: usize,
         is_given: bool,
     ) -> PendingAppend {
+        self.env.trace_client("op.append", || {
+            let (id, partition) =
+                (event_id.as_u128(), self.node.database().partition_of_key(key).get());
+            format!("op={id:x} events=1 p={partition} | {stream_id}, expecting {expected:?}")
+        });
         let draft = EventDraft {
             event_id,
             id_origin: if is_given { IdOrigin::Given } else { IdOrigin::Assigned },
@@ -490,6 +525,17 @@ impl Client<'_> {
         told: Option<u64>,
         answer: Result<AppendResult, AppendError>,
     ) -> CheckResult {
+        self.env.trace_client(
+            if answer.is_ok() { "op.ack" } else { "op.fail" },
+            || match &answer {
+                Ok(it) => format!(
+                    "op={id:x} p={} seq={}",
+                    it.partition_id.get(),
+                    it.first_partition_sequence
+                ),
+                Err(error) => format!("op={id:x} | {error}"),
+            },
+        );
         let mut observed = self.observed.borrow_mut();
         match answer {
             Ok(result) => {
@@ -600,6 +646,7 @@ mod tests {
                     is_unreadable: false,
                     is_scrubbed: false,
                     reads_streams: false,
+                    busy_seconds: None,
                 };
                 let result = run_spec(&spec, &sizes).result;
                 let tally = result.unwrap_or_else(|it| panic!("part {node}, seed {seed}: {it}"));

@@ -4,21 +4,27 @@
 //! with a crash at any point (including startup and close), a kill or a clean close. The last boot has no faults: all
 //! data is read back and compared with the model and with the output of the simulator's own log parser.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use sierradb::{Database, DatabaseOptions, PartitionId, Preallocate};
-use sierradb_io::sim::{CrashKind, Fault, SimHost, SurvivalRate};
+use sierradb_io::sim::{CrashKind, Fault, SimHost, SurvivalRate, run_with};
 use sierradb_io::{Prng, Site};
 
+use super::everything::Options;
+use super::replica::now_us;
 use super::{global_sleep, verify};
-use crate::campaign::RunStats;
+use crate::campaign::{Outcome, RunStats, panic_text};
 use crate::config::{DiskSpec, FaultClass};
 use crate::disk_observer::DiskObserver;
 use crate::oracle::disk_log::DiskLog;
 use crate::oracle::fallbacks::{self, Cause};
 use crate::oracle::{full_disk, index_scan, recovery, syncs};
+use crate::shrink::Shrinker;
+use crate::trace::{Trace, TraceMode, keep_lines};
 use crate::violation::{CheckResult, Violation};
 use crate::workload::checks::Oracle;
 use crate::workload::client::Client;
@@ -44,6 +50,60 @@ const FINAL_OPEN_ATTEMPTS: u32 = 12;
 
 /// The time in which an idle store finishes its background work.
 const IDLE_TIME: Duration = Duration::from_secs(3);
+
+/// The parts of a [`DiskSpec`] that can shrink. The seed gives the rest, and the faults of each boot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DiskPlan {
+    pub(super) seed: u64,
+    /// One number for each boot, which selects its requests.
+    pub(super) boots: Vec<u32>,
+    pub(super) clients: u32,
+    pub(super) operations: u32,
+}
+
+impl DiskPlan {
+    pub(super) fn generate(seed: u64) -> Self {
+        let DiskSpec { cycles, clients, operations, .. } = DiskSpec::new(seed, &BTreeSet::new());
+        Self { seed, boots: (0..cycles).collect(), clients, operations }
+    }
+
+    pub(super) fn spec(&self, options: &Options) -> DiskSpec {
+        let mut spec = DiskSpec::new(self.seed, &options.mutants);
+        if options.keeps_events {
+            keep_lines(&mut spec.machine);
+        }
+        DiskSpec { clients: self.clients, operations: self.operations, ..spec }
+    }
+
+    pub(super) fn run(&self, options: &Options) -> Outcome {
+        let (spec, mut machine) = (self.spec(options), None);
+        let body = |host: SimHost| {
+            machine = Some(host.clone());
+            run(host, &spec, &self.boots)
+        };
+        let result =
+            catch_unwind(AssertUnwindSafe(|| run_with(self.seed, spec.machine.clone(), body)))
+                .unwrap_or_else(|it| Err(Violation::new("panic", "core", panic_text(it.as_ref()))));
+        let lines = machine.as_ref().map(SimHost::trace_lines);
+        Outcome {
+            result: result.map(Report::into_stats),
+            trace_hash: machine.as_ref().map_or(0, SimHost::trace_hash),
+            end_us: machine.as_ref().map_or(0, now_us),
+            requests: self.boots.len() * (self.clients * self.operations) as usize,
+            events: Trace::new(TraceMode::Events).merge_host_traces(lines.as_slice()),
+        }
+    }
+
+    pub(crate) fn shrink(shrinker: &mut Shrinker<'_, Self>) {
+        let Self { boots, clients, operations, .. } = shrinker.best.clone();
+        shrinker.shrink_list(boots, |it, boots| it.boots = boots.to_vec());
+        for count in 1..clients.max(operations) {
+            shrinker.try_change(|it| it.clients = it.clients.min(count));
+            shrinker.try_change(|it| it.operations = it.operations.min(count));
+        }
+    }
+}
 
 /// The statistics of one simulation of an embedded store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -89,13 +149,9 @@ pub(super) struct DiskRun<'a> {
     was_closed: bool,
 }
 
-/// Runs `spec` on `host` to completion.
-///
-/// # Errors
-/// Returns the first violation.
-pub async fn run(host: SimHost, spec: &DiskSpec) -> CheckResult<Report> {
+async fn run(host: SimHost, spec: &DiskSpec, boots: &[u32]) -> CheckResult<Report> {
     let mut run = DiskRun::new(host, spec);
-    let outcome = run.run_boots().await;
+    let outcome = run.run_boots(boots).await;
     let torn = run.world.host.mark_hits("recovery.torn_tail_zeroed");
     let report = Report { torn, marks: run.world.host.marks(), ..run.report };
     outcome.map(|()| report).map_err(|violation| {
@@ -115,8 +171,8 @@ impl<'a> DiskRun<'a> {
         Self { spec, world, options, dir, rng, report, torn_sync: None, was_closed: false }
     }
 
-    async fn run_boots(&mut self) -> CheckResult {
-        for cycle in 0..self.spec.cycles {
+    async fn run_boots(&mut self, boots: &[u32]) -> CheckResult {
+        for &cycle in boots {
             self.run_boot(cycle).await?;
         }
         self.run_final_boots().await?;

@@ -18,7 +18,9 @@ mod disk_faults;
 pub mod everything;
 mod missing_bucket;
 pub mod replica;
+mod run;
 mod sleep;
 pub mod verify;
 
+pub use run::Run;
 pub(crate) use sleep::global_sleep;

@@ -8,18 +8,21 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sierradb_io::sim::{CrashKind, SectorWrites, SimConfig, SimHost, run_with};
 use sierradb_io::{ClusterLink, Io, NodeId, Prng, Shutdown, Site};
 
+use super::everything::Options;
 use super::global_sleep;
 use crate::campaign::panic_text;
 use crate::link::queue::{HoldFilter, NetConditions, QueueNetwork, TrafficCounts};
 use crate::nemesis::act::{Act, LEADER_BASE, PartitionKind, ScheduledAct};
 use crate::nemesis::machine;
 use crate::nemesis::recipe::{self, RecipeParams};
+use crate::trace::{Actor, Event, Trace, TraceMode, keep_lines};
 use crate::violation::{CheckResult, Violation};
 
 /// Duration of the fault phase. It includes the few seconds that a new cluster needs to form.
@@ -47,8 +50,11 @@ pub struct ReplicaSpec {
     /// The scheduled faults, such as crashes, network partitions and disk faults.
     pub nemesis: Vec<ScheduledAct>,
     /// Names of the enabled deliberate bugs.
-    #[serde(default)]
+    #[serde(skip)]
     pub mutants: BTreeSet<String>,
+    /// Whether to record every trace event.
+    #[serde(skip)]
+    pub keeps_events: bool,
 }
 
 impl ReplicaSpec {
@@ -70,7 +76,15 @@ impl ReplicaSpec {
         let scene = RecipeParams { faults_ms: FAULTS_MS, nodes, clients: 0 };
         let nemesis = recipe::plan_for_replicas(seed, &scene);
         let (faults_ms, quiet_ms, mutants) = (scene.faults_ms, 10_000, BTreeSet::new());
-        Self { seed, nodes, faults_ms, quiet_ms, network, nemesis, mutants }
+        Self { seed, nodes, faults_ms, quiet_ms, network, nemesis, mutants, keeps_events: false }
+    }
+
+    pub(super) fn with_options(&self, options: &Options) -> Self {
+        Self {
+            mutants: options.mutants.clone(),
+            keeps_events: options.keeps_events,
+            ..self.clone()
+        }
     }
 }
 
@@ -93,6 +107,16 @@ pub struct NodeEnv {
     pub machines: Vec<SimHost>,
 }
 
+impl NodeEnv {
+    /// Traces an event of this node's clients, which share the node's number: those of `n2` are `c2`.
+    pub(super) fn trace_client(&self, kind: &'static str, fields: impl FnOnce() -> String) {
+        let NodeId(own) = self.link.local();
+        if let Some(machine) = self.machines.get(own as usize - 1) {
+            machine.trace_text(kind, || format!("by=c{own} {}", fields()));
+        }
+    }
+}
+
 /// Signals for the end of the faults and the end of the workload.
 #[derive(Clone, Default)]
 struct PhaseSignals {
@@ -113,6 +137,10 @@ pub struct Outcome {
     pub boots: u64,
     /// How often each coverage mark (instrumented code location) was reached, summed over all machines.
     pub marks: BTreeMap<Site, u64>,
+    /// The time at which the run ended, in microseconds.
+    pub end_us: u64,
+    /// All trace events, if they were recorded.
+    pub events: Vec<Event>,
 }
 
 /// Hooks through which fault injection queries and controls the system under test.
@@ -125,6 +153,11 @@ pub trait ClusterHooks {
 
     /// Flips a bit of a stored frame, as in [`Act::Rot`].
     fn inject_bit_rot(&self, number: usize, machine: &SimHost, back: u64, byte: u64, bit: u8);
+
+    /// Returns whether a program has found a violation, which ends the run.
+    fn has_failed(&self) -> bool {
+        false
+    }
 
     /// Returns whether the programs have finished their background work. The run waits up to a minute for this.
     fn is_idle(&self) -> bool {
@@ -151,40 +184,64 @@ pub fn run<F: Future<Output = ()>>(
     program: impl Fn(NodeEnv) -> F,
     check: impl FnOnce(&[SimHost]) -> CheckResult,
 ) -> Outcome {
+    // The machines and the trace outlive the simulation, so that a panic can be explained too.
+    let nodes: Vec<Node> = (1..=spec.nodes).map(|it| Node::new(spec, it)).collect();
+    let mut trace = Trace::new(if spec.keeps_events { TraceMode::Events } else { TraceMode::Hash });
     let run = || {
+        let (nodes, trace) = (&nodes, &mut trace);
         run_with(spec.seed, SimConfig::default(), |world| async move {
-            simulate(spec, insight, world, &program, check).await
+            simulate(spec, insight, world, nodes, trace, &program, check).await
         })
     };
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| {
+    let outcome = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| {
         let result = Err(Violation::new("panic", "program", panic_text(payload.as_ref())));
         let (traffic, marks) = (TrafficCounts::default(), BTreeMap::new());
-        Outcome { result, trace_hash: 0, traffic, boots: 0, marks }
-    })
+        Outcome { result, trace_hash: 0, traffic, boots: 0, marks, end_us: 0, events: Vec::new() }
+    });
+    let end_us = nodes.iter().map(|it| now_us(&it.host)).max().unwrap_or(0);
+    let lines = Vec::from_iter(nodes.iter().map(|it| it.host.trace_lines()));
+    let mut events = trace.merge_host_traces(&lines);
+    events.retain(|it| it.kind != "host.kill" || it.t_us < end_us); // omit the teardown
+    Outcome { end_us, events, ..outcome }
+}
+
+/// Returns a machine's simulated time in microseconds.
+pub(super) fn now_us(host: &SimHost) -> u64 {
+    u64::try_from(host.sim_time().as_micros()).unwrap_or(u64::MAX)
 }
 
 async fn simulate<F: Future<Output = ()>>(
     spec: &ReplicaSpec,
     insight: &impl ClusterHooks,
     world: SimHost,
+    nodes: &[Node],
+    trace: &mut Trace,
     program: &impl Fn(NodeEnv) -> F,
     check: impl FnOnce(&[SimHost]) -> CheckResult,
 ) -> Outcome {
     let board = QueueNetwork::new(spec.seed, world.clone(), spec.network);
-    let nodes: Vec<Node> = (1..=spec.nodes).map(|it| Node::new(spec, it)).collect();
     let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
     let (hours, machines) = (PhaseSignals::default(), nodes.iter().map(|node| node.host.clone()));
     let machines: Vec<SimHost> = machines.collect();
+    if spec.keeps_events {
+        board.trace_to(machines.clone());
+    }
+    // This needs no waker, because it is polled after the programs whenever they are.
+    let failed = std::future::poll_fn(|_| {
+        let has_panicked = machines.iter().any(|it| !it.panics().is_empty());
+        if has_panicked || insight.has_failed() { Poll::Ready(()) } else { Poll::Pending }
+    });
     let lives = nodes
         .iter()
         .map(|node| node.run_with_restarts(&board, &ids, &machines, hours.clone(), program));
     let cast = (0..nodes.len()).collect();
     let struck = BTreeMap::new();
-    let stage = FaultInjector { nodes: &nodes, board: &board, insight, cast, struck };
+    let stage = FaultInjector { nodes, trace, board: &board, insight, cast, struck };
     tokio::select! {
         biased; // inject faults before polling the programs
         () = run_fault_schedule(spec, &world, stage, &hours) => {}
         _ = futures_util::future::join_all(lives) => {}
+        () = failed => {}
     }
     let hosts: Vec<SimHost> = nodes.iter().map(|node| node.host.clone()).collect();
     hosts.iter().for_each(SimHost::kill);
@@ -203,7 +260,7 @@ async fn simulate<F: Future<Output = ()>>(
     for (site, hits) in hosts.iter().flat_map(SimHost::marks) {
         *marks.entry(site).or_default() += hits;
     }
-    Outcome { result, trace_hash, traffic, boots, marks }
+    Outcome { result, trace_hash, traffic, boots, marks, end_us: 0, events: Vec::new() }
 }
 
 struct Node {
@@ -225,6 +282,9 @@ impl Node {
             sectors: SectorWrites::Atomic,
             ..SimConfig::swarm(seed)
         };
+        if spec.keeps_events {
+            keep_lines(&mut config);
+        }
         crate::reader::recompute::enable(&mut config);
         if config.read_log.is_some() {
             config.read_log = Some(|_, _, _| None); // other lanes run the checks that read the log
@@ -278,6 +338,7 @@ enum FaultEdge {
 
 struct FaultInjector<'a, I> {
     nodes: &'a [Node],
+    trace: &'a mut Trace,
     board: &'a QueueNetwork,
     insight: &'a I,
     /// The node index for each leader-relative node number: entry 0 is the leader as of the last `Act::Cast`, entry 1
@@ -294,6 +355,9 @@ impl<I: ClusterHooks> FaultInjector<'_, I> {
         let (at, peer_at) = (self.node_index(act.node()), self.node_index(peer));
         self.struck.insert(number, (at, peer_at));
         let Some(node) = self.nodes.get(at) else { return };
+        if *act != Act::Cast {
+            self.trace.record_act(now_us(&node.host), act, at, |_| peer_at);
+        }
         match act {
             Act::Cast => {
                 let first = self.insight.leader().unwrap_or(0);
@@ -389,6 +453,7 @@ async fn run_fault_schedule<I: ClusterHooks>(
         node.host.resume();
         stage.nodes.iter().for_each(|peer| stage.board.heal(node.id, peer.id));
     }
+    stage.trace.record(now_us(world), Actor::World, "faults.end", &[]);
     hours.calm.cancel();
     sleep_until(world, spec.faults_ms + spec.quiet_ms * 6 / 10).await;
     let mut late_ms = 0;

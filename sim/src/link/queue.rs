@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use sierradb_cluster::fuzzing::describe_frame;
 use sierradb_io::sim::SimHost;
 use sierradb_io::{Class, ClusterLink, Fut, LinkEpoch, LinkEvent, NodeId, Prng, SendError};
 use tokio::sync::Notify;
@@ -110,6 +111,10 @@ struct QueueState {
     /// The number of frames in flight on each queue, and the arrival time of the last one.
     queues: BTreeMap<(NodeId, NodeId, Class), (usize, u64)>,
     traffic: TrafficCounts,
+    /// The machines whose traces get the messages, in node order. Empty unless events are kept.
+    traced: Vec<SimHost>,
+    /// The time at which each traced frame was last sent.
+    sent_us: BTreeMap<(Direction, Bytes), u64>,
 }
 
 enum InboxPoll {
@@ -143,8 +148,15 @@ impl QueueNetwork {
             events: 0,
             queues: BTreeMap::new(),
             traffic: TrafficCounts::default(),
+            traced: Vec::new(),
+            sent_us: BTreeMap::new(),
         };
         Arc::new(Self { world, state: Mutex::new(state), changed: Notify::new() })
+    }
+
+    /// Records all messages in the traces of `machines`, which are in node order.
+    pub fn trace_to(&self, machines: Vec<SimHost>) {
+        self.state().traced = machines;
     }
 
     /// Attaches a starting node and returns its link. Discards the connections and pending events of its previous
@@ -229,6 +241,16 @@ impl QueueNetwork {
 }
 
 impl QueueState {
+    /// Adds the messages of a frame to the trace of node `on`.
+    fn trace(&self, on: NodeId, kind: &'static str, way: Direction, class: Class, body: &Bytes) {
+        let Some(machine) = self.traced.get((on.0 as usize).wrapping_sub(1)) else { return };
+        let sent_us = self.sent_us.get(&(way, body.clone())).unwrap_or(&0);
+        let (NodeId(from), NodeId(to)) = way;
+        for text in describe_frame(class, body) {
+            machine.trace_text(kind, || format!("by=n{from} to=n{to} sent_us={sent_us} | {text}"));
+        }
+    }
+
     /// Closes the connection (link epoch) of each node pair that is now disconnected, and opens a connection for each
     /// pair that can now connect.
     fn update_connections(&mut self, now_us: u64) {
@@ -291,6 +313,10 @@ impl QueueState {
             return Err(SendError::Full);
         }
         self.traffic.sent += 1;
+        if !self.traced.is_empty() {
+            self.sent_us.insert((way, body.clone()), now_us);
+            self.trace(way.0, "net.send", way, class, &body);
+        }
         let rng = &mut self.rng;
         let mut waits = |held: HoldFilter| match held {
             HoldFilter::All => true,
@@ -320,6 +346,7 @@ impl QueueState {
         let weather = self.conditions;
         let is_lost = self.rng.chance(weather.lost_permille.into(), 1_000);
         if is_lost || self.cuts.contains(&(from, to)) || !self.nodes.contains_key(&to) {
+            self.trace(from, "net.lost", (from, to), class, &frame.1);
             self.traffic.lost += 1;
             return;
         }
@@ -338,18 +365,16 @@ impl QueueState {
 
     fn drop_events(&mut self, node: NodeId, is_lost: impl Fn(&LinkEvent) -> bool) {
         let Some(inbox) = self.inboxes.get_mut(&node) else { return };
-        let before = inbox.len();
-        inbox.retain(|_, event| {
-            let goes = is_lost(event);
-            if let LinkEvent::Frame { peer, class, .. } = event
-                && goes
-                && let Some(queue) = self.queues.get_mut(&(*peer, node, *class))
-            {
+        let lost: Vec<LinkEvent> = inbox.values().filter(|it| is_lost(it)).cloned().collect();
+        inbox.retain(|_, event| !is_lost(event));
+        for event in lost {
+            let LinkEvent::Frame { peer, class, body, .. } = event else { continue };
+            if let Some(queue) = self.queues.get_mut(&(peer, node, class)) {
                 queue.0 = queue.0.saturating_sub(1);
             }
-            !goes
-        });
-        self.traffic.lost += (before - inbox.len()) as u64;
+            self.trace(node, "net.lost", (peer, node), class, &body);
+            self.traffic.lost += 1;
+        }
     }
 
     fn poll_inbox(&mut self, node: NodeId, now_us: u64) -> InboxPoll {
@@ -376,14 +401,16 @@ impl QueueState {
                         |it| matches!(it, LinkEvent::Frame { epoch, .. } if *epoch == ended),
                     );
                 }
-                LinkEvent::Frame { peer, epoch, class, .. } => {
+                LinkEvent::Frame { peer, epoch, class, body } => {
                     if let Some(queue) = self.queues.get_mut(&(*peer, node, *class)) {
                         queue.0 = queue.0.saturating_sub(1);
                     }
                     if self.known.get(&(node, *peer)) != Some(epoch) {
+                        self.trace(node, "net.lost", (*peer, node), *class, body);
                         self.traffic.lost += 1;
                         continue;
                     }
+                    self.trace(node, "net.message", (*peer, node), *class, body);
                     self.traffic.received += 1;
                 }
             }

@@ -2,6 +2,8 @@
 
 mod minimise;
 mod run;
+mod shrinker;
 
 pub use minimise::minimise;
-pub use run::{Limits, ShrinkResult, shrink};
+pub(crate) use shrinker::Shrinker;
+pub use shrinker::shrink;

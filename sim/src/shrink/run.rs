@@ -1,108 +1,30 @@
-//! Shrinks a failing run, trying the largest reductions first: faults, roles, clients and their steps, then settings.
+//! Shrinks a run of `everything`, largest reductions first: faults, roles, clients and their steps, then settings.
 
-use crate::lane::everything::{self, Options, Outcome};
 use crate::spec::{Machine, RunSpec};
 use crate::workload::plan::{ClientPlan, Step};
 
-use super::minimise;
+use super::Shrinker;
 
-/// The shrinker's budget.
-#[derive(Debug, Clone, Copy)]
-pub struct Limits {
-    /// Maximum number of runs to try.
-    pub runs: u64,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self { runs: 600 }
-    }
-}
-
-/// The smallest failing run that the shrinker found.
-#[derive(Debug, Clone)]
-pub struct ShrinkResult {
-    /// The specification of the shrunk run.
-    pub spec: RunSpec,
-    /// The outcome of the shrunk run.
-    pub outcome: Outcome,
-    /// Number of runs that the shrinker executed.
-    pub runs: u64,
-}
-
-struct Shrinker<'a> {
-    best: RunSpec,
-    signature: &'a str,
-    options: &'a Options,
-    runs: u64,
-    limits: Limits,
-}
-
-/// Shrinks `spec` to the smallest run found that still fails with `signature`.
-pub fn shrink(spec: &RunSpec, signature: &str, options: &Options, limits: Limits) -> ShrinkResult {
-    let mut shrinker = Shrinker { best: spec.clone(), signature, options, runs: 0, limits };
-    shrinker.truncate_fault_phase();
-    for _ in 0..2 {
-        let before = shrinker.best.clone();
-        shrinker.shrink_acts();
-        shrinker.shrink_roles();
-        shrinker.shrink_clients();
-        shrinker.shrink_steps();
-        shrinker.shrink_requests();
-        shrinker.shrink_settings();
-        shrinker.shrink_machine();
-        shrinker.shrink_times();
-        if shrinker.best == before {
-            break;
-        }
-    }
-    let outcome = everything::run(&shrinker.best, options);
-    ShrinkResult { spec: shrinker.best, outcome, runs: shrinker.runs + 1 }
-}
-
-impl Shrinker<'_> {
-    fn still_fails(&mut self, candidate: &RunSpec) -> bool {
-        if self.runs >= self.limits.runs {
-            return false;
-        }
-        self.runs += 1;
-        let outcome = everything::run(candidate, self.options);
-        outcome.violation.is_some_and(|(violation, _)| violation.signature == self.signature)
-    }
-
-    /// Applies `change` and keeps it if the run still fails. Returns whether it was kept.
-    fn try_change(&mut self, change: impl FnOnce(&mut RunSpec)) -> bool {
-        let mut candidate = self.best.clone();
-        change(&mut candidate);
-        let is_better = candidate != self.best && self.still_fails(&candidate);
-        if is_better {
-            self.best = candidate;
-        }
-        is_better
+impl Shrinker<'_, RunSpec> {
+    pub(super) fn shrink_everything(&mut self) {
+        self.truncate_fault_phase();
+        self.shrink_acts();
+        self.shrink_roles();
+        self.shrink_clients();
+        self.shrink_steps();
+        self.shrink_requests();
+        self.shrink_settings();
+        self.shrink_machine();
+        self.shrink_times();
     }
 
     /// Tries to end the fault phase at the time of the violation.
     fn truncate_fault_phase(&mut self) {
-        let outcome = everything::run(&self.best, self.options);
-        self.runs += 1;
-        let Some((_, t_us)) = outcome.violation else { return };
-        let end_ms = (t_us / 1_000 + 1).min(self.best.settings.faults_ms);
+        let end_ms = self.end_ms().min(self.best.settings.faults_ms);
         self.try_change(|spec| {
             spec.settings.faults_ms = end_ms;
             spec.nemesis.retain(|act| act.at_ms < end_ms);
         });
-    }
-
-    /// Minimises one list in the `RunSpec`, such as the fault schedule. `put` writes a candidate list into a `RunSpec`.
-    fn shrink_list<T: Clone>(&mut self, items: Vec<T>, put: impl Fn(&mut RunSpec, &[T])) {
-        let base = self.best.clone();
-        let with = |items: &[T]| {
-            let mut candidate = base.clone();
-            put(&mut candidate, items);
-            candidate
-        };
-        let left = minimise(items, |items| self.still_fails(&with(items)));
-        self.best = with(&left);
     }
 
     fn shrink_acts(&mut self) {

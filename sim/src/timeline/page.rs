@@ -26,16 +26,20 @@ pub fn render_html(repro: &Repro, events: &[Event]) -> String {
     };
     let row = |it: &Event| json!([it.id, it.t_us, it.who, it.kind, it.fields, describe_event(it)]);
     let drawn: Vec<_> = events.iter().filter(is_drawn).map(row).collect();
+    let servers = repro.run.servers();
+    let cluster = servers.map(|it| (it.machines(), it.settings.faults_ms));
+    let cluster = cluster.or(repro.run.replicas().map(|it| (it.nodes, it.faults_ms)));
+    let (nodes, faults_ms) = cluster.unwrap_or((1, u64::MAX));
     let data = json!({
-        "seed": format!("{:#x}", repro.run.seed),
+        "seed": format!("{:#x}", repro.run.seed()),
         "signature": repro.violation.signature,
         "detail": repro.violation.detail,
         "broken_us": broken_us,
         "mutants": repro.mutants,
-        "nodes": repro.run.settings.nodes,
-        "clock_ms": repro.run.machine.offset_ms,
-        "clients": repro.run.clients.len(),
-        "faults_ms": repro.run.settings.faults_ms,
+        "nodes": nodes,
+        "clock_ms": servers.map_or(0, |it| it.machine.offset_ms),
+        "clients": servers.map_or(0, |it| it.clients.len()),
+        "faults_ms": faults_ms,
         "events": drawn,
     });
     // Escape `<` so that the data cannot close its script element.

@@ -39,6 +39,11 @@ impl SimHost {
         self.shared.probe.record(self.shared.clock.sim_ns() / 1_000, kind, fields);
     }
 
+    /// Adds a line that is not hashed to the trace. Calls `text` only if lines are kept.
+    pub fn trace_text(&self, kind: &'static str, text: impl FnOnce() -> String) {
+        self.shared.trace_text(kind, text);
+    }
+
     /// Returns the task counts for each role.
     pub fn task_counts(&self) -> BTreeMap<&'static str, TaskCount> {
         self.shared.tasks().counts()

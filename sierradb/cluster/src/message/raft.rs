@@ -93,6 +93,26 @@ pub(crate) fn encode_message(group: u16, message: &Message, frame: &mut BytesMut
     true
 }
 
+/// Describes each message in a frame, without the fields that are zero.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn describe_messages(mut frame: Bytes) -> Vec<String> {
+    let describe = |(bucket, message): (u16, Message)| {
+        let count = if read_index_context(&message).is_some() { 0 } else { message.entries.len() };
+        let fields = [
+            ("term", message.term),
+            ("index", message.index),
+            ("log_term", message.log_term),
+            ("entries", count as u64),
+            ("commit", message.commit),
+            ("rejected", message.reject.into()),
+        ];
+        let set = fields.iter().filter(|(_, value)| *value > 0);
+        let text: String = set.map(|(name, value)| format!(" {name}={value}")).collect();
+        format!("{:?} b={bucket}{text}", message.get_msg_type())
+    };
+    std::iter::from_fn(|| decode_next(&mut frame).ok()?).map(describe).collect()
+}
+
 /// Returns the pseudo-entry in which a read index message carries its context.
 fn read_index_context(message: &Message) -> Option<&Entry> {
     let is_read =

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use sierradb_cluster::Node;
 use sierradb_io::Prng;
 use sierradb_io::sim::{Fault, SimHost};
@@ -17,7 +18,7 @@ use crate::reader::segment_name;
 const PAGE_BYTES: u64 = 4 << 10;
 
 /// The kind of data loss to inject on a machine's disk while the machine is down.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum DataLoss {
     /// Flipped bits or unreadable pages in segment files.
     Bits,

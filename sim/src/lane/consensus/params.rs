@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use sierradb::DatabaseOptions;
 use sierradb_io::Prng;
 
 use super::data_loss::DataLoss;
+use crate::lane::replica::{NodeEnv, ReplicaSpec};
+use crate::spec::SpecError;
 
 /// The cluster, storage and workload parameters of one simulation.
-#[derive(Debug)]
-pub(super) struct RunParams {
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(in crate::lane) struct RunParams {
     pub(super) buckets: u16,
     pub(super) partitions: u16,
     pub(super) segment_size_bytes: u64,
@@ -29,9 +33,37 @@ pub(super) struct RunParams {
     pub(super) is_scrubbed: bool,
     /// Whether clients also read streams, which fills the stream caches.
     pub(super) reads_streams: bool,
+    /// If set, clients send requests during the faults only in these seconds and on these nodes. The shrinker sets it.
+    pub(super) busy_seconds: Option<Vec<(u64, u32)>>,
 }
 
 impl RunParams {
+    /// Returns whether the shrinker has removed the requests that this node's clients would send now.
+    pub(super) fn is_silent(&self, env: &NodeEnv) -> bool {
+        let (Some(busy), Some(machine)) = (&self.busy_seconds, env.machines.first()) else {
+            return false;
+        };
+        !env.calm.is_cancelled()
+            && !busy.contains(&(machine.sim_time().as_secs(), env.link.local().0))
+    }
+
+    /// Rejects runs that would take too long or use too many resources.
+    pub(in crate::lane) fn check(&self, spec: &ReplicaSpec) -> Result<(), SpecError> {
+        let ends_ms = spec.nemesis.iter().map(|it| it.at_ms.saturating_add(it.act.duration_ms()));
+        SpecError::check_ranges(&[
+            ("spec.nodes", spec.nodes.into(), 9),
+            ("spec.faults_ms", spec.faults_ms, 600_000),
+            ("spec.quiet_ms", spec.quiet_ms, 600_000),
+            ("the end of the last act", ends_ms.fold(1, u64::max), 1_200_000),
+            ("sizes.buckets", self.buckets.into(), 64),
+            ("sizes.partitions", self.partitions.into(), 1_024),
+            ("sizes.segment_size_bytes", self.segment_size_bytes, 64 << 20),
+            ("sizes.payload_bytes", self.payload_bytes.1, 1 << 20),
+            ("sizes.streams", self.streams, 10_000),
+            ("sizes.clients", self.clients.0, 255),
+        ])
+    }
+
     pub(super) fn database_options(&self) -> DatabaseOptions {
         DatabaseOptions {
             partition_count: self.partitions,
@@ -64,6 +96,7 @@ impl RunParams {
             is_unreadable: false,
             is_scrubbed: Prng::new(seed ^ 0x0073_6372_7562).chance(1, 4),
             reads_streams: seed % 2 == 1,
+            busy_seconds: None,
         };
         if rng.chance(1, 4) {
             // Use large events in small segments, so that rolled-back entries are often the first in a segment. Slow

@@ -100,6 +100,7 @@ impl Client<'_> {
     async fn read_from(&self, partition: PartitionId, from: u64) -> CheckResult {
         let (before, number) = (self.acked_end(partition), partition.get());
         let mut next = from;
+        self.env.trace_client("op.read", || format!("p={number} seq={from}"));
         loop {
             let range = ReadRange::from(next, 1_000_000);
             let Ok(batch) = self.node.read_partition(partition, range).await else {
@@ -123,6 +124,7 @@ impl Client<'_> {
             })?;
         }
         self.observed.borrow_mut().count("reads");
+        self.env.trace_client("op.read_end", || format!("p={number} seq={from} next={next}"));
         require(next >= before, "read-lin", "stale", || {
             format!("partition {number} ends at {next}, but {before} events were acknowledged")
         })

@@ -77,7 +77,7 @@ impl MembershipRun {
         let is_meant_to_go =
             |node| self.scenario.commands.iter().any(|it| it.1 == OperatorCommand::Remove(node));
         let mut all = (1..=self.scenario.spec.nodes).map(|it| NodeId(it.into()));
-        let missing = all.find(|node| !first.states.contains_key(node) && !is_meant_to_go(*node));
+        let missing = all.find(|node| !first.states.contains_key(node) && !is_meant_to_go(node.0));
         require(missing.is_none(), "members", "node-lost", || format!("{missing:?} in {views:?}"))?;
         let mut buckets = (0..).zip(&first.wish);
         buckets.try_for_each(|(bucket, wish)| self.check_placement(bucket, wish, views))

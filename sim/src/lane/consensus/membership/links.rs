@@ -13,7 +13,7 @@ use sierradb::{
 };
 use sierradb_cluster::Node;
 use sierradb_cluster::fuzzing::greeting_of_protocol_0;
-use sierradb_io::{Class, ClusterLink};
+use sierradb_io::{Class, ClusterLink, NodeId};
 use uuid::Uuid;
 
 use super::operator::now_ms;
@@ -35,7 +35,8 @@ pub(super) struct LinkState {
 impl MembershipRun {
     /// Returns the link that the node of `env` uses.
     pub(super) fn link(&self, env: &NodeEnv, state: &Arc<LinkState>) -> Arc<dyn ClusterLink> {
-        let (own, old, state) = (env.link.local(), self.scenario.old_node, Arc::clone(state));
+        let (own, old, state) =
+            (env.link.local(), self.scenario.old_node.map(NodeId), Arc::clone(state));
         let filter = move |peer, class, body: Bytes| {
             if class == Class::Raft {
                 let lost_from_bytes = state.lost_from_bytes.load(Ordering::Relaxed);

@@ -8,4 +8,5 @@ mod operator;
 mod scenario;
 mod simulation;
 
-pub use simulation::{describe_settings, run};
+pub use scenario::Scenario;
+pub(in crate::lane) use simulation::run;

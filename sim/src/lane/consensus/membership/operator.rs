@@ -81,7 +81,7 @@ impl MembershipRun {
             env.io.sleep(POLL_INTERVAL).await;
             let due = self.claim_due_commands(now_ms(env));
             let works =
-                due.into_iter().map(|(number, wish)| self.execute_command(node, number, wish));
+                due.into_iter().map(|(number, wish)| self.execute_command(env, node, number, wish));
             futures_util::future::try_join_all(works).await?;
             if env.calm.is_cancelled() && node.are_moves_paused() {
                 node.resume_moves().await.unwrap_or_default(); // retried in the next iteration
@@ -108,6 +108,7 @@ impl MembershipRun {
 
     async fn execute_command(
         &self,
+        env: &NodeEnv,
         node: &Node,
         number: usize,
         wish: OperatorCommand,
@@ -119,12 +120,15 @@ impl MembershipRun {
                     Err(error) => Err(error),
                 }
             }
-            OperatorCommand::Drain(other) => node.drain(other).await,
-            OperatorCommand::Keep(other) => node.cancel_drain(other).await,
-            OperatorCommand::Remove(other) => node.remove(other).await,
+            OperatorCommand::Drain(other) => node.drain(NodeId(other)).await,
+            OperatorCommand::Keep(other) => node.cancel_drain(NodeId(other)).await,
+            OperatorCommand::Remove(other) => node.remove(NodeId(other)).await,
             OperatorCommand::Pause => node.pause_moves().await,
         };
         if done != Err(TableError::NoLeader) {
+            env.trace_client("op.order", || {
+                format!("n={} | {wish:?} returns {done:?}", node.id().0)
+            });
             self.operator.borrow_mut().claims.insert(number, u64::MAX);
             self.observed.borrow_mut().count(if done.is_ok() {
                 "orders"

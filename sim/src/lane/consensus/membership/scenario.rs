@@ -2,31 +2,34 @@
 
 use std::time::Duration;
 
-use sierradb_io::{NodeId, Prng};
+use serde::{Deserialize, Serialize};
+use sierradb_io::Prng;
 
 use crate::lane::consensus::params::RunParams;
+use crate::lane::consensus::shrink::shrink_cluster;
 use crate::lane::replica::ReplicaSpec;
 use crate::link::queue::NetConditions;
 use crate::nemesis::act::{Act, CrashTrigger, MEMBERSHIP_MARKS, ScheduledAct};
 use crate::nemesis::recipe::{RecipeParams, error_in_greeting};
 use crate::nemesis::replicas::{bit_rot_scenario, random_scenario};
+use crate::shrink::Shrinker;
 
 /// The delay before an unreachable node's replicas are reassigned, in simulations that enable automatic replacement.
 const REPLACE_AFTER: Duration = Duration::from_secs(3);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum OperatorCommand {
     /// Adds a node. The node number that the cluster assigns determines which simulated machine runs it.
     Join,
-    Drain(NodeId),
-    Keep(NodeId),
-    Remove(NodeId),
+    Drain(u32),
+    Keep(u32),
+    Remove(u32),
     /// Pauses bucket moves until the faults are over.
     Pause,
 }
 
 /// A failure of one machine, injected once every bucket can tolerate it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum MachineFailure {
     /// The state file of a bucket is lost.
     Votes,
@@ -39,10 +42,11 @@ pub(super) enum MachineFailure {
 }
 
 /// The scenario of one membership simulation: the initial cluster, the operator commands and the faults.
-#[derive(Debug)]
-pub(super) struct Scenario {
-    pub(super) spec: ReplicaSpec,
-    pub(super) sizes: RunParams,
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Scenario {
+    pub(in crate::lane) spec: ReplicaSpec,
+    pub(in crate::lane) sizes: RunParams,
     /// Number of machines in the initial cluster. If there is only one, it first runs as a standalone server.
     pub(super) founders: u16,
     /// Operator commands with their times, in order.
@@ -56,11 +60,11 @@ pub(super) struct Scenario {
     /// The time at which the leader of bucket 0 appends a membership change that reaches no other node.
     pub(super) lost_change_ms: Option<u64>,
     /// A node that greets, and is greeted, as release 0.5.0 does.
-    pub(super) old_node: Option<NodeId>,
+    pub(super) old_node: Option<u32>,
 }
 
 impl Scenario {
-    pub(super) fn generate(seed: u64) -> Self {
+    pub(in crate::lane) fn generate(seed: u64) -> Self {
         let mut rng = Prng::new(seed ^ 0x6c61_6e65_0000_0004);
         let pick = |rng: &mut Prng, all: &[u16]| rng.pick(all).copied().unwrap_or(1);
         let machines = pick(&mut rng, &[2, 3, 3, 4, 4, 4, 5, 5, 6]);
@@ -81,6 +85,7 @@ impl Scenario {
             is_unreadable: false,
             is_scrubbed: true,
             reads_streams: seed % 2 == 1,
+            busy_seconds: None,
         };
         let spec =
             ReplicaSpec::generate_for(seed, u8::try_from(machines).unwrap_or(u8::MAX), &mut rng);
@@ -99,6 +104,18 @@ impl Scenario {
         story.add_commands(&mut rng);
         story.add_rare_case(&mut Prng::new(seed ^ 0x7261_7265));
         story
+    }
+
+    pub(crate) fn shrink(shrinker: &mut Shrinker<'_, Self>) {
+        shrinker.try_change(|it| it.failure = None);
+        shrinker.try_change(|it| (it.lost_change_ms, it.old_node) = (None, None));
+        // The joins stay, because the cluster may need every machine in order to settle.
+        for command in shrinker.best.commands.clone().iter().rev() {
+            if command.1 != OperatorCommand::Join {
+                shrinker.try_change(|it| it.commands.retain(|other| other != command));
+            }
+        }
+        shrink_cluster(shrinker, |it| (&mut it.spec, &mut it.sizes));
     }
 
     fn add_faults(&mut self, rng: &mut Prng) {
@@ -147,7 +164,7 @@ impl Scenario {
         let is_sound = self.failure.is_none()
             && !spec.nemesis.iter().any(|it| matches!(it.act, Act::Rot { .. }));
         match rng.below(5) {
-            0 if is_sound => self.old_node = Some(NodeId(u32::from(node) + 1)),
+            0 if is_sound => self.old_node = Some(u32::from(node) + 1),
             1 if !self.is_undisturbed => self.lost_change_ms = Some(rng.between(3_000, 8_500)),
             2 if !self.is_undisturbed => {
                 let mut scene =
@@ -176,7 +193,7 @@ impl Scenario {
         let needed = self.sizes.factor
             + u16::from(matches!(self.failure, Some((.., MachineFailure::Death))));
         for _ in 0..machines.saturating_sub(needed).min(2) {
-            let node = NodeId(u32::try_from(rng.between(1, machines.into())).unwrap_or(1));
+            let node = u32::try_from(rng.between(1, machines.into())).unwrap_or(1);
             at_ms += rng.below(3_000);
             match rng.below(5) {
                 0 => {}

@@ -18,10 +18,10 @@ use super::convergence::ClusterView;
 use super::links::LinkState;
 use super::operator::{FailureStage, Operator, now_ms};
 use super::scenario::Scenario;
-use crate::campaign::{Outcome, RunStats};
-use crate::lane::consensus::checks::check_marks;
+use crate::campaign::Outcome;
 use crate::lane::consensus::{DIR, Observations, SCRUB_INTERVAL, run_clients, supervise_node};
-use crate::lane::replica::{self, ClusterHooks, NodeEnv, ReplicaSpec};
+use crate::lane::everything::Options;
+use crate::lane::replica::{self, ClusterHooks, NodeEnv};
 use crate::oracle::members::{MemberHistory, machine_of};
 use crate::oracle::syncs;
 use crate::violation::{CheckResult, Violation, require};
@@ -48,15 +48,9 @@ pub(super) struct MembershipRun {
     machines: RefCell<Vec<SimHost>>,
 }
 
-/// Describes the settings generated from a seed.
-pub fn describe_settings(seed: u64) -> String {
-    format!("{:?}", Scenario::generate(seed))
-}
-
-/// Runs the simulation of membership changes for `seed`.
-pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
-    let scenario = Scenario::generate(seed);
-    let spec = ReplicaSpec { mutants: mutants.clone(), ..scenario.spec.clone() };
+/// Runs a simulation of membership changes.
+pub(in crate::lane) fn run(scenario: Scenario, options: &Options) -> Outcome {
+    let spec = scenario.spec.with_options(options);
     let course = MembershipRun {
         scenario,
         observed: RefCell::default(),
@@ -76,15 +70,14 @@ pub fn run(seed: u64, mutants: &BTreeSet<String>) -> Outcome {
             all.iter().try_for_each(syncs::check_unfinished)
         },
     );
-    let Observations { mut counts, members, .. } = course.observed.into_inner();
-    counts.insert("boots", outcome.boots);
-    counts.insert("changes", members.map_or(0, |members| members.change_count()));
-    let result = outcome.result.and_then(|()| check_marks(&outcome.marks, &counts));
-    let result = result.map(|()| RunStats { counts, marks: outcome.marks, ..RunStats::default() });
-    Outcome { result, trace_hash: outcome.trace_hash, trace: Vec::new() }
+    course.observed.into_inner().into_outcome(outcome)
 }
 
 impl ClusterHooks for MembershipRun {
+    fn has_failed(&self) -> bool {
+        self.observed.has_failed()
+    }
+
     fn leader(&self) -> Option<usize> {
         self.observed.leader()
     }
@@ -101,7 +94,7 @@ impl ClusterHooks for MembershipRun {
     }
 
     fn is_idle(&self) -> bool {
-        self.observed.borrow().violation.is_some() || self.require_converged().is_ok()
+        self.require_converged().is_ok()
     }
 }
 
