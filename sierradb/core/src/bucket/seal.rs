@@ -88,9 +88,10 @@ impl SealError {
         }
     }
 
-    /// Whether this is a possibly transient disk error, rather than a problem with the segment's content.
+    /// Whether this is a possibly transient disk error, rather than a problem with the segment's content. That
+    /// includes a new index file that reads back wrong, as after a lost write, because a retry writes it again.
     pub(crate) fn is_transient(&self) -> bool {
-        self.disk_error().is_some()
+        self.disk_error().is_some() || matches!(self, Self::Index(_))
     }
 
     /// Whether the error is caused by corrupt frames, so that rewriting them would fix it.

@@ -283,6 +283,30 @@ fn startup_fails_if_a_rebuilt_index_is_unreadable() {
 }
 
 #[test]
+fn index_file_is_written_again_after_a_lost_write() {
+    let config = SimConfig { cache_miss_permille: 1000, ..SimConfig::default() };
+    run_with(8, config, |host| async move {
+        let target = Target::Path(segment(1).with_extension("idx.tmp"));
+        let lost = Fault::On { op: DiskOp::Write, target, after: 0, fault: OpFault::Phantom };
+        host.inject(lost.clone());
+        let db = open(&host).await;
+        let mut stored = 0;
+        while host.mark_hits("segment.sealed") < 4 {
+            append(&db, stored).await.unwrap();
+            stored += 1;
+        }
+        db.close().await;
+
+        host.remove_file(segment(1).with_extension("idx"));
+        host.inject(lost);
+        let db = open(&host).await;
+        assert_eq!(host.mark_hits("recovery.index_rebuilt"), 2);
+        assert_eq!(count(&db).await, stored);
+        db.close().await;
+    });
+}
+
+#[test]
 fn writer_waits_while_file_handles_are_exhausted() {
     run(9, |host| async move {
         let db = open(&host).await;

@@ -7,7 +7,7 @@ use sierradb_io::{DiskError, mutant, site};
 
 use super::{Replay, ReplayMode};
 use crate::base::error::OpenError;
-use crate::base::limits::MAX_ROLLED_SEGMENTS;
+use crate::base::limits::{INDEX_REBUILD_ATTEMPTS, MAX_ROLLED_SEGMENTS};
 use crate::bucket::seal::{self, SealError};
 use crate::index::file::page_reader::IndexError;
 use crate::index::file::sealed::{ExpectedSegment, SealedIndex};
@@ -57,6 +57,16 @@ impl Replay<'_> {
         let is_open = self.tail.as_ref().is_some_and(|it| it.committed() < end.next_index);
         if self.mode == ReplayMode::ReadOnly || ((may_stay || is_open) && !is_sealed_later) {
             return Ok(None);
+        }
+        for _ in 1..INDEX_REBUILD_ATTEMPTS {
+            match self.rebuild_and_load(candidate, header, end).await {
+                Err(OpenError::Index { source, .. })
+                    if !matches!(source.downcast_ref(), Some(IndexError::Disk(_))) =>
+                {
+                    tracing::warn!(bucket = self.bucket_id, segment = candidate.number, error = %source, "a rebuilt index file is corrupt; writing it again. Check the disk");
+                }
+                outcome => return outcome,
+            }
         }
         self.rebuild_and_load(candidate, header, end).await
     }
