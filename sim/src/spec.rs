@@ -10,7 +10,7 @@ use sierradb_io::sim::{
 };
 
 use crate::config::{FaultClass, LimitMode};
-use crate::nemesis::act::ScheduledAct;
+use crate::nemesis::act::{Act, ScheduledAct};
 use crate::roles::Role;
 use crate::workload::keyspace::KeyspaceSize;
 use crate::workload::plan::{ClientPlan, Request};
@@ -316,12 +316,20 @@ impl RunSpec {
     /// Whether no fault of this run can destroy acknowledged events.
     pub fn is_lossless(&self) -> bool {
         match self.settings.trouble {
-            FaultClass::Rot => self.settings.factor.min(self.settings.nodes) > 1,
+            FaultClass::Rot => {
+                self.settings.factor.min(self.settings.nodes) > 1 || self.undoes_corruption()
+            }
             FaultClass::Garbage | FaultClass::Lying => false,
             FaultClass::Crashes | FaultClass::Derived | FaultClass::Errors | FaultClass::Full => {
                 true
             }
         }
+    }
+
+    /// Returns whether this is a single server whose corruption is undone when the faults end.
+    pub fn undoes_corruption(&self) -> bool {
+        self.settings.nodes == 1
+            && self.nemesis.iter().any(|it| matches!(it.act, Act::Corrupt { .. }))
     }
 
     /// Returns whether the simulation has the `groups` role. Without that role no consumer groups are created, so that

@@ -163,6 +163,15 @@ pub(crate) struct ArmedFault {
     pub(crate) target: Target,
     pub(crate) after: u64,
     pub(crate) fault: OpFault,
+    /// The role of the tasks whose operations count, or `None` for all.
+    pub(crate) task: Option<String>,
+}
+
+impl ArmedFault {
+    /// Returns whether the fault is aimed at the task that is running.
+    pub(crate) fn is_for_current_task(&self) -> bool {
+        self.task.as_deref() == Some(super::task::current_role())
+    }
 }
 
 /// The probability of each random fault, per million operations.

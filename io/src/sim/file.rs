@@ -275,6 +275,9 @@ impl File for SimFile {
         if !state.is_running(self.runner.boot) || self.options.direct {
             return Ok(None);
         }
+        if state.faults.iter().any(|it| it.op == DiskOp::Read && it.is_for_current_task()) {
+            return Ok(None); // only reads that miss the page cache can fail
+        }
         let misses = u64::from(state.config.cache_miss_permille);
         let len = len_u64(buf);
         let file =

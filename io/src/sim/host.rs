@@ -17,7 +17,7 @@ use super::crash::{ArmedCrash, CrashKind, CrashPoint};
 use super::directory_tree::Tree;
 use super::disk::SimDisk;
 use super::entropy::{SimEntropy, stream_seed};
-use super::fault::Fault;
+use super::fault::{ArmedFault, Fault, OpFault, Target};
 use super::inode::Inode;
 use super::net::{MemNet, Sockets};
 use super::num::mix_seed;
@@ -331,6 +331,13 @@ impl SimHost {
         }
         let now_ns = self.shared.clock.sim_ns();
         self.shared.disk().inject(fault, now_ns);
+    }
+
+    /// Like [`Fault::On`] for any file, but counts only the operations of tasks with the role `task`. This reaches rare
+    /// work on files that other tasks use all the time.
+    pub fn fail_in_task(&self, task: &str, op: crate::DiskOp, after: u64, fault: OpFault) {
+        let (target, task) = (Target::Any, Some(task.to_owned()));
+        self.shared.disk().faults.push(ArmedFault { op, target, after, fault, task });
     }
 
     /// Cancels all scheduled faults and crashes, and returns a full, slow or stalled disk to normal.

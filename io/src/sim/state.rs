@@ -30,7 +30,7 @@ pub(crate) struct DiskState {
     name_ordinals: BTreeMap<u64, u64>,
     locks: BTreeSet<NodeId>,
     armed_crashes: Vec<ArmedCrash>,
-    faults: Vec<ArmedFault>,
+    pub(crate) faults: Vec<ArmedFault>,
     /// The faults that wait for a mark, each with its group of marks.
     at_marks: Vec<(u8, Fault)>,
     fault_counts: BTreeMap<&'static str, u64>,
@@ -150,7 +150,10 @@ impl DiskState {
     fn fault_for(&mut self, subject: OpRequest<'_>, key: u64) -> Option<OpFault> {
         let mut found = None;
         for (place, armed) in self.faults.iter_mut().enumerate() {
-            if armed.op == subject.op && armed.target.matches(subject.path) {
+            if armed.op == subject.op
+                && armed.target.matches(subject.path)
+                && (armed.task.is_none() || armed.is_for_current_task())
+            {
                 if armed.after == 0 && found.is_none() {
                     found = Some(place);
                 }
@@ -176,7 +179,7 @@ impl DiskState {
         };
         let class = match fault {
             Fault::On { op, target, after, fault } => {
-                self.faults.push(ArmedFault { op, target, after, fault });
+                self.faults.push(ArmedFault { op, target, after, fault, task: None });
                 return;
             }
             Fault::AtMark { group, fault } => return self.at_marks.push((group, *fault)),

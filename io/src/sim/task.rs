@@ -22,6 +22,12 @@ use crate::{Fut, Prng, Spawner, Task, TaskControl, TaskName};
 
 thread_local! {
     static LAST_POLLED: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
+    static CURRENT_ROLE: Cell<&'static str> = const { Cell::new("") };
+}
+
+/// Returns the role of the task that is being polled, which is empty outside of tasks.
+pub(crate) fn current_role() -> &'static str {
+    CURRENT_ROLE.get()
 }
 
 /// Returns the host number and the simulated time of this thread's latest task poll, for labelling log lines.
@@ -310,10 +316,12 @@ impl Future for GatedTask {
         }
         let host = &self.end.host;
         LAST_POLLED.set((host.config.host, Duration::from_nanos(host.clock.sim_ns())));
+        CURRENT_ROLE.set(self.end.name.role);
         let polled = catch_unwind(AssertUnwindSafe(|| match self.body.slot().as_mut() {
             Some(body) => body.as_mut().poll(cx),
             None => Poll::Pending, // `take_futures` has removed the future after a crash
         }));
+        CURRENT_ROLE.set("");
         match polled {
             Ok(Poll::Pending) => Poll::Pending,
             Ok(Poll::Ready(())) => {

@@ -21,6 +21,7 @@ use super::everything::Options;
 use super::replica::{self, ClusterHooks, NodeEnv, ReplicaSpec};
 use crate::campaign::{Outcome, RunStats};
 use crate::nemesis::act::{Act, PartitionKind, ScheduledAct};
+use crate::nemesis::corruption::{self, CorruptBytes};
 use crate::nemesis::replicas::{
     SCENARIO_MS, bit_rot_scenario, isolate_then_crash, random_scenario, unreadable_files,
 };
@@ -92,6 +93,8 @@ struct Observations {
     /// Whether old log data was corrupted. Such corruption is repaired only when it is read, which may be late in the
     /// simulation.
     has_old_bit_rot: bool,
+    /// The effects of all acts [`Act::Corrupt`].
+    corrupted: Vec<CorruptBytes>,
     /// Files that lost a page while their node was running, with the machine and its boot number.
     lost_in_use: Vec<((usize, u64), String)>,
     /// An earlier disk snapshot of the machine that was chosen for data loss, used to roll it back.
@@ -148,11 +151,18 @@ impl Observations {
 
     /// Returns whether a disk may have corruption that is not yet repaired.
     fn may_need_repair(&self, machines: &[SimHost]) -> bool {
+        let was_truncated = |it: &SimHost| it.mark_hits("replica.damage_cleared") > 0;
         self.has_old_bit_rot
+            || self.has_corrupt_bytes()
+            || !self.corrupted.is_empty() && machines.iter().any(was_truncated)
             || self.bit_rot.is_some_and(|(number, before)| {
                 let machine = machines.get(number);
                 machine.is_some_and(|machine| machine.mark_hits("replica.refilled") == before)
             })
+    }
+
+    fn has_corrupt_bytes(&self) -> bool {
+        self.corrupted.iter().any(CorruptBytes::is_unrepaired)
     }
 
     /// Records `node` as the bucket's leader in `term`, and checks that the term has no other leader.
@@ -177,6 +187,16 @@ impl ClusterHooks for RefCell<Observations> {
 
     fn transfer_leadership(&self, to: usize) {
         self.borrow_mut().next_leader = u32::try_from(to + 1).ok().map(NodeId);
+    }
+
+    fn record_corrupt_bytes(&self, hits: Vec<CorruptBytes>) {
+        let mut observed = self.borrow_mut();
+        hits.iter().for_each(|_| observed.count("rotten"));
+        observed.corrupted.extend(hits);
+    }
+
+    fn is_idle(&self) -> bool {
+        self.borrow().violation.is_some() || !self.borrow().has_corrupt_bytes()
     }
 
     fn inject_bit_rot(&self, number: usize, machine: &SimHost, back: u64, byte: u64, bit: u8) {
@@ -229,6 +249,13 @@ fn generate_spec(seed: u64) -> ReplicaSpec {
             spec.nemesis.extend(acts.iter().map(later));
             spec.faults_ms += SCENARIO_MS;
         }
+    }
+    // The other kinds of data loss do not check that a good copy remains.
+    let has_loss =
+        sizes.victim.is_some() || acts.iter().any(|it| matches!(it.act, Act::Rot { .. }));
+    let rot = &mut Prng::new(seed ^ 0x0072_6f74);
+    if !has_loss && rot.chance(1, 2) {
+        spec.nemesis.extend(corruption::plan(rot, spec.nodes, sizes.buckets, spec.faults_ms));
     }
     spec.nemesis.extend(acts);
     spec.nemesis.sort_by_key(|it| it.at_ms);
@@ -339,7 +366,7 @@ async fn supervise_node(
     sizes: &RunParams,
     observed: &RefCell<Observations>,
 ) {
-    let own_id = env.link.local();
+    let (own_id, mut is_scrubbed) = (env.link.local(), sizes.is_scrubbed);
     loop {
         env.io.sleep(Duration::from_millis(POLL_MS)).await;
         let buckets = 0..node.database().bucket_count();
@@ -354,6 +381,10 @@ async fn supervise_node(
         }
         if sizes.is_scrubbed && sizes.victim.is_none() && observed.borrow().members.is_none() {
             data_loss::corrupt_oldest_entry(env, &mut observed.borrow_mut());
+        }
+        if !is_scrubbed && env.calm.is_cancelled() && observed.borrow().has_corrupt_bytes() {
+            node.database().set_scrub_pace(SCRUB_INTERVAL, u64::MAX); // caches can hide it from reads
+            is_scrubbed = true;
         }
         if data_loss::needs_restart(env, node, &observed.borrow()) {
             observed.borrow_mut().count("restarted");
@@ -602,7 +633,8 @@ impl Client<'_> {
             // Accept disk errors only during the fault phase. A healthy replica normally takes over from a corrupt
             // disk, but it may be unreachable until the append times out.
             Err(AppendError::Read(_) | AppendError::ReadOnly { .. })
-                if (observed.bit_rot.is_some() || self.sizes.is_unreadable) && !self.is_calm =>
+                if (observed.counts.contains_key("rotten") || self.sizes.is_unreadable)
+                    && !self.is_calm =>
             {
                 observed.count("unreadable");
                 observed.refused.insert(id);

@@ -20,6 +20,7 @@ use super::global_sleep;
 use crate::campaign::panic_text;
 use crate::link::queue::{HoldFilter, NetConditions, QueueNetwork, TrafficCounts};
 use crate::nemesis::act::{Act, LEADER_BASE, PartitionKind, ScheduledAct};
+use crate::nemesis::corruption::CorruptBytes;
 use crate::nemesis::machine;
 use crate::nemesis::recipe::{self, RecipeParams};
 use crate::trace::{Actor, Event, Trace, TraceMode, keep_lines};
@@ -158,6 +159,9 @@ pub trait ClusterHooks {
     fn has_failed(&self) -> bool {
         false
     }
+
+    /// Records the effects of an [`Act::Corrupt`].
+    fn record_corrupt_bytes(&self, _hits: Vec<CorruptBytes>) {}
 
     /// Returns whether the programs have finished their background work. The run waits up to a minute for this.
     fn is_idle(&self) -> bool {
@@ -374,6 +378,10 @@ impl<I: ClusterHooks> FaultInjector<'_, I> {
             Act::Crash { down_ms, .. } => {
                 node.down_ms.set(*down_ms);
                 machine::inject(&node.host, act);
+            }
+            Act::Corrupt { what, .. } => {
+                let machines: Vec<_> = self.nodes.iter().map(|it| it.host.clone()).collect();
+                self.insight.record_corrupt_bytes(what.inject(&node.host, &machines));
             }
             Act::Rot { back, byte, bit, .. } => {
                 self.insight.inject_bit_rot(at, &node.host, *back, *byte, *bit);

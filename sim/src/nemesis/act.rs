@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::corruption::Corruption;
+
 /// A fault or operator action, and its start time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -200,6 +202,24 @@ pub enum Act {
         /// Number of matching operations after the mark that succeed first.
         after: u64,
     },
+    /// A future disk operation of one kind of task fails. Only in the whole-system simulation.
+    FailInTask {
+        /// The node whose disk fails.
+        node: u8,
+        /// The operation and its failure mode.
+        how: DiskFailure,
+        /// The role of the task, such as `compact`.
+        task: String,
+        /// Number of matching operations that succeed first.
+        after: u64,
+    },
+    /// A part of a log is corrupted, unless that could lose an event.
+    Corrupt {
+        /// The node whose log is corrupted.
+        node: u8,
+        /// The place and the kind of the corruption.
+        what: Corruption,
+    },
     /// A bit of a stored frame flips.
     Rot {
         /// The node whose log is corrupted.
@@ -293,6 +313,10 @@ pub enum DiskFailure {
     SyncDir,
     /// A sync reports success without persisting the data.
     LyingSync,
+    /// A write reports success, but never reaches the device.
+    LostWrite,
+    /// A write reaches the start of its file instead of its offset.
+    MisdirectedWrite,
     /// A sync takes 300 ms and succeeds. Other operations go on meanwhile.
     SlowSync,
 }
@@ -355,6 +379,8 @@ impl Act {
             Self::Fill { .. } => "fill",
             Self::Fail { .. } => "fail",
             Self::FailAfterMark { .. } => "fail-after-mark",
+            Self::FailInTask { .. } => "fail-in-task",
+            Self::Corrupt { .. } => "corrupt",
             Self::Rot { .. } => "rot",
         }
     }
@@ -383,6 +409,8 @@ impl Act {
             | Self::Fill { node, .. }
             | Self::Fail { node, .. }
             | Self::FailAfterMark { node, .. }
+            | Self::FailInTask { node, .. }
+            | Self::Corrupt { node, .. }
             | Self::Rot { node, .. } => *node,
         }
     }
@@ -429,6 +457,8 @@ impl Act {
             | Self::Fail { .. }
             | Self::FailAfterMark { .. }
             | Self::Lose { .. }
+            | Self::FailInTask { .. }
+            | Self::Corrupt { .. }
             | Self::Rot { .. } => 0,
         }
     }

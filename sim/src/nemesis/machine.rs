@@ -44,6 +44,10 @@ pub fn inject(host: &SimHost, act: &Act) {
             let fault = Box::new(Fault::On { op, target: Target::Any, after: *after, fault });
             host.inject(Fault::AtMark { group: *group, fault });
         }
+        Act::FailInTask { how, task, after, .. } => {
+            let (op, fault) = to_op_fault(*how);
+            host.fail_in_task(task, op, *after, fault);
+        }
         Act::StallTask { role, polls, for_ms, .. } => {
             host.stall_task((*role).into(), *polls, Duration::from_millis(*for_ms));
         }
@@ -57,6 +61,7 @@ pub fn inject(host: &SimHost, act: &Act) {
         | Act::Cut { .. }
         | Act::Hold { .. }
         | Act::Part { .. }
+        | Act::Corrupt { .. }
         | Act::Rot { .. } => {}
     }
 }
@@ -101,6 +106,10 @@ fn to_op_fault(how: DiskFailure) -> (DiskOp, OpFault) {
         DiskFailure::Remove => (DiskOp::Remove, OpFault::Eio),
         DiskFailure::SyncDir => (DiskOp::SyncDir, OpFault::Eio),
         DiskFailure::SlowSync => (DiskOp::Sync, OpFault::Stall(Duration::from_millis(300))),
+        DiskFailure::LostWrite => (DiskOp::Write, OpFault::Phantom),
+        DiskFailure::MisdirectedWrite => {
+            (DiskOp::Write, OpFault::Misdirected { path: None, offset: 0 })
+        }
         DiskFailure::LyingSync => (DiskOp::Sync, OpFault::LyingFlush),
     }
 }

@@ -10,6 +10,7 @@
 //! - An act that does not apply when its time comes has no effect, so the shrinker can remove any act.
 
 pub mod act;
+pub mod corruption;
 pub mod machine;
 pub mod recipe;
 pub mod replicas;

@@ -130,7 +130,9 @@ impl ActorEnv {
 
     /// Returns whether a bucket may stay without a leader, because a replica with a corrupt log does not vote.
     pub(super) fn may_lack_majority(&self) -> bool {
-        self.ctx.world.trouble == FaultClass::Rot && self.fleet().factor.get() < 3
+        self.ctx.world.trouble == FaultClass::Rot
+            && self.fleet().factor.get() < 3
+            && !self.spec().undoes_corruption()
     }
 
     /// Returns whether `error` reports that a node did not confirm a feature flag, and the membership has changed. The

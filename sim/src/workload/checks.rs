@@ -191,7 +191,7 @@ impl Oracle {
     /// Returns whether all stored events must be readable at the end of the run.
     pub fn expects_all_readable(&self) -> bool {
         match self.trouble {
-            FaultClass::Rot => !self.disks.is_unreplicated(),
+            FaultClass::Rot => !self.disks.is_unreplicated() || self.corruption.borrow().is_undone,
             FaultClass::Garbage | FaultClass::Lying => false,
             FaultClass::Crashes | FaultClass::Derived | FaultClass::Errors | FaultClass::Full => {
                 true
@@ -266,7 +266,15 @@ impl Oracle {
                 ledger.record_rejection(op, boot, true)
             }
             AppendFailure::Unavailable if !is_excused => return broken("recovery", "refusing"),
-            AppendFailure::Unreadable if !is_excused => return broken("damage", "invented"),
+            AppendFailure::Unreadable
+                if !is_excused
+                    && !self
+                        .corruption
+                        .borrow()
+                        .is_unreadable(Some(submission.partition % self.buckets)) =>
+            {
+                return broken("damage", "invented");
+            }
             AppendFailure::Busy
             | AppendFailure::Unavailable
             | AppendFailure::Unreadable
@@ -567,6 +575,7 @@ impl Oracle {
     pub fn check_read_error(&self, bucket: Option<u16>, text: &str) -> CheckResult {
         let corruption = self.corruption.borrow();
         let is_excused = match self.trouble {
+            _ if corruption.is_unreadable(bucket) => true,
             FaultClass::Lying => true,
             FaultClass::Rot | FaultClass::Garbage => {
                 bucket.map_or(corruption.has_any(), |bucket| corruption.contains(bucket))

@@ -314,7 +314,8 @@ fn check_error(
         }
         // A stopping server rejects requests that it has not started, and a cluster may temporarily have no leader.
         _ if matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown) => Ok(()),
-        PendingReply::Event { pinned, .. } if code == ErrorCode::ReadErr => {
+        PendingReply::Event { id, pinned } if code == ErrorCode::ReadErr => {
+            world.corruption.borrow().check_failed_lookup(*id)?;
             world.check_read_error(pinned.map(|partition| partition % world.buckets), text)
         }
         PendingReply::Stream(Scan { partition, .. })

@@ -404,3 +404,15 @@ fn a_fault_at_a_mark_waits_for_a_mark_of_its_group() {
         write(&file, 3, 0..512).await.unwrap_err();
     });
 }
+
+#[test]
+fn fault_for_one_task_spares_the_others() {
+    with_log(config(), |host, io, file| async move {
+        host.fail_in_task("scrub", DiskOp::Read, 0, OpFault::Eio);
+        read(&file, 0, 1).await.unwrap();
+        let body = Box::pin(async move { drop(read(&file, 0, 1).await) });
+        io.spawner().spawn(crate::TaskName { role: "scrub", key: 0 }, body);
+        io.sleep(Duration::from_secs(1)).await;
+        assert_eq!(host.fault_counts().get("eio"), Some(&1));
+    });
+}

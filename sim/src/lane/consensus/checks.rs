@@ -8,7 +8,7 @@ use sierradb_io::sim::SimHost;
 use super::Observations;
 use crate::oracle::fallbacks::{self, Cause};
 use crate::oracle::quorum::{IdsByPosition, ReplicaLogs};
-use crate::oracle::syncs;
+use crate::oracle::{corruption, syncs};
 use crate::violation::{CheckResult, require};
 
 /// Checks that the code paths that handle data loss are reached only when loss was injected, and that wiped or stale
@@ -47,6 +47,7 @@ pub(super) fn check_disks(machines: &[SimHost], observed: &Observations) -> Chec
 /// Checks that, after the fault-free phase, all disks hold the same history and that it matches the clients'
 /// observations.
 pub(super) fn check_final_logs(logs: &ReplicaLogs<'_>, observed: &Observations) -> CheckResult {
+    corruption::check_repaired(&observed.corrupted)?;
     require(observed.calm_acks > 0, "liveness", "no-append", || {
         "no append was acknowledged after the faults ended".to_owned()
     })?;

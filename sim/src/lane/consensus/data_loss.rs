@@ -88,7 +88,10 @@ pub(super) fn needs_restart(env: &NodeEnv, node: &Node, observed: &Observations)
 /// Flips a bit in the oldest log entry of this node's bucket 0, which clients rarely read. Does so only after the fault
 /// phase, and only if no disk has been corrupted yet.
 pub(super) fn corrupt_oldest_entry(env: &NodeEnv, observed: &mut Observations) {
-    if !env.calm.is_cancelled() || observed.has_old_bit_rot || observed.bit_rot.is_some() {
+    if !env.calm.is_cancelled()
+        || observed.has_old_bit_rot
+        || observed.counts.contains_key("rotten")
+    {
         return;
     }
     let own = usize::try_from(env.link.local().0 - 1).unwrap_or(usize::MAX);

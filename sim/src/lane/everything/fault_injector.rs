@@ -8,6 +8,7 @@ use sierradb_io::sim::{CrashKind, Fault};
 use sierradb_protocol::Value;
 use turmoil::Sim;
 
+use super::corruption;
 use super::node::Node;
 use crate::disks::DIR;
 use crate::nemesis::act::{Act, Direction, DiskFailure, PartitionKind, ScheduledAct};
@@ -89,7 +90,9 @@ impl FaultInjector {
                 machine.faulty_until_ms.set(until_ms);
             }
             Act::Fail { how: DiskFailure::SlowSync, .. } => {}
-            Act::Fail { .. } | Act::FailAfterMark { .. } => machine.faulty_until_ms.set(u64::MAX),
+            Act::Fail { .. } | Act::FailAfterMark { .. } | Act::FailInTask { .. } => {
+                machine.faulty_until_ms.set(u64::MAX)
+            }
             Act::HandOver { .. } => self.record_link_delay(ctx, now_ms),
             Act::Part { peer, .. } => {
                 let link = self.link_key(node, *peer);
@@ -237,6 +240,11 @@ impl FaultInjector {
             Act::Lose { kinds, .. } => node.losses.kinds.store(*kinds, Ordering::Relaxed),
             Act::HandOver { bucket, .. } => {
                 self.transfer_leadership(sim, node, bucket % ctx.world.buckets)
+            }
+            Act::Corrupt { what, .. } => corruption::inject(ctx, node.number, what, now_ms),
+            Act::FailInTask { how: DiskFailure::Read, .. } => {
+                corruption::allow_read_errors(ctx);
+                machine::inject(&node.host, act);
             }
             Act::Rot { back, byte, bit, .. } => inject_bit_rot(node, ctx, *back, *byte, *bit),
             Act::Pause { .. }

@@ -6,6 +6,7 @@
 //! servers.
 
 mod audit;
+mod corruption;
 mod fault_injector;
 pub mod fleet;
 mod identity;

@@ -9,7 +9,7 @@ use super::fleet::MemberStatus;
 use crate::disks::DIR;
 use crate::history::SeenEvent;
 use crate::oracle::quorum::DurableFiles;
-use crate::oracle::removal_permits;
+use crate::oracle::{corruption, removal_permits};
 use crate::reader::StopReason;
 use crate::reader::{LogReader, read_bucket_state};
 use crate::violation::{CheckResult, Violation, require};
@@ -49,7 +49,7 @@ pub(super) async fn compare(ctx: &RunContext) -> CheckResult {
             sleep_ms(1_000).await;
         }
     }
-    Ok(())
+    corruption::check_repaired(&ctx.world.corruption.borrow().recoverable)
 }
 
 /// Reads a replica's log to its end, so that the caller can compare checksums. Redaction changes a frame's body but not

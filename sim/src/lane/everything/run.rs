@@ -11,12 +11,12 @@ use sierradb_io::Site;
 use sierradb_io::sim::{SimHost, TraceLevel};
 use turmoil::Sim;
 
-use super::audit;
 use super::fault_injector::FaultInjector;
 use super::fleet::{Fleet, MemberStatus};
 use super::identity::Identities;
 use super::message_tracer::{ActorsByIp, MessageTracer};
 use super::node::Node;
+use super::{audit, corruption};
 use crate::campaign::RunStats;
 use crate::config::FaultClass;
 use crate::disks::{DIR, Disks, DurableView};
@@ -213,6 +213,7 @@ fn new_oracle(spec: &RunSpec, hosts: &[SimHost]) -> Oracle {
     let first = hosts.first().expect("a run has a server").clone();
     let mut world = Oracle::new(first, Path::new(DIR), trouble, buckets, spec.keyspace_size());
     world.disks = Disks::new(hosts.to_vec(), spec.settings.nodes, spec.settings.factor);
+    world.corruption.get_mut().is_undone = spec.undoes_corruption();
     world.has_removals = spec.has_removals();
     world
 }
@@ -364,6 +365,10 @@ impl Simulation<'_> {
                 // A disk error makes a bucket read-only until the server starts again.
                 node.stop(0);
             }
+            if self.spec.undoes_corruption() {
+                self.ctx.world.corruption.borrow().recoverable.iter().for_each(|it| it.undo());
+                node.stop(0); // its caches may hold corrupt bytes
+            }
             node.end_downtime();
         }
         let grace_ms = if nodes.len() > 1 { CLUSTER_GRACE_MS } else { GRACE_MS };
@@ -430,6 +435,7 @@ impl Simulation<'_> {
                 }
             }
         }
+        corruption::update_unreadable(&self.ctx, self.now_ms);
         let is_over = sim.step();
         self.now_ms += self.spec.settings.tick_ms;
         if let Some((tap, names)) = &mut self.tap {
