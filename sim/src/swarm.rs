@@ -6,6 +6,7 @@ use sierradb_io::Prng;
 
 use crate::config::{FaultClass, LimitMode};
 use crate::nemesis::act::{Act, ScheduledAct};
+use crate::nemesis::corruption;
 use crate::nemesis::recipe::{self, RecipeParams};
 use crate::roles::{self, RoleKind, pick};
 use crate::spec::{LARGE_NODES, Machine, RESERVE_BYTES, RunSpec, Settings};
@@ -49,7 +50,7 @@ impl RunSpec {
         Self::generate_with(seed, &Overrides::default())
     }
 
-    /// Generates the run for `seed` with fixed `choices`. In a cluster, only one server has persistent faults.
+    /// Generates the run for `seed` with fixed `choices`. In a cluster, only one server has disk errors.
     pub fn generate_with(seed: u64, choices: &Overrides) -> Self {
         let choices = choices.large_cluster(seed).unwrap_or_else(|| choices.clone());
         let nodes = pick(&mut Prng::new(seed ^ 0x006e_6f64_6573), &NODES);
@@ -107,8 +108,10 @@ impl RunSpec {
                     spec.settings.cache_capacity_bytes.max(1 << 16);
             }
         }
+        let with_corruption = add_corruption(&mut spec, choices.roles.as_deref());
+        let trouble = if with_corruption.is_some() { FaultClass::Crashes } else { trouble };
         if !is_crowded || choices.roles.is_some() || rng.chance(1, 4) {
-            roles::add_roles(&mut spec, choices.roles.as_deref());
+            roles::add_roles(&mut spec, with_corruption.as_deref().or(choices.roles.as_deref()));
         }
         // Each role adds a host, and every host costs CPU time in every tick, so most runs with roles use 10 ms ticks.
         if !spec.roles.is_empty() && rng.chance(7, 8) {
@@ -124,6 +127,24 @@ impl RunSpec {
         spec.nemesis.sort_by_key(|act| act.at_ms);
         spec
     }
+}
+
+/// In most runs with bit rot, replaces the rot anywhere on one server by recoverable corruption on all servers. Returns
+/// the roles of such a run. `members` and `offline` give up disks, which may have the only good copy.
+fn add_corruption(spec: &mut RunSpec, only: Option<&[RoleKind]>) -> Option<Vec<RoleKind>> {
+    use RoleKind::{Backup, Commands, Find, Forget, Groups, Members, Offline, Order, Users};
+    let Settings { trouble, nodes, buckets, faults_ms, .. } = spec.settings;
+    let rng = &mut Prng::new(spec.seed ^ 0x0072_6f74);
+    let mut drawn = vec![Backup, Commands, Find, Forget, Groups, Order, Users];
+    // A single server needs sealed segments, which `forget` fills.
+    drawn.retain(|it| rng.chance(1, 3) || (*it, nodes) == (Forget, 1));
+    let roles = only.map_or(drawn, <[_]>::to_vec);
+    let loses_disks = roles.iter().any(|it| matches!(it, Members | Offline));
+    if trouble != FaultClass::Rot || loses_disks || rng.chance(1, 3) {
+        return None;
+    }
+    spec.nemesis.extend(corruption::plan(rng, nodes, buckets, faults_ms));
+    Some(roles)
 }
 
 /// In most full-disk simulations, limits the free space of one or all machines to roughly `storage.min_free_bytes`
