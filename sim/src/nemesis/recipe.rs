@@ -75,6 +75,7 @@ pub fn plan_faults(seed: u64, trouble: FaultClass, scene: &RecipeParams) -> Vec<
     if let Some(node) = failing.filter(|_| trouble == FaultClass::Errors && rng.chance(2, 3)) {
         acts.extend(errors_after_marks(&mut rng, node, scene));
         acts.extend(error_in_greeting(&mut rng, node, scene));
+        acts.extend(errors_in_tasks(&mut Prng::new(seed ^ 0x7461_736b), node, scene));
     }
     acts.sort_by_key(|act| act.at_ms);
     acts
@@ -377,6 +378,24 @@ fn errors_after_marks(rng: &mut Prng, node: u8, scene: &RecipeParams) -> Vec<Sch
         let act = Act::FailAfterMark { node, how, group: random_byte(rng), after: rng.below(3) };
         ScheduledAct { at_ms: rng.below(scene.faults_ms), act }
     })
+}
+
+/// Fails disk operations of the tasks that seldom have any. Reads fail several times in a row, because the store
+/// retries them. A writer reads only to plan appends.
+fn errors_in_tasks(rng: &mut Prng, node: u8, scene: &RecipeParams) -> Vec<ScheduledAct> {
+    use DiskFailure::{Read, Sync, Write, WriteSpace};
+    let jobs = ["redact", "compact", "index"].map(|it| (it, &[Read, Sync, Write, WriteSpace][..]));
+    let readers = ["writer", "replica", "bucket", "connection", "removal", "groups"]
+        .map(|it| (it, &[Read][..]));
+    let mut acts = Vec::new();
+    for (task, failures) in jobs.into_iter().chain(readers) {
+        let how = rng.pick(failures).copied().unwrap_or(Read);
+        let (at_ms, after) = (rng.below(scene.faults_ms / 2), rng.below(3));
+        let count = if how == Read { rng.below(2) * rng.between(1, 4) } else { 1 };
+        let act = Act::FailInTask { node, how, task: task.to_owned(), after };
+        acts.extend((0..count).map(|_| ScheduledAct { at_ms, act: act.clone() }));
+    }
+    acts
 }
 
 /// Restarts a peer of `node`, and makes `node` fail to save what the peer's greeting tells it.
