@@ -116,7 +116,8 @@ impl Io {
         }
     }
 
-    /// Marks a race-prone point, where the simulator may yield or sleep.
+    /// Marks a race-prone point, where the simulator may yield or sleep. At a site whose name begins with `step.`, it
+    /// does so only during a fault, so that frequent steps do not slow a healthy server down.
     pub async fn chaos(&self, site: Site) {
         if let Some(probe) = &self.probe {
             probe.chaos(site).await;

@@ -301,6 +301,13 @@ impl SimHost {
         self.shared.tasks().arm_stall(role, polls, until);
     }
 
+    /// Holds tasks for 10 to 640 ms at random polls and calls of `Io::chaos`, until `duration` from now. `seed` selects
+    /// the roles and sites. With `late_start`, it instead holds new tasks for that long before their first poll.
+    pub fn jitter(&self, seed: u64, late_start: Option<Duration>, duration: Duration) {
+        let until = self.sim_time() + duration;
+        self.shared.tasks().jitter = Some(super::jitter::Jitter::new(seed, late_start, until));
+    }
+
     /// Returns the number of boots so far.
     pub fn boot_count(&self) -> u64 {
         lock(&self.shared.boot_state).boots
@@ -343,6 +350,7 @@ impl SimHost {
     /// Cancels all scheduled faults and crashes, and returns a full, slow or stalled disk to normal.
     pub fn clear_faults(&self) {
         self.shared.disk().clear_faults();
+        self.shared.tasks().jitter = None;
     }
 
     /// Shifts the wall clock by `by_ms` milliseconds, which may be negative.

@@ -38,6 +38,7 @@ mod history;
 mod host;
 mod image;
 mod inode;
+mod jitter;
 mod knobs;
 mod link_conformance;
 mod net;

@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use super::clock::sim_sleep;
 use super::config::{Perturbation, SimConfig, TraceLevel};
 use super::host::HostState;
+use super::jitter::HoldPoint;
 use super::knobs::Knobs;
 use super::num::{hash_below, mix_seed};
 use crate::{DiskOp, Fut, Prng, Probe, Site};
@@ -190,7 +191,13 @@ impl Probe for SimProbe {
     }
 
     fn chaos(&self, site: Site) -> Fut<'_, ()> {
-        if self.host.config.chaos == Perturbation::Off || !self.is_active(0x63, site) {
+        if let Some(wait) = self.host.hold(HoldPoint::Site, site.name()) {
+            return wait;
+        }
+        if self.host.config.chaos == Perturbation::Off
+            || site.name().starts_with("step.")
+            || !self.is_active(0x63, site)
+        {
             return Box::pin(std::future::ready(()));
         }
         let mut draw = Prng::new(self.host.probe.next_random(self.host.root, site));

@@ -17,6 +17,7 @@ use super::clock::sim_sleep;
 use super::config::TaskCleanup;
 use super::entropy::stream_seed;
 use super::host::HostState;
+use super::jitter::{HoldPoint, Jitter};
 use super::num::mix_seed;
 use crate::{Fut, Prng, Spawner, Task, TaskControl, TaskName};
 
@@ -52,6 +53,7 @@ pub(crate) struct TaskTable {
     bodies: BTreeMap<u64, FutureSlot>,
     /// The pending stall of each role: the number of polls before it begins, and the time at which it ends.
     stalls: BTreeMap<&'static str, (u64, Duration)>,
+    pub(crate) jitter: Option<Jitter>,
     next: u64,
 }
 
@@ -101,6 +103,18 @@ impl TaskTable {
     /// Returns the abort handles of all unfinished tasks, in spawn order.
     pub(crate) fn handles(&self) -> Vec<AbortHandle> {
         self.live.values().cloned().collect()
+    }
+}
+
+impl HostState {
+    /// Returns the wait of a task that jitter holds now.
+    pub(crate) fn hold(&self, point: HoldPoint, name: &'static str) -> Option<Fut<'static, ()>> {
+        self.tasks().jitter.as_ref()?;
+        let now_ns = self.clock.sim_ns();
+        let wait = self.tasks().jitter.as_mut()?.draw(point, name, Duration::from_nanos(now_ns))?;
+        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        self.probe.record(now_ns / 1_000, "task.held", &[(name, wait_ms)]);
+        Some(Box::pin(sim_sleep(wait)))
     }
 }
 
@@ -206,6 +220,7 @@ impl SimSpawner {
             yield_one_in: self.host.config.yields.one_in(self.host.root),
             stall_one_in,
             stall: None,
+            point: HoldPoint::Start,
             end: FinishGuard {
                 host: Arc::clone(&self.host),
                 gate: Arc::clone(&self.gate),
@@ -270,6 +285,7 @@ struct GatedTask {
     yield_one_in: u32,
     stall_one_in: u32,
     stall: Option<Fut<'static, ()>>,
+    point: HoldPoint,
     /// Marks the task as finished on drop. It is the last field, so that the task's future is dropped first.
     end: FinishGuard,
 }
@@ -285,6 +301,10 @@ impl GatedTask {
         {
             host.probe.record(now_ns / 1_000, "task.stalled", &[(name.role, name.key)]);
             self.stall = Some(Box::pin(sim_sleep(left)));
+        }
+        let point = std::mem::replace(&mut self.point, HoldPoint::Poll);
+        if self.stall.is_none() {
+            self.stall = host.hold(point, name.role);
         }
         if self.stall.is_none()
             && self.stall_one_in > 1

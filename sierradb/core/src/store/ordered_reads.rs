@@ -86,6 +86,7 @@ impl Database {
         term: Option<u64>,
     ) -> Result<ClosedBucket, ReadError> {
         let store = &self.store;
+        store.io.chaos(site!("step.close_time")).await;
         let bucket = store.bucket(PartitionId::new(bucket_id)).filter(|it| it.id == bucket_id);
         let bucket = Arc::clone(&*bucket.ok_or(ReadError::NoLeader { bucket_id })?);
         self.raise_order_clock(time_ns);
@@ -101,6 +102,7 @@ impl Database {
         let closed = store.io.timeout(store.launcher.limits.timeout, close).await;
         let cause = || "timed out waiting for the commit".to_owned();
         closed.ok_or_else(|| ReadError::Unsettled { bucket_id, cause: cause() })??;
+        store.io.chaos(site!("step.time_closed")).await;
 
         let segments = bucket.segment_set.read();
         let partitions = (bucket_id..self.partition_count()).step_by(self.bucket_count().into());
@@ -137,6 +139,7 @@ impl Database {
         partition: PartitionId,
         range: ReadRange,
     ) -> Result<Vec<TimedEvent>, ReadError> {
+        self.store.io.chaos(site!("step.read_timed")).await;
         let mut events = TimedCollector(Vec::new());
         self.visit_partition(partition, range, &mut events).await?;
         Ok(events.0)

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use sierradb::{Arrival, PendingAppend, Transaction};
-use sierradb_io::{Io, NodeId, Shutdown};
+use sierradb_io::{Io, NodeId, Shutdown, site};
 use sierradb_protocol::Refusal;
 
 use super::store::Store;
@@ -98,6 +98,7 @@ impl Coordinator {
         let mut refusal = Refusal::NoGroupLeader { bucket: bucket_id };
         let mut is_leader_stale = false;
         while policy.tries_at_shutdown || !self.stopping.is_cancelled() {
+            self.io.chaos(site!("step.on_leader")).await;
             match attempt(is_leader_stale).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(AttemptError::NoLeader) => is_leader_stale = true,

@@ -160,6 +160,7 @@ async fn deliver(
     let watch = watch_sources(&shared.database, sources);
     let mut prefetcher = Prefetcher::new(&shared.reader, search);
     loop {
+        shared.io.chaos(site!("step.subscription_waits")).await;
         // The ends of remote partitions are unknown until their watch has begun.
         let starting = watch.as_ref().filter(|it| !is_caught_up && !it.is_ready());
         if !is_caught_up
@@ -200,6 +201,7 @@ async fn deliver(
             share.read_limits(&shared.output, max_batch_events(&shared.database, turn.source()));
         let read =
             read_with_retry(shared, subscription, turn.source(), &mut prefetcher, limits).await;
+        shared.io.chaos(site!("step.subscription_read")).await;
         let batch = match read {
             Ok(batch) => batch,
             Err(error) => {

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sierradb::removal::FrameOutline;
 use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search};
-use sierradb_io::mutant;
+use sierradb_io::{mutant, site};
 use sierradb_protocol::{PartitionId, Selector};
 
 use super::leader::Leader;
@@ -287,6 +287,7 @@ impl<'a> ExpiryScan<'a> {
 
     /// Reads a page of events from the sequence `start`, which must be below `self.end`.
     async fn read_page(&mut self, start: u64, max_events: usize) -> Result<Page, StepError> {
+        self.leader.service.io.chaos(site!("step.retention_reads")).await;
         let page = match self.search(start, max_events.min(self.capacity)).await {
             Err(error) if is_unreadable(&error) => {
                 // A search fails only if its first visible event is unreadable. A search for zero events returns that
@@ -509,6 +510,7 @@ impl<'a> ExpiryScan<'a> {
         }
         tokio::task::consume_budget().await;
         let id = parse_stream_id(&event.stream_id)?;
+        self.leader.service.io.chaos(site!("step.retention_counts")).await;
         let last = self.leader.database().stream_version(self.partition, &id).await?;
         let version = last.map_or(0, |last| (last + 1).saturating_sub(count));
         known.insert(event.stream_id.clone(), version);

@@ -189,6 +189,7 @@ impl<'a> Leader<'a> {
     /// Acquires the bucket's removal lock (`CommitGuard`). Waits until all log records appended by earlier lock holders have
     /// committed or failed.
     pub(super) async fn lock_commits(self) -> Result<CommitGuard<'a>, StepError> {
+        self.service.io.chaos(site!("step.removal_locks")).await;
         let mut state = self.state.commit_lock.lock().await;
         if state.leadership != Some(self.leadership) {
             self.confirm_leadership().await?;
@@ -308,6 +309,7 @@ impl CommitGuard<'_> {
     /// committed or failed.
     pub(super) async fn commit(&mut self, notes: Vec<Transaction>) -> Result<(), StepError> {
         let leader = self.leader;
+        leader.service.io.chaos(site!("step.removal_commits")).await;
         self.state.is_in_doubt = true;
         let outcomes = join_all(notes.into_iter().map(|note| leader.append(note))).await;
         // Records that were refused because the disk is full can never commit, so clear `is_in_doubt`. Otherwise each
