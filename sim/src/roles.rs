@@ -136,6 +136,11 @@ macro_rules! roles {
                 match self { $(Self::$name(script) => script.len(),)* }
             }
 
+            /// Returns the start time of each step.
+            pub fn times_mut(&mut self) -> Vec<&mut u64> {
+                match self { $(Self::$name(script) => script.iter_mut().map(|it| &mut it.at_ms).collect(),)* }
+            }
+
             /// Returns a copy of the actor with only the steps at these positions.
             #[must_use]
             pub fn with_steps(&self, kept: &[usize]) -> Self {

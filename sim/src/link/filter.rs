@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::{Buf, Bytes};
 use sierradb_io::{Class, ClusterLink, Fut, LinkEpoch, LinkEvent, NodeId, Proof, SendError};
 
-use crate::workload::context::sleep_ms;
+use crate::workload::context::{now_ms, sleep_ms};
 
 /// The longest time that a node may wait for a reply. This is twice the timeout of a request.
 const MAX_WAIT_MS: u64 = 4_000;
@@ -95,6 +95,8 @@ impl<F: Fn(NodeId, Class, Bytes) -> Option<Bytes> + Send + Sync> ClusterLink for
 pub struct MessageDrops {
     /// One bit for each kind of message. The next message of that kind is lost, which clears the bit.
     pub kinds: AtomicU64,
+    /// The time before which a loss does not clear its bit.
+    pub until_ms: AtomicU64,
     /// Set whenever a message is lost.
     pub has_lost: AtomicBool,
 }
@@ -104,7 +106,10 @@ impl MessageDrops {
     pub fn should_drop(&self, class: Class, body: &[u8]) -> bool {
         let Some([kind, ..]) = rpc_content(class, body) else { return false };
         let bit = 1 << (kind % 64);
-        let is_lost = self.kinds.fetch_and(!bit, Ordering::Relaxed) & bit != 0;
+        let is_lost = self.kinds.load(Ordering::Relaxed) & bit != 0;
+        if is_lost && now_ms() >= self.until_ms.load(Ordering::Relaxed) {
+            self.kinds.fetch_and(!bit, Ordering::Relaxed);
+        }
         self.has_lost.fetch_or(is_lost, Ordering::Relaxed);
         is_lost
     }

@@ -153,6 +153,17 @@ pub enum Act {
         /// Time until the stall ends.
         for_ms: u64,
     },
+    /// Tasks are held again and again between their steps, while the others go on.
+    Jitter {
+        /// The node whose tasks are held.
+        node: u8,
+        /// Selects the tasks and the steps.
+        seed: u64,
+        /// If set, new tasks instead start this late, so that requests take effect after their senders have given up.
+        late_ms: Option<u64>,
+        /// Time until all holds have ended.
+        for_ms: u64,
+    },
     /// A node loses its next request or reply of some kinds, as it does if a send queue is full. Its links stay up. Only in
     /// the whole-system simulation.
     Lose {
@@ -160,6 +171,9 @@ pub enum Act {
         node: u8,
         /// One bit for each kind of message, so that rare kinds are lost as often as common ones.
         kinds: u64,
+        /// How long further messages of these kinds are lost, so that the retries of a step fail too.
+        #[serde(default)]
+        for_ms: u64,
     },
     /// Operations of the disk take longer.
     Slow {
@@ -374,6 +388,7 @@ impl Act {
             Self::Stall { .. } => "stall",
             Self::StallBucket { .. } => "stall-bucket",
             Self::StallTask { .. } => "stall-task",
+            Self::Jitter { .. } => "jitter",
             Self::Lose { .. } => "lose",
             Self::Slow { .. } => "slow",
             Self::Fill { .. } => "fill",
@@ -404,6 +419,7 @@ impl Act {
             | Self::Stall { node, .. }
             | Self::StallBucket { node, .. }
             | Self::StallTask { node, .. }
+            | Self::Jitter { node, .. }
             | Self::Lose { node, .. }
             | Self::Slow { node, .. }
             | Self::Fill { node, .. }
@@ -447,6 +463,8 @@ impl Act {
             | Self::Stall { for_ms: ms, .. }
             | Self::StallBucket { for_ms: ms, .. }
             | Self::StallTask { for_ms: ms, .. }
+            | Self::Jitter { for_ms: ms, .. }
+            | Self::Lose { for_ms: ms, .. }
             | Self::Slow { for_ms: ms, .. }
             | Self::Fill { for_ms: ms, .. } => *ms,
             Self::Cast
@@ -456,7 +474,6 @@ impl Act {
             | Self::ClockDrift { .. }
             | Self::Fail { .. }
             | Self::FailAfterMark { .. }
-            | Self::Lose { .. }
             | Self::FailInTask { .. }
             | Self::Corrupt { .. }
             | Self::Rot { .. } => 0,

@@ -48,6 +48,9 @@ pub fn inject(host: &SimHost, act: &Act) {
             let (op, fault) = to_op_fault(*how);
             host.fail_in_task(task, op, *after, fault);
         }
+        Act::Jitter { seed, late_ms, for_ms, .. } => {
+            host.jitter(*seed, late_ms.map(Duration::from_millis), Duration::from_millis(*for_ms));
+        }
         Act::StallTask { role, polls, for_ms, .. } => {
             host.stall_task((*role).into(), *polls, Duration::from_millis(*for_ms));
         }

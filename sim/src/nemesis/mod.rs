@@ -14,3 +14,4 @@ pub mod corruption;
 pub mod machine;
 pub mod recipe;
 pub mod replicas;
+pub mod timing;

@@ -365,7 +365,7 @@ fn lost_rpcs(rng: &mut Prng, scene: &RecipeParams) -> Vec<ScheduledAct> {
     }
     repeat_up_to(rng, 6, |rng| {
         let (at_ms, node) = random_time_and_node(rng, scene);
-        ScheduledAct { at_ms, act: Act::Lose { node, kinds: rng.next_u64() } }
+        ScheduledAct { at_ms, act: Act::Lose { node, kinds: rng.next_u64(), for_ms: 0 } }
     })
 }
 

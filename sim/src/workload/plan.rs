@@ -12,6 +12,9 @@ pub struct ClientPlan {
     /// Whether the client uses RESP2.
     #[serde(default)]
     pub is_resp2: bool,
+    /// Whether the client sends without waiting for replies, outwaits the server's timeouts, and stops when the faults end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_steady: bool,
     /// The steps to execute, in order.
     pub steps: Vec<Step>,
 }

@@ -21,6 +21,9 @@ const SMALL_EVENT_BYTES: u64 = 150;
 /// padding, must fit in 12 bits of its event id.
 const MAX_PADDING_EVENTS: u64 = 4_000;
 
+/// The number of steps of all steady clients together.
+const STEADY_STEPS: u32 = 150;
+
 /// Workload parameters shared by all clients of a run.
 #[derive(Debug, Clone, Copy)]
 struct WorkloadParams {
@@ -104,7 +107,31 @@ fn client_plan(seed: u64, number: u64, habits: &WorkloadParams, busy_ms: u64) ->
     };
     let steps = (0..u32::try_from(steps).unwrap_or(0)).map(|at| step(at, &mut rng)).collect();
     let is_resp2 = follows.is_empty() && rng.chance(1, 2);
-    ClientPlan { follows, is_resp2, steps }
+    ClientPlan { follows, is_resp2, is_steady: false, steps }
+}
+
+/// Generates a client that keeps small appends in flight, and one subscription open, throughout the faults.
+pub fn steady_plan(rng: &mut Prng, settings: &Settings) -> ClientPlan {
+    let follow = SubscriptionPlan {
+        from_start: true,
+        window: None,
+        ends_after: None,
+        ..random_subscription(rng)
+    };
+    let habits = WorkloadParams { events: 1, payload_bytes: 40, largest_bytes: 40, left_out: 0 };
+    let count = STEADY_STEPS / u32::from(settings.nodes);
+    let step = |number| Step {
+        number,
+        wait_ms: rng.below(2 * settings.faults_ms / u64::from(count)),
+        requests: (0..rng.between(1, 2)).map(|_| random_append(rng, &habits)).collect(),
+        hangs_up: false,
+    };
+    ClientPlan {
+        follows: vec![follow],
+        is_resp2: false,
+        is_steady: true,
+        steps: (0..count).map(step).collect(),
+    }
 }
 
 fn random_index(rng: &mut Prng) -> u32 {

@@ -33,6 +33,9 @@ const CONNECT_MS: u64 = 1_000;
 /// Reply timeout during the fault phase, after which the client drops the connection.
 const TIMEOUT_MS: u64 = 2_000;
 
+/// The same for a steady client. It is longer than the server's timeout of an append.
+const STEADY_TIMEOUT_MS: u64 = 11_000;
+
 /// Reply timeout after the faults have ended.
 const HEALTHY_TIMEOUT_MS: u64 = 8_000;
 
@@ -133,11 +136,17 @@ impl Session {
         let steps = std::mem::take(&mut self.plan.steps);
         for (done, step) in steps.iter().enumerate() {
             self.ctx.set_activity(self.number, || format!("step {done} of {}", steps.len()));
+            if self.plan.is_steady && self.ctx.faults_ended() {
+                break;
+            }
             // Once the faults are over, run the remaining steps without long waits.
             let wait_ms =
                 if self.ctx.faults_ended() { step.wait_ms.min(POLL_MS) } else { step.wait_ms };
             self.idle(wait_ms).await?;
             self.step(step).await?;
+        }
+        if self.plan.is_steady {
+            self.await_replies().await?;
         }
         self.ctx.busy.set(self.ctx.busy.get().saturating_sub(1));
         self.ctx.set_activity(self.number, || "draining its subscriptions".to_owned());
@@ -235,11 +244,17 @@ impl Session {
             self.disconnect("op.hang_up");
             return Ok(());
         }
-        self.await_replies().await
+        if self.plan.is_steady { Ok(()) } else { self.await_replies().await }
     }
 
     fn timeout_ms(&self) -> u64 {
-        if self.ctx.faults_ended() { HEALTHY_TIMEOUT_MS } else { TIMEOUT_MS }
+        if self.ctx.faults_ended() {
+            HEALTHY_TIMEOUT_MS
+        } else if self.plan.is_steady {
+            STEADY_TIMEOUT_MS
+        } else {
+            TIMEOUT_MS
+        }
     }
 
     /// Handles a reply timeout. It is a violation if the connection was opened after the servers became healthy.

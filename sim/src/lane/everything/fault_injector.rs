@@ -83,6 +83,7 @@ impl FaultInjector {
             | Act::Stall { .. }
             | Act::StallBucket { .. }
             | Act::StallTask { .. }
+            | Act::Jitter { .. }
             | Act::Slow { .. }
             | Act::Fill { .. } => {
                 let mut until_ms = machine.faulty_until_ms.get();
@@ -237,7 +238,12 @@ impl FaultInjector {
                 let dir = format!("{DIR}/buckets/{:05}", bucket % ctx.world.buckets).into();
                 node.host.inject(Fault::StallDir { dir, duration: Duration::from_millis(*for_ms) });
             }
-            Act::Lose { kinds, .. } => node.losses.kinds.store(*kinds, Ordering::Relaxed),
+            Act::Lose { kinds, for_ms, .. } => {
+                node.losses.kinds.store(*kinds, Ordering::Relaxed);
+                node.losses
+                    .until_ms
+                    .store(if *for_ms > 0 { now_ms + for_ms } else { 0 }, Ordering::Relaxed);
+            }
             Act::HandOver { bucket, .. } => {
                 self.transfer_leadership(sim, node, bucket % ctx.world.buckets)
             }
