@@ -8,6 +8,7 @@ use crate::config::{FaultClass, LimitMode};
 use crate::nemesis::act::{Act, ScheduledAct};
 use crate::nemesis::corruption;
 use crate::nemesis::recipe::{self, RecipeParams};
+use crate::nemesis::timing;
 use crate::roles::{self, RoleKind, pick};
 use crate::spec::{LARGE_NODES, Machine, RESERVE_BYTES, RunSpec, Settings};
 use crate::workload::random_plan;
@@ -124,6 +125,7 @@ impl RunSpec {
         };
         spec.nemesis.extend(recipe::plan_faults(seed, trouble, &scene));
         shrink_disks(&mut spec);
+        timing::adjust(&mut spec);
         spec.nemesis.sort_by_key(|act| act.at_ms);
         spec
     }

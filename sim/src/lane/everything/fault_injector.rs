@@ -68,6 +68,9 @@ impl FaultInjector {
             let kind = format!("fault.{}", next.act.name());
             ctx.trace.borrow_mut().record(now_ms * 1_000, Actor::World, &kind, &fields);
             self.injected += 1;
+            if ctx.acks.get() == 0 {
+                ctx.count("acts-before-first-ack");
+            }
             self.record_fault_end(node, ctx, now_ms, &next.act);
             self.inject(sim, node, ctx, now_ms, &next.act);
         }
