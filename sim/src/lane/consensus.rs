@@ -25,6 +25,7 @@ use crate::nemesis::corruption::{self, CorruptBytes};
 use crate::nemesis::replicas::{
     SCENARIO_MS, bit_rot_scenario, isolate_then_crash, random_scenario, unreadable_files,
 };
+use crate::nemesis::timing;
 use crate::oracle::members::MemberHistory;
 use crate::oracle::quorum::{ReaderCache, ReplicaLogs, read_frames};
 use crate::reader::segment_name;
@@ -78,8 +79,8 @@ struct Observations {
     refused: BTreeSet<u128>,
     counts: BTreeMap<&'static str, u64>,
     violation: Option<Violation>,
-    /// Number of appends acknowledged since all faults ended.
-    calm_acks: u64,
+    /// Number of appends acknowledged in each bucket since all faults ended.
+    calm_acks: BTreeMap<u16, u64>,
     /// The zero-based numbers of the machines that hold each bucket.
     holders: BTreeMap<u16, Vec<usize>>,
     /// The leader of each bucket in each term.
@@ -236,6 +237,9 @@ fn generate_spec(seed: u64) -> ReplicaSpec {
     if rng.chance(1, 2) {
         spec.nemesis.clear(); // run the scenario without other faults
     }
+    if Prng::new(seed ^ 0x7761_726d).chance(3, 4) {
+        spec.nemesis.retain(|it| it.at_ms >= timing::REPLICA_START_MS);
+    }
     // A delay of entries seldom ends at the right moment for a retry, so that scenario is repeated.
     if acts
         .iter()
@@ -258,6 +262,7 @@ fn generate_spec(seed: u64) -> ReplicaSpec {
         spec.nemesis.extend(corruption::plan(rot, spec.nodes, sizes.buckets, spec.faults_ms));
     }
     spec.nemesis.extend(acts);
+    timing::adjust_replicas(&mut spec, sizes.payload_bytes.1 <= 100);
     spec.nemesis.sort_by_key(|it| it.at_ms);
     if sizes.victim.is_some() && sizes.payload_bytes.1 * 8 > sizes.segment_size_bytes {
         // Allow more time for repair. With large events and small segments, a replica under repair seals a segment
@@ -350,12 +355,18 @@ async fn run_clients(
     seed: u64,
     life: u64,
 ) {
-    let clients = (0..sizes.clients.0).map(|number| {
+    let client = |number: u64| {
         let key = (life << 8) | number;
         let rng = Prng::new(seed ^ key.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        Client { node, env, sizes, observed, rng, key, ops: 0, is_calm: false }.run()
-    });
-    futures_util::future::join_all(clients).await;
+        Client { node, env, sizes, observed, rng, key, ops: 0, is_calm: false }
+    };
+    let clients = futures_util::future::join_all((0..sizes.clients.0).map(|it| client(it).run()));
+    let probe = async {
+        if let Err(violation) = client(0xff).probe_buckets().await {
+            observed.borrow_mut().violation.get_or_insert(violation);
+        }
+    };
+    futures_util::future::join(clients, probe).await;
 }
 
 /// Records the node's leadership terms, and performs operator actions (restarts and leadership transfers). Returns only
@@ -447,9 +458,32 @@ impl Client<'_> {
             }
             match self.rng.chance(1, 5) {
                 true => self.read().await,
-                false if self.sizes.is_unreadable => self.append_pipelined().await,
+                false if self.sizes.is_unreadable || (self.key + self.ops) % 24 == 5 => {
+                    self.append_pipelined().await
+                }
                 false => self.append().await,
             }?;
+        }
+        Ok(())
+    }
+
+    /// After the faults, appends to each bucket until it has acknowledged an append.
+    async fn probe_buckets(mut self) -> CheckResult {
+        self.env.calm.cancelled().await;
+        self.is_calm = true;
+        // These numbers reach the bits of a key that select its partition.
+        for number in (1..).map(|it: u64| it << 15) {
+            self.env.io.sleep(Duration::from_millis(POLL_MS)).await;
+            if self.env.rest.is_cancelled() {
+                break;
+            }
+            let (stream_id, key) = self.stream(number);
+            let bucket = self.node.database().partition_of_key(key).get() % self.sizes.buckets;
+            if *self.observed.borrow_mut().calm_acks.entry(bucket).or_default() == 0 {
+                let (id, any) = (Uuid::from_u64_pair(self.key, number), ExpectedVersion::Any);
+                let answer = self.begin_append(id, stream_id.clone(), key, any, 0, false).await;
+                self.check_append(id.as_u128(), any, stream_id, None, answer)?;
+            }
         }
         Ok(())
     }
@@ -572,7 +606,8 @@ impl Client<'_> {
             Ok(result) => {
                 let place = (result.partition_id.get(), result.first_partition_sequence);
                 observed.count("acks");
-                observed.calm_acks += u64::from(self.env.calm.is_cancelled());
+                *observed.calm_acks.entry(place.0 % self.sizes.buckets).or_default() +=
+                    u64::from(self.env.calm.is_cancelled());
                 observed.acked.insert(id, place);
                 let version = result.stream_versions().next().unwrap_or(0);
                 let before = version.checked_sub(1);

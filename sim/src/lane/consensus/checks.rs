@@ -48,8 +48,8 @@ pub(super) fn check_disks(machines: &[SimHost], observed: &Observations) -> Chec
 /// observations.
 pub(super) fn check_final_logs(logs: &ReplicaLogs<'_>, observed: &Observations) -> CheckResult {
     corruption::check_repaired(&observed.corrupted)?;
-    require(observed.calm_acks > 0, "liveness", "no-append", || {
-        "no append was acknowledged after the faults ended".to_owned()
+    require(observed.calm_acks.values().min() > Some(&0), "liveness", "no-append", || {
+        format!("acknowledged appends per bucket after the faults: {:?}", observed.calm_acks)
     })?;
     let stored: IdsByPosition = logs.require_equal()?;
     for (id, place) in &observed.acked {
