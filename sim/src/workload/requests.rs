@@ -103,7 +103,28 @@ pub fn single_append(
     plan: EventPlan,
 ) -> CheckResult<(Command, PendingReply)> {
     let origin = RequestId { client: client as u64, step: step.into(), nth: 0 };
-    let submission = build_submission(world, origin, key, &[plan], 0);
+    submit_single(world, build_submission(world, origin, key, &[plan], 0))
+}
+
+/// Like [`single_append`], for a stream in `partition`, which the run's keys need not reach.
+///
+/// # Errors
+/// Fails if the generated stream name is invalid.
+pub fn append_to_partition(
+    world: &Oracle,
+    client: usize,
+    step: u32,
+    partition: u16,
+) -> CheckResult<(Command, PendingReply)> {
+    let origin = RequestId { client: client as u64, step: step.into(), nth: 0 };
+    let plan = EventPlan { stream: 0, expect: RelativeVersion::Any, len: 10 };
+    let mut events = build_submission(world, origin, 0, &[plan], 0).events;
+    events.iter_mut().for_each(|it| it.stream = format!("probe-{partition}"));
+    let partition_key = uuid_v7_with_partition_hash_from(EPOCH_MS, 0, 0, partition).as_u128();
+    submit_single(world, Submission { partition, partition_key, events })
+}
+
+fn submit_single(world: &Oracle, submission: Submission) -> CheckResult<(Command, PendingReply)> {
     let (partition, partition_key) = (submission.partition, submission.partition_key);
     let events = submission.events.iter().map(to_append_event).collect::<Result<Vec<_>, _>>()?;
     let event =

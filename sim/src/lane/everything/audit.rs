@@ -26,6 +26,7 @@ use crate::workload::checks::Scan;
 use crate::workload::context::{RunContext, now_us, sleep_ms, timeout_after};
 use crate::workload::plan::{ClientPlan, EventPlan, RelativeVersion, Request, Step};
 use crate::workload::replies::{self, PendingReply};
+use crate::workload::requests::append_to_partition;
 use crate::workload::session::{PORT, Session};
 use crate::workload::wire::RespConnection;
 
@@ -36,6 +37,9 @@ const LIMIT_MS: u64 = 60_000;
 const REPAIRED_WITHIN_S: u64 = 20;
 
 const REPLY_TIMEOUT_MS: u64 = 10_000;
+
+/// The appends to each bucket are numbered from here, after those to each key.
+const FIRST_PROBE_STEP: u32 = 1 << 15;
 
 const SCAN_COUNT: u64 = 500;
 
@@ -90,6 +94,24 @@ fn check_acks(ctx: &RunContext, before: u64) -> CheckResult {
     })
 }
 
+/// Requires that every bucket takes an append through every member.
+async fn check_progress(ctx: &RunContext) -> CheckResult {
+    let (client, mut step) = (usize::from(AUDIT), FIRST_PROBE_STEP);
+    for machine in ctx.fleet.with_status(MemberStatus::Member) {
+        let mut writer = AuditClient::connect_to(ctx, machine).await?;
+        for bucket in 0..ctx.world.buckets {
+            step += 1;
+            let (command, awaited) = append_to_partition(&ctx.world, client, step, bucket)?;
+            let reply = writer.request(command).await?;
+            require(!matches!(reply, Value::Error { .. }), "liveness", "refused", || {
+                format!("an append to bucket {bucket} through n{} got {reply:?}", machine + 1)
+            })?;
+            replies::check_reply(ctx, client, awaited, &reply)?;
+        }
+    }
+    Ok(())
+}
+
 pub(super) struct AuditClient<'a> {
     ctx: &'a RunContext,
     wire: RespConnection,
@@ -97,6 +119,9 @@ pub(super) struct AuditClient<'a> {
 }
 
 async fn read_back(ctx: &RunContext) -> CheckResult {
+    if ctx.world.expects_all_readable() && !ctx.fleet.spec.has_single_key() {
+        check_progress(ctx).await?;
+    }
     let mut reader = AuditClient::connect(ctx).await?;
     let world = &ctx.world;
     if world.trouble != FaultClass::Lying {
