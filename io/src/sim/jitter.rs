@@ -54,3 +54,21 @@ impl Jitter {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_are_held_but_never_beyond_the_end_of_the_fault() {
+        let until = Duration::from_secs(5);
+        for late_start in [None, Some(Duration::from_secs(3))] {
+            let ends = (0..20).flat_map(|seed| {
+                let mut jitter = Jitter::new(seed, late_start, until);
+                let times = (0..6_000).map(Duration::from_millis);
+                times.filter_map(move |now| Some(now + jitter.draw(HoldPoint::Start, "task", now)?))
+            });
+            assert_eq!(ends.max(), Some(until));
+        }
+    }
+}
