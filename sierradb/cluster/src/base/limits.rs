@@ -124,6 +124,15 @@ pub const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Retry delay when a corrupt replica finds no leader to repair its log from.
 pub const TAIL_RETRY_DELAY: Duration = Duration::from_millis(250);
 
+/// The longest delay between attempts to repair a log in place. The delay starts at `TAIL_RETRY_DELAY` and doubles.
+pub(crate) const HOLE_RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// Number of unanswered requests after which an attempt to repair a log in place goes on without that node.
+pub(crate) const SALVAGE_ATTEMPTS: u32 = 3;
+
+/// Time after which a corrupt replica that cannot be repaired is reported to the operator.
+pub(crate) const UNREPAIRED_AFTER: Duration = Duration::from_secs(5);
+
 /// Retry delay for fetching an intact copy of a corrupt entry.
 pub const REPAIR_RETRY_DELAY: Duration = Duration::from_secs(1);
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -97,8 +98,19 @@ impl Reconciler {
             PassInput { now, reports, reachable, outdated: self.peers.outdated_peer(), layout };
         let mut before = std::mem::take(&mut self.leads);
         let (mut replicas, mut log_bytes) = (Vec::new(), BTreeMap::new());
-        for handle in self.replicas.all().into_iter().filter(|handle| handle.id != 0) {
-            let (bucket_id, status) = (handle.log.bucket_id(), handle.status());
+        let mut corrupt = Vec::new();
+        for bucket_id in 0..self.cx.database.bucket_count() {
+            // Read this before and after the handle, because reopening can begin or end in between.
+            let reopening = self.replicas.reopening(bucket_id);
+            let Some(handle) = self.replicas.handle(bucket_id).filter(|it| it.id != 0) else {
+                if let Some(id) = reopening.or_else(|| self.replicas.reopening(bucket_id)) {
+                    let members = self.replicas.members(bucket_id);
+                    replicas.push(ReplicaReport { bucket_id, id, members, lead: None });
+                }
+                continue;
+            };
+            corrupt.extend(handle.is_unrepaired.load(Ordering::Relaxed).then_some(bucket_id));
+            let status = handle.status();
             let (term, members) = (status.leadership.term, handle.members());
             self.replicas.record_members(bucket_id, &members);
             self.apply_disk_reports(&handle, &look.reports);
@@ -115,7 +127,8 @@ impl Reconciler {
             replicas.push(ReplicaReport { bucket_id, id: handle.id, members, lead });
         }
         let (table_version, disk) = (look.layout.table.version, self.disk_problems());
-        let report = NodeReport { life: self.cx.boot_id, table_version, replicas, log_bytes, disk };
+        let report =
+            NodeReport { life: self.cx.boot_id, table_version, replicas, log_bytes, disk, corrupt };
         self.send_report(now, report);
     }
 

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use sierradb::replica::{LogStart, Membership, ReplicaLog, Standing};
 use sierradb_io::{NodeId, TaskName, mutant, site};
@@ -54,6 +55,7 @@ impl ReplicaHost {
                 return;
             }
             self.repairs.set_diverged_replicas_aside().await;
+            let are_all_open = self.reopen_repaired().await;
             let handles = self.replicas.all().into_iter().filter(|it| self.can_delete(it));
             let needless: Vec<u16> = handles.map(|handle| handle.log.bucket_id()).collect();
             let mut has_failed = false;
@@ -73,10 +75,37 @@ impl ReplicaHost {
                     false => has_failed = true,
                 }
             }
-            if has_failed {
+            if has_failed || !are_all_open {
                 self.cx.io.sleep(HOST_RETRY_DELAY).await;
             }
         }
+    }
+
+    /// Reopens and starts the replicas whose logs were repaired in place. Returns `false` if one must be retried.
+    async fn reopen_repaired(self: &Arc<Self>) -> bool {
+        let mut are_all_open = true;
+        for bucket in 0..self.cx.database.bucket_count() {
+            let is_due = |it: &Arc<ReplicaHandle>| it.needs_reopening.load(Ordering::Acquire);
+            if let Some(id) = self.replicas.handle(bucket).filter(is_due).map(|it| it.id) {
+                self.replicas.set_reopening(bucket, Some(id));
+                self.replicas.retire(bucket);
+            }
+            if self.replicas.reopening(bucket).is_none() {
+                continue;
+            }
+            match self.cx.database.reopen_replica(bucket).await {
+                Ok(log) => {
+                    self.cx.io.mark(site!("replica.reopened"));
+                    self.start_replica(log);
+                    self.replicas.set_reopening(bucket, None);
+                }
+                Err(error) => {
+                    tracing::error!(bucket, %error, "failed to reopen a repaired replica; retrying. Check the disk if this persists");
+                    are_all_open = false;
+                }
+            }
+        }
+        are_all_open
     }
 
     fn is_assigned_here(&self, bucket_id: u16) -> bool {
@@ -114,6 +143,7 @@ impl ReplicaHost {
             let (id, _) = *lead.invitations.iter().find(is_own)?;
             let members = self.replicas.members(bucket_id);
             let here = self.replicas.handle(bucket_id).map(|handle| handle.id);
+            let here = here.or_else(|| self.replicas.reopening(bucket_id));
             let is_free = here.is_none_or(|here| here == 0 || is_removed(here, &members));
             let is_due = is_free && members.learners.contains(&id);
             is_due.then(|| (bucket_id, id, held.members.clone()))
@@ -129,6 +159,7 @@ impl ReplicaHost {
     }
 
     async fn create_replica(self: &Arc<Self>, bucket: u16, id: u64, members: Membership) -> bool {
+        self.replicas.set_reopening(bucket, None);
         self.replicas.retire(bucket);
         self.cx.io.chaos(site!("replica.retired")).await;
         match self.cx.database.add_replica(bucket, id, members).await {

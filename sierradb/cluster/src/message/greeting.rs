@@ -13,7 +13,7 @@ use crate::topology::{NodeTable, Zone, Zones};
 
 /// The inter-node protocol version, which determines the messages that a node understands. A release that adds a kind
 /// of message increments it. Releases that send no version are treated as version 0.
-pub(crate) const PROTOCOL: u32 = 3;
+pub(crate) const PROTOCOL: u32 = 4;
 
 /// The reason for refusing a peer when another process is connected with the same node id. The id of that process's
 /// data directory follows this prefix.

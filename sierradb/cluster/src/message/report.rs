@@ -23,6 +23,10 @@ pub(crate) struct NodeReport {
     /// The sender's disk problems. Releases before 0.7.0 neither send nor read this field.
     #[serde(deserialize_with = "default_if_missing")]
     pub(crate) disk: DiskProblems,
+    /// The buckets whose logs are corrupt and could not be repaired so far. Releases before 0.8.0 neither send nor read
+    /// this field.
+    #[serde(deserialize_with = "default_if_missing")]
+    pub(crate) corrupt: Vec<u16>,
 }
 
 /// The problems of a node's disk. The default means that it has none.
@@ -173,11 +177,18 @@ mod tests {
             stuck: vec![2],
             reserve_grants: [(2, 9)].into(),
         };
-        let new =
-            NodeReport { life: 7, table_version: 9, replicas: old.2.clone(), log_bytes, disk };
+        let new = NodeReport {
+            life: 7,
+            table_version: 9,
+            replicas: old.2.clone(),
+            log_bytes,
+            disk,
+            corrupt: vec![2],
+        };
         let middle = (old.clone(), new.log_bytes.clone());
         let bytes = postcard::to_extend(&middle, Vec::new()).unwrap();
-        let without = NodeReport { disk: DiskProblems::default(), ..new.clone() };
+        let without =
+            NodeReport { disk: DiskProblems::default(), corrupt: Vec::new(), ..new.clone() };
         assert_eq!(postcard::from_bytes(&bytes), Ok(without.clone()));
         let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
         let without = NodeReport { log_bytes: BTreeMap::new(), ..without };

@@ -148,6 +148,10 @@ pub(crate) enum RepairCall {
     /// Reports why the sender, as a bucket's leader, cannot copy its log to other replicas. `reason` is `None` once
     /// copying works again. There is no reply.
     Blocked { bucket_id: u16, reason: Option<String> },
+    /// Asks a replica in any state for the entries at a position in its files. Requires protocol version 4.
+    Salvage { bucket_id: u16, index: u64, segment: u64, offset: u64 },
+    /// The reply to `Salvage`. The entries need not be committed.
+    Salvaged(Vec<EntryParts>),
 }
 
 /// The role that a replica must have to answer a request for log fingerprints.

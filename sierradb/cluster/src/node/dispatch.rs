@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb::Feature;
 use sierradb::backup::LogPlace;
+use sierradb::replica::EntryPlace;
 use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, mutant, site};
 
 use super::handle::NodeParts;
@@ -316,6 +317,13 @@ impl NodeParts {
                     Rpc::Repair(RepairCall::Sampled(sample))
                 });
             }
+            Rpc::Repair(RepairCall::Salvage { bucket_id, index, segment, offset }) => {
+                let place = EntryPlace { index, segment, offset };
+                self.reply("salvage", id, async move |this| {
+                    let entries = this.repairs.salvage_for_peer(bucket_id, place).await;
+                    Rpc::Repair(RepairCall::Salvaged(entries))
+                });
+            }
             Rpc::Repair(RepairCall::History) => self.reply("history", id, async move |this| {
                 Rpc::Repair(RepairCall::HistoryIs(this.repairs.history_for_peer().await))
             }),
@@ -354,7 +362,9 @@ impl NodeParts {
             | Rpc::Found(_)
             | Rpc::Watermarks(_)
             | Rpc::EntryIs(_)
-            | Rpc::Repair(RepairCall::Sampled(_) | RepairCall::HistoryIs(_))
+            | Rpc::Repair(
+                RepairCall::Sampled(_) | RepairCall::Salvaged(_) | RepairCall::HistoryIs(_),
+            )
             | Rpc::StoredAre(_) => self.peers.calls.deliver_reply(id, content),
             Rpc::Dismissed { reason } => self.handle_refusal(peer, &reason),
             Rpc::Greeting(_) => {} // already handled in `dispatch_loop`

@@ -160,6 +160,12 @@ impl Node {
         reports.get(node).map(|it| it.disk.stuck.clone()).unwrap_or_default()
     }
 
+    /// Returns the buckets whose log on `node` is corrupt and could not be repaired, according to its latest report.
+    pub fn corrupt_buckets(&self, node: NodeId) -> Vec<u16> {
+        let reports = self.parts.peers.reports();
+        reports.get(node).map(|it| it.corrupt.clone()).unwrap_or_default()
+    }
+
     async fn is_caught_up(&self, bucket_id: u16, node: NodeId) -> bool {
         let parts = &self.parts;
         if node == parts.cx.id {

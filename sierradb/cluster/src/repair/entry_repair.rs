@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use sierradb::replica::{Mender, ReplicaEntry};
+use sierradb::replica::{EntryPlace, EntrySource, MendError, Mender, ReplicaEntry};
 use sierradb_io::{NodeId, Shutdown, TaskName, mutant};
 use tokio::sync::oneshot;
 
 use super::Repairer;
+use super::hole_repair::PeerCopies;
 use crate::base::limits::{REPAIR_ATTEMPTS, REPAIR_RETRY_DELAY};
 use crate::base::node_of;
 use crate::message::{EntryParts, Rpc};
@@ -39,6 +40,7 @@ impl Repairer {
 
     async fn repair_segment(&self, bucket: u16, mut mender: Mender, retired: &Shutdown) {
         let (segment, mut failures) = (mender.segment(), 0);
+        let (mut turn, mut has_salvaged) = (0, false);
         while !retired.is_cancelled() && failures < REPAIR_ATTEMPTS {
             let index = match mender.next().await {
                 Ok(Some(index)) => index,
@@ -50,11 +52,23 @@ impl Repairer {
                     continue;
                 }
             };
-            let Some(entry) = self.fetch_entry(bucket, index).await else {
+            let place = EntryPlace { index, segment, offset: mender.offset() };
+            let written = if let Some(entry) = self.fetch_entry(bucket, index).await {
+                mender.write(&entry).await
+            } else if let Some(entry) = self.salvage_entry(bucket, place, turn, retired).await {
+                has_salvaged = true;
+                mender.write_unverified(&entry).await
+            } else {
                 self.cx.io.sleep(REPAIR_RETRY_DELAY).await;
                 continue;
             };
-            if let Err(error) = mender.write(&entry).await {
+            if matches!(written, Err(MendError::Misfit { .. })) && std::mem::take(&mut has_salvaged)
+            {
+                turn += 1; // a node has sent an entry that was never committed
+                self.cx.io.sleep(REPAIR_RETRY_DELAY).await;
+                continue;
+            }
+            if let Err(error) = written {
                 return tracing::error!(bucket, segment, index, %error, "failed to repair a corrupt entry; the segment is still corrupt on this node. Check the disk");
             }
             tracing::warn!(
@@ -67,7 +81,7 @@ impl Repairer {
     }
 
     /// Returns the other nodes with a replica of the bucket, including learners.
-    fn other_replica_nodes(&self, bucket_id: u16) -> Vec<NodeId> {
+    pub(super) fn other_replica_nodes(&self, bucket_id: u16) -> Vec<NodeId> {
         let members = self.replicas.members(bucket_id);
         members.replicas().map(node_of).filter(|node| *node != self.cx.id).collect()
     }
@@ -78,6 +92,25 @@ impl Repairer {
             if let Some(Rpc::EntryIs(Some((index, term, frame)))) = reply
                 && let Ok(entry) = ReplicaEntry::from_frame((index, term), frame)
             {
+                return Some(entry);
+            }
+        }
+        None
+    }
+
+    /// Fetches an entry by its position, which also works if the other replicas are suspended or have corruption
+    /// before it. `turn` selects the node that is asked first.
+    async fn salvage_entry(
+        &self,
+        bucket_id: u16,
+        place: EntryPlace,
+        turn: usize,
+        retired: &Shutdown,
+    ) -> Option<ReplicaEntry> {
+        let mut copies = PeerCopies::new(self, bucket_id, retired);
+        let count = copies.copy_count();
+        for copy in turn..turn + count {
+            if let Some(entry) = copies.entries_at(copy % count, place).await.into_iter().next() {
                 return Some(entry);
             }
         }

@@ -3,7 +3,9 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`entry_repair`] | rewrites corrupt committed entries while the replica keeps serving |
-//! | [`tail_repair`] | repairs a log whose end is corrupt, before its replica resumes |
+//! | [`startup`] | keeps a replica suspended until one of the next two has repaired the corruption that startup found |
+//! | [`hole_repair`] | restores the original bytes from any replica, without a leader |
+//! | [`tail_repair`] | replaces the log from the corruption on with the leader's |
 //! | [`blocked_copies`] | reports corruption that stops a bucket from being copied |
 //! | [`rollback`] | lets a replica catch up after its disk was rolled back |
 //! | [`divergence`], [`compare_logs`] | find a replica with a different history, and set it aside |
@@ -20,10 +22,12 @@ mod compare_logs;
 mod divergence;
 mod entry_repair;
 mod history_file;
+mod hole_repair;
 mod integrity;
 mod quorum_recovery;
 mod recovery_input;
 mod rollback;
+mod startup;
 mod tail_repair;
 mod tasks;
 

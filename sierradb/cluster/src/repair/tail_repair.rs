@@ -5,6 +5,8 @@
 //! replaced meanwhile. The leader first confirms its leadership with a majority, which cannot include the corrupt
 //! replica. So the leader's log has every entry that the replica may have acknowledged and that can still be committed.
 
+use std::sync::atomic::Ordering;
+
 use sierradb::replica::{LogStart, Order, ReplicaEntry, Standing};
 use sierradb_io::{mutant, site};
 use tokio::sync::oneshot;
@@ -17,30 +19,37 @@ use crate::replica::UnappliedEntries;
 use crate::replication::ReplicaHandle;
 
 impl Repairer {
-    /// Fetches the lost entries from the leader, and returns the state to start the replica with. Waits for as long as
-    /// there is no leader.
+    /// Fetches the lost entries from the leader, and returns the state to start the replica with. `first` is the
+    /// leader's reply for [`Self::tail_start`]. Waits for as long as there is no leader.
     pub(super) async fn repair_tail(
         &self,
         handle: &ReplicaHandle,
         start: LogStart,
+        first: LogTail,
     ) -> Result<LogStart, String> {
         let bucket_id = handle.log.bucket_id();
+        let (mut from, mut first) = (self.tail_start(&start), Some(first));
         let mut whole = LogStart { standing: Standing::Sound, ..start };
-        let mut from = whole.committed + 1;
         let mut to_cut = (!whole.open.is_empty()).then_some(from);
         if mutant!(self.cx.io, refill_keeps_open) {
-            from += u64::try_from(whole.open.len()).unwrap_or(u64::MAX);
             to_cut = None;
         } else {
             whole.open.clear();
             whole.terms.retain(|(index, _)| *index < from);
         }
-        let mut ticket = 0;
+        let (mut ticket, mut progress_at) = (0, self.cx.io.clock().now());
         loop {
-            let Some(refill) = self.fetch_tail(bucket_id, from).await else {
+            let refill = match first.take() {
+                None => self.fetch_tail(bucket_id, from).await,
+                first => first,
+            };
+            let Some(refill) = refill else {
+                self.report_unrepaired(handle, progress_at);
                 self.cx.io.sleep(TAIL_RETRY_DELAY).await;
                 continue;
             };
+            handle.is_unrepaired.store(false, Ordering::Relaxed);
+            progress_at = self.cx.io.clock().now();
             let decode = |(index, term, frame)| ReplicaEntry::from_frame((index, term), frame);
             let made = refill.entries.into_iter().map(decode);
             let Ok(entries) = made.collect::<Result<Vec<_>, _>>() else { continue };
@@ -90,7 +99,13 @@ impl Repairer {
         }
     }
 
-    async fn fetch_tail(&self, bucket_id: u16, from: u64) -> Option<LogTail> {
+    /// Returns the index of the first entry to fetch.
+    pub(super) fn tail_start(&self, start: &LogStart) -> u64 {
+        let kept = if mutant!(self.cx.io, refill_keeps_open) { start.open.len() } else { 0 };
+        start.committed + 1 + kept as u64
+    }
+
+    pub(super) async fn fetch_tail(&self, bucket_id: u16, from: u64) -> Option<LogTail> {
         for node in self.replicas.other_voters(bucket_id) {
             let reply = self.peers.calls.call(node, Rpc::Refill { bucket_id, from }).await;
             if let Some(Rpc::Refilled(Some(refill))) = reply {

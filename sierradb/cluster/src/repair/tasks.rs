@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::future::join4;
-use sierradb::replica::{LogStart, Standing};
-use sierradb_io::{Mono, NodeId, site};
+use sierradb_io::{Mono, NodeId};
 
 use super::divergence::VerificationStates;
 use super::history_file::HistoryFile;
 use crate::base::NodeContext;
-use crate::base::limits::REPAIR_RETRY_DELAY;
 use crate::leadership::Leaders;
 use crate::message::{RepairCall, Rpc};
 use crate::peers::{Peers, PendingReply};
@@ -27,6 +26,8 @@ pub(crate) struct Repairer {
     pub(super) history: HistoryFile,
     /// The latest reason why each bucket cannot be copied, with the time when it was reported.
     pub(super) blockages: Mutex<BTreeMap<u16, (Mono, String)>>,
+    /// For each bucket that was repaired in place and is not yet known to be sound, the delay of its next repair.
+    pub(super) reopened: Mutex<BTreeMap<u16, Duration>>,
 }
 
 impl Repairer {
@@ -39,7 +40,16 @@ impl Repairer {
     ) -> Arc<Self> {
         let verified = VerificationStates::new(cx.io.clock().now(), cx.database.bucket_count());
         let (history, blockages) = (HistoryFile::new(dir), Mutex::default());
-        Arc::new(Self { cx, peers, replicas, leaders, verified, history, blockages })
+        Arc::new(Self {
+            cx,
+            peers,
+            replicas,
+            leaders,
+            verified,
+            history,
+            blockages,
+            reopened: Mutex::default(),
+        })
     }
 
     /// Runs the repair tasks of a replica: repairing corrupt entries, checking for a diverged log, reporting corruption
@@ -58,45 +68,5 @@ impl Repairer {
     pub(super) fn send_request(&self, node: NodeId, call: RepairCall) -> Option<PendingReply> {
         (self.peers.protocol_of(node) >= 1)
             .then(|| self.peers.calls.request(node, Rpc::Repair(call)).ok())?
-    }
-
-    /// Uses other nodes' copies to repair any log corruption that was found at startup. Returns `None` if the replica
-    /// must stay suspended.
-    pub(crate) async fn repair_at_startup(
-        &self,
-        handle: &ReplicaHandle,
-        mut start: LogStart,
-    ) -> Option<LogStart> {
-        let bucket = handle.log.bucket_id();
-        while start.terms.is_empty() && handle.id != 0 {
-            // The index at which a term starts is unknown because of a corrupt entry. Retry until the repair task has
-            // fixed the entry.
-            match handle.log.terms(&start).await {
-                Ok(terms) => start.terms = terms,
-                Err(error) => {
-                    self.cx.io.mark(site!("replica.terms_hidden"));
-                    tracing::warn!(bucket, %error, "failed to read the log; the replica is suspended until the corrupt entry is repaired from another node");
-                    self.cx.io.sleep(REPAIR_RETRY_DELAY).await;
-                }
-            }
-        }
-        match &start.standing {
-            Standing::Sound => Some(start),
-            Standing::Damaged { cause } => {
-                tracing::warn!(bucket, %cause, "the end of the log is corrupt or missing; the replica is suspended while it is repaired from the leader");
-                let refilled = self.repair_tail(handle, start).await;
-                if let Err(cause) = &refilled {
-                    tracing::error!(bucket, %cause, "failed to repair the replica; it stays suspended. Check the disk, then restart this node");
-                }
-                refilled.ok()
-            }
-            Standing::Forgotten => {
-                tracing::error!(
-                    bucket,
-                    "the replica's `state` file (its Raft votes) is missing or unusable; the replica is suspended until the leader adds it again. This is automatic if the other voters form a quorum; otherwise see `sierradb recover`"
-                );
-                None
-            }
-        }
     }
 }

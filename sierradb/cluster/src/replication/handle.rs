@@ -25,6 +25,10 @@ pub(crate) struct ReplicaHandle {
     /// Whether a majority of the voters has a log history that differs from this replica's, so that this replica's
     /// files must be moved aside.
     pub(crate) is_diverged: AtomicBool,
+    /// Whether the replica is suspended with a corrupt log, and attempts to repair it have failed for some time.
+    pub(crate) is_unrepaired: AtomicBool,
+    /// Whether the log was repaired in place, so that the bucket must be recovered again.
+    pub(crate) needs_reopening: AtomicBool,
     /// The error message, including the log position, of the last failed read for another replica.
     read_error: Mutex<Option<String>>,
     /// The membership in effect on this replica.
@@ -107,6 +111,8 @@ impl ReplicaHandle {
             id,
             retired,
             is_diverged: AtomicBool::new(false),
+            is_unrepaired: AtomicBool::new(false),
+            needs_reopening: AtomicBool::new(false),
             read_error: Mutex::default(),
             members: Mutex::new(members),
             copy_bytes_per_second: AtomicU64::new(DEFAULT_COPY_BYTES_PER_SECOND),

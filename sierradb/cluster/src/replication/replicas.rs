@@ -27,6 +27,8 @@ struct BucketState {
     /// The nodes that currently claim to lead the bucket, each with its term. A claim is removed when its node denies
     /// leading or does not reply. This differs from `Replicas::hints`, which only routes requests and is never cleared.
     claims: Mutex<BTreeMap<NodeId, u64>>,
+    /// The id of the local replica while it is reopened. The node still reports it, so that it does not count as lost.
+    reopening: Mutex<Option<u64>>,
     /// Notified when a local replica is added.
     added: Notify,
     /// Notified when the hint of the bucket changes.
@@ -40,6 +42,7 @@ impl Replicas {
             handle: Mutex::default(),
             known: Mutex::new(it),
             claims: Mutex::default(),
+            reopening: Mutex::default(),
             added: Notify::new(),
             hinted: Notify::new(),
         };
@@ -80,6 +83,16 @@ impl Replicas {
                 return handle;
             }
             added.await;
+        }
+    }
+
+    pub(crate) fn reopening(&self, bucket_id: u16) -> Option<u64> {
+        *lock(&self.bucket(bucket_id)?.reopening)
+    }
+
+    pub(crate) fn set_reopening(&self, bucket_id: u16, id: Option<u64>) {
+        if let Some(slot) = self.bucket(bucket_id) {
+            *lock(&slot.reopening) = id;
         }
     }
 

@@ -363,6 +363,9 @@ pub const SEAL_AT_ONCE_BYTES: u64 = 8 << 20;
 /// the entries lost locally.
 pub const MAX_UNPROVEN_BYTES: usize = 64 << 20;
 
+/// The size at which a reply with entries for a corrupt replica ends. That replica then asks for more.
+pub(crate) const SALVAGE_BYTES: u64 = 8 << 10;
+
 /// The number of failed seal attempts after which the bucket rejects appends. Failures for lack of space do not count.
 pub const SEAL_ATTEMPTS: u32 = 16;
 

@@ -122,6 +122,11 @@ impl PersistentState {
         self.members_before.is_some() && last < self.members.index
     }
 
+    /// Makes `members` the current membership, and keeps the previous one until the change is known to be committed.
+    pub(crate) fn begin_change(&mut self, members: Membership) {
+        self.members_before = Some(std::mem::replace(&mut self.members, members));
+    }
+
     /// Reverts the last membership change, because it never reached the log or was truncated.
     pub(crate) fn revert_change(&mut self) {
         if let Some(before) = self.members_before.take() {

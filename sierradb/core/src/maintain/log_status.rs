@@ -29,6 +29,10 @@ impl LogStatusFiles {
         Self { io: io.clone(), dir: dir.to_owned(), ends: Mutex::new(ends) }
     }
 
+    pub(crate) async fn saved_ends(&self) -> LogEnds {
+        self.ends.lock().await.clone()
+    }
+
     /// Saves the log ends of `buckets`, if any log has grown.
     pub(super) async fn save_ends(&self, buckets: impl Iterator<Item = &Bucket>) {
         let mut noted = self.ends.lock().await;

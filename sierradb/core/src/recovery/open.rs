@@ -5,8 +5,8 @@
 //! recovery starts over a few times before it treats the unreadable range as corruption.
 //!
 //! A torn write at the end of the log is copied to `damaged/` and truncated. Corruption does not fail startup: a
-//! single-node bucket serves the events before it and refuses appends, and a replica waits for the leader to restore
-//! its log.
+//! single-node bucket serves the events before it and refuses appends, and a replica waits until its log is repaired
+//! from other nodes.
 //!
 //! Invariants:
 //! - Recovery truncates only writes that this node never acknowledged. It never truncates corrupt data.
@@ -416,7 +416,9 @@ impl Replay<'_> {
         let log_space =
             LogSpace::new(io.clone(), self.dir.clone(), size, mode, number, space, wanted);
         let mut slots = StateFile::open(io, &self.dir, state).await?;
-        if slots.current().has_change_after(active.end().next_index - 1) {
+        // A change after a corruption is still in the log, unless the repair has to truncate it.
+        let may_continue = replica.is_some() && self.corruption.is_some();
+        if slots.current().has_change_after(active.end().next_index - 1) && !may_continue {
             io.mark(site!("recovery.change_taken_back"));
             slots.save_both_slots(PersistentState::revert_change).await?;
         }

@@ -577,8 +577,8 @@ impl Replay<'_> {
             segment,
             offset,
             cause,
-            "corruption in the log: acknowledged events from this offset on may be unavailable. A cluster restores them from the \
-             leader; on a single node the bucket is read-only until you restore a backup or run `sierradb repair`"
+            "corruption in the log: acknowledged events from this offset on may be unavailable. A cluster restores them from \
+             other nodes; on a single node the bucket is read-only until you restore a backup or run `sierradb repair`"
         );
         self.io.mark(site!("recovery.damage"));
         let corruption = CorruptLocation { segment, offset, cause: cause.to_owned() };

@@ -11,6 +11,7 @@
 //! - `tail` holds the entries that are durable but not yet committed, and `commit` moves them into the index.
 //! - `fetch` reads committed entries from disk for a replica that lags.
 //! - `fingerprint` lets two replicas compare their logs, and `repair` restores corrupt entries from another node's copy.
+//! - `holes` repairs the corruption that stopped recovery. `salvage` reads the copies, and `hole_proof` verifies them.
 //!
 //! # Invariants
 //! - An entry is indexed and visible only once it is committed. Until then it can be replaced.
@@ -25,12 +26,15 @@ mod disk_space;
 mod entry;
 mod fetch;
 mod fingerprint;
+mod hole_proof;
+mod holes;
 pub(crate) mod log;
 mod members;
 #[cfg(feature = "recompute")]
 mod recompute;
 mod redaction;
 mod repair;
+mod salvage;
 mod start;
 pub(crate) mod tail;
 mod writer;
@@ -38,9 +42,11 @@ mod writer;
 pub use crate::base::membership::{MAX_CHANGED_MEMBERS, Membership};
 pub use entry::{EntryError, ReplicaEntry};
 pub use fingerprint::Fingerprint;
+pub use hole_proof::EntrySource;
 pub use log::{Order, ReplicaLog};
 pub use members::Members;
 pub use repair::{MendError, Mender};
+pub use salvage::EntryPlace;
 pub use start::{LogStart, Standing};
 pub(crate) use writer::ReplicaWriter;
 

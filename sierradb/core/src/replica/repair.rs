@@ -17,10 +17,10 @@ use crate::cache::cached_file::read;
 use crate::directory::corrupt_copies::save_copy;
 use crate::index::lookup::DataFile;
 use crate::segment::compacted::expand;
-use crate::segment::file::ActiveSegment;
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentHeader};
 use crate::segment::frame::{self, FRAME_HEADER_LEN};
 use crate::segment::preallocate::zeros;
-use crate::segment::reader::{FrameReader, ScanError, read_segment_header};
+use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
 use crate::segment::redact::filler_len;
 use crate::segment::tolerant_read::{OnUnreadable, PAGE_BYTES};
 
@@ -39,6 +39,10 @@ pub struct Mender {
     end: u64,
     /// Whether to only check the replacement entries without writing them.
     is_dry_run: bool,
+    /// Whether any entry was given that may not be the committed one.
+    has_unverified: bool,
+    /// Whether the segment header on disk must still be compared with the one in `intact`.
+    is_header_unchecked: bool,
 }
 
 /// The reason why a corrupt entry could not be repaired from another node's copy.
@@ -55,16 +59,48 @@ pub enum MendError {
 }
 
 impl ReplicaLog {
-    /// Waits until a corrupt committed entry is found, for example by a read, and starts repairing its segment. A
-    /// corrupt segment header cannot be repaired this way. Cancel-safe.
+    /// Waits until a corrupt committed entry is found, for example by a read, and starts repairing its segment.
+    /// Cancel-safe.
     pub async fn damaged(&self) -> Mender {
         let segment_set = &self.shared.bucket.segment_set;
         loop {
             let number = segment_set.corruptions.next_to_repair().await;
+            if let Some(header) = self.derive_header(number).await
+                && let Some(mender) = self.mender_with(header)
+            {
+                return Mender { is_header_unchecked: true, ..mender };
+            }
             if let Some(mender) = self.mender(number).await {
                 return mender;
             }
         }
+    }
+
+    /// Derives the header of a segment with committed entries from the end of the segment before it.
+    async fn derive_header(&self, number: u64) -> Option<SegmentHeader> {
+        self.segment_file(number).filter(|(_, end)| *end > FIRST_FRAME_OFFSET)?;
+        let own = *self.write_position().header();
+        let first = SegmentHeader::first(own.group, own.segment_size_bytes, own.partition_count);
+        if number == first.number {
+            return Some(first);
+        }
+        let after = |index: u64, prev_term, chain| {
+            Some(SegmentHeader { number, first_index: index + 1, prev_term, chain, ..first })
+        };
+        let (file, end) = {
+            let segments = self.shared.bucket.segment_set.read();
+            if let Some(sealed) = segments.sealed.iter().find(|it| it.file.number + 1 == number) {
+                // The last term is uncertain if the segment was corrupt when it was sealed.
+                let footer =
+                    Some(sealed.index.footer()).filter(|it| it.segment_digest != NO_DIGEST)?;
+                return after(footer.last_index, footer.last_term, footer.end_chain);
+            }
+            let live = segments.live.iter().find(|it| it.file.number + 1 == number)?;
+            (Arc::clone(&live.file), live.end?)
+        };
+        let last = header_bytes(file.raw.as_ref(), end.last_frame_offset).await.ok()?;
+        let last = frame::decode_header(&last).ok().filter(|it| it.header_crc == end.chain)?;
+        after(last.index, last.term, last.header_crc)
     }
 
     /// Returns the numbers of the segments that hold committed entries, ascending.
@@ -81,10 +117,26 @@ impl ReplicaLog {
 
     /// Starts repairing a segment. Returns `None` if the log has no such segment, or its header cannot be read.
     pub async fn mender(&self, segment: u64) -> Option<Mender> {
-        let (file, end) = self.segment_file(segment)?;
-        let segment = ActiveSegment::new(read_segment_header(file.raw.as_ref()).await.ok()?);
+        let (file, _) = self.segment_file(segment)?;
+        let header = read_segment_header(file.raw.as_ref()).await.ok()?;
+        self.mender_with(header).filter(|_| header.number == segment)
+    }
+
+    fn mender_with(&self, header: SegmentHeader) -> Option<Mender> {
+        let (file, end) = self.segment_file(header.number)?;
+        let segment = ActiveSegment::new(header);
         let (log, pending) = (self.clone(), Vec::new());
-        Some(Mender { log, file, intact: segment, segment, pending, end, is_dry_run: false })
+        Some(Mender {
+            log,
+            file,
+            intact: segment,
+            segment,
+            pending,
+            end,
+            is_dry_run: false,
+            has_unverified: false,
+            is_header_unchecked: false,
+        })
     }
 }
 
@@ -116,6 +168,10 @@ impl Mender {
         }
         let bucket = &self.log.shared.bucket;
         let disk = |source| ReadError::Disk { bucket_id: bucket.id, source };
+        if self.is_header_unchecked && !self.is_dry_run {
+            self.repair_header().await.map_err(disk)?;
+            self.is_header_unchecked = false;
+        }
         let reader = FrameReader::open(self.file.raw.clone(), self.intact).await;
         let mut reader = reader.map_err(disk)?.on_unreadable(OnUnreadable::Corrupt);
         while self.intact.end().end_offset < self.end {
@@ -167,6 +223,46 @@ impl Mender {
         Err(MendError::Misfit { segment: self.file.number, index: entry.index })
     }
 
+    /// Like [`Self::write`], but for an entry that its sender does not know to be committed.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub async fn write_unverified(&mut self, entry: &ReplicaEntry) -> Result<(), MendError> {
+        self.has_unverified = true;
+        self.write(entry).await
+    }
+
+    /// Durably rewrites the segment header if it is corrupt.
+    async fn repair_header(&self) -> Result<(), DiskError> {
+        let (shared, file, header) = (&self.log.shared, &self.file.raw, *self.intact.header());
+        let (io, bucket, segment) = (&shared.bucket.io, shared.bucket.id, header.number);
+        match read_segment_header(file.as_ref()).await {
+            Ok(found) if (found.group, found.number) == (header.group, segment) => return Ok(()),
+            Err(ReadHeaderError::Disk(error)) if !error.is_unreadable() => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+        let _turn = self.file.lock_for_rewrite().await;
+        expand(io, &shared.files.dir, segment, &self.file.view).await?;
+        save_copy(io, &shared.files.dir, segment, file, 0..FIRST_FRAME_OFFSET).await?;
+        file.write_all_at(vec![header.encode()], 0).await?;
+        file.sync_data().await?;
+        tracing::warn!(
+            bucket,
+            segment,
+            "repaired a corrupt segment header; no events were lost, but this disk may be failing"
+        );
+        Ok(())
+    }
+
+    /// Returns the header checksum of the segment's last committed frame.
+    fn end_chain(&self) -> Option<u32> {
+        let (segments, number) = (self.log.shared.bucket.segment_set.read(), self.file.number);
+        match segments.sealed.iter().find(|it| it.file.number == number) {
+            Some(sealed) => Some(sealed.index.footer().end_chain),
+            None => Some(segments.live.iter().find(|it| it.file.number == number)?.end?.chain),
+        }
+    }
+
     /// Returns whether the segment's index file may omit frames that were corrupt. That includes a segment that is
     /// still being sealed, because the seal may have read the frames before their repair. One task runs both seals and
     /// index rebuilds, so a requested rebuild runs after that seal, or does nothing if the segment is still unsealed.
@@ -184,16 +280,20 @@ impl Mender {
     async fn matches_original(&self, start: usize, offset: u64) -> Result<Option<bool>, DiskError> {
         let file = self.file.raw.as_ref();
         let old = header_bytes(file, offset).await?;
-        if frame::decode_header(&old).is_ok() {
+        let end = self.segment.end();
+        // A header with another index comes from a misdirected write, and says nothing about this entry.
+        if frame::decode_header(&old).is_ok_and(|old| old.index == end.next_index - 1) {
             let new = self.pending.get(start..).unwrap_or_default();
             return Ok(Some(new.starts_with(&old)));
         }
-        let end = self.segment.end();
-        if end.end_offset == self.end {
+        if end.end_offset == self.end
+            && (!self.has_unverified || self.end_chain() == Some(end.chain))
+        {
             return Ok(Some(true)); // no later frame exists to check against
         }
         let next = header_bytes(file, end.end_offset).await?;
-        Ok(frame::decode_header(&next).ok().map(|next| next.prev_crc == end.chain))
+        let next = frame::decode_header(&next).ok().filter(|next| next.index == end.next_index);
+        Ok(next.map(|next| next.prev_crc == end.chain))
     }
 
     async fn write_pending(&mut self, pad: u64) -> Result<(), MendError> {

@@ -124,6 +124,9 @@ impl ReplicaWriter {
                     let slots = &mut self.writer.log.slots;
                     slots.save_both_slots(|state| state.flags |= FLAG_REPAIRING).await?;
                 }
+                if self.writer.log.slots.current().has_change_after(self.writer.last_index()) {
+                    self.writer.log.slots.save_both_slots(PersistentState::revert_change).await?;
+                }
                 self.clear_corruption().await?;
             }
             if order.vote.is_some() || order.cut_from.is_some() {
@@ -215,10 +218,7 @@ impl ReplicaWriter {
         if members.index <= slots.current().members.index || mutant!(self.io, change_not_noted) {
             return Ok(());
         }
-        let change = |state: &mut PersistentState| {
-            state.members_before = Some(std::mem::replace(&mut state.members, members));
-        };
-        slots.save_both_slots(change).await?;
+        slots.save_both_slots(|state| state.begin_change(members)).await?;
         self.io.mark(site!("replica.change_noted"));
         Ok(())
     }

@@ -613,6 +613,18 @@ impl Database {
         self.store.add_replica(bucket_id, id, members).await
     }
 
+    /// Recovers the local replica of a bucket again, with its id and votes, after [`ReplicaLog::repair_holes`]. It waits
+    /// like [`Database::add_replica`], and must not run at the same time.
+    ///
+    /// # Errors
+    /// [`OpenError`]. The bucket then stays closed.
+    ///
+    /// # Panics
+    /// If the bucket does not exist, or the database is not part of a cluster.
+    pub async fn reopen_replica(&self, bucket_id: u16) -> Result<ReplicaLog, OpenError> {
+        self.store.reopen_replica(bucket_id).await
+    }
+
     /// Deletes the local replica of a bucket with all its events, once all clones of its [`ReplicaLog`] are dropped.
     ///
     /// # Errors

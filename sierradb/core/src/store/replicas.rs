@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use sierradb_io::{DiskError, DiskErrorKind, Entry, EntryKind, Io, site};
+use sierradb_io::{DirLock, DiskError, DiskErrorKind, Entry, EntryKind, Io, site};
 
 use super::folders::make_missing;
 use super::{Store, on_own_thread};
@@ -12,7 +12,9 @@ use crate::base::error::OpenError;
 use crate::directory::data_dir::{REMOVED_NAME, bucket_dir};
 use crate::directory::log_ends::list_dir;
 use crate::directory::state_file::{LoadedState, PersistentState, STATE_NAME, StateFile};
+use crate::index::lookup::corruption_file;
 use crate::recovery;
+use crate::recovery::open::RecoveredBucket;
 use crate::replica::{Membership, ReplicaLog};
 use crate::segment::file::SegmentFile;
 use crate::segment::tolerant_read::OnUnreadable;
@@ -45,12 +47,38 @@ impl Store {
             drop(held);
             recovered
         };
-        let recovered = on_own_thread(&self.io, work).await?;
+        self.start_replica(on_own_thread(&self.io, work).await?, &lock)
+    }
+
+    /// Closes a bucket and recovers it again, as a restart would.
+    pub(crate) async fn reopen_replica(&self, bucket_id: u16) -> Result<ReplicaLog, OpenError> {
+        assert!(bucket_id < self.settings.bucket_count, "there is no bucket {bucket_id}");
+        self.close_replica(bucket_id).await;
+        let lock = self.dir_lock().ok_or(OpenError::Interrupted)?;
+        let (io, held) = (self.io.clone(), Arc::clone(&lock));
+        let mut settings = self.recovery.for_new_replica();
+        settings.ends = self.notes.saved_ends().await;
+        let work = async move {
+            let recovered = recovery::open::recover(&io, bucket_id, &settings).await?;
+            let known = corruption_file::load(&io, &recovered.log.dir).await;
+            recovered.segment_set.restore_corruptions(known);
+            drop(held);
+            Ok(recovered)
+        };
+        self.start_replica(on_own_thread(&self.io, work).await?, &lock)
+    }
+
+    fn start_replica(
+        &self,
+        recovered: RecoveredBucket,
+        lock: &Arc<DirLock>,
+    ) -> Result<ReplicaLog, OpenError> {
+        let bucket_id = recovered.segment_set.bucket_id();
         let mut running = self.bucket_tasks();
         if self.is_closing.load(Ordering::Acquire) {
             return Err(OpenError::Interrupted);
         }
-        let (started, _) = self.launcher.start(recovered, &lock);
+        let (started, _) = self.launcher.start(recovered, lock);
         let log = started.log.clone().ok_or(OpenError::Interrupted)?;
         running.insert(bucket_id, started);
         drop(running);

@@ -29,11 +29,23 @@ pub(super) fn collect(member: &Node, nodes: &[NodeView], buckets: &[BucketView])
         format!("the node at {address} belongs to another cluster, and its clients see another database: if it should be in this one, stop it and check its disk and settings, and otherwise correct cluster.seeds")
     });
     foreign
+        .chain(nodes.iter().filter_map(|it| corruption_warning(member, it.node)))
         .chain(down_zone_warnings(nodes, &zones, buckets))
         .chain(exposed)
         .chain(missing_zone_warning(member, nodes, &zones))
         .chain(few_buckets_warning(&charter, active.count()))
         .collect()
+}
+
+fn corruption_warning(member: &Node, node: NodeId) -> Option<String> {
+    let buckets: Vec<u64> = member.corrupt_buckets(node).into_iter().map(u64::from).collect();
+    (!buckets.is_empty()).then(|| {
+        format!(
+            "node {} cannot repair its corrupt log of {}: start or reconnect all nodes, and finish any upgrade. If there is still no leader after a minute, stop all nodes and run `sierradb recover <dir> --with <other dir> --with <other dir>`, which shows what can be saved",
+            node.0.saturating_sub(1),
+            format_id_list("bucket", &buckets)
+        )
+    })
 }
 
 /// Returns a warning for each zone whose nodes are all down. Drained nodes do not count.
