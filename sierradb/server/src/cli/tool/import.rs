@@ -11,7 +11,8 @@
 //!
 //! - An import is idempotent, so an interrupted one is simply run again. Every event has an id: its own, or a hash of its text,
 //!   its position in the file and the source name. The server does not store an id twice.
-//! - Every append carries an expected version, so a retry cannot reorder the events of a stream.
+//! - Neither a retry nor another writer can reorder the events of a stream. An append either expects the version that the
+//!   file gives it, or waits until the previous one is stored (`stream_order`).
 //! - Consecutive events with the same transaction id and partition key are one atomic append. A transaction that an input
 //!   error cuts short is not sent.
 //! - A partition key in the file is kept, unless `--rekey` converts it.
@@ -30,6 +31,7 @@ mod line;
 mod missed_erasures;
 mod removal;
 mod source;
+mod stream_order;
 mod warnings;
 
 use std::io::Write;
@@ -57,6 +59,7 @@ pub(super) use batcher::{Append, InputError};
 pub(super) use line::{EventLine, LineKind};
 pub(super) use removal::PendingRemovals;
 pub(super) use source::Source;
+pub(super) use stream_order::{SerialStreams, Turn};
 
 /// How often progress is printed if there is no progress bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);

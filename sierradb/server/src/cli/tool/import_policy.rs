@@ -112,6 +112,11 @@ impl VersionPolicy {
         line.version.filter(|_| self == Self::Keep || line.is_placeholder())
     }
 
+    /// Returns whether any event of `append` may be stored at any version.
+    pub(super) fn has_open_version(self, append: &Append) -> bool {
+        append.lines.iter().any(|line| self.required_version(line).is_none())
+    }
+
     /// Returns whether any event of `append` must be stored at a stream version that already exists. Such an append is
     /// either a duplicate or a conflict, so it cannot store new events.
     pub(super) fn has_existing_version(self, append: &Append, streams: &StreamStates) -> bool {
@@ -128,10 +133,13 @@ impl VersionPolicy {
     /// An event whose version already exists is normally a duplicate. If the stored event turns out to be different,
     /// the stream's next input event could still pass its version check and be stored after the wrong predecessor. So
     /// no new events are sent to such a stream until the server has confirmed the duplicate.
+    ///
+    /// An event without a required version expects `open`, or by default the end of its stream in `streams`.
     pub(super) fn build_command(
         self,
         append: &Append,
         streams: &mut StreamStates,
+        open: Option<ExpectedVersion>,
     ) -> Option<AnyCommand> {
         let partition_key = append.lines.first()?.partition_key;
         let mut events = Vec::with_capacity(append.lines.len());
@@ -143,8 +151,10 @@ impl VersionPolicy {
             is_old |= version < stream.next;
             waits |= stream.is_unconfirmed;
             stream.next = stream.next.max(version.saturating_add(1));
-            event.expected_version =
+            let exact =
                 version.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact);
+            event.expected_version =
+                open.filter(|_| self.required_version(line).is_none()).unwrap_or(exact);
             events.push(event);
         }
         if is_old {
@@ -232,7 +242,7 @@ impl VersionPolicy {
         match &error {
             _ if error.is_transient() => RetryDecision::Later(error),
             RespError::Refused { code: ErrorCode::WrongVer, .. } => {
-                if append.lines.iter().any(|line| self.required_version(line).is_none()) {
+                if self.has_open_version(append) {
                     return RetryDecision::AtOnce(Some(error));
                 }
                 RetryDecision::Misplaced { line, cause: error.to_string() }
@@ -394,7 +404,7 @@ mod tests {
         let mut streams =
             StreamStates::from([((Uuid::nil(), StreamId::new("s").unwrap()), stream)]);
         versions.map(|version| {
-            match VersionPolicy::Keep.build_command(&append(version), &mut streams)? {
+            match VersionPolicy::Keep.build_command(&append(version), &mut streams, None)? {
                 AnyCommand::Base(Command::EAppend(one)) => Some(one.event.expected_version),
                 other => panic!("{other:?}"),
             }

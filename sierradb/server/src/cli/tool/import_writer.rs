@@ -1,8 +1,8 @@
 //! Stores one batch of an import: pipelines its appends, stores each exactly once, and keeps the order within each
 //! stream.
 //!
-//! Each append has an expected version, taken from the input or computed from the stream's current version. So if the
-//! server rejects an append with a transient error, it also rejects the later appends to that stream. Rejected appends
+//! An append expects the version that the input gives it. So if the server rejects it with a transient error, it also
+//! rejects the later appends to that stream. Without versions, [`SerialStreams`] holds those back. Rejected appends
 //! are retried in rounds, in file order, until all are stored or the earliest remaining append fails permanently. In
 //! that case all appends before it are stored, and later appends to other streams may be stored too.
 //!
@@ -18,17 +18,20 @@ use std::time::Duration;
 use sierradb_io::{Io, cold_sort_by_key};
 use sierradb_protocol::command::{EGet, EPSeq, ESInfo, ESVer};
 use sierradb_protocol::reply::{StreamInfo, read_first_version, read_position};
-use sierradb_protocol::{Command, PartitionId, StreamId, Value};
+use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, PartitionId, StreamId, Value};
 use uuid::Uuid;
 
 use crate::base::limits::{IMPORT_WINDOW, IMPORT_WINDOW_BYTES, IMPORT_WINDOW_EVENTS};
 use crate::cli::tool::ServerArgs;
-use crate::cli::tool::import::{Append, EventLine, PendingRemovals};
+use crate::cli::tool::import::{Append, EventLine, PendingRemovals, SerialStreams, Turn};
 use crate::cli::tool::import_policy::{
     AppendFailure, AppendLocation, EventPresence, RetryDecision, StreamState, StreamStates,
     VersionPolicy, VersionRanges, explain_wrongver, stream_key,
 };
 use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
+
+/// A version that no stream reaches. The server looks for duplicates before it checks versions.
+const UNREACHABLE_VERSION: ExpectedVersion = ExpectedVersion::Exact(1 << 62);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
@@ -61,6 +64,17 @@ pub(super) struct InputDeviations {
     pub(super) is_reordered: bool,
 }
 
+/// What an event expects if the file leaves its version open.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OpenVersion {
+    /// The end of its stream, which every server accepts.
+    End,
+    /// Any version. This follows the first conflict, because a busy writer could win every race for the end.
+    Any,
+    /// The end of its stream, because the server has refused `any` (`append.strict_versioning`).
+    EndOnly,
+}
+
 /// Stores the batches of an import, and tracks the results.
 pub(super) struct ImportWriter<'a> {
     io: &'a Io,
@@ -76,6 +90,7 @@ pub(super) struct ImportWriter<'a> {
     /// Whether a duplicate id error has turned out to mean that the same events were already stored. Until then, such an
     /// error holds up the ordered appends after it. Afterwards it does not, because each would cost a round.
     expects_duplicates: bool,
+    open_version: OpenVersion,
     pub(super) stored: StoredCounts,
     pub(super) changes: InputDeviations,
     /// The stored events that have yet to be trimmed or erased.
@@ -100,6 +115,7 @@ impl<'a> ImportWriter<'a> {
             newest: BTreeMap::new(),
             ordered_lines: None,
             expects_duplicates: false,
+            open_version: OpenVersion::End,
             stored,
             changes,
             removals,
@@ -129,7 +145,9 @@ impl<'a> ImportWriter<'a> {
             let overtaken =
                 self.ordered_lines.as_ref().is_some_and(|it| first.line_number() < *it.end());
             self.changes.is_reordered |= overtaken;
+            let has_switched = self.switch_open_version(first, failure);
             let error = match self.versions.decide_retry(first, failure) {
+                _ if has_switched => None,
                 // The version mismatch may only mean that the file is not sorted by stream version. Sort the batch's
                 // remaining appends by version, and retry them.
                 RetryDecision::Misplaced { .. }
@@ -167,6 +185,18 @@ impl<'a> ImportWriter<'a> {
         Ok(())
     }
 
+    /// Returns true if `failure` has changed what events without a version expect, which happens at most twice.
+    fn switch_open_version(&mut self, append: &Append, failure: &AppendFailure) -> bool {
+        let AppendFailure::Refused(RespError::Refused { code, .. }) = failure else { return false };
+        self.open_version = match (self.open_version, code) {
+            _ if !self.versions.has_open_version(append) => return false,
+            (OpenVersion::End, ErrorCode::WrongVer) => OpenVersion::Any,
+            (OpenVersion::Any, ErrorCode::InvalidArg) => OpenVersion::EndOnly,
+            _ => return false,
+        };
+        true
+    }
+
     /// Makes one attempt to store `appends`. Returns the failure of each append, or `None` if it is stored.
     async fn try_write(&mut self, appends: &[Append]) -> Vec<Option<AppendFailure>> {
         let mut failures: Vec<_> = appends.iter().map(|_| Some(AppendFailure::NoReply)).collect();
@@ -195,7 +225,12 @@ impl<'a> ImportWriter<'a> {
         self.fetch_partition_ends(&mut peer, appends).await?;
         let mut streams = fetch_next_versions(&mut peer, appends).await?;
         let (mut waiting, mut load) = (VecDeque::new(), SendWindow::default());
-        let mut unsent = appends.iter().zip(failures).peekable();
+        let mut serial = SerialStreams::new(appends, self.versions);
+        let ranks = serial.ranks(appends, peer.partitions);
+        let mut unsent: Vec<_> = ranks.into_iter().zip(appends.iter().zip(failures)).collect();
+        cold_sort_by_key(&mut unsent, |(rank, _)| *rank);
+        let mut unsent = unsent.into_iter().peekable();
+        let open = (self.open_version == OpenVersion::Any).then_some(ExpectedVersion::Any);
         // The partitions in which an append was postponed to the next attempt. Later appends to such a partition are
         // postponed too, so that partition sequences follow the order of the file.
         let mut held_up = BTreeSet::new();
@@ -206,14 +241,16 @@ impl<'a> ImportWriter<'a> {
         loop {
             // Refill the pipeline only once it is half empty, so that requests are written in batches.
             if load.is_half_empty() {
-                while let Some((append, failure)) = unsent.next_if(|(append, _)| {
+                while let Some((_, (append, failure))) = unsent.next_if(|(_, (append, _))| {
                     let keeps_order = || {
                         let is_free = waiting.is_empty()
                             || writing == append.partition(partitions)
                             || versions.has_existing_version(append, &streams);
                         is_free && !has_refusal && held_up.is_empty()
                     };
-                    load.has_room_for(append) && (!append.is_ordered() || keeps_order())
+                    load.has_room_for(append)
+                        && serial.turn(append) != Turn::Wait
+                        && (!append.is_ordered() || keeps_order())
                 }) {
                     let partition = append.partition(partitions);
                     if held_up.contains(&partition) {
@@ -222,16 +259,25 @@ impl<'a> ImportWriter<'a> {
                     if append.is_ordered() && !versions.has_existing_version(append, &streams) {
                         writing = partition;
                     }
-                    if let Some(command) = versions.build_command(append, &mut streams) {
+                    let turn = serial.turn(append);
+                    let command = match turn {
+                        Turn::Send => versions.build_command(append, &mut streams, open),
+                        Turn::Probe if versions.has_open_version(append) => {
+                            versions.build_command(append, &mut streams, Some(UNREACHABLE_VERSION))
+                        }
+                        Turn::Probe | Turn::Postpone | Turn::Wait => None,
+                    };
+                    if let Some(command) = command {
+                        serial.set_next(append, Turn::Wait);
                         peer.queue_any(&command);
                         load.add(append);
-                        waiting.push_back((append, failure));
+                        waiting.push_back((append, failure, turn));
                     } else {
                         held_up.insert(partition);
                     }
                 }
             }
-            let Some((append, failure)) = waiting.pop_front() else { break };
+            let Some((append, failure, turn)) = waiting.pop_front() else { break };
             load.remove(append);
             let answer = match peer.next_reply().await {
                 Err(error) if !matches!(error, RespError::Refused { .. }) => return Err(error),
@@ -247,6 +293,7 @@ impl<'a> ImportWriter<'a> {
                     None
                 }
             };
+            serial.set_next(append, turn.after(failure.as_ref()));
         }
         self.peer = Some(peer);
         Ok(())

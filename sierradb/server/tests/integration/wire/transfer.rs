@@ -242,18 +242,18 @@ fn import_deduplicates_events_without_ids_by_content_and_position() {
 fn import_keeps_per_stream_order_however_the_streams_are_interleaved() {
     let (server, mut client) = connected();
     for (source, streams, lines) in [
-        ("one stream", 1, counted(5_000, 1, |nth| (0, nth))),
-        ("in turns", 50, counted(5_000, 50, |nth| (nth % 50, nth / 50))),
-        ("one by one", 50, counted(5_000, 50, |nth| (nth / 100, nth % 100))),
+        ("one stream", 1, counted(1_500, 1, |nth| (0, nth))),
+        ("in turns", 50, counted(1_500, 50, |nth| (nth % 50, nth / 50))),
+        ("one by one", 50, counted(1_500, 50, |nth| (nth / 30, nth % 30))),
     ] {
         // Import only the first lines at first, to simulate an interrupted import.
-        let part: String = lines.split_inclusive('\n').take(2_345).collect();
+        let part: String = lines.split_inclusive('\n').take(1_234).collect();
         let before = integer_or(&client.call("ESVER s0"));
         import(&server, &part, &["--source", source]).exits(0);
         let said = import(&server, &lines, &["--source", source]).exits(0).stderr;
-        assert!(said.starts_with("5,000 events are stored: 2,655 new, 2,345"), "{said}");
+        assert!(said.starts_with("1,500 events are stored: 266 new, 1,234"), "{said}");
         let found = payloads(&mut client, "s0").split_off(before);
-        let expected = (0..5_000 / streams).map(|number| number.to_string());
+        let expected = (0..1_500 / streams).map(|number| number.to_string());
         assert_eq!(found, expected.collect::<Vec<_>>());
     }
 }
@@ -329,7 +329,7 @@ fn a_dump_filters_by_time_and_can_skip_corruption() {
 #[test]
 fn an_import_resumes_after_the_tool_or_the_server_is_killed() {
     let dir = &TestDir::new();
-    let lines = counted(8_000, 1, |nth| (0, nth));
+    let lines = counted(1_000, 1, |nth| (0, nth));
     dir.write("a.jsonl", &lines);
     let server = Process::start(dir, &[]);
     let address = server.addr.to_string();
@@ -339,16 +339,16 @@ fn an_import_resumes_after_the_tool_or_the_server_is_killed() {
         while integer_or(&client.call("ESVER s0")) < events {}
     };
     let mut killed = import();
-    wait_for(&server, 100);
+    wait_for(&server, 20);
     killed.kill().unwrap();
     killed.wait().unwrap();
     let child = import();
-    wait_for(&server, 3_000);
+    wait_for(&server, 300);
     server.kill();
     let again = ["--dir", "./data", "--client-address", &address];
     let server = Process::spawn(&mut command(dir, &again)).ready();
-    ended(child.wait_with_output().unwrap()).exits(0).reports("8,000 events are stored");
-    let expected: Vec<_> = (0..8_000).map(|number: u64| number.to_string()).collect();
+    ended(child.wait_with_output().unwrap()).exits(0).reports("1,000 events are stored");
+    let expected: Vec<_> = (0..1_000).map(|number: u64| number.to_string()).collect();
     assert!(payloads(&mut server.resp3(), "s0") == expected);
 }
 

@@ -56,34 +56,69 @@ fn line(stream: &str, version: u64, id: u64) -> String {
     format!("{{{fields},\"event_name\":\"E\",\"payload\":{version},\"ordered\":true}}\n")
 }
 
-#[test]
-fn an_ordered_dump_includes_events_that_are_appended_while_it_looks_up_the_ends() {
-    let (server, mut client) = connected();
-    client.store("EAPPEND user-123 First");
+/// Runs a tool through a proxy, which calls `before` with each request before it passes the request on.
+fn run_intercepted(server: &TestServer, line: &str, mut before: impl FnMut(&[String])) -> Outcome {
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let (addr, far) = (proxy.local_addr().unwrap(), TcpStream::connect(server.addr()).unwrap());
-    let first = std::thread::scope(|scope| {
-        let dump = scope.spawn(|| run_at(addr, "dump --ordered"));
+    std::thread::scope(|scope| {
+        let tool = scope.spawn(|| run_at(addr, line));
         let (near, _) = proxy.accept().unwrap();
         let (mut to, mut from) = (near.try_clone().unwrap(), far.try_clone().unwrap());
         scope.spawn(move || std::io::copy(&mut from, &mut to));
         let mut requests = BufReader::new(near);
         while requests.fill_buf().is_ok_and(|it| !it.is_empty()) {
             let words = Vec::from_iter(items(&read_value(&mut requests).unwrap()).iter().map(text));
-            if words == ["EPSEQ", "31"] {
-                until(|| text(&client.call("INFO commandstats")).contains("epseq:calls=31"));
-                // `my-stream` and `orders` are in partitions 6 and 31.
-                client.store("EAPPEND my-stream Cause");
-                client.store("EAPPEND orders Effect");
-                client.store("EAPPEND my-stream Later");
-            }
+            before(&words);
             (&far)
                 .write_all(&request(&Vec::from_iter(words.iter().map(String::as_bytes))))
                 .unwrap();
         }
         far.shutdown(std::net::Shutdown::Both).unwrap();
-        dump.join().unwrap().exits(0)
+        tool.join().unwrap()
+    })
+}
+
+#[test]
+fn an_import_without_versions_keeps_the_order_of_a_stream_beside_another_writer() {
+    let dir = TestDir::new();
+    let line = |nth| format!("{{\"stream_id\":\"s\",\"event_name\":\"E\",\"payload\":{nth}}}\n");
+    dir.write("events", (0..4).map(line).collect::<String>());
+    let command = format!("import --renumber {}", dir.join("events").display());
+    // The other writer appends just before the import does: once, or every time.
+    for (settings, races) in [("", 1), ("", usize::MAX), ("[append]\nstrict_versioning = true", 1)]
+    {
+        let server = TestServer::with(settings);
+        let (mut client, mut count) = (server.resp3(), 0);
+        let outcome = run_intercepted(&server, &command, |words| {
+            if words[0] == "EAPPEND" && count < races {
+                let expected = if count == 0 { "empty" } else { "any" };
+                client.store(&format!("EAPPEND s Other EXPECTED_VERSION {expected}"));
+                count += 1;
+            }
+        });
+        outcome.exits(0);
+        let events = history(&dump(&server, &["--name", "E"]));
+        assert_eq!(
+            Vec::from_iter(events.iter().map(|it| it["payload"].clone())),
+            ["0", "1", "2", "3"]
+        );
+    }
+}
+
+#[test]
+fn an_ordered_dump_includes_events_that_are_appended_while_it_looks_up_the_ends() {
+    let (server, mut client) = connected();
+    client.store("EAPPEND user-123 First");
+    let first = run_intercepted(&server, "dump --ordered", |words| {
+        if words == ["EPSEQ", "31"] {
+            until(|| text(&client.call("INFO commandstats")).contains("epseq:calls=31"));
+            // `my-stream` and `orders` are in partitions 6 and 31.
+            client.store("EAPPEND my-stream Cause");
+            client.store("EAPPEND orders Effect");
+            client.store("EAPPEND my-stream Later");
+        }
     });
+    let first = first.exits(0);
     let names = Vec::from_iter(history(&first.stdout).iter().map(|it| it["event_name"].clone()));
     assert_eq!(names, ["First", "Cause", "Effect"]);
     let rest = dump(&server, &["--ordered", "--after", last_position(&first)]);
