@@ -5,8 +5,9 @@
 //! it locally.
 //!
 //! With `--trimmed`, the output starts with one line per trimmed stream. At the end, `dump` fetches the trims again and
-//! fails if they have changed, because the dumped streams could then have gaps.
+//! fails if they have changed, because the dumped streams could then have gaps. `coverage` notices a change that was undone.
 
+mod coverage;
 mod ordered;
 mod printer;
 mod trims;
@@ -35,6 +36,7 @@ use uuid::Uuid;
 
 use crate::base::event_view::view_received;
 use crate::cli::output::{EXIT_CORRUPT, EXIT_FAILED, fail, print_above_bar, progress_bar};
+use crate::cli::tool::dump::coverage::Coverage;
 use crate::cli::tool::dump::printer::Printer;
 use crate::cli::tool::{DumpFilter, ServerArgs};
 use crate::data::resp_client::{RespClient, RespError};
@@ -130,6 +132,7 @@ async fn dump(
         has_trimmed: false,
         remarks: Vec::new(),
         last_position: None,
+        coverage: None,
     };
     if filter.trimmed {
         reader.read_with_trims(only.as_ref()).await?;
@@ -188,20 +191,24 @@ struct Dumper<'a> {
     remarks: Vec<String>,
     /// The position at which `--after` continues an ordered dump.
     last_position: Option<Position>,
+    /// Set with `--trimmed`.
+    coverage: Option<Coverage>,
 }
 
 impl Dumper<'_> {
     async fn read_with_trims(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
         let print = |line: &str| self.out.print(line, None);
-        let printed = trims::list(&mut self.peer, only, &self.selector.prefixes, print).await?;
+        let printed =
+            trims::list(&mut self.peer, only, &self.selector.prefixes, None, print).await?;
         self.read_all(only).await?;
-        let current =
-            trims::list(&mut self.peer, only, &self.selector.prefixes, |_| Ok(())).await?;
+        let (prefixes, coverage) = (&self.selector.prefixes, self.coverage.take());
+        let current = trims::list(&mut self.peer, only, prefixes, coverage, |_| Ok(())).await?;
         if current == printed { Ok(()) } else { Err(DumpError::TrimsChanged) }
     }
 
     async fn read_all(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
         let parts = list_sources(&mut self.peer, only).await?;
+        self.coverage = self.filter.trimmed.then(|| Coverage::new(&parts, self.peer.partitions));
         self.bar.set_length(parts.iter().map(|part| part.last + 1).sum());
         if let Some(Source::Stream(id, Some(key))) = only.filter(|_| parts.is_empty()) {
             self.remarks
@@ -255,6 +262,9 @@ impl Dumper<'_> {
                 line.boolean("ordered", true);
             }
             self.out.print(&line.finish(), Some(event.transaction_id))?;
+            if let Some(coverage) = &mut self.coverage {
+                coverage.add_printed(event);
+            }
         }
         Ok(())
     }

@@ -60,6 +60,8 @@ fn line(stream: &str, version: u64, id: u64) -> String {
 fn run_intercepted(server: &TestServer, line: &str, mut before: impl FnMut(&[String])) -> Outcome {
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let (addr, far) = (proxy.local_addr().unwrap(), TcpStream::connect(server.addr()).unwrap());
+    // The proxy must end even if `before` panics.
+    far.set_read_timeout(Some(std::time::Duration::from_secs(60))).unwrap();
     std::thread::scope(|scope| {
         let tool = scope.spawn(|| run_at(addr, line));
         let (near, _) = proxy.accept().unwrap();
@@ -102,6 +104,37 @@ fn an_import_without_versions_keeps_the_order_of_a_stream_beside_another_writer(
             Vec::from_iter(events.iter().map(|it| it["payload"].clone())),
             ["0", "1", "2", "3"]
         );
+    }
+}
+
+#[test]
+fn a_dump_with_trims_fails_if_they_change_and_change_back_but_not_if_clients_append() {
+    let append = "EWRITE * EVENT s E EVENT s E EVENT s E EVENT s E";
+    // One request comes just before the dump reads the events, and one just after.
+    let cases = [
+        (["ETRIM s BEFORE 3", "ETRIM s UNDO"], 3),
+        (["ETRIM s BEFORE 1", "ETRIM s UNDO"], 3),
+        (["PING", "ETRIM s BEFORE 2"], 3),
+        (["ETRIM s UNDO", "ETRIM s BEFORE 2"], 3),
+        ([append, append], 0),
+    ];
+    for flags in ["", " --ordered", " --stream s", " --prefix s"] {
+        let (server, mut client) = connected();
+        client.store("EWRITE * EVENT s E EVENT s E EVENT s E");
+        for (requests, code) in cases {
+            let [mut before, mut after] = requests.map(Some);
+            let outcome = run_intercepted(&server, &format!("dump --trimmed{flags}"), |words| {
+                let due = match words[0].as_str() {
+                    "EPSCAN" | "ESCAN" | "EALL" | "EREAD" => before.take(),
+                    "INFO" if before.is_none() => after.take(),
+                    _ => None,
+                };
+                let reply = due.map(|line| client.call(line));
+                assert!(!matches!(reply, Some(Value::Error { .. })), "{reply:?}");
+            });
+            let stderr = outcome.exits(code).stderr;
+            assert_eq!(stderr.contains("trimmed or restored while"), code == 3, "{stderr}");
+        }
     }
 }
 
