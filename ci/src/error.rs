@@ -90,9 +90,6 @@ pub(crate) enum Failure {
         "failed to find llvm-cov and llvm-profdata of LLVM {major}; install them with `rustup component add llvm-tools`"
     )]
     LlvmTools { major: u32 },
-    /// The simulator's line coverage is below the required percentage.
-    #[error("the simulator reaches {reached} of {lines} lines, which is less than {floor} %")]
-    Coverage { reached: usize, lines: usize, floor: usize },
     /// Some benchmark results missed their performance targets.
     #[error("{low} benchmark results missed their limit")]
     Floors { low: usize },

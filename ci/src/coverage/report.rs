@@ -7,9 +7,9 @@ use std::path::Path;
 
 /// The number of executable lines and of covered lines in a set of files.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Count {
-    pub(super) reached: usize,
-    pub(super) lines: usize,
+struct Count {
+    reached: usize,
+    lines: usize,
 }
 
 impl Count {
@@ -26,7 +26,7 @@ impl Count {
     }
 }
 
-pub(super) fn total(files: &Files) -> Count {
+fn total(files: &Files) -> Count {
     let mut total = Count::default();
     files.values().for_each(|lines| total.add(lines));
     total

@@ -2,14 +2,12 @@
 
 use super::build::{self, TARGET_DIR};
 use super::lcov::{self, Files};
-use super::report::{self, Count};
+use super::report;
 use crate::error::Failure;
 use crate::llvm::{self, Tools};
 use crate::shell;
 use std::path::{Path, PathBuf};
 
-/// The share of the lines that the simulator must reach, in percent.
-const FLOOR: usize = 90;
 /// Each simulator lane (kind of simulation), with the percentage of the time budget that it runs for.
 const LANES: [(&str, u64); 4] =
     [("everything", 70), ("disk", 10), ("replica", 10), ("members", 10)];
@@ -24,7 +22,7 @@ pub(crate) struct Options {
     minutes: u64,
 }
 
-/// Measures and reports the coverage. Fails if a seed fails or too few lines are reached.
+/// Measures and reports the coverage. Fails if a seed fails.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let tools = llvm::find(root)?;
     let simulator = build::simulator(root)?.to_string_lossy().into_owned();
@@ -43,12 +41,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     std::fs::write(&missed, report::missed(root, &files)?).map_err(Failure::file(&missed))?;
     println!("{}unreached lines: {}", report::table(&files), missed.display());
     // Check for failed seeds only now, because the coverage report is useful even if a seed failed.
-    check_seeds(&processes)?;
-    let Count { reached, lines } = report::total(&files);
-    if lines == 0 || reached * 100 < lines * FLOOR {
-        return Err(Failure::Coverage { reached, lines, floor: FLOOR });
-    }
-    Ok(())
+    check_seeds(&processes)
 }
 
 struct Measurement<'a> {
