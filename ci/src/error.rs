@@ -82,6 +82,13 @@ pub(crate) enum Failure {
     /// Seeds failed in the shadow pass; each was printed.
     #[error("{count} seeds fail without a mutant; run the commands on the FAIL lines above")]
     Seeds { count: usize },
+    #[error(
+        "`cargo ci faults` mounts disk images and creates network namespaces; run it as root on Linux"
+    )]
+    NotRoot,
+    /// The check of real servers failed, and has printed the reason.
+    #[error("the check of real servers failed (see above); its files are in {out}")]
+    Faults { out: String },
     /// The nightly search found problems, which its report lists.
     #[error("the nightly search found problems; see its report")]
     Night,

@@ -18,6 +18,7 @@ mod coverage;
 mod deny;
 mod dist;
 mod error;
+mod faults;
 mod fuzz;
 mod lint;
 mod llvm;
@@ -52,13 +53,15 @@ enum Stage {
     Sim(sim::Seeds),
     /// That the simulator catches every deliberate bug
     Mutants(sim::Mutants),
-    /// Measures how many generated bugs the simulator notices
+    /// Lists generated bugs that the simulator does not notice
     Mutate(mutate::Options),
     /// The lines of core, cluster and server that the simulator reaches
     Coverage(coverage::Options),
+    /// Real servers under power cuts, pauses and partitions, checked for linearizability; needs root
+    Faults(faults::Options),
     /// libFuzzer on the targets of `fuzz/`
     Fuzz(fuzz::Options),
-    /// A night of searching: all of that with new seeds within a time, and one report
+    /// A night of searching: long tests, real faults, new seeds and fuzzing within a time, and one report
     Nightly(nightly::Options),
     /// The documents as a site, with every link looked at
     Book,
@@ -96,6 +99,7 @@ fn run(stage: Stage) -> Result<(), Failure> {
         Stage::Mutants(mutants) => sim::mutants(&root, &mutants),
         Stage::Mutate(options) => mutate::run(&root, &options),
         Stage::Coverage(options) => coverage::run(&root, &options),
+        Stage::Faults(options) => faults::run(&root, &options),
         Stage::Fuzz(options) => fuzz::run(&root, &options),
         Stage::Nightly(options) => nightly::run(&root, &options),
         Stage::Book => book::run(&root),
