@@ -13,7 +13,7 @@ jobs:
     timeout-minutes: 330
     steps:
       - uses: actions/checkout@v4
-      - run: rustup default 1.95 && rustup component add llvm-tools
+      - run: rustup default 1.95 && rustup component add llvm-tools clippy rustfmt
       - run: cargo install cargo-fuzz --locked
       # Failing seeds of earlier nights are tried again, and new fuzz inputs build on the old.
       - uses: actions/cache/restore@v4
@@ -28,7 +28,10 @@ jobs:
       - run: pip install redis
       - run: cargo ci clients
       - run: ci/package/deb.sh && sudo dpkg --install target/deb/*.deb && sierradb --version
-      - run: cargo ci nightly --hours 4
+      # The check of real servers mounts disk images, which needs root.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo ci nightly --hours 4
+      - if: always()
+        run: sudo chown --recursive "$USER" .
       # actions/cache saves only after a success, which is when there is no failing seed to keep.
       - if: always()
         uses: actions/cache/save@v4
@@ -44,6 +47,7 @@ jobs:
           name: nightly-report
           path: |
             target/nightly
+            target/faults/runs
             fuzz/artifacts
 
   coverage:

@@ -5,7 +5,7 @@ use crate::shell;
 use std::path::Path;
 
 /// The simulator's lanes (kinds of simulation), fastest first.
-const LANES: [&str; 4] = ["disk", "replica", "members", "everything"];
+pub(crate) const LANES: [&str; 4] = ["disk", "replica", "members", "everything"];
 
 /// The options of `cargo ci sim`. Each seed runs twice and must give the same trace.
 #[derive(Debug, clap::Args)]

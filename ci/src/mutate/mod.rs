@@ -1,4 +1,4 @@
-//! `cargo ci mutate` measures how many generated bugs (*mutants*) the simulator notices.
+//! `cargo ci mutate` lists the generated bugs (*mutants*) that the simulator does not notice.
 //!
 //! `find` lists the possible mutants of a file, and `sample` draws some of them. `build` compiles them all into one copy
 //! of the simulator, where `io/src/sim/generated.rs` switches each by its number. `trial` runs one seed in a process of

@@ -1,8 +1,7 @@
-//! Formats the score of each folder, and the lists of survivors.
+//! Formats the lists of survivors.
 
 use super::mutant::Mutant;
 use super::search::{MUTANT_SEEDS, Verdict};
-use std::collections::BTreeMap;
 
 const NOTICED: &str = "noticed";
 const NEVER: &str = "never differs";
@@ -42,7 +41,7 @@ impl std::fmt::Display for MutantResult<'_> {
     }
 }
 
-/// Returns the report as Markdown. Its last line has the total score.
+/// Returns the report as Markdown.
 pub(super) fn markdown(judged: &[MutantResult<'_>]) -> String {
     let mut judged: Vec<_> = judged.iter().collect();
     judged.sort_by_key(|it| (&it.mutant.path, it.mutant.line, it.number));
@@ -52,29 +51,5 @@ pub(super) fn markdown(judged: &[MutantResult<'_>]) -> String {
         text.extend(judged.iter().filter(|it| it.class() == class).map(|it| format!("- {it}\n")));
         text.push('\n');
     }
-    let mut folders = BTreeMap::<String, Vec<_>>::new();
-    for it in &judged {
-        // A path is `sierradb/<crate>/src/<folder>/…`. It counts for its crate and for its folder.
-        let parts: Vec<&str> = it.mutant.path.trim_end_matches(".rs").split('/').collect();
-        if let [_, package, _, folder, ..] = parts[..] {
-            for name in [package.to_owned(), format!("{package}/{folder}")] {
-                folders.entry(name).or_default().push(*it);
-            }
-        }
-    }
-    text.push_str("## Score\n\n| Folder | Noticed | Never differs | Seldom differs | Unchecked |\n|---|--:|--:|--:|--:|\n");
-    for (name, own) in &folders {
-        let [never, seldom, unchecked] = [NEVER, SELDOM, UNCHECKED].map(|class| count(own, class));
-        text.push_str(&format!("| {name} | {} | {never} | {seldom} | {unchecked} |\n", score(own)));
-    }
-    text + &format!("\nGenerated mutants noticed: {}.\n", score(&judged))
-}
-
-fn count(judged: &[&MutantResult<'_>], class: &str) -> usize {
-    judged.iter().filter(|it| it.class() == class).count()
-}
-
-fn score(judged: &[&MutantResult<'_>]) -> String {
-    let (noticed, all) = (count(judged, NOTICED), judged.len());
-    format!("{noticed} of {all} ({} %)", noticed * 100 / all.max(1))
+    text
 }

@@ -152,7 +152,8 @@ fn survivors_are_sorted_by_the_number_of_seeds_in_which_they_differ() {
     let expected = Verdict::Survived { differing: 50, tried: MUTANT_SEEDS, changed: 0 };
     assert_eq!(judged[3].verdict, expected);
     let report = markdown(&judged);
-    assert!(report.contains("| core/read | 0 of 4 (0 %) | 2 | 1 | 1 |"), "{report}");
+    let sizes = report.split("## ").skip(1).map(|list| list.matches("\n- ").count());
+    assert_eq!(Vec::from_iter(sizes), [2, 1, 1], "{report}");
     assert!(report.contains(&format!("seldom differs\n\n- {PATH}:1 #0 drop: `a();`")), "{report}");
 }
 

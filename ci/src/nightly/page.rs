@@ -12,9 +12,14 @@ polyline { fill: none; stroke: #3b82b5; stroke-width: 2 } .tile { background: #f
 @media (prefers-color-scheme: dark) { body { color: #e4eaf0; background: #151b21 } pre, .tile { background: #1e262e } svg text { fill: #e4eaf0 } }";
 
 pub(crate) fn html(night: &NightlyResults) -> String {
+    let failures = if night.is_clean() {
+        String::new()
+    } else {
+        format!("<h2>Failures</h2>\n<pre>{}</pre>\n", escape(report::failures(night).trim_end()))
+    };
     let mut text = format!(
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>SierraDB nightly search</title>\n<style>{STYLE}</style>\n\
-         <h1>Nightly search</h1>\n<p class=\"soft\">Commit {}, {} minutes</p>\n{}",
+         <h1>Nightly search</h1>\n{failures}<p class=\"soft\">Commit {}, {} minutes</p>\n{}",
         escape(&night.commit),
         night.minutes,
         tiles(night)

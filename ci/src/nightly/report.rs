@@ -1,16 +1,13 @@
 //! The report as Markdown.
 
-use super::results::{FailingSeed, NightlyResults};
+use super::results::NightlyResults;
 
 pub(crate) fn markdown(night: &NightlyResults) -> String {
     let verdict =
         if night.is_clean() { "nothing needs attention" } else { "**something needs attention**" };
-    let mut text = format!(
-        "# Nightly search: {verdict}\n\nCommit {}, {} minutes.\n\n",
-        night.commit, night.minutes
-    );
-    text.push_str(&failures(night));
-    text.push_str("| Campaign | Seeds (each run twice) | Failing | Faults and crashes | Simulated hours |\n|---|--:|--:|--:|--:|\n");
+    let mut text = format!("# Nightly search: {verdict}\n\n{}", failures(night));
+    text.push_str(&format!("Commit {}, {} minutes.\n\n", night.commit, night.minutes));
+    text.push_str("| Campaign | Seeds | Failing | Faults and crashes | Simulated hours |\n|---|--:|--:|--:|--:|\n");
     for lane in &night.lanes {
         let count = |name: &str| lane.counts.get(name).copied().unwrap_or(0);
         let (seeds, failing, acts) =
@@ -26,44 +23,33 @@ pub(crate) fn markdown(night: &NightlyResults) -> String {
     }
     let caught = night.bugs.iter().filter(|bug| bug.seeds.is_some()).count();
     text.push_str(&format!("\nDeliberate bugs: {caught} of {} caught.\n", night.bugs.len()));
-    text.push_str(&match &night.score {
-        Some(score) => format!("{score}The survivors are listed in `mutate.log`.\n"),
-        None => "\nThe measurement of generated mutants failed; see `mutate.log`.\n".to_owned(),
-    });
+    text.push_str(&format!("\nReal servers: {}.\n", night.faults.as_deref().unwrap_or("failed")));
     text.push_str("\n| Fuzz target | Inputs | Edges reached | Finding |\n|---|--:|--:|---|\n");
     for target in &night.targets {
         let edges = target.coverage.last().map_or(0, |(_, edges)| *edges);
         let finding = target.finding.as_deref().unwrap_or("none");
         text.push_str(&format!("| {} | {} | {edges} | {finding} |\n", target.name, target.inputs));
     }
+    let fixed = night.earlier.iter().filter(|(_, still_fails)| !still_fails);
+    text.extend(fixed.map(|(it, _)| format!("\nNow passing, found on {}: {it}\n", it.commit)));
     text
 }
 
-fn failures(night: &NightlyResults) -> String {
-    let mut text = String::new();
-    let mut tell = |title: &str, failing: &FailingSeed| {
-        text.push_str(&format!(
-            "- {title}, lane {} seed {}: {}\n  `{}`\n",
-            failing.lane, failing.seed, failing.what, failing.command
-        ));
-    };
-    night.lanes.iter().flat_map(|lane| &lane.failing).for_each(|failing| tell("new", failing));
-    for (failing, still_fails) in &night.earlier {
-        let state = if *still_fails { "still failing" } else { "now passing" };
-        tell(&format!("{state}, found on {}", failing.commit), failing);
+/// Returns the list of failures with which both forms of the report begin.
+pub(super) fn failures(night: &NightlyResults) -> String {
+    night.failures().iter().map(|failure| format!("- {failure}\n\n")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_reports_begin_with_the_failures() {
+        let failed_steps = vec!["node 1 ended".to_owned()];
+        let night = NightlyResults { failed_steps, ..NightlyResults::default() };
+        for report in [markdown(&night), crate::nightly::page::html(&night)] {
+            assert!(report.find("node 1 ended").unwrap() < report.find("Commit").unwrap());
+        }
     }
-    for lane in &night.lanes {
-        let missed =
-            lane.missed.iter().map(|it| format!("- mark missed in lane {}: {it}\n", lane.name));
-        text.extend(missed);
-    }
-    let survivors = night.bugs.iter().filter(|bug| bug.seeds.is_none());
-    text.extend(survivors.map(|bug| format!("- deliberate bug {} was not caught\n", bug.name)));
-    if night.has_failing_tests {
-        text.push_str("- the tests failed with their long searches; see `tests.log`\n");
-    }
-    if !text.is_empty() {
-        text.push('\n');
-    }
-    text
 }

@@ -8,11 +8,12 @@ pub(crate) struct NightlyResults {
     pub(crate) commit: String,
     /// The total duration of the search.
     pub(crate) minutes: u64,
-    pub(crate) has_failing_tests: bool,
+    /// A sentence for each step that failed as a whole.
+    pub(crate) failed_steps: Vec<String>,
     pub(crate) lanes: Vec<Lane>,
     pub(crate) bugs: Vec<Bug>,
-    /// The scores of the generated mutants as Markdown, or `None` if their measurement failed.
-    pub(crate) score: Option<String>,
+    /// The summary of `cargo ci faults`, if it passed.
+    pub(crate) faults: Option<String>,
     pub(crate) targets: Vec<Target>,
     /// The failures from earlier nights, each with whether it still fails.
     pub(crate) earlier: Vec<(FailingSeed, bool)>,
@@ -62,20 +63,52 @@ pub(crate) struct Target {
 
 impl NightlyResults {
     pub(crate) fn is_clean(&self) -> bool {
-        self.lanes.iter().all(|lane| lane.failing.is_empty() && lane.missed.is_empty())
-            && !self.has_failing_tests
-            && self.score.is_some()
-            && !self.bugs.is_empty()
-            && self.bugs.iter().all(|bug| bug.seeds.is_some())
-            && self.targets.iter().all(|target| target.inputs > 0 && target.finding.is_none())
-            && self.earlier.iter().all(|(_, still_fails)| !still_fails)
+        self.failures().is_empty()
+    }
+
+    /// Describes everything that needs attention, with likely bugs of the product first.
+    pub(crate) fn failures(&self) -> Vec<String> {
+        let new = self.lanes.iter().flat_map(|lane| &lane.failing);
+        let mut all: Vec<String> = new.map(|it| format!("new: {it}")).collect();
+        let old = self.earlier.iter().filter(|(_, still_fails)| *still_fails);
+        all.extend(old.map(|(it, _)| format!("failing since {}: {it}", it.commit)));
+        all.extend(self.failed_steps.iter().cloned());
+        for Target { name, inputs, finding, .. } in &self.targets {
+            if let Some(path) = finding {
+                all.push(format!("fuzz target {name} fails on `{path}`"));
+            } else if *inputs == 0 {
+                all.push(format!("fuzz target {name} did not run; see `fuzz-{name}.log`"));
+            }
+        }
+        if self.bugs.is_empty() {
+            all.push("the deliberate bugs did not run; see `mutants.log`".to_owned());
+        }
+        let survivors = self.bugs.iter().filter(|bug| bug.seeds.is_none());
+        all.extend(survivors.map(|bug| format!("deliberate bug {} was not caught", bug.name)));
+        for Lane { name, missed, .. } in &self.lanes {
+            all.extend(missed.iter().map(|mark| format!("mark missed in lane {name}: {mark}")));
+        }
+        all
+    }
+}
+
+impl std::fmt::Display for FailingSeed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { lane, seed, what, command, .. } = self;
+        write!(f, "lane {lane} seed {seed}: {what}\n  `{command}`")
     }
 }
 
 impl Lane {
-    /// Parses the output of `sim run --json`. Returns `None` if the run did not finish.
-    pub(crate) fn read(output: &str, commit: &str) -> Option<Self> {
-        let json = output.lines().find(|line| line.starts_with('{'))?;
+    /// Parses the output of `sim run --json`, in which a line of JSON ends the part of each finished lane.
+    pub(crate) fn read_all(output: &str, commit: &str) -> Vec<Self> {
+        let lines: Vec<&str> = output.lines().collect();
+        let parts = lines.split_inclusive(|line| line.starts_with('{'));
+        parts.filter_map(|part| Self::read(&part.join("\n"), commit)).collect()
+    }
+
+    fn read(output: &str, commit: &str) -> Option<Self> {
+        let json = output.lines().last()?;
         let json: Value = serde_json::from_str(json).ok()?;
         let lane = json.get("lane")?.as_str()?;
         let repros = output.lines().filter_map(|line| line.strip_prefix("REPRO: "));
@@ -131,10 +164,10 @@ impl Bug {
     }
 }
 
-/// Returns the scores in the output of `cargo ci mutate`, unless that command failed.
-pub(crate) fn read_score(output: &str) -> Option<String> {
-    let (_, score) = output.split_once("\n## Score\n")?;
-    (!score.contains("FAILED:")).then(|| score.to_owned())
+/// Returns the summary in the output of `cargo ci faults`, or the reason for its failure.
+pub(crate) fn read_faults(output: &str) -> Result<&str, &str> {
+    let find = |prefix: &str| output.lines().find_map(|line| line.strip_prefix(prefix));
+    find("FAILED: ").map_or_else(|| find("PASSED: ").ok_or("the check did not finish"), Err)
 }
 
 impl Target {
@@ -171,8 +204,7 @@ mod tests {
     fn night_is_not_clean_if_the_deliberate_bugs_or_a_fuzzer_did_not_run() {
         let is_clean = |bugs, fuzzer| {
             let (bugs, targets) = (Bug::read_all(bugs), vec![Target::read("t", fuzzer)]);
-            let score = Some(String::new());
-            NightlyResults { bugs, targets, score, ..NightlyResults::default() }.is_clean()
+            NightlyResults { bugs, targets, ..NightlyResults::default() }.is_clean()
         };
         let (killed, fuzzed) = ("killed x after 3 seeds", "stat::number_of_executed_units: 9");
         assert!(is_clean(killed, fuzzed));
@@ -181,15 +213,10 @@ mod tests {
     }
 
     #[test]
-    fn night_is_not_clean_if_the_measurement_of_generated_mutants_failed() {
-        let is_clean = |output| {
-            let bugs = Bug::read_all("killed x after 3 seeds");
-            NightlyResults { bugs, score: read_score(output), ..NightlyResults::default() }
-                .is_clean()
-        };
-        assert!(is_clean("\n## Score\n3 of 5"));
-        assert!(!is_clean("\n## Score\n3 of 5\nFAILED: 1 seeds fail without a mutant"));
-        assert!(!is_clean("FAILED: failed to build the simulator"));
+    fn check_of_real_servers_passes_only_if_it_says_so() {
+        assert_eq!(read_faults("restart\nPASSED: 3 cuts\n--- ok"), Ok("3 cuts"));
+        assert_eq!(read_faults("FAILED: node 1 ended\nFAILED: see above"), Err("node 1 ended"));
+        assert!(read_faults("restart").is_err());
     }
 
     #[test]
@@ -199,7 +226,7 @@ mod tests {
             MISSED   segment.roll: no seed got there\n\
             {\"lane\":\"disk\",\"seeds\":9,\"counts\":{\"eio\":2},\"marks\":{\"space.low\":4},\"failures\":\
             [{\"seed\":\"0x5\",\"signature\":\"acked/lost\",\"detail\":\"event 7\"},{\"seed\":\"0x8\",\"signature\":\"acked/lost\",\"detail\":\"\"}]}\n";
-        let lane = Lane::read(output, "c0ffee").unwrap();
+        let [_, lane] = Lane::read_all(&output.repeat(2), "c0ffee").try_into().unwrap();
         assert_eq!(
             (lane.name.as_str(), lane.seeds, lane.counts["eio"], lane.marks["space.low"]),
             ("disk", 9, 2, 4)

@@ -1,25 +1,21 @@
 //! Runs the steps of the nightly search, each within its time budget.
 
-use super::results::{Bug, FailingSeed, Lane, NightlyResults, Target, read_score};
+use super::results::{Bug, FailingSeed, Lane, NightlyResults, Target, read_faults};
 use super::{page, report};
 use crate::error::Failure;
-use crate::{fuzz, shell, sim};
+use crate::{faults, fuzz, shell, sim};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-/// Each simulator lane (kind of simulation), with its percentage of the time that remains after the builds. The rest of
-/// the time is spent on fuzzing.
-const LANES: [(&str, u32); 4] =
-    [("everything", 40), ("disk", 16), ("replica", 12), ("members", 12)];
-/// The minimum time budget of a nightly step. It applies when builds, or minimizing failing seeds, have used up the
+/// The simulator's percentage of the time that remains after the other checks. The rest is spent on fuzzing.
+const SIMULATION_PERCENT: u64 = 80;
+/// The minimum time budget of a fuzz target. It applies when builds, or minimizing failing seeds, have used up the
 /// total time.
 const MIN_STEP_TIME: Duration = Duration::from_secs(5);
-/// The number of generated mutants for each hour of the search, and its limit.
-const MUTANTS_PER_HOUR: u64 = 125;
-const MAX_MUTANTS: u64 = 500;
-/// The size of the seed range reserved for each day.
-const SEEDS_PER_DAY: u64 = 1 << 24;
+/// The number of power cuts of real servers for each hour of the search, and its limit.
+const CUTS_PER_HOUR: u64 = 50;
+const MAX_CUTS: u64 = 200;
 /// The file that lists failing seeds and the commits on which they were found.
 const FAILING: &str = "failing.json";
 
@@ -42,7 +38,7 @@ fn parse_hours(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs_f64(hours * 3_600.0))
 }
 
-/// Runs the long tests, the simulator and the fuzzers, then writes the report. Fails if they found any problem.
+/// Runs the long tests, real servers under faults, the simulator and the fuzzers, then writes the report. Fails if they found any problem.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let start = Instant::now();
     let targets = fuzz::targets(root)?;
@@ -56,26 +52,33 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let long = [("SIERRADB_TEST_SEARCH", "long"), ("CARGO_PROFILE_DEV_OPT_LEVEL", "1")];
     let tests = ["test", "--workspace", "--no-fail-fast"];
     let status = shell::logged(root, &long, "cargo", &tests, &search.out.join("tests.log"))?;
-    night.has_failing_tests = !status.success();
-    night.bugs = Bug::read_all(&search.step("mutants", &[], &sim::mutant_command(&[]))?);
-    let sample = (options.hours.as_secs() * MUTANTS_PER_HOUR / 3_600).min(MAX_MUTANTS);
-    let mutate = ["ci", "mutate", "--sample", &sample.to_string()].map(str::to_owned);
-    night.score = read_score(&search.step("mutate", &[], &mutate)?);
-    let mut left = options.hours.saturating_sub(start.elapsed());
-    for (name, percent) in LANES {
-        let budget = (left * percent / 100).max(MIN_STEP_TIME);
-        let output = search.step(&format!("lane-{name}"), &[], &search.lane(name, budget))?;
-        let lane = Lane::read(&output, &search.commit);
-        let what = || format!("see {}", search.out.display());
-        night.lanes.push(
-            lane.ok_or_else(|| Failure::Output { command: "sim run".to_owned(), what: what() })?,
-        );
-        // Save the failing seeds now, so that they are not lost if a later step fails or times out.
-        write(&out.join(FAILING), &serialize_failures(&night))?;
+    if !status.success() {
+        night
+            .failed_steps
+            .push("the tests failed with their long searches; see `tests.log`".to_owned());
     }
-    left = options.hours.saturating_sub(start.elapsed());
+    night.bugs = Bug::read_all(&search.step("mutants", &[], &sim::mutant_command(&[]))?);
+    night.failed_steps.extend(faults::check_crate(root).err().map(|it| it.to_string()));
+    let cuts = (options.hours.as_secs() * CUTS_PER_HOUR / 3_600).clamp(1, MAX_CUTS);
+    let command = ["ci", "faults", "--cuts", &cuts.to_string()].map(str::to_owned);
+    match read_faults(&search.step("faults", &[], &command)?) {
+        Ok(summary) => night.faults = Some(summary.to_owned()),
+        Err(reason) => night.failed_steps.push(format!("real servers (`faults.log`): {reason}")),
+    }
+    let left = options.hours.saturating_sub(start.elapsed());
+    let minutes = (left.as_secs() * SIMULATION_PERCENT / 100 / 60).max(1).to_string();
+    let place = search.place.to_string_lossy();
+    let command = sim::run_command(&["--minutes", &minutes, "--json", "--out", &place]);
+    night.lanes = Lane::read_all(&search.step("sim", &[], &command)?, &search.commit);
+    for name in sim::LANES {
+        if !night.lanes.iter().any(|lane| lane.name == name) {
+            night.failed_steps.push(format!("lane {name} did not finish; see `sim.log`"));
+        }
+    }
+    // Save the failing seeds now, so that they are not lost if a later step fails or times out.
+    write(&out.join(FAILING), &serialize_failures(&night))?;
     for (name, rest) in targets.iter().zip((1..=targets.len()).rev()) {
-        let end = options.hours.saturating_sub(start.elapsed()).min(left);
+        let end = options.hours.saturating_sub(start.elapsed());
         let budget = (end / u32::try_from(rest).unwrap_or(1)).max(MIN_STEP_TIME);
         let command = fuzz::command(root, name, budget.as_secs())?;
         let log = search.step(&format!("fuzz-{name}"), &fuzz::ENVIRONMENT, &command)?;
@@ -112,19 +115,6 @@ impl Search<'_> {
         shell::logged(self.root, environment, "cargo", &arguments, &log)?;
         let bytes = std::fs::read(&log).map_err(Failure::file(&log))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
-    }
-
-    /// Returns the `cargo` arguments that run each of today's seeds twice in the simulator lane (kind of simulation)
-    /// `name`. Failures produce repro files and timelines.
-    fn lane(&self, name: &str, budget: Duration) -> Vec<String> {
-        let days = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs() / 86_400);
-        let first = days * SEEDS_PER_DAY;
-        let seeds = format!("{first}..{}", first + SEEDS_PER_DAY);
-        let out = self.place.to_string_lossy();
-        let budget = format!("{}s", budget.as_secs());
-        sim::run_command(&[
-            "--lane", name, "--seeds", &seeds, "--budget", &budget, "--json", "--out", &out,
-        ])
     }
 }
 
