@@ -71,6 +71,8 @@ pub struct Campaign {
     /// The roles (simulated operators and specialised clients) of a `Lane::Everything` simulation; chosen at random for
     /// each seed if `None`.
     pub roles: Option<Vec<RoleKind>>,
+    /// Whether those roles prefer their rare options.
+    pub is_focused: bool,
 }
 
 /// How often each seed runs.
@@ -80,6 +82,8 @@ pub enum RepeatMode {
     Once,
     /// Each seed runs twice, and both traces must be equal.
     Twice,
+    /// One seed in 17 runs twice. The number is prime, because some settings depend on remainders of the seed.
+    Sample,
 }
 
 /// The condition on which the simulator stops running a range of seeds.
@@ -171,6 +175,7 @@ impl Campaign {
             tick_ms: None,
             nodes: None,
             roles: None,
+            is_focused: false,
         }
     }
 
@@ -179,7 +184,8 @@ impl Campaign {
         if self.lane != Lane::Everything {
             return Run::generate(self.lane, seed);
         }
-        let overrides = Overrides { nodes: self.nodes, roles: self.roles.clone() };
+        let overrides =
+            Overrides { nodes: self.nodes, roles: self.roles.clone(), is_focused: self.is_focused };
         let mut spec = RunSpec::generate_with(seed, &overrides);
         spec.settings.tick_ms = self.tick_ms.unwrap_or(spec.settings.tick_ms);
         Run::Everything(spec)
@@ -198,7 +204,8 @@ impl Campaign {
 pub fn run_checked(seed: u64, campaign: &Campaign) -> Outcome {
     let run = || campaign.run_seed(seed);
     let first = run();
-    if campaign.repeats == RepeatMode::Twice {
+    let is_sampled = campaign.repeats == RepeatMode::Sample && seed.is_multiple_of(17);
+    if campaign.repeats == RepeatMode::Twice || is_sampled {
         let second = run();
         if first != second {
             let detail = format!("first {first:x?}, then {second:x?}");
@@ -284,6 +291,7 @@ pub fn repro_line(campaign: &Campaign, failure: &Failure) -> String {
     let tick = campaign.tick_ms.map(|tick| format!(" --tick {tick}"));
     let nodes = campaign.nodes.map(|nodes| format!(" --nodes {nodes}"));
     let roles = campaign.roles.iter().flatten().map(|role| format!(" --only {role}"));
+    let roles = roles.chain(campaign.is_focused.then(|| " --focus".to_owned()));
     let more: String = nodes.into_iter().chain(tick).chain(roles).chain(mutants).collect();
     format!(
         "REPRO: {command} run --lane {lane} --seeds {seed:#x}..{end:#x}{more}   # {signature}",
@@ -296,7 +304,7 @@ pub fn repro_line(campaign: &Campaign, failure: &Failure) -> String {
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs are independent and single-threaded")]
-fn run_on_threads(jobs: usize, worker: &(dyn Fn() + Sync)) {
+pub(crate) fn run_on_threads(jobs: usize, worker: &(dyn Fn() + Sync)) {
     std::thread::scope(|scope| {
         for _ in 1..jobs {
             scope.spawn(worker);

@@ -7,7 +7,7 @@
 //! can fail. `sierradb/docs/internals/simulation.md` is the manual.
 //!
 //! Invariants:
-//! - A run is a function of its seed and options. Campaigns check this by running each seed twice and comparing hashes.
+//! - A run is a function of its seed and options. Campaigns check this by running seeds twice and comparing hashes.
 //! - No state carries over from one run to the next.
 //! - Checkers read the disks with an independent [`reader`] that shares no code with the store.
 
@@ -39,6 +39,7 @@ pub mod repro;
 pub mod results;
 pub mod roles;
 pub mod scale;
+pub mod schedule;
 pub mod shrink;
 pub mod spec;
 pub mod swarm;

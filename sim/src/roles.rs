@@ -116,7 +116,7 @@ macro_rules! roles {
         }
 
         impl RoleKind {
-            const ALL: &[Self] = &[$(Self::$name),*];
+            pub(crate) const ALL: &[Self] = &[$(Self::$name),*];
 
             fn generate(self, draw: &mut Prng, spec: &mut RunSpec) -> Vec<Role> {
                 match self {

@@ -26,12 +26,14 @@ pub struct Overrides {
     pub nodes: Option<u8>,
     /// The roles to run.
     pub roles: Option<Vec<RoleKind>>,
+    /// Whether the run concentrates on these roles. See [`Settings::is_focused`].
+    pub is_focused: bool,
 }
 
 impl Overrides {
     /// Returns overrides for a simulation with one server, ordinary clients and no roles.
     pub fn single_server() -> Self {
-        Self { nodes: Some(1), roles: Some(Vec::new()) }
+        Self { nodes: Some(1), roles: Some(Vec::new()), is_focused: false }
     }
 
     /// Returns the choices for a large cluster that loses a zone, if nothing is fixed and `seed` is one of the few that
@@ -40,8 +42,11 @@ impl Overrides {
         let is_free = self.nodes.is_none()
             && self.roles.is_none()
             && !random_plan::has_huge_transactions(seed);
-        (is_free && Prng::new(seed ^ 0x6e69_6e65_0200).chance(1, 50))
-            .then(|| Self { nodes: Some(LARGE_NODES), roles: Some(vec![RoleKind::Members]) })
+        (is_free && Prng::new(seed ^ 0x6e69_6e65_0200).chance(1, 50)).then(|| Self {
+            nodes: Some(LARGE_NODES),
+            roles: Some(vec![RoleKind::Members]),
+            is_focused: false,
+        })
     }
 }
 
@@ -89,6 +94,7 @@ impl RunSpec {
         }
         shrink_budgets(seed, &mut settings);
         let clients = pick(&mut rng, &[1, 2, 3, 3, 3, 5]);
+        settings.is_focused = choices.is_focused;
         settings.listens_at_first = rng.chance(1, 8);
         settings.is_new_database = Prng::new(seed ^ 0x0075_7067_7261_6465).chance(2, 3);
         let mut spec = Self {

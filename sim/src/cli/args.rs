@@ -24,6 +24,7 @@ pub struct Cli {
 }
 
 const EXAMPLES: &str = "Examples:
+  sim run --minutes 2                           search all lanes with new seeds
   sim run --seeds 0..1000 --jobs 2              run 1000 seeds of the lane `everything`
   sim replay target/sim/3f9c1a2e.json           reproduce a failure
   sim timeline target/sim/3f9c1a2e.json         draw it as an HTML page
@@ -31,7 +32,7 @@ const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs a range of seeds. A failure is shrunk and saved as a repro file and a timeline.
+    /// Runs a range of seeds, or new seeds for some minutes. A failure is shrunk and saved as a repro file and a timeline.
     Run(run::RunArgs),
     /// Replays a repro file and reports whether it still fails with the same signature.
     Replay(replay::ReplayArgs),
@@ -153,6 +154,12 @@ pub(super) fn parse_budget(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(number.saturating_mul(seconds)))
 }
 
+/// Parses a number of minutes, such as `2` or `0.5`.
+pub(super) fn parse_minutes(text: &str) -> Result<Duration, String> {
+    let time = text.parse().ok().and_then(|it: f64| Duration::try_from_secs_f64(it * 60.0).ok());
+    time.filter(|it| !it.is_zero()).ok_or_else(|| "expected a positive number".to_owned())
+}
+
 /// Parses a decimal or `0x` hexadecimal seed.
 ///
 /// # Errors
@@ -169,7 +176,7 @@ fn silence_panics() {
     std::panic::set_hook(Box::new(|_| {}));
 }
 
-/// Measures real time, which is used only for reporting.
+/// Measures real time, which never affects a run.
 #[expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,

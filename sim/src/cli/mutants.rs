@@ -56,14 +56,10 @@ pub(super) fn run(args: &MutantArgs) -> Result<u8, CliError> {
     }
     print_line(&format!("mutants  {} of {} killed", verdicts.len() - survivors, verdicts.len()));
     if args.write {
-        update_results(|results| results.record_verdicts(&verdicts))?;
+        let wrong = |source| CliError::File { path: PATH.into(), source };
+        let mut results = Results::load(Path::new(".")).map_err(wrong)?;
+        results.record_verdicts(&verdicts);
+        results.save(Path::new(".")).map_err(wrong)?;
     }
     Ok(has_failed.into())
-}
-
-pub(super) fn update_results(change: impl FnOnce(&mut Results)) -> Result<(), CliError> {
-    let wrong = |source| CliError::File { path: PATH.into(), source };
-    let mut results = Results::load(Path::new(".")).map_err(wrong)?;
-    change(&mut results);
-    results.save(Path::new(".")).map_err(wrong)
 }

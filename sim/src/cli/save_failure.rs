@@ -31,17 +31,18 @@ pub(super) fn shrink_and_report(
     Some(repro)
 }
 
-/// Shrinks `run` for at most `limit`, and saves the result in `out`. Returns false if the failure does not recur.
+/// Shrinks `run` for at most `limit`, and saves the result in `out`. Returns the `REPRO:` line, or `None` if the
+/// failure does not recur.
 pub(super) fn shrink_and_save(
     run: &Run,
     limit: Duration,
     mutants: &BTreeSet<String>,
     out: &Path,
-) -> Result<bool, CliError> {
+) -> Result<Option<String>, CliError> {
     let options = Options { mutants: mutants.clone(), keeps_events: false };
     let clock = Stopwatch::start();
     let may_continue = |runs| runs < MAX_RUNS && clock.elapsed() < limit;
-    let Some(repro) = shrink_and_report(run, &options, &may_continue) else { return Ok(false) };
+    let Some(repro) = shrink_and_report(run, &options, &may_continue) else { return Ok(None) };
     let file = out.join(format!("{}.json", repro.file_name()));
     let page = out.join(format!("{}.html", repro.file_name()));
     let events = repro.replay(true).events;
@@ -53,6 +54,7 @@ pub(super) fn shrink_and_save(
     print_line(&format!("TIMELINE {}", page.display()));
     let (command, path, seed) = (sim_command(mutants), file.display(), run.seed());
     let signature = &repro.violation.signature;
-    print_line(&format!("REPRO: {command} replay {path}   # seed {seed:#x} {signature}"));
-    Ok(true)
+    let line = format!("REPRO: {command} replay {path}   # seed {seed:#x} {signature}");
+    print_line(&line);
+    Ok(Some(line))
 }
