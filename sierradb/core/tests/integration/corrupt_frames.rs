@@ -7,6 +7,7 @@
 )]
 
 mod holes;
+mod offline;
 mod sectors;
 mod stopping;
 
