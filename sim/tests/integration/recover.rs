@@ -86,6 +86,7 @@ fn put_directories(host: &SimHost, disks: &[Files]) {
 async fn recover(io: Io) {
     let others = ["/1", "/2"].map(PathBuf::from);
     let recovery = QuorumRecovery::open(&io, Path::new("/0"), &others).await.expect("they open");
+    let recovery = recovery.repair_logs().await.expect("the disk works");
     let integrity = recovery.verify(&mut |_| {}).await.expect("it is read");
     assert_eq!(integrity, IntegrityReport::default());
     recovery.run(&integrity, &mut |_| {}).await.expect("it is recovered");
@@ -150,6 +151,41 @@ fn recovery_from_a_majority_keeps_all_acknowledged_events_despite_crashes() {
         }
     }
     assert!(interrupted > 0, "no crash came while it was at work, when no server may start");
+}
+
+#[test]
+fn recovery_combines_logs_that_are_corrupt_in_different_entries() {
+    let (answered, disks) = &cluster(0);
+    // The corrupt frame of each directory. `/0` is far behind, and in the second case has the only copy of a frame.
+    for (frames, has_copy) in [([3, 5, 7], true), ([7, 3, 3], true), ([3, 3, 3], false)] {
+        sierradb_io::sim::run(0, |host| async move {
+            put_directories(&host, disks);
+            for (number, frame) in frames.into_iter().enumerate() {
+                let path = PathBuf::from(format!("/{number}/buckets/00000/0000000001.seg"));
+                let bytes = host.current_image(&path).unwrap();
+                let mut starts =
+                    bytes.chunks(8).zip((0..).step_by(8)).filter(|it| it.0.starts_with(b"SFR1"));
+                let start: u64 = starts.nth(frame).unwrap().1;
+                (0..8).for_each(|bit| assert!(host.flip_bit(&path, start + 40, bit)));
+                // Without these files, opening reads the frames and stops at the corruption.
+                host.remove_file(path.with_extension("idx"));
+                host.remove_file(path.with_extension("ckp"));
+            }
+            let (io, dir) = (host.boot(), Path::new("/0"));
+            let recovery =
+                QuorumRecovery::open(&io, dir, &["/1".into(), "/2".into()]).await.unwrap();
+            assert!(recovery.plan()[0].reached.is_some(), "no log is complete by itself");
+            let recovery = recovery.repair_logs().await.unwrap();
+            assert_eq!(recovery.plan()[0].reached.is_none(), has_copy, "{frames:?}");
+            recovery.close().await;
+            if has_copy {
+                recover(io.clone()).await;
+                let events =
+                    read_all(&Database::open_with(io, dir, options()).await.unwrap()).await;
+                assert_eq!(answered.iter().find(|(place, id)| events.get(place) != Some(id)), None);
+            }
+        });
+    }
 }
 
 #[test]

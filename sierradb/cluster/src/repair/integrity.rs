@@ -1,10 +1,11 @@
 //! Reads every entry that a [recovery](super::quorum_recovery) keeps, and finds an intact copy of each corrupt one.
 //!
-//! The same code runs twice: first without writing, so that a recovery is refused before it has changed anything.
+//! The scan runs twice: first without writing, so that a recovery is refused before it has discarded anything.
 
 use std::path::PathBuf;
 
-use sierradb::replica::{LogStart, Mender, ReplicaEntry, ReplicaLog};
+use sierradb::replica::{EntryPlace, EntrySource, LogStart, Mender, ReplicaEntry, ReplicaLog};
+use sierradb_io::{DiskError, Fut};
 
 use super::RecoveryError;
 use super::recovery_input::{RecoveryInput, term_of};
@@ -63,6 +64,36 @@ impl ProgressMeter<'_> {
     }
 }
 
+/// The logs of one bucket in the other directories.
+struct OtherLogs<'a>(Vec<&'a ReplicaLog>);
+
+impl EntrySource for OtherLogs<'_> {
+    fn copy_count(&self) -> usize {
+        self.0.len()
+    }
+
+    fn entries_at(&mut self, copy: usize, place: EntryPlace) -> Fut<'_, Vec<ReplicaEntry>> {
+        Box::pin(async move {
+            let Some(log) = self.0.get(copy) else { return Vec::new() };
+            log.entries_at(place).await
+        })
+    }
+}
+
+/// Repairs each log that stops at corruption from the other directories. Returns whether any log must be reopened.
+pub(super) async fn repair_holes(inputs: &[RecoveryInput]) -> Result<bool, DiskError> {
+    let mut is_repaired = false;
+    for input in inputs {
+        for (log, _) in &input.logs {
+            let others = inputs.iter().filter(|other| other.dir != input.dir);
+            let mut copies =
+                OtherLogs(others.filter_map(|it| Some(&it.log(log.bucket_id())?.0)).collect());
+            is_repaired |= log.repair_holes(&mut copies).await?;
+        }
+    }
+    Ok(is_repaired)
+}
+
 pub(super) enum ScanResult {
     Intact,
     /// An intact copy of every corrupt entry was found in another directory. The first corrupt entry is at this offset.
@@ -113,7 +144,10 @@ async fn find_entry(
     offset: u64,
 ) -> Option<ReplicaEntry> {
     if index > start.committed {
-        return start.open.iter().find(|it| it.index == index && Some(it.term) == term).cloned();
+        // The entry may also lie after a corruption at which that copy stops.
+        let stored = log.entries_at(EntryPlace { index, segment, offset }).await;
+        let mut entries = start.open.iter().chain(&stored);
+        return entries.find(|it| it.index == index && Some(it.term) == term).cloned();
     }
     match log.entry_at(segment, offset).await.filter(|entry| entry.index == index) {
         Some(entry) => Some(entry),

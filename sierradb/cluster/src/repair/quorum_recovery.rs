@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::integrity::{
     Corruption, IntegrityReport, ProgressMeter, RecoveryProgress, ScanResult, fetch_committed,
-    scan_segment,
+    repair_holes, scan_segment,
 };
 use super::recovery_input::{RecoveryInput, term_of};
 use crate::peers::{ClusterFile, ClusterFileError};
@@ -95,8 +95,8 @@ pub struct QuorumRecovery {
 }
 
 impl QuorumRecovery {
-    /// Opens `dir`, the directory to recover, and `others`, which are only read. Torn log tails are truncated in all of
-    /// them, as at any startup.
+    /// Opens `dir`, the directory to recover, and `others`. Torn log tails are truncated in all of them, as at any
+    /// startup. After that, only [`Self::repair_logs`] writes to `others`.
     ///
     /// # Errors
     /// Fails with a [`RecoveryError`] if a directory cannot be opened or does not match the others.
@@ -119,6 +119,25 @@ impl QuorumRecovery {
             input.require_same_history(added).await?;
         }
         Ok(())
+    }
+
+    /// Restores the corrupt parts at which logs stop, in all directories, so that the intact entries after them are kept.
+    /// As at the startup of a node, a log takes only copies that its own checksums prove. Call this before
+    /// [`Self::plan`], unless nothing may be written. Durable on return.
+    ///
+    /// # Errors
+    /// Fails on a disk error, or like [`Self::open`]. The directories are then closed, and the call can be repeated.
+    pub async fn repair_logs(self) -> Result<Self, RecoveryError> {
+        let repaired = repair_holes(&self.inputs).await;
+        let dirs: Vec<PathBuf> = self.inputs.iter().map(|it| it.dir.clone()).collect();
+        let Some((dir, others)) = dirs.split_first().filter(|_| repaired != Ok(false)) else {
+            return Ok(self);
+        };
+        let io = self.io.clone();
+        self.close().await;
+        repaired?;
+        // Opening also compares the histories again, now with the entries that the corruption had hidden.
+        Self::open(&io, dir, others).await
     }
 
     /// Returns a warning for each input directory or replica that the running cluster would have refused.

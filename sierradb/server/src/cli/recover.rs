@@ -28,10 +28,14 @@ enum NextStep {
 /// Prints the report and, with `--new-quorum`, recovers. Returns the exit code: 0 recovered, 1 report only, 3 failed.
 ///
 /// # Errors
-/// Fails if stdout cannot be written. Nothing is changed until the whole report has been printed.
+/// Fails if stdout cannot be written. Until the whole report has been printed, only corrupt bytes are replaced.
 pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     let (dir, others): (_, Vec<_>) = (&args.dir, args.with.iter().map(PathBuf::from).collect());
-    let recovery = match QuorumRecovery::open(io, Path::new(dir), &others).await {
+    let opened = match QuorumRecovery::open(io, Path::new(dir), &others).await {
+        Ok(recovery) if args.new_quorum => recovery.repair_logs().await,
+        opened => opened,
+    };
+    let recovery = match opened {
         Ok(recovery) => recovery,
         Err(error) => return fail(error),
     };
@@ -96,6 +100,12 @@ async fn report_and_decide(
         writeln!(out, "CORRUPTION in {place}: no directory has an intact copy")?;
     }
     if !args.new_quorum {
+        if salvage.iter().any(|it| it.reached.is_some()) {
+            writeln!(
+                out,
+                "An incomplete log may still be completed: --new-quorum first repairs unreadable parts from the other directories, and stops if a loss remains."
+            )?;
+        }
         writeln!(
             out,
             "Appends that were stored only on the lost nodes are missing, even if they were acknowledged.\n\

@@ -52,13 +52,13 @@ pub(super) fn load(bench: &mut TestBench, directories: &[Directory]) -> Vec<Path
     (1..directories.len()).map(|nth| directory_path(nth).into()).collect()
 }
 
-/// Runs a recovery, and calls `on_accept` just before the first write.
+/// Runs a recovery, and calls `on_accept` once it has made its report.
 pub(super) async fn run(
     io: &Io,
     others: &[PathBuf],
     on_accept: impl FnOnce(),
 ) -> Result<Report, RecoveryError> {
-    let recovery = QuorumRecovery::open(io, dir(), others).await?;
+    let recovery = QuorumRecovery::open(io, dir(), others).await?.repair_logs().await?;
     let (plan, verified) = (recovery.plan(), recovery.verify(&mut |_| {}).await);
     let integrity = match verified {
         Ok(integrity) => integrity,
@@ -111,12 +111,15 @@ pub(super) async fn test_recovery(
         report.identity = interrupt(bench, first, &others, operations).await?;
         ensure_eq("recover/history-differs", Fork::load(&bench.io, dir()).await, Some(fork))?;
     }
-    for (nth, directory) in directories.iter().enumerate().skip(1) {
+    for (nth, (directory, node)) in directories.iter().zip(nodes).enumerate().skip(1) {
         let path = directory_path(nth);
         let after = Directory::read(&bench.host, &path);
         let mut held =
             (0..ManifestSizes::read(first).buckets).filter_map(|it| Replica::read(directory, it));
-        let is_same = held.all(|it| Log::read(&after, it.log.bucket).is_later_copy_of(&it.log));
+        let is_same = held.all(|Replica { log, .. }| {
+            let [now, intact] = [&after, &node.directory].map(|it| Log::read(it, log.bucket));
+            now.is_later_copy_of(&log) || now.is_later_copy_of(&intact)
+        });
         ensure!(is_same && after.has_file("cluster"), "recover/input-changed", "{path}");
     }
     let directory = check_result(bench, &model, first, &report).await?;
