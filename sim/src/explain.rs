@@ -52,6 +52,7 @@ fn role_checkers(role: &Role) -> &'static [&'static str] {
         Role::Find(_) => &["find", "filter", "conditions", "keys"],
         Role::Groups(_) => &["group"],
         Role::Forget(_) => &["erased", "trimmed", "retention"],
+        Role::Dump(_) => &["dump", "import"],
         Role::Order(_) => &["order", "notes"],
     }
 }

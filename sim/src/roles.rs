@@ -14,6 +14,7 @@ mod backup;
 pub mod command_table;
 mod commands;
 mod console;
+mod dump;
 mod files;
 mod find;
 mod forget;
@@ -192,6 +193,8 @@ roles! {
     Groups in groups,
     /// An application whose events are erased, trimmed and retained.
     Forget in forget,
+    /// Operators who dump and import events while clients append.
+    Dump in dump,
 }
 
 /// Adds roles (simulated applications and operators) to `spec`: those in `only` if given. Otherwise, a fifth of the

@@ -140,10 +140,10 @@ impl RunSpec {
 /// In most runs with bit rot, replaces the rot anywhere on one server by recoverable corruption on all servers. Returns
 /// the roles of such a run. `members` and `offline` give up disks, which may have the only good copy.
 fn add_corruption(spec: &mut RunSpec, only: Option<&[RoleKind]>) -> Option<Vec<RoleKind>> {
-    use RoleKind::{Backup, Commands, Find, Forget, Groups, Members, Offline, Order, Users};
+    use RoleKind::{Backup, Commands, Dump, Find, Forget, Groups, Members, Offline, Order, Users};
     let Settings { trouble, nodes, buckets, faults_ms, .. } = spec.settings;
     let rng = &mut Prng::new(spec.seed ^ 0x0072_6f74);
-    let mut drawn = vec![Backup, Commands, Find, Forget, Groups, Order, Users];
+    let mut drawn = vec![Backup, Commands, Dump, Find, Forget, Groups, Order, Users];
     // A single server needs sealed segments, which `forget` fills.
     drawn.retain(|it| rng.chance(1, 3) || (*it, nodes) == (Forget, 1));
     let roles = only.map_or(drawn, <[_]>::to_vec);

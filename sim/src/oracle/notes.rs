@@ -141,6 +141,7 @@ pub fn check_manifests(ctx: &RunContext, is_settled: bool) -> CheckResult {
             Role::Commands(_)
                 | Role::Users(_)
                 | Role::Order(_)
+                | Role::Dump(_)
                 | Role::Find(_)
                 | Role::Groups(_)
                 | Role::Forget(_)

@@ -3,6 +3,31 @@
 use std::io::Write;
 use std::sync::{Mutex, PoisonError};
 
+use sierradb_server::tool::ToolOutput;
+
+#[derive(Default)]
+pub(super) struct OutputBuffers {
+    out: CapturedText,
+    err: CapturedText,
+}
+
+impl OutputBuffers {
+    /// Returns stdout and stderr.
+    pub(super) fn into_texts(self) -> [String; 2] {
+        [self.out, self.err].map(CapturedText::into_text)
+    }
+}
+
+impl ToolOutput for OutputBuffers {
+    fn stdout(&self) -> Box<dyn Write + '_> {
+        Box::new(&self.out)
+    }
+
+    fn stderr(&self) -> Box<dyn Write + '_> {
+        Box::new(&self.err)
+    }
+}
+
 /// The stdout or stderr of a tool.
 #[derive(Debug, Default)]
 pub(super) struct CapturedText(Mutex<String>);

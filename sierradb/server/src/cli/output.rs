@@ -61,8 +61,3 @@ pub(super) fn progress_bar(total: u64, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template);
     ProgressBar::new(total).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
-
-/// Prints a line to stderr, above the bar. A closed stderr is ignored, so that it does not stop the work.
-pub(super) fn print_above_bar(bar: &ProgressBar, text: &str) {
-    bar.suspend(|| writeln!(std::io::stderr(), "{text}").unwrap_or_default());
-}

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use redis_protocol::resp3::decode::complete::decode_bytes_mut;
 use redis_protocol::resp3::types::BytesFrame;
-use sierradb_io::{Io, Stream};
+use sierradb_io::{Io, Stream, site};
 use sierradb_net::{TlsConnector, TlsError, TlsFiles};
 use sierradb_protocol::command::AnyCommand;
 use sierradb_protocol::reply::HelloReply;
@@ -24,7 +24,7 @@ pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of requests that `request_all` pipelines at once.
-const PIPELINE_DEPTH: usize = 1_000;
+const PIPELINE_DEPTH: u64 = 1_000;
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum RespError {
@@ -188,7 +188,8 @@ impl RespClient {
         commands: &[Command],
     ) -> Result<Vec<Value>, RespError> {
         let mut replies = Vec::with_capacity(commands.len());
-        for some in commands.chunks(PIPELINE_DEPTH) {
+        let depth = self.io.knob(site!("client.pipeline_depth"), PIPELINE_DEPTH, 1);
+        for some in commands.chunks(usize::try_from(depth).unwrap_or(1)) {
             some.iter().for_each(|command| self.queue(command));
             for _ in some {
                 replies.push(self.next_reply().await?);

@@ -1,13 +1,11 @@
 //! Runs the real `ping` and `cluster` tools from their command lines, and captures what they print.
 
-use std::io::Write;
-
 use clap::Parser;
 use sierradb_io::Io;
-use sierradb_server::tool::{ClusterArgs, PingArgs, ToolOutput, run_cluster_on, run_ping_on};
+use sierradb_server::tool::{ClusterArgs, PingArgs, run_cluster_on, run_ping_on};
 
 use super::compare::ensure;
-use crate::roles::console::CapturedText;
+use crate::roles::console::OutputBuffers;
 use crate::violation::CheckResult;
 
 /// The exit code of a tool that failed.
@@ -45,22 +43,6 @@ impl ToolRun {
     }
 }
 
-#[derive(Default)]
-struct OutputBuffers {
-    out: CapturedText,
-    err: CapturedText,
-}
-
-impl ToolOutput for OutputBuffers {
-    fn stdout(&self) -> Box<dyn Write + '_> {
-        Box::new(&self.out)
-    }
-
-    fn stderr(&self) -> Box<dyn Write + '_> {
-        Box::new(&self.err)
-    }
-}
-
 /// Runs a command line such as `cluster status --server n1:9090`. `http_address` stands in for the `http.address` that
 /// `ping` would read from the local configuration.
 pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> ToolRun {
@@ -74,6 +56,6 @@ pub(super) async fn run(io: &Io, line: &str, http_address: Option<&str>) -> Tool
         }
         Tool::Cluster(args) => run_cluster_on(io, &args, &console).await,
     };
-    let [out, err] = [console.out, console.err].map(CapturedText::into_text);
+    let [out, err] = console.into_texts();
     ToolRun { line: line.to_owned(), code: code.expect("a vector accepts all output"), out, err }
 }

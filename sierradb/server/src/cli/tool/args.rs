@@ -107,7 +107,7 @@ pub struct PingArgs {
 }
 
 /// Which events are printed.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct DumpFilter {
     /// Print only the events of this stream
     #[arg(long, value_name = "ID")]

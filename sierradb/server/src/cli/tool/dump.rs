@@ -19,7 +19,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use sierradb_io::Io;
+use sierradb_io::{Io, site};
 use sierradb_protocol::command::{
     AnyCommand, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer, EScan, ESeek, FilteredSources,
     FollowFrom, PushKind,
@@ -35,9 +35,10 @@ use sierradb_protocol::{
 use uuid::Uuid;
 
 use crate::base::event_view::view_received;
-use crate::cli::output::{EXIT_CORRUPT, EXIT_FAILED, fail, print_above_bar, progress_bar};
+use crate::cli::output::{EXIT_CORRUPT, EXIT_FAILED};
 use crate::cli::tool::dump::coverage::Coverage;
 use crate::cli::tool::dump::printer::Printer;
+use crate::cli::tool::stdio::{Stdio, ToolOutput, fail, print_above_bar};
 use crate::cli::tool::{DumpFilter, ServerArgs};
 use crate::data::resp_client::{RespClient, RespError};
 use crate::serve::pubsub::json;
@@ -94,18 +95,41 @@ pub async fn run_dump_events(
     server: &ServerArgs,
     filter: &DumpFilter,
 ) -> std::io::Result<u8> {
-    let mut out = Printer::new();
-    match dump(io, server, filter, &mut out).await {
+    run(io, server, filter, &Stdio, Printer::new()).await
+}
+
+/// Like [`run_dump_events`], but prints to `console`.
+///
+/// # Errors
+/// Fails if stderr cannot be written.
+#[doc(hidden)]
+pub async fn run_dump_events_on(
+    io: &Io,
+    server: &ServerArgs,
+    filter: &DumpFilter,
+    console: &dyn ToolOutput,
+) -> std::io::Result<u8> {
+    run(io, server, filter, console, Printer::captured(console)).await
+}
+
+async fn run(
+    io: &Io,
+    server: &ServerArgs,
+    filter: &DumpFilter,
+    console: &dyn ToolOutput,
+    mut out: Printer<'_>,
+) -> std::io::Result<u8> {
+    match dump(io, server, filter, console, &mut out).await {
         Ok(0) => Ok(0),
         Ok(skipped) => {
-            fail(format!("{skipped} unreadable events were skipped")).map(|_| EXIT_CORRUPT)
+            fail(console, format!("{skipped} unreadable events were skipped")).map(|_| EXIT_CORRUPT)
         }
         // The process reading stdout, such as `head`, has closed the pipe, so exit without an error message.
         Err(DumpError::Out(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(EXIT_FAILED),
         Err(error) => {
             // If this line cannot be written either, the output ends with an unclosed one.
             out.fail(&error.to_string()).ok();
-            fail(error)
+            fail(console, error)
         }
     }
 }
@@ -115,14 +139,20 @@ async fn dump(
     io: &Io,
     server: &ServerArgs,
     filter: &DumpFilter,
-    out: &mut Printer,
+    console: &dyn ToolOutput,
+    out: &mut Printer<'_>,
 ) -> Result<u64, DumpError> {
     let selector = filter.selector()?;
-    let bar = new_progress_bar(0, "events");
-    warnings::wildcard_warnings(filter).iter().for_each(|warning| print_above_bar(&bar, warning));
+    let bar = new_progress_bar(console, 0, "events");
+    warnings::wildcard_warnings(filter)
+        .iter()
+        .for_each(|warning| print_above_bar(console, &bar, warning));
     let only = selected_source(filter)?;
     let peer = RespClient::connect(io, server).await?;
     let mut reader = Dumper {
+        io,
+        console,
+        page_events: io.knob(site!("dump.page_events"), PAGE_EVENTS, 16),
         peer,
         filter,
         selector,
@@ -144,7 +174,7 @@ async fn dump(
         reader.remarks.push(warnings::trimmed_warning(filter));
     }
     reader.remarks.extend(reader.last_position.map(|it| format!("last position: {it}")));
-    reader.remarks.iter().for_each(|line| print_above_bar(&reader.bar, line));
+    reader.remarks.iter().for_each(|line| print_above_bar(console, &reader.bar, line));
     reader.bar.finish_and_clear();
     Ok(reader.skipped)
 }
@@ -179,12 +209,15 @@ async fn list_sources(
 }
 
 /// Reads events from the server and writes them to stdout.
-struct Dumper<'a> {
+struct Dumper<'a, 'o> {
+    io: &'a Io,
+    console: &'a dyn ToolOutput,
+    page_events: u64,
     peer: RespClient,
     filter: &'a DumpFilter,
     selector: Selector,
     bar: ProgressBar,
-    out: &'a mut Printer,
+    out: &'a mut Printer<'o>,
     skipped: u64,
     has_trimmed: bool,
     /// The lines for stderr that follow a successful dump.
@@ -195,7 +228,7 @@ struct Dumper<'a> {
     coverage: Option<Coverage>,
 }
 
-impl Dumper<'_> {
+impl Dumper<'_, '_> {
     async fn read_with_trims(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
         let print = |line: &str| self.out.print(line, None);
         let printed =
@@ -328,7 +361,7 @@ impl Dumper<'_> {
             push: PushKind::default(),
         });
         let mut read = EReadFiltered::new(sources, self.selector.clone().into());
-        read.count = Some(PAGE_EVENTS);
+        read.count = Some(self.page_events);
         self.peer.queue_any(&AnyCommand::EReadFiltered(read));
         let found = FoundEvents::read(&self.peer.next_reply().await?)?;
         let next = found.next.first().filter(|_| found.has_more).map(|(_, next)| *next);
@@ -340,7 +373,7 @@ impl Dumper<'_> {
         source: &Source,
         range: RangeInclusive<u64>,
     ) -> Result<Page, DumpError> {
-        let question = source.scan_command(range, false, PAGE_EVENTS);
+        let question = source.scan_command(range, false, self.page_events);
         let is_corrupt = |error: &RespError| {
             matches!(error, RespError::Refused { code: ErrorCode::ReadErr, .. })
         };
@@ -363,7 +396,11 @@ impl Dumper<'_> {
     fn report_gap(&mut self, source: &Source, gap: Option<(u64, RespError)>, next: u64) {
         let Some((first, error)) = gap else { return };
         self.skipped += next - first;
-        print_above_bar(&self.bar, &format!("skipped {source} {first} to {}: {error}", next - 1));
+        print_above_bar(
+            self.console,
+            &self.bar,
+            &format!("skipped {source} {first} to {}: {error}", next - 1),
+        );
     }
 }
 
@@ -458,9 +495,9 @@ impl fmt::Display for Source {
 }
 
 /// Creates a progress bar, which is shown only if stderr is a terminal.
-pub(super) fn new_progress_bar(total: u64, what: &str) -> ProgressBar {
-    progress_bar(
-        total,
-        &format!("{{wide_bar}} {{human_pos}} of {{human_len}} {what}, {{eta}} left"),
-    )
+pub(super) fn new_progress_bar(console: &dyn ToolOutput, total: u64, what: &str) -> ProgressBar {
+    let template = format!("{{wide_bar}} {{human_pos}} of {{human_len}} {what}, {{eta}} left");
+    let bar = console.progress_bar(&template);
+    bar.set_length(total);
+    bar
 }

@@ -41,7 +41,7 @@ use indicatif::HumanCount;
 use sierradb_io::{Io, TaskName};
 use tokio::sync::mpsc;
 
-use crate::cli::output::{EXIT_FAILED, print_above_bar};
+use crate::cli::output::EXIT_FAILED;
 use crate::cli::tool::ImportArgs;
 use crate::cli::tool::dump::new_progress_bar;
 use crate::cli::tool::import::batcher::{BatchOptions, read_batches};
@@ -53,6 +53,7 @@ use crate::cli::tool::import::removal::{RemovalError, Remover, SkippedErasures};
 use crate::cli::tool::import_policy::VersionPolicy;
 use crate::cli::tool::import_writer::{ImportWriter, InputDeviations, StoredCounts, WriteError};
 use crate::cli::tool::server_info::ServerInfo;
+use crate::cli::tool::stdio::{Stdio, ToolOutput, print_above_bar};
 use crate::data::resp_client::{RespClient, RespError};
 
 pub(super) use batcher::{Append, InputError};
@@ -167,9 +168,22 @@ impl ImportReport {
 /// # Errors
 /// Fails if stderr cannot be written.
 pub async fn run_import(io: &Io, args: &ImportArgs) -> std::io::Result<u8> {
+    run_import_on(io, args, &Stdio).await
+}
+
+/// Like [`run_import`], but prints to `console`.
+///
+/// # Errors
+/// Fails if stderr cannot be written.
+#[doc(hidden)]
+pub async fn run_import_on(
+    io: &Io,
+    args: &ImportArgs,
+    console: &dyn ToolOutput,
+) -> std::io::Result<u8> {
     let mut outcome = ImportReport::default();
-    let result = import(io, args, &mut outcome).await;
-    let mut err = std::io::stderr().lock();
+    let result = import(io, args, console, &mut outcome).await;
+    let mut err = console.stderr();
     if let Err(error) = &result {
         writeln!(err, "error: {error}")?;
     }
@@ -197,7 +211,12 @@ fn format_summary(StoredCounts { new, before, .. }: StoredCounts) -> String {
     format!("{all} {what} stored: {new} new, {before} already present")
 }
 
-async fn import(io: &Io, args: &ImportArgs, outcome: &mut ImportReport) -> Result<(), ImportError> {
+async fn import(
+    io: &Io,
+    args: &ImportArgs,
+    console: &dyn ToolOutput,
+    outcome: &mut ImportReport,
+) -> Result<(), ImportError> {
     let mut source = Source::open(io, &args.file).await?;
     if !source.is_stdin() && !args.dry_run {
         integrity::check_file(&mut source).await?;
@@ -215,11 +234,11 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut ImportReport) -> Resul
     };
     let mut remover = Remover::new(io, &args.server, &server);
     outcome.leftovers.is_rekeyed = args.rekey;
-    let bar = new_progress_bar(source.len, "bytes");
+    let bar = new_progress_bar(console, source.len, "bytes");
     let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
     let reading = read_batches(source, rules, sender);
     io.spawner().dedicated(TaskName { role: "import", key: 0 }, Box::pin(reading));
-    let tell = &|text: &str| print_above_bar(&bar, text);
+    let tell = &|text: &str| print_above_bar(console, &bar, text);
     if args.dry_run {
         let (mut run, mut is_last) = (DryRun::new(peer, versions, transaction_bytes), false);
         while !is_last {
@@ -279,7 +298,7 @@ async fn import(io: &Io, args: &ImportArgs, outcome: &mut ImportReport) -> Resul
         bar.set_position(batch.position);
         if bar.is_hidden() && io.clock().now().since(told) >= PROGRESS_INTERVAL {
             told = io.clock().now();
-            print_above_bar(&bar, &format!("so far, {}", format_summary(settler.stored)));
+            print_above_bar(console, &bar, &format!("so far, {}", format_summary(settler.stored)));
         }
         if batch.is_last {
             bar.finish_and_clear();

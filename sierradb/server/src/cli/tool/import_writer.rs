@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use sierradb_io::{Io, cold_sort_by_key};
+use sierradb_io::{Io, cold_sort_by_key, mutant};
 use sierradb_protocol::command::{EGet, EPSeq, ESInfo, ESVer};
 use sierradb_protocol::reply::{StreamInfo, read_first_version, read_position};
 use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, PartitionId, StreamId, Value};
@@ -225,7 +225,8 @@ impl<'a> ImportWriter<'a> {
         self.fetch_partition_ends(&mut peer, appends).await?;
         let mut streams = fetch_next_versions(&mut peer, appends).await?;
         let (mut waiting, mut load) = (VecDeque::new(), SendWindow::default());
-        let mut serial = SerialStreams::new(appends, self.versions);
+        let guarded = if mutant!(self.io, import_pipelines_stream) { &[] } else { appends };
+        let mut serial = SerialStreams::new(guarded, self.versions);
         let ranks = serial.ranks(appends, peer.partitions);
         let mut unsent: Vec<_> = ranks.into_iter().zip(appends.iter().zip(failures)).collect();
         cold_sort_by_key(&mut unsent, |(rank, _)| *rank);

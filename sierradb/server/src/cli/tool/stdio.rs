@@ -10,7 +10,7 @@ use sierradb_io::Objects;
 
 use crate::cli::output::{EXIT_FAILED, progress_bar};
 
-/// Receives everything that `backup`, `restore`, `ping` and `cluster` print.
+/// Receives everything that `backup`, `restore`, `dump`, `import`, `ping` and `cluster` print.
 #[doc(hidden)]
 pub trait ToolOutput: Sync {
     /// Returns the writer for results (stdout).
@@ -51,4 +51,9 @@ impl ToolOutput for Stdio {
 
 pub(super) fn fail(console: &dyn ToolOutput, error: impl Display) -> std::io::Result<u8> {
     writeln!(console.stderr(), "error: {error}").map(|()| EXIT_FAILED)
+}
+
+/// Prints a line to stderr, above the bar. A closed stderr is ignored, so that it does not stop the work.
+pub(super) fn print_above_bar(console: &dyn ToolOutput, bar: &ProgressBar, text: &str) {
+    bar.suspend(|| writeln!(console.stderr(), "{text}").unwrap_or_default());
 }

@@ -8,23 +8,24 @@ use std::collections::BTreeMap;
 
 use sierradb::Feature;
 use sierradb::removal::NOTICE_NAME;
+use sierradb_io::{mutant, site};
 use sierradb_protocol::command::{AllStart, AnyCommand, EAll, EAllFiltered};
 use sierradb_protocol::reply::{FoundPage, TaggedEvent, read_positioned};
 use sierradb_protocol::{
     Cursor, ErrorCode, PartitionId, PartitionSelector, Position, Selector, Value,
 };
 
-use super::{BoundedSource, DumpError, Dumper, PAGE_EVENTS, Source, warnings};
-use crate::cli::output::print_above_bar;
+use super::{BoundedSource, DumpError, Dumper, Source, warnings};
 use crate::cli::tool::server_info::ServerInfo;
+use crate::cli::tool::stdio::print_above_bar;
 use crate::data::positions::BEFORE_ALL;
 use crate::data::resp_client::RespError;
 use crate::data::resp_client::fields::{field, items};
 
 /// The number of late events that are held back. Beyond it, their complete transactions become part of the dump.
-const MAX_LATE_EVENTS: usize = 500;
+const MAX_LATE_EVENTS: u64 = 500;
 
-impl Dumper<'_> {
+impl Dumper<'_, '_> {
     /// Reads all partitions in their merged order, at least up to the ends in `parts`.
     pub(super) async fn read_ordered(&mut self, parts: &[BoundedSource]) -> Result<(), DumpError> {
         let server = ServerInfo::fetch(&mut self.peer).await?;
@@ -32,7 +33,7 @@ impl Dumper<'_> {
         if server.number("node_count") != Some(1)
             && let Some(warning) = server.flag_warning(action, Feature::Order)
         {
-            print_above_bar(&self.bar, &warning);
+            print_above_bar(self.console, &self.bar, &warning);
         }
         let mut read = self.ordered_command(self.selector.clone());
         read.with_position = true;
@@ -71,6 +72,7 @@ impl Dumper<'_> {
             }
         }
         self.last_position = read.with_position.then(|| self.filter.after.unwrap_or(BEFORE_ALL));
+        let max_late = self.io.knob(site!("dump.late_events"), MAX_LATE_EVENTS, 2);
         let mut late = Vec::<(TaggedEvent, Option<Position>)>::new();
         let (mut has_skipped, mut has_gap) = (false, false);
         loop {
@@ -80,8 +82,9 @@ impl Dumper<'_> {
                 let end = ends.get(&event.partition_id).copied().unwrap_or(0);
                 let due = match late.last() {
                     _ if event.partition_sequence < end => late.len() + 1,
+                    _ if mutant!(self.io, dump_cut_at_each_end) => continue,
                     Some((last, _))
-                        if late.len() >= MAX_LATE_EVENTS
+                        if late.len() as u64 >= max_late
                             && last.transaction_id != event.transaction_id =>
                     {
                         late.len()
@@ -132,7 +135,7 @@ impl Dumper<'_> {
     }
 
     fn ordered_command(&self, selector: Selector) -> EAllFiltered {
-        let all = EAll { cursor: Cursor::default(), count: Some(PAGE_EVENTS) };
+        let all = EAll { cursor: Cursor::default(), count: Some(self.page_events) };
         let mut read = EAllFiltered::new(all, selector.into());
         read.is_ordered = true;
         read.start = self.filter.after.filter(|it| *it != BEFORE_ALL).map(AllStart::Position);

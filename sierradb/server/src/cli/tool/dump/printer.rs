@@ -11,6 +11,7 @@ use rustix::fs::{FileType, SeekFrom, fstat, ftruncate, seek, tell};
 use uuid::Uuid;
 
 use crate::base::debug::json_line::JsonLine;
+use crate::cli::tool::ToolOutput;
 
 /// The only field of the last line of a failed dump. Its value is the reason.
 pub(in crate::cli::tool) const FAILURE_FIELD: &str = "dump_failed";
@@ -22,7 +23,9 @@ const BUFFER_BYTES: usize = 32 << 10;
 const PIPE_WRITE_BYTES: usize = if cfg!(target_os = "linux") { 4_096 } else { 512 };
 
 /// The buffered stdout of a dump.
-pub(super) struct Printer {
+pub(super) struct Printer<'a> {
+    /// Takes the place of the process's stdout.
+    capture: Option<&'a dyn ToolOutput>,
     target: OutputKind,
     /// The text that has not been written yet.
     buffer: Vec<u8>,
@@ -41,15 +44,30 @@ enum OutputKind {
     Terminal,
 }
 
-impl Printer {
+impl<'a> Printer<'a> {
     pub(super) fn new() -> Self {
         let target = match fstat(stdout()).map(|it| FileType::from_raw_mode(it.st_mode)) {
             Ok(FileType::RegularFile) => OutputKind::File,
             _ if stdout().is_terminal() => OutputKind::Terminal,
             _ => OutputKind::Pipe,
         };
+        Self::with_target(target, None)
+    }
+
+    pub(super) fn captured(console: &'a dyn ToolOutput) -> Self {
+        Self::with_target(OutputKind::Pipe, Some(console))
+    }
+
+    fn with_target(target: OutputKind, capture: Option<&'a dyn ToolOutput>) -> Self {
         let buffer = Vec::new();
-        Self { target, buffer, complete_len: 0, transaction: None, is_brace_written: false }
+        Self {
+            capture,
+            target,
+            buffer,
+            complete_len: 0,
+            transaction: None,
+            is_brace_written: false,
+        }
     }
 
     /// Adds a JSON object as a line. `transaction` is `None` if the line is not an event.
@@ -91,6 +109,9 @@ impl Printer {
     /// Writes the buffer up to the offset `end`. After an error, `fail` writes none of its lines again.
     fn write_until(&mut self, end: usize) -> std::io::Result<()> {
         let all = self.buffer.get(usize::from(self.is_brace_written)..end).unwrap_or_default();
+        if let Some(console) = self.capture {
+            return console.stdout().write_all(all);
+        }
         let mut rest = all;
         while !rest.is_empty() {
             let piece = if self.target == OutputKind::Pipe { next_pipe_chunk(rest) } else { rest };
