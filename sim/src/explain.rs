@@ -1,16 +1,38 @@
 //! Describes the trace events that led to a simulation failure, one sentence each.
 //!
-//! The explanation shows the last faults and restarts, and the last events that are relevant to the failed check.
+//! An explanation has the last faults, changes of leadership and lost messages, the marks that were reached, and the
+//! details around the violation and around each append that the violation names.
 
+mod sentences;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::sentences::describe_event;
 use crate::campaign::Outcome;
+use crate::cli::seconds;
 use crate::lane::Run;
 use crate::repro::Repro;
 use crate::roles::Role;
 use crate::timeline::field;
 use crate::trace::Event;
 
-/// An explanation shows at most this many faults and restarts, plus at most this many other trace events.
-const MAX_EVENTS: usize = 20;
+/// The most events that each part of an explanation shows. Earlier ones are omitted.
+const MAX_EVENTS: usize = 30;
+
+/// The number of details before and after each step of an append that the violation names.
+const CONTEXT_EVENTS: usize = 6;
+
+/// Prefixes of the kinds of event that matter to every failure, in groups that each get `MAX_EVENTS` lines.
+const ALWAYS_SHOWN: [&[&str]; 2] = [
+    &["fault", "host.", "task.stalled", "call.lost", "op.halt_all", "op.refound", "op.order"],
+    &["raft.lead", "raft.follow", "raft.vote", "raft.cut"],
+];
+
+/// The details of the lane `disk`.
+const DISK_KINDS: &[&str] = &["op.", "bucket.", "mark", "disk.write", "disk.sync", "disk.rename"];
+
+/// The details of the lanes `replica` and `members`.
+const REPLICA_KINDS: &[&str] = &["op.", "net.", "raft.", "bucket.", "mark"];
 
 /// Selects the trace events that are relevant to a violation, in addition to faults and restarts.
 #[derive(Debug)]
@@ -23,7 +45,10 @@ enum EventFilter {
 
 impl EventFilter {
     fn for_checker(checker: &str, run: &Run) -> Self {
-        let Some(run) = run.servers() else { return Self::Kinds(relevant_kinds(checker)) };
+        if matches!(run, Run::Disk(_)) {
+            return Self::Kinds(DISK_KINDS);
+        }
+        let Some(run) = run.servers() else { return Self::Kinds(REPLICA_KINDS) };
         // Each role runs as a client, whose number follows those of the ordinary clients.
         let roles = run.roles.iter().zip(run.clients.len() + 1..);
         let checked = roles.filter(|(role, _)| role_checkers(role).contains(&checker));
@@ -33,8 +58,10 @@ impl EventFilter {
 
     fn includes(&self, event: &Event) -> bool {
         match self {
-            Self::Actors(names) => names.contains(&event.who),
-            Self::Kinds(kinds) => kinds.iter().any(|kind| event.kind.starts_with(kind)),
+            Self::Actors(names) => names.contains(&event.who) && event.kind != "net.message",
+            Self::Kinds(kinds) => {
+                event.is_any(kinds) && (event.is_any(&["disk."]) || !event.is_routine())
+            }
         }
     }
 }
@@ -73,98 +100,123 @@ fn relevant_kinds(checker: &str) -> &'static [&'static str] {
     }
 }
 
-/// Returns whether a trace event is a fault, a server start or a server stop.
-fn is_fault(event: &Event) -> bool {
-    let kinds =
-        ["fault.", "host.boot", "host.kill", "host.power_loss", "op.halt_all", "op.refound"];
-    kinds.iter().any(|kind| event.kind.starts_with(kind))
+/// Returns the appends that a violation's detail names, as the trace writes them in the field `op`.
+fn named_appends(detail: &str) -> Vec<String> {
+    let words = Vec::from_iter(detail.split(|it: char| !it.is_alphanumeric() && it != '-'));
+    // Any number would pass as a short event id, so those count only at the start.
+    let pairs = std::iter::once(&"submission").chain(&words).zip(&words);
+    let ids = pairs.filter(|(before, word)| **before == "submission" || word.len() > 16);
+    let ids = ids.filter_map(|(_, word)| u128::from_str_radix(&word.replace('-', ""), 16).ok());
+    ids.map(|id| format!("{id:x}")).collect()
 }
 
-/// Returns the most recent faults and `topic` events up to time `t_us`, oldest first, and the number of earlier events
-/// omitted.
-fn select_events<'a>(
-    events: &'a [Event],
-    topic: &EventFilter,
-    t_us: u64,
-) -> (Vec<&'a Event>, usize) {
-    let (faults, others): (Vec<&Event>, Vec<&Event>) = events
-        .iter()
-        .filter(|event| event.t_us <= t_us && (is_fault(event) || topic.includes(event)))
-        .partition(|event| is_fault(event));
-    let count = faults.len() + others.len();
-    let mut shown: Vec<&Event> =
-        [faults, others].into_iter().flat_map(|it| it.into_iter().rev().take(MAX_EVENTS)).collect();
-    shown.sort_by_key(|event| event.id);
-    let omitted = count - shown.len();
-    (shown, omitted)
+/// Returns the ids of the events that mention one of `appends`, or reply to a call that does.
+fn steps_of(events: &[Event], appends: &[String]) -> BTreeSet<u64> {
+    let mentions = |event: &&Event| {
+        let mut ids = field(event, "op").into_iter().flat_map(|ids| ids.split(','));
+        ids.any(|id| appends.iter().any(|it| it == id))
+    };
+    let calls =
+        BTreeSet::from_iter(events.iter().filter(mentions).filter_map(|it| field(it, "call")));
+    let is_step =
+        |it: &&Event| mentions(it) || field(it, "call").is_some_and(|it| calls.contains(it));
+    events.iter().filter(is_step).map(|it| it.id).collect()
+}
+
+/// Returns the ids of the events to show in full.
+fn select_events(events: &[Event], topic: &EventFilter, steps: &BTreeSet<u64>) -> BTreeSet<u64> {
+    let details = Vec::from_iter(events.iter().filter(|it| topic.includes(it)));
+    let mut shown = Vec::from_iter(details.iter().copied().rev().take(MAX_EVENTS));
+    for kinds in ALWAYS_SHOWN {
+        shown.extend(events.iter().rev().filter(|it| it.is_any(kinds)).take(MAX_EVENTS));
+    }
+    // Messages must not crowd out the last requests.
+    shown.extend(
+        details.iter().copied().rev().filter(|it| it.is_any(&["op."])).take(2 * CONTEXT_EVENTS),
+    );
+    let failed = |it: &&Event| field(it, "errno").is_some_and(|it| it == "5" || it == "28"); // EIO or ENOSPC
+    shown.extend(events.iter().rev().filter(failed).take(CONTEXT_EVENTS));
+    let steps = details.iter().enumerate().filter(|(_, it)| steps.contains(&it.id));
+    for (at, _) in steps.rev().take(MAX_EVENTS) {
+        let around =
+            details.iter().take(at + CONTEXT_EVENTS + 1).skip(at.saturating_sub(CONTEXT_EVENTS));
+        shown.extend(around.copied());
+    }
+    shown.iter().map(|event| event.id).collect()
+}
+
+/// Sums up the hits of each mark on each node, and the losses on each link. Returns a remark for the last event of each.
+fn summarise_repeats(events: &[Event]) -> BTreeMap<u64, String> {
+    let mut groups: BTreeMap<_, Vec<&Event>> = BTreeMap::new();
+    for event in events.iter().filter(|it| it.is_any(&["mark", "net.lost"])) {
+        if event.kind != "mark" || !event.is_routine() {
+            let what = field(event, "to").unwrap_or(&event.fields);
+            groups.entry((&event.who, what)).or_default().push(event);
+        }
+    }
+    let remark = |group: &Vec<&Event>| {
+        let (first, count) = (group.first()?, group.len());
+        let what = if first.kind == "mark" { "hits" } else { "losses on this link" };
+        let text = format!(" (the last of {count} {what} since {:.3}s)", seconds(first.t_us));
+        Some((group.last()?.id, if count > 1 { text } else { String::new() }))
+    };
+    groups.values().filter_map(remark).collect()
 }
 
 /// Returns the lines that explain a failure, oldest event first.
 pub fn explain_failure(repro: &Repro, outcome: &Outcome) -> Vec<String> {
-    let (Err(violation), t_us) = (&outcome.result, &outcome.end_us) else {
+    let Err(violation) = &outcome.result else {
         return vec!["this run violates no promise".to_owned()];
     };
+    let (events, _) =
+        outcome.events.split_at(outcome.events.partition_point(|it| it.t_us <= outcome.end_us));
     let topic = EventFilter::for_checker(violation.checker(), &repro.run);
-    let (events, omitted) = select_events(&outcome.events, &topic, *t_us);
-    let mut lines = Vec::new();
-    if omitted > 0 {
-        lines.push(format!("({omitted} earlier events omitted; try `sim shrink` first)"));
+    let steps = steps_of(events, &named_appends(&violation.detail));
+    let (shown, remarks) = (select_events(events, &topic, &steps), summarise_repeats(events));
+    let mut lines = vec![
+"`>` marks an append that the violation names, and `…` follows omitted events (see `sim replay --text N`).".to_owned(),
+"To find a mark in the source, search for its name.".to_owned(),
+];
+    if let Some(spec) = repro.run.replicas() {
+        lines.push(format!("The clients c1 call node n1, and so on. {:?}", spec.network));
+        lines.push(
+            "The entries of a MsgAppend follow its `index`. A MsgHeartbeat with `reject` only announces `commit`."
+                .to_owned(),
+        );
     }
-    lines.extend(events.into_iter().map(|event| {
-        let Event { who, kind, fields, .. } = event;
+    let mut has_gap = false;
+    for event in events {
+        let (Event { id, who, kind, fields, .. }, time_s) = (event, seconds(event.t_us));
+        if !shown.contains(id) && !remarks.contains_key(id) {
+            has_gap |= topic.includes(event);
+            continue;
+        }
+        let gap = if std::mem::take(&mut has_gap) { '…' } else { ' ' };
+        let sign = if steps.contains(id) { '>' } else { ' ' };
         let text = describe_event(event).unwrap_or_else(|| format!("{who} {kind} {fields}"));
-        format!("{:>9.3}s  {}", crate::cli::seconds(event.t_us), text.trim_end())
-    }));
-    lines.push(format!("{:>9.3}s  BROKEN {violation}", crate::cli::seconds(*t_us)));
+        let remark = remarks.get(id).map_or("", String::as_str);
+        lines.push(format!("{gap}{time_s:>8.3}s {sign} {}{remark}", text.trim_end()));
+    }
+    lines.push(format!("{:>9.3}s   BROKEN {violation}", seconds(outcome.end_us)));
     if !repro.mutants.is_empty() {
         lines.push(format!("deliberate bug: {}", repro.mutants.join(", ")));
     }
     lines
 }
 
-/// Describes an event in one sentence. Returns `None` for low-level trace events.
-pub fn describe_event(event: &Event) -> Option<String> {
-    let who = &event.who;
-    let get = |name| field(event, name).unwrap_or("?");
-    Some(match event.kind.as_str() {
-        "host.boot" => format!("{who} starts (boot {})", get("boot")),
-        "host.kill" => format!("{who}'s process has ended"),
-        "host.power_loss" => format!("{who} loses power; unsynced data may be lost"),
-        "bucket.synced" => {
-            let (bucket, end, segment) = (get("b"), get("end"), get("segment"));
-            format!("{who} has synced bucket {bucket} up to byte {end} of segment {segment}")
-        }
-        "op.connect" => format!("{who} connects"),
-        "op.append" => {
-            let (op, events, partition) = (get("op"), get("events"), get("p"));
-            let plural = if events == "1" { "" } else { "s" };
-            format!("{who} sends append {op} ({events} event{plural}) to partition {partition}")
-        }
-        "op.ack" => format!(
-            "{who} receives the acknowledgement of append {}, at sequence {} of partition {}",
-            get("op"),
-            get("seq"),
-            get("p")
-        ),
-        "op.fail" => format!("{who} receives an error for append {}", get("op")),
-        "op.timeout" => format!("{who} times out waiting for {} replies", get("unanswered")),
-        "op.broken" => format!("{who} is disconnected, {} replies pending", get("unanswered")),
-        "op.hang_up" => format!("{who} closes its connection"),
-        "op.halt_all" => format!("{who} stops all servers for a restore or a recovery"),
-        "op.refound" => format!("{who} starts a new cluster from the data of n{}", get("n")),
-        "sub.event" => format!("{who} receives sequence {} of partition {}", get("seq"), get("p")),
-        kind => {
-            let fault = kind.strip_prefix("fault.")?;
-            let client =
-                field(event, "c").map(|client| format!(" and c{client}")).unwrap_or_default();
-            format!("FAULT {fault} at n{}{client} for {} ms", get("n"), get("ms"))
-        }
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn appends_are_recognised_in_each_form_that_violations_use() {
+        assert_eq!(named_appends("2a is stored a second time at (0, 17)"), ["2a"]);
+        assert_eq!(named_appends("[rot, boot 2] submission 12: 7 events"), ["12"]);
+        assert_eq!(
+            named_appends("got 00000000-0000-0001-0000-000000000005"),
+            ["10000000000000005"]
+        );
+    }
 
     #[test]
     fn explanation_shows_faults_and_recent_events_relevant_to_the_failed_checker() {
@@ -176,11 +228,11 @@ mod tests {
         };
         let events: Vec<Event> = start.into_iter().chain(appends).zip(1..).map(event).collect();
         let ids = |topic: EventFilter| -> Vec<u64> {
-            select_events(&events, &topic, 100).0.iter().map(|event| event.id).collect()
+            select_events(&events, &topic, &BTreeSet::new()).into_iter().collect()
         };
         assert_eq!(ids(EventFilter::Kinds(relevant_kinds("index-scan"))), [1]);
         assert_eq!(ids(EventFilter::Actors(vec!["c2".to_owned()])), [1, 2]);
-        let expected: Vec<u64> = std::iter::once(1).chain(81..=100).collect();
+        let expected: Vec<u64> = std::iter::once(1).chain(73..=102).collect();
         assert_eq!(ids(EventFilter::Kinds(relevant_kinds("acked"))), expected);
     }
 }

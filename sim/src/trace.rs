@@ -50,6 +50,33 @@ pub struct Event {
     pub fields: String,
 }
 
+impl Event {
+    /// Returns the free text after the fields.
+    pub fn text(&self) -> Option<&str> {
+        self.fields.split_once(" | ").map(|(_, text)| text)
+    }
+
+    /// Returns whether the kind starts with one of `prefixes`.
+    pub fn is_any(&self, prefixes: &[&str]) -> bool {
+        prefixes.iter().any(|prefix| self.kind.starts_with(prefix))
+    }
+
+    /// Returns whether this is a disk operation, or a message or mark that an idle cluster has too.
+    pub fn is_routine(&self) -> bool {
+        let periodic =
+            ["MsgHeartbeat", "Report", "Greeting", "WhoLeads", "Leads", "Watch", "Watermarks"];
+        match self.kind.split('.').next() {
+            // A heartbeat with this flag announces a new commit index.
+            Some("net") if self.fields.ends_with("reject=1") => false,
+            Some("net") => {
+                self.text().is_none_or(|it| periodic.iter().any(|name| it.starts_with(name)))
+            }
+            Some("mark") => ["call.received", "greeting.heard"].contains(&self.fields.as_str()),
+            other => other == Some("disk"),
+        }
+    }
+}
+
 impl std::fmt::Display for Event {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { id, t_us, who, kind, fields } = self;

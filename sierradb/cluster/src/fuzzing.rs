@@ -66,6 +66,10 @@ pub fn describe_frame(class: Class, body: &Bytes) -> Vec<String> {
             let ids = Vec::from_iter(events.map(|it| format!("{:x}", it.event_id.as_u128())));
             format!("Append term={term} after={after:x} op={}", ids.join(","))
         }
+        Rpc::Stored { bucket_id, term, marks } => {
+            let ids = Vec::from_iter(marks.iter().map(|(_, id)| format!("{:x}", id.as_u128())));
+            format!("Stored bucket={bucket_id} term={term} op={}", ids.join(","))
+        }
         Rpc::Appended(replies) => {
             let replies = Vec::from_iter(replies.into_iter().map(|it| it.map(drop)));
             format!("Appended {replies:?}")

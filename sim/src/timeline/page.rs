@@ -12,17 +12,19 @@ const TEMPLATE: &str = include_str!("page.html");
 /// The event count above which disk syncs are left out of the timeline.
 const MAX_EVENTS: usize = 20_000;
 
-/// Network messages are drawn only for this period before the violation.
+/// Routine messages, and all messages of a long run, are drawn only for this period before the violation.
 const MESSAGES_US: u64 = 200_000;
 
 /// Returns the HTML timeline of a run.
 pub fn render_html(repro: &Repro, events: &[Event]) -> String {
-    let is_crowded = events.len() > MAX_EVENTS;
+    let is_crowded = events.iter().filter(|it| !it.is_routine()).count() > MAX_EVENTS;
     let broken_us = repro.violation.t_us;
     let is_drawn = |event: &&Event| match event.kind.as_str() {
-        "net.message" => event.t_us + MESSAGES_US >= broken_us && event.t_us <= broken_us,
+        "net.message" if event.is_routine() || is_crowded => {
+            event.t_us + MESSAGES_US >= broken_us && event.t_us <= broken_us
+        }
         "disk.sync" => !is_crowded,
-        kind => !kind.starts_with("disk."),
+        _ => !event.is_routine(),
     };
     let row = |it: &Event| json!([it.id, it.t_us, it.who, it.kind, it.fields, describe_event(it)]);
     let drawn: Vec<_> = events.iter().filter(is_drawn).map(row).collect();

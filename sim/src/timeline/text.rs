@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use crate::explain::describe_event;
 use crate::repro::Repro;
 use crate::trace::Event;
 
 /// Maximum number of node state changes shown in the timeline.
-const MAX_ROWS: usize = 24;
+const MAX_ROWS: usize = 40;
 
 /// Number of events printed in full after the state rows.
 const LAST_EVENTS: usize = 15;
-
-/// Maximum line width in characters.
-const WIDTH: usize = 100;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct NodeDisplay {
@@ -20,13 +18,51 @@ struct NodeDisplay {
     status: char,
     /// The synced end of each bucket's log, in bytes.
     synced: BTreeMap<String, String>,
+    /// For each bucket: `L` and the term if the node leads it, and its last synced and committed entries.
+    replicas: BTreeMap<String, [String; 3]>,
 }
 
 impl NodeDisplay {
-    fn cell(&self) -> String {
-        let synced: Vec<String> =
-            self.synced.iter().map(|(bucket, end)| format!("d{bucket}:{end}")).collect();
-        format!("{} {}", self.status, synced.join(" "))
+    fn apply(&mut self, event: &Event) {
+        let of = |name| field(event, name).unwrap_or("?").to_owned();
+        match event.kind.as_str() {
+            "host.boot" => self.status = '+',
+            "host.kill" => self.status = '-',
+            "host.power_loss" => self.status = '!',
+            "host.wipe" => self.replicas.clear(),
+            "fault.pause" => self.status = 'Z',
+            "bucket.synced" => {
+                self.status = '+';
+                self.synced.insert(of("b"), of("end"));
+            }
+            _ => {}
+        }
+        if matches!(self.status, '-' | '!') {
+            self.replicas.values_mut().for_each(|[term, ..]| term.clear());
+        }
+        let Some(bucket) = field(event, "b").filter(|_| event.is_any(&["raft.", "bucket."])) else {
+            return;
+        };
+        let [term, synced, committed] = self.replicas.entry(bucket.to_owned()).or_default();
+        match event.kind.as_str() {
+            "raft.lead" => *term = format!("L{} ", of("term")),
+            "raft.follow" => term.clear(),
+            "raft.commit" => *committed = of("index"),
+            "bucket.synced" => *synced = of("index"),
+            _ => {}
+        }
+    }
+
+    fn bytes_cell(&self) -> String {
+        let buckets = self.synced.iter().map(|(bucket, end)| format!("d{bucket}:{end}"));
+        format!("{} {}", self.status, Vec::from_iter(buckets).join(" "))
+    }
+
+    fn raft_cell(&self) -> String {
+        let buckets = self.replicas.iter().map(|(bucket, [term, synced, committed])| {
+            format!("b{bucket}:{term}{synced:0>1}/{committed:0>1}")
+        });
+        format!("{} {}", self.status, Vec::from_iter(buckets).join(" "))
     }
 }
 
@@ -35,58 +71,48 @@ pub(crate) fn field<'a>(event: &'a Event, name: &str) -> Option<&'a str> {
     event.fields.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Renders the timeline as at most 40 lines of text.
+/// Renders the timeline as text. The lanes `replica` and `members` also get rows for faults and leaders.
 pub fn render_text(repro: &Repro, events: &[Event]) -> Vec<String> {
+    let has_raft = repro.run.replicas().is_some();
+    let cell = if has_raft { NodeDisplay::raft_cell } else { NodeDisplay::bytes_cell };
+    let events = events.iter().filter(|it| it.t_us <= repro.violation.t_us && !it.is_routine());
     let mut nodes: BTreeMap<String, NodeDisplay> = BTreeMap::new();
-    let mut rows: Vec<String> = Vec::new();
-    for event in events.iter().filter(|event| event.t_us <= repro.violation.t_us) {
-        let who = match event.kind.starts_with("fault.") {
+    let mut rows = Vec::new();
+    let time = |t_us| format!("{:.3}s", crate::cli::seconds(t_us));
+    for event in events.clone() {
+        let who = match event.is_any(&["fault"]) {
             true => format!("n{}", field(event, "n").unwrap_or("1")),
             false => event.who.clone(),
         };
         if !who.starts_with('n') {
             continue;
         }
-        let state = nodes.entry(who).or_default();
-        let before = state.clone();
-        match event.kind.as_str() {
-            "host.boot" => state.status = '+',
-            "host.kill" => state.status = '-',
-            "host.power_loss" => state.status = '!',
-            "fault.pause" => state.status = 'Z',
-            "bucket.synced" => {
-                state.status = '+';
-                let of = |name| field(event, name).unwrap_or("?").to_owned();
-                state.synced.insert(of("b"), of("end"));
-            }
-            _ => {}
-        }
-        if *state != before && (state.status != before.status || event.kind.starts_with("fault.")) {
-            let cells: Vec<String> = nodes.values().map(NodeDisplay::cell).collect();
-            let what = format!("{} {}", event.kind, event.fields);
-            rows.push(format_row(event.t_us, &cells.join(" | "), &what));
+        let state =
+            nodes.entry(who).or_insert(NodeDisplay { status: '-', ..NodeDisplay::default() });
+        let before = state.status;
+        state.apply(event);
+        let is_notable = event.is_any(&["fault", "host.", "raft.lead", "raft.follow", "raft.cut"]);
+        if state.status != before || (has_raft && is_notable) {
+            let what = describe_event(event).filter(|_| has_raft);
+            let what = what.unwrap_or_else(|| format!("{} {}", event.kind, event.fields));
+            rows.push((time(event.t_us), Vec::from_iter(nodes.values().map(cell)), what));
         }
     }
-    let skipped = rows.len().saturating_sub(MAX_ROWS);
-    let mut lines = vec![header_row(nodes.keys())];
-    lines.extend(rows.into_iter().skip(skipped));
-    let told = events
-        .iter()
-        .filter(|event| !event.kind.starts_with("disk.") && event.kind != "net.message");
-    let told: Vec<&Event> = told.collect();
-    let first = told.len().saturating_sub(LAST_EVENTS);
-    lines.extend(told.iter().skip(first).map(|event| truncate_line(&event.to_string())));
+    rows.push((time(repro.violation.t_us), nodes.values().map(cell).collect(), "end".to_owned()));
+    rows.drain(..rows.len().saturating_sub(MAX_ROWS));
+    rows.insert(0, ("time".to_owned(), nodes.into_keys().collect(), "event".to_owned()));
+    let widths = rows.iter().flat_map(|(_, cells, _)| cells).map(String::len);
+    let width = widths.max().filter(|_| has_raft).unwrap_or(0);
+    let legend =
+        "`b0:L2 9/7`: the node leads bucket 0 in term 2, has synced entry 9 and committed entry 7";
+    let mut lines = Vec::from_iter(has_raft.then(|| legend.to_owned()));
+    let count = rows.first().map_or(0, |(_, names, _)| names.len());
+    for (time, mut cells, what) in rows {
+        cells.resize(count, "-".to_owned());
+        let cells: String = cells.iter().map(|cell| format!("{cell:width$} | ")).collect();
+        lines.push(format!("{time:>9} | {cells}{what}"));
+    }
+    let first = events.clone().count().saturating_sub(LAST_EVENTS);
+    lines.extend(events.skip(first).map(ToString::to_string));
     lines
-}
-
-fn header_row<'a>(names: impl Iterator<Item = &'a String>) -> String {
-    format!("{:>9} | {} | event", "time", names.cloned().collect::<Vec<_>>().join(" | "))
-}
-
-fn format_row(t_us: u64, cells: &str, what: &str) -> String {
-    truncate_line(&format!("{:>8.3}s | {cells} | {what}", crate::cli::seconds(t_us)))
-}
-
-fn truncate_line(line: &str) -> String {
-    line.chars().take(WIDTH).collect()
 }

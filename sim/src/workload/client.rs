@@ -8,8 +8,7 @@ use uuid::Uuid;
 
 use super::checks::{Oracle, Scan};
 use super::convert::{
-    ascending_events, failure_code, read_range, stream_id, to_ack, to_failure, to_seen_event,
-    to_transaction,
+    ascending_events, read_range, stream_id, to_ack, to_failure, to_seen_event, to_transaction,
 };
 use crate::config::FaultClass;
 use crate::disk_observer::DiskObserver;
@@ -127,12 +126,17 @@ impl<'a> Client<'a> {
         let bucket = submission.partition % self.world.buckets;
         let attempt = self.world.begin_append(op, self.boot);
         let was_poisoned = self.watch.is_poisoned(bucket);
-        self.world.host.trace_event("op.append", &[("op", op as u64), ("boot", self.boot)]);
+        let (host, partition, events) =
+            (&self.world.host, submission.partition, submission.events.len());
+        host.trace_text("op.append", || format!("op={op} p={partition} events={events}"));
         match self.db.append_events(to_transaction(&submission)?).await {
             Ok(result) => {
                 let answer = to_ack(&result);
                 let first = answer.sequences.start;
-                self.world.host.trace_event("op.acked", &[("op", op as u64), ("sequence", first)]);
+                host.trace_event(
+                    "op.ack",
+                    &[("op", op as u64), ("p", partition.into()), ("seq", first)],
+                );
                 if !answer.is_duplicate {
                     poison::check_append_allowed(bucket, was_poisoned)?;
                 }
@@ -140,8 +144,7 @@ impl<'a> Client<'a> {
             }
             Err(error) => {
                 let failure = to_failure(&error);
-                let kind = failure_code(&failure);
-                self.world.host.trace_event("op.failed", &[("op", op as u64), ("kind", kind)]);
+                host.trace_text("op.fail", || format!("op={op} | {error}"));
                 let text = error.to_string();
                 if failure == AppendFailure::Unknown
                     && matches!(self.world.trouble, FaultClass::Crashes | FaultClass::Derived)

@@ -93,19 +93,6 @@ pub(super) fn to_failure(error: &AppendError) -> AppendFailure {
     }
 }
 
-pub(super) fn failure_code(failure: &AppendFailure) -> u64 {
-    match failure {
-        AppendFailure::WrongVersion { .. } => 1,
-        AppendFailure::Duplicate => 2,
-        AppendFailure::KeyMismatch => 3,
-        AppendFailure::Unavailable => 4,
-        AppendFailure::TooLarge => 5,
-        AppendFailure::Unreadable => 6,
-        AppendFailure::Unknown => 7,
-        AppendFailure::Busy => 8,
-    }
-}
-
 pub(crate) fn to_seen_event(record: &EventRecord) -> SeenEvent {
     SeenEvent {
         id: record.event_id.as_u128(),

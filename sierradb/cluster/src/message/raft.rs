@@ -96,7 +96,7 @@ pub(crate) fn encode_message(group: u16, message: &Message, frame: &mut BytesMut
 /// Describes each message in a frame, without the fields that are zero.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn describe_messages(mut frame: Bytes) -> Vec<String> {
-    let describe = |(bucket, message): (u16, Message)| {
+    let describe = |(group, message): (u16, Message)| {
         let count = if read_index_context(&message).is_some() { 0 } else { message.entries.len() };
         let fields = [
             ("term", message.term),
@@ -104,11 +104,11 @@ pub(crate) fn describe_messages(mut frame: Bytes) -> Vec<String> {
             ("log_term", message.log_term),
             ("entries", count as u64),
             ("commit", message.commit),
-            ("rejected", message.reject.into()),
+            ("reject", message.reject.into()),
         ];
         let set = fields.iter().filter(|(_, value)| *value > 0);
         let text: String = set.map(|(name, value)| format!(" {name}={value}")).collect();
-        format!("{:?} b={bucket}{text}", message.get_msg_type())
+        format!("{:?} bucket={}{text}", message.get_msg_type(), group.saturating_sub(1))
     };
     std::iter::from_fn(|| decode_next(&mut frame).ok()?).map(describe).collect()
 }
@@ -126,7 +126,7 @@ fn encode_entry(entry: &Entry, frame: &mut BytesMut) {
     frame.put_slice(&entry.data);
 }
 
-/// Decodes and removes the next Raft message from `frame`, and returns it with its Raft group (the bucket id).
+/// Decodes and removes the next Raft message from `frame`, and returns it with its Raft group (the bucket id plus 1).
 pub(crate) fn decode_next(frame: &mut Bytes) -> Result<Option<(u16, Message)>, MessageError> {
     if frame.is_empty() {
         return Ok(None);
