@@ -18,7 +18,7 @@ use super::plan::{ClientPlan, Step};
 use super::replies::{self, PendingReply};
 use super::subscriber::Subscriber;
 use super::wire::{RespConnection, WireError};
-use crate::history::AppendFailure;
+use crate::history::{AppendFailure, SeenEvent};
 use crate::lane::everything::fleet::StartMode;
 use crate::net::TurmoilNet;
 use crate::oracle::ledger::OpId;
@@ -333,6 +333,11 @@ impl Session {
                 continue;
             };
             let command = follower.subscribe_command(&self.ctx.world)?;
+            self.ctx.trace_event(self.number, "sub.start", &[("sub", at as u64 + 1)]);
+            self.ctx
+                .trace
+                .borrow_mut()
+                .annotate(|| format!(" | {}", command.to_args().join(&b' ').escape_ascii()));
             self.send(command, PendingReply::Subscription(at)).await?;
             self.receive(0).await?;
         }
@@ -431,8 +436,7 @@ impl Session {
                 let text = items.get(2).and_then(|text| text.bytes().ok()).unwrap_or_default();
                 match message::parse(&text)? {
                     Message::Event(seen) => {
-                        self.ctx.world.check_event(&seen)?;
-                        self.ctx.pushes.set(self.ctx.pushes.get() + 1);
+                        record_push(&self.ctx, self.number, at, &seen)?;
                         follower.on_message(&self.ctx.world, &seen)
                     }
                     Message::Error(why) => {
@@ -490,8 +494,8 @@ impl Session {
         | Frame::Ahead { subscription_id: id, .. }
         | Frame::Ended { subscription_id: id, .. }) = &frame;
         let id = *id;
-        let mut followers = self.followers.iter_mut();
-        let Some(follower) = followers.find(|follower| follower.id == Some(id)) else {
+        let mut followers = self.followers.iter_mut().enumerate();
+        let Some((at, follower)) = followers.find(|(_, follower)| follower.id == Some(id)) else {
             return Err(broken(format!("a frame of an unknown subscription: {value:?}")));
         };
         match frame {
@@ -500,12 +504,8 @@ impl Session {
             Frame::Subscribed { .. } | Frame::Ahead { .. } => {}
             Frame::Event { cursor, event, .. } => {
                 let seen = replies::event_from_frame(*event, value)?;
-                self.ctx.world.check_event(&seen)?;
-                self.ctx.pushes.set(self.ctx.pushes.get() + 1);
+                record_push(&self.ctx, self.number, at, &seen)?;
                 follower.on_event(&self.ctx.world, cursor, &seen)?;
-                let (partition, sequence) = (u64::from(seen.partition), seen.sequence);
-                let fields = [("p", partition), ("seq", sequence)];
-                self.ctx.trace_event(self.number, "sub.event", &fields);
             }
             Frame::Ended { end, next_cursor, text, .. } => {
                 follower.on_ended(next_cursor)?;
@@ -548,4 +548,12 @@ impl Session {
             }
         }
     }
+}
+
+/// Traces, counts and checks an event that subscription `at` of a client has received.
+fn record_push(ctx: &RunContext, client: usize, at: usize, seen: &SeenEvent) -> CheckResult {
+    let fields = [("sub", at as u64 + 1), ("p", seen.partition.into()), ("seq", seen.sequence)];
+    ctx.trace_event(client, "sub.event", &fields);
+    ctx.pushes.set(ctx.pushes.get() + 1);
+    ctx.world.check_event(seen).map(drop)
 }

@@ -467,8 +467,18 @@ impl Driver {
 
     fn run_effect(&mut self, effect: Effect) {
         let log = &self.handle.log;
+        let bucket_field = ("b", u64::from(log.bucket_id()));
         match effect {
             Effect::Store(order) => {
+                if let Some((term, vote @ 1..)) = order.vote {
+                    self.io.event(
+                        "raft.vote",
+                        &[bucket_field, ("term", term), ("for", node_of(vote).0.into())],
+                    );
+                }
+                if let Some(index) = order.cut_from {
+                    self.io.event("raft.cut", &[bucket_field, ("index", index)]);
+                }
                 self.submitted = order.ticket;
                 log.set_known_commit(self.replica.commit_index());
                 log.store(order);
@@ -489,6 +499,7 @@ impl Driver {
                 );
             }
             Effect::Commit(index) => {
+                self.io.event("raft.commit", &[bucket_field, ("index", index)]);
                 log.commit(index);
                 self.status.applied = index;
                 self.reads.wake_applied(index);
@@ -497,7 +508,7 @@ impl Driver {
                 let bucket = log.bucket_id();
                 if self.replica.leadership() != self.announced {
                     tracing::info!(bucket, term, "became leader");
-                    self.io.event("raft.lead", &[("b", u64::from(bucket)), ("term", term)]);
+                    self.io.event("raft.lead", &[bucket_field, ("term", term)]);
                 }
                 self.announced = self.replica.leadership();
                 self.check.verification = Verification::Passed;
@@ -507,6 +518,7 @@ impl Driver {
             Effect::Follow => {
                 if !self.replica.is_changing_members() {
                     tracing::info!(bucket = log.bucket_id(), "stepped down as leader");
+                    self.io.event("raft.follow", &[bucket_field]);
                     self.announced = Leadership::default();
                 }
                 self.status.planning = None;
