@@ -77,6 +77,11 @@ pub(crate) fn pick<T: Clone>(rng: &mut Prng, items: &[T]) -> T {
     rng.pick(items).cloned().expect("the list is not empty")
 }
 
+/// Draws an option that one in `one_in` runs has, and at least every other focused run.
+fn draw_rare(rng: &mut Prng, spec: &RunSpec, one_in: u64) -> bool {
+    rng.chance(1, if spec.settings.is_focused { one_in.min(2) } else { one_in })
+}
+
 /// Returns `choices`, or in a quarter of the runs only one to three of them. A role that mixes all its steps seldom
 /// builds up an extreme state, because they undo each other. `name` separates this draw from those for other lists.
 fn random_subset<T: Clone>(spec: &RunSpec, name: &str, choices: &[T]) -> Vec<T> {

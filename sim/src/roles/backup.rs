@@ -113,7 +113,7 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
     if spec.settings.buckets > 1 || rng.chance(1, 4) {
         timed.extend((0..3).map(|_| (rng.below(faults_ms), Action::Race)));
     }
-    if rng.chance(1, 5) {
+    if super::draw_rare(rng, spec, 5) {
         timed.push((rng.between(faults_ms / 4, faults_ms * 3 / 4), Action::Refound));
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);

@@ -127,7 +127,7 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
     }
     for (kind, one_in) in [(StepKind::CatchUp, 1), (StepKind::Uploads, 8), (StepKind::Settings, 6)]
     {
-        if rng.chance(1, one_in) {
+        if super::draw_rare(rng, spec, one_in) {
             add(rng, faults_ms, kind);
         }
     }

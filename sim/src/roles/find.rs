@@ -112,7 +112,7 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     timed.push((faults_ms, Action::Settle));
-    timed.extend(rng.chance(1, 3).then_some((faults_ms, Action::LoseIndexes)));
+    timed.extend(super::draw_rare(rng, spec, 3).then_some((faults_ms, Action::LoseIndexes)));
     let mut script = seeded_script(rng, timed);
     let rng = &mut Prng::new(xxh3_64_with_seed(b"find-keys", spec.seed));
     let actions = [Action::Strict, Action::Recall].repeat(KEY_STEPS).into_iter();

@@ -122,8 +122,13 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
     let chosen = pick(rng, &[1, 2, 3, 3, 3, 5, 6, 7, 7]);
     removals.extend((0..).zip(kinds).filter(|(bit, _)| chosen >> bit & 1 == 1).flat_map(|it| it.1));
     let removals = super::random_subset(spec, "forget", &removals);
+    // In a focused run, this role writes much of the log, so that a second role often reads streams with removals.
+    let is_focused = spec.settings.is_focused;
+    if is_focused {
+        spec.clients.truncate(1);
+    }
     let mut timed = vec![(0, Action::Write)];
-    for _ in 0..STEPS {
+    for _ in 0..if is_focused { 2 * STEPS } else { STEPS } {
         timed.push((rng.below(faults_ms), Action::Write));
         timed.push((rng.between(faults_ms / 6, faults_ms), Action::Read));
         timed.push((rng.between(faults_ms / 8, faults_ms), pick(rng, &removals)));
@@ -151,7 +156,7 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
             script.insert(place, TimedStep { at_ms, step: Step { action, seed: rng.next_u64() } });
         }
     }
-    if spec.settings.nodes > 2 && rng.chance(1, 3) {
+    if spec.settings.nodes > 2 && super::draw_rare(rng, spec, 3) {
         isolate_during_removals(rng, spec, &script);
     }
     vec![script]

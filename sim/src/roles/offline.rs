@@ -96,7 +96,7 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
         let step = Step::Drill { seed: rng.next_u64(), stops: rng.chance(1, 4), rounds };
         script.push(TimedStep { at_ms: rng.between(faults_ms / 4, faults_ms), step });
     }
-    if rng.chance(1, 4) {
+    if super::draw_rare(rng, spec, 4) {
         let step = Step::Recover { seed: rng.next_u64() };
         script.push(TimedStep { at_ms: rng.between(faults_ms / 4, faults_ms * 3 / 4), step });
     }

@@ -93,7 +93,7 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
     }
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     for (action, one_in) in [(Action::Settle, 1), (Action::Idle, 3), (Action::Outage, 4)] {
-        timed.extend(rng.chance(1, one_in).then_some((faults_ms, action)));
+        timed.extend(super::draw_rare(rng, spec, one_in).then_some((faults_ms, action)));
     }
     let mut script: Script<Step> = seeded_script(rng, timed);
     // Add more clock jumps only with more than three nodes, where a node does not replicate every bucket. A node with

@@ -6,6 +6,7 @@ use sierradb_protocol::{ErrorCode, Filter, Key, PartitionId, Selector, StreamId}
 use uuid::Uuid;
 
 use super::{keys, pick};
+use crate::oracle::removals::REMOVABLE;
 use crate::roles::ActorEnv;
 use crate::violation::{CheckResult, require};
 
@@ -103,6 +104,10 @@ impl<'a> Vocabulary<'a> {
     /// Generates a random non-empty filter.
     pub(super) fn random_filter(&self, rng: &mut Prng) -> Filter {
         let mut filter = Filter::default();
+        let spec = self.env.spec();
+        if spec.settings.is_focused && spec.has_removals() && rng.chance(1, 2) {
+            filter = filter.or(Selector::new().prefix(REMOVABLE));
+        }
         for _ in 0..pick(rng, &[0, 1, 1, 1, 1, 2, 3]) {
             filter = filter.or(self.random_selector(rng));
         }
