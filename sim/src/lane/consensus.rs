@@ -146,7 +146,7 @@ impl Observations {
 
 impl Observations {
     fn record_corruption(&mut self, number: usize, machine: &SimHost) {
-        self.bit_rot = Some((number, machine.mark_hits("replica.refilled")));
+        self.bit_rot = Some((number, machine.mark_hits("replica.healed")));
         self.count("rotten");
     }
 
@@ -158,7 +158,7 @@ impl Observations {
             || !self.corrupted.is_empty() && machines.iter().any(was_truncated)
             || self.bit_rot.is_some_and(|(number, before)| {
                 let machine = machines.get(number);
-                machine.is_some_and(|machine| machine.mark_hits("replica.refilled") == before)
+                machine.is_some_and(|machine| machine.mark_hits("replica.healed") == before)
             })
     }
 
@@ -214,6 +214,12 @@ impl ClusterHooks for RefCell<Observations> {
             if machine.is_up() {
                 self.borrow_mut().lost_in_use.push(((number, machine.boot_count()), path.clone()));
             }
+        } else if byte % 3 == 1 && !machine.is_up() {
+            // Destroy the end of the log, which only a leader can restore.
+            let rest =
+                frames.iter().filter(|it| it.segment == frame.segment && it.offset >= frame.offset);
+            let garbage: Vec<u8> = rest.flat_map(|it| (0..it.len).map(|_| 0x5a)).collect();
+            machine.overwrite(&path, frame.offset, &garbage);
         } else {
             machine.flip_bit(&path, offset, bit);
         }
