@@ -86,8 +86,9 @@ fn net_error(op: &'static str, addr: &str, error: &io::Error) -> NetError {
 impl Net for TurmoilNet {
     fn wrap_link(&self, link: Arc<dyn ClusterLink>) -> Arc<dyn ClusterLink> {
         let losses = Arc::clone(&self.losses);
-        let filter =
-            move |_, class, body: Bytes| (!losses.should_drop(class, &body)).then_some(body);
+        let filter = move |peer, class, body: Bytes| {
+            (!losses.should_drop(peer, class, &body)).then_some(body)
+        };
         Arc::new(FilteredLink { link, filter })
     }
 

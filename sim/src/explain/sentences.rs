@@ -24,7 +24,7 @@ const SENTENCES: &[(&str, &str)] = &[
     ("net.send", "{who} sends to {to}"),
     ("net.message", "{to} gets what {who} sent at {sent_us}"),
     ("net.lost", "LOST from {who} to {to}"),
-    ("call.lost", "LOST from {who}: a request or a reply"),
+    ("call.lost", "LOST from {who} to the node with id {node}"),
     ("op.connect", "{who} connects"),
     ("op.append", "{who} sends append {op} to partition {p} (events: {events})"),
     ("op.ack", "{who} receives the acknowledgement of append {op}, at sequence {seq} of partition {p}"),

@@ -2,8 +2,8 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, Bytes};
 use sierradb_io::{Class, ClusterLink, Fut, LinkEpoch, LinkEvent, NodeId, Proof, SendError};
@@ -97,20 +97,26 @@ pub struct MessageDrops {
     pub kinds: AtomicU64,
     /// The time before which a loss does not clear its bit.
     pub until_ms: AtomicU64,
-    /// Set whenever a message is lost.
-    pub has_lost: AtomicBool,
+    last_lost: Mutex<Option<(NodeId, Bytes)>>,
 }
 
 impl MessageDrops {
+    /// Returns the last lost message and its receiver, unless it has been taken.
+    pub fn last_lost(&self) -> MutexGuard<'_, Option<(NodeId, Bytes)>> {
+        self.last_lost.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns whether this frame is lost.
-    pub fn should_drop(&self, class: Class, body: &[u8]) -> bool {
+    pub fn should_drop(&self, peer: NodeId, class: Class, body: &Bytes) -> bool {
         let Some([kind, ..]) = rpc_content(class, body) else { return false };
         let bit = 1 << (kind % 64);
         let is_lost = self.kinds.load(Ordering::Relaxed) & bit != 0;
         if is_lost && now_ms() >= self.until_ms.load(Ordering::Relaxed) {
             self.kinds.fetch_and(!bit, Ordering::Relaxed);
         }
-        self.has_lost.fetch_or(is_lost, Ordering::Relaxed);
+        if is_lost {
+            *self.last_lost() = Some((peer, body.clone()));
+        }
         is_lost
     }
 }

@@ -4,6 +4,8 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use sierradb_cluster::fuzzing::describe_frame;
+use sierradb_io::Class;
 use sierradb_io::sim::{CrashKind, Fault};
 use sierradb_protocol::Value;
 use turmoil::Sim;
@@ -15,7 +17,6 @@ use crate::nemesis::act::{Act, Direction, DiskFailure, PartitionKind, ScheduledA
 use crate::nemesis::machine;
 use crate::reader::compacted;
 use crate::roles::ActorEnv;
-use crate::trace::Actor;
 use crate::workload::context::RunContext;
 
 /// How long a lost request or a transfer of leadership may disturb the cluster. This is the timeout of a request.
@@ -62,11 +63,8 @@ impl FaultInjector {
             let Some(next) = self.plan.pop() else { return };
             let at = usize::from(next.act.node()) % nodes.len().max(1);
             let Some(node) = nodes.get_mut(at) else { return };
-            let mut fields = vec![("n", at as u64 + 1), ("ms", next.act.duration_ms())];
-            fields.extend(next.act.client().map(|client| ("c", u64::from(client) + 1)));
-            fields.extend(next.act.clock_jump());
-            let kind = format!("fault.{}", next.act.name());
-            ctx.trace.borrow_mut().record(now_ms * 1_000, Actor::World, &kind, &fields);
+            let resolve = |peer: u8| usize::from(peer) % self.nodes.max(1);
+            ctx.trace.borrow_mut().record_act(now_ms * 1_000, &next.act, at, resolve);
             self.injected += 1;
             if ctx.acks.get() == 0 {
                 ctx.count("acts-before-first-ack");
@@ -112,8 +110,11 @@ impl FaultInjector {
 
     /// Records the messages that were lost in the last step.
     fn record_losses(&self, nodes: &[Node], ctx: &RunContext, now_ms: u64) {
-        for node in nodes.iter().filter(|it| it.losses.has_lost.swap(false, Ordering::Relaxed)) {
-            node.host.trace_event("call.lost", &[]);
+        for node in nodes {
+            let Some((peer, body)) = node.losses.last_lost().take() else { continue };
+            node.host.trace_text("call.lost", || {
+                format!("node={} | {}", peer.0, describe_frame(Class::Rpc, &body).concat())
+            });
             ctx.count("lost-calls");
             self.record_link_delay(ctx, now_ms);
         }

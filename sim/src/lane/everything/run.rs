@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use sierradb_io::Site;
-use sierradb_io::sim::{SimHost, TraceLevel};
+use sierradb_io::sim::SimHost;
 use turmoil::Sim;
 
 use super::fault_injector::FaultInjector;
@@ -26,7 +26,7 @@ use crate::oracle::{recovery, resources, syncs};
 use crate::roles::command_table::CommandForm;
 use crate::roles::{ActorEnv, Role};
 use crate::spec::{RunSpec, Settings};
-use crate::trace::{Actor, Event, Trace, TraceMode};
+use crate::trace::{Actor, Event, Trace, TraceMode, keep_lines};
 use crate::violation::{CheckResult, Violation};
 use crate::workload::checks::Oracle;
 use crate::workload::context::{Phase, RunContext};
@@ -59,9 +59,6 @@ const STOP_LIMIT_MS: u64 = 10_000;
 const STEPS_AFTER_STOP: u32 = 10;
 
 const IDENTITY_CHECK_MS: u64 = 2_000;
-
-/// Maximum number of trace lines kept per host when events are recorded.
-const HOST_LINES: usize = 1_000_000;
 
 /// Simulation options that are not part of the `RunSpec`.
 #[derive(Debug, Clone, Default)]
@@ -137,7 +134,7 @@ pub fn run(spec: &RunSpec, options: &Options) -> Outcome {
             crate::reader::recompute::enable(&mut config);
         }
         if options.keeps_events {
-            (config.trace, config.trace_lines) = (TraceLevel::Disk, HOST_LINES);
+            keep_lines(&mut config);
         }
         SimHost::new(spec.seed, config)
     };
