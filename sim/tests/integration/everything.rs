@@ -5,7 +5,9 @@ use std::cell::Cell;
 use std::path::Path;
 
 use sierradb_io::sim::search_size;
+use sim::campaign::Lane;
 use sim::files;
+use sim::lane::Run;
 use sim::lane::everything::{self, Options};
 use sim::lane::replica::{self, NodeEnv, ReplicaSpec};
 use sim::nemesis::recipe::{GENERAL_RECIPES, RecipeParams, TARGETED_RECIPES};
@@ -110,16 +112,50 @@ fn trace_hash_detects_nondeterminism_from_real_clocks_and_hash_map_order() {
 fn serialised_repro_file_replays_the_simulation_with_the_same_trace_hash() {
     let run =
         RunSpec::generate_with(3, &search_size(Overrides::single_server(), Overrides::default()));
-    let mut outcome = everything::run(&run, &Options::default());
+    let run = Run::Everything(run);
+    let mut outcome = run.execute(&Options::default());
     assert_eq!(Repro::new(run.clone(), &outcome, Vec::new()), None, "nothing is broken");
     let hash = outcome.trace_hash;
-    outcome.violation = Some((Violation::new("acked", "lost", "made up"), 5));
+    outcome.result = Err(Violation::new("acked", "lost", "made up"));
     let repro = Repro::new(run, &outcome, Vec::new()).expect("a violation makes a repro");
     let read = Repro::parse(repro.to_json().as_bytes()).expect("it is understood");
     assert_eq!(read, repro);
     let replayed = read.replay(false);
     assert_eq!(replayed.trace_hash, hash);
     assert!(!read.is_as_expected(&replayed), "what was made up does not show");
+}
+
+#[test]
+fn generated_runs_of_every_lane_can_be_saved_and_loaded() {
+    for lane in [Lane::Disk, Lane::Replica, Lane::Members, Lane::Everything] {
+        for seed in 0..search_size(8, 500) {
+            let run = Run::generate(lane, seed);
+            let loaded: Run = serde_json::from_slice(&serde_json::to_vec(&run).unwrap()).unwrap();
+            assert_eq!((loaded.check(), loaded), (Ok(()), run), "{lane}, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_failure_of_the_replica_lane_is_shrunk_explained_and_drawn() {
+    // The run fails, because it leaves no time for an append after the faults.
+    let text = r#"{"replica": {
+        "spec": {"seed": 2, "nodes": 3, "faults_ms": 5000, "quiet_ms": 1,
+            "network": {"delay_us": [500, 500], "lost_permille": 50, "repeated_permille": 0, "overtakes": false},
+            "nemesis": [{"at_ms": 9000, "act": {"do": "kill", "node": 0, "down_ms": 1}}]},
+        "sizes": {"buckets": 1, "partitions": 1, "segment_size_bytes": 65536, "factor": 3, "payload_bytes": [0, 9],
+            "streams": 1, "clients": [1, 2000], "is_unreadable": false, "is_scrubbed": false, "reads_streams": false}}}"#;
+    let run: Run = serde_json::from_str(text).unwrap();
+    let (repro, _) = sim::shrink::shrink(&run, &Options::default(), &|runs| runs < 2).unwrap();
+    assert_eq!(repro.run.act_count(), 0);
+    let outcome = repro.replay(true);
+    assert!(repro.is_as_expected(&outcome));
+    let explanation = sim::explain::explain_failure(&repro, &outcome).join("\n");
+    for part in ["LEADS bucket 0", "LOST from", "the mark replica.voted", "BROKEN liveness"] {
+        assert!(explanation.contains(part), "{part} is not in {explanation}");
+    }
+    let timeline = sim::timeline::render_text(&repro, &outcome.events).join("\n");
+    assert!(timeline.contains("+ b0:L"), "{timeline}");
 }
 
 #[test]
