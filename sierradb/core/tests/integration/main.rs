@@ -11,6 +11,7 @@ mod embedded;
 mod export;
 mod failed_sync;
 mod file_corruption;
+mod holes;
 mod missing;
 mod model;
 mod notes;
