@@ -111,20 +111,10 @@ impl Lane {
         let json = output.lines().last()?;
         let json: Value = serde_json::from_str(json).ok()?;
         let lane = json.get("lane")?.as_str()?;
-        let repros = output.lines().filter_map(|line| line.strip_prefix("REPRO: "));
-        let commands: Vec<&str> = repros.collect();
         let failing = json.get("failures")?.as_array()?.iter().filter_map(|failure| {
             let text = |name| failure.get(name).and_then(Value::as_str).map(ToOwned::to_owned);
             let (seed, signature) = (text("seed")?, text("signature")?);
-            // Only one seed per failure signature is shrunk to a repro file. The others are reproduced by seed.
-            let is_its = |line: &&&str| {
-                line.contains(&format!("{seed} ")) || line.contains(&format!("{seed}.."))
-            };
-            let again = format!(
-                "cargo run --release --package sim -- run --lane {lane} --seeds {seed}..{:#x}",
-                u64::from_str_radix(seed.trim_start_matches("0x"), 16).ok()? + 1
-            );
-            let command = commands.iter().find(is_its).map_or(again, |line| (*line).to_owned());
+            let command = text("repro").unwrap_or_default();
             let what = format!("{signature}: {}", text("detail").unwrap_or_default());
             let (commit, lane) = (commit.to_owned(), lane.to_owned());
             Some(FailingSeed { commit, lane, seed, what, command })
@@ -222,10 +212,9 @@ mod tests {
     #[test]
     fn simulator_and_fuzzer_output_is_parsed() {
         let output = "FAIL     seed 0x5  acked/lost  event 7\n\
-            REPRO: cargo run --package sim -- replay target/sim/ab.json   # seed 0x5 acked/lost\n\
             MISSED   segment.roll: no seed got there\n\
             {\"lane\":\"disk\",\"seeds\":9,\"counts\":{\"eio\":2},\"marks\":{\"space.low\":4},\"failures\":\
-            [{\"seed\":\"0x5\",\"signature\":\"acked/lost\",\"detail\":\"event 7\"},{\"seed\":\"0x8\",\"signature\":\"acked/lost\",\"detail\":\"\"}]}\n";
+            [{\"seed\":\"0x5\",\"signature\":\"acked/lost\",\"detail\":\"event 7\",\"repro\":\"replay ab.json\"},{\"seed\":\"0x8\",\"signature\":\"acked/lost\",\"repro\":\"run --seeds 8..9\"}]}\n";
         let [_, lane] = Lane::read_all(&output.repeat(2), "c0ffee").try_into().unwrap();
         assert_eq!(
             (lane.name.as_str(), lane.seeds, lane.counts["eio"], lane.marks["space.low"]),
@@ -233,8 +222,7 @@ mod tests {
         );
         assert_eq!(lane.missed, ["segment.roll: no seed got there"]);
         let commands: Vec<&str> = lane.failing.iter().map(|it| it.command.as_str()).collect();
-        assert!(commands[0].contains("replay target/sim/ab.json"), "{commands:?}");
-        assert!(commands[1].ends_with("--lane disk --seeds 0x8..0x9"), "{commands:?}");
+        assert_eq!(commands, ["replay ab.json", "run --seeds 8..9"]);
         assert!(Lane::read("error: no such lane", "c0ffee").is_none());
 
         let bugs = Bug::read_all(
