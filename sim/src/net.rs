@@ -13,6 +13,7 @@ use sierradb_io::sim::ChunkedStream;
 use sierradb_io::{ClusterLink, Listener, Net, NetError, NetErrorKind, NetFut, Prng, Stream};
 use turmoil::net::{TcpListener, TcpStream};
 
+use crate::link::addresses::ClusterAddresses;
 use crate::link::filter::{FilteredLink, MessageDrops};
 use crate::workload::session::PORT;
 
@@ -28,6 +29,7 @@ pub struct TurmoilNet {
     /// Set once the client port accepts connections.
     is_serving: Arc<AtomicBool>,
     losses: Arc<MessageDrops>,
+    addresses: Arc<ClusterAddresses>,
 }
 
 impl TurmoilNet {
@@ -48,6 +50,12 @@ impl TurmoilNet {
         Self { losses, ..self }
     }
 
+    /// Makes connections to other nodes follow the moves in `addresses`.
+    #[must_use]
+    pub fn with_addresses(self, addresses: Arc<ClusterAddresses>) -> Self {
+        Self { addresses, ..self }
+    }
+
     fn wrap(&self, stream: TcpStream) -> io::Result<TurmoilStream> {
         let (local, peer) = (stream.local_addr()?, stream.peer_addr()?);
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
@@ -61,7 +69,12 @@ impl TurmoilNet {
     /// # Errors
     /// Fails if the connection cannot be established.
     pub async fn dial(&self, host: &str, port: u16) -> Result<TurmoilStream, NetError> {
-        let stream = TcpStream::connect((host, port)).await;
+        let stream = match self.addresses.route(host, port) {
+            Some(owner) => TcpStream::connect((owner.as_str(), port)).await,
+            // A vacant address either drops packets or refuses the connection.
+            None if self.seed.is_multiple_of(2) => std::future::pending().await,
+            None => Err(io::ErrorKind::ConnectionRefused.into()),
+        };
         let error = |error| net_error("connect", &format!("{host}:{port}"), &error);
         stream.and_then(|stream| self.wrap(stream)).map_err(error)
     }

@@ -1,4 +1,5 @@
 //! Simulated links between nodes.
 
+pub mod addresses;
 pub mod filter;
 pub mod queue;

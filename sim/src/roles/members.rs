@@ -4,8 +4,9 @@
 //! faults, the cluster must [converge](convergence) on exactly those states. Unsafe or invalid commands must be rejected, and safe
 //! commands accepted. [`losses`] destroys disks and machines, and [`directory_copies`] starts servers on directories that the
 //! cluster must refuse. [`era`] rebuilds the cluster after a restore or a recovery. [`zones`] changes and
-//! cuts off zones.
+//! cuts off zones, and [`addresses`] moves nodes to other addresses.
 
+mod addresses;
 mod commands;
 mod convergence;
 mod directory_copies;
@@ -21,7 +22,7 @@ use sierradb_io::Prng;
 
 pub(super) use self::era::{OldClientState, rebuild_cluster};
 use self::operator::Operator;
-use super::{ActorEnv, Script, TimedStep, pick};
+use super::{ActorEnv, Script, TimedStep, draw_rare, pick};
 use crate::mutants::{Mutant, cluster_bug, server_bug};
 use crate::spec::{LARGE_NODES, RunSpec};
 use crate::violation::CheckResult;
@@ -36,6 +37,7 @@ pub(super) const BUGS: &[Mutant] = &[
     server_bug("other_name_joins", "a node joins a cluster that has another name", 200),
     server_bug("empty_disk_joins_anew", "a member that lost its disk joins as a new node", 300),
     server_bug("empty_first_node_serves", "a first node that lost its disk serves an empty database", 400),
+    server_bug("seeds_not_asked", "an empty first node at a new address creates a second database", 20),
     server_bug("copy_keeps_running", "a copy of a running node is not stopped", 300),
     server_bug("divergence_ignored", "a replica with a different history is accepted", 300),
     cluster_bug(LARGE_NODES, "lost_zone_recreated", "the replicas of a lost zone are recreated in the other two", 20),
@@ -64,8 +66,20 @@ pub enum Step {
     Pause { order: NodeCommand, for_ms: u64 },
     /// Makes `node` the leader of `bucket`.
     Transfer { via: u8, bucket: u16, node: u8 },
-    /// Wipes the disk of `node`, restarts it with the same command line, and replaces it.
-    LoseDisk { node: u8, via: u8, old_disk_returns: bool },
+    /// Wipes the disk of `node`, restarts it with the same command line, and replaces it. If it `moves`, it returns at
+    /// a new address.
+    LoseDisk {
+        node: u8,
+        via: u8,
+        old_disk_returns: bool,
+        #[serde(default)]
+        moves: bool,
+    },
+    /// Restarts `count` members from `node` on, which pass their cluster addresses on in a circle. Unless this is a pure
+    /// swap, a new address takes the place of one of them.
+    ChangeAddresses { node: u8, count: u8, is_swap: bool },
+    /// Starts a spare machine as a first node, with the members as its seeds.
+    StartEmptyFirst,
     /// Deletes the state file of one replica, or its whole folder.
     LoseReplica { node: u8, bucket: u16, is_whole: bool },
     /// Permanently powers off `node`. The operator removes the node, unless the cluster replaces dead nodes
@@ -137,11 +151,12 @@ fn random_changes(rng: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
         ("cluster.name", "'orders'", 3),
     ];
     for (key, value, one_in) in optional {
-        if rng.chance(1, one_in) {
-            settings.extra.insert(key.to_owned(), value.to_owned());
+        if draw_rare(rng, spec, one_in) {
+            spec.settings.extra.insert(key.to_owned(), value.to_owned());
         }
     }
-    let (faults_ms, mut script, mut at_ms) = (settings.faults_ms, Vec::new(), rng.below(3_000));
+    let (faults_ms, mut script, mut at_ms) =
+        (spec.settings.faults_ms, Vec::new(), rng.below(3_000));
     let factor = pick(rng, &[3, 3, 3, 3, 3, 1, 2, 5]);
     let at_once = if rng.chance(1, 2) { joiners.max(1) } else { 1 };
     for _ in 0..joiners / at_once {
@@ -158,7 +173,12 @@ fn random_changes(rng: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
     let last = match rng.below(8) {
         0 | 1 => Step::StartCopy { node, is_older: rng.chance(1, 2) },
         2 | 3 => Step::Diverge { node, key },
-        4 => Step::LoseDisk { node: 0, via: random_index(rng), old_disk_returns: false },
+        4 => Step::LoseDisk {
+            node: 0,
+            via: random_index(rng),
+            old_disk_returns: false,
+            moves: false,
+        },
         5 => Step::Pause { order: random_command(rng, node), for_ms: 3_000 },
         6 => Step::Transfer { via: random_index(rng), bucket: random_index(rng).into(), node },
         _ => return script,
@@ -181,7 +201,7 @@ fn random_step(rng: &mut Prng, kinds: u64, favourite: u8) -> Option<Step> {
         6 => Step::Nonsense { via },
         7 => Step::Pause { order: first, for_ms: rng.between(200, 3_000) },
         8 => Step::Transfer { via, bucket, node },
-        9 => Step::LoseDisk { node, via, old_disk_returns: rng.chance(1, 2) },
+        9 => Step::LoseDisk { node, via, old_disk_returns: rng.chance(1, 2), moves: false },
         10 => Step::LoseReplica { node, bucket, is_whole: rng.chance(1, 2) },
         11 => Step::LoseMachine { node, via },
         12 => Step::JoinOtherCluster { via },
@@ -214,6 +234,9 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
             operator.finish().await?;
             env.wait_for_exclusive().await;
         }
+        if *step == Step::StartEmptyFirst {
+            operator.finish().await?; // frees the spare machine that holds an old disk
+        }
         let _turn = operator.lock_servers().await?;
         if *at_ms >= env.spec().settings.faults_ms {
             operator.await_convergence().await?;
@@ -234,8 +257,8 @@ async fn run_step(operator: &mut Operator<'_>, step: &Step) -> CheckResult {
         Step::Transfer { via, bucket, node } => {
             commands::transfer_leadership(operator, via, bucket, node).await
         }
-        Step::LoseDisk { node, via, old_disk_returns } => {
-            losses::destroy_disk(operator, node, via, old_disk_returns).await
+        Step::LoseDisk { node, via, old_disk_returns, moves } => {
+            losses::destroy_disk(operator, node, via, old_disk_returns, moves).await
         }
         Step::LoseReplica { node, bucket, is_whole } => {
             losses::destroy_replica(operator, node, bucket, is_whole).await
@@ -244,6 +267,10 @@ async fn run_step(operator: &mut Operator<'_>, step: &Step) -> CheckResult {
         Step::StartCopy { node, is_older } => {
             directory_copies::start_on_copy(operator, node, is_older).await
         }
+        Step::ChangeAddresses { node, count, is_swap } => {
+            addresses::change(operator, node, count, is_swap).await
+        }
+        Step::StartEmptyFirst => addresses::start_empty_first(operator).await,
         Step::ChangeZone { node, zone } => zones::change_zone(operator, node, zone).await,
         Step::Diverge { .. } | Step::LoseZone { .. } => Ok(()),
     }

@@ -18,6 +18,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::disks::DIR;
+use crate::link::addresses::ClusterAddresses;
 use crate::spec::{KEY_RULE, RunSpec};
 use crate::workload::context::{now_ms, sleep_ms};
 use crate::workload::session::PORT;
@@ -106,6 +107,8 @@ pub struct Fleet {
     pub spec: Rc<RunSpec>,
     /// All machines. The first `settings.nodes` machines run the initial nodes, and the rest are spares.
     pub machines: Vec<Machine>,
+    /// The cluster addresses of the machines.
+    pub addresses: Arc<ClusterAddresses>,
     /// The replication factor of the present cluster.
     pub factor: Cell<u8>,
     /// When the last network fault between two machines ends, keyed by `(lower, higher)` machine number.
@@ -204,6 +207,7 @@ impl Fleet {
             machines: hosts.iter().enumerate().map(machine).collect(),
             factor: Cell::new(spec.settings.factor.min(spec.settings.nodes)),
             spec,
+            addresses: Arc::default(),
             parted_until_ms: RefCell::default(),
             parted_since_ms: RefCell::default(),
             cut_until_ms: RefCell::default(),
@@ -344,6 +348,9 @@ impl Fleet {
         let mut settings = self.spec.server_settings();
         let mut set = |key: &str, value: String| settings.insert(key.to_owned(), value);
         set("network.client_address", format!("'{}'", machine.address()));
+        if self.addresses.has_moved(&machine.name) {
+            set("network.cluster_address", self.addresses.toml_value(&machine.name));
+        }
         if let Some(zone) = machine.zone.get() {
             set("node.zone", format!("'{zone}'"));
         }

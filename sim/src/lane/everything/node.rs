@@ -91,17 +91,20 @@ impl Node {
             let losses = Arc::clone(&losses);
             let (host, process) = (machine.host.clone(), Rc::clone(&process));
             let is_serving = Arc::clone(&machine.is_serving);
+            let addresses = Arc::clone(&ctx.fleet.addresses);
             move || {
                 let (host, process, is_serving) =
                     (host.clone(), Rc::clone(&process), is_serving.clone());
                 let losses = Arc::clone(&losses);
+                let addresses = Arc::clone(&addresses);
                 async move {
                     let Some(config) = process.config.take() else { return Ok(()) };
                     let _left = TaskDropGuard(host.clone());
                     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
                     let io = process.sync_reports.wrap_io(host.boot_at(elapsed), host.clone());
                     process.has_booted.set(true);
-                    let net = TurmoilNet::new(seed ^ host.boot_count(), chunk_bytes);
+                    let net = TurmoilNet::new(seed ^ host.boot_count(), chunk_bytes)
+                        .with_addresses(addresses);
                     let io =
                         io.with_net(Arc::new(net.with_serving_flag(is_serving).with_drops(losses)));
                     let stop = process.stop.borrow().clone();

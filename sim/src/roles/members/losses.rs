@@ -1,5 +1,6 @@
 //! Destroys a disk, a replica or a machine, after waiting until every bucket has enough replicas to survive the loss.
 
+use super::addresses::{EMPTY_RUN_MS, update_seeds};
 use super::operator::Operator;
 use super::{TargetState, commands};
 use crate::config::FaultClass;
@@ -10,10 +11,6 @@ use crate::workload::context::{now_ms, sleep_ms};
 
 /// How long the operator waits for every bucket to have three voters.
 const REDUNDANT_WITHIN_MS: u64 = 4_000;
-
-/// How long to leave a wiped node running before replacing it. This exceeds the time that a cluster's first node,
-/// restarted on an empty disk, waits for its former peers to contact it.
-const WIPED_RUN_MS: u64 = 5_000;
 
 /// Kills a member's server if the cluster can survive losing that member's data. Returns the member's machine number
 /// and node number.
@@ -57,9 +54,10 @@ pub(super) async fn destroy_disk(
     node: u8,
     via: u8,
     old_disk_returns: bool,
+    moves: bool,
 ) -> CheckResult {
     let fleet = operator.env.fleet();
-    // Let the cluster settle before wiping its first node. If no member contacts that node in time, it creates a new
+    // Let the cluster settle before wiping its first node. If that node meets no member in time, it creates a new
     // database, as `members.md` warns.
     let launch = fleet.machine(fleet.member(node.into())).launch.get();
     if matches!(launch, StartMode::First(_)) {
@@ -76,10 +74,21 @@ pub(super) async fn destroy_disk(
     }
     machine.wipe();
     machine.status.set(MemberStatus::Changing);
+    if moves {
+        fleet.addresses.renew(&machine.name);
+    }
+    if fleet.addresses.has_moved(&machine.name) {
+        // The members may not know this address, so the node needs what `members.md` asks for.
+        update_seeds(fleet, victim);
+        if matches!(machine.launch.get(), StartMode::Join(_)) {
+            machine.launch.set(StartMode::Join(fleet.member(via.into())));
+            machine.own_settings.borrow_mut().insert("node.index".to_owned(), number.to_string());
+        }
+    }
     machine.start();
     let unconfirmed =
         || format!("{} serves from an empty disk that nobody has confirmed", machine.name);
-    sleep_ms(if via.is_multiple_of(2) { WIPED_RUN_MS } else { 500 }).await;
+    sleep_ms(if via.is_multiple_of(2) { EMPTY_RUN_MS } else { 500 }).await;
     let (began_ms, mut may_be_replaced) = (now_ms(), false);
     for via in (0..=u8::MAX).cycle().skip(via.into()) {
         if machine.is_serving() {

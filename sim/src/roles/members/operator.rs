@@ -59,7 +59,7 @@ pub(super) struct Operator<'a> {
     pub(super) abandoned: usize,
     /// Whether an unanswered `ECLUSTER MOVES` command may still take effect.
     pub(super) may_pause: bool,
-    /// Whether the operator has killed a node to change its zone.
+    /// Whether the operator has killed a node to change its zone or its address.
     pub(super) has_killed: bool,
     /// Spare machines that hold the old disk of a replaced node.
     pub(super) old_disks: BTreeSet<usize>,

@@ -29,7 +29,7 @@ const MAX_KEYS: u32 = 64;
 /// Gives zones to a quarter of the ordinary runs. In half of those, a node changes its zone.
 pub(super) fn assign_zones(script: &mut Script<Step>, spec: &mut RunSpec) {
     let rng = &mut Prng::new(spec.seed ^ 0x007a_6f6e_6573);
-    if rng.chance(3, 4) {
+    if rng.chance(if spec.settings.is_focused { 2 } else { 3 }, 4) {
         return;
     }
     spec.settings.zones = pick(rng, &[1, 2, 2, 3, 3, 3, 4]);
@@ -56,7 +56,7 @@ pub(super) fn generate_outage(rng: &mut Prng, spec: &mut RunSpec) -> Script<Step
     let changes = [
         Step::Join { via, count: 1, factor: 3 },
         Step::Orders { orders: vec![random_command(rng, node)] },
-        Step::LoseDisk { node: random_index(rng), via, old_disk_returns: false },
+        Step::LoseDisk { node: random_index(rng), via, old_disk_returns: false, moves: false },
     ];
     let timed =
         |step| rng.chance(1, 2).then(|| TimedStep { at_ms: rng.below(faults_ms * 3 / 2), step });

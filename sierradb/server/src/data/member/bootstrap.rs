@@ -153,7 +153,9 @@ impl<'a> Bootstrapper<'a> {
     }
 
     fn founder_links(&self) -> Result<Links, StartError> {
-        self.port.non_member_links(Links::UNASSIGNED, Links::FOUNDING, &self.cluster.seeds)
+        let seeds =
+            if mutant!(self.io, seeds_not_asked) { &[][..] } else { &self.cluster.seeds[..] };
+        self.port.non_member_links(Links::UNASSIGNED, Links::FOUNDING, seeds)
     }
 
     /// Says why the node at `seed` keeps this server from creating a cluster, and what to do.
