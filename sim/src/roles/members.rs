@@ -137,6 +137,7 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
     }
     let mut script = random_changes(rng, spec);
     zones::assign_zones(&mut script, spec);
+    addresses::add_steps(&mut script, spec);
     vec![script]
 }
 

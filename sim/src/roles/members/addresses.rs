@@ -1,13 +1,39 @@
 //! Restarts nodes at other cluster addresses, and starts an empty first node at an address that no member knows.
 
-use super::joins;
+use sierradb_io::Prng;
+
 use super::operator::{Operator, RETRY_MS};
+use super::{Step, joins, random_index};
 use crate::lane::everything::fleet::{Fleet, MemberStatus, StartMode, StopMode};
+use crate::roles::{Script, TimedStep, pick};
+use crate::spec::RunSpec;
 use crate::violation::{CheckResult, require};
 use crate::workload::context::{now_ms, sleep_ms};
 
 /// How long an empty node is left running. This exceeds the time that a first node needs to create a database.
 pub(super) const EMPTY_RUN_MS: u64 = 6_500;
+
+/// Adds this module's steps to every focused run, and to half of the others.
+pub(super) fn add_steps(script: &mut Script<Step>, spec: &RunSpec) {
+    let (rng, faults_ms) = (&mut Prng::new(spec.seed ^ 0x6164_6472), spec.settings.faults_ms);
+    if rng.chance(1, 2) && !spec.settings.is_focused {
+        return;
+    }
+    for timed in script.iter_mut() {
+        if let Step::LoseDisk { moves, .. } = &mut timed.step {
+            *moves = rng.chance(2, 3);
+        }
+    }
+    let mut insert = |at_ms: u64, step| {
+        script.insert(script.partition_point(|it| it.at_ms < at_ms), TimedStep { at_ms, step });
+    };
+    for _ in 0..rng.below(4) {
+        let (node, count) = (random_index(rng), pick(rng, &[1, 1, 2, 2, 3]));
+        let is_swap = count > 1 && rng.chance(2, 3);
+        insert(rng.below(faults_ms), Step::ChangeAddresses { node, count, is_swap });
+    }
+    insert(faults_ms, Step::StartEmptyFirst);
+}
 
 /// Gives `machine` the present addresses of the other nodes as its seeds. Later moves make them stale.
 pub(super) fn update_seeds(fleet: &Fleet, machine: usize) {
