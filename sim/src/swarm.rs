@@ -105,15 +105,8 @@ impl RunSpec {
             roles: Vec::new(),
             settings,
         };
-        if spec.machine.has_knobs && !is_crowded {
-            spec.machine.limits = LimitMode::random_lowered(seed);
-            // Small batches need many round trips, which would exceed the time bounds on the slowest network.
-            spec.settings.latency_max_ms = spec.settings.latency_max_ms.min(50);
-            // Without a cache, they also read each frame many times, which takes too long on a slow disk.
-            if spec.machine.latency_us.is_some() {
-                spec.settings.cache_capacity_bytes =
-                    spec.settings.cache_capacity_bytes.max(1 << 16);
-            }
+        if spec.machine.has_knobs {
+            spec.lower_limits(LimitMode::random_lowered(seed));
         }
         let with_corruption = add_corruption(&mut spec, choices.roles.as_deref());
         let trouble = if with_corruption.is_some() { FaultClass::Crashes } else { trouble };
@@ -134,6 +127,20 @@ impl RunSpec {
         timing::adjust(&mut spec);
         spec.nemesis.sort_by_key(|act| act.at_ms);
         spec
+    }
+
+    /// Lowers the product's limits, unless the run has huge transactions.
+    pub(crate) fn lower_limits(&mut self, limits: LimitMode) {
+        if random_plan::has_huge_transactions(self.seed) {
+            return;
+        }
+        self.machine.limits = limits;
+        // Small batches need many round trips, which would exceed the time bounds on the slowest network.
+        self.settings.latency_max_ms = self.settings.latency_max_ms.min(50);
+        // Without a cache, they also read each frame many times, which takes too long on a slow disk.
+        if self.machine.latency_us.is_some() {
+            self.settings.cache_capacity_bytes = self.settings.cache_capacity_bytes.max(1 << 16);
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use sierradb_protocol::reply::ParkedStream;
 
+pub use self::replies::PARKED_MAX;
 use super::disk_log::DiskLog;
 use super::filter::ReadFilter;
 use super::removals::RETAINED;

@@ -23,7 +23,7 @@ use crate::workload::checks::AppendAttempt;
 use crate::workload::context::{Phase, RunContext, now_ms, now_us, sleep_ms, timeout_after};
 use crate::workload::plan::{EventPlan, RelativeVersion};
 use crate::workload::replies::{self, PendingReply};
-use crate::workload::requests::single_append;
+use crate::workload::requests::{append_to_stream, single_append};
 use crate::workload::session::PORT;
 use crate::workload::wire::RespConnection;
 
@@ -251,7 +251,25 @@ impl ActorEnv {
         key: u32,
         stream: u32,
     ) -> CheckResult<Option<Value>> {
-        let (world, (command, awaited)) = (&self.ctx.world, self.register_append(key, stream)?);
+        self.send_append(link, self.register_append(key, stream)?).await
+    }
+
+    /// Like [`ActorEnv::append`], for any `stream` under the first key.
+    pub(super) async fn append_to_stream(
+        &self,
+        link: &mut Link,
+        stream: &str,
+    ) -> CheckResult<Option<Value>> {
+        let step = self.appends.replace(self.appends.get() + 1);
+        self.send_append(link, append_to_stream(&self.ctx.world, self.number, step, stream)?).await
+    }
+
+    async fn send_append(
+        &self,
+        link: &mut Link,
+        (command, awaited): (Command, PendingReply),
+    ) -> CheckResult<Option<Value>> {
+        let world = &self.ctx.world;
         let PendingReply::Append { attempt, .. } = awaited else { return Ok(None) };
         let reply = link.request(command.to_args()).await;
         let attempt = AppendAttempt { boot: world.disks.boot_count(), ..attempt };

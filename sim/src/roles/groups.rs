@@ -1,14 +1,15 @@
 //! An application whose workers share a consumer group, and its operator.
 //!
 //! Each actor has one [`group`]. Its [`worker`]s and its [`operator`] run concurrently, each as a [`client`] that picks
-//! its own nodes. After the faults, [`post_fault`] processes the remaining events. [`crate::oracle::group`] checks all
-//! replies.
+//! its own nodes. After the faults, [`post_fault`] processes the remaining events, and [`outage`] fills a lane with
+//! parked streams. [`crate::oracle::group`] checks all replies.
 
 mod changes;
 mod client;
 mod group;
 mod idle;
 mod operator;
+mod outage;
 mod post_fault;
 mod worker;
 
@@ -17,7 +18,8 @@ use sierradb_io::Prng;
 
 use self::client::Client;
 use self::group::Group;
-use super::{ActorEnv, Script, SeededAction, TimedStep, pick, seeded_script};
+use super::{ActorEnv, Script, SeededAction, TimedStep, draw_rare, pick, seeded_script};
+use crate::config::LimitMode;
 use crate::lane::everything::fleet::MemberStatus;
 use crate::mutants::{Mutant, cluster_bug};
 use crate::nemesis::act::{Act, PartitionKind, ScheduledAct};
@@ -40,6 +42,7 @@ pub(super) const BUGS: &[Mutant] = &[
     cluster_bug(1, "waits_for_shortened_lease", "after a crash, a group waits only for its shortened lease", 200),
     cluster_bug(1, "seek_passes_parked", "SEEK FROM CURRENT drops the waiting events of parked streams", 100),
     cluster_bug(1, "skip_drops_earlier_events", "SKIP also drops the waiting events before its own", 100),
+    cluster_bug(1, "tracks_take_no_turns", "a group stops at its limit of parked streams", 20),
     cluster_bug(1, "wait_checks_one_lane", "WAIT looks only at the first lane", 100),
     cluster_bug(1, "delay_tests_first_event", "DELAY holds back only the first event of a batch", 100),
 ];
@@ -78,19 +81,34 @@ pub enum Action {
     Seek,
     /// Leaves another group idle, and crashes a server.
     Idle,
+    /// Fails the events of another group until it has no room for more parked streams.
+    Outage,
+    /// Reads from the groups that the model has lost track of.
+    ReadAbandoned,
 }
 
 pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
-    let faults_ms = spec.settings.faults_ms;
-    let mut visits = if rng.chance(1, 3) { schedule_handover(rng, spec) } else { Vec::new() };
+    let mut visits =
+        if draw_rare(rng, spec, 3) { schedule_handover(rng, spec) } else { Vec::new() };
     let actors = if rng.chance(1, 5) { 2 } else { 1 };
-    if spec.settings.nodes > 2 && rng.chance(1, 4) {
+    if spec.settings.nodes > 2 && draw_rare(rng, spec, 4) {
         visits.extend(schedule_stale_leader(rng, spec));
     }
     let mut scripts: Vec<_> =
-        (0..actors).map(|_| build_script(rng, faults_ms, std::mem::take(&mut visits))).collect();
+        (0..actors).map(|_| build_script(rng, spec, std::mem::take(&mut visits))).collect();
     if spec.settings.nodes > 2 && spec.settings.buckets > 1 && rng.chance(2, 3) {
         scripts.push(create_during_stall(rng, spec));
+    }
+    for script in scripts.iter_mut().take(actors) {
+        let at_ms = spec.settings.faults_ms;
+        let steps =
+            seeded_script(rng, vec![(at_ms, Action::Outage), (at_ms, Action::ReadAbandoned)]);
+        let drain = script.iter().position(|it| it.step.action == Action::Drain).unwrap_or(0);
+        let rest = script.split_off(drain + 1);
+        script.extend(steps.into_iter().chain(rest));
+    }
+    if spec.settings.is_focused && rng.chance(7, 8) {
+        spec.lower_limits(LimitMode::Least);
     }
     scripts
 }
@@ -145,12 +163,14 @@ fn schedule_stale_leader(rng: &mut Prng, spec: &mut RunSpec) -> Vec<(u64, Action
     times.map(|ms| (ms, Action::Visit(node))).into()
 }
 
-fn build_script(rng: &mut Prng, faults_ms: u64, mut timed: Vec<(u64, Action)>) -> Script<Step> {
+fn build_script(rng: &mut Prng, spec: &RunSpec, mut timed: Vec<(u64, Action)>) -> Script<Step> {
+    let faults_ms = spec.settings.faults_ms;
     timed.push((0, Action::Client(WORKERS)));
     for client in 0..=WORKERS {
         timed.extend((0..STEPS).map(|_| (rng.below(faults_ms), Action::Client(client))));
     }
-    let seek = rng.chance(1, 4).then(|| (rng.between(faults_ms * 3 / 4, faults_ms), Action::Seek));
+    let seek =
+        draw_rare(rng, spec, 4).then(|| (rng.between(faults_ms * 3 / 4, faults_ms), Action::Seek));
     timed.extend(seek);
     timed.sort_by_key(|(at_ms, _)| *at_ms);
     for (action, one_in) in
@@ -204,6 +224,12 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
         match step.action {
             Action::Client(_) | Action::Visit(_) | Action::CreateLatest(_) => continue,
             Action::Shorten(_) | Action::Seek => continue,
+            Action::Outage => outage::check(env, rng).await?,
+            Action::ReadAbandoned => {
+                for name in group.abandoned.take() {
+                    post_fault::check_abandoned(env, &name, rng).await?;
+                }
+            }
             Action::Idle => idle::check(env, rng).await?,
             Action::Recreate if !client.delete(rng).await? => break,
             action => client.drain(action == Action::RetryAll, rng).await?,

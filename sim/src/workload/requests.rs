@@ -124,6 +124,23 @@ pub fn append_to_partition(
     submit_single(world, Submission { partition, partition_key, events })
 }
 
+/// Like [`single_append`], for any `stream` under the first key.
+///
+/// # Errors
+/// Fails if the stream name is invalid.
+pub fn append_to_stream(
+    world: &Oracle,
+    client: usize,
+    step: u32,
+    stream: &str,
+) -> CheckResult<(Command, PendingReply)> {
+    let origin = RequestId { client: client as u64, step: step.into(), nth: 0 };
+    let plan = EventPlan { stream: 0, expect: RelativeVersion::Any, len: 30 };
+    let mut submission = build_submission(world, origin, 0, &[plan], 0);
+    submission.events.iter_mut().for_each(|it| stream.clone_into(&mut it.stream));
+    submit_single(world, submission)
+}
+
 fn submit_single(world: &Oracle, submission: Submission) -> CheckResult<(Command, PendingReply)> {
     let (partition, partition_key) = (submission.partition, submission.partition_key);
     let events = submission.events.iter().map(to_append_event).collect::<Result<Vec<_>, _>>()?;

@@ -10,7 +10,7 @@ use crate::oracle::disk_log::DiskLog;
 use crate::violation::{CheckResult, require};
 
 /// The server's limit of parked streams in a lane, which some runs lower.
-const PARKED_MAX: Knob<usize> = Knob::new("LANE_PARKED_MAX", 1_000, 2);
+pub const PARKED_MAX: Knob<usize> = Knob::new("LANE_PARKED_MAX", 1_000, 2);
 
 impl GroupModel {
     /// Checks and records the `tries` of a batch that [`Self::check_delivery`] has accepted.

@@ -9,7 +9,7 @@ use super::changes::SeekState;
 use super::pick;
 use crate::nemesis::act::Act;
 use crate::oracle::group::GroupModel;
-use crate::roles::{ActorEnv, split_args};
+use crate::roles::{ActorEnv, draw_rare, split_args};
 
 /// Filter arguments for `EGROUP CREATE`. They match events written by the ordinary clients and the `find` role.
 const FILTERS: [&str; 7] = [
@@ -34,6 +34,8 @@ pub(super) struct Group<'a> {
     pub(super) seek: RefCell<Option<SeekState>>,
     /// Whether an `UPDATE` with an unknown outcome may still take effect.
     pub(super) has_lost_update: Cell<bool>,
+    /// The earlier names, whose groups the model has lost track of.
+    pub(super) abandoned: RefCell<Vec<String>>,
     era: Cell<usize>,
     consumers: Cell<u32>,
 }
@@ -48,6 +50,7 @@ impl<'a> Group<'a> {
             model: RefCell::default(),
             seek: RefCell::default(),
             has_lost_update: Cell::new(false),
+            abandoned: RefCell::default(),
             era: Cell::new(0),
             consumers: Cell::new(0),
         }
@@ -74,6 +77,7 @@ impl<'a> Group<'a> {
     }
 
     pub(super) fn switch_to_new_name(&self) {
+        self.abandoned.borrow_mut().push(self.name.borrow().clone());
         self.name.borrow_mut().push('x');
         self.clear_definition();
     }
@@ -112,8 +116,14 @@ impl<'a> Group<'a> {
             acts.any(|it| matches!(it.act, Act::ClockJump { .. } | Act::ClockFreeze { .. }));
         let mut arguments = format!("FROM {from} LEASE {lease_ms}{tries}{}", pick(rng, &FILTERS));
         arguments += pick(rng, &["", "", "", "", " LANES 2", " LANES 3"]);
-        arguments.extend(rng.chance(1, 5).then_some(" REVISIT 1000"));
-        arguments.extend((rng.chance(1, 4) && !has_jumps).then_some(" DELAY 900"));
+        arguments.extend(draw_rare(rng, self.env.spec(), 5).then_some(" REVISIT 1000"));
+        arguments
+            .extend((draw_rare(rng, self.env.spec(), 4) && !has_jumps).then_some(" DELAY 900"));
+        self.define(arguments, starts);
+    }
+
+    /// Sets the arguments of `EGROUP CREATE`, and the lowest sequence at which the group can start in each partition.
+    pub(super) fn define(&self, arguments: String, starts: Vec<u64>) {
         let mut model =
             match AnyCommand::from_args(&split_args(&format!("EGROUP CREATE g {arguments}"))) {
                 Ok(AnyCommand::EGroup(EGroup::Create(create))) => GroupModel::new(&create),

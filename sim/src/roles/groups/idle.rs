@@ -77,7 +77,7 @@ async fn fetch_info(link: &mut Link, group: &str) -> Option<GroupInfo> {
     GroupInfo::read(&link.request_line(&format!("EGROUP INFO {group}")).await?).ok()
 }
 
-async fn process_batch(link: &mut Link, group: &str) -> Option<()> {
+pub(super) async fn process_batch(link: &mut Link, group: &str) -> Option<()> {
     let reply = link.request_line(&format!("EGROUP READ {group} worker")).await?;
     let GroupBatch { delivery, next, .. } = GroupBatch::read(&reply).ok()??;
     let ack = format!("EGROUP ACK {group} {} {} {next}", delivery.partition, delivery.number);

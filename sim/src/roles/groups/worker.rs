@@ -168,7 +168,7 @@ impl Client<'_> {
     }
 
     /// Sends a request that marks the events before `next` as done. `rest` has its arguments after the delivery.
-    async fn send_finish(
+    pub(super) async fn send_finish(
         &mut self,
         subcommand: &str,
         batch: &Batch,

@@ -285,7 +285,9 @@ impl BatchPlan<'_> {
             let (number, batch) = (epoch << 32 | u64::from(counter), found.batch.clone());
             let (lease_ms, repeats) = (settings.lease_ms, self.repeats.as_ref());
             cursor.lease = Some(Lease::new(number, consumer, batch, now, lease_ms, repeats));
-            cursor.record_delivery(&found.batch, found.is_complete);
+            if !mutant!(service.io, tracks_take_no_turns) {
+                cursor.record_delivery(&found.batch, found.is_complete);
+            }
             self.warn_of_failures(cursor, first);
             group_state.was_active = true;
             state.progress.counter = counter;
