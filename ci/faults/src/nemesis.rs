@@ -10,6 +10,9 @@ use rustix::process::Signal;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+/// Long enough for a request in flight to time out, and for the next append to be refused.
+const LONG_ISOLATION: Duration = Duration::from_secs(25);
+
 /// A fault that precedes a power cut, and may outlast it.
 #[derive(Debug, Default)]
 struct Fault {
@@ -31,7 +34,7 @@ pub(crate) fn run(nodes: &mut [Node], workload: &Workload, cuts: u32) -> Result<
             pauses += u32::from(active.paused.is_some());
             partitions += u32::from(!active.blocked.is_empty());
             active.begin(nodes)?;
-            sleep(draw_duration());
+            sleep(if round % 20 == 2 { LONG_ISOLATION } else { draw_duration() });
         }
         if let Some(ended) = fault.take_if(|_| fastrand::bool()) {
             log("the fault ends");
