@@ -30,7 +30,7 @@ use crate::index::file::sealed::{ExpectedSegment, SealedIndex};
 use crate::index::lookup::sources::IndexSource;
 use crate::index::lookup::{DataFile, SealedSegment};
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader};
-use crate::segment::reader::{ReadHeaderError, ScanError, read_segment_header};
+use crate::segment::reader::{ReadHeaderError, ScanError, read_header_of};
 
 /// The placeholder digest that is stored for a segment that was already corrupt when it was sealed.
 pub(crate) const NO_DIGEST: u128 = 0;
@@ -94,9 +94,9 @@ impl SealError {
         self.disk_error().is_some() || matches!(self, Self::Index(_))
     }
 
-    /// Whether the error is caused by corrupt frames, so that rewriting them would fix it.
-    pub(crate) fn is_frame_corruption(&self) -> bool {
-        matches!(self, Self::Scan(ScanError::Bad(_)) | Self::Events { .. })
+    /// Whether the error is caused by corrupt frames or a corrupt header, so that rewriting them would fix it.
+    pub(crate) fn is_corruption(&self) -> bool {
+        matches!(self, Self::Scan(ScanError::Bad(_)) | Self::Events { .. } | Self::Header { .. })
     }
 
     /// Whether the error is a lack of disk space or file handles, which is worth waiting out indefinitely.
@@ -224,7 +224,8 @@ pub(crate) async fn seal_next(
     };
     let Some((file, used_len)) = oldest else { return Ok(false) };
     let raw = file.raw.clone();
-    let header = read_segment_header(raw.as_ref()).await.map_err(SealError::from_header_error)?;
+    let header =
+        read_header_of(raw.as_ref(), file.number).await.map_err(SealError::from_header_error)?;
     raw.set_len(used_len).await.map_err(|error| match error.op {
         DiskOp::Open => SealError::Disk(error), // the file was closed while idle, and is unchanged
         _ => SealError::Cut(error),
@@ -292,7 +293,8 @@ pub(crate) async fn rebuild_index(
         return Ok(()); // not sealed: it has no index file
     };
     let (file, raw) = (segment.file.clone(), segment.file.raw.clone());
-    let header = read_segment_header(raw.as_ref()).await.map_err(SealError::from_header_error)?;
+    let header =
+        read_header_of(raw.as_ref(), number).await.map_err(SealError::from_header_error)?;
     let hash_seed = bucket.segment_set.hash_seed();
     let request =
         SealRequest { dir, file: raw, header, hash_seed, used_len: None, next: None, memory: None };

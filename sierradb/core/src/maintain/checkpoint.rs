@@ -7,7 +7,7 @@ use sierradb_io::site;
 use crate::bucket::state::Bucket;
 use crate::checkpoint::file::append_delta;
 use crate::checkpoint::header::CheckpointHeader;
-use crate::segment::reader::read_segment_header;
+use crate::segment::reader::read_header_of;
 
 /// Appends the in-memory index's new entries to the checkpoint if the log has grown by `DELTA_LOG_BYTES`, or if
 /// `is_idle` and there is any new entry.
@@ -31,7 +31,7 @@ pub(crate) async fn extend_checkpoint(bucket: &Bucket, dir: &Path, is_idle: bool
         }
     };
     let Some((file, delta, offset)) = due else { return };
-    let Ok(header) = read_segment_header(file.raw.as_ref()).await else { return };
+    let Ok(header) = read_header_of(file.raw.as_ref(), file.number).await else { return };
     let header = CheckpointHeader::for_segment(&header, bucket.segment_set.hash_seed());
     match append_delta(&bucket.io, dir, header, delta, offset).await {
         Ok(()) => bucket.io.mark(site!("checkpoint.extended")),

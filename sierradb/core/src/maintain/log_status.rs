@@ -13,7 +13,7 @@ use crate::directory::log_ends::{LogEnds, SavedEnd};
 use crate::index::lookup::SegmentSet;
 use crate::index::lookup::corruption_file;
 use crate::segment::file::FIRST_FRAME_OFFSET;
-use crate::segment::reader::{read_frame, read_segment_header};
+use crate::segment::reader::{read_frame, read_header_of};
 
 /// Writes the log ends and the corruption lists of a data directory.
 #[derive(Debug)]
@@ -121,7 +121,7 @@ async fn is_intact(segment_set: &SegmentSet, segment: u64, offset: u64) -> bool 
         }
     };
     let is_sound = match offset {
-        0..FIRST_FRAME_OFFSET => read_segment_header(file.raw.as_ref()).await.is_ok(),
+        0..FIRST_FRAME_OFFSET => read_header_of(file.raw.as_ref(), segment).await.is_ok(),
         offset => read_frame(file.raw.as_ref(), offset).await.is_ok(),
     };
     if is_sound {

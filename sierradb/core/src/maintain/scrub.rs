@@ -35,7 +35,7 @@ use crate::index::file::page_reader::IndexError;
 use crate::index::lookup::sources::IndexFile;
 use crate::index::lookup::{DataFile, SealedSegment};
 use crate::segment::file::ActiveSegment;
-use crate::segment::reader::{FrameReader, ReadFailure, ScanError, read_segment_header};
+use crate::segment::reader::{FrameReader, ReadFailure, ScanError, read_header_of};
 use crate::segment::tolerant_read::OnUnreadable;
 
 /// The name of the file in the data directory that stores the scrub's progress.
@@ -319,7 +319,7 @@ impl Scrub {
     /// Verifies frames up to the first corrupt one. Only a repair or `verify` looks for intact frames after it.
     async fn verify_frames(&self, target: &ScrubTarget) -> Result<(), Finding> {
         let file = &target.file.raw;
-        let header = read_segment_header(file.as_ref())
+        let header = read_header_of(file.as_ref(), target.file.number)
             .await
             .map_err(|it| Finding::from_read_error(0, &it))?;
         let reader = FrameReader::open(Arc::clone(file), ActiveSegment::new(header)).await;

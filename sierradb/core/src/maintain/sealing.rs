@@ -264,7 +264,7 @@ impl TrackedBucket {
         };
         record_corruption(&self.open.bucket, segment, error);
         let is_mended =
-            error.is_frame_corruption() && self.open.bucket.segment_set.corruptions.has_repairer();
+            error.is_corruption() && self.open.bucket.segment_set.corruptions.has_repairer();
         let may_pass = error.is_transient() || is_mended;
         if !may_pass || (attempts >= SEAL_ATTEMPTS && !error.is_out_of_resources()) {
             io.mark(site!("segment.seal_hopeless"));

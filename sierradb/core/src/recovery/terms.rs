@@ -13,7 +13,7 @@ use crate::index::lookup::SealedSegment;
 use crate::replica::LogStart;
 use crate::replica::log::ReplicaLog;
 use crate::segment::file::{ActiveSegment, BASE_TERM, SegmentHeader};
-use crate::segment::reader::{BadFrame, FrameReader, ScanError, read_segment_header};
+use crate::segment::reader::{BadFrame, FrameReader, ScanError, read_header_of};
 use crate::segment::tolerant_read::OnUnreadable;
 
 /// The log index just before the first entry of every log.
@@ -134,7 +134,7 @@ impl ReplicaLog {
         };
         let mut spans = Vec::new();
         for (file, sealed) in &files {
-            let header = read_segment_header(file.raw.as_ref()).await;
+            let header = read_header_of(file.raw.as_ref(), file.number).await;
             let header = header.map_err(|error| segment_set.read_error(file, 0, &error))?;
             spans.push(TermSegment { header, file: file.raw.clone(), sealed: sealed.clone() });
         }

@@ -20,7 +20,7 @@ use crate::segment::compacted::expand;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentHeader};
 use crate::segment::frame::{self, FRAME_HEADER_LEN};
 use crate::segment::preallocate::zeros;
-use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_segment_header};
+use crate::segment::reader::{FrameReader, ReadHeaderError, ScanError, read_header_of};
 use crate::segment::redact::filler_len;
 use crate::segment::tolerant_read::{OnUnreadable, PAGE_BYTES};
 
@@ -118,8 +118,8 @@ impl ReplicaLog {
     /// Starts repairing a segment. Returns `None` if the log has no such segment, or its header cannot be read.
     pub async fn mender(&self, segment: u64) -> Option<Mender> {
         let (file, _) = self.segment_file(segment)?;
-        let header = read_segment_header(file.raw.as_ref()).await.ok()?;
-        self.mender_with(header).filter(|_| header.number == segment)
+        let header = read_header_of(file.raw.as_ref(), segment).await.ok()?;
+        self.mender_with(header)
     }
 
     fn mender_with(&self, header: SegmentHeader) -> Option<Mender> {
@@ -194,6 +194,8 @@ impl Mender {
             bucket.rebuild_index(self.file.number).await;
         }
         bucket.segment_set.corruptions.mark_repaired(self.file.number);
+        // The next header is derived from the end of this segment, so its repair may have had to wait.
+        bucket.segment_set.corruptions.requeue_repair(self.file.number + 1, 0);
         Ok(None)
     }
 
@@ -236,8 +238,8 @@ impl Mender {
     async fn repair_header(&self) -> Result<(), DiskError> {
         let (shared, file, header) = (&self.log.shared, &self.file.raw, *self.intact.header());
         let (io, bucket, segment) = (&shared.bucket.io, shared.bucket.id, header.number);
-        match read_segment_header(file.as_ref()).await {
-            Ok(found) if (found.group, found.number) == (header.group, segment) => return Ok(()),
+        match read_header_of(file.as_ref(), segment).await {
+            Ok(found) if found.group == header.group => return Ok(()),
             Err(ReadHeaderError::Disk(error)) if !error.is_unreadable() => return Err(error),
             Ok(_) | Err(_) => {}
         }

@@ -19,7 +19,7 @@ use crate::directory::corrupt_copies::save_copy;
 use crate::directory::state_file::{FLAG_REPAIRING, PersistentState};
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile};
 use crate::segment::frame;
-use crate::segment::reader::{ReadHeaderError, read_segment_header};
+use crate::segment::reader::{ReadHeaderError, read_header_of};
 use crate::segment::tolerant_read::PAGE_BYTES;
 
 pub(crate) struct ReplicaWriter {
@@ -469,7 +469,7 @@ impl ReplicaWriter {
             last.and_then(|it| Some((Arc::clone(&it.file), it.end?.end_offset)))
         };
         let Some((file, end_offset)) = found else { return Ok(None) };
-        match read_segment_header(file.raw.as_ref()).await {
+        match read_header_of(file.raw.as_ref(), number).await {
             Ok(header) => Ok(Some((Arc::new(TailSegment { header, file }), end_offset))),
             Err(ReadHeaderError::Disk(error)) if error.kind != DiskErrorKind::Io => {
                 Err(error.into())

@@ -207,6 +207,8 @@ pub(crate) enum SegmentHeaderError {
     Length { found: u32 },
     #[error("byte {offset} of the segment header is not zero")]
     Rest { offset: usize },
+    #[error("the file has the header of segment {found}")]
+    Misplaced { found: u64 },
 }
 
 /// The state at the end of a log, which is needed to encode the next frame.

@@ -224,6 +224,20 @@ pub(crate) async fn read_segment_header(file: &dyn File) -> Result<SegmentHeader
     Ok(SegmentHeader::decode(&bytes)?)
 }
 
+/// Like [`read_segment_header`], but also rejects the header of a segment other than `number`.
+///
+/// # Errors
+/// [`ReadHeaderError`]
+pub(crate) async fn read_header_of(
+    file: &dyn File,
+    number: u64,
+) -> Result<SegmentHeader, ReadHeaderError> {
+    match read_segment_header(file).await? {
+        header if header.number == number => Ok(header),
+        header => Err(SegmentHeaderError::Misplaced { found: header.number }.into()),
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ScanError {
     #[error(transparent)]

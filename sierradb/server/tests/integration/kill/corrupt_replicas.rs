@@ -159,6 +159,21 @@ fn corruption_of_one_sealed_segment_on_all_nodes_heals_while_they_run() {
 }
 
 #[test]
+fn active_segments_are_sealed_after_their_headers_were_overwritten() {
+    let mut units = filled();
+    let foreign = std::fs::read(segment(&units[0], 1)).unwrap()[..4096].to_vec();
+    for (unit, header) in units.iter().zip([vec![0; 4096], vec![7; 8], foreign]) {
+        let file = std::fs::File::options().write(true).open(segment(unit, ACTIVE)).unwrap();
+        file.write_all_at(&header, 0).unwrap();
+    }
+    for nth in 0..6 {
+        call(&units[0], &format!("EAPPEND later E PAYLOAD {}", payload(nth)));
+    }
+    until(|| units.iter().all(|unit| segment(unit, ACTIVE).with_extension("idx").exists()));
+    assert_healed(&mut units);
+}
+
+#[test]
 fn content_stays_erased_after_a_repair_from_a_node_that_missed_the_erasure() {
     let mut units = filled();
     call(&units[0], "EAPPEND earlier E");
