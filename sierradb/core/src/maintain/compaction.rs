@@ -36,7 +36,7 @@ use crate::index::lookup::SealedSegment;
 use crate::index::removed::RemovedEvents;
 use crate::segment::compacted::{CompactError, Compactor, remove_temp_file};
 use crate::segment::event_codec::EventFlags;
-use crate::segment::reader::ScanError;
+use crate::segment::reader::{ReadHeaderError, ScanError};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -282,7 +282,11 @@ impl CompactionJob<'_> {
             self.removed.get(&partition).map_or(EventFlags::NONE, |it| it.permanent_flags(sequence))
         };
         let step_bytes = COMPACTION_STEP_BYTES.get().min(reserve.segment_size_bytes());
-        let mut compactor = Compactor::begin(io, dir, file.number, Arc::clone(&file.raw)).await?;
+        let begun = Compactor::begin(io, dir, file.number, Arc::clone(&file.raw)).await;
+        if let Err(CompactError::Header(ReadHeaderError::Header(error))) = &begun {
+            bucket.segment_set.record_corruption(file.number, 0, &error.to_string());
+        }
+        let mut compactor = begun?;
         loop {
             if reserve.measure_free(io).await? < reserve.rewrite_floor_bytes() + step_bytes {
                 return Ok(CompactOutcome::NoRoom);

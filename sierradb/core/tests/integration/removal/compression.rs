@@ -46,6 +46,20 @@ fn only_old_segments_that_shrink_are_compressed() {
 }
 
 #[test]
+fn compaction_reports_a_corrupt_segment_header() {
+    simulated(1, async |mut world| {
+        enable_compression(&world).await;
+        append_text(&mut world, 20).await;
+        world.idle().await;
+        assert!(world.host.flip_bit(file("0000000001.seg"), 20, 0));
+        world.db.compress_after(Duration::ZERO);
+        world.idle().await;
+        assert!(world.host.mark_hits("compaction.failed") > 0);
+        assert_eq!(world.db.stats().buckets[0].damaged_ranges, 1);
+    });
+}
+
+#[test]
 fn a_repair_compresses_its_segments_only_with_the_feature_flag() {
     for has_flag in [false, true] {
         for corrupt in [&[1][..], &[1, 5], &[1, 6]] {
