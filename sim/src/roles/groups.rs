@@ -85,6 +85,8 @@ pub enum Action {
     Outage,
     /// Reads from the groups that the model has lost track of.
     ReadAbandoned,
+    /// Like `CreateLatest` and `Drain`, on an idle cluster whose nodes stall in turn.
+    CreateDuringStalls,
 }
 
 pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
@@ -126,7 +128,8 @@ fn create_during_stall(rng: &mut Prng, spec: &mut RunSpec) -> Script<Step> {
         ]);
     }
     let create = (at_ms, Action::CreateLatest((node + 1) % nodes));
-    seeded_script(rng, vec![create, (spec.settings.faults_ms, Action::Drain)])
+    let end_ms = spec.settings.faults_ms;
+    seeded_script(rng, vec![create, (end_ms, Action::Drain), (end_ms, Action::CreateDuringStalls)])
 }
 
 /// Stops a node cleanly so that it hands its groups over, and sometimes crashes it afterwards. Returns actions that
@@ -230,6 +233,7 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
                     post_fault::check_abandoned(env, &name, rng).await?;
                 }
             }
+            Action::CreateDuringStalls => client.create_during_stalls(rng).await?,
             Action::Idle => idle::check(env, rng).await?,
             Action::Recreate if !client.delete(rng).await? => break,
             action => client.drain(action == Action::RetryAll, rng).await?,

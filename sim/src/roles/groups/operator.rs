@@ -1,16 +1,23 @@
 //! The operator appends events, inspects the group, retries its parked streams, and moves the leadership of buckets.
 
+use std::time::Duration;
+
 use futures_util::future::try_join;
 use sierradb_io::Prng;
+use sierradb_io::sim::Fault;
 use sierradb_protocol::reply::{GroupInfo, ParkedStream};
 use sierradb_protocol::{ErrorCode, Value};
 
 use super::client::{Client, unexpected_reply};
 use super::pick;
+use crate::disks::DIR;
 use crate::roles::Role;
 use crate::violation::{CheckResult, require};
 use crate::workload::context::{now_ms, sleep_ms};
 use crate::workload::replies::parse_violation;
+
+/// A stall that outlasts the creation of a group, but makes no request fail.
+const STALL_MS: u64 = 700;
 
 impl Client<'_> {
     pub(super) async fn run_operator_step(&mut self, rng: &mut Prng) -> CheckResult {
@@ -57,6 +64,25 @@ impl Client<'_> {
             Ok(())
         };
         try_join(env.append(&mut link, key, 0), create).await.map(drop)
+    }
+
+    /// Creates and drains a new group for each member, while that member's buckets other than 0 stall.
+    pub(super) async fn create_during_stalls(&mut self, rng: &mut Prng) -> CheckResult {
+        let env = self.env;
+        env.wait_for_exclusive().await;
+        for (next, machine) in (1..).zip(env.members()) {
+            self.group.switch_to_new_name();
+            self.link = env.connect(env.fleet().member(next)).await;
+            for bucket in 1..env.ctx.world.buckets {
+                let dir = format!("{DIR}/buckets/{bucket:05}").into();
+                let stall = Fault::StallDir { dir, duration: Duration::from_millis(STALL_MS) };
+                env.fleet().machine(machine).host.inject(stall);
+            }
+            self.create_latest(rng).await?;
+            sleep_ms(STALL_MS).await;
+            self.drain(false, rng).await?;
+        }
+        Ok(())
     }
 
     /// Reads the end of a partition, which the model then knows to be committed.
