@@ -137,6 +137,14 @@ fn progress_outcome(position: u64, is_done: bool) -> Outcome {
     Outcome::Reached { position, is_done, restored: TrailingField(None) }
 }
 
+/// Reports the first visible version of a stream that needs no change, or fails if corruption hides that version.
+async fn unchanged_outcome(stream: StreamReader<'_>, first: u64) -> Result<Outcome, StepError> {
+    match stream.ambiguous_frame(first).await? {
+        Some((_, error)) => Err(error.into()),
+        None => Ok(progress_outcome(first, true)),
+    }
+}
+
 pub(super) async fn trim_step(
     leader: Leader<'_>,
     stream: &StreamRef,
@@ -147,7 +155,7 @@ pub(super) async fn trim_step(
     let stream = StreamReader { leader, partition, id: &id };
     let first = stream.first_version().await?;
     if first >= before {
-        return Ok(progress_outcome(first, true));
+        return unchanged_outcome(stream, first).await;
     }
     let oldest = Box::pin(stream.trim_candidates(before, leader.max_step_events())).await?;
     if oldest.trims.is_empty() {
@@ -163,9 +171,13 @@ pub(super) async fn restore_step(
     audit: &Bytes,
 ) -> Result<Outcome, StepError> {
     let ((partition, id), mut turn) = (stream.parse()?, leader.lock_commits().await?);
-    let newest = Box::pin(StreamReader { leader, partition, id: &id }.restore_candidates()).await?;
+    let stream = StreamReader { leader, partition, id: &id };
+    let newest = Box::pin(stream.restore_candidates()).await?;
     if let Some(error) = newest.obstacle {
         return Err(error.into());
+    }
+    if newest.targets.is_empty() && !newest.has_more {
+        return unchanged_outcome(stream, newest.first_version).await;
     }
     turn.restore(partition, &newest.targets, audit).await?;
     Ok(progress_outcome(newest.first_version, !newest.has_more))

@@ -101,6 +101,21 @@ impl StreamReader<'_> {
         Ok(low)
     }
 
+    /// Returns the frame at `first`, a result of [`Self::first_version`], if it is shared, unreadable and partly trimmed.
+    /// The trimmed events may belong to this stream, so `first` is then only a lower bound.
+    pub(super) async fn ambiguous_frame(
+        self,
+        first: u64,
+    ) -> Result<Option<(FrameOutline, ReadError)>, ReadError> {
+        if self.leader.database().stream_version(self.partition, self.id).await? < Some(first) {
+            return Ok(None);
+        }
+        Ok(Box::pin(self.frame_if_unreadable(first)).await?.filter(|(frame, _)| {
+            frame.sequence_of(first).is_none()
+                && frame.sequences.clone().any(|it| !frame.visible.contains(&it))
+        }))
+    }
+
     /// Returns true only if `version` is known to be trimmed. `end` is the stream's last version plus one.
     async fn is_trimmed(self, mut version: u64, end: u64) -> Result<bool, StepError> {
         while version < end {
@@ -209,6 +224,12 @@ impl StreamReader<'_> {
     pub(super) async fn restore_candidates(self) -> Result<RestoreCandidates, StepError> {
         let first_version = self.first_version().await?;
         let mut newest = RestoreCandidates { first_version, ..RestoreCandidates::default() };
+        if let Some((frame, error)) = self.ambiguous_frame(first_version).await?
+            && !frame.undoable.is_empty()
+        {
+            // Restoring only the older events could leave a gap in the stream.
+            return Ok(RestoreCandidates { obstacle: Some(error), ..newest });
+        }
         let Some(last) = first_version.checked_sub(1) else { return Ok(newest) };
         let range = ReadRange { direction: Direction::Backward, ..self.leader.step_range(0, last) };
         let read = self.leader.database().outline_stream(self.partition, self.id, range).await;

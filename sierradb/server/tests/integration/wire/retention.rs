@@ -153,6 +153,19 @@ fn etrim_and_undo_work_across_a_corrupt_event() {
 }
 
 #[test]
+fn etrim_fails_if_a_corrupt_transaction_hides_the_first_visible_version() {
+    let mut server = TestServer::with(SETTINGS);
+    write_rounds(&mut server.resp3(), &["t-1"], 3);
+    write(&mut server.resp3(), &["t-1", "t-2"], ROTTEN);
+    assert_eq!(integer(&server.resp3().call(&format!("ETRIM t-1 BEFORE 4 {KEY}"))), 4);
+    let mut client = corrupt(&mut server);
+    for action in ["BEFORE 1", "UNDO"] {
+        client.fails(&format!("ETRIM t-1 {action} {KEY}"), "READERR");
+    }
+    assert_eq!(persistence(&mut client, "trimmed_events"), 4);
+}
+
+#[test]
 fn retention_undo_restores_all_intact_events_before_reporting_corruption() {
     let mut server = TestServer::with(SETTINGS);
     write_rounds(&mut server.resp3(), &["t-2"], 3);
