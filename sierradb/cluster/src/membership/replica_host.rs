@@ -206,10 +206,10 @@ impl ReplicaHost {
         let handle = ReplicaHandle::new(log, id, retired.clone());
         self.replicas.add(Arc::clone(&handle));
         let renew = Arc::clone(&self.reads).renew_read_index(Arc::clone(&handle));
-        self.cx.spawn_until_stop("fresh", key, renew);
+        self.cx.spawn_until_stop("freshness", key, renew);
         let tasks = Arc::clone(&self.repairs).run_replica_tasks(Arc::clone(&handle));
         let tasks = async move { retired.run_until_cancelled(tasks).await.unwrap_or(()) };
-        self.cx.spawn_until_stop("mend", key, tasks);
+        self.cx.spawn_until_stop("repair", key, tasks);
         let body = Arc::clone(self).repair_and_drive(handle, start);
         self.cx.io.spawner().spawn(TaskName { role: "replica", key }, Box::pin(body));
     }

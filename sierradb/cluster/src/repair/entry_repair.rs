@@ -27,7 +27,7 @@ impl Repairer {
             let (tell, mut told) = oneshot::channel::<()>();
             let (this, bucket) = (Arc::clone(&self), handle.log.bucket_id());
             // Use a dedicated thread: the repair backs up the bytes that it replaces, and blocks on the disk.
-            let name = TaskName { role: "mend", key: bucket.into() };
+            let name = TaskName { role: "repair", key: bucket.into() };
             let retired = handle.retired.clone();
             let body = async move {
                 this.repair_segment(bucket, mender, &retired).await;

@@ -96,7 +96,7 @@ impl Repairer {
                 }
             }
         };
-        let name = TaskName { role: "mend", key: bucket.into() };
+        let name = TaskName { role: "repair", key: bucket.into() };
         self.cx.io.spawner().dedicated(name, Box::pin(body));
         told.await.unwrap_or(false)
     }
