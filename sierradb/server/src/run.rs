@@ -336,8 +336,13 @@ pub(crate) async fn run_with_ready_hook(
     let server = tokio::select! {
         biased; // allow a stop during startup, which may take long
         () = stop.cancelled() => {
-            if let Some(Ok(server)) = io.timeout(STARTUP_STOP_TIMEOUT, startup).await {
-                server.stop().await;
+            match io.timeout(STARTUP_STOP_TIMEOUT, startup).await {
+                Some(Ok(server)) => server.stop().await,
+                Some(Err(_)) => {}
+                None => {
+                    io.mark(site!("server.startup_abandoned"));
+                    tracing::warn!(target: "sierradb", "stopped before startup had finished; the next startup recovers as after a crash");
+                }
             }
             return Ok(());
         }

@@ -29,7 +29,14 @@ pub fn check(host: &SimHost) -> CheckResult {
     if host.mark_hits("store.close_timed_out") > 0 {
         return check_unfinished(host);
     }
-    check_history(&host.take_history())
+    // The same holds for a startup that does not end in time after a stop. Each one explains one boot.
+    let mut abandoned = host.mark_hits("server.startup_abandoned");
+    for boot in host.take_history().chunk_by(|one, next| one.boot == next.boot) {
+        let Err(violation) = check_boot(boot) else { continue };
+        abandoned = abandoned.checked_sub(1).ok_or(violation)?;
+        check_boot(&Vec::from_iter(boot.iter().filter(|it| it.action != Unlock).cloned()))?;
+    }
+    Ok(())
 }
 
 /// Like [`check`], for processes that may have failed or been cancelled, and so may leave unsynced changes.
@@ -39,10 +46,6 @@ pub fn check(host: &SimHost) -> CheckResult {
 pub fn check_unfinished(host: &SimHost) -> CheckResult {
     let mut history = host.take_history();
     history.retain(|it| it.action != Unlock);
-    check_history(&history)
-}
-
-fn check_history(history: &[DiskEvent]) -> CheckResult {
     history.chunk_by(|one, next| one.boot == next.boot).try_for_each(check_boot)
 }
 

@@ -79,6 +79,7 @@ fn a_stopped_startup_leaves_nothing_unsynced() {
                 };
                 let served = sierradb_server::run(host.boot(), config(extra), stop.clone());
                 futures_util::future::join(served, signal).await.0.expect("a stop is no error");
+                assert_eq!(host.mark_hits("server.startup_abandoned"), 0);
                 assert_eq!(sim::oracle::syncs::check(&host), Ok(()), "{extra}: {stop_ms} ms");
             });
         }
