@@ -259,7 +259,8 @@ async fn run_step(operator: &mut Operator<'_>, step: &Step) -> CheckResult {
             commands::transfer_leadership(operator, via, bucket, node).await
         }
         Step::LoseDisk { node, via, old_disk_returns, moves } => {
-            losses::destroy_disk(operator, node, via, old_disk_returns, moves).await
+            losses::destroy_disk(operator, node, via, losses::DiskLoss { old_disk_returns, moves })
+                .await
         }
         Step::LoseReplica { node, bucket, is_whole } => {
             losses::destroy_replica(operator, node, bucket, is_whole).await

@@ -1,4 +1,9 @@
 //! Repairs of a replica's log in place, after recovery has stopped at corruption.
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "a test fails by panicking, in its helpers too"
+)]
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -47,14 +47,21 @@ async fn stop_victim(operator: &mut Operator<'_>, node: u8) -> CheckResult<Optio
     Ok(Some((machine, number)))
 }
 
+/// What else happens when a node loses its disk.
+pub(super) struct DiskLoss {
+    /// A spare machine gets the old disk.
+    pub(super) old_disk_returns: bool,
+    /// The node restarts at a new address.
+    pub(super) moves: bool,
+}
+
 /// Restarts a node on an empty disk. The node must not serve clients before `ECLUSTER REPLACE`, and must keep its node
 /// number afterwards.
 pub(super) async fn destroy_disk(
     operator: &mut Operator<'_>,
     node: u8,
     via: u8,
-    old_disk_returns: bool,
-    moves: bool,
+    DiskLoss { old_disk_returns, moves }: DiskLoss,
 ) -> CheckResult {
     let fleet = operator.env.fleet();
     // Let the cluster settle before wiping its first node. If that node meets no member in time, it creates a new
