@@ -76,33 +76,50 @@ impl Filling {
     }
 }
 
+/// The least size of a read from a local segment. A proof looks at every frame, and each read bypasses the page cache.
+const READ_AHEAD_BYTES: usize = 64 << 10;
+
 /// A local segment file, read from the device as recovery reads it. A missing file reads as empty.
-pub(super) struct LocalSegment(pub(super) Option<Arc<SegmentView>>);
+pub(super) struct LocalSegment {
+    pub(super) file: Option<Arc<SegmentView>>,
+    /// The offset and the bytes of the last read. Open the segment again after writing to it.
+    buffered: (u64, Bytes),
+}
 
 impl LocalSegment {
     pub(super) async fn open(log: &ReplicaLog, number: u64) -> Result<Self, DiskError> {
-        log.open_segment(number, OpenOptions { direct: true, ..OpenOptions::READ }).await.map(Self)
+        let file =
+            log.open_segment(number, OpenOptions { direct: true, ..OpenOptions::READ }).await?;
+        Ok(Self { file, buffered: (0, Bytes::new()) })
     }
 
-    pub(super) async fn read(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
-        let Some(file) = &self.0 else { return Ok(Bytes::new()) };
-        TolerantReader::for_rescan().read_bytes(file.as_ref(), offset, len).await
+    pub(super) async fn read(&mut self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
+        let Some(file) = &self.file else { return Ok(Bytes::new()) };
+        let (start, bytes) = &self.buffered;
+        let skip = offset.checked_sub(*start).and_then(|it| usize::try_from(it).ok());
+        if let Some(skip) = skip.filter(|it| it.saturating_add(len) <= bytes.len()) {
+            return Ok(bytes.slice(skip..skip + len));
+        }
+        let wanted = len.max(READ_AHEAD_BYTES);
+        let bytes = TolerantReader::for_rescan().read_bytes(file.as_ref(), offset, wanted).await?;
+        self.buffered = (offset, bytes.clone());
+        Ok(bytes.slice(..len.min(bytes.len())))
     }
 
-    pub(super) async fn header(&self) -> Result<Option<SegmentHeader>, DiskError> {
+    pub(super) async fn header(&mut self) -> Result<Option<SegmentHeader>, DiskError> {
         Ok(SegmentHeader::decode(&self.read(0, SEGMENT_HEADER_LEN).await?).ok())
     }
 
     /// Returns whether an intact frame header continues the log at `position`.
-    async fn continues(&self, mut position: ActiveSegment) -> Result<bool, DiskError> {
+    async fn continues(&mut self, mut position: ActiveSegment) -> Result<bool, DiskError> {
         let offset = position.end().end_offset;
         let header = frame::decode_header(&self.read(offset, FRAME_HEADER_LEN).await?);
         Ok(header.is_ok_and(|header| position.try_advance(&header, offset).is_ok()))
     }
 }
 
-/// Returns the proven contents of the hole at `start`, or `None` if the copies provide none. The local files have only
-/// zeros from the segment and offset `data_end` on.
+/// Returns the proven contents of the hole at `start`, or `None` if the copies provide none. The local files can prove
+/// nothing from the segment and offset `data_end` on.
 pub(super) async fn prove_filling(
     log: &ReplicaLog,
     source: &mut dyn EntrySource,

@@ -25,7 +25,7 @@ use crate::directory::corrupt_copies::save_copy;
 use crate::directory::overwrite::open_view;
 use crate::directory::state_file::{LoadedState, StateFile};
 use crate::segment::compacted::expand;
-use crate::segment::file::{ActiveSegment, SegmentFile};
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile};
 use crate::segment::frame::{self, Frame};
 use crate::segment::reader::{FrameReader, ScanError};
 use crate::segment::tolerant_read::{OnUnreadable, PAGE_BYTES, UNREADABLE};
@@ -74,15 +74,15 @@ impl ReplicaLog {
         self.shared.lock().end
     }
 
-    /// Returns the segment and the offset from which the files have only zeros.
+    /// Returns the segment and the offset from which the files have only zeros, or corrupt headers of empty segments.
     async fn data_end(&self) -> Result<(u64, u64), DiskError> {
         let entries = self.shared.bucket.io.disk().list(&self.shared.files.dir).await?;
         for entry in entries.iter().rev() {
             let Some((SegmentFile::Log, number)) = SegmentFile::parse(&entry.name) else {
                 continue;
             };
-            let segment = LocalSegment::open(self, number).await?;
-            let Some(file) = &segment.0 else { continue };
+            let mut segment = LocalSegment::open(self, number).await?;
+            let Some(file) = &segment.file else { continue };
             let mut end = file.len().await?;
             while end > 0 {
                 let start = end.saturating_sub(REPAIR_COPY_BYTES);
@@ -91,7 +91,11 @@ impl ReplicaLog {
                 if bytes != vec![0_u8; bytes.len()]
                     && let Some(last) = bytes.iter().rposition(|byte| *byte != 0)
                 {
-                    return Ok((number, start + last as u64 + 1));
+                    let used = start + last as u64 + 1;
+                    if used <= FIRST_FRAME_OFFSET && segment.header().await?.is_none() {
+                        break;
+                    }
+                    return Ok((number, used));
                 }
                 end = start;
             }
@@ -102,7 +106,7 @@ impl ReplicaLog {
     /// Follows the log from `position`, and returns the first position at which it does not continue.
     async fn skip_intact(&self, mut position: ActiveSegment) -> Result<ActiveSegment, DiskError> {
         let mut segment = LocalSegment::open(self, position.header().number).await?;
-        while let Some(file) = segment.0.clone() {
+        while let Some(file) = segment.file.clone() {
             let reader = FrameReader::open(file, position).await?;
             let mut reader = reader.on_unreadable(OnUnreadable::Corrupt);
             while !self.shared.files.stop.is_cancelled() {
@@ -172,7 +176,7 @@ impl ReplicaLog {
             self.save_change(&frame).await?;
         }
         let mut is_start_readable = true;
-        if let Some(file) = LocalSegment::open(self, segment).await?.0 {
+        if let Some(file) = LocalSegment::open(self, segment).await?.file {
             let file: Arc<dyn File> = file;
             save_copy(&bucket.io, dir, segment, &file, offset..offset + len).await?;
             is_start_readable = is_readable(file.as_ref(), offset).await?;

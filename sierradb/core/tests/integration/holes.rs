@@ -185,6 +185,30 @@ fn corruption_that_reaches_the_end_of_the_log_is_not_repaired() {
 }
 
 #[test]
+fn garbage_in_an_empty_segment_starts_no_search_for_copies() {
+    struct NeverAsked;
+
+    impl EntrySource for NeverAsked {
+        fn copy_count(&self) -> usize {
+            1
+        }
+
+        fn entries_at(&mut self, _: usize, place: EntryPlace) -> Fut<'_, Vec<ReplicaEntry>> {
+            panic!("nothing can prove entry {}", place.index)
+        }
+    }
+
+    run(1, |host| async move {
+        fill(&host).await;
+        host.put_file(path(4), &vec![0; 64 << 10]);
+        assert!(host.flip_bit(path(4), 0, 3));
+        let (_database, log) = open(&host.boot()).await;
+        assert_ne!(log.take_start().unwrap().standing, Standing::Sound);
+        assert!(!log.repair_holes(&mut NeverAsked).await.unwrap());
+    });
+}
+
+#[test]
 fn a_membership_change_that_an_earlier_release_reverted_is_saved_again() {
     run(1, |host| async move {
         let (database, log) = open(&host.boot()).await;
