@@ -77,7 +77,8 @@ impl Filling {
 }
 
 /// The least size of a read from a local segment. A proof looks at every frame, and each read bypasses the page cache.
-const READ_AHEAD_BYTES: usize = 64 << 10;
+/// A read that meets an unreadable page is repeated page by page, so it should not be much larger.
+pub(super) const READ_AHEAD_BYTES: usize = 64 << 10;
 
 /// A local segment file, read from the device as recovery reads it. A missing file reads as empty.
 pub(super) struct LocalSegment {

@@ -18,8 +18,7 @@ use sierradb_io::{DiskError, File, OpenOptions, site};
 
 use super::ReplicaLog;
 use super::entry::decode_members;
-use super::hole_proof::{EntrySource, LocalSegment, Patch, prove_filling};
-use crate::base::limits::REPAIR_COPY_BYTES;
+use super::hole_proof::{EntrySource, LocalSegment, Patch, READ_AHEAD_BYTES, prove_filling};
 use crate::cache::cached_file::read;
 use crate::directory::corrupt_copies::save_copy;
 use crate::directory::overwrite::open_view;
@@ -85,7 +84,7 @@ impl ReplicaLog {
             let Some(file) = &segment.file else { continue };
             let mut end = file.len().await?;
             while end > 0 {
-                let start = end.saturating_sub(REPAIR_COPY_BYTES);
+                let start = end.saturating_sub(READ_AHEAD_BYTES as u64);
                 let bytes = segment.read(start, usize::try_from(end - start).unwrap_or(0)).await?;
                 // Most of these bytes are preallocated zeros, for which a comparison is faster than a search.
                 if bytes != vec![0_u8; bytes.len()]
