@@ -24,11 +24,11 @@ const SEED_SPACING: u64 = 1 << 24;
 /// Decides which seed runs next.
 #[derive(Debug)]
 pub struct Schedule {
-    shares: Vec<Share>,
+    shares: Vec<TimeShare>,
 }
 
 #[derive(Debug)]
-struct Share {
+struct TimeShare {
     /// The seeds that have not started yet.
     campaign: Campaign,
     /// The role on which all runs concentrate.
@@ -41,7 +41,7 @@ struct Share {
 impl Schedule {
     /// Returns a schedule of the seeds of `campaign` in order.
     pub fn single(campaign: &Campaign) -> Self {
-        Self { shares: vec![Share::new(campaign.clone(), None, 1)] }
+        Self { shares: vec![TimeShare::new(campaign.clone(), None, 1)] }
     }
 
     /// Returns a schedule for all lanes, or `only` one. The roles share half of the time of `everything` equally.
@@ -52,7 +52,7 @@ impl Schedule {
         for (lane, percent) in LANES.into_iter().filter(|it| only.is_none_or(|only| only == it.0)) {
             let mut add = |role, weight| {
                 let first_seed = base.first_seed.saturating_add(shares.len() as u64 * SEED_SPACING);
-                shares.push(Share::new(
+                shares.push(TimeShare::new(
                     Campaign { lane, first_seed, ..base.clone() },
                     role,
                     weight,
@@ -73,7 +73,8 @@ impl Schedule {
         // The roles compete with the lanes as one, or their first runs would use up a short search.
         let focused: Duration =
             self.shares.iter().filter(|it| it.role.is_some()).map(|it| it.spent).sum();
-        let progress = |it: &Share| (it.role.map_or(it.spent, |_| focused) / it.weight, it.spent);
+        let progress =
+            |it: &TimeShare| (it.role.map_or(it.spent, |_| focused) / it.weight, it.spent);
         let (number, share) =
             self.shares.iter_mut().enumerate().min_by_key(|(_, it)| progress(it))?;
         share.spent += ESTIMATE;
@@ -88,7 +89,7 @@ impl Schedule {
     }
 }
 
-impl Share {
+impl TimeShare {
     fn new(campaign: Campaign, role: Option<RoleKind>, weight: u32) -> Self {
         Self { campaign, role, weight, spent: Duration::ZERO, turns: 0 }
     }

@@ -46,7 +46,7 @@ impl ServerConnection {
             let server = Self { client, prefixes: None, lacks_info: Arc::default() };
             let hello = server.call(&["HELLO", "3", "SETNAME", CLIENT_NAME]).await?;
             let prefixes = field(&hello, "read_prefixes").items().ok();
-            Ok(Self { prefixes: prefixes.map(|it| it.iter().map(text).collect()), ..server })
+            Ok(Self { prefixes: prefixes.map(|it| it.iter().map(reply_text).collect()), ..server })
         })
     }
 
@@ -99,7 +99,7 @@ pub(crate) fn number_field(map: &Value, name: &'static str) -> Option<u64> {
 }
 
 /// Converts a string reply to a `String`. Returns an empty string for any other type of reply.
-pub(crate) fn text(value: &Value) -> String {
+pub(crate) fn reply_text(value: &Value) -> String {
     lossy_string(&value.bytes().unwrap_or_default())
 }
 

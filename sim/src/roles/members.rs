@@ -252,7 +252,7 @@ async fn run_step(operator: &mut Operator<'_>, step: &Step) -> CheckResult {
         Step::Join { via, count, factor } => joins::join(operator, via, count, factor).await,
         Step::AbandonJoin { via, after_ms } => joins::abort_join(operator, via, after_ms).await,
         Step::JoinOtherCluster { via } => joins::join_with_wrong_name(operator, via).await,
-        Step::Orders { ref orders } => commands::send_compatible(operator, orders).await,
+        Step::Orders { ref orders } => commands::send_non_conflicting(operator, orders).await,
         Step::Nonsense { via } => commands::send_invalid(operator, via).await,
         Step::Pause { order, for_ms } => commands::test_paused_moves(operator, order, for_ms).await,
         Step::Transfer { via, bucket, node } => {

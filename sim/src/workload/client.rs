@@ -43,7 +43,7 @@ impl<'a> Client<'a> {
                 0..9 => self.append_new().await?,
                 9 => self.append_burst().await?,
                 10 => self.retry_append().await?,
-                11 => self.append_conflicting().await?,
+                11 => self.append_with_reused_ids().await?,
                 12..14 => self.read_random_event().await?,
                 14 | 15 => self.read_random_partition().await?,
                 16 | 17 => self.read_random_stream().await?,
@@ -89,7 +89,7 @@ impl<'a> Client<'a> {
     }
 
     /// Sends a conflicting append, which reuses an earlier append's event ids with different payloads.
-    async fn append_conflicting(&mut self) -> CheckResult {
+    async fn append_with_reused_ids(&mut self) -> CheckResult {
         let Some(original) = self.random_op(&[OpOutcome::Stored, OpOutcome::Unknown]) else {
             return Ok(());
         };

@@ -114,7 +114,7 @@ const EDITS: &[Edit] = &[
     Edit {
         bug: NO_DATABASE_ID,
         package: Package::Rust,
-        file: "sierradb/client/src/identity.rs",
+        file: "sierradb/client/src/database_identity.rs",
         old: "if expected == found",
         new: "if !expected.is_nil()",
     },

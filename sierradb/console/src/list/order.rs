@@ -14,7 +14,7 @@ use super::scan::{ListPosition, Ranks, Row};
 use super::source::ListSource;
 use crate::error::{PageError, Result, if_permitted};
 use crate::limits::{CLOCK_TOLERANCE, READ_BYTES};
-use crate::server::{ServerConnection, field, text};
+use crate::server::{ServerConnection, field, reply_text};
 
 /// The cluster id of a single-node server.
 const NO_CLUSTER: &str = "0000000000000000";
@@ -100,5 +100,5 @@ async fn is_ordered_read_harmless(server: &ServerConnection) -> Result<bool> {
     }
     // Use `ECLUSTER STATUS`, because `INFO` does not distinguish a standalone server from a cluster of one node.
     let status = server.call(&["ECLUSTER", "STATUS"]).await?;
-    Ok(text(field(&status, "cluster_id")) == NO_CLUSTER)
+    Ok(reply_text(field(&status, "cluster_id")) == NO_CLUSTER)
 }

@@ -13,7 +13,7 @@ use crate::error::{PageError, Result};
 use crate::limits::{MAX_PARTITIONS, READ_BYTES};
 use crate::link::{Link, invalid_param};
 use crate::page_request::PageRequest;
-use crate::server::{ServerConnection, field, lossy_string, text};
+use crate::server::{ServerConnection, field, lossy_string, reply_text};
 
 const FIELDS: [&str; 8] = [
     "FIELDS",
@@ -219,8 +219,8 @@ fn stream_row(stream: &str, fields: &Value) -> Result<Row> {
         key: key.uuid()?,
         transaction: transaction.uuid()?,
         version: version.number()?,
-        name: text(name),
-        tags: tags.items()?.iter().map(text).collect(),
+        name: reply_text(name),
+        tags: tags.items()?.iter().map(reply_text).collect(),
         is_erased: false,
         preview: None,
     })

@@ -8,13 +8,13 @@ use sierradb_client::Value;
 use crate::error::{Result, if_permitted};
 use crate::limits::PAGE_ROWS;
 use crate::page_request::{Content, PageRequest};
-use crate::server::{Properties, text};
+use crate::server::{Properties, reply_text};
 use crate::view::components::{paginate, table};
 use crate::view::format::{count, micros, seconds, size, time, user_text};
 
 pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let server = visit.server().await?;
-    let list = text(&server.call(&["CLIENT", "LIST"]).await?);
+    let list = reply_text(&server.call(&["CLIENT", "LIST"]).await?);
     let lines: Vec<_> = list.lines().collect();
     let parse = |line: &&str| Properties::parse(line, ' ', '=');
     let (shown, pages) = paginate(&lines, &visit.link, "page")?;
@@ -81,8 +81,8 @@ fn slow_log(entries: &[Value]) -> Markup {
             tbody { @for entry in entries { @if let Ok([_, second, duration, request, address, client, ..]) = entry.items() { tr {
                 td { (time(second.number().unwrap_or(0_u64).saturating_mul(1_000))) }
                 td.number { (micros(duration.number().unwrap_or(0))) }
-                td { code { (user_text(&request.items().unwrap_or_default().iter().map(text).collect::<Vec<_>>().join(" "))) } }
-                td { (text(address)) " " (user_text(&text(client))) }
+                td { code { (user_text(&request.items().unwrap_or_default().iter().map(reply_text).collect::<Vec<_>>().join(" "))) } }
+                td { (reply_text(address)) " " (user_text(&reply_text(client))) }
             } } } }
         },
     )

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use crate::error::Result;
 use crate::limits::REPLICA_TIMEOUT;
 use crate::page_request::{Content, PageRequest};
-use crate::server::{ServerConnection, field, number_field, text};
+use crate::server::{ServerConnection, field, number_field, reply_text};
 use crate::view::components::{labelled_value, paginate, table};
 use crate::view::format::{count, size, user_text};
 
@@ -79,7 +79,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
 /// Returns the warnings in a reply to `ECLUSTER STATUS` as sentences.
 pub(super) fn warnings(status: &Value) -> impl Iterator<Item = String> {
     field(status, "warnings").items().unwrap_or_default().iter().map(|warning| {
-        let mut sentence = text(warning) + ".";
+        let mut sentence = reply_text(warning) + ".";
         sentence.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);
         sentence
     })
@@ -147,5 +147,5 @@ fn is_up(node: &Value) -> bool {
 }
 
 fn format_field(map: &Value, name: &'static str) -> String {
-    number_field(map, name).map_or_else(|| text(field(map, name)), count)
+    number_field(map, name).map_or_else(|| reply_text(field(map, name)), count)
 }

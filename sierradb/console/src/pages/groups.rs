@@ -12,7 +12,7 @@ use crate::link::Link;
 use crate::list::scan::ListPosition;
 use crate::list::source::ListSource;
 use crate::page_request::{Content, PageRequest};
-use crate::server::{ServerConnection, lossy_string, text};
+use crate::server::{ServerConnection, lossy_string, reply_text};
 use crate::view::components::{cli_command, labelled_value, paginate, table, wildcard_hint};
 use crate::view::format::{compact, count, millis, plural, user_text};
 
@@ -45,7 +45,7 @@ pub(super) async fn list(visit: &mut PageRequest) -> Result<Content> {
 }
 
 pub(super) async fn fetch_names(server: &ServerConnection) -> Result<Vec<String>> {
-    Ok(server.call(&["EGROUP", "LIST"]).await?.items()?.iter().map(text).collect())
+    Ok(server.call(&["EGROUP", "LIST"]).await?.items()?.iter().map(reply_text).collect())
 }
 
 /// Fetches `EGROUP INFO` for each group, and skips groups that have since been deleted.

@@ -5,7 +5,7 @@ use sierradb_client::{GroupInfo, Value};
 use sierradb_protocol::limits::GROUP_TRIES_WARNED;
 
 use crate::link::Link;
-use crate::server::{Properties, field, number_field, text};
+use crate::server::{Properties, field, number_field, reply_text};
 use crate::view::format::{count, plural, seconds, size, user_text};
 
 const LAG_EVENTS: u64 = 100_000;
@@ -75,11 +75,11 @@ impl Warnings {
     }
 
     pub(super) fn check_cluster(&mut self, status: &Value, nodes: &[Value]) {
-        for node in nodes.iter().filter(|node| text(field(node, "status")) != "up") {
+        for node in nodes.iter().filter(|node| reply_text(field(node, "status")) != "up") {
             let subject = html! { a href=(Link::to("cluster")) { "Node " (number_field(node, "node_id").unwrap_or(0)) } };
-            self.add("bad", "nodes", &html! { (subject) " is " (text(field(node, "status"))) ". " (text(field(node, "reason"))) });
+            self.add("bad", "nodes", &html! { (subject) " is " (reply_text(field(node, "status"))) ". " (reply_text(field(node, "reason"))) });
         }
-        for node in nodes.iter().filter(|node| text(field(node, "status")) == "up") {
+        for node in nodes.iter().filter(|node| reply_text(field(node, "status")) == "up") {
             if let stuck @ 1.. = field(node, "stuck").items().unwrap_or_default().len() as u64 {
                 let id = number_field(node, "node_id").unwrap_or(0);
                 self.add("bad", "stuck-replicas", &html! { "Node " (id) " has " (plural(stuck, "stuck replica")) ", because its disk is full or has failed." });

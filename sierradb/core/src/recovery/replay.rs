@@ -280,7 +280,7 @@ impl<'a> Replay<'a> {
                 Ok(true)
             }
             TailVerdict::CleanEnd => {
-                self.clear_successors(candidate.number, end, later).await?;
+                self.clear_later_segments(candidate.number, end, later).await?;
                 Ok(false)
             }
             TailVerdict::Torn => {
@@ -301,7 +301,7 @@ impl<'a> Replay<'a> {
 
     /// Truncates the remains of a torn first batch in the preallocated files after the end of the log. These files must
     /// be all zeros before they are used. The log ends in the segment `last`.
-    async fn clear_successors(
+    async fn clear_later_segments(
         &mut self,
         last: u64,
         end: LogEnd,

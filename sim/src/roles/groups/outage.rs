@@ -50,7 +50,7 @@ pub(super) async fn check(env: &ActorEnv, rng: &mut Prng) -> CheckResult {
     watchdog.record_progress();
     while watchdog.wait_until_healthy().await.is_some() {
         client.connect(rng).await;
-        if client.process_failing(&mut failures_left, rng).await? {
+        if client.process_with_failures(&mut failures_left, rng).await? {
             watchdog.record_progress();
         } else {
             sleep_ms(POLL_MS).await;
@@ -74,7 +74,7 @@ pub(super) async fn check(env: &ActorEnv, rng: &mut Prng) -> CheckResult {
 impl Client<'_> {
     /// Processes one batch. The streams in `failures_left` fail that many times, and the others always. Returns whether
     /// the batch began with one of the former.
-    async fn process_failing(
+    async fn process_with_failures(
         &mut self,
         failures_left: &mut BTreeMap<Bytes, u64>,
         rng: &mut Prng,

@@ -43,7 +43,7 @@ fn is_stable(operator: &Operator<'_>, since_ms: u64) -> bool {
 }
 
 /// Sends membership commands concurrently, skipping any that conflict with another or with an unanswered command.
-pub(super) async fn send_compatible(
+pub(super) async fn send_non_conflicting(
     operator: &mut Operator<'_>,
     orders: &[NodeCommand],
 ) -> CheckResult {
@@ -196,7 +196,7 @@ pub(super) async fn test_paused_moves(
     set_paused(operator, order.via, "PAUSE").await?;
     sleep_ms(PAUSE_DELAY_MS).await;
     let before = replica_ids(operator)?;
-    send_compatible(operator, &[order]).await?;
+    send_non_conflicting(operator, &[order]).await?;
     sleep_ms(for_ms).await;
     let after = replica_ids(operator)?;
     let status = operator.request(operator.env.fleet().member(0), "ECLUSTER STATUS").await;

@@ -128,7 +128,7 @@ impl AclDocument {
         self.stamp = Some(VersionStamp { position, digest: self.digest() });
     }
 
-    pub(super) fn position(&self) -> Option<Position> {
+    pub(super) fn log_position(&self) -> Option<Position> {
         self.stamp.map(|stamp| stamp.position)
     }
 

@@ -58,7 +58,7 @@ impl UserSyncState {
             has_file: has_file.into(),
             is_new: false.into(),
             is_unsaved: false.into(),
-            position: stored.position().filter(|_| !is_external).into(),
+            position: stored.log_position().filter(|_| !is_external).into(),
         }
     }
 
@@ -90,7 +90,7 @@ impl UserSyncState {
 
     /// Records that a copy of the shared users is in effect.
     pub(super) fn record_copy(&self, changed: &ChangeOutcome) {
-        *self.position() = changed.stored.position();
+        *self.position() = changed.stored.log_position();
         self.has_file.store(true, Ordering::SeqCst);
         let was_unsaved = self.is_unsaved.swap(changed.unsaved.is_some(), Ordering::SeqCst);
         if let Some(error) = changed.unsaved.as_ref().filter(|_| !was_unsaved) {
@@ -182,7 +182,7 @@ impl<'a> UserSync<'a> {
             Arc::clone(self.users).plan_change(change).await?;
         stored.render()?;
         // A change derived from an outdated users file would revert newer changes in the log.
-        if stored.position().is_some_and(|it| it != base.position) && !self.is_unsaved() {
+        if stored.log_position().is_some_and(|it| it != base.position) && !self.is_unsaved() {
             let path = self.users.sources.path.clone();
             if !is_save {
                 return Err(UsersError::Outdated { path }.into());
@@ -242,7 +242,7 @@ impl<'a> UserSync<'a> {
             let known = self.users.stored.lock().await;
             let is_same = match newest {
                 Err(Refusal::Read { .. }) => false,
-                newest => newest? == known.position().map(|it| it.id),
+                newest => newest? == known.log_position().map(|it| it.id),
             };
             if is_same && !self.is_unsaved() && (known.stamp.is_none() || known.is_exact_copy()) {
                 return Ok(true);
@@ -290,7 +290,7 @@ impl<'a> UserSync<'a> {
             }
             StoredUsers::Nothing(_) | StoredUsers::Corrupt => return Ok(SyncStatus::Stranded),
         };
-        let position = known.position();
+        let position = known.log_position();
         // In a new cluster, the first node with any stored users supplies the initial shared users.
         let is_first = self.state().is_new()
             && shared.position.version == 1
@@ -355,7 +355,7 @@ impl<'a> UserSync<'a> {
         let lines: AclLines = known.uncopied_lines();
         // Use at least the wall-clock time as the new epoch, so that it also exceeds the epochs of any lost log
         // records.
-        let last = epoch.max(known.position().map_or(0, |it| it.epoch));
+        let last = epoch.max(known.log_position().map_or(0, |it| it.epoch));
         let epoch = last.saturating_add(1).max(self.notes().io.clock().wall().0);
         let shared =
             self.notes().append_snapshot(lines, epoch, expected).await.map_err(to_sync_error)?;
