@@ -93,7 +93,8 @@ impl Scan {
         let mut writer = ScanEncoder::new(&mut bytes, *fields, dialect, is_stream, meter);
         // To count the trimmed events that follow the last visible event, the source's end position must be looked up
         // before the read. A stream has such events only if it is fully trimmed, so a stream scan skips the lookup at
-        // first, and repeats the read with it if the result is empty.
+        // first, and repeats the read with it if the result is empty. A partition scan is repeated if the database's
+        // first trim happened during it.
         let (mut needs_end, mut end) = (!is_stream && database.may_have_trims(), 0);
         let mut visited = loop {
             if needs_end {
@@ -110,10 +111,13 @@ impl Scan {
                     database.visit_partition(*partition, range, &mut writer).await
                 }
             }?;
-            if visited.events > 0 || visited.has_more || needs_end || !database.may_have_trims() {
+            let has_visible_end = is_stream && (visited.events > 0 || visited.has_more);
+            if has_visible_end || needs_end || !database.may_have_trims() {
                 break visited;
             }
-            needs_end = true;
+            drop(writer);
+            (needs_end, bytes) = (true, BytesMut::new());
+            writer = ScanEncoder::new(&mut bytes, *fields, dialect, is_stream, meter);
         };
         let trimmed = count_trimmed(range, end, writer.seen.clone(), &visited);
         visited.has_more &= !ends_early.is_on();

@@ -65,6 +65,21 @@ fn an_ordered_read_reflects_a_trim_that_the_replica_has_missed() {
 }
 
 #[test]
+fn a_scan_that_overlaps_the_first_trim_counts_the_trimmed_events_at_its_end() {
+    SimCluster::run(Setup::Replicated, async |cluster, mut leader, _| {
+        cluster.stop_replication();
+        let reply = leader.succeed("EAPPEND s E").await;
+        let (key, partition) = (reply.string("partition_key"), reply.int("partition_id"));
+        leader.succeed(&format!("EAPPEND t E PARTITION_KEY {key}")).await;
+        let mut reader = cluster.follower.begin(&format!("EPSCAN {partition} - +")).await;
+        cluster.sleep(READ_WAIT / 4).await;
+        leader.succeed(&format!("ETRIM t BEFORE 1 PARTITION_KEY {key}")).await;
+        let page = reader.reply().await;
+        assert_eq!((sequences(&page), page.int("trimmed")), (vec![0], 1));
+    });
+}
+
+#[test]
 fn a_whole_read_that_finds_no_rest_of_its_transaction_fails_and_can_be_retried() {
     SimCluster::run(Setup::Replicated, async |cluster, mut leader, mut follower| {
         let (read, heartbeat) =
