@@ -38,9 +38,10 @@ const FIXED: [(u64, &str); 9] = [
 ];
 
 /// Regression seeds for the replication simulation (`Lane::Replica`), each with the bug that it exposed.
-const FIXED_REPLICAS: [(u64, &str); 2] = [
+const FIXED_REPLICAS: [(u64, &str); 3] = [
     (0x89, "the answer to an earlier life of a node was taken for that to another append"),
     (0x5, "a damaged replica was to cut what it knew to be committed, and no longer had"),
+    (0xe78a_b7ec, "with a short read-ahead, two unreadable pages were taken for a failed disk"),
 ];
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because

@@ -8,6 +8,7 @@ use sierradb_io::{DiskError, File};
 
 use super::tolerant_read::{OnUnreadable, PAGE_BYTES, TolerantReader};
 use crate::base::knobs::{MAX_READ_AHEAD_BYTES, MIN_READ_AHEAD_BYTES};
+use crate::base::limits;
 
 /// Reads a file forwards in large pieces and hands out slices of them.
 pub(crate) struct ScanBuffer {
@@ -39,14 +40,17 @@ impl ScanBuffer {
         Self { tolerant: goes_around.then(TolerantReader::for_rescan), ..self }
     }
 
-    /// Makes the scan fail if none of the file's pages is readable, which suggests a failed disk. Use this for the
+    /// Makes the scan fail if no page of its first read is readable, which suggests a failed disk. Use this for the
     /// first scan of a file. It has no effect on a one-page file, where one bad sector would have the same result.
     #[must_use]
     pub(crate) fn require_readable(self) -> Self {
         let is_telling = self.len > PAGE_BYTES;
         let first =
             || if is_telling { TolerantReader::default() } else { TolerantReader::for_rescan() };
-        Self { tolerant: self.tolerant.map(|_| first()), ..self }
+        // The size of that read decides whether a server starts, so simulations must not lower it.
+        let next_read =
+            self.tolerant.as_ref().map_or(self.next_read, |_| limits::MIN_READ_AHEAD_BYTES);
+        Self { tolerant: self.tolerant.map(|_| first()), next_read, ..self }
     }
 
     pub(crate) fn len(&self) -> u64 {
