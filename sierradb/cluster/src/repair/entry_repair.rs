@@ -71,12 +71,6 @@ impl Repairer {
             if let Err(error) = written {
                 return tracing::error!(bucket, segment, index, %error, "failed to repair a corrupt entry; the segment is still corrupt on this node. Check the disk");
             }
-            tracing::warn!(
-                bucket,
-                segment,
-                index,
-                "repaired a corrupt entry from another node; no events were lost, but this disk may be failing"
-            );
         }
     }
 

@@ -133,5 +133,6 @@ async fn is_intact(segment_set: &SegmentSet, segment: u64, offset: u64) -> bool 
     if is_sound {
         file.data.invalidate(); // cached blocks may still be corrupt
     }
-    is_sound
+    // A killed process may have written a repair without syncing it.
+    is_sound && file.raw.sync_data().await.is_ok()
 }

@@ -158,10 +158,10 @@ impl Mender {
         self.segment.end().end_offset
     }
 
-    /// Returns the index of the next entry to [`write`](Self::write), or `None` once the segment is intact.
+    /// Returns the index of the next entry to [`write`](Self::write), or `None` once the segment is intact on disk.
     ///
     /// # Errors
-    /// [`ReadError::Disk`] if the disk cannot read the segment at all.
+    /// [`ReadError::Disk`] if the disk cannot read the segment at all, or cannot sync it.
     pub async fn next(&mut self) -> Result<Option<u64>, ReadError> {
         if !self.pending.is_empty() {
             return Ok(Some(self.segment.end().next_index));
@@ -188,6 +188,8 @@ impl Mender {
         if self.is_dry_run {
             return Ok(None);
         }
+        // A killed process may have written a repair without syncing it.
+        self.file.raw.sync_data().await.map_err(disk)?;
         self.file.data.invalidate(); // cached blocks may still be corrupt
         let was_hopeless = bucket.segment_set.repairs.allow_again(self.file.number);
         if was_hopeless || self.is_index_suspect() {
@@ -332,6 +334,12 @@ impl Mender {
         }
         file.sync_data().await?;
         self.file.data.invalidate();
+        tracing::warn!(
+            bucket = shared.bucket.id,
+            segment = self.file.number,
+            index = self.intact.end().next_index,
+            "repaired a corrupt entry from another node; no events were lost, but this disk may be failing"
+        );
         self.intact = self.segment;
         io.mark(site!("log.mended"));
         Ok(())

@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb_io::Io;
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, SimHost};
+use sierradb_io::{Io, OpenOptions};
 use sierradb_protocol::{ExpectedVersion, PartitionId};
 use uuid::Uuid;
 
@@ -438,6 +438,45 @@ fn repair_drops_corrupt_cached_blocks_even_if_the_file_is_intact() {
         assert_eq!(mender.next().await.unwrap(), None);
         assert_eq!(visible(&database).await.len(), 20);
     });
+}
+
+#[test]
+fn a_repair_that_a_kill_left_unsynced_is_durable_before_the_corruption_is_forgotten() {
+    for is_repaired_again in [true, false] {
+        simulated(async |host| {
+            let io = host.boot();
+            let (database, log) = open(&io, 1).await;
+            log.lead(2);
+            let entries = planned(&io, &database, &log, &(1..=20).collect::<Vec<u32>>());
+            let offset = 4096 + entries[0].stored_len() + 200;
+            store(&log, Order { ticket: 1, entries, ..Order::default() }).await;
+            log.commit(21);
+            database.close().await;
+            drop((database, log));
+            let path = format!("{DIR}/buckets/00000/0000000001.seg");
+            let whole = host.durable_image(&path).unwrap();
+            assert!(host.flip_bit(&path, offset, 3));
+
+            let io = host.boot();
+            let (database, log) = open(&io, 1).await;
+            log.commit(21);
+            database.read_partition(PartitionId::new(0), ReadRange::from(1, 1)).await.unwrap_err();
+            io.sleep(Duration::from_secs(1)).await; // lets the store save the corrupt location
+            let file = io.disk().open(Path::new(&path), OpenOptions::WRITE).await.unwrap();
+            file.write_all_at(vec![whole.clone().into()], 0).await.unwrap();
+            host.kill();
+
+            let io = host.boot();
+            let (database, log) = open(&io, 1).await;
+            if is_repaired_again {
+                assert_eq!(log.damaged().await.next().await.unwrap(), None);
+            } else {
+                io.sleep(Duration::from_secs(60)).await;
+            }
+            assert_eq!(database.stats().buckets[0].damaged, []);
+            assert!(host.durable_image(&path).unwrap() == whole, "{is_repaired_again}");
+        });
+    }
 }
 
 #[test]
