@@ -23,10 +23,13 @@ pub struct Mutant {
     pub role: Option<RoleKind>,
     /// A second simulated operator or specialised client that must run alongside `role` to trigger the bug.
     pub beside: Option<RoleKind>,
+    /// The signature that must catch the bug, if it proves one checker and others often catch it first.
+    pub signature: Option<&'static str>,
 }
 
 const fn disk_bug(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
-    Mutant { name, lane: Lane::Disk, breaks, budget_seeds, nodes: None, role: None, beside: None }
+    let (lane, nodes, role, beside) = (Lane::Disk, None, None, None);
+    Mutant { name, lane, breaks, budget_seeds, nodes, role, beside, signature: None }
 }
 
 const fn replica_bug(name: &'static str, breaks: &'static str, budget_seeds: u64) -> Mutant {
@@ -90,7 +93,7 @@ pub const DISK: [Mutant; 30] = [
     disk_bug("failed_run_passed", "a lookup skips a corrupt merged index without falling back to the segment indexes", 200),
     disk_bug("id_time_too_narrow", "an index's time range excludes its newest event ids", 50),
     disk_bug("missing_log_passed", "recovery accepts a bucket whose segment files are missing", 100),
-    disk_bug("half_transaction", "readers see part of a transaction", 20),
+    Mutant { signature: Some("atomic/half"), ..disk_bug("half_transaction", "readers see part of a transaction", 20) },
     disk_bug("sound_run_refused", "startup refuses every merged index and builds it again", 200),
     disk_bug("saved_index_refused", "startup ignores a saved secondary index that covers the whole log", 20),
 ];
@@ -252,7 +255,7 @@ fn test_mutant(mutant: Mutant, first_seed: u64, jobs: usize) -> Verdict {
     let campaign = Campaign {
         jobs,
         repeats: RepeatMode::Once,
-        until: StopCondition::FirstFailure,
+        until: mutant.signature.map_or(StopCondition::FirstFailure, |_| StopCondition::LastSeed),
         mutants: BTreeSet::from([mutant.name.to_owned()]),
         nodes: mutant.nodes,
         roles: Some(mutant.role.into_iter().chain(mutant.beside).collect()),
@@ -263,6 +266,9 @@ fn test_mutant(mutant: Mutant, first_seed: u64, jobs: usize) -> Verdict {
     let control = Campaign { mutants: BTreeSet::new(), ..campaign };
     let (mut killed, mut unrelated) = (None, None);
     for failure in summary.failures {
+        if mutant.signature.is_some_and(|it| it != failure.violation.signature) {
+            continue;
+        }
         match control.run_seed(failure.seed).result {
             Ok(_) => {
                 killed.get_or_insert((failure.seed - first_seed + 1, failure.violation.signature))
