@@ -20,6 +20,8 @@ pub(super) enum Setup {
     OneReplica,
     /// Like `Replicated`, but the leader announces no support for the feature flag `group-settings`.
     OldLeader,
+    /// Like `Replicated`, but each feature flag is enabled only at its first use, as after an upgrade.
+    NoFlags,
 }
 
 pub(super) struct SimCluster {
@@ -42,7 +44,8 @@ impl SimCluster {
                 if setup == Setup::OneReplica { 1 } else { 3 },
                 READ_WAIT.as_millis()
             );
-            let mut nodes = SimNodes::start(&host, net.clone(), vec![settings; 3]).await;
+            let is_new = setup != Setup::NoFlags;
+            let mut nodes = SimNodes::start(&host, net.clone(), vec![settings; 3], is_new).await;
             let leader_index = if setup == Setup::OneReplica {
                 nodes.holders(0).await[0]
             } else {

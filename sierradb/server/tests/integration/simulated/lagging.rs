@@ -66,7 +66,7 @@ fn an_ordered_read_reflects_a_trim_that_the_replica_has_missed() {
 
 #[test]
 fn a_scan_that_overlaps_the_first_trim_counts_the_trimmed_events_at_its_end() {
-    SimCluster::run(Setup::Replicated, async |cluster, mut leader, _| {
+    SimCluster::run(Setup::NoFlags, async |cluster, mut leader, _| {
         cluster.stop_replication();
         let reply = leader.succeed("EAPPEND s E").await;
         let (key, partition) = (reply.string("partition_key"), reply.int("partition_id"));

@@ -33,17 +33,26 @@ impl SimNodes {
     pub(super) fn run(settings: &[impl ToString], test: impl AsyncFnOnce(&mut Self)) {
         run(1, async |host| {
             let settings = settings.iter().map(ToString::to_string).collect();
-            let mut nodes = Self::start(&host, SharedNet::new(host.net()), settings).await;
+            let mut nodes = Self::start(&host, SharedNet::new(host.net()), settings, true).await;
             nodes.sleep_ms(2_000).await;
             test(&mut nodes).await;
             nodes.assert_no_panic();
         });
     }
 
-    pub(super) async fn start(world: &SimHost, net: SharedNet, settings: Vec<String>) -> Self {
+    /// Starts the nodes. Unless `is_new`, they have keys already, so the cluster enables no feature flags at its start.
+    pub(super) async fn start(
+        world: &SimHost,
+        net: SharedNet,
+        settings: Vec<String>,
+        is_new: bool,
+    ) -> Self {
         let host = |host| SimHost::new(1, SimConfig { host, ..SimConfig::default() });
         let hosts = (0..).take(settings.len()).map(host).collect();
         let mut nodes = Self { io: world.boot(), net, hosts, servers: Vec::new(), settings };
+        for (byte, host) in (1..).zip(&nodes.hosts).filter(|_| !is_new) {
+            host.put_file("/db/node.key", &[byte; 32]);
+        }
         let servers = join_all((0..nodes.hosts.len()).map(|it| nodes.launch(it))).await;
         nodes.servers = servers.into_iter().map(Some).collect();
         nodes
