@@ -35,12 +35,15 @@ nav:
       - Keys and key rules: guide/keys.md
       - Clients: guide/clients.md
       - Event sourcing: guide/event-sourcing.md
+      - Projections: guide/projections.md
+      - Changing events: guide/changing-events.md
       - Finding events: guide/finding-events.md
       - Writing with conditions: guide/conditions.md
       - Consumer groups: guide/consumer-groups.md
       - Erasing personal data: guide/personal-data.md
       - Trimming and retention: guide/retention.md
       - Snapshots of aggregates: guide/snapshots.md
+      - Recipes: guide/recipes.md
       - The Python library eventsourcing: guide/python.md
       - Embedding in Rust: guide/embedded.md
       - From KurrentDB or Marten: guide/other-stores.md
