@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::filler::{Filler, letters_for_secret, mask_nonzero};
 use super::users;
 use crate::base::extension;
-use crate::base::knobs::{EXPORT_PIECE_BYTES, MIN_READ_AHEAD_BYTES};
+use crate::base::knobs::EXPORT_PIECE_BYTES;
 use crate::base::note::NoteStream;
 use crate::index::removed::EventSet;
 use crate::index::removed::frames::has_notes;
@@ -105,7 +105,7 @@ impl Rewriter {
     /// Fails on a disk error.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, DiskError> {
         while self.offset < self.end && self.out.len() < EXPORT_PIECE_BYTES.get() {
-            let bytes = self.window.read_at_least(self.offset, MIN_READ_AHEAD_BYTES.get()).await?;
+            let bytes = self.window.peek(self.offset).await?;
             let bytes = self.clamp_to_end(bytes);
             if bytes.is_empty() {
                 break; // the file has become shorter

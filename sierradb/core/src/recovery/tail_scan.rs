@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 use sierradb_io::{DiskError, File};
 
-use crate::base::knobs::MIN_READ_AHEAD_BYTES;
 use crate::segment::file::{LogEnd, SEGMENT_FIELDS_LEN};
 use crate::segment::frame::{self, FRAME_ALIGN, FRAME_HEADER_LEN, Frame, FrameHeader, SECTOR};
 use crate::segment::mask;
@@ -153,7 +152,7 @@ pub(crate) async fn scan_tail(
     };
     let mut offset = start;
     while offset < window.len() {
-        let bytes = window.read_at_least(offset, MIN_READ_AHEAD_BYTES.get()).await?;
+        let bytes = window.peek(offset).await?;
         let zeros = leading_zero_steps(&bytes);
         if zeros > 0 {
             offset += zeros;

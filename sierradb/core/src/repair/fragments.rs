@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb_io::{DiskError, File};
 
-use crate::base::knobs::MIN_READ_AHEAD_BYTES;
 use crate::recovery::tail_scan::leading_zero_steps;
 use crate::segment::bit_flip;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd};
@@ -98,7 +97,7 @@ impl FragmentScanner {
             if self.offset >= self.window.len() {
                 return Ok(None);
             }
-            let bytes = self.window.read_at_least(self.offset, MIN_READ_AHEAD_BYTES.get()).await?;
+            let bytes = self.window.peek(self.offset).await?;
             let zeros = leading_zero_steps(&bytes);
             if zeros > 0 {
                 self.offset += zeros;

@@ -11,7 +11,6 @@ use sierradb_io::{Io, OpenOptions};
 
 use super::error::{RepairError, lock};
 use super::tail::{self, LostPartition};
-use crate::base::knobs::MIN_READ_AHEAD_BYTES;
 use crate::base::limits::MAX_LOST_FRAMES_LISTED;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::offline::open_segment;
@@ -108,7 +107,7 @@ impl HoleSearch {
         let mut offset = FIRST_FRAME_OFFSET;
         let mut open: Option<Hole> = None;
         while offset < window.len() && self.next_index <= last_index {
-            let bytes = window.read_at_least(offset, MIN_READ_AHEAD_BYTES.get()).await?;
+            let bytes = window.peek(offset).await?;
             let first_index = self.next_index;
             let hole = |cause| Hole { segment, offset, first_index, last_index, cause };
             let header = match frame::decode_header(&bytes) {

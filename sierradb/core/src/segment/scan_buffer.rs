@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{DiskError, File};
 
+use super::file::SEGMENT_HEADER_LEN;
 use super::tolerant_read::{OnUnreadable, PAGE_BYTES, TolerantReader};
 use crate::base::knobs::{MAX_READ_AHEAD_BYTES, MIN_READ_AHEAD_BYTES};
 use crate::base::limits;
@@ -68,6 +69,16 @@ impl ScanBuffer {
     ) -> Result<Bytes, DiskError> {
         self.load(offset, want).await?;
         Ok(self.buffered_bytes(offset))
+    }
+
+    /// Returns enough bytes from `offset` for a segment header or a frame header, and more if they are buffered.
+    ///
+    /// A scan calls this at each step. If it asked for as much as one read returns, each step would read the disk again.
+    ///
+    /// # Errors
+    /// Fails on a disk error.
+    pub(crate) async fn peek(&mut self, offset: u64) -> Result<Bytes, DiskError> {
+        self.read_at_least(offset, SEGMENT_HEADER_LEN).await
     }
 
     /// Ensures that `want` bytes from `offset` are buffered, or all bytes up to the end of the file.
