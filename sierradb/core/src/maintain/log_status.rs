@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use sierradb_io::{DiskError, Io, site};
 use tokio::sync::Mutex;
 
+use crate::base::limits::MAX_DAMAGES_NOTED;
 use crate::bucket::state::Bucket;
 use crate::directory::log_ends::{LogEnds, SavedEnd};
 use crate::index::lookup::SegmentSet;
@@ -98,11 +99,15 @@ fn committed_end(bucket: &Bucket) -> Option<SavedEnd> {
     live.or(sealed).map(|place| SavedEnd { place, events })
 }
 
-/// Rereads one corrupt location of a bucket, and removes it from the list if it is now intact.
+/// Rereads the corrupt locations of a bucket, and removes those that are now intact from the list. It stops at the first
+/// one that is still corrupt, because a bad sector can take long to fail.
 pub(super) async fn recheck_corruption(bucket: &Bucket) {
     let damages = &bucket.segment_set.corruptions;
-    let Some((segment, offset)) = damages.next_to_recheck() else { return };
-    if is_intact(&bucket.segment_set, segment, offset).await {
+    for _ in 0..MAX_DAMAGES_NOTED {
+        let Some((segment, offset)) = damages.next_to_recheck() else { return };
+        if !is_intact(&bucket.segment_set, segment, offset).await {
+            return;
+        }
         bucket.io.mark(site!("damage.sound_again"));
         tracing::info!(
             bucket = bucket.id,

@@ -333,6 +333,29 @@ fn corrupt_range_is_reported_across_restarts_until_it_is_readable_again() {
 }
 
 #[test]
+fn all_ranges_that_are_readable_again_are_cleared_in_one_round() {
+    run(9, |host| async move {
+        filled(&host).await;
+        let segment = bucket(1).join("0000000001.seg");
+        let flip =
+            || (0..8).for_each(|nth| assert!(host.flip_bit(&segment, 9_000 + nth * 3_000, 3)));
+        flip();
+        let db = open(&host).await.unwrap();
+        for sequence in 0..50 {
+            db.read_partition(PartitionId(1), ReadRange::from(sequence, 1)).await.ok();
+        }
+        assert!(corruptions(&db).len() > 4, "{:?}", corruptions(&db));
+        db.close().await;
+        host.kill();
+        flip();
+        let (io, db) = boot_and_open(&host, options()).await;
+        io.sleep(Duration::from_secs(12)).await;
+        assert_eq!(corruptions(&db), []);
+        db.close().await;
+    });
+}
+
+#[test]
 fn corruption_list_survives_a_kill_and_is_cleared_by_repair() {
     run(10, |host| async move {
         filled(&host).await;
