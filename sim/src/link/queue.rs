@@ -14,6 +14,7 @@ use sierradb_cluster::fuzzing::describe_frame;
 use sierradb_io::sim::SimHost;
 use sierradb_io::{Class, ClusterLink, Fut, LinkEpoch, LinkEvent, NodeId, Prng, SendError};
 use tokio::sync::Notify;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::lane::global_sleep;
 
@@ -113,8 +114,9 @@ struct QueueState {
     traffic: TrafficCounts,
     /// The machines whose traces get the messages, in node order. Empty unless events are kept.
     traced: Vec<SimHost>,
-    /// The time at which each traced frame was last sent.
-    sent_us: BTreeMap<(Direction, Bytes), u64>,
+    /// The time at which each traced frame was last sent, by its hash. Keeping the frame would change the run, because
+    /// nodes notice when their buffers are released.
+    sent_us: BTreeMap<(Direction, u64), u64>,
 }
 
 enum InboxPoll {
@@ -244,7 +246,7 @@ impl QueueState {
     /// Adds the messages of a frame to the trace of node `on`.
     fn trace(&self, on: NodeId, kind: &'static str, way: Direction, class: Class, body: &Bytes) {
         let Some(machine) = self.traced.get((on.0 as usize).wrapping_sub(1)) else { return };
-        let sent_us = self.sent_us.get(&(way, body.clone())).unwrap_or(&0);
+        let sent_us = self.sent_us.get(&(way, xxh3_64(body))).unwrap_or(&0);
         let (NodeId(from), NodeId(to)) = way;
         for text in describe_frame(class, body) {
             machine.trace_text(kind, || format!("by=n{from} to=n{to} sent_us={sent_us} | {text}"));
@@ -314,7 +316,7 @@ impl QueueState {
         }
         self.traffic.sent += 1;
         if !self.traced.is_empty() {
-            self.sent_us.insert((way, body.clone()), now_us);
+            self.sent_us.insert((way, xxh3_64(&body)), now_us);
             self.trace(way.0, "net.send", way, class, &body);
         }
         let rng = &mut self.rng;
