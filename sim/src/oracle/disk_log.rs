@@ -78,6 +78,8 @@ pub struct DiskLog {
     readers: Vec<(PathBuf, LogReader)>,
     progress: NextPositions,
     events: BTreeMap<u128, SeenEvent>,
+    /// The Raft term of each event's frame.
+    terms: BTreeMap<u128, u64>,
     /// Event ids in log order, by partition and stream id. The key without a stream id covers the whole partition.
     ids: BTreeMap<(u16, Option<Bytes>), Vec<u128>>,
     /// Server-generated event ids that were found on disk but not yet copied to the `Ledger` by `record_generated_ids`.
@@ -164,6 +166,11 @@ impl DiskLog {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether this log has the event from an attempt that a later leader has replaced in the log `other`.
+    pub fn has_earlier_attempt(&self, other: &Self, id: u128) -> bool {
+        self.terms.get(&id).zip(other.terms.get(&id)).is_some_and(|(own, other)| own < other)
     }
 
     /// Rolls back frames that were replaced on disk, and checks that no client has observed their events.
@@ -262,6 +269,7 @@ impl DiskLog {
         self.timeline.add(place.bucket, &frame)?;
         self.tips.insert((bucket, place.segment), (place.offset + place.len, place.len));
         self.frames.push(place.clone());
+        self.terms.extend(frame.events.iter().map(|it| (it.id, frame.term)));
         if frame.is_note {
             for note in frame.events.iter().filter(|it| it.stream == "removals") {
                 self.removals.add(place.bucket, note)?;

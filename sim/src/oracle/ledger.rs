@@ -129,8 +129,8 @@ impl Ledger {
     }
 
     /// Forgets every event that is missing from a restored or recovered log. Such an event may reappear only if a
-    /// client submits it again.
-    pub fn retain(&mut self, is_kept: impl Fn(u128) -> bool) {
+    /// client submits it again, or if `is_stored` finds another attempt of it in the log.
+    pub fn retain(&mut self, is_kept: impl Fn(u128) -> bool, is_stored: impl Fn(u128) -> bool) {
         self.places.retain(|id, _| is_kept(*id));
         self.sequences.retain(|_, id| is_kept(*id));
         self.versions.retain(|_, id| is_kept(*id));
@@ -140,7 +140,9 @@ impl Ledger {
             let events = &op.submission.events;
             if !events.iter().any(|draft| is_kept(draft.id)) {
                 op.timestamps = events.iter().map(|draft| draft.timestamp_ns).collect();
-                (op.outcome, op.acked_at, op.transaction_id) = (OpOutcome::Refused, None, None);
+                let has_attempt = events.iter().any(|draft| is_stored(draft.id));
+                let outcome = if has_attempt { OpOutcome::Unknown } else { OpOutcome::Refused };
+                (op.outcome, op.acked_at, op.transaction_id) = (outcome, None, None);
             }
         }
     }

@@ -248,7 +248,10 @@ impl MemberHistory {
         let is_ripe =
             |id: &u64| before.learners.contains(id) && self.has_reached(*id, bucket, before.number);
         rule(voters.difference(&voters_before).all(is_ripe), "votes-without-log")?;
-        let least = self.undisturbed.unwrap_or(0).min(voters_before.len());
+        // With an odd factor, an even number of voters lasts only for a step, such as the move of a sole voter.
+        let factor = self.undisturbed.unwrap_or(0);
+        let is_between = factor % 2 == 1 && voters_before.len().is_multiple_of(2);
+        let least = factor.min(voters_before.len().saturating_sub(is_between.into()));
         rule(voters.len() >= least, "too-few-voters")
     }
 

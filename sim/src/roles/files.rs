@@ -80,6 +80,25 @@ impl DirView {
         names.filter_map(|name| Some((name.clone(), self.file(name)?))).collect()
     }
 
+    /// Returns a file that has been written since the directory had these contents. A read can also change what a file
+    /// shows: it may evict a cached page that differs from the device, after bit rot or a failed sync.
+    pub(super) fn first_written(
+        &self,
+        cache: &DirContents,
+        device: &DirContents,
+    ) -> Option<PathBuf> {
+        let now = self.contents();
+        let is_written = |name: &&PathBuf| {
+            let (Some(now), Some(cached)) = (now.get(*name), cache.get(*name)) else { return true };
+            let stored = device.get(*name).into_iter().flatten().chain(std::iter::repeat(&0));
+            let mut bytes = now.iter().zip(cached).zip(stored);
+            now != cached
+                && (now.len() != cached.len()
+                    || bytes.any(|((now, cached), stored)| now != cached && now != stored))
+        };
+        now.keys().chain(cache.keys()).find(is_written).cloned()
+    }
+
     pub(super) fn write_file(&self, name: impl AsRef<Path>, bytes: &[u8]) {
         self.host.put_file(self.dir.join(name), bytes);
     }

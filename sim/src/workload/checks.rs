@@ -149,11 +149,12 @@ impl Oracle {
         self.check_order()?;
         self.order.take();
         self.disks.restart_on(machine);
-        *self.disk_log.borrow_mut() = DiskLog::new(Path::new(DIR), self.buckets);
+        let old = self.disk_log.replace(DiskLog::new(Path::new(DIR), self.buckets));
         self.read_disks()?;
         self.disk_log.borrow_mut().inherit_redacted();
         let (disk_log, mut ledger) = (self.disk_log.borrow(), self.ledger.borrow_mut());
-        ledger.retain(|id| disk_log.events().contains_key(&id));
+        let is_stored = |id| disk_log.events().contains_key(&id);
+        ledger.retain(|id| is_stored(id) && !disk_log.has_earlier_attempt(&old, id), is_stored);
         ledger.positions().try_for_each(|(id, place)| disk_log.check_position(id, place))?;
         let progress = disk_log.next_positions();
         progress.sequences().iter().for_each(|(it, next)| ledger.raise_sequence(*it, *next));

@@ -38,15 +38,16 @@ const FIXED: [(u64, &str); 9] = [
 ];
 
 /// Regression seeds for the replication simulation (`Lane::Replica`), each with the bug that it exposed.
-const FIXED_REPLICAS: [(u64, &str); 3] = [
+const FIXED_REPLICAS: [(u64, &str); 4] = [
     (0x89, "the answer to an earlier life of a node was taken for that to another append"),
     (0x5, "a damaged replica was to cut what it knew to be committed, and no longer had"),
     (0xe78a_b7ec, "with a short read-ahead, two unreadable pages were taken for a failed disk"),
+    (0x79b3_ff5c, "with a short read-ahead, startup read the same pages again for each 8 bytes"),
 ];
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 8] = [
+const FIXED_SERVERS: [(u64, &str); 9] = [
     (0x567, "a read of a compacted segment fetched each page of the block table separately"),
     (0x451, "recover left a bucket read-only after a shorter copy had replaced its corrupt log"),
     (0x217, "a dry run of a retention rule took two round trips for each page"),
@@ -55,6 +56,10 @@ const FIXED_SERVERS: [(u64, &str); 8] = [
     (0x785, "a node that was stopped during its first start wrote files after releasing its lock"),
     (0x552, "the lag of a group left out events that a follower had already served"),
     (0x40c, "a group's step over the rest of a failed batch was not saved"),
+    (
+        0x7ab3_fc11,
+        "a page that a restore evicted from the cache was taken for a write to the backup",
+    ),
 ];
 
 fn seeds(long: u64) -> (u64, u64) {
@@ -126,6 +131,17 @@ fn regression_seeds_pass() {
         let lines = failures(&campaign, &run(&campaign, &|| true));
         assert!(lines.is_empty(), "{bug}: {}", lines.join("\n"));
     }
+}
+
+/// The trace of this seed used to keep buffers alive, which changed the run and hid its failure.
+#[test]
+fn keeping_the_trace_does_not_change_a_run() {
+    let seed = search_size(0, 0x79b3_feec);
+    let plain = Campaign::new(Lane::Replica, seed, seed + 1);
+    let traced = Campaign { trace_lines: 1, ..plain.clone() };
+    let [plain, traced] = [plain, traced].map(|it| it.run_seed(seed));
+    assert_eq!((plain.requests, plain.end_us), (traced.requests, traced.end_us));
+    assert!(plain.result.is_ok(), "{:?}", plain.result);
 }
 
 #[test]

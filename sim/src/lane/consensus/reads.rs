@@ -33,9 +33,11 @@ impl Client<'_> {
             if !is_held(&self.observed.borrow()) {
                 continue;
             }
-            let mut looks = 0;
-            while let Err(why) = self.read_locally(PartitionId::new(number)).await? {
-                looks += 1;
+            let (mut looks, mut reached) = (0, 0);
+            while let Err((next, why)) = self.read_locally(PartitionId::new(number)).await? {
+                // A replica that is catching up hides nothing.
+                looks = if next > reached { 1 } else { looks + 1 };
+                reached = reached.max(next);
                 require(looks < LOCAL_READ_ATTEMPTS, "damage", "hidden", || {
                     format!("node {} is missing events of partition {number}: {why}", own + 1)
                 })?;
@@ -46,14 +48,14 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Reads a partition locally. The inner error says why the local replica is still incomplete.
-    async fn read_locally(&self, partition: PartitionId) -> CheckResult<Result<(), String>> {
+    /// Reads a partition locally. The inner error says how far it got, and why the local replica is still incomplete.
+    async fn read_locally(&self, partition: PartitionId) -> CheckResult<Result<(), (u64, String)>> {
         let (before, mut next) = (self.acked_end(partition), 0);
         loop {
             let range = ReadRange::from(next, 1_000_000);
             let batch = match self.node.database().read_partition(partition, range).await {
                 Ok(batch) => batch,
-                Err(error) => return Ok(Err(error.to_string())),
+                Err(error) => return Ok(Err((next, error.to_string()))),
             };
             for event in &batch.events {
                 let id = event.event_id.as_u128();
@@ -63,7 +65,9 @@ impl Client<'_> {
             }
             if !batch.has_more {
                 let is_whole = next >= before;
-                return Ok(is_whole.then_some(()).ok_or(format!("it ends at {next} of {before}")));
+                return Ok(is_whole
+                    .then_some(())
+                    .ok_or((next, format!("it ends at {next} of {before}"))));
             }
         }
     }

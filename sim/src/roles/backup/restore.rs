@@ -131,11 +131,14 @@ impl Operator<'_> {
     ) -> CheckResult<bool> {
         loop {
             let (survey, contents) = (self.inspect_backup(&self.mirror), self.mirror.contents());
-            let completions = self.env.host.disk_op_count();
+            let (device, completions) =
+                (self.mirror.durable().contents(), self.env.host.disk_op_count());
             let run = self.run_restore(args, std::mem::take(&mut tool_fault), rng).await?;
             let (output, operations) = (&run.output, self.env.host.disk_op_count() - completions);
-            let is_unchanged = output.code.is_none() || self.mirror.contents() == contents;
-            output.require(is_unchanged, "mirror-changed", || "an unchanged mirror".to_owned())?;
+            let changed = self.mirror.first_written(&contents, &device);
+            let is_unchanged = output.code.is_none() || changed.is_none();
+            output
+                .require(is_unchanged, "mirror-changed", || format!("no change in {changed:?}"))?;
             if run.triggered == ToolFault::ReadError
                 && (args.accept_hole || output.has_report(is_spare_catalog_used))
             {
