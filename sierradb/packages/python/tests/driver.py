@@ -6,11 +6,12 @@ One coroutine serves both APIs. With the blocking one, it never suspends.
 import asyncio
 import inspect
 import json
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
@@ -34,7 +35,30 @@ class Rejected(Exception):
     """The application's own error."""
 
 
+@dataclass
+class Ledger:
+    balance: int = 0
+    entries: list[int] = field(default_factory=list)
+    erased: list[str] = field(default_factory=list)
+
+
 EVENTS: dict[str, type] = {"Deposited": Deposited, "Withdrawn": Withdrawn}
+UPGRADES = {"Credited": (Deposited, lambda old: {"amount": old["cents"] // 100})}
+
+
+class Reversed(sierradb.Codec):
+    def encode(self, type: str, data: Any) -> bytes:
+        return super().encode(type, data)[::-1]
+
+    def decode(self, type: str, payload: bytes) -> Any:
+        plain = json.loads(payload[::-1])
+        return plain if type == "Credited" else super().decode(type, payload[::-1])
+
+    def encode_state(self, state_type: Any, state: Any) -> bytes:
+        return super().encode_state(state_type, state)[::-1]
+
+    def decode_state(self, state_type: Any, payload: bytes) -> Any:
+        return super().decode_state(state_type, payload[::-1])
 
 
 class Driver:
@@ -44,6 +68,10 @@ class Driver:
         self.reader: Any = None
         self.group: Any = None
         self.worker: Any = None
+        self.projection: Any = None
+        self.commit_command: list[str] | None = None
+        self.projected: Json = {"mark": None, "events": []}
+        self.lock = threading.Lock()
         self.receipt: sierradb.Receipt | None = None
         self.runs: list[list[int]] = []
         self.handled: list[object] = []
@@ -69,7 +97,10 @@ class Driver:
                 with suppress(sierradb.Error):
                     await result(store and store.close())
                 connect = sierradb.connect if self.is_blocking else sierradb.asyncio.connect
-                self.store = await result(connect(events=EVENTS, **arguments))
+                has_codec = arguments.pop("codec", False)
+                arguments |= {"codec": Reversed(EVENTS)} if has_codec else {"events": EVENTS}
+                arguments["upgrades"] = UPGRADES if arguments.get("upgrades") else {}
+                self.store = await result(connect(**arguments))
                 return self.store.database_id
             case "close" | "written" | "erase":
                 return await result(getattr(store, name)(**arguments))
@@ -101,27 +132,44 @@ class Driver:
                 return await result(getattr(self.group, name)(**arguments))
             case "seek":
                 await result(self.group.seek(to_start(arguments.pop("to")), *filters, **arguments))
+            case "projection":
+                self.projected = {"mark": arguments.get("mark"), "events": []}
+                self.commit_command = arguments.get("commit_command")
+                position = self.callback(self.read_mark, arguments.get("position_command"))
+                self.projection = store.projection(*filters, position=position)
+            case "projected":
+                if "mark" in arguments:
+                    self.projected = {"mark": arguments["mark"], "events": []}
+                return self.projected
+            case "wait" if arguments.pop("projection", False):
+                target = arguments.pop("position", self.receipt)
+                await result(self.projection.wait(target, **arguments))
             case "wait":
                 await result(self.group.wait(self.receipt, **arguments))
-            case "start" | "start_batches":
+            case "start" | "start_batches" | "start_projection":
                 self.handled = []
                 self.gate = threading.Event() if self.is_blocking else asyncio.Event()
-                handler = self.callback(self.handle, iter(arguments.pop("script", [])))
-                self.worker = getattr(self.group, name)(handler, **arguments)
+                is_group = name != "start_projection"
+                start = getattr(self.group, name) if is_group else self.projection.start
+                script = iter(arguments.pop("script", []))
+                handler = self.callback(self.handle if is_group else self.commit, script)
+                self.worker = start(handler, **arguments)
+            case "healthy":
+                return self.worker.is_healthy
             case "handled":
                 return list(self.handled)
             case "release":
                 self.gate.set()
             case "stop" | "join":
-                await result(getattr(self.worker, name)())
+                await result(getattr(self.worker, name)(**arguments))
             case _:
                 raise ValueError(f"unknown call {name}")
         return None
 
-    def callback(self, function: Callable[[Any, Any], Any], plan: object) -> Callable[[Any], Any]:
+    def callback(self, function: Callable[..., Any], plan: object) -> Callable[..., Any]:
         if self.is_blocking:
-            return lambda argument: finish(function(plan, argument))
-        return lambda argument: function(plan, argument)
+            return lambda *arguments: finish(function(plan, *arguments))
+        return lambda *arguments: function(plan, *arguments)
 
     async def take(self, count: int | None) -> list[object]:
         items: list[object] = []
@@ -146,7 +194,8 @@ class Driver:
                 case "require_none":
                     tx.require_none(*to_filters(action["filters"]))
                 case "append":
-                    tx.append(action["stream"], to_events(action["events"]))
+                    suffix = str(tx.uuid()) if action.get("uuid") else ""
+                    tx.append(action["stream"] + suffix, to_events(action["events"]))
                 case "reject":
                     raise Rejected
                 case _:
@@ -165,23 +214,62 @@ class Driver:
                 await result(self.gate.wait())
                 await result(self.worker.stop())
 
+    async def read_mark(self, command: list[str] | None) -> object:
+        return (await self.run(command, "")).strip() if command else self.projected["mark"]
+
+    async def commit(self, script: Any, events: list[object], old: object, new: str) -> None:
+        await self.handle(script, events)
+        if self.commit_command:
+            page = json.dumps({"events": events, "old": old, "new": new}, default=to_json)
+            await self.run(self.commit_command, page)
+            return
+        with self.lock:
+            if self.projected["mark"] == old:
+                self.projected = {"mark": new, "events": self.projected["events"] + events}
+
+    async def run(self, command: list[str], text: str) -> str:
+        def output() -> str:
+            try:
+                return subprocess.check_output(command, input=text, text=True)
+            except subprocess.CalledProcessError as error:
+                raise Rejected from error
+
+        return output() if self.is_blocking else await asyncio.to_thread(output)
+
 
 async def result(value: Any) -> Any:
     return await value if inspect.isawaitable(value) else value
 
 
-def finish(work: Coroutine[Any, Any, None]) -> None:
-    with suppress(StopIteration):
+def finish(work: Coroutine[Any, Any, Any]) -> Any:
+    try:
         work.send(None)
-        raise AssertionError("a call of the blocking API has suspended")
+    except StopIteration as end:
+        return end.value
+    raise AssertionError("a call of the blocking API has suspended")
 
 
 def evolve(balance: int, event: Deposited | Withdrawn) -> int:
     return balance + (event.amount if isinstance(event, Deposited) else -event.amount)
 
 
-def account(arguments: Json) -> sierradb.Model[int]:
-    return sierradb.Model(int, evolve, snapshot=arguments.get("snapshot"))
+def enter(ledger: Ledger, event: Deposited | Withdrawn) -> Ledger:
+    ledger.entries.append(evolve(0, event))
+    ledger.balance += ledger.entries[-1]
+    return ledger
+
+
+def enter_erased(ledger: Ledger, type: str) -> Ledger:
+    ledger.erased.append(type)
+    return ledger
+
+
+def account(arguments: Json) -> sierradb.Model[Any]:
+    is_ledger = arguments.get("model") == "ledger"
+    functions = (Ledger, enter) if is_ledger else (int, evolve)
+    erased = enter_erased if is_ledger else lambda balance, _: balance
+    erased = erased if arguments.get("erased") else None
+    return sierradb.Model(*functions, snapshot=arguments.get("snapshot"), erased=erased)
 
 
 def to_events(events: list[Json]) -> list[sierradb.NewEvent]:
@@ -208,7 +296,7 @@ def to_start(start: str | int | dict[str, int]) -> str | datetime | dict[int, in
 def to_json(value: Any) -> object:
     if isinstance(value, sierradb.Event):
         fields = {name: getattr(value, name) for name in value.__slots__ if name != "data"}
-        amount = value.data and value.data.amount
+        amount = getattr(value.data, "amount", None)
         return {**fields, "amount": amount, "time": round(value.time.timestamp() * 1000)}
     return value.decode() if isinstance(value, bytes) else asdict(value)
 

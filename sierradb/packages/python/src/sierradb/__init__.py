@@ -1,7 +1,7 @@
 """The client for SierraDB. Start with `connect`, or with `sierradb.asyncio.connect`."""
 
 from . import asyncio as asyncio
-from ._blocking import Group, Reader, Store, Transaction, Worker, connect
+from ._blocking import Group, Projection, Reader, Store, Transaction, Worker, connect
 from ._codec import Codec
 from ._errors import (
     Closed,
@@ -56,6 +56,7 @@ __all__ = [
     "Parked",
     "ParkedStream",
     "PartitionInfo",
+    "Projection",
     "Reader",
     "Receipt",
     "Removed",

@@ -1,32 +1,46 @@
 """The blocking API. `sierradb.asyncio` wraps the same coroutines, and must match this file."""
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Self, Unpack
+from typing import Any, Generic, Self, Unpack
+from uuid import UUID
 
-from . import _erase, _load, _transact, _worker, _write
+from . import _consumer, _erase, _load, _transact, _worker, _write
 from ._client import Client
 from ._errors import Invalid
 from ._filter import Filter, Match
 from ._group import GroupCommands, GroupOptions, SeekOptions, Target, UpdateOptions
 from ._limits import HANDLER_TIMEOUT_SECONDS, TIMEOUT_SECONDS
 from ._options import Options
+from ._projection import Projector
 from ._read import AllPager, Pager, StreamPager
 from ._runtime import Threads, run
-from ._values import Event, Expect, GroupInfo, Loaded, Model, ParkedStream, Receipt, S, Word
-from ._worker import Consumers
+from ._values import (
+    E,
+    Event,
+    Events,
+    Expect,
+    GroupInfo,
+    Loaded,
+    Model,
+    ParkedStream,
+    Receipt,
+    S,
+    Word,
+)
+from ._worker import Supervisor
 
 
-def connect(addresses: str | Sequence[str], **options: Unpack[Options]) -> "Store":
+def connect(addresses: str | Sequence[str], **options: Unpack[Options]) -> "Store[E]":
     """Connects to the first node that answers. An address is host:port or a redis[s]:// URL."""
     client = Client(Threads(), addresses, options)
     run(client.open())
     return Store(client, set(), None)
 
 
-class Store:
+class Store(Generic[E]):
     """A database. Threads and forked processes can share it."""
 
-    def __init__(self, client: Client, workers: set[Consumers], key: str | None) -> None:
+    def __init__(self, client: Client, workers: set[Supervisor], key: str | None) -> None:
         self._client = client
         self._workers = workers
         self._key = key
@@ -36,20 +50,20 @@ class Store:
         """Save this id with positions, and pass it to `connect` to detect a restore."""
         return self._client.database_id
 
-    def keyed(self, key: str) -> "Store":
+    def keyed(self, key: str) -> "Store[E]":
         """Returns a store whose streams all have this key. It shares the connections."""
         if not key:
             raise Invalid("the key is empty: pass a name such as 'ledger'")
         return Store(self._client, self._workers, key)
 
     def append(
-        self, stream: str, events: object, *, expect: Expect | None = None, id: str | None = None
+        self, stream: str, events: Events[E], *, expect: Expect | None = None, id: str | None = None
     ) -> Receipt:
         """Stores an event or a list of events atomically, and at most once for each `id`."""
         return run(_write.append(self._client, self._key, stream, events, expect, id))
 
     def transact(
-        self, decide: Callable[["Transaction"], object], *, id: str | None = None
+        self, decide: Callable[["Transaction[E]"], object], *, id: str | None = None
     ) -> Receipt:
         """Stores what `decide` appends, and runs it again if anything that it read has changed.
 
@@ -65,7 +79,7 @@ class Store:
 
     def read(
         self, stream: str, *, start: int | None = None, backward: bool = False, follow: bool = False
-    ) -> "Reader":
+    ) -> "Reader[E]":
         """Iterates over a stream from the version `start`. `follow` waits for new events."""
         return Reader(
             StreamPager(self._client, self._key, stream, start, backward=backward, follow=follow)
@@ -78,7 +92,7 @@ class Store:
         backward: bool = False,
         follow: bool = False,
         **match: Unpack[Match],
-    ) -> "Reader":
+    ) -> "Reader[E]":
         """Iterates over the events of all keys in one order, after a position or "latest"."""
         return Reader(
             AllPager(self._client, filters, match, after, backward=backward, follow=follow)
@@ -88,11 +102,17 @@ class Store:
         """Finds a write. Name one of its streams, unless the store has only one key."""
         return run(_write.written(self._client, self._key or stream, id))
 
-    def group(self, name: str, *filters: Filter, **options: Unpack[GroupOptions]) -> "Group":
+    def group(self, name: str, *filters: Filter, **options: Unpack[GroupOptions]) -> "Group[E]":
         """Creates or opens a consumer group. Times are in seconds."""
         commands = GroupCommands(self._client, name)
         run(commands.open(filters, options))
         return Group(commands, self._workers)
+
+    def projection(
+        self, *filters: Filter, position: Callable[[], str | None], **match: Unpack[Match]
+    ) -> "Projection[E]":
+        """Describes an exact read model. `position` returns its saved mark, or None."""
+        return Projection(Projector(self._client, filters, match, position), self._workers)
 
     def erase(self, stream: str, *, reason: str | None = None) -> None:
         """Permanently erases the content of a stream and of its snapshots on all nodes."""
@@ -102,9 +122,12 @@ class Store:
         """Sends any other command once, and returns its reply. Strings and dict keys are bytes."""
         return run(self._client.call(words))
 
-    def close(self) -> None:
-        """Stops workers, ends waiting reads and closes the connections, also of keyed stores."""
-        run(_worker.close(self._client, self._workers))
+    def close(self, *, timeout: float | None = None) -> None:
+        """Stops workers, ends waiting reads and closes the connections, also of keyed stores.
+
+        `timeout` is that of `Worker.stop`, for all workers together.
+        """
+        run(_worker.close(self._client, self._workers, timeout))
 
     def __enter__(self) -> Self:
         return self
@@ -113,7 +136,7 @@ class Store:
         self.close()
 
 
-class Transaction:
+class Transaction(Generic[E]):
     """The argument of `decide`. Everything that it reads becomes a condition of its write."""
 
     def __init__(self, decision: _transact.Decision) -> None:
@@ -123,20 +146,27 @@ class Transaction:
         """Returns the state of a stream, including what this transaction has appended to it."""
         return run(self._decision.load(model, stream))
 
-    def query(self, *filters: Filter, **match: Unpack[Match]) -> list[Event]:
+    def query(self, *filters: Filter, **match: Unpack[Match]) -> list[Event[E]]:
         """Returns the matching stored events of the store's key."""
         return run(self._decision.query(filters, match))
 
     def require_none(self, *filters: Filter, **match: Unpack[Match]) -> None:
-        """Makes the write fail with `Conflict` if a stored event of the store's key matches."""
+        """Makes the write fail with `Conflict` if an event of the store's key matches.
+
+        That includes the events that this transaction has appended so far.
+        """
         self._decision.require_none(filters, match)
 
-    def append(self, stream: str, events: object) -> None:
+    def append(self, stream: str, events: Events[E]) -> None:
         """Adds an event or a list of events to the write."""
         self._decision.append(stream, events)
 
+    def uuid(self) -> UUID:
+        """Returns a new id, which is the same whenever a request with this write id is repeated."""
+        return self._decision.uuid()
 
-class Reader:
+
+class Reader(Generic[E]):
     """An iterator of events for one consumer. After an error, it continues at the same place."""
 
     def __init__(self, pager: Pager) -> None:
@@ -145,46 +175,46 @@ class Reader:
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Event:
+    def __next__(self) -> Event[E]:
         event = run(self._pager.next_event())
         if event is None:
             raise StopIteration
         return event
 
-    def pages(self) -> Iterator[list[Event]]:
+    def pages(self) -> Iterator[list[Event[E]]]:
         """Yields lists of events. Those of a forward `read_all` never split a transaction."""
         return iter(lambda: run(self._pager.next_page()), [])
 
 
-class Group:
+class Group(Generic[E]):
     """A consumer group, which delivers each event at least once to one of its workers."""
 
-    def __init__(self, commands: GroupCommands, workers: set[Consumers]) -> None:
+    def __init__(self, commands: GroupCommands, workers: set[Supervisor]) -> None:
         self.name = commands.name
         self._commands = commands
         self._workers = workers
 
     def start(
         self,
-        handler: Callable[[Event], object],
+        handler: Callable[[Event[E]], object],
         *,
         concurrency: int = 1,
         handler_timeout: float = HANDLER_TIMEOUT_SECONDS,
     ) -> "Worker":
         """Calls `handler` for each event in the background, and again later if it fails."""
         arguments = (self._commands, self._workers, handler, concurrency, handler_timeout)
-        return Worker(Consumers(*arguments, in_batches=False))
+        return Worker(_consumer.start(*arguments, in_batches=False))
 
     def start_batches(
         self,
-        handler: Callable[[list[Event]], object],
+        handler: Callable[[list[Event[E]]], object],
         *,
         concurrency: int = 1,
         handler_timeout: float = HANDLER_TIMEOUT_SECONDS,
     ) -> "Worker":
         """Calls `handler` with whole transactions. The group must not have tries or lanes."""
         arguments = (self._commands, self._workers, handler, concurrency, handler_timeout)
-        return Worker(Consumers(*arguments, in_batches=True))
+        return Worker(_consumer.start(*arguments, in_batches=True))
 
     def wait(self, receipt: Receipt, *, timeout: float = TIMEOUT_SECONDS) -> None:
         """Waits until the group has handled a write, or raises `WaitTimeout` or `Parked`."""
@@ -199,7 +229,10 @@ class Group:
         run(self._commands.update(options))
 
     def seek(self, to: Target, *filters: Filter, **options: Unpack[SeekOptions]) -> None:
-        """Moves the group, and drops its parked streams. A filter replaces the old one."""
+        """Moves the group, and drops its parked streams. A filter replaces the old one.
+
+        "current" keeps its positions. So does "pending", but it goes back to parked events.
+        """
         run(self._commands.seek(to, filters, options))
 
     def parked(self) -> list[ParkedStream]:
@@ -211,19 +244,52 @@ class Group:
         return run(self._commands.retry(stream, start))
 
 
+class Projection(Generic[E]):
+    """A read model that gets each matching event exactly once, in the order of `read_all`."""
+
+    def __init__(self, projector: Projector, workers: set[Supervisor]) -> None:
+        self._projector = projector
+        self._workers = workers
+
+    def start(
+        self,
+        commit: Callable[[list[Event[E]], Any, str], object],
+        *,
+        handler_timeout: float = HANDLER_TIMEOUT_SECONDS,
+    ) -> "Worker":
+        """Calls `commit(events, old, new)` in the background. Several processes may do so.
+
+        In one transaction, `commit` must replace the mark `old` with `new` and apply the events.
+        If the saved mark is not `old`, it must change nothing.
+        """
+        return Worker(self._projector.start(self._workers, commit, handler_timeout))
+
+    def wait(self, receipt: Receipt | str, *, timeout: float = TIMEOUT_SECONDS) -> None:
+        """Waits until the read model includes a write or a position, or raises `WaitTimeout`."""
+        run(self._projector.wait(receipt, timeout))
+
+
 class Worker:
     """Handles events until `stop` or a permanent error, which `stop` and `join` raise."""
 
-    def __init__(self, consumers: Consumers) -> None:
-        self._consumers = consumers
+    def __init__(self, supervisor: Supervisor) -> None:
+        self._supervisor = supervisor
 
-    def stop(self) -> None:
-        """Waits for the running handlers, and gives the other events back to the group."""
-        run(self._consumers.stop())
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the worker runs, reaches the database, and has no handler that hangs."""
+        return self._supervisor.is_healthy
+
+    def stop(self, *, timeout: float | None = None) -> None:
+        """Waits for the running handlers, and gives the other events back to the group.
+
+        After `timeout`, it logs a warning and returns. Their events are then delivered again.
+        """
+        run(self._supervisor.stop(timeout))
 
     def join(self) -> None:
         """Waits until the worker has stopped."""
-        run(self._consumers.join())
+        run(self._supervisor.join())
 
     def __enter__(self) -> Self:
         return self

@@ -4,7 +4,7 @@ A connection carries requests only after its database id was checked. It returns
 after its reply was read completely, so an interrupted request cannot answer the next one.
 """
 
-import logging
+import math
 import os
 import random
 import re
@@ -15,10 +15,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from redis import exceptions
-
 from . import _limits as limits
 from ._codec import Codec
+from ._connections import FAILURES, Link, ReplyError, Watch, pack
 from ._errors import (
     Closed,
     Conflict,
@@ -31,26 +30,33 @@ from ._errors import (
     Unavailable,
     from_reply,
 )
+from ._log import Warnings, log
 from ._options import Address, Options, parse_addresses
+from ._probe import Prober
+from ._refusals import Refusals, Unsupported
 from ._router import Layout, Router, Target
-from ._runtime import Check, Link, Runtime
+from ._runtime import Check, Runtime
+from ._types import EventTypes
 from ._values import Word, check_names, check_seconds
+from ._wait import Wait
 
+_HELLO = pack(("HELLO", 3))
 _HELLO_LAYOUT = ("HELLO", 3, "LAYOUT")
-_FAILURES = (exceptions.RedisError, OSError)
 # DECRYPT_ERROR means a wrong signature, for example from an old CA with the same name.
 _REFUSED_CERTIFICATE = re.compile(r"ALERT_\w*(CERTIFICATE|UNKNOWN_CA|DECRYPT_ERROR)")
 _STATEFUL = re.compile(
     r"\s*(AUTH|HELLO|RESET|QUIT|MULTI|EP?SUB|P?(UN)?SUBSCRIBE|CLIENT\s+REPLY)(\s|$)", re.IGNORECASE
 )
 
-log = logging.getLogger("sierradb")
 # An application that seeds `random` must not make its processes retry at the same times.
 _random = random.SystemRandom()
 
 
-class _Unsupported(Invalid):
-    """This node is too old. During an upgrade, another node can be new enough."""
+class _Frozen(Exception):
+    """The node has ignored a probe, which the node at another address has answered."""
+
+    def __init__(self, living: Address) -> None:
+        self.living = living
 
 
 class Client:
@@ -61,12 +67,15 @@ class Client:
         if "codec" in options and "events" in options:
             raise Invalid("a codec has its own event classes: pass `events` to the codec instead")
         self.runtime = runtime
-        self.codec = options.get("codec") or Codec(options.get("events", ()))
+        self.warnings = Warnings()
+        codec = options.get("codec") or Codec(options.get("events", ()))
+        self.types = EventTypes(codec, options.get("upgrades", {}), self.warnings)
         self.database_id = str(options.get("database_id") or "").lower()
         self.position = ""
         self.timeout = check_seconds("timeout", options.get("timeout", limits.TIMEOUT_SECONDS))
         if not self.timeout:
             raise Invalid("timeout must be more than 0 seconds")
+        self._silence_max = self.timeout / limits.ATTEMPTS_PER_TIMEOUT
         self._addresses = parse_addresses(addresses, options)
         self._route = options.get("route")
         if not isinstance(self._route, bool | None):
@@ -78,13 +87,15 @@ class Client:
         self._reset_pool()
 
     def _reset_pool(self) -> None:
-        """Also runs after a fork. redis-py does not shut down sockets of the parent process."""
+        """Also runs after a fork, because the parent process keeps using its connections."""
         self._router.reset()
+        self._prober = Prober(self.runtime, self._addresses, self._probe)
         self._idle: dict[Address, list[Link]] = {address: [] for address in self._addresses}
         # Each leader has its own slots, so that a frozen node cannot occupy all of them.
         leaders: list[Address | None] = [None, *self._addresses]
         self._slots = {leader: self.runtime.slots(limits.CONNECTIONS_MAX) for leader in leaders}
         self._blocking_slots = self.runtime.slots(limits.BLOCKING_CONNECTIONS_MAX)
+        self._follower_slots = self.runtime.slots(limits.BLOCKING_CONNECTIONS_MAX)
         self._lock = threading.RLock()  # never held across an await
         self._pid = os.getpid()
 
@@ -97,6 +108,7 @@ class Client:
     async def close(self) -> None:
         self._is_closed = True
         await self._router.close()
+        await self._prober.close()
         await self._close_idle()
 
     async def _close_idle(self, keep: Address | None = None) -> None:
@@ -136,7 +148,9 @@ class Client:
         write_id: str | None = None,
         once: bool = False,
         block: float = 0,
+        follows: bool = False,
         timeout: float | None = None,
+        wait: Wait | None = None,
         worker: Check | None = None,
     ) -> Any:
         """Sends a request until it gets a final reply, or with `once` until it has been sent.
@@ -146,52 +160,68 @@ class Client:
         """
         if self._pid != os.getpid():
             self._reset_pool()
-        timeout = self.timeout if timeout is None else timeout
+        timeout = wait.left() if wait else self.timeout if timeout is None else timeout
         deadline = time.monotonic() + timeout
         router = self._router
-        unsupported: set[Address] = set()
+        refusals = None
+        address = self._addresses[0]
         may_be_stored = False
-        failures = 0
+        failures = failed_connects = 0
+        patience = limits.PATIENCE_SECONDS
         try:
             while True:
                 leader = None
                 if router.layout:
                     router.refresh(self._ask_leads)
-                    leader = None if failures else await router.leader(target)
-                slots = None if worker else self._blocking_slots if block else self._slots[leader]
+                    leader = None if failures or refusals else await router.leader(target)
+                waiting = self._follower_slots if follows else self._blocking_slots
+                slots = None if worker else waiting if block or wait else self._slots[leader]
                 if slots and not await slots.acquire(max(0, deadline - time.monotonic())):
                     raise Unavailable("all connections stayed busy: send fewer requests at once")
-                link = None
+                link = living = None
                 try:
-                    address = router.choose(leader)
+                    if refusals and refusals.last:  # each address must get its turn
+                        address = router.after(address)
+                    else:
+                        address = router.choose(leader)
                     self.check_open()
-                    link = await self._connect(address)
-                    return await self._exchange(link, words, block)
-                except _Unsupported as error:
-                    unsupported.add(address)
-                    if len(unsupported) == len(self._addresses):
-                        raise Invalid(str(error)) from None
-                    failure: Error = error
+                    rounds = failed_connects // len(self._addresses)
+                    limit = backoff(rounds + 1, limits.PATIENCE_SECONDS, self._silence_max)
+                    link = await self._connect(address, limit, wait)
+                    watch = self._watch(link, block, patience, wait)
+                    return await self._exchange(link, words, watch)
+                except _Frozen as frozen:
+                    may_be_stored, living, patience = True, frozen.living, 2 * patience
+                    failure: Error = OutcomeUnknown(f"no reply from {address.name}: it is silent")
                 except (DatabaseChanged, Denied, Invalid) as error:
-                    if link or not router.skip(address):
+                    is_refusal = isinstance(error, Denied | Unsupported)
+                    if link or not (router.skip(address) or is_refusal):
                         if isinstance(error, DatabaseChanged):
                             router.fail_over(address, leader)
                         raise
                     failure = error
                 except (Unavailable, OutcomeUnknown) as error:
                     may_be_stored |= isinstance(error, OutcomeUnknown)
+                    failed_connects += not link
                     failure = error
                 finally:
                     if slots:
                         slots.release()
                 router.fail_over(address, leader)
-                if link and failure.code is None:
-                    # If a firewall has dropped them too, each would cost a third of the timeout.
-                    await self._close_idle()
-                if once and link:
-                    raise failure
+                if living:
+                    router.move(address, living)
+                if link:
+                    await self._close_suspects(link, failure)
+                    if once:
+                        raise failure
+                else:
+                    refusals = refusals or Refusals(self._addresses)
+                    if refusals.add(address, failure):
+                        continue
                 if (left := deadline - time.monotonic()) <= 0:
                     message = f"the request failed for {timeout:g} s: {failure}"
+                    if refusals and refusals.last and refusals.last is not failure:
+                        message += f". At another address, {refusals.last}"
                     raise Unavailable(message, code=failure.code)
                 log.info("retrying a request: %s", failure)
                 failures += 1
@@ -205,14 +235,43 @@ class Client:
             message = f"the write may have been stored ({error}): repeat it with id={write_id!r}"
             raise OutcomeUnknown(message, id=write_id, code=error.code) from error
 
+    def _watch(self, link: Link, block: float, patience: float, wait: Wait | None) -> Watch:
+        def watch(progress_at: float) -> None:
+            if block:
+                self.check_open()
+            if wait:
+                wait.check_grace()
+            if time.monotonic() - progress_at > block + self._silence_max:
+                raise TimeoutError
+            due_at = progress_at + min(block, limits.BLOCK_SECONDS) + limits.PROBE_AFTER_SECONDS
+            if living := self._prober.alternative(link, due_at, patience):
+                raise _Frozen(living)
+
+        return watch
+
+    async def _close_suspects(self, failed: Link, failure: Error) -> None:
+        """Makes a retry reconnect, so that a load balancer can give it another node."""
+        if failure.code is None:
+            # If a firewall has dropped them too, each would cost a third of the timeout.
+            await self._close_idle()
+        while link := self._take_idle(failed.address):
+            await link.close()
+
+    async def _probe(self, address: Address, seconds: float) -> None:
+        try:
+            await (await self._open(address, seconds, None)).close()
+        except Error as error:
+            log.info("failed to probe %s: %s", address.name, error)
+
     async def _ask_leads(self, address: Address) -> list[int] | None:
         try:
-            hello = await self._exchange(await self._connect(address), _HELLO_LAYOUT, 0)
+            link = await self._connect(address, self._silence_max, None)
+            hello = await self._exchange(link, _HELLO_LAYOUT, self._limit(self._silence_max, None))
             return list(hello[b"leads"])
         except Exception as error:
             log.info("failed to ask %s for its buckets: %s", address.name, error)
-            while link := self._take_idle(address):  # a firewall may have dropped them too
-                await link.close()
+            while idle := self._take_idle(address):  # a firewall may have dropped them too
+                await idle.close()
             return None
 
     def _take_idle(self, address: Address) -> Link | None:
@@ -221,33 +280,58 @@ class Client:
         except IndexError:
             return None
 
-    async def _connect(self, address: Address) -> Link:
+    async def _connect(self, address: Address, seconds: float, wait: Wait | None) -> Link:
         while link := self._take_idle(address):
             # A write on a connection that the server has closed would have an unknown outcome.
-            with suppress(*_FAILURES):
-                if not await link.has_input():
-                    return link
+            if not link.is_broken():
+                return link
             await link.close()
         if not self._router.layout:
             await self._close_idle(keep=address)
-        link = self.runtime.link(address, self.timeout / limits.ATTEMPTS_PER_TIMEOUT)
+        return await self._open(address, seconds, wait)
+
+    async def _open(self, address: Address, seconds: float, wait: Wait | None) -> Link:
+        link = self.runtime.link(address)
         try:
-            await link.open()
-            hello = await link.send(link.connection.pack_command("HELLO", 3), 0, self.check_open)
+            left = wait.ends_at - time.monotonic() if wait else math.inf
+            await link.open(max(min(seconds, left), limits.TICK_SECONDS))
+            # This shows whether the node is alive. The reply to a wrong password is delayed.
+            try:
+                hello = await link.send(_HELLO, self._limit(seconds, wait))
+            except ReplyError as error:
+                if not address.login or not str(error).startswith("NOAUTH"):
+                    raise
+            if address.login:
+                login = pack(("HELLO", 3, "AUTH", *address.login))
+                hello = await link.send(login, self._limit(self._silence_max, wait))
             self._check_server(address, hello)
         except BaseException as error:
             await link.close()
-            if isinstance(error, _FAILURES):
+            if isinstance(error, FAILURES):
+                if wait:
+                    wait.check_grace()
                 raise _translate(error, address, Unavailable) from None
             raise
+        link.node = hello[b"peer_id"]
+        self._prober.record(link)
         return link
+
+    def _limit(self, seconds: float, wait: Wait | None) -> Watch:
+        def watch(progress_at: float) -> None:
+            self.check_open()
+            if wait:
+                wait.check_grace()
+            if time.monotonic() - progress_at > seconds:
+                raise TimeoutError
+
+        return watch
 
     def _check_server(self, address: Address, hello: dict[bytes, Any]) -> None:
         server, version = (hello.get(name, b"?").decode() for name in (b"server", b"version"))
         numbers = tuple(map(int, re.findall(r"\d+", version)[:3]))
         if server != "sierradb" or numbers < limits.SERVER_VERSION_MIN:
             needed = ".".join(map(str, limits.SERVER_VERSION_MIN))
-            raise _Unsupported(
+            raise Unsupported(
                 f"{address.name} runs {server} {version}, but this package needs SierraDB "
                 f"{needed} or later: check the address, or upgrade the server"
             )
@@ -259,22 +343,21 @@ class Client:
                 "or after a restore rebuild what was derived from the events and connect again"
             )
 
-    async def _exchange(self, link: Link, words: Sequence[Word], block: float) -> Any:
+    async def _exchange(self, link: Link, words: Sequence[Word], watch: Watch) -> Any:
         is_reusable = False
         try:
-            try:
-                packed = link.connection.pack_command(*words)
-            except (exceptions.DataError, UnicodeError) as error:
-                raise Invalid(f"an argument cannot be sent: {error}") from None
-            reply = await link.send(packed, block, self.check_open)
+            reply = await link.send(pack(words), watch)
             is_reusable = True
             return reply
-        except _FAILURES as error:
+        except FAILURES as error:
+            failure = _translate(error, link.address, OutcomeUnknown)
             # The server closes the connection after some errors with the code ERR.
-            is_reusable = isinstance(error, exceptions.ResponseError) and error.status_code != "ERR"
-            raise _translate(error, link.address, OutcomeUnknown) from None
+            is_temporary = isinstance(failure, Unavailable | OutcomeUnknown)
+            is_reusable = not is_temporary and failure.code not in (None, "ERR")
+            raise failure from None
         finally:
             if is_reusable:
+                self._prober.record(link)
                 self._idle[link.address].append(link)
                 if self._is_closed:
                     await self._close_idle()
@@ -296,14 +379,12 @@ def jitter(seconds: float) -> float:
 
 def _translate(error: Exception, address: Address, if_lost: type[Error]) -> Error:
     text = str(error)
-    if isinstance(error, exceptions.ResponseError | exceptions.AuthenticationError):
-        # redis-py removes the code from the text only if it has a class for it.
-        code = error.status_code or text.partition(" ")[0]
-        return from_reply(code, text.removeprefix(f"{code} "))
-    if isinstance(error.__context__, ssl.SSLCertVerificationError):
-        return Denied(f"the server is not trusted ({text}): check ca_file and the host name")
+    if isinstance(error, ReplyError):
+        return from_reply(text)
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return Denied(f"{address.name} is not trusted ({text}): check ca_file and the host name")
     if if_lost is Unavailable and _REFUSED_CERTIFICATE.search(text):
-        return Denied(f"the server does not trust this client ({text}): check certificate_file")
+        return Denied(f"{address.name} does not trust this client ({text}): check certificate_file")
     return if_lost(f"no reply from {address.name}: {text or 'timeout'}")
 
 

@@ -4,9 +4,10 @@ import time
 from contextlib import suppress
 
 from . import _limits as limits
-from ._client import Client, log
+from ._client import Client
 from ._errors import Denied, NotFound, Unavailable
 from ._events import SNAPSHOT_PREFIX, check_stream, key_words
+from ._log import log
 
 # These entries of the last reply mean that data may remain.
 _REMAINDERS = (b"skipped", b"other_streams", b"unchecked_partitions")

@@ -97,7 +97,7 @@ class Parked(_StreamError):
 
 
 class WaitTimeout(_StreamError):
-    """The group has not handled the write's events of `stream` in time."""
+    """The group or projection has not handled the write's events of `stream` in time."""
 
 
 class Park(Exception):
@@ -107,7 +107,7 @@ class Park(Exception):
         super().__init__(reason)
 
 
-_CLASSES: dict[str | None, type[Error]] = {
+_CLASSES: dict[str, type[Error]] = {
     "DUPEVENT": DuplicateId,
     "NOTFOUND": NotFound,
     "TIMEOUT": OutcomeUnknown,
@@ -116,7 +116,10 @@ _CLASSES: dict[str | None, type[Error]] = {
 }
 
 
-def from_reply(code: str | None, text: str) -> Error:
+def from_reply(reply: str) -> Error:
+    code, _, text = reply.partition(" ")
+    if reply.startswith("ERR max number of clients"):
+        return Unavailable(text, code=code)
     if code == "INVALIDARG" and "have different keys, but a write" in text:
         return Invalid(text + _KEY_RULE_ADVICE, code=code)
     if code != "WRONGVER":

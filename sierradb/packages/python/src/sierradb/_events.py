@@ -6,13 +6,15 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ._codec import Codec
+from . import _json as json
+from ._compare import data_change
 from ._errors import Invalid
+from ._types import NOTICE_PREFIX, NOTICE_TYPE, EventTypes
 from ._values import Event, NewEvent, Word
 
 SNAPSHOT_PREFIX = "snapshot-"
 SNAPSHOT_TYPE = "Snapshot"
-_NOTICE_TYPE = "sierradb.erased"
+POSITION = "[0-9a-f]{36}"
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
@@ -29,6 +31,11 @@ class Row(NamedTuple):
     metadata: bytes
     payload: bytes | None
     tags: Sequence[bytes]
+
+    @classmethod
+    def from_map(cls, entry: dict[bytes, Any]) -> "Row":
+        payload = None if entry.get(b"erased") else entry[b"payload"]
+        return cls._make((*map(entry.get, _MAP_KEYS), payload, entry.get(b"tags", ())))
 
     @property
     def is_snapshot(self) -> bool:
@@ -57,19 +64,22 @@ def check_stream(stream: str) -> None:
         raise Invalid(f"a stream's name must be a string, not {type(stream).__name__}")
 
 
-def encode(codec: Codec, stream: str, events: Any, trace: dict[str, str]) -> list[Encoded]:
+def encode(types: EventTypes, stream: str, events: Any, trace: dict[str, str]) -> list[Encoded]:
     check_stream(stream)
     # A named tuple is one event.
     is_many = type(events) in (list, tuple) or isinstance(events, Iterator)
     encoded = []
     for given in events if is_many else (events,):
         event = given if isinstance(given, NewEvent) else NewEvent(given)
-        name = codec.type_of(type(event.data)) if event.type is None else event.type
+        name = types.codec.type_of(type(event.data)) if event.type is None else event.type
         try:
             own = event.metadata or {}
             entries = dict(own) if "traceparent" in own else {**own, **trace}
-            metadata = msgspec.json.encode(entries) if entries else b""
-            payload = codec.encode(name, event.data)
+            metadata = json.encode(entries) if entries else b""
+            change = own and data_change(entries, json.decode(metadata), "metadata")
+            if change and change.is_loss:
+                raise Invalid(f"{change} when it is read back: convert it to a string")
+            payload = types.codec.encode(name, event.data)
         except Exception as error:
             raise Invalid(f"failed to encode an event of type {name}: {error}") from error
         tags = (event.tags,) if isinstance(event.tags, str) else tuple(event.tags)
@@ -82,7 +92,7 @@ def encode(codec: Codec, stream: str, events: Any, trace: dict[str, str]) -> lis
 def undecodable(stream: str, version: int, error: Exception) -> Invalid:
     return Invalid(
         f"failed to decode version {version} of stream {stream!r} ({error}): "
-        "change its class, or upgrade it in a codec"
+        "change its class, or rename the class and add the old type to `upgrades` of connect"
     )
 
 
@@ -93,14 +103,14 @@ def decode_metadata(metadata: bytes) -> dict[str, Any]:
         return {}  # other clients can store any bytes
 
 
-def decode_row(codec: Codec, row: Row, delivery: int | None = None) -> Event:
+def decode_row(types: EventTypes, row: Row, delivery: int | None = None) -> Event:
     stream, name = row.stream_id.decode(), row.event_name.decode()
     try:
-        data = None if row.payload is None else codec.decode(name, row.payload)
+        data = None if row.payload is None else types.decode(stream, name, row.payload)
     except Exception as error:
         raise undecodable(stream, row.stream_version, error) from error
     return Event(
-        type=name,
+        type=types.current_name(name),
         data=data,
         tags=tuple(map(bytes.decode, row.tags)),
         metadata=decode_metadata(row.metadata),
@@ -112,24 +122,23 @@ def decode_row(codec: Codec, row: Row, delivery: int | None = None) -> Event:
         time=_EPOCH + timedelta(milliseconds=row.timestamp),
         is_erased=row.payload is None,
         delivery=delivery,
-        erased_ids=_erased_ids(stream, row.payload) if name == _NOTICE_TYPE else (),
+        erased_ids=_erased_ids(stream, row.payload) if name == NOTICE_TYPE else (),
     )
 
 
 def _erased_ids(stream: str, payload: bytes | None) -> tuple[str, ...]:
     # Permissions protect only the streams of notices. Any writer can use their type.
-    ids = stream.startswith(f"{_NOTICE_TYPE}.") and decode_metadata(payload or b"").get("event_ids")
+    ids = stream.startswith(NOTICE_PREFIX) and decode_metadata(payload or b"").get("event_ids")
     return tuple(map(str, ids)) if isinstance(ids, list) else ()
 
 
-def decode_maps(codec: Codec, maps: Sequence[dict[bytes, Any]]) -> list[Event]:
+def decode_maps(types: EventTypes, maps: Sequence[dict[bytes, Any]]) -> list[Event]:
     """Decodes the events of a command that has no FIELDS, and leaves out snapshots."""
     events = []
     for entry in maps:
-        payload = None if entry.get(b"erased") else entry[b"payload"]
-        row = Row._make((*map(entry.get, _MAP_KEYS), payload, entry.get(b"tags", ())))
+        row = Row.from_map(entry)
         if not row.is_snapshot:
-            events.append(decode_row(codec, row))
+            events.append(decode_row(types, row))
             if position := entry.get(b"position"):
                 events[-1].position = position.decode()
     return events

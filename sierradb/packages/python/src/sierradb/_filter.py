@@ -3,8 +3,9 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypedDict, Unpack
 
-from ._codec import Codec
 from ._errors import Invalid
+from ._events import Encoded
+from ._types import EventTypes
 from ._values import Word, check_names
 
 _KEYWORDS = {"type": "NAME", "prefix": "PREFIX", "tags": "TAG"}
@@ -33,13 +34,13 @@ class Filter:
 
 
 def alternatives(
-    codec: Codec, filters: Sequence[Filter], keywords: Mapping[str, Any]
+    types: EventTypes, filters: Sequence[Filter], keywords: Mapping[str, Any]
 ) -> list[Alternative]:
     """Returns the arguments of each alternative. Keywords of other options are ignored."""
-    own = _arguments(codec, keywords)
+    own = _arguments(types, keywords)
     if (own and filters) or not all(isinstance(each, Filter) for each in filters):
         raise Invalid("give either Filter objects, or the keywords type, prefix and tags")
-    found = [_arguments(codec, each.match) for each in filters] or [own]
+    found = [_arguments(types, each.match) for each in filters] or [own]
     return found if all(found) else [()]
 
 
@@ -47,7 +48,18 @@ def joined(alternatives: Sequence[Alternative]) -> list[Word]:
     return [word for alternative in alternatives for word in ("OR", *alternative)][1:]
 
 
-def _arguments(codec: Codec, match: Mapping[str, Any]) -> Alternative:
+def matches(alternative: Alternative, event: Encoded) -> bool:
+    """Whether the server would find an event with this alternative."""
+    pairs = list(zip(alternative[::2], map(str, alternative[1::2]), strict=True))
+    names, prefixes, tags = ([v for k, v in pairs if k == it] for it in _KEYWORDS.values())
+    return (
+        (not names or event.type in names)
+        and (not prefixes or event.stream.startswith(tuple(prefixes)))
+        and set(tags) <= set(event.tags)
+    )
+
+
+def _arguments(types: EventTypes, match: Mapping[str, Any]) -> Alternative:
     words: list[Word] = []
     for name, keyword in _KEYWORDS.items():
         if name not in match:
@@ -56,9 +68,11 @@ def _arguments(codec: Codec, match: Mapping[str, Any]) -> Alternative:
         is_one = isinstance(given, str | bytes | type) or not isinstance(given, Iterable)
         values = [given] if is_one else list(given)
         if name == "type":
-            values = [codec.type_of(each) if isinstance(each, type) else each for each in values]
+            values = [types.codec.type_of(it) if isinstance(it, type) else it for it in values]
         if not values or not all(isinstance(value, str) for value in values):
             raise Invalid(f"`{name}` needs one or more strings: omit it to match all events")
+        if name == "type":
+            values = list(dict.fromkeys(it for value in values for it in types.family(value)))
         for value in values:
             words += (keyword, value)
     return tuple(words)

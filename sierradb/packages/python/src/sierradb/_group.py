@@ -2,7 +2,6 @@
 
 import math
 import re
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -11,6 +10,7 @@ from typing import Any, Literal, TypedDict
 from . import _limits as limits
 from ._client import Client
 from ._errors import Denied, Invalid, NotFound, Parked, WaitTimeout
+from ._events import POSITION
 from ._filter import Filter, Match, alternatives, joined
 from ._values import (
     GroupInfo,
@@ -21,10 +21,11 @@ from ._values import (
     check_names,
     check_seconds,
 )
+from ._wait import Wait
 
 # Any other string is the position of the event after which the group starts.
 Start = Literal["earliest", "latest"] | Mapping[int, int] | datetime | str
-Target = Start | Literal["current"]
+Target = Start | Literal["current", "pending"]
 
 
 class _Settings(TypedDict, total=False):
@@ -55,9 +56,9 @@ class GroupCommands:
         check_names(options, GroupOptions)
         if not filters and not options:
             with suppress(NotFound):
-                await self._send("INFO")
+                self._check_filter((await self._send("INFO"))[b"filter"])
                 return
-        filter = joined(alternatives(self.client.codec, filters, options))
+        filter = joined(alternatives(self.client.types, filters, options))
         settings = _settings({name: value for name, value in options.items() if value is not None})
         try:
             await self._send("CREATE", *_from(options.get("start", "earliest")), *settings, *filter)
@@ -69,9 +70,28 @@ class GroupCommands:
                 raise
             raise Invalid(
                 f"{error}. In this package, call group.update for settings, "
-                "or group.seek for the filter, start or lanes",
+                "or group.seek for the filter, start or lanes. If `upgrades` has widened the "
+                f"filter, {self._widening_advice()}",
                 code=error.code,
             ) from None
+
+    def _check_filter(self, words: list[bytes]) -> None:
+        alternatives: list[set[str]] = [set()]
+        rest = iter(words)
+        for keyword in rest:
+            if keyword == b"OR":
+                alternatives.append(set())
+            elif keyword != b"NOPAYLOAD" and (value := next(rest)) and keyword == b"NAME":
+                alternatives[-1].add(value.decode())
+        family = self.client.types.family
+        if missing := {it for names in alternatives for n in names for it in {*family(n)} - names}:
+            self.client.warnings.once(
+                f"the filter of group {self.name} lacks {', '.join(sorted(missing))}, so its "
+                f"workers miss those events: {self._widening_advice()}"
+            )
+
+    def _widening_advice(self) -> str:
+        return f"call store.group({self.name!r}).seek('pending', <the filter>) once"
 
     async def update(self, options: UpdateOptions) -> None:
         check_names(options, UpdateOptions)
@@ -79,10 +99,35 @@ class GroupCommands:
 
     async def seek(self, to: Target, filters: Sequence[Filter], options: SeekOptions) -> None:
         check_names(options, SeekOptions)
-        filter = joined(alternatives(self.client.codec, filters, options))
+        filter = joined(alternatives(self.client.types, filters, options))
         if filters and not filter:
             filter = ["ALL"]
-        await self._send("SEEK", *_from(to), *_settings(options), *filter)
+        for attempts_left in reversed(range(limits.SEEK_ATTEMPTS_MAX)):
+            start = _from(await self._pending() if to == "pending" else to)
+            try:
+                await self._send("SEEK", *start, *_settings(options), *filter)
+                return
+            except Invalid as error:
+                if "has parked streams" not in str(error):
+                    raise
+                if to != "pending":
+                    advice = "In this package, seek('pending') goes back to the parked events"
+                    raise Invalid(f"{error}. {advice}", code=error.code) from None
+                if not attempts_left:
+                    raise
+
+    async def _pending(self) -> Target:
+        """In this order, a stream that is parked between the two reads is not passed."""
+        next = {each.partition: each.next for each in (await self.info()).partitions}
+        parked = await self.parked()
+        if len(parked) >= limits.PARKED_LIST_MAX:
+            raise Invalid("too many streams are parked to list them: call retry first")
+        starts: dict[int, int] = {}
+        for each in parked:
+            starts[each.partition] = min(
+                starts.get(each.partition, next[each.partition]), each.sequence
+            )
+        return starts or "current"
 
     async def info(self) -> GroupInfo:
         reply = await self._send("INFO")
@@ -111,7 +156,7 @@ class GroupCommands:
             partitions=partitions,
         )
 
-    async def parked(self) -> list[ParkedStream]:
+    async def parked(self, wait: Wait | None = None) -> list[ParkedStream]:
         return [
             ParkedStream(
                 stream=entry[b"stream_id"].decode(),
@@ -121,7 +166,7 @@ class GroupCommands:
                 reason=_text(entry[b"reason"]) or "",
                 retrying=entry[b"retrying"],
             )
-            for entry in await self._send("PARKED")
+            for entry in await self.client.request(("EGROUP", "PARKED", self.name), wait=wait)
         ]
 
     async def retry(self, stream: str | None, start: int | None) -> int:
@@ -140,19 +185,23 @@ class GroupCommands:
         return count
 
     async def wait(self, receipt: Receipt, timeout: float) -> None:
-        deadline = time.monotonic() + check_seconds("timeout", timeout)
+        wait = Wait(timeout)
         if receipt.partition is not None:
             for stream, sequence in receipt.sequences.items():
-                await self._wait_for(stream, receipt.partition, sequence, deadline)
+                wait.late = WaitTimeout(
+                    f"group {self.name!r} has not handled the write to stream {stream!r} in time: "
+                    "check that its workers run, and see info() for their last error",
+                    stream=stream,
+                )
+                await self._wait_for(stream, receipt.partition, sequence, wait)
 
-    async def _wait_for(self, stream: str, partition: int, sequence: int, deadline: float) -> None:
+    async def _wait_for(self, stream: str, partition: int, sequence: int, wait: Wait) -> None:
         while True:
-            left = max(0, deadline - time.monotonic())
-            block = min(left, limits.BLOCK_SECONDS)
+            block = min(wait.left(), limits.BLOCK_SECONDS)
             words = ("EGROUP", "WAIT", self.name, partition, sequence, math.ceil(block * 1000))
-            if await self.client.request(words, partition, block=block, timeout=left):
+            if await self.client.request(words, partition, block=block, wait=wait):
                 return
-            for each in await self.parked():
+            for each in await self.parked(wait):
                 is_same_stream = (each.partition, each.stream) == (partition, stream)
                 if is_same_stream and each.sequence <= sequence and not each.retrying:
                     raise Parked(
@@ -160,12 +209,7 @@ class GroupCommands:
                         "fix the cause, and then call retry unless the group has revisit",
                         stream=stream,
                     )
-            if time.monotonic() >= deadline:
-                raise WaitTimeout(
-                    f"group {self.name!r} has not handled the write to stream {stream!r} in time: "
-                    "check that its workers run, and see info() for their last error",
-                    stream=stream,
-                )
+            wait.check()
             await self.client.pause(limits.TICK_SECONDS)
 
     async def _send(self, subcommand: str, *arguments: Word) -> Any:
@@ -180,7 +224,7 @@ def _from(start: Target) -> list[Word]:
             raise Invalid(f"the start {start} has no time zone: set its tzinfo")
         since_epoch = start - datetime.fromtimestamp(0, UTC)
         return ["FROM", "TIME", max(0, since_epoch // timedelta(milliseconds=1))]
-    if isinstance(start, str) and re.fullmatch("[0-9a-f]{36}", start):
+    if isinstance(start, str) and re.fullmatch(POSITION, start):
         return ["FROM", "AFTER", start]
     if start not in ("earliest", "latest", "current"):
         raise Invalid(

@@ -10,9 +10,22 @@ RETRY_PAUSE_MIN_SECONDS = 0.02
 RETRY_PAUSE_MAX_SECONDS = 1.0
 # After this time, a host's next address is tried. It doubles each time that an address is silent.
 CONNECT_ATTEMPT_SECONDS = 0.25
+# A node that is silent for this long while connecting, or after a probe, is left. The time doubles
+# during a request, so that a slow node or network gets through.
+PATIENCE_SECONDS = 1.0
+# All nodes are probed once a reply is this late, and then in this interval.
+PROBE_AFTER_SECONDS = 0.5
+PROBE_INTERVAL_SECONDS = 1.0
+# Beyond this number of nodes, their last answers are forgotten.
+KNOWN_NODES_MAX = 1024
+# An address is given up after this many refused certificates. It may be that of a load balancer.
+REFUSED_CERTIFICATES_MAX = 5
+# The last reply of a wait may arrive this long after its timeout.
+WAIT_GRACE_SECONDS = 0.25
 
 # Further requests wait for a connection until their timeout. Further idle connections are closed.
 CONNECTIONS_MAX = 32
+# Followers have this many, and so have waits and erasures together.
 BLOCKING_CONNECTIONS_MAX = 256
 IDLE_CONNECTIONS_MAX = 64
 
@@ -27,7 +40,7 @@ LAYOUT_WAIT_SECONDS = 0.1
 LAYOUT_WAIT_STEP_SECONDS = 0.001
 
 # A blocking read is sent again after this time, which shows that the server is alive.
-BLOCK_SECONDS = 2.0
+BLOCK_SECONDS = 1.0
 # The same for a worker. An idle worker stops within about this time.
 WORKER_BLOCK_SECONDS = 0.25
 # A thread or task that waits checks this often whether it should stop.
@@ -39,6 +52,10 @@ ERASE_SECONDS = 600.0
 
 PAGE_EVENTS = 500
 SNAPSHOT_INTERVAL = 100
+# A load looks for its schema among this many of the newest snapshots, and otherwise replays.
+SNAPSHOTS_SEARCHED_MAX = 100
+# Further warnings of the kind that is logged once are dropped.
+WARNINGS_MAX = 1000
 STREAM_BYTES_MAX = 255
 WRITE_ID_BYTES_MAX = 255
 CONDITIONS_MAX = 64
@@ -53,3 +70,18 @@ CONCURRENCY_MAX = 256
 HANDLER_TIMEOUT_SECONDS = 300.0
 FAIL_DELAY_MIN_SECONDS = 0.1
 FAIL_DELAY_MAX_SECONDS = 30.0
+# While this many handlers still run after their timeout, a worker takes no events.
+ABANDONED_HANDLERS_MAX = 100
+# A worker is unhealthy while one of its requests is older than this.
+UNHEALTHY_SECONDS = 5.0
+# The server lists no more parked streams than this.
+PARKED_LIST_MAX = 10_000
+# A seek fails if streams are parked during this many of its attempts.
+SEEK_ATTEMPTS_MAX = 10
+
+# An idle projection reads its mark this often, to notice a rebuild.
+MARK_INTERVAL_SECONDS = 2.0
+MARK_POLL_MIN_SECONDS = 0.005
+MARK_POLL_MAX_SECONDS = 0.1
+# A wait reads this many events at a time, to find one that is not a snapshot.
+PROBE_EVENTS = 8

@@ -4,11 +4,13 @@ import os
 import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypedDict
+from pathlib import Path
+from typing import TypedDict
 from urllib.parse import unquote, urlsplit
 
 from ._codec import Codec, EventClasses
 from ._errors import Invalid
+from ._types import Upgrades
 
 _DEFAULT_PORT = 9090
 # An invalid address is never quoted, because it can contain a password.
@@ -21,6 +23,7 @@ _BAD_ADDRESS = (
 class Options(TypedDict, total=False):
     events: EventClasses
     codec: Codec
+    upgrades: Upgrades
     username: str | None
     password: str | None
     ca_file: str | os.PathLike[str] | None
@@ -31,40 +34,57 @@ class Options(TypedDict, total=False):
     route: bool | None
 
 
+class Tls:
+    """Loads the certificates once, and again whenever one of the files has changed."""
+
+    def __init__(self, options: Options) -> None:
+        self._ca = options.get("ca_file")
+        self._certificate = options.get("certificate_file")
+        self._key = options.get("key_file")
+        self.files = [path for path in (self._ca, self._certificate, self._key) if path]
+        self._loaded: tuple[list[int], ssl.SSLContext] | None = None
+        if self._key and not self._certificate:
+            raise Invalid("key_file needs certificate_file")
+
+    def context(self) -> ssl.SSLContext:
+        times = [Path(path).stat().st_ctime_ns for path in self.files]
+        if not self._loaded or self._loaded[0] != times:
+            context = ssl.create_default_context()
+            if self._ca:
+                context.load_verify_locations(self._ca)
+            if self._certificate:
+                context.load_cert_chain(self._certificate, self._key)
+            self._loaded = times, context
+        return self._loaded[1]
+
+
 @dataclass(frozen=True, eq=False)
 class Address:
-    name: str
-    is_tls: bool
-    arguments: dict[str, Any] = field(repr=False)  # for a connection of redis-py
+    host: str
+    port: int
+    tls: Tls | None
+    login: tuple[str, str] | None = field(repr=False)
+
+    @property
+    def name(self) -> str:
+        return f"{self.host}:{self.port}"
 
 
 def parse_addresses(texts: str | Sequence[str], options: Options) -> list[Address]:
     if not texts:
         raise Invalid("there is no address: pass at least one, such as '127.0.0.1:9090'")
-    tls = _tls_arguments(options)
+    tls = Tls(options)
+    try:
+        if tls.files:  # later, an unusable file would count as a failed connection
+            tls.context()
+    except OSError as error:
+        raise Invalid(f"failed to read ca_file, certificate_file or key_file: {error}") from error
     return [_parse(text, options, tls) for text in ([texts] if isinstance(texts, str) else texts)]
 
 
-def _tls_arguments(options: Options) -> dict[str, str]:
-    ca, key = options.get("ca_file"), options.get("key_file")
-    certificate = options.get("certificate_file")
-    if key and not certificate:
-        raise Invalid("key_file needs certificate_file")
-    # redis-py would report an unusable file as a failed connection, which is retried.
+def _parse(text: str, options: Options, tls: Tls) -> Address:
     try:
-        if ca:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(ca)
-        if certificate:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(certificate, key)
-    except OSError as error:
-        raise Invalid(f"failed to read ca_file, certificate_file or key_file: {error}") from error
-    files = {"ssl_ca_certs": ca, "ssl_certfile": certificate, "ssl_keyfile": key}
-    return {name: os.fspath(path) for name, path in files.items() if path}
-
-
-def _parse(text: str, options: Options, tls: dict[str, str]) -> Address:
-    try:
-        url = urlsplit(text if "://" in text else f"{'rediss' if tls else 'redis'}://{text}")
+        url = urlsplit(text if "://" in text else f"{'rediss' if tls.files else 'redis'}://{text}")
         port = _DEFAULT_PORT if url.port is None else url.port
         host = (url.hostname or "").encode("idna").decode()
     except ValueError:
@@ -72,15 +92,9 @@ def _parse(text: str, options: Options, tls: dict[str, str]) -> Address:
     has_more = url.path not in ("", "/", "/0") or url.query or url.fragment
     if url.scheme not in ("redis", "rediss") or not host or has_more:
         raise Invalid(_BAD_ADDRESS)
-    if tls and url.scheme == "redis":
+    if tls.files and url.scheme == "redis":
         raise Invalid("a redis:// address would ignore the TLS files: use rediss://")
-    arguments = {
-        "host": host,
-        "port": port,
-        "username": unquote(url.username or "") or options.get("username"),
-        "password": unquote(url.password or "") or options.get("password"),
-        "protocol": 3,
-        "driver_info": None,  # avoids CLIENT SETINFO, which a limited user is denied
-        **tls,
-    }
-    return Address(f"{host}:{port}", url.scheme == "rediss", arguments)
+    username = unquote(url.username or "") or options.get("username")
+    password = unquote(url.password or "") or options.get("password")
+    login = (username or "default", password or "") if username or password else None
+    return Address(host, port, tls if url.scheme == "rediss" else None, login)

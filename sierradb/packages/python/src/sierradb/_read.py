@@ -10,10 +10,11 @@ from collections import deque
 from collections.abc import Sequence
 
 from . import _limits as limits
-from ._client import Client, log
+from ._client import Client
 from ._errors import Invalid, Unavailable
-from ._events import FIELDS, Row, check_stream, decode_maps, decode_row, key_words
+from ._events import FIELDS, POSITION, Row, check_stream, decode_maps, decode_row, key_words
 from ._filter import Filter, Match, alternatives, joined
+from ._log import log
 from ._values import Event, Word, check_names
 
 _BLOCK = ("BLOCK", round(limits.BLOCK_SECONDS * 1000))
@@ -86,7 +87,7 @@ class StreamPager(Pager):
                 f"the next version of stream {self._stream!r} is {page[b'ahead']}, so following "
                 f"it from {self._next!r} would skip events: check where `start` comes from"
             )
-        events = [decode_row(self._client.codec, Row._make(row)) for row in page[b"events"]]
+        events = [decode_row(self._client.types, Row._make(row)) for row in page[b"events"]]
         if events:
             self._next = events[-1].version + (-1 if self._backward else 1)
         self._has_more = page[b"has_more"]
@@ -103,7 +104,7 @@ class StreamPager(Pager):
         else:
             source = ("STREAMS", stream, *self._partition_key)
             words = ("EREAD", *source, "FROM", self._next, "COUNT", 1, *_BLOCK)
-            await client.request(words, key or stream, block=limits.BLOCK_SECONDS)
+            await client.request(words, key or stream, block=limits.BLOCK_SECONDS, follows=True)
 
 
 class AllPager(Pager):
@@ -119,10 +120,10 @@ class AllPager(Pager):
     ) -> None:
         super().__init__(client, backward=backward, follow=follow)
         check_names(match, Match)
-        if after is not None and not re.fullmatch("latest|[0-9a-f]{36}", str(after)):
+        if after is not None and not re.fullmatch(f"latest|{POSITION}", str(after)):
             raise Invalid(f"after must be the position of an event or 'latest', not {after!r}")
         self._cursor: Word = after or ("LATEST" if backward else 0)
-        self._filter = joined(alternatives(client.codec, filters, match))
+        self._filter = joined(alternatives(client.types, filters, match))
 
     async def _fetch(self) -> list[Event]:
         order = ("ORDERED", "WITHPOSITION", "REV" if self._backward else "WHOLE")
@@ -131,8 +132,10 @@ class AllPager(Pager):
         if self._has_more:
             page = await self._client.request(words)
         else:
-            page = await self._client.request((*words, *_BLOCK), block=limits.BLOCK_SECONDS)
-        events = decode_maps(self._client.codec, page[b"events"])
+            page = await self._client.request(
+                (*words, *_BLOCK), block=limits.BLOCK_SECONDS, follows=True
+            )
+        events = decode_maps(self._client.types, page[b"events"])
         if events:
             self._client.observe(events[0 if self._backward else -1].position or "")
         self._cursor, self._has_more = page[b"cursor"], page[b"has_more"]

@@ -12,7 +12,7 @@ from typing import Any
 
 from . import _limits as limits
 from ._options import Address
-from ._runtime import Cancel, Runtime
+from ._runtime import Job, Runtime
 
 _KEY_NAMESPACE = bytes.fromhex("219bd637e27953e99e2beabe5d9120cc")
 
@@ -55,7 +55,7 @@ class _Node:
     avoided_until: float = -math.inf
     is_asking: bool = False
     is_down: bool = False
-    cancel: Cancel | None = None
+    poll: Job | None = None
 
 
 class Router:
@@ -76,9 +76,7 @@ class Router:
 
     async def close(self) -> None:
         self._checked_at = math.inf
-        for node in self._nodes.values():
-            if node.cancel:
-                await node.cancel()
+        await self._runtime.cancel([node.poll for node in self._nodes.values() if node.poll])
 
     def refresh(self, ask: Ask) -> None:
         """Starts the polls that are due."""
@@ -94,8 +92,8 @@ class Router:
                     self._record(address, None)
             elif had_error or now - node.asked_at >= limits.LAYOUT_INTERVAL_SECONDS:
                 node.asked_at, node.is_asking = now, True
-                node.cancel = self._runtime.detach("sierradb-layout", self._poll(address, ask))
-                if not node.cancel:
+                node.poll = self._runtime.detach("sierradb-layout", self._poll(address, ask))
+                if not node.poll.is_running():
                     node.is_asking = False
 
     async def leader(self, target: Target) -> Address | None:
@@ -125,6 +123,16 @@ class Router:
             self._nodes[failed].avoided_until = time.monotonic() + limits.LAYOUT_INTERVAL_SECONDS
         self._leave(failed)
 
+    def move(self, frozen: Address, living: Address) -> None:
+        """Leaves a node that has ignored a probe for one that has answered it."""
+        if self.layout and frozen is not living:
+            self._record(frozen, None)
+            self._nodes[living].is_down = False
+        self._current = living
+
+    def after(self, address: Address) -> Address:
+        return self._addresses[(self._addresses.index(address) + 1) % len(self._addresses)]
+
     def skip(self, address: Address) -> bool:
         """Gives up a node that fails the handshake. Returns whether another can take over."""
         if not self.layout:
@@ -134,8 +142,7 @@ class Router:
 
     def _leave(self, address: Address) -> None:
         if self._current is address:
-            index = self._addresses.index(address) + 1
-            self._current = self._addresses[index % len(self._addresses)]
+            self._current = self.after(address)
 
     async def _poll(self, address: Address, ask: Ask) -> None:
         try:

@@ -12,12 +12,11 @@ import inspect
 import queue
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
-from ._connections import AsyncConnection, AsyncTlsConnection, Connection, TlsConnection
+from ._connections import AsyncLink, BlockingLink, Link
 from ._errors import Invalid
 from ._limits import TICK_SECONDS
 from ._options import Address
@@ -25,7 +24,6 @@ from ._options import Address
 T = TypeVar("T")
 Check = Callable[[], None]
 """Raises an exception if the caller should stop waiting."""
-Cancel = Callable[[], Coroutine[Any, Any, None]]
 
 
 class Unfinished(Invalid):
@@ -39,16 +37,11 @@ class Unfinished(Invalid):
         super().__init__(message)
 
 
-class Link(Protocol):
-    """One connection. After a failure it must be closed, or redis-py would reconnect silently."""
+class Job(NamedTuple):
+    """A thread or a task."""
 
-    address: Address
-    connection: Any
-
-    async def open(self) -> None: ...
-    async def has_input(self) -> bool: ...
-    async def send(self, packed: Any, block: float, check: Check) -> Any: ...
-    async def close(self) -> None: ...
+    is_running: Callable[[], bool]
+    task: asyncio.Task[None] | None = None
 
 
 class Slots(Protocol):
@@ -59,17 +52,27 @@ class Slots(Protocol):
 
 
 class Runtime(Protocol):
-    def link(self, address: Address, timeout: float) -> Link: ...
+    def link(self, address: Address) -> Link: ...
     def slots(self, count: int) -> Slots: ...
     async def sleep(self, seconds: float) -> None: ...
-    def spawn(self, name: str, work: Coroutine[Any, Any, None]) -> Callable[[], bool]:
-        """Starts a thread or task, and returns a function that tells whether it is running."""
+    async def pass_turn(self) -> None:
+        """Lets other tasks run."""
 
-    def detach(self, name: str, work: Coroutine[Any, Any, None]) -> Cancel | None:
-        """Starts optional work whose result nobody waits for. Returns None if it cannot."""
+    def spawn(self, name: str, work: Coroutine[Any, Any, None]) -> Job: ...
+    def detach(self, name: str, work: Coroutine[Any, Any, None]) -> Job:
+        """Starts optional work. If that is impossible, the job is not running."""
 
-    def check_callback(self, function: Callable[[Any], object]) -> None: ...
-    async def invoke(self, function: Callable[[T], object], argument: T) -> None: ...
+    async def cancel(self, jobs: Sequence[Job]) -> None:
+        """Cancels tasks, and gives them a tick to end. A thread cannot be interrupted."""
+
+    def is_cancelled(self) -> bool:
+        """Whether the current task itself is being cancelled."""
+
+    async def within(self, seconds: float, work: Awaitable[T]) -> T:
+        """Raises TimeoutError if the work takes longer, unless it cannot be interrupted."""
+
+    def check_callback(self, function: Callable[..., object]) -> None: ...
+    async def invoke(self, function: Callable[..., object], *arguments: object) -> object: ...
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
@@ -82,8 +85,8 @@ def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 class Threads:
-    def link(self, address: Address, timeout: float) -> Link:
-        return _BlockingLink(address, timeout)
+    def link(self, address: Address) -> Link:
+        return BlockingLink(address)
 
     def slots(self, count: int) -> Slots:
         return _BlockingSlots(count)
@@ -91,58 +94,37 @@ class Threads:
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
 
-    def spawn(self, name: str, work: Coroutine[Any, Any, None]) -> Callable[[], bool]:
+    async def pass_turn(self) -> None:
+        pass
+
+    def spawn(self, name: str, work: Coroutine[Any, Any, None]) -> Job:
         thread = threading.Thread(target=run, args=(work,), name=name, daemon=True)
         thread.start()
-        return thread.is_alive
+        return Job(thread.is_alive)
 
-    def detach(self, name: str, work: Coroutine[Any, Any, None]) -> Cancel | None:
-        async def cancel() -> None:
-            """A thread cannot be interrupted. It ends at its socket's timeout, or at exit."""
-
+    def detach(self, name: str, work: Coroutine[Any, Any, None]) -> Job:
         try:
-            self.spawn(name, work)
+            return self.spawn(name, work)
         except RuntimeError:  # there are too many threads, or the interpreter is shutting down
             work.close()
-            return None
-        return cancel
+            return Job(lambda: False)
 
-    def check_callback(self, function: Callable[[Any], object]) -> None:
+    async def cancel(self, jobs: Sequence[Job]) -> None:
+        pass
+
+    def is_cancelled(self) -> bool:
+        return False
+
+    async def within(self, seconds: float, work: Awaitable[T]) -> T:
+        return await work
+
+    def check_callback(self, function: Callable[..., object]) -> None:
         _check_callback(function)
         if inspect.iscoroutinefunction(function):
             raise Unfinished
 
-    async def invoke(self, function: Callable[[T], object], argument: T) -> None:
-        _check_result(function(argument))
-
-
-class _BlockingLink:
-    def __init__(self, address: Address, timeout: float) -> None:
-        cls: Any = TlsConnection if address.is_tls else Connection
-        self.address = address
-        self.connection = cls(
-            socket_timeout=timeout, socket_connect_timeout=timeout, **address.arguments
-        )
-        self._timeout = timeout
-
-    async def open(self) -> None:
-        self.connection.connect()
-
-    async def has_input(self) -> bool:
-        return bool(self.connection.can_read())
-
-    async def send(self, packed: Any, block: float, check: Check) -> Any:
-        self.connection.send_packed_command(packed, check_health=False)
-        if block:
-            deadline = time.monotonic() + block + self._timeout
-            while not self.connection.can_read(TICK_SECONDS):
-                check()
-                if time.monotonic() > deadline:
-                    raise TimeoutError
-        return self.connection.read_response()
-
-    async def close(self) -> None:
-        self.connection.disconnect()
+    async def invoke(self, function: Callable[..., object], *arguments: object) -> object:
+        return _checked(function(*arguments))
 
 
 class _BlockingSlots:
@@ -163,8 +145,8 @@ class _BlockingSlots:
 
 
 class Tasks:
-    def link(self, address: Address, timeout: float) -> Link:
-        return _AsyncLink(address, timeout)
+    def link(self, address: Address) -> Link:
+        return AsyncLink(address)
 
     def slots(self, count: int) -> Slots:
         return _AsyncSlots(count)
@@ -172,64 +154,33 @@ class Tasks:
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    def spawn(self, name: str, work: Coroutine[Any, Any, None]) -> Callable[[], bool]:
-        task = asyncio.create_task(work, name=name)
-        return lambda: not task.done()
-
-    def detach(self, name: str, work: Coroutine[Any, Any, None]) -> Cancel | None:
-        task = asyncio.create_task(work, name=name)
-
-        async def cancel() -> None:
-            if task.cancel():
-                await asyncio.wait([task])
-
-        return cancel
-
-    def check_callback(self, function: Callable[[Any], object]) -> None:
-        _check_callback(function)
-
-    async def invoke(self, function: Callable[[T], object], argument: T) -> None:
-        result = function(argument)
-        _check_result(await result if inspect.isawaitable(result) else result)
-        # Handlers that never suspend would otherwise keep acknowledgements from being sent.
+    async def pass_turn(self) -> None:
         await asyncio.sleep(0)
 
+    def spawn(self, name: str, work: Coroutine[Any, Any, None]) -> Job:
+        task = asyncio.create_task(work, name=name)
+        return Job(lambda: not task.done(), task)
 
-class _AsyncLink:
-    def __init__(self, address: Address, timeout: float) -> None:
-        cls: Any = AsyncTlsConnection if address.is_tls else AsyncConnection
-        self.address = address
-        # The timeout of redis-py uses wait_for, which costs a task for each request.
-        self.connection = cls(socket_timeout=None, socket_connect_timeout=None, **address.arguments)
-        self._timeout = timeout
+    detach = spawn
 
-    async def open(self) -> None:
-        async with asyncio.timeout(self._timeout):
-            await self.connection.connect()
+    async def cancel(self, jobs: Sequence[Job]) -> None:
+        if tasks := [job.task for job in jobs if job.task and job.task.cancel()]:
+            await asyncio.wait(tasks, timeout=TICK_SECONDS)
 
-    async def has_input(self) -> bool:
-        return bool(await self.connection.can_read())
+    def is_cancelled(self) -> bool:
+        task = asyncio.current_task()
+        return task is None or task.cancelling() > 0
 
-    async def send(self, packed: Any, block: float, check: Check) -> Any:
-        async with asyncio.timeout(self._timeout + block):
-            await self.connection.send_packed_command(packed, check_health=False)
-            if not block:
-                return await self.connection.read_response()
-            reply = asyncio.create_task(self.connection.read_response())
-            try:
-                while not (await asyncio.wait([reply], timeout=TICK_SECONDS))[0]:
-                    check()
-            except BaseException:
-                reply.cancel()
-                await asyncio.gather(reply, return_exceptions=True)
-                raise
-            return reply.result()
+    async def within(self, seconds: float, work: Awaitable[T]) -> T:
+        async with asyncio.timeout(seconds):
+            return await work
 
-    async def close(self) -> None:
-        # TLS keeps the socket until the server confirms, which a closed event loop would miss.
-        with suppress(TimeoutError):
-            async with asyncio.timeout(TICK_SECONDS):
-                await self.connection.disconnect(nowait=not self.address.is_tls)
+    def check_callback(self, function: Callable[..., object]) -> None:
+        _check_callback(function)
+
+    async def invoke(self, function: Callable[..., object], *arguments: object) -> object:
+        result = function(*arguments)
+        return _checked(await result if inspect.isawaitable(result) else result)
 
 
 class _AsyncSlots:
@@ -252,17 +203,18 @@ class _AsyncSlots:
         self._free.release()
 
 
-def _check_callback(function: Callable[[Any], object]) -> None:
+def _check_callback(function: Callable[..., object]) -> None:
     if not callable(function):
         raise Invalid(f"the handler must be a function, not {type(function).__name__}")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise Unfinished
 
 
-def _check_result(result: object) -> None:
+def _checked(result: object) -> object:
     if result is None:
-        return
+        return None
     if inspect.iscoroutine(result):
         result.close()
     if inspect.isawaitable(result) or isinstance(result, Generator | AsyncGenerator | Future):
         raise Unfinished
+    return result

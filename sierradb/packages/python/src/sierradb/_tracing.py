@@ -6,6 +6,11 @@ from contextlib import contextmanager
 from ._values import Event
 
 KEYS = ("traceparent", "tracestate")
+_ATTRIBUTES = {
+    "messaging.system": "sierradb",
+    "messaging.operation.name": "process",
+    "messaging.operation.type": "process",
+}
 
 try:
     from opentelemetry import trace
@@ -29,7 +34,8 @@ def current() -> dict[str, str]:
 
 
 @contextmanager
-def handler_span(group: str, events: Sequence[Event]) -> Iterator[None]:
+def handler_span(group: str | None, events: Sequence[Event]) -> Iterator[None]:
+    """Covers a call of the handler of a group, or without one the commit of a projection."""
     if not _is_installed:
         yield
         return
@@ -40,17 +46,18 @@ def handler_span(group: str, events: Sequence[Event]) -> Iterator[None]:
         if writer.is_valid:
             links[carrier["traceparent"]] = trace.Link(writer)
     with _tracer.start_as_current_span(
-        f"process {group}",
+        f"process {group or 'projection'}",
         context=Context(),
         kind=trace.SpanKind.CONSUMER,
         links=list(links.values()),
-        attributes={"messaging.system": "sierradb", "messaging.consumer.group.name": group},
+        attributes=_ATTRIBUTES | ({"messaging.consumer.group.name": group} if group else {}),
         # The message of an exception can contain personal data.
         record_exception=False,
         set_status_on_exception=False,
     ) as span:
         try:
             yield
-        except Exception as error:
+        except BaseException as error:
             span.set_status(trace.StatusCode.ERROR, type(error).__name__)
+            span.set_attribute("error.type", type(error).__name__)
             raise

@@ -2,29 +2,35 @@
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any
+from uuid import UUID, uuid5
 
 from . import _limits as limits
 from . import _tracing as tracing
 from ._client import Client, backoff, jitter
 from ._errors import Closed, Conflict, DatabaseChanged, DuplicateId, Invalid, Unavailable
 from ._events import Encoded, check_stream, decode_maps, encode, key_words
-from ._filter import Alternative, Filter, Match, alternatives, joined
+from ._filter import Alternative, Filter, Match, alternatives, joined, matches
 from ._load import load
 from ._runtime import Unfinished
-from ._values import Event, Model, Receipt, S, Version, Word, check_names
+from ._values import Event, Model, NewEvent, Receipt, S, Version, Word, check_names
 from ._write import write, write_id, written
+
+_UUID_NAMESPACE = UUID("6f1d0c52-8a3e-4b7d-9c21-5e0a7d4b93f8")
 
 
 class Decision:
     """Records what one run of `decide` reads and appends."""
 
-    def __init__(self, client: Client, key: str | None, trace: dict[str, str]) -> None:
+    def __init__(self, client: Client, key: str | None, id: str, trace: dict[str, str]) -> None:
         self._client = client
         self._key = key
+        self._id = id
+        self._uuid_count = 0
         self._trace = trace
         self._versions: dict[str, Version] = {}
         self._queries: dict[Alternative, int] = {}
         self.forbidden: list[Alternative] = []
+        self._events_before_forbidden: list[int] = []
         self.events: list[Encoded] = []
         self.first_stream: str | None = None
         self.read_count = 0
@@ -54,7 +60,7 @@ class Decision:
         self._versions[stream] = "empty" if is_empty else min(known, version)
         for event in self.events:
             if event.stream == stream:
-                data = self._client.codec.decode(event.type, event.payload)
+                data = self._client.types.decode(stream, event.type, event.payload)
                 if data is None:
                     raise Invalid(f"{event.type!r} is an unknown type: decode it in the codec")
                 state = model.evolve(state, data)
@@ -62,6 +68,11 @@ class Decision:
 
     async def query(self, filters: Sequence[Filter], match: Match) -> list[Event]:
         wanted = self._alternatives(filters, match)
+        if any(matches(alternative, event) for alternative in wanted for event in self.events):
+            self._client.warnings.once(
+                "tx.query leaves out the transaction's own events, and one of them matches: "
+                "check those in the decision, or use require_none"
+            )
         events, end = await self._search(joined(wanted), 0)
         self._check_running()
         self.read_count += 1
@@ -74,12 +85,44 @@ class Decision:
         if not all(wanted):
             raise Invalid("require_none needs a filter, such as tags='name:ada'")
         self.forbidden += wanted
+        self._events_before_forbidden += [len(self.events)] * len(wanted)
+
+    def uuid(self) -> UUID:
+        self._check_running()
+        self._uuid_count += 1
+        return uuid5(_UUID_NAMESPACE, f"{self._key or ''}\0{self._id}\0{self._uuid_count - 1}")
+
+    def finish(self, result: object) -> None:
+        """Checks a decision that has returned."""
+        if self.unfinished_reads:
+            raise Unfinished("`decide` has an unfinished read: await each tx.load and tx.query")
+        first = result[0] if isinstance(result, list | tuple) and result else result
+        if not self.events and (isinstance(first, NewEvent) or self._client.types.is_event(first)):
+            self._client.warnings.once(
+                "a decision has returned events, which are not stored: pass them to tx.append"
+            )
+        # A program for 0.7.0 may append an event, and then require that no other one matches.
+        checks_last = self._events_before_forbidden[-1:] == [len(self.events)]
+        pairs = zip(self.forbidden, self._events_before_forbidden, strict=True)
+        required: set[Alternative] = set()
+        for alternative, count in pairs:
+            if any(matches(alternative, event) for event in self.events[:count]):
+                if not checks_last or alternative in required:
+                    message = (
+                        "the transaction itself has appended an event that require_none forbids"
+                    )
+                    raise Conflict(message, already_exists=True)
+                self._client.warnings.once(
+                    "require_none matches an event that the transaction has appended, which is "
+                    "only ignored at the end of a decision: call require_none before append"
+                )
+            required.add(alternative)
 
     def append(self, stream: str, events: object) -> None:
         self._touch(stream)
-        self.events += encode(self._client.codec, stream, events, self._trace)
+        self.events += encode(self._client.types, stream, events, self._trace)
 
-    async def commit(self, id: str) -> Receipt:
+    async def commit(self) -> Receipt:
         if self.forbidden:
             self._search_key()
         filters = self._queries | dict.fromkeys(self.forbidden, 0)
@@ -94,7 +137,7 @@ class Decision:
             checks += (b"CHECK", b"STREAM", stream, version)
         for alternative, start in filters.items():
             checks += (b"CHECK", *alternative, b"FROM", start)
-        return await write(self._client, self._key, id, checks, self.events)
+        return await write(self._client, self._key, self._id, checks, self.events)
 
     async def find_change(self) -> Conflict | None:
         """Reads again. Without a change, all reads were true at the time of the last one."""
@@ -118,7 +161,7 @@ class Decision:
         while True:
             words = ("EREAD", "KEY", key, "FROM", start, *filter, "COUNT", limits.PAGE_EVENTS)
             page = await self._client.request(words, key)
-            events += decode_maps(self._client.codec, page[b"events"])
+            events += decode_maps(self._client.types, page[b"events"])
             (start,) = page[b"next"].values()
             if not page[b"has_more"]:
                 return events, start
@@ -136,7 +179,7 @@ class Decision:
     def _alternatives(self, filters: Sequence[Filter], match: Match) -> list[Alternative]:
         self._check_running()
         check_names(match, Match)
-        return alternatives(self._client.codec, filters, match)
+        return alternatives(self._client.types, filters, match)
 
     def _touch(self, stream: str) -> None:
         self._check_running()
@@ -156,12 +199,10 @@ async def transact(
     stream = None
     conflicts = 0
     while True:
-        decision = Decision(client, key, trace)
+        decision = Decision(client, key, id, trace)
         failure = None
         try:
-            await client.runtime.invoke(decide, decision)
-            if decision.unfinished_reads:
-                raise Unfinished("`decide` has an unfinished read: await each tx.load and tx.query")
+            decision.finish(await client.runtime.invoke(decide, decision))
         except (Unfinished, Closed, DatabaseChanged, Unavailable):
             raise  # these are not the decision's answer, and a lookup would not help
         except Exception as error:
@@ -173,7 +214,7 @@ async def transact(
 
         if failure is None and decision.events:
             try:
-                return await decision.commit(id)
+                return await decision.commit()
             except DuplicateId:
                 if receipt := await written(client, key or stream, id):
                     return receipt

@@ -1,13 +1,28 @@
 """The values that applications pass to a store and get from it."""
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
-from typing import Any, Generic, Literal, NamedTuple, TypeVar, get_type_hints
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    TypeAlias,
+    TypeVar,
+    get_type_hints,
+)
 
 from ._errors import Invalid
 
+if TYPE_CHECKING:
+    import typing_extensions
+
+    E = typing_extensions.TypeVar("E", default=Any)
+else:
+    E = TypeVar("E")  # Python 3.11 has no defaults
 S = TypeVar("S")
 Word = str | bytes | int
 Version = int | Literal["empty"]
@@ -25,12 +40,15 @@ class NewEvent:
     metadata: Mapping[str, object] | None = None
 
 
+Events: TypeAlias = E | NewEvent | Iterable[E | NewEvent]
+
+
 @dataclass(slots=True)
-class Event:
+class Event(Generic[E]):
     """A stored event. `data` is None if the event is erased or its type is unknown."""
 
     type: str
-    data: Any
+    data: E
     tags: tuple[str, ...]
     metadata: dict[str, Any]
     id: str
@@ -41,7 +59,7 @@ class Event:
     time: datetime
     is_erased: bool
     position: str | None = None
-    """The place in the order of all events. Only `read_all` sets it."""
+    """The place in the order of all events. Only `read_all` and projections set it."""
     delivery: int | None = None
     """The fencing token of a consumer group. Only workers set it."""
     erased_ids: tuple[str, ...] = ()
@@ -69,6 +87,9 @@ class Model(Generic[S]):
     `snapshot` turns snapshots on and names their schema. Change it whenever the state's format or
     `evolve` changes. Snapshots are decoded as the return annotation of `evolve`, or without one as
     the class of the initial state.
+
+    `erased` gets the state and the type of an erased event, and returns the next state. Without
+    it, such an event makes a load raise `Removed`.
     """
 
     def __init__(
@@ -77,10 +98,14 @@ class Model(Generic[S]):
         evolve: Callable[[S, Any], S],
         *,
         snapshot: str | None = None,
+        erased: Callable[[S, str], S] | None = None,
     ) -> None:
         if not callable(initial):
             raise Invalid("initial must be a function that returns a new state, such as lambda: 0")
+        if erased is not None and not callable(erased):
+            raise Invalid("erased must be a function, such as lambda state, type: state")
         self.initial = initial
+        self.erased = erased
         self.evolve = evolve
         self.snapshot = snapshot
         self.state_type: Any = None

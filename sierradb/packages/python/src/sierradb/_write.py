@@ -7,9 +7,9 @@ from typing import Any
 from . import _limits as limits
 from . import _tracing as tracing
 from ._client import Client
-from ._codec import Codec
 from ._errors import Denied, DuplicateId, Invalid
 from ._events import FIELDS, Encoded, Row, decode_metadata, encode, key_words
+from ._types import EventTypes
 from ._values import Expect, Receipt, Word
 
 
@@ -55,7 +55,7 @@ async def append(
     id: str | None,
 ) -> Receipt:
     id = write_id(id)
-    encoded = encode(client.codec, stream, events, tracing.current())
+    encoded = encode(client.types, stream, events, tracing.current())
     if not encoded:
         raise Invalid("the list of events is empty: append at least one")
     if expect not in (None, "empty", "exists") and (type(expect) is not int or expect < 0):
@@ -104,11 +104,12 @@ async def _has_events(
         if b"trimmed" in page or not (page[b"events"] or page[b"has_more"]):
             return False
         rows += map(Row._make, page[b"events"])
-    return all(_is_same(client.codec, *pair) for pair in zip(rows, events, strict=True))
+    return all(_is_same(client.types, *pair) for pair in zip(rows, events, strict=True))
 
 
-def _is_same(codec: Codec, stored: Row, event: Encoded) -> bool:
-    if stored.event_name.decode() != event.type:
+def _is_same(types: EventTypes, stored: Row, event: Encoded) -> bool:
+    name = stored.event_name.decode()
+    if name not in types.family(event.type):
         return False
     if stored.payload is None:
         return True  # the server does not compare erased content either
@@ -117,14 +118,14 @@ def _is_same(codec: Codec, stored: Row, event: Encoded) -> bool:
     no_trace = dict.fromkeys(tracing.KEYS)
     if decode_metadata(stored.metadata) | no_trace != decode_metadata(event.metadata) | no_trace:
         return False
-    if stored.payload == event.payload:
+    if (name, stored.payload) == (event.type, event.payload):
         return True
     # Equal data can have other bytes. For example, the order of a set differs between processes.
     try:
-        data = codec.decode(event.type, stored.payload)
+        data = types.decode(event.stream, name, stored.payload)
     except Exception:
         return False
-    return data is not None and bool(data == codec.decode(event.type, event.payload))
+    return data is not None and bool(data == types.decode(event.stream, event.type, event.payload))
 
 
 def _receipt(client: Client, id: str, reply: dict[bytes, Any]) -> Receipt:

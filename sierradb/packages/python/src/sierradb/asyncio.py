@@ -1,34 +1,48 @@
 """The API for asyncio. Its values and errors are those of `sierradb`."""
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from typing import Any, Self, Unpack
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from typing import Any, Generic, Self, Unpack
+from uuid import UUID
 
-from . import _erase, _load, _transact, _worker, _write
+from . import _consumer, _erase, _load, _transact, _worker, _write
 from ._client import Client
 from ._errors import Invalid
 from ._filter import Filter, Match
 from ._group import GroupCommands, GroupOptions, SeekOptions, Target, UpdateOptions
 from ._limits import HANDLER_TIMEOUT_SECONDS, TIMEOUT_SECONDS
 from ._options import Options
+from ._projection import Projector
 from ._read import AllPager, Pager, StreamPager
 from ._runtime import Tasks
-from ._values import Event, Expect, GroupInfo, Loaded, Model, ParkedStream, Receipt, S, Word
-from ._worker import Consumers
+from ._values import (
+    E,
+    Event,
+    Events,
+    Expect,
+    GroupInfo,
+    Loaded,
+    Model,
+    ParkedStream,
+    Receipt,
+    S,
+    Word,
+)
+from ._worker import Supervisor
 
-__all__ = ["Group", "Reader", "Store", "Transaction", "Worker", "connect"]
+__all__ = ["Group", "Projection", "Reader", "Store", "Transaction", "Worker", "connect"]
 
 
-async def connect(addresses: str | Sequence[str], **options: Unpack[Options]) -> "Store":
+async def connect(addresses: str | Sequence[str], **options: Unpack[Options]) -> "Store[E]":
     """Connects to the first node that answers. An address is host:port or a redis[s]:// URL."""
     client = Client(Tasks(), addresses, options)
     await client.open()
     return Store(client, set(), None)
 
 
-class Store:
+class Store(Generic[E]):
     """A database. The tasks of one event loop can share it."""
 
-    def __init__(self, client: Client, workers: set[Consumers], key: str | None) -> None:
+    def __init__(self, client: Client, workers: set[Supervisor], key: str | None) -> None:
         self._client = client
         self._workers = workers
         self._key = key
@@ -38,20 +52,20 @@ class Store:
         """Save this id with positions, and pass it to `connect` to detect a restore."""
         return self._client.database_id
 
-    def keyed(self, key: str) -> "Store":
+    def keyed(self, key: str) -> "Store[E]":
         """Returns a store whose streams all have this key. It shares the connections."""
         if not key:
             raise Invalid("the key is empty: pass a name such as 'ledger'")
         return Store(self._client, self._workers, key)
 
     async def append(
-        self, stream: str, events: object, *, expect: Expect | None = None, id: str | None = None
+        self, stream: str, events: Events[E], *, expect: Expect | None = None, id: str | None = None
     ) -> Receipt:
         """Stores an event or a list of events atomically, and at most once for each `id`."""
         return await _write.append(self._client, self._key, stream, events, expect, id)
 
     async def transact(
-        self, decide: Callable[["Transaction"], object], *, id: str | None = None
+        self, decide: Callable[["Transaction[E]"], object], *, id: str | None = None
     ) -> Receipt:
         """Stores what `decide` appends, and runs it again if anything that it read has changed.
 
@@ -67,7 +81,7 @@ class Store:
 
     def read(
         self, stream: str, *, start: int | None = None, backward: bool = False, follow: bool = False
-    ) -> "Reader":
+    ) -> "Reader[E]":
         """Iterates over a stream from the version `start`. `follow` waits for new events."""
         return Reader(
             StreamPager(self._client, self._key, stream, start, backward=backward, follow=follow)
@@ -80,7 +94,7 @@ class Store:
         backward: bool = False,
         follow: bool = False,
         **match: Unpack[Match],
-    ) -> "Reader":
+    ) -> "Reader[E]":
         """Iterates over the events of all keys in one order, after a position or "latest"."""
         return Reader(
             AllPager(self._client, filters, match, after, backward=backward, follow=follow)
@@ -90,11 +104,22 @@ class Store:
         """Finds a write. Name one of its streams, unless the store has only one key."""
         return await _write.written(self._client, self._key or stream, id)
 
-    async def group(self, name: str, *filters: Filter, **options: Unpack[GroupOptions]) -> "Group":
+    async def group(
+        self, name: str, *filters: Filter, **options: Unpack[GroupOptions]
+    ) -> "Group[E]":
         """Creates or opens a consumer group. Times are in seconds."""
         commands = GroupCommands(self._client, name)
         await commands.open(filters, options)
         return Group(commands, self._workers)
+
+    def projection(
+        self,
+        *filters: Filter,
+        position: Callable[[], Awaitable[str | None] | str | None],
+        **match: Unpack[Match],
+    ) -> "Projection[E]":
+        """Describes an exact read model. `position` returns its saved mark, or None."""
+        return Projection(Projector(self._client, filters, match, position), self._workers)
 
     async def erase(self, stream: str, *, reason: str | None = None) -> None:
         """Permanently erases the content of a stream and of its snapshots on all nodes."""
@@ -104,9 +129,12 @@ class Store:
         """Sends any other command once, and returns its reply. Strings and dict keys are bytes."""
         return await self._client.call(words)
 
-    async def close(self) -> None:
-        """Stops workers, ends waiting reads and closes the connections, also of keyed stores."""
-        await _worker.close(self._client, self._workers)
+    async def close(self, *, timeout: float | None = None) -> None:
+        """Stops workers, ends waiting reads and closes the connections, also of keyed stores.
+
+        `timeout` is that of `Worker.stop`, for all workers together.
+        """
+        await _worker.close(self._client, self._workers, timeout)
 
     async def __aenter__(self) -> Self:
         return self
@@ -115,7 +143,7 @@ class Store:
         await self.close()
 
 
-class Transaction:
+class Transaction(Generic[E]):
     """The argument of `decide`. Everything that it reads becomes a condition of its write."""
 
     def __init__(self, decision: _transact.Decision) -> None:
@@ -125,20 +153,29 @@ class Transaction:
         """Returns the state of a stream, including what this transaction has appended to it."""
         return self._decision.track(self._decision.load(model, stream))
 
-    def query(self, *filters: Filter, **match: Unpack[Match]) -> Coroutine[Any, Any, list[Event]]:
+    def query(
+        self, *filters: Filter, **match: Unpack[Match]
+    ) -> Coroutine[Any, Any, list[Event[E]]]:
         """Returns the matching stored events of the store's key."""
         return self._decision.track(self._decision.query(filters, match))
 
     def require_none(self, *filters: Filter, **match: Unpack[Match]) -> None:
-        """Makes the write fail with `Conflict` if a stored event of the store's key matches."""
+        """Makes the write fail with `Conflict` if an event of the store's key matches.
+
+        That includes the events that this transaction has appended so far.
+        """
         self._decision.require_none(filters, match)
 
-    def append(self, stream: str, events: object) -> None:
+    def append(self, stream: str, events: Events[E]) -> None:
         """Adds an event or a list of events to the write."""
         self._decision.append(stream, events)
 
+    def uuid(self) -> UUID:
+        """Returns a new id, which is the same whenever a request with this write id is repeated."""
+        return self._decision.uuid()
 
-class Reader:
+
+class Reader(Generic[E]):
     """An iterator of events for one consumer. After an error, it continues at the same place."""
 
     def __init__(self, pager: Pager) -> None:
@@ -147,56 +184,56 @@ class Reader:
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Event:
+    async def __anext__(self) -> Event[E]:
         event = await self._pager.next_event()
         if event is None:
             raise StopAsyncIteration
         return event
 
-    def pages(self) -> AsyncIterator[list[Event]]:
+    def pages(self) -> AsyncIterator[list[Event[E]]]:
         """Yields lists of events. Those of a forward `read_all` never split a transaction."""
         return _Pages(self._pager)
 
 
-class _Pages(AsyncIterator[list[Event]]):
+class _Pages(AsyncIterator[list[Event[E]]]):
     def __init__(self, pager: Pager) -> None:
         self._pager = pager
 
-    async def __anext__(self) -> list[Event]:
+    async def __anext__(self) -> list[Event[E]]:
         if page := await self._pager.next_page():
             return page
         raise StopAsyncIteration
 
 
-class Group:
+class Group(Generic[E]):
     """A consumer group, which delivers each event at least once to one of its workers."""
 
-    def __init__(self, commands: GroupCommands, workers: set[Consumers]) -> None:
+    def __init__(self, commands: GroupCommands, workers: set[Supervisor]) -> None:
         self.name = commands.name
         self._commands = commands
         self._workers = workers
 
     def start(
         self,
-        handler: Callable[[Event], object],
+        handler: Callable[[Event[E]], object],
         *,
         concurrency: int = 1,
         handler_timeout: float = HANDLER_TIMEOUT_SECONDS,
     ) -> "Worker":
         """Calls `handler` for each event in the background, and again later if it fails."""
         arguments = (self._commands, self._workers, handler, concurrency, handler_timeout)
-        return Worker(Consumers(*arguments, in_batches=False))
+        return Worker(_consumer.start(*arguments, in_batches=False))
 
     def start_batches(
         self,
-        handler: Callable[[list[Event]], object],
+        handler: Callable[[list[Event[E]]], object],
         *,
         concurrency: int = 1,
         handler_timeout: float = HANDLER_TIMEOUT_SECONDS,
     ) -> "Worker":
         """Calls `handler` with whole transactions. The group must not have tries or lanes."""
         arguments = (self._commands, self._workers, handler, concurrency, handler_timeout)
-        return Worker(Consumers(*arguments, in_batches=True))
+        return Worker(_consumer.start(*arguments, in_batches=True))
 
     async def wait(self, receipt: Receipt, *, timeout: float = TIMEOUT_SECONDS) -> None:
         """Waits until the group has handled a write, or raises `WaitTimeout` or `Parked`."""
@@ -211,7 +248,10 @@ class Group:
         await self._commands.update(options)
 
     async def seek(self, to: Target, *filters: Filter, **options: Unpack[SeekOptions]) -> None:
-        """Moves the group, and drops its parked streams. A filter replaces the old one."""
+        """Moves the group, and drops its parked streams. A filter replaces the old one.
+
+        "current" keeps its positions. So does "pending", but it goes back to parked events.
+        """
         await self._commands.seek(to, filters, options)
 
     async def parked(self) -> list[ParkedStream]:
@@ -223,19 +263,52 @@ class Group:
         return await self._commands.retry(stream, start)
 
 
+class Projection(Generic[E]):
+    """A read model that gets each matching event exactly once, in the order of `read_all`."""
+
+    def __init__(self, projector: Projector, workers: set[Supervisor]) -> None:
+        self._projector = projector
+        self._workers = workers
+
+    def start(
+        self,
+        commit: Callable[[list[Event[E]], Any, str], object],
+        *,
+        handler_timeout: float = HANDLER_TIMEOUT_SECONDS,
+    ) -> "Worker":
+        """Calls `commit(events, old, new)` in the background. Several processes may do so.
+
+        In one transaction, `commit` must replace the mark `old` with `new` and apply the events.
+        If the saved mark is not `old`, it must change nothing.
+        """
+        return Worker(self._projector.start(self._workers, commit, handler_timeout))
+
+    async def wait(self, receipt: Receipt | str, *, timeout: float = TIMEOUT_SECONDS) -> None:
+        """Waits until the read model includes a write or a position, or raises `WaitTimeout`."""
+        await self._projector.wait(receipt, timeout)
+
+
 class Worker:
     """Handles events until `stop` or a permanent error, which `stop` and `join` raise."""
 
-    def __init__(self, consumers: Consumers) -> None:
-        self._consumers = consumers
+    def __init__(self, supervisor: Supervisor) -> None:
+        self._supervisor = supervisor
 
-    async def stop(self) -> None:
-        """Waits for the running handlers, and gives the other events back to the group."""
-        await self._consumers.stop()
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the worker runs, reaches the database, and has no handler that hangs."""
+        return self._supervisor.is_healthy
+
+    async def stop(self, *, timeout: float | None = None) -> None:
+        """Waits for the running handlers, and gives the other events back to the group.
+
+        After `timeout`, it logs a warning and returns. Their events are then delivered again.
+        """
+        await self._supervisor.stop(timeout)
 
     async def join(self) -> None:
         """Waits until the worker has stopped."""
-        await self._consumers.join()
+        await self._supervisor.join()
 
     async def __aenter__(self) -> Self:
         return self

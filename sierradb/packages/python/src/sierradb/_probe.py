@@ -1,0 +1,59 @@
+"""Tells a frozen node from a slow one, by asking all nodes while a request gets no reply.
+
+Sending the request elsewhere after a fixed time would multiply the load of a slow cluster. Threads
+share a prober without a lock. A race can only cause an extra probe.
+"""
+
+import math
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any
+
+from . import _limits as limits
+from ._connections import Link
+from ._options import Address
+from ._runtime import Job, Runtime
+
+Greet = Callable[[Address, float], Coroutine[Any, Any, None]]
+"""Connects to an address within some seconds, and passes the link to `Prober.record`."""
+
+
+class Prober:
+    def __init__(self, runtime: Runtime, addresses: Sequence[Address], greet: Greet) -> None:
+        self._runtime = runtime
+        self._addresses = addresses
+        self._greet = greet
+        self._answers: dict[bytes, tuple[float, Address]] = {}
+        self._probed_at = -math.inf
+        self._probes: dict[Address, Job] = {}
+
+    def record(self, link: Link) -> None:
+        """Notes that the node of this link has answered."""
+        if len(self._answers) > limits.KNOWN_NODES_MAX:
+            self._answers = {}
+        self._answers[link.node] = time.monotonic(), link.address
+
+    def alternative(self, link: Link, due_at: float, patience: float) -> Address | None:
+        """Returns a living node's address once the link's node has ignored probes for `patience`.
+
+        `due_at` is the time from which the link's request counts as late.
+        """
+        now = time.monotonic()
+        answered_at, _ = self._answers.get(link.node, (-math.inf, None))
+        if answered_at > due_at - limits.PROBE_AFTER_SECONDS:
+            due_at = max(due_at, answered_at + limits.PROBE_INTERVAL_SECONDS)
+        if now < due_at:
+            return None
+        if now - self._probed_at >= limits.PROBE_INTERVAL_SECONDS:
+            self._probed_at = now
+            for address in self._addresses:
+                if not (job := self._probes.get(address)) or not job.is_running():
+                    work = self._greet(address, patience)
+                    self._probes[address] = self._runtime.detach("sierradb-probe", work)
+        if now - due_at < patience:
+            return None
+        return next((it for at, it in self._answers.copy().values() if at >= due_at), None)
+
+    async def close(self) -> None:
+        self._probed_at = math.inf
+        await self._runtime.cancel(list(self._probes.values()))

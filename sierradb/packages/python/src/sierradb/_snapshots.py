@@ -1,0 +1,150 @@
+"""Reads and saves the snapshots of one model for one stream.
+
+All models share the stream of snapshots, so that an erasure covers them. A snapshot cannot show
+that one of its events was erased later. So a model with `erased` adds the key's last erasure notice
+to its schema, and the next erasure outdates the snapshot.
+"""
+
+from typing import Any, NamedTuple
+
+from . import _limits as limits
+from ._client import Client
+from ._compare import state_change
+from ._errors import Conflict, Denied, Error
+from ._events import SNAPSHOT_PREFIX, SNAPSHOT_TYPE, Encoded, key_words
+from ._log import log
+from ._types import NOTICE_PREFIX
+from ._values import Model, Version, Word
+from ._write import write, write_id
+
+_FIELDS = (b"stream_version", b"event_name", b"metadata", b"payload")
+_AFTER_ERASURE = " after-erasure="
+
+
+class Snapshot(NamedTuple):
+    state: Any
+    version: int
+    event_id: bytes
+
+
+class Snapshots:
+    def __init__(self, client: Client, key: str | None, model: Model[Any], stream: str) -> None:
+        self._client = client
+        self._key = key
+        self._model = model
+        self._stream = stream
+        self._name = SNAPSHOT_PREFIX + stream
+        self._schema = self._found_schema = str(model.snapshot)
+        self._version: Version | None = None  # None if the stream of snapshots cannot be used
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the newest snapshot may contain an event that is now erased."""
+        return self._found_schema != self._schema
+
+    def keep_outdated(self) -> None:
+        self._schema = self._found_schema
+        self._client.warnings.once(
+            f"a snapshot of {self._model.snapshot!r} is older than an erasure, but its stream is "
+            "trimmed and cannot be replayed: it can contain erased data until you erase the stream"
+        )
+
+    async def newest(self) -> Snapshot | None:
+        if len(self._name.encode(errors="replace")) > limits.STREAM_BYTES_MAX:
+            return None
+        try:
+            if self._model.erased:
+                self._schema += await self._last_erasure()
+            row = await self._find()
+        except Denied as error:
+            log.info("loading without a snapshot: %s", error)
+            return None
+        if row is None or row[3] is None:
+            return None
+        version, event_id, schema = row[2].split(b" ", 2)
+        if not version.isdigit() or int(version) >= limits.VERSION_MAX:
+            return None
+        self._found_schema = schema.decode(errors="replace")
+        try:
+            state = self._client.types.codec.decode_state(self._model.state_type, row[3])
+        except Exception as error:
+            log.warning("failed to decode the snapshot of stream %r: %s", self._stream, error)
+            return None
+        return Snapshot(state, int(version), event_id)
+
+    async def _last_erasure(self) -> str:
+        request, target = self._client.request, self._key or self._stream
+        try:
+            if not (info := await request(("ESINFO", self._stream, *key_words(self._key)), target)):
+                return ""
+            key = info[b"partition_key"].decode()
+            info = await request(("ESINFO", NOTICE_PREFIX + key, "PARTITION_KEY", key), target)
+        except Denied:
+            self._client.warnings.once(
+                f"the model {self._model.snapshot!r} has `erased`, but the user cannot look for "
+                f"erasures, so it has no snapshots: allow +esinfo and %R~{NOTICE_PREFIX}*"
+            )
+            raise
+        if not info:
+            return ""
+        last = info.get(b"last_event_id")
+        return f"{_AFTER_ERASURE}{last.decode() if last else info[b'stream_version']}"
+
+    async def _find(self) -> Any:
+        page = await self._scan(b"+", 1, _FIELDS)
+        if not (rows := page[b"events"]):
+            self._version = page[b"trimmed"] - 1 if b"trimmed" in page else "empty"
+            return None
+        self._version = newest = rows[0][0]
+        if self._is_own(rows[0]) or rows[0][3] is None or newest == 0:
+            return rows[0] if self._is_own(rows[0]) else None
+        page = await self._scan(newest - 1, limits.SNAPSHOTS_SEARCHED_MAX - 1, _FIELDS[:-1])
+        for row in page[b"events"]:
+            if not row[2]:  # it is erased, and older ones have the same data
+                break
+            if self._is_own(row):
+                rows = (await self._scan(row[0], 1, _FIELDS))[b"events"]
+                return rows[0] if rows and self._is_own(rows[0]) else None
+        return None
+
+    def _is_own(self, row: list[Any]) -> bool:
+        parts = (row[2] or b"").decode(errors="replace").split(" ", 2)
+        if row[1] != SNAPSHOT_TYPE.encode() or len(parts) < 3:
+            return False
+        name = self._model.snapshot
+        is_marked = self._model.erased and parts[2].startswith(f"{name}{_AFTER_ERASURE}")
+        return bool(parts[2] == name or is_marked)
+
+    async def _scan(self, last: Word, count: int, fields: tuple[bytes, ...]) -> Any:
+        options = (*key_words(self._key), b"COUNT", count, b"FIELDS", len(fields), *fields)
+        words = (b"ESCAN", self._name, b"-", last, b"REV", *options)
+        return await self._client.request(words, self._key or self._name)
+
+    async def save(self, end: Snapshot) -> None:
+        if self._version is None or (payload := self._encode(end.state)) is None:
+            return
+        metadata = f"{end.version} {end.event_id.decode()} {self._schema}".encode()
+        event = Encoded(self._name, SNAPSHOT_TYPE, payload, metadata, ())
+        check = ("CHECK", "STREAM", self._name, self._version)
+        try:
+            await write(self._client, self._key, write_id(None), check, [event], timeout=0)
+        except (Conflict, Denied) as error:  # another load was faster, or the user may only read
+            log.info("failed to save a snapshot of stream %r: %s", self._stream, error)
+        except Error as error:
+            log.warning("failed to save a snapshot of stream %r: %s", self._stream, error)
+
+    def _encode(self, state: Any) -> bytes | None:
+        codec, state_type = self._client.types.codec, self._model.state_type
+        try:
+            payload = codec.encode_state(state_type, state)
+            problem: object = state_change(state, codec.decode_state(state_type, payload))
+        except Exception as error:
+            problem = error
+        if problem is None:
+            return payload
+        self._client.warnings.once(
+            f"failed to save a snapshot of {self._model.snapshot!r}, because it would not come "
+            f"back unchanged ({problem}): annotate evolve with its exact return type, and keep "
+            "only plain data in the state, with ids in place of shared objects and times in UTC"
+        )
+        return None

@@ -1,0 +1,99 @@
+"""The application's event types: their codec, and the upgrades of old types to current ones."""
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from . import _json as json
+from ._codec import Codec
+from ._errors import Invalid
+from ._log import Warnings
+
+NOTICE_TYPE = "sierradb.erased"
+NOTICE_PREFIX = f"{NOTICE_TYPE}."
+
+Upgrades = Mapping[str, type | str | tuple[type | str, Callable[[Any], object]]]
+
+
+class _Upgrade(NamedTuple):
+    name: str
+    steps: list[Callable[[Any], object]]
+
+
+class EventTypes:
+    def __init__(self, codec: Codec, upgrades: Upgrades, warnings: Warnings) -> None:
+        self.codec = codec
+        self._warnings = warnings
+        self._is_custom = type(codec).decode is not Codec.decode
+        # A subclass does not have to call the constructor.
+        self._decoders: dict[str, Callable[[bytes], Any]] = getattr(codec, "_decoders", {})
+        self._names: dict[type, list[str]] = getattr(codec, "_types", {})
+        if not isinstance(upgrades, Mapping):
+            raise Invalid("upgrades must be a dict, such as {'Old': (New, function)}")
+        direct = {old: self._parse(old, entry) for old, entry in upgrades.items()}
+        self._upgrades = {old: self._chain(old, direct) for old in direct}
+        self._families: dict[str, list[str]] = {}
+        for old, (name, _) in self._upgrades.items():
+            self._families.setdefault(name, [name]).append(old)
+
+    def _parse(self, old: str, entry: Any) -> _Upgrade:
+        target, *steps = entry if isinstance(entry, tuple | list) and entry else (entry,)
+        is_valid = isinstance(old, str) and isinstance(target, str | type)
+        if not is_valid or len(steps) > 1 or not all(map(callable, steps)):
+            raise Invalid(f"the upgrade of {old!r} is invalid: write {{'Old': (New, function)}}")
+        return _Upgrade(target if isinstance(target, str) else self.codec.type_of(target), steps)
+
+    def _chain(self, old: str, direct: dict[str, _Upgrade]) -> _Upgrade:
+        name, steps = old, []
+        for _ in direct:
+            if name in direct:
+                steps += direct[name].steps
+                name = direct[name].name
+        if name in direct:
+            raise Invalid(
+                f"the upgrade of {old} leads back to {name}: "
+                "give the new type another name, or give its new fields defaults"
+            )
+        if name not in self._decoders and not self._is_custom:
+            raise Invalid(f"{old} is upgraded to {name}: add that to `events` of connect")
+        return _Upgrade(name, steps)
+
+    def current_name(self, name: str) -> str:
+        return self._upgrades[name].name if name in self._upgrades else name
+
+    def family(self, name: str) -> list[str]:
+        """Returns all stored types that are read as the same type as this one."""
+        return self._families.get(self.current_name(name), [name])
+
+    def is_event(self, value: object) -> bool:
+        return type(value) in self._names
+
+    def decode(self, stream: str, name: str, payload: bytes) -> Any:
+        """Returns the data of an event under its current type, or None if that is unknown."""
+        if name == NOTICE_TYPE and stream.startswith(NOTICE_PREFIX):
+            return self._decoders[name](payload) if name in self._decoders else None
+        if name in self._upgrades:
+            return self._upgrade(name, payload)
+        data = self.codec.decode(name, payload)
+        names = self._is_custom and type(data) is not dict and self._names.get(type(data))
+        if names and name not in names:
+            self._warnings.once(
+                f"the codec reads {name} as {names[0]}, but filters and conditions for {names[0]} "
+                f"miss those events: pass upgrades={{{name!r}: {names[0]!r}}} to connect"
+            )
+        return data
+
+    def _upgrade(self, old: str, payload: bytes) -> Any:
+        name, steps = self._upgrades[old]
+        data = self.codec.decode(old, payload) if self._is_custom else None
+        if data is None:
+            data = json.decode(payload or b"{}")
+        for step in steps:
+            try:
+                data = step(data)
+            except Exception as error:
+                raise Invalid(f"the upgrade of {old} raised {type(error).__name__}") from error
+            if data is None:
+                raise Invalid(f"the upgrade of {old} returned None instead of the new data")
+        if name not in self._decoders or name in self._names.get(type(data), ()):
+            return data
+        return self._decoders[name](json.encode(data))
