@@ -16,10 +16,10 @@ from ._events import POSITION, Row, decode_maps
 from ._filter import Filter, Match, alternatives, joined
 from ._log import log
 from ._runtime import Unfinished
+from ._supervisor import Consumer, HandlerTimeout, Supervisor, failure_delay
 from ._tracing import handler_span
 from ._values import Receipt, Word, check_names
 from ._wait import Wait
-from ._worker import Consumer, HandlerTimeout, Supervisor, failure_delay
 
 _ORDER = ("ORDERED", "WITHPOSITION")
 _BLOCK = ("BLOCK", round(limits.WORKER_BLOCK_SECONDS * 1000))

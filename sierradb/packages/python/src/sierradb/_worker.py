@@ -1,264 +1,188 @@
-"""Runs the consumers of a group or a projection: their calls, timeouts, health and shutdown.
+"""Passes the events of a consumer group to a handler.
 
-Each consumer has two threads or tasks. One reads events and calls the application. The other
-watches that call. If it takes too long, the watcher abandons the whole consumer and starts a new
-one, because a thread cannot be interrupted, and a task can ignore its cancellation.
+The watcher acknowledges progress and renews the lease. It only ever sends the sequence of the first
+unfinished event, so it can neither end a delivery nor acknowledge too much.
+
+A stopping worker lets its read finish. The server might have sent a batch, whose lease would
+otherwise expire as a failed try.
 """
 
-import asyncio
-import math
-import threading
+import os
+import socket
 import time
-from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
-from contextvars import ContextVar
-from functools import partial
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from . import _limits as limits
-from ._client import Client, backoff
-from ._errors import Closed, Error, Invalid, Unavailable
+from ._errors import Closed, Invalid, NotFound, Park, Unavailable
+from ._events import FIELDS, Row, decode_row
+from ._group import GroupCommands
 from ._log import log
-from ._router import Target
-from ._runtime import Job
-from ._values import Word, check_seconds
+from ._runtime import Unfinished
+from ._supervisor import Consumer, HandlerTimeout, Supervisor, failure_delay
+from ._tracing import handler_span
+from ._values import Word
 
 
-class HandlerTimeout(BaseException):
-    """The reason of a try that has exceeded `handler_timeout`. It also ends the old consumer."""
+def start(
+    group: GroupCommands,
+    started: set[Supervisor],
+    handler: Callable[[Any], object],
+    concurrency: int,
+    handler_timeout: float,
+    *,
+    in_batches: bool,
+) -> Supervisor:
+    group.client.runtime.check_callback(handler)
+    if type(concurrency) is not int or not 1 <= concurrency <= limits.CONCURRENCY_MAX:
+        raise Invalid(f"concurrency must be 1 to {limits.CONCURRENCY_MAX}, not {concurrency!r}")
+    worker = Supervisor(group.client, started, f"group {group.name}", handler_timeout)
+    arguments = (worker, group.name, handler, in_batches)
+    return worker.start([_GroupConsumer(*arguments) for _ in range(concurrency)])
 
 
-class HandlerCancelled(Exception):
-    """The reason of a try that has awaited something that was cancelled."""
+@dataclass
+class _Delivery:
+    partition: int
+    number: int
+    lease: float
+    next: int  # the sequence of the first unfinished event
+    acknowledged: int
+    renewed_at: float  # when the request was sent, because the lease starts no earlier
+    place: str = ""  # the first event of the handler's current call
+    tries: int = 1  # of that event
+    is_over: bool = False
 
 
-class _Call:
-    def __init__(self) -> None:
-        self.started_at = time.monotonic()
-        self._outcome = threading.Lock()
-
-    def claim(self) -> bool:
-        """Succeeds once: for the consumer if the call ends in time, or else for its watcher."""
-        return self._outcome.acquire(blocking=False)
-
-
-# Tasks that a handler starts inherit its call.
-_call: ContextVar[_Call | None] = ContextVar("sierradb_handler_call", default=None)
-
-
-class Supervisor:
-    """The consumers of one worker. It stays in `started` until its result has been reported."""
-
+class _GroupConsumer(Consumer):
     def __init__(
-        self, client: Client, started: set["Supervisor"], subject: str, handler_timeout: float
+        self, worker: Supervisor, group: str, handler: Callable[[Any], object], in_batches: bool
     ) -> None:
-        self.client = client
-        self.subject = subject
-        seconds = check_seconds("handler_timeout", handler_timeout)
-        self.handler_timeout = seconds or limits.HANDLER_TIMEOUT_SECONDS
-        self.is_stopping = False
-        self.is_failing = False
-        self.running_calls: set[_Call] = set()
-        self._started = started
-        self._error: BaseException | None = None
-        self._jobs: dict[Consumer, tuple[Job, Job]] = {}
-        self._abandoned: set[Job] = set()
-        self._requests: dict[object, float] = {}
-        self._is_unavailable = False
+        super().__init__(worker)
+        self._client = worker.client
+        self._group = group
+        self._handler = handler
+        self._in_batches = in_batches
+        self._name = f"{socket.gethostname()[:64]}-{os.urandom(8).hex()}"
+        self._lease: float | None = None
+        self._delivery: _Delivery | None = None
+        self._last_delivery: _Delivery | None = None
 
-    def start(self, consumers: Sequence["Consumer"]) -> "Supervisor":
-        # In this order, a `close` on another thread either sees the worker or refuses it.
-        self._started.add(self)
-        if not self.client.accepts_workers:
-            self._started.discard(self)
-            raise Closed("the store is closed")
-        for consumer in consumers:
-            self._spawn(consumer)
-        return self
-
-    @property
-    def is_healthy(self) -> bool:
-        oldest = min(self._requests.copy().values(), default=math.inf)
-        is_stuck = time.monotonic() - oldest > limits.UNHEALTHY_SECONDS or self._abandoned_count()
-        return not (self.is_stopping or self.is_failing or self._is_unavailable or is_stuck)
-
-    async def stop(self, timeout: float | None) -> None:
-        await self.stop_by(deadline_of(timeout))
-
-    async def stop_by(self, deadline: float) -> None:
-        self.is_stopping = True
-        if _call.get() not in self.running_calls:  # a handler cannot wait for itself
-            await self.join(deadline)
-
-    async def join(self, deadline: float = math.inf) -> None:
-        if _call.get() in self.running_calls:
-            raise Invalid("a handler cannot wait for its own worker: call stop instead")
-        while any(job.is_running() for pair in self._jobs.copy().values() for job in pair):
-            if (left := deadline - time.monotonic()) <= 0:
-                await self._give_up()
-            await self.client.runtime.sleep(max(0, min(left, limits.TICK_SECONDS)))
-        self._started.discard(self)
-        if self._error is not None:
-            raise self._error
-
-    async def _give_up(self) -> None:
-        jobs, self._jobs = self._jobs, {}
-        log.warning("a worker of %s has not stopped in time, so events can repeat", self.subject)
-        for consumer in jobs:
-            consumer.is_abandoned = True
-            if call := consumer.current_call:
-                call.claim()
-        await self.client.runtime.cancel([job for pair in jobs.values() for job in pair])
-
-    async def request(self, words: Sequence[Word], target: Target = None, block: float = 0) -> Any:
-        self._requests[request := object()] = time.monotonic()
-        try:
-            reply = await self.client.request(words, target, block=block, worker=self.check_running)
-        except Unavailable:
-            self._is_unavailable = True
-            raise
-        finally:
-            del self._requests[request]
-        self._is_unavailable = False
-        return reply
-
-    def check_running(self) -> None:
-        if self.is_stopping:
-            raise Closed("the worker is stopping")
-
-    def _abandoned_count(self) -> int:
-        self._abandoned -= {job for job in self._abandoned.copy() if not job.is_running()}
-        return len(self._abandoned)
-
-    def _spawn(self, consumer: "Consumer") -> None:
-        spawn, name = self.client.runtime.spawn, f"sierradb {self.subject}"
-        self._jobs[consumer] = (
-            spawn(name, self._supervise(consumer, self._consume)),
-            spawn(name, self._supervise(consumer, self._watch)),
-        )
-
-    async def _supervise(
-        self, consumer: "Consumer", work: Callable[["Consumer"], Awaitable[None]]
-    ) -> None:
-        try:
-            await work(consumer)
-        except (Closed, HandlerTimeout):
-            self.is_stopping |= not consumer.is_abandoned  # the store may have ended a wait
-        except asyncio.CancelledError:
-            if not consumer.is_abandoned:
-                self._fail(Error(f"a worker of {self.subject} was cancelled"))
-            raise
-        except BaseException as error:
-            self._fail(error)
-            if isinstance(error, KeyboardInterrupt | GeneratorExit):
-                raise
-
-    def _fail(self, error: BaseException) -> None:
-        self.is_stopping = True
-        if self._error is None:
-            self._error = error
-            log.error("a worker of %s has stopped: %r", self.subject, error)
-
-    async def _consume(self, consumer: "Consumer") -> None:
-        try:
-            while not self.is_stopping:
-                if self._abandoned and self._abandoned_count() >= limits.ABANDONED_HANDLERS_MAX:
-                    await self.client.runtime.sleep(limits.TICK_SECONDS)
-                    continue
-                try:
-                    await consumer.consume()
-                except Unavailable as error:
-                    log.warning("failed to read for %s, retrying: %s", self.subject, error)
-        finally:
-            consumer.has_ended = True
-
-    async def _watch(self, consumer: "Consumer") -> None:
-        tick = consumer.tick
-        while not consumer.has_ended and not consumer.is_abandoned:
-            try:
-                await tick()
-            except Error as error:  # the running call still needs its timeout
-                self._fail(error)
-                tick = partial(self.client.runtime.sleep, limits.TICK_SECONDS)
-            call = consumer.current_call
-            if call and time.monotonic() - call.started_at > self.handler_timeout:
-                await self._replace(consumer, call)
-
-    async def _replace(self, consumer: "Consumer", call: _Call) -> None:
-        if not (jobs := self._jobs.get(consumer)) or not call.claim():
-            return
-        consumer.is_abandoned = True
-        self._abandoned.add(jobs[0])
-        self._jobs[consumer] = jobs[1], jobs[1]
-        await self.client.runtime.cancel(jobs[:1])
-        error = HandlerTimeout(f"the call has exceeded handler_timeout, {self.handler_timeout:g} s")
-        successor = await consumer.time_out(error)
-        if not self.is_stopping:
-            self._spawn(successor)
-        self._jobs.pop(consumer, None)
-
-
-class Consumer(ABC):
-    def __init__(self, worker: Supervisor) -> None:
-        self.worker = worker
-        self.current_call: _Call | None = None
-        self.has_ended = False
-        self.is_abandoned = False
-
-    @abstractmethod
     async def consume(self) -> None:
-        """Reads once, briefly, and handles the events."""
+        if not self._lease:
+            info = await self.worker.request(("EGROUP", "INFO", self._group))
+            self._lease = info[b"lease"] / 1000
+        block, lease, sent = limits.WORKER_BLOCK_SECONDS, self._lease, time.monotonic()
+        whole = ("WHOLE",) if self._in_batches else ()
+        options: list[Word] = ["BLOCK", round(block * 1000), "WITHPOSITION", *whole, *FIELDS]
+        words = ["EGROUP", "READ", self._group, self._name, *options]
+        if batch := await self.worker.request(words, block=block):
+            try:
+                await self._handle(batch, lease, sent)
+            finally:
+                self._delivery = None
 
     async def tick(self) -> None:
-        """Does one step of the watcher's work, which includes its pause."""
-        await self.worker.client.runtime.sleep(limits.TICK_SECONDS)
+        before, last, slept_at = self._delivery, self._last_delivery, time.monotonic()
+        await self._client.runtime.sleep(min(limits.TICK_SECONDS, (self._lease or 1) / 6))
+        delivery, now = self._delivery, time.monotonic()
+        held = before or (self._last_delivery if self._last_delivery is not last else None)
+        if held and now - slept_at > held.lease * 2 / 3:
+            self._client.warnings.once(
+                f"a worker of group {self._group} could not renew its lease in time, so events can "
+                "repeat for ever. If a handler blocks the event loop, move that work to "
+                "asyncio.to_thread, or give the group a longer lease"
+            )
+        if delivery is None or delivery.is_over or self.is_abandoned:
+            return
+        if now - delivery.renewed_at > delivery.lease / 3 or delivery.next > delivery.acknowledged:
+            # A stopping worker does not retry requests, but its handler still needs the lease.
+            with suppress(Closed):
+                await self._renew(delivery)
 
-    @abstractmethod
-    async def time_out(self, error: HandlerTimeout) -> "Consumer":
-        """Reports the current call as failed, and returns the consumer that takes over."""
+    async def time_out(self, error: HandlerTimeout) -> Consumer:
+        assert self._last_delivery
+        await self._fail(self._last_delivery, error)
+        return _GroupConsumer(self.worker, self._group, self._handler, self._in_batches)
 
-    async def call(self, function: Callable[..., object], *arguments: object) -> object:
-        runtime = self.worker.client.runtime
-        _call.set(call := _Call())
-        self.worker.running_calls.add(call)
-        self.current_call = call
-        try:
-            return await runtime.invoke(function, *arguments)
-        except asyncio.CancelledError as error:
-            if runtime.is_cancelled():
-                raise
-            raise HandlerCancelled("the handler has awaited a cancelled task") from error
-        finally:
-            self.current_call = None
-            self.worker.running_calls.remove(call)
-            if not call.claim():
-                self.is_abandoned = True
-                raise HandlerTimeout
-
-
-def failure_delay(tries: int) -> float:
-    return backoff(tries, limits.FAIL_DELAY_MIN_SECONDS, limits.FAIL_DELAY_MAX_SECONDS)
-
-
-def deadline_of(timeout: float | None) -> float:
-    return math.inf if timeout is None else time.monotonic() + check_seconds("timeout", timeout)
-
-
-async def close(client: Client, started: set[Supervisor], timeout: float | None) -> None:
-    """Stops all workers before the connections, which their handlers may still need."""
-    deadline = deadline_of(timeout)
-    client.accepts_workers = False
-    workers = list(started)
-    for worker in workers:
-        worker.is_stopping = True
-    errors = []
-    try:
-        for worker in workers:
+    async def _handle(self, batch: dict[bytes, Any], lease: float, sent: float) -> None:
+        if position := batch.get(b"position"):
+            self._client.observe(position.decode())
+        rows = [Row._make(row) for row in batch[b"events"]]
+        first = rows[0].partition_sequence if rows else batch[b"next"]
+        delivery = self._delivery = self._last_delivery = _Delivery(
+            partition=batch[b"partition"],
+            number=batch[b"delivery"],
+            lease=lease,
+            next=first,
+            acknowledged=first,
+            renewed_at=sent,
+        )
+        rows = [row for row in rows if not row.is_snapshot]
+        for step in [rows] if self._in_batches and rows else [[row] for row in rows]:
+            if not self._in_batches:
+                delivery.next = step[0].partition_sequence
+            # The batch counts the tries of its first event only.
+            delivery.tries = batch[b"tries"] if delivery.next == first else 1
+            delivery.place = f"version {step[0].stream_version} of {step[0].stream_id.decode()!r}"
+            # After a pause or an outage, another worker may already have these events.
+            if not delivery.is_over and time.monotonic() - delivery.renewed_at > lease * 2 / 3:
+                await self._renew(delivery)
+            if delivery.is_over:
+                return
+            if self.worker.is_stopping:
+                await self._end(delivery, "RELEASE", delivery.next)
+                return
             try:
-                await worker.stop_by(deadline)
+                events = [decode_row(self._client.types, row, delivery.number) for row in step]
+                with handler_span(self._group, events):
+                    await self.call(self._handler, events if self._in_batches else events[0])
+            except Unfinished:
+                await self._end(delivery, "RELEASE", delivery.next)
+                raise
             except Exception as error:
-                errors.append(error)
-    finally:
-        await client.close()
-    if errors:
-        raise errors[0]
+                await self._fail(delivery, error)
+                return
+            # Handlers that never suspend would otherwise keep acknowledgements from being sent.
+            await self._client.runtime.pass_turn()
+        await self._end(delivery, "ACK", batch[b"next"])
+
+    async def _fail(self, delivery: _Delivery, error: BaseException) -> None:
+        log.error("failed to handle group %s from %s", self._group, delivery.place, exc_info=error)
+        if isinstance(error, Park) and not self._in_batches:
+            reason = (str(error) or "Park").encode(errors="replace")
+            await self._end(delivery, "PARK", delivery.next, reason)
+        else:
+            delay = round(failure_delay(delivery.tries) * 1000)
+            failed = "*" if self._in_batches else delivery.next
+            # A message can quote the payload, and erasure does not remove the reason.
+            await self._end(delivery, "FAIL", failed, delay, type(error).__name__)
+
+    async def _renew(self, delivery: _Delivery) -> None:
+        next, sent = delivery.next, time.monotonic()
+        try:
+            await self._report(delivery, "ACK", next)
+        except (NotFound, Unavailable) as error:
+            if not delivery.is_over:
+                self._drop(delivery, error)
+        else:
+            delivery.acknowledged, delivery.renewed_at = next, sent
+
+    async def _end(self, delivery: _Delivery, subcommand: str, *arguments: Word) -> None:
+        delivery.is_over = True
+        try:
+            await self._report(delivery, subcommand, *arguments)
+        except (NotFound, Unavailable, Closed) as error:
+            self._drop(delivery, error)
+
+    def _drop(self, delivery: _Delivery, cause: object) -> None:
+        delivery.is_over = True
+        self._lease = None  # an update may have shortened it
+        log.warning("a batch of group %s will be delivered again: %s", self._group, cause)
+
+    async def _report(self, delivery: _Delivery, subcommand: str, *arguments: Word) -> None:
+        partition = delivery.partition
+        words = ("EGROUP", subcommand, self._group, partition, delivery.number, *arguments)
+        await self.worker.request(words, partition)

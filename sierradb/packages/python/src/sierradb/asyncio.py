@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Seque
 from typing import Any, Generic, Self, Unpack
 from uuid import UUID
 
-from . import _consumer, _erase, _load, _transact, _worker, _write
+from . import _erase, _load, _supervisor, _transact, _worker, _write
 from ._client import Client
 from ._errors import Invalid
 from ._filter import Filter, Match
@@ -14,6 +14,7 @@ from ._options import Options
 from ._projection import Projector
 from ._read import AllPager, Pager, StreamPager
 from ._runtime import Tasks
+from ._supervisor import Supervisor
 from ._values import (
     E,
     Event,
@@ -27,7 +28,6 @@ from ._values import (
     S,
     Word,
 )
-from ._worker import Supervisor
 
 __all__ = ["Group", "Projection", "Reader", "Store", "Transaction", "Worker", "connect"]
 
@@ -134,7 +134,7 @@ class Store(Generic[E]):
 
         `timeout` is that of `Worker.stop`, for all workers together.
         """
-        await _worker.close(self._client, self._workers, timeout)
+        await _supervisor.close(self._client, self._workers, timeout)
 
     async def __aenter__(self) -> Self:
         return self
@@ -222,7 +222,7 @@ class Group(Generic[E]):
     ) -> "Worker":
         """Calls `handler` for each event in the background, and again later if it fails."""
         arguments = (self._commands, self._workers, handler, concurrency, handler_timeout)
-        return Worker(_consumer.start(*arguments, in_batches=False))
+        return Worker(_worker.start(*arguments, in_batches=False))
 
     def start_batches(
         self,
@@ -233,7 +233,7 @@ class Group(Generic[E]):
     ) -> "Worker":
         """Calls `handler` with whole transactions. The group must not have tries or lanes."""
         arguments = (self._commands, self._workers, handler, concurrency, handler_timeout)
-        return Worker(_consumer.start(*arguments, in_batches=True))
+        return Worker(_worker.start(*arguments, in_batches=True))
 
     async def wait(self, receipt: Receipt, *, timeout: float = TIMEOUT_SECONDS) -> None:
         """Waits until the group has handled a write, or raises `WaitTimeout` or `Parked`."""
