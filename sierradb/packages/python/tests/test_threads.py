@@ -46,12 +46,12 @@ class ThreadsTest(StoreTestCase):
             wait_until(lambda: b"blocked_clients:4" in self.store.call("INFO", "clients"))
             self.store.append("a", Paid(1))
         # A firewall has forgotten these connections. Each would use up a third of the timeout.
-        read_response = Mock(side_effect=TimeoutError)
+        send = Mock(side_effect=TimeoutError)
         (idle,) = self.store._client._idle.values()
         for link in idle:
-            link.connection.read_response = read_response
+            link.send = send
         self.assertEqual(self.store.load(account, "a"), (1, 0))
-        self.assertEqual(read_response.call_count, 1)
+        self.assertEqual(send.call_count, 1)
 
     def test_a_stopping_worker_renews_its_lease_after_a_failed_renewal(self) -> None:
         renewed = threading.Event()

@@ -50,10 +50,10 @@ class Codec:
         payload = json.encode(data)
         # Dataclasses do not check their fields, and a wrong value would alter or fail every load.
         if change := data_change(data, decoder(payload), type):
-            advice = "make the value match the annotation of its field"
+            message = f"{change} when it is read back: make the value match its field's annotation"
             if change.is_loss:
-                raise Invalid(f"{change} when it is read back: {advice}")
-            self._warnings.once(f"{change} when it is read back: {advice}, and store times in UTC")
+                raise Invalid(message)
+            self._warnings.once(f"{message}, and store times in UTC", type)
         return payload
 
     def decode(self, type: str, payload: bytes) -> Any:

@@ -14,12 +14,15 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from msgspec import Struct
+
 from . import _json as json
 
 _PLAIN = (str, int, bool, type(None))
 _BYTES = (bytes, bytearray, memoryview)
 _SETS = (set, frozenset)
 _SEQUENCES = (list, tuple, deque)
+_SETTINGS = ("maxlen", "default_factory")
 _MISSING = object()
 
 _Pairs = Iterable[tuple[str, Any, Any]]
@@ -37,6 +40,7 @@ class Change(NamedTuple):
 def state_change(state: Any, decoded: Any) -> Change | None:
     """Returns a difference that `evolve` or the application could notice."""
     partners: dict[int, Any] = {}
+    taken: set[int] = set()
 
     def compare(left: Any, right: Any) -> Change | None:
         if left is right:
@@ -50,13 +54,20 @@ def state_change(state: Any, decoded: Any) -> Change | None:
                 if partners[id(left)] is right:
                     return None
                 return Change("", "is in the state twice, and would become two objects")
+            if id(right) in taken:
+                return Change("", "would become the same object as another part of the state")
             partners[id(left)] = right
+            taken.add(id(right))
         if isinstance(left, (dict, *_SETS, *_SEQUENCES)):
             if len(left) != len(right):
                 return Change("", "loses items")
+            if any(getattr(left, it, None) != getattr(right, it, None) for it in _SETTINGS):
+                return Change("", "loses its maxlen or default_factory")
             pairs: _Pairs = _items(left, right)
         elif (names := _attributes(left)) is not None:
             pairs = _values(names, left, right)
+        elif isinstance(left, datetime | time) and _zone(left) != _zone(right):
+            return Change("", "loses its time zone")
         else:
             return _leaf_change(left, right)
         for step, *pair in pairs:
@@ -84,9 +95,14 @@ def _data_change(left: Any, right: Any, *, is_root: bool = False) -> Change | No
     if (names := _fields(_class(left))) is not None:
         if found and isinstance(left, type(right)) and not is_root:
             return found._replace(is_loss=True)
-        if isinstance(right, dict):
-            right = _Entries(right)
-        pairs = _values(names, left, right)
+        if isinstance(right, dict):  # the class may rename fields, or omit their defaults
+            pairs: _Pairs = [
+                (f".{it}", getattr(left, it), right[it]) for it in names if it in right
+            ]
+        elif isinstance(right, _SEQUENCES):  # msgspec can store a class as an array
+            return found
+        else:
+            pairs = _values(names, left, right)
     elif isinstance(left, dict) and _fields(_class(right)) is not None:
         stored = json.decode(json.encode(right))  # has the names of renamed fields
         pairs = [("[…]", it, getattr(right, k, stored.get(k, _MISSING))) for k, it in left.items()]
@@ -109,11 +125,6 @@ def _data_change(left: Any, right: Any, *, is_root: bool = False) -> Change | No
     return found
 
 
-class _Entries:
-    def __init__(self, entries: dict[str, Any]) -> None:
-        self.__dict__.update(entries)
-
-
 def _other_type(left: Any, right: Any) -> Change:
     if right is _MISSING:
         return Change("", "is left out")
@@ -132,7 +143,14 @@ def _is_lost(left: Any, right: Any) -> bool:
         return True
     if isinstance(left, int | float | Decimal) and isinstance(right, int | float | Decimal):
         return left != right and Decimal(str(left)) != Decimal(str(right))
-    return not isinstance(left, str) and json.encode(left) != json.encode(right)
+    if isinstance(left, str):
+        return False
+    text = json.encode(left)
+    return text != json.encode(right) and text.decode() != right  # a key becomes a string
+
+
+def _zone(value: datetime | time) -> tuple[object, ...]:
+    return value.tzname(), getattr(value.tzinfo, "key", None)
 
 
 def _leaf_change(left: Any, right: Any) -> Change | None:
@@ -148,7 +166,7 @@ def _leaf_change(left: Any, right: Any) -> Change | None:
         is_same = repr(left) == repr(right)
     else:
         is_same = True  # only a custom codec stores values that cannot be compared
-        with suppress(ValueError):
+        with suppress(TypeError, ValueError):
             is_same = _class(left).__eq__ is object.__eq__ or bool(left == right)
     return None if is_same else Change("", "changes its value")
 
@@ -164,15 +182,25 @@ def _items(left: Any, right: Any, *, in_order: bool = True) -> Iterator[tuple[st
             yield "[…]", value, right[other]
     elif isinstance(right, _SETS):
         equal = {item: item for item in right}
+        by_text: dict[bytes, Any] = {}
         for item in left:
             try:
-                yield "[…]", item, equal[item]
-            except (KeyError, TypeError):  # its type has changed, which is rare
-                text = json.encode(item)
-                yield "[…]", item, next((it for it in right if json.encode(it) == text), _MISSING)
+                other = equal[item]
+            except (KeyError, TypeError):  # its type has changed, or it is compared by identity
+                by_text = by_text or {_text(it): it for it in right}
+                other = by_text.get(_text(item), _MISSING)
+            yield "[…]", item, other
     else:
         for first, second in zip(left, right, strict=True):
             yield "[…]", first, second
+
+
+def _text(item: object) -> bytes:
+    """Returns what identifies an item of a set where `==` does not."""
+    try:
+        return json.encode(item)
+    except TypeError:  # only a custom codec can store it
+        return repr(getattr(item, "__dict__", None)).encode()
 
 
 def _values(names: Iterable[str], left: Any, right: Any) -> _Pairs:
@@ -214,6 +242,9 @@ def _is_mutable(value: Any) -> bool:
     cls = _class(value)
     if dataclasses.is_dataclass(value) and not cls.__dataclass_params__.frozen:
         return True
+    if isinstance(value, Struct):
+        return not value.__struct_config__.frozen
     if json.is_model(cls):
         return not cls.model_config.get("frozen")
-    return cls.__hash__ is None or (cls.__eq__ is object.__eq__ and hasattr(value, "__dict__"))
+    has_attributes = hasattr(value, "__dict__") or _fields(cls) is not None
+    return cls.__hash__ is None or (cls.__eq__ is object.__eq__ and has_attributes)

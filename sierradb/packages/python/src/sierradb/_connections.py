@@ -66,8 +66,11 @@ def pack(words: Sequence[Word]) -> bytes:
     parts = [b"*%d\r\n" % len(words)]
     try:
         for word in words:
-            encoded = word if type(word) is bytes else bytes(_ENCODER.encode(word))
-            parts += (b"$%d\r\n" % len(encoded), encoded, b"\r\n")
+            if type(word) is str:
+                word = word.encode()
+            elif type(word) is not bytes:
+                word = bytes(_ENCODER.encode(word))
+            parts += (b"$%d\r\n" % len(word), word, b"\r\n")
     except (exceptions.DataError, UnicodeError) as error:
         raise Invalid(f"an argument cannot be sent: {error}") from None
     return b"".join(parts)
@@ -199,8 +202,9 @@ class AsyncLink:
                 return opened
 
     def is_broken(self) -> bool:
+        # A tick can abort the connection although its reply has just arrived.
         reader = self._reader
-        return reader.has_input or reader.at_eof() or reader.exception() is not None
+        return bool(self._failure or reader.has_input or reader.at_eof() or reader.exception())
 
     async def send(self, request: bytes, watch: Watch) -> Any:
         reader, writer = self._reader, self._writer

@@ -76,9 +76,11 @@ def encode(types: EventTypes, stream: str, events: Any, trace: dict[str, str]) -
             own = event.metadata or {}
             entries = dict(own) if "traceparent" in own else {**own, **trace}
             metadata = json.encode(entries) if entries else b""
-            change = own and data_change(entries, json.decode(metadata), "metadata")
-            if change and change.is_loss:
-                raise Invalid(f"{change} when it is read back: convert it to a string")
+            if own and (change := data_change(entries, json.decode(metadata), "metadata")):
+                message = f"{change} when it is read back: convert it, for example to a string"
+                if change.is_loss:
+                    raise Invalid(message)
+                types.warnings.once(f"in an event of type {name}, {message}", f"metadata {name}")
             payload = types.codec.encode(name, event.data)
         except Exception as error:
             raise Invalid(f"failed to encode an event of type {name}: {error}") from error

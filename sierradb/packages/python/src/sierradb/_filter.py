@@ -48,15 +48,15 @@ def joined(alternatives: Sequence[Alternative]) -> list[Word]:
     return [word for alternative in alternatives for word in ("OR", *alternative)][1:]
 
 
-def matches(alternative: Alternative, event: Encoded) -> bool:
-    """Whether the server would find an event with this alternative."""
+def first_match(alternative: Alternative, events: Sequence[Encoded]) -> int:
+    """Returns the index of the first event that the server would find, or else their number."""
     pairs = list(zip(alternative[::2], map(str, alternative[1::2]), strict=True))
-    names, prefixes, tags = ([v for k, v in pairs if k == it] for it in _KEYWORDS.values())
-    return (
-        (not names or event.type in names)
-        and (not prefixes or event.stream.startswith(tuple(prefixes)))
-        and set(tags) <= set(event.tags)
-    )
+    names, prefixes, tags = (tuple(v for k, v in pairs if k == it) for it in _KEYWORDS.values())
+    for index, event in enumerate(events):
+        is_named = (not names or event.type in names) and event.stream.startswith(prefixes or "")
+        if is_named and all(tag in event.tags for tag in tags):
+            return index
+    return len(events)
 
 
 def _arguments(types: EventTypes, match: Mapping[str, Any]) -> Alternative:

@@ -20,8 +20,8 @@ PROBE_INTERVAL_SECONDS = 1.0
 KNOWN_NODES_MAX = 1024
 # An address is given up after this many refused certificates. It may be that of a load balancer.
 REFUSED_CERTIFICATES_MAX = 5
-# The last reply of a wait may arrive this long after its timeout.
-WAIT_GRACE_SECONDS = 0.25
+# The last reply of a wait may arrive this long after its timeout. A tick later, the wait ends.
+WAIT_GRACE_SECONDS = 0.2
 
 # Further requests wait for a connection until their timeout. Further idle connections are closed.
 CONNECTIONS_MAX = 32

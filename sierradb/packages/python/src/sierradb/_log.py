@@ -11,8 +11,9 @@ class Warnings:
     def __init__(self) -> None:
         self._logged: set[str] = set()
 
-    def once(self, message: str) -> None:
-        """Logs a message unless it has been logged. It must not name a stream or an event."""
-        if message not in self._logged and len(self._logged) < WARNINGS_MAX:
-            self._logged.add(message)
+    def once(self, message: str, subject: str | None = None) -> None:
+        """Logs only the first message about a subject, which by default is the message itself."""
+        subject = subject or message
+        if subject not in self._logged and len(self._logged) < WARNINGS_MAX:
+            self._logged.add(subject)
             log.warning("%s", message)

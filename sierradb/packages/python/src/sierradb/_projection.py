@@ -123,6 +123,7 @@ class _ProjectionConsumer(Consumer):
         self._cursor: Word = 0
         self._cursor_follows = ""  # the position of the last matching event before the cursor
         self._failures = 0
+        self._has_update_failed = False
         self._retry_at = 0.0
         self._unsaved_commits = 0
         # The position before the last commit, and its error. The next mark shows its outcome.
@@ -136,6 +137,7 @@ class _ProjectionConsumer(Consumer):
             raise
         except Exception as error:
             return self._fail("read the mark of", error)
+        self.worker.is_failing = self._has_update_failed
         position = self._projector.position_of(mark)
         if not self._check_last_commit(position):
             return None
@@ -143,7 +145,7 @@ class _ProjectionConsumer(Consumer):
             self._cursor, self._cursor_follows = position or 0, position
         page = await self._next_page()
         if page is None:
-            self._failures, self.worker.is_failing = 0, False
+            self._succeed()
             return None
         try:
             events = decode_maps(self._client.types, page[b"events"])
@@ -167,7 +169,8 @@ class _ProjectionConsumer(Consumer):
             return True
         (before, error), self._last_commit = self._last_commit, None
         if position != before:
-            self._failures, self._unsaved_commits, self.worker.is_failing = 0, 0, False
+            self._succeed()
+            self._unsaved_commits = 0
             if error:
                 log.info("a commit of a projection has failed, but the mark has moved: %r", error)
             return True
@@ -203,7 +206,11 @@ class _ProjectionConsumer(Consumer):
             self._cursor = page[b"cursor"]
         return None
 
+    def _succeed(self) -> None:
+        self._failures, self._has_update_failed, self.worker.is_failing = 0, False, False
+
     def _fail(self, action: str, error: BaseException) -> None:
+        self._has_update_failed |= action == "update"
         log.error("failed to %s a projection, retrying", action, exc_info=error)
         self._failures, self.worker.is_failing = self._failures + 1, True
         self._retry_at = time.monotonic() + failure_delay(self._failures)

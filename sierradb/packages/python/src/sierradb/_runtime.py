@@ -65,8 +65,8 @@ class Runtime(Protocol):
     async def cancel(self, jobs: Sequence[Job]) -> None:
         """Cancels tasks, and gives them a tick to end. A thread cannot be interrupted."""
 
-    def is_cancelled(self) -> bool:
-        """Whether the current task itself is being cancelled."""
+    def cancellations(self) -> int:
+        """Counts the requests to cancel the current task."""
 
     async def within(self, seconds: float, work: Awaitable[T]) -> T:
         """Raises TimeoutError if the work takes longer, unless it cannot be interrupted."""
@@ -112,8 +112,8 @@ class Threads:
     async def cancel(self, jobs: Sequence[Job]) -> None:
         pass
 
-    def is_cancelled(self) -> bool:
-        return False
+    def cancellations(self) -> int:
+        return 0
 
     async def within(self, seconds: float, work: Awaitable[T]) -> T:
         return await work
@@ -167,9 +167,9 @@ class Tasks:
         if tasks := [job.task for job in jobs if job.task and job.task.cancel()]:
             await asyncio.wait(tasks, timeout=TICK_SECONDS)
 
-    def is_cancelled(self) -> bool:
+    def cancellations(self) -> int:
         task = asyncio.current_task()
-        return task is None or task.cancelling() > 0
+        return task.cancelling() if task else 0
 
     async def within(self, seconds: float, work: Awaitable[T]) -> T:
         async with asyncio.timeout(seconds):

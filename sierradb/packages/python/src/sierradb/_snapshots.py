@@ -145,6 +145,7 @@ class Snapshots:
         self._client.warnings.once(
             f"failed to save a snapshot of {self._model.snapshot!r}, because it would not come "
             f"back unchanged ({problem}): annotate evolve with its exact return type, and keep "
-            "only plain data in the state, with ids in place of shared objects and times in UTC"
+            "only plain data in the state, with ids in place of shared objects and times in UTC",
+            f"snapshot {self._model.snapshot}",
         )
         return None

@@ -93,13 +93,18 @@ class Supervisor:
     async def join(self, deadline: float = math.inf) -> None:
         if _call.get() in self.running_calls:
             raise Invalid("a handler cannot wait for its own worker: call stop instead")
-        while any(job.is_running() for pair in self._jobs.copy().values() for job in pair):
+        while self._is_running():
             if (left := deadline - time.monotonic()) <= 0:
                 await self._give_up()
             await self.client.runtime.sleep(max(0, min(left, limits.TICK_SECONDS)))
         self._started.discard(self)
         if self._error is not None:
             raise self._error
+
+    def _is_running(self) -> bool:
+        jobs = self._jobs.copy()
+        # A consumer on another thread can be replaced during this check.
+        return any(job.is_running() for pair in jobs.values() for job in pair) or jobs != self._jobs
 
     async def _give_up(self) -> None:
         jobs, self._jobs = self._jobs, {}
@@ -143,7 +148,8 @@ class Supervisor:
         try:
             await work(consumer)
         except (Closed, HandlerTimeout):
-            self.is_stopping |= not consumer.is_abandoned  # the store may have ended a wait
+            if not consumer.is_abandoned:  # the store may have ended a wait
+                self.is_stopping = True
         except asyncio.CancelledError:
             if not consumer.is_abandoned:
                 self._fail(Error(f"a worker of {self.subject} was cancelled"))
@@ -219,13 +225,15 @@ class Consumer(ABC):
 
     async def call(self, function: Callable[..., object], *arguments: object) -> object:
         runtime = self.worker.client.runtime
+        # Before Python 3.13, a TaskGroup of an earlier call can leave this number above 0.
+        cancellations = runtime.cancellations()
         _call.set(call := _Call())
         self.worker.running_calls.add(call)
         self.current_call = call
         try:
             return await runtime.invoke(function, *arguments)
         except asyncio.CancelledError as error:
-            if runtime.is_cancelled():
+            if runtime.cancellations() > cancellations:
                 raise
             raise HandlerCancelled("the handler has awaited a cancelled task") from error
         finally:

@@ -9,7 +9,7 @@ from . import _tracing as tracing
 from ._client import Client, backoff, jitter
 from ._errors import Closed, Conflict, DatabaseChanged, DuplicateId, Invalid, Unavailable
 from ._events import Encoded, check_stream, decode_maps, encode, key_words
-from ._filter import Alternative, Filter, Match, alternatives, joined, matches
+from ._filter import Alternative, Filter, Match, alternatives, first_match, joined
 from ._load import load
 from ._runtime import Unfinished
 from ._values import Event, Model, NewEvent, Receipt, S, Version, Word, check_names
@@ -68,7 +68,7 @@ class Decision:
 
     async def query(self, filters: Sequence[Filter], match: Match) -> list[Event]:
         wanted = self._alternatives(filters, match)
-        if any(matches(alternative, event) for alternative in wanted for event in self.events):
+        if any(first_match(it, self.events) < len(self.events) for it in wanted):
             self._client.warnings.once(
                 "tx.query leaves out the transaction's own events, and one of them matches: "
                 "check those in the decision, or use require_none"
@@ -97,16 +97,19 @@ class Decision:
         if self.unfinished_reads:
             raise Unfinished("`decide` has an unfinished read: await each tx.load and tx.query")
         first = result[0] if isinstance(result, list | tuple) and result else result
-        if not self.events and (isinstance(first, NewEvent) or self._client.types.is_event(first)):
+        if not self.events and (isinstance(first, NewEvent) or self._client.types.names_of(first)):
             self._client.warnings.once(
                 "a decision has returned events, which are not stored: pass them to tx.append"
             )
+        if len(distinct := set(self.forbidden)) > limits.CONDITIONS_MAX:
+            return  # `commit` refuses it
+        first_matches = {it: first_match(it, self.events) for it in distinct}
         # A program for 0.7.0 may append an event, and then require that no other one matches.
         checks_last = self._events_before_forbidden[-1:] == [len(self.events)]
         pairs = zip(self.forbidden, self._events_before_forbidden, strict=True)
         required: set[Alternative] = set()
         for alternative, count in pairs:
-            if any(matches(alternative, event) for event in self.events[:count]):
+            if first_matches[alternative] < count:
                 if not checks_last or alternative in required:
                     message = (
                         "the transaction itself has appended an event that require_none forbids"

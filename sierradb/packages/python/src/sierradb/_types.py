@@ -1,6 +1,6 @@
 """The application's event types: their codec, and the upgrades of old types to current ones."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from . import _json as json
@@ -22,7 +22,7 @@ class _Upgrade(NamedTuple):
 class EventTypes:
     def __init__(self, codec: Codec, upgrades: Upgrades, warnings: Warnings) -> None:
         self.codec = codec
-        self._warnings = warnings
+        self.warnings = warnings
         self._is_custom = type(codec).decode is not Codec.decode
         # A subclass does not have to call the constructor.
         self._decoders: dict[str, Callable[[bytes], Any]] = getattr(codec, "_decoders", {})
@@ -34,6 +34,9 @@ class EventTypes:
         self._families: dict[str, list[str]] = {}
         for old, (name, _) in self._upgrades.items():
             self._families.setdefault(name, [name]).append(old)
+        # Most events need none of the steps of `decode`.
+        unchanged = () if self._is_custom else self._decoders.keys() - direct.keys()
+        self._plain = {name: self._decoders[name] for name in unchanged}
 
     def _parse(self, old: str, entry: Any) -> _Upgrade:
         target, *steps = entry if isinstance(entry, tuple | list) and entry else (entry,)
@@ -64,19 +67,22 @@ class EventTypes:
         """Returns all stored types that are read as the same type as this one."""
         return self._families.get(self.current_name(name), [name])
 
-    def is_event(self, value: object) -> bool:
-        return type(value) in self._names
+    def names_of(self, data: object) -> Sequence[str]:
+        """Returns the event types of a value's class."""
+        return self._names.get(type(data), ())
 
     def decode(self, stream: str, name: str, payload: bytes) -> Any:
         """Returns the data of an event under its current type, or None if that is unknown."""
+        if decoder := self._plain.get(name):
+            return decoder(payload or b"{}")
         if name == NOTICE_TYPE and stream.startswith(NOTICE_PREFIX):
             return self._decoders[name](payload) if name in self._decoders else None
         if name in self._upgrades:
             return self._upgrade(name, payload)
         data = self.codec.decode(name, payload)
-        names = self._is_custom and type(data) is not dict and self._names.get(type(data))
+        names = type(data) is not dict and self.names_of(data)
         if names and name not in names:
-            self._warnings.once(
+            self.warnings.once(
                 f"the codec reads {name} as {names[0]}, but filters and conditions for {names[0]} "
                 f"miss those events: pass upgrades={{{name!r}: {names[0]!r}}} to connect"
             )
@@ -94,6 +100,6 @@ class EventTypes:
                 raise Invalid(f"the upgrade of {old} raised {type(error).__name__}") from error
             if data is None:
                 raise Invalid(f"the upgrade of {old} returned None instead of the new data")
-        if name not in self._decoders or name in self._names.get(type(data), ()):
-            return data
+        if self._is_custom and (name not in self._decoders or name in self.names_of(data)):
+            return data  # JSON may be unable to store it
         return self._decoders[name](json.encode(data))
