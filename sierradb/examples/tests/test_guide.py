@@ -16,16 +16,9 @@ from unittest import TestCase
 from sierradb.testing import Server
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = [
-    "clients",
-    "conditions",
-    "consumer-groups",
-    "event-sourcing",
-    "finding-events",
-    "keys",
-    "personal-data",
-    "snapshots",
-]
+# The programs on these pages do not use Store.
+OTHER_PAGES = {"embedded", "migration", "other-stores", "python"}
+PAGES = sorted({page.stem for page in ROOT.glob("docs/guide/*.md")} - OTHER_PAGES)
 SOURCES = {
     "python": ["packages/python/examples/*.py", "examples/python/shop/*.py"],
     "ts": ["packages/typescript/examples/*.ts"],
@@ -48,6 +41,14 @@ confirming order-8
 invoice 1
 invoice 2
 invoice 1
+"""
+HOTEL_OUTPUT = """\
+BookingPlaced 7 EUR
+room 7 is taken
+1 booking
+booking-old 7
+booking-05cf4e0e-b586-58b5-89c0-372001c1469d 8
+1 erased
 """
 
 
@@ -81,6 +82,11 @@ class GuideTest(TestCase):
         for program in programs("guide"):
             with self.subTest(program):
                 self.assertEqual(output_of(*program), GUIDE_OUTPUT)
+
+    def test_the_hotel_has_the_same_results_and_uuid_in_all_languages(self) -> None:
+        for program in programs("hotel"):
+            with self.subTest(program):
+                self.assertEqual(output_of(*program), HOTEL_OUTPUT)
 
     def test_a_bank_prints_its_statements_and_another_language_repeats_nothing(self) -> None:
         banks = programs("bank")

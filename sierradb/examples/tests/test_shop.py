@@ -30,7 +30,7 @@ class ShopTest(TestCase):
         self.assertRegex(run.stdout, r"(?s)rebuilding.*revenue-v1 serves.*revenue-v2 serves")
 
         with closing(sqlite3.connect(folder / "revenue-v2.sqlite")) as db, db:
-            db.execute("UPDATE model SET cents = cents + 1 WHERE number = 0")
+            db.execute("UPDATE totals SET total = total + 1 WHERE rowid = 1")
         run = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
         self.assertEqual(run.returncode, 1)
         self.assertIn("status is exact\nstock is exact\n", run.stdout)

@@ -13,13 +13,14 @@ import sierradb
 
 from shop.events import EVENTS
 from shop.expected import expected_totals
-from shop.groups import FULFILMENT, Groups
+from shop.fulfilment import start_fulfilment, wait_until_caught_up
 from shop.orders import EVENTS_PER_ORDER, place
-from shop.projections import NEW_REVENUE, OLD_REVENUE, STATUS, STOCK, Projection
+from shop.projections import NEW_REVENUE, OLD_REVENUE, ReadModel
 from shop.state import State
 
 CUSTOMER_THREADS = 8
 ORDERS_PER_ROUND = 1000  # limits the queue of the threads
+CATCH_UP_SECONDS = 600  # the shop exits if a projection needs longer
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -42,45 +43,41 @@ def trade(store: sierradb.Store, state: State, numbers: range) -> None:
     print(f"placed {numbers.stop} of {state.orders} orders")
 
 
-def show_revenue(folder: Path, state: State) -> None:
-    """Stands for the application's queries, which one projection serves at a time."""
-    serving = NEW_REVENUE if state.is_rebuilt else OLD_REVENUE
-    print(f"{serving.name} serves a revenue of {sum(serving.totals(folder).values())} cents")
+def show_revenue(model: ReadModel) -> None:
+    """Stands for the application's queries, which one read model serves at a time."""
+    print(f"{model.name} serves a revenue of {sum(model.totals().values())} cents")
 
 
-def check(groups: Groups, folder: Path, state: State, projections: Sequence[Projection]) -> None:
+def check(store: sierradb.Store, state: State, models: Sequence[ReadModel]) -> None:
     """Exits unless all totals are exact once the projections have caught up."""
-    expected = expected_totals(state.orders)
-    for projection in projections:
-        groups.wait_until_caught_up(projection.name)
-        found, wanted = projection.totals(folder), expected[projection.name]
+    expected, newest = expected_totals(state.orders), next(store.read_all(backward=True)).position
+    assert newest
+    for model in models:
+        model.projection.wait(newest, timeout=CATCH_UP_SECONDS)
+        found, wanted = model.totals(), expected[model.name]
         if wrong := [key for key in found.keys() | wanted if found.get(key) != wanted.get(key)]:
             key = wrong[0]
-            sys.exit(
-                f"{projection.name} is wrong: {key} is {found.get(key)}, not {wanted.get(key)}"
-            )
-        print(f"{projection.name} is exact")
+            sys.exit(f"{model.name} is wrong: {key} is {found.get(key)}, not {wanted.get(key)}")
+        print(f"{model.name} is exact")
 
 
-def run(store: sierradb.Store, groups: Groups, folder: Path, state: State) -> None:
+def run(store: sierradb.Store, folder: Path, state: State) -> None:
     """Every step is safe to repeat, so a run after a crash starts from the top."""
-    projections = [STATUS, STOCK, NEW_REVENUE if state.is_rebuilt else OLD_REVENUE]
-    groups.start(FULFILMENT)
-    for projection in projections:
-        groups.start(projection.name)
+    start = partial(ReadModel, store, state.shop, folder)
+    fulfilment = start_fulfilment(store, state.shop)
+    revenue = start(NEW_REVENUE if state.is_rebuilt else OLD_REVENUE)
+    models = [start("status"), start("stock"), revenue]
     trade(store, state, range(state.orders // 2))
     if not state.is_rebuilt:
-        print(f"rebuilding {OLD_REVENUE.name} as {NEW_REVENUE.name}")
-        groups.start(NEW_REVENUE.name)
-        projections.append(NEW_REVENUE)
+        print(f"rebuilding {OLD_REVENUE} as {NEW_REVENUE}")
+        models.append(start(NEW_REVENUE))
     trade(store, state, range(state.orders // 2, state.orders))
-    show_revenue(folder, state)
-    groups.wait_until_caught_up(FULFILMENT)  # after this, no more events are appended
-    check(groups, folder, state, projections)
+    show_revenue(revenue)
+    wait_until_caught_up(fulfilment)  # after this, no more events are appended
+    check(store, state, models)
     state.is_rebuilt = True
     state.save(folder)
-    groups.delete(OLD_REVENUE.name)
-    show_revenue(folder, state)
+    show_revenue(models[-1])
 
 
 def main() -> None:
@@ -96,7 +93,7 @@ def main() -> None:
             state = State.load_or_create(folder, store.database_id, orders)
             if (state.database_id, state.orders) != (store.database_id, orders):
                 sys.exit(f"{folder} belongs to another database or --events; use another --dir")
-            run(store, Groups(store, state.shop, folder), folder, state)
+            run(store, folder, state)
     print(f"all totals of {arguments.events} events are exact ({time.monotonic() - began:.1f} s)")
 
 

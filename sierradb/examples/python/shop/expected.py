@@ -7,16 +7,16 @@ from shop.orders import DELIVERY_SIZE, PRICES, invent, is_declined
 
 
 def expected_totals(orders: int) -> dict[str, dict[Any, int]]:
-    status: Counter[str] = Counter()
+    status = Counter(open=0)
     stock: Counter[str] = Counter()
     by_product: Counter[str] = Counter()
     by_customer: Counter[int] = Counter()
     for order in map(invent, range(orders)):
         if is_declined(order):
-            status["OrderCancelled at version 1"] += 1
+            status["OrderCancelled"] += 1
             stock[order.product] += DELIVERY_SIZE
         else:
-            status["OrderShipped at version 1"] += 1
+            status["OrderShipped"] += 1
             stock[order.product] -= order.quantity
             by_product[order.product] += order.quantity * PRICES[order.product]
             by_customer[order.customer] += order.quantity * PRICES[order.product]

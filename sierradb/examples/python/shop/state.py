@@ -1,4 +1,4 @@
-"""What the shop remembers between runs. The server keeps the positions of its groups."""
+"""What the shop remembers between runs. Each projection keeps its own mark."""
 
 import json
 import os
