@@ -22,6 +22,7 @@ _PLAIN = (str, int, bool, type(None))
 _BYTES = (bytes, bytearray, memoryview)
 _SETS = (set, frozenset)
 _SEQUENCES = (list, tuple, deque)
+_CONTAINERS = (dict, *_SETS, *_SEQUENCES)
 _SETTINGS = ("maxlen", "default_factory")
 _MISSING = object()
 
@@ -58,7 +59,7 @@ def state_change(state: Any, decoded: Any) -> Change | None:
                 return Change("", "would become the same object as another part of the state")
             partners[id(left)] = right
             taken.add(id(right))
-        if isinstance(left, (dict, *_SETS, *_SEQUENCES)):
+        if isinstance(left, _CONTAINERS):
             if len(left) != len(right):
                 return Change("", "loses items")
             if any(getattr(left, it, None) != getattr(right, it, None) for it in _SETTINGS):
@@ -81,8 +82,27 @@ def state_change(state: Any, decoded: Any) -> Change | None:
 
 def data_change(given: Any, decoded: Any, name: str) -> Change | None:
     """Returns a loss of information if there is one, and otherwise a change of type."""
+    if _is_plain_copy(given, decoded):
+        return None
     change = _data_change(given, decoded, is_root=True)
     return change and change._replace(path=name + change.path)
+
+
+def _is_plain_copy(left: Any, right: Any) -> bool:
+    """A shortcut for the usual event, which takes half the time of the full comparison."""
+    cls = type(left)
+    if cls is not type(right):
+        return False
+    if cls in _PLAIN:
+        return bool(left == right)
+    if cls is list:
+        return len(left) == len(right) and all(map(_is_plain_copy, left, right))
+    if (names := _fields(_class(left))) is None:
+        return False
+    for name in names:
+        if not _is_plain_copy(getattr(left, name, _MISSING), getattr(right, name, _MISSING)):
+            return False
+    return True
 
 
 def _data_change(left: Any, right: Any, *, is_root: bool = False) -> Change | None:
@@ -106,7 +126,7 @@ def _data_change(left: Any, right: Any, *, is_root: bool = False) -> Change | No
     elif isinstance(left, dict) and _fields(_class(right)) is not None:
         stored = json.decode(json.encode(right))  # has the names of renamed fields
         pairs = [("[…]", it, getattr(right, k, stored.get(k, _MISSING))) for k, it in left.items()]
-    elif isinstance(left, (dict, *_SETS, *_SEQUENCES)):
+    elif isinstance(left, _CONTAINERS):
         if not isinstance(right, dict if isinstance(left, dict) else (*_SETS, *_SEQUENCES)):
             return found
         if len(left) != len(right):

@@ -23,7 +23,7 @@ class EventTypes:
     def __init__(self, codec: Codec, upgrades: Upgrades, warnings: Warnings) -> None:
         self.codec = codec
         self.warnings = warnings
-        self._is_custom = type(codec).decode is not Codec.decode
+        self._is_custom = getattr(codec.decode, "__func__", None) is not Codec.decode
         # A subclass does not have to call the constructor.
         self._decoders: dict[str, Callable[[bytes], Any]] = getattr(codec, "_decoders", {})
         self._names: dict[type, list[str]] = getattr(codec, "_types", {})
