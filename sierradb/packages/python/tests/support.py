@@ -1,6 +1,8 @@
 """The events, models and base class that the tests share."""
 
+import logging
 import os
+import pickle
 import signal
 import time
 from collections.abc import Callable, Iterator
@@ -34,6 +36,30 @@ def wait_until(condition: Callable[[], object]) -> None:
         time.sleep(0.01)
 
 
+def warnings_of(test: TestCase) -> list[str]:
+    """Collects the warnings and errors that the package logs until the end of a test."""
+    messages: list[str] = []
+    handler = logging.Handler(logging.WARNING)
+    handler.emit = lambda record: messages.append(record.getMessage())
+    logging.getLogger("sierradb").addHandler(handler)
+    test.addCleanup(logging.getLogger("sierradb").removeHandler, handler)
+    return messages
+
+
+class PickleCodec(sierradb.Codec):
+    def encode(self, type: str, data: Any) -> bytes:
+        return pickle.dumps(data)
+
+    def decode(self, type: str, payload: bytes) -> Any:
+        return pickle.loads(payload)
+
+    def encode_state(self, state_type: Any, state: Any) -> bytes:
+        return pickle.dumps(state)
+
+    def decode_state(self, state_type: Any, payload: bytes) -> Any:
+        return pickle.loads(payload)
+
+
 class StoreTestCase(TestCase):
     key_rule = "single"
 
@@ -42,8 +68,13 @@ class StoreTestCase(TestCase):
         self.store = self.connect()
 
     def connect(self, **options: Any) -> sierradb.Store:
-        options.setdefault("codec", sierradb.Codec([Paid]))
+        if "codec" not in options:
+            options.setdefault("events", [Paid])
         return self.enterContext(sierradb.connect(self.server.address, **options))
+
+    def assert_one(self, messages: list[str], pattern: str) -> None:
+        self.assertEqual(len(messages), 1, messages)
+        self.assertRegex(messages.pop(), pattern)
 
     @contextmanager
     def paused_server(self) -> Iterator[None]:

@@ -64,8 +64,10 @@ class BadInputTest(StoreTestCase):
             tx.append("a", Paid(1))
             tx.load(account, "a")
 
-        with patch.object(Codec, "decode", return_value=None):
-            self.assertRaisesRegex(Invalid, "unknown type", self.store.transact, decide)
+        codec = Codec([Paid])
+        with patch.object(codec, "decode", return_value=None):
+            store = self.connect(codec=codec)
+            self.assertRaisesRegex(Invalid, "unknown type", store.transact, decide)
 
 
 class CertificateTest(TestCase):

@@ -53,7 +53,7 @@ class CodecTest(StoreTestCase):
         self.store.append("a", [Paid(1)] * 100)
         for state in ({"sum": Decimal(1)}, {"sum": Counter(a=1)}, {1: 2}):
             with self.subTest(state), self.assertLogs("sierradb", "WARNING"):
-                model = Model(state.copy, lambda state, _: state, snapshot="1")
+                model = Model(state.copy, lambda state, _: state, snapshot=str(state))
                 self.assertEqual(self.store.load(model, "a").state, state)
         self.assertEqual(list(self.store.read("snapshot-a")), [])
 

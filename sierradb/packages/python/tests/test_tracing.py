@@ -4,7 +4,7 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from support import Paid, StoreTestCase
+from support import Paid, StoreTestCase, wait_until
 
 from sierradb import DuplicateId, NewEvent
 
@@ -29,6 +29,23 @@ class TracingTest(StoreTestCase):
         self.assertEqual(link.context.trace_id, writer.get_span_context().trace_id)
         self.assertEqual(link.context.span_id, writer.get_span_context().span_id)
         self.assertEqual(spans["work"].parent, spans["process g"].context)
+
+    def test_spans_name_the_operation_and_only_the_type_of_an_error(self) -> None:
+        def fail(*_: object) -> None:
+            raise KeyError("private")
+
+        def spans() -> dict[str, object]:
+            return {span.name: span for span in self.exporter.get_finished_spans()}
+
+        self.store.append("a", Paid(1))
+        with self.assertLogs("sierradb", "ERROR"):
+            self.store.group("failing").start(fail)
+            self.store.projection(position=lambda: None).start(fail)
+            wait_until(lambda: {"process failing", "process projection"} <= spans().keys())
+        for name in ("process failing", "process projection"):
+            self.assertEqual(spans()[name].attributes["messaging.operation.name"], "process")
+            self.assertEqual(spans()[name].attributes["error.type"], "KeyError")
+            self.assertNotIn("private", spans()[name].to_json())
 
     def test_a_repeated_append_may_differ_only_in_its_trace(self) -> None:
         for is_repeated in (False, True):

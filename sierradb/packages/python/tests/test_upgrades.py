@@ -1,0 +1,91 @@
+"""Upgrades, codecs and erasures, in combination."""
+
+from dataclasses import dataclass
+
+from support import Paid, PickleCodec, StoreTestCase, account, add, warnings_of
+
+from sierradb import Codec, Conflict, Invalid, Model, Removed
+
+
+@dataclass
+class Credited:
+    cents: int
+
+
+UPGRADES = {"Credited": (Paid, lambda old: {"amount": old["cents"] // 100}), "Older": "Credited"}
+
+
+class UpgradesTest(StoreTestCase):
+    def test_reads_and_conditions_find_every_old_type(self) -> None:
+        for name in UPGRADES:
+            self.store.call("EAPPEND", "a", name, "PAYLOAD", '{"cents":500}')
+        store = self.connect(upgrades=UPGRADES)
+        events = [(event.type, event.data) for event in store.read_all(type=Paid)]
+        self.assertEqual(events, [("Paid", Paid(5))] * 2)
+        with self.assertRaises(Conflict):
+            store.transact(lambda tx: (tx.require_none(type=Paid), tx.append("b", Paid(1))))
+
+    def test_invalid_upgrades_are_refused_by_connect(self) -> None:
+        for upgrades in ({"A": "B", "B": "A"}, {"Paid": Paid}, {"A": "B"}, {"A": (Paid, 1)}, [1]):
+            with self.subTest(upgrades), self.assertRaises(Invalid):
+                self.connect(upgrades=upgrades)
+
+    def test_the_result_of_an_upgrade_is_validated(self) -> None:
+        self.store.call("EAPPEND", "a", "Old", "PAYLOAD", "{}")
+        for upgrade in (dict, lambda _: None, lambda old: old["missing"], lambda _: Paid("1")):
+            store = self.connect(upgrades={"Old": (Paid, upgrade)})
+            self.assertRaisesRegex(Invalid, "version 0 of stream 'a'", store.load, account, "a")
+
+    def test_a_pickle_codec_works_with_upgrades_and_erasures(self) -> None:
+        upgrades = {"Credited": (Paid, lambda old: Paid(old.cents // 100))}
+        store = self.connect(codec=PickleCodec([Paid, Credited]), upgrades=upgrades)
+        store.append("a", Credited(500))
+        store.append("b", Paid(1))
+        store.erase("b")
+        upgraded, erased, notice = store.read_all()
+        self.assertEqual((upgraded.type, upgraded.data), ("Paid", Paid(5)))
+        self.assertEqual((notice.data, notice.erased_ids), (None, (erased.id,)))
+
+    def test_a_codec_that_upgrades_in_secret_warns_once(self) -> None:
+        class Upgrading(Codec):
+            def decode(self, type: str, payload: bytes) -> object:
+                return Paid(1)
+
+        warnings = warnings_of(self)
+        for _ in range(2):
+            self.store.call("EAPPEND", "a", "Old")
+        self.connect(codec=Upgrading([Paid])).load(account, "a")
+        self.assert_one(warnings, "upgrades={'Old': 'Paid'}")
+
+    def test_a_group_with_a_narrow_filter_says_how_to_widen_it(self) -> None:
+        warnings = warnings_of(self)
+        self.store.group("g", type=Paid)
+        store = self.connect(upgrades=UPGRADES)
+        self.assertRaisesRegex(Invalid, r"seek\('pending'", store.group, "g", type=Paid)
+        store.group("g")
+        store.group("g").seek("pending", type=Paid)
+        store.group("g", type=Paid)
+        self.assert_one(warnings, "lacks Credited, Older")
+
+    def test_a_trimmed_stream_keeps_an_outdated_snapshot_with_a_warning(self) -> None:
+        warnings = warnings_of(self)
+        model = Model(int, add, snapshot="1", erased=lambda balance, _: balance)
+        self.store.append("a", [Paid(1)] * 100)
+        self.store.load(model, "a")
+        self.store.call("EERASE", next(self.store.read("a", start=50)).id)
+        self.assertRaisesRegex(Removed, "`erased`", self.store.load, account, "a")
+        self.store.call("ETRIM", "a", "BEFORE", 10)
+        for _ in range(2):
+            self.assertEqual(self.store.load(model, "a"), (100, 99))
+        self.assert_one(warnings, "older than an erasure")
+
+    def test_a_user_who_cannot_see_erasures_loads_without_snapshots(self) -> None:
+        warnings = warnings_of(self)
+        self.store.call("ACL", "SETUSER", "u", "on", ">p", "~a", "~snapshot-a", "+@all")
+        store = self.connect(username="u", password="p")
+        store.append("a", [Paid(1)] * 100)
+        model = Model(int, add, snapshot="1", erased=lambda balance, _: balance)
+        for _ in range(2):
+            self.assertEqual(store.load(model, "a"), (100, 99))
+        self.assertIsNone(self.store.call("ESVER", "snapshot-a"))
+        self.assert_one(warnings, "cannot look for erasures")
