@@ -208,10 +208,12 @@ class Client:
                     if slots:
                         slots.release()
                 router.fail_over(address, leader)
-                if living:
-                    router.move(address, living)
                 if link:
-                    await self._close_suspects(link, failure)
+                    if living:
+                        router.move(address, living)
+                        await self._close_node(link.node)
+                    else:
+                        await self._close_suspects(link, failure)
                     if once:
                         raise failure
                 else:
@@ -257,11 +259,21 @@ class Client:
         while link := self._take_idle(failed.address):
             await link.close()
 
-    async def _probe(self, address: Address, seconds: float) -> None:
+    async def _close_node(self, node: bytes) -> None:
+        for idle in self._idle.values():
+            for link in [it for it in idle.copy() if it.node == node]:
+                with suppress(ValueError):  # another thread has taken it
+                    idle.remove(link)
+                    await link.close()
+
+    async def _probe(self, address: Address, seconds: float, silent: Link) -> None:
         try:
-            await (await self._open(address, seconds, None)).close()
+            link = await self._open(address, seconds, None)
         except Error as error:
             log.info("failed to probe %s: %s", address.name, error)
+        else:
+            # The retry can use it. A load balancer might send a new one to the silent node again.
+            await (link.close() if link.node == silent.node else self._keep(link))
 
     async def _ask_leads(self, address: Address) -> list[int] | None:
         try:
@@ -358,15 +370,18 @@ class Client:
         finally:
             if is_reusable:
                 self._prober.record(link)
-                self._idle[link.address].append(link)
-                if self._is_closed:
-                    await self._close_idle()
-                elif sum(map(len, self._idle.values())) > limits.IDLE_CONNECTIONS_MAX:
-                    # The connections to a former leader must make room for those to the new one.
-                    with suppress(IndexError):
-                        await max(self._idle.values(), key=len).pop(0).close()
+                await self._keep(link)
             else:
                 await link.close()
+
+    async def _keep(self, link: Link) -> None:
+        self._idle[link.address].append(link)
+        if self._is_closed:
+            await self._close_idle()
+        elif sum(map(len, self._idle.values())) > limits.IDLE_CONNECTIONS_MAX:
+            # The connections to a former leader must make room for those to the new one.
+            with suppress(IndexError):
+                await max(self._idle.values(), key=len).pop(0).close()
 
 
 def backoff(failures: int, first: float, longest: float) -> float:

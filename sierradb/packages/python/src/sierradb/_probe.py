@@ -14,17 +14,16 @@ from ._connections import Link
 from ._options import Address
 from ._runtime import Job, Runtime
 
-Greet = Callable[[Address, float], Coroutine[Any, Any, None]]
-"""Connects to an address within some seconds, and passes the link to `Prober.record`."""
+Greet = Callable[[Address, float, Link], Coroutine[Any, Any, None]]
+"""Connects to an address within some seconds for a silent link, and calls `Prober.record`."""
 
 
 class Prober:
     def __init__(self, runtime: Runtime, addresses: Sequence[Address], greet: Greet) -> None:
         self._runtime = runtime
-        self._addresses = addresses
         self._greet = greet
         self._answers: dict[bytes, tuple[float, Address]] = {}
-        self._probed_at = -math.inf
+        self._probed_at = dict.fromkeys(addresses, -math.inf)
         self._probes: dict[Address, Job] = {}
 
     def record(self, link: Link) -> None:
@@ -44,16 +43,16 @@ class Prober:
             due_at = max(due_at, answered_at + limits.PROBE_INTERVAL_SECONDS)
         if now < due_at:
             return None
-        if now - self._probed_at >= limits.PROBE_INTERVAL_SECONDS:
-            self._probed_at = now
-            for address in self._addresses:
-                if not (job := self._probes.get(address)) or not job.is_running():
-                    work = self._greet(address, patience)
-                    self._probes[address] = self._runtime.detach("sierradb-probe", work)
+        for address, probed_at in self._probed_at.items():
+            is_running = address in self._probes and self._probes[address].is_running()
+            if now - probed_at >= limits.PROBE_INTERVAL_SECONDS and not is_running:
+                self._probed_at[address] = now
+                work = self._greet(address, patience, link)
+                self._probes[address] = self._runtime.detach("sierradb-probe", work)
         if now - due_at < patience:
             return None
         return next((it for at, it in self._answers.copy().values() if at >= due_at), None)
 
     async def close(self) -> None:
-        self._probed_at = math.inf
+        self._probed_at = {}
         await self._runtime.cancel(list(self._probes.values()))
