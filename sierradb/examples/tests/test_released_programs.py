@@ -3,6 +3,7 @@
 The TypeScript ones are beside the package's examples, whose build checks their types.
 """
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -42,3 +43,8 @@ class ReleasedProgramTest(TestCase):
         with TemporaryDirectory() as folder, Server() as server:
             shop = [sys.executable, "-m", "shop", server.address, "--events=400", "--dir", folder]
             self.assertEqual(output_of(*shop).count(" is exact"), 4)
+
+    def test_the_python_programs_pass_mypy(self) -> None:
+        mypy = [sys.executable, "-m", "mypy", "--strict", "--cache-dir", os.devnull]
+        result = subprocess.run([*mypy, "."], cwd=PYTHON, capture_output=True, text=True)
+        self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
